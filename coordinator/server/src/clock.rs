@@ -24,37 +24,37 @@ pub(crate) fn now() -> Instant {
 pub(crate) fn wall() -> WallTime {
     static READINGS: Mutex<Readings> = Mutex::new(Readings::NONE);
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    let shown = WallTime(since.map_or(0, millis));
-    READINGS.lock().believe(shown, now())
+    let reading = WallTime(since.map_or(0, millis));
+    READINGS.lock().sanitize(reading, now())
 }
 
 /// What the system clock has shown.
 struct Readings {
-    last_believed: Option<(WallTime, Instant)>,
+    last_plausible: Option<(WallTime, Instant)>,
     is_wrong: bool,
 }
 
 impl Readings {
     const NONE: Self = Self {
-        last_believed: None,
+        last_plausible: None,
         is_wrong: false,
     };
 
-    fn believe(&mut self, shown: WallTime, now: Instant) -> WallTime {
-        let was_wrong = std::mem::replace(&mut self.is_wrong, shown > WallTime::LATEST_BELIEVED);
+    fn sanitize(&mut self, reading: WallTime, now: Instant) -> WallTime {
+        let was_wrong = std::mem::replace(&mut self.is_wrong, reading > WallTime::LATEST_BELIEVED);
         if !self.is_wrong {
-            self.last_believed = Some((shown, now));
-            return shown;
+            self.last_plausible = Some((reading, now));
+            return reading;
         }
         if !was_wrong {
             tracing::warn!(
-                unix_ms = shown.0,
+                unix_ms = reading.0,
                 "the system clock is beyond the year 2060 and is ignored; set it right"
             );
         }
         // Without an earlier reading, only the latest time is sure not to repeat a token after a
         // restore.
-        let estimate = self.last_believed.map_or(shown, |(wall, at)| {
+        let estimate = self.last_plausible.map_or(reading, |(wall, at)| {
             WallTime(wall.0 + millis(now.saturating_duration_since(at)))
         });
         estimate.min(WallTime::LATEST_BELIEVED)
@@ -94,7 +94,7 @@ impl Clock {
     }
 
     /// Goes on from this time. What has passed here beyond it does not count.
-    pub(crate) fn go_on_from(&self, last: Timestamp) {
+    pub(crate) fn resume_from(&self, last: Timestamp) {
         *self.base.lock() = (last, now());
     }
 
@@ -139,16 +139,16 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn goes_on_from_the_time_of_the_log() {
+    async fn clock_resumes_from_the_last_logged_time() {
         let clock = Clock::new();
-        clock.go_on_from(Timestamp(1000));
+        clock.resume_from(Timestamp(1000));
         assert_eq!(clock.at(), Timestamp(1000));
         tokio::time::advance(Duration::from_millis(250)).await;
         assert_eq!(clock.at(), Timestamp(1250));
-        let rings = clock.instant_of(Timestamp(1300));
-        assert_eq!(rings - now(), Duration::from_millis(50));
+        let fires = clock.instant_of(Timestamp(1300));
+        assert_eq!(fires - now(), Duration::from_millis(50));
         // The time without a leader does not count.
-        clock.go_on_from(Timestamp(1007));
+        clock.resume_from(Timestamp(1007));
         assert_eq!(clock.at(), Timestamp(1007));
         assert!(clock.instant_of(Timestamp(u64::MAX)) > now());
     }

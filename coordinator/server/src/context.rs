@@ -24,7 +24,7 @@ use crate::{
     compat::{dtm::services::Services, registries::Registries, seata::GoClients},
     dispatch::{callbacks::Callbacks, orders::Orders},
     pipeline::{
-        endings::Endings,
+        completions::Completions,
         machine::{Machine, SharedState},
         queue::{CommandQueue, Job},
         reply_to::ReplyTo,
@@ -61,10 +61,10 @@ pub(crate) struct ServerContext {
     pub(crate) access: Arc<Access>,
     pub(crate) state: SharedState,
     pub(crate) clock: Clock,
-    pub(crate) intake: CommandQueue,
+    pub(crate) queue: CommandQueue,
     pub(crate) orders: Arc<Orders>,
     pub(crate) callbacks: Callbacks,
-    pub(crate) endings: Endings,
+    pub(crate) completions: Completions,
     pub(crate) seata_go: GoClients,
     pub(crate) dtm_services: Services,
     pub(crate) registries: Registries,
@@ -78,8 +78,8 @@ pub(crate) struct ServerContext {
     /// Ends all sessions.
     pub(crate) end_sessions: CancellationToken,
     /// It led when the shutdown began. New calls wait for its successor.
-    pub(crate) resigns: AtomicBool,
-    office: watch::Sender<Option<LeaderEpoch>>,
+    pub(crate) is_resigning: AtomicBool,
+    leadership: watch::Sender<Option<LeaderEpoch>>,
     session_numbers: AtomicU64,
     /// Held from the look at what a name stands for until the agent that shows it is attached: no
     /// name goes over to another database in between.
@@ -113,10 +113,10 @@ impl ServerContext {
             access,
             state,
             clock: Clock::new(),
-            intake: CommandQueue::new(),
+            queue: CommandQueue::new(),
             orders: Orders::new(),
             callbacks,
-            endings: Endings::default(),
+            completions: Completions::default(),
             seata_go: Default::default(),
             registry: Arc::default(),
             outboxes: Outboxes::default(),
@@ -126,42 +126,45 @@ impl ServerContext {
             traces,
             started: clock::now(),
             end_sessions: CancellationToken::new(),
-            resigns: AtomicBool::new(false),
-            office: watch::Sender::new(None),
+            is_resigning: AtomicBool::new(false),
+            leadership: watch::Sender::new(None),
             session_numbers: AtomicU64::new(0),
             names: tokio::sync::Mutex::new(()),
         })
     }
 
-    pub(crate) fn set_office(&self, epoch: Option<Epoch>) {
+    pub(crate) fn set_leader_epoch(&self, epoch: Option<Epoch>) {
         let ended = CancellationToken::new();
-        let office = epoch.map(|epoch| LeaderEpoch {
+        let leadership = epoch.map(|epoch| LeaderEpoch {
             epoch,
             began: clock::now(),
             ended,
         });
-        if let Some(former) = self.office.send_replace(office) {
+        if let Some(former) = self.leadership.send_replace(leadership) {
             former.ended.cancel();
         }
     }
 
     /// Signals when the current leadership ends; immediately if this daemon is not the leader.
-    pub(crate) fn office_ended(&self) -> impl Future<Output = ()> + use<> {
-        let office = self.office.borrow().clone();
+    pub(crate) fn leadership_ended(&self) -> impl Future<Output = ()> + use<> {
+        let leadership = self.leadership.borrow().clone();
         async move {
-            if let Some(office) = office {
-                office.ended.cancelled().await;
+            if let Some(leadership) = leadership {
+                leadership.ended.cancelled().await;
             }
         }
     }
 
     /// The epoch of this daemon's leadership, if it is the leader.
-    pub(crate) fn office(&self) -> Option<Epoch> {
-        self.office.borrow().as_ref().map(|office| office.epoch)
+    pub(crate) fn leader_epoch(&self) -> Option<Epoch> {
+        self.leadership
+            .borrow()
+            .as_ref()
+            .map(|leadership| leadership.epoch)
     }
 
-    pub(crate) fn office_changes(&self) -> watch::Receiver<Option<LeaderEpoch>> {
-        self.office.subscribe()
+    pub(crate) fn leadership_changes(&self) -> watch::Receiver<Option<LeaderEpoch>> {
+        self.leadership.subscribe()
     }
 
     pub(crate) fn next_session(&self) -> u64 {
@@ -169,16 +172,16 @@ impl ServerContext {
     }
 
     /// Logs a command and waits for its answer.
-    pub(crate) async fn ask(&self, command: Command) -> Answer {
+    pub(crate) async fn execute(&self, command: Command) -> Answer {
         let (once, answer) = oneshot::channel();
-        self.intake.room().await;
-        self.intake
+        self.queue.wait_for_capacity().await;
+        self.queue
             .submit([Job::Command(command, ReplyTo::Once(once))]);
-        answer.await.unwrap_or_else(|_| Err(gone()))
+        answer.await.unwrap_or_else(|_| Err(leadership_lost()))
     }
 
-    /// As [`Self::ask`], for calls whose good answer is picked by `take`.
-    pub(crate) async fn ask_for<T>(
+    /// As [`Self::execute`], for calls whose good answer is picked by `take`.
+    pub(crate) async fn execute_with<T>(
         &self,
         command: Command,
         about: (Option<accede_core::Xid>, Option<&str>),
@@ -189,9 +192,9 @@ impl ServerContext {
             self.metrics.refused(refusal.code());
             Box::new(refusal)
         };
-        match self.ask(command).await {
+        match self.execute(command).await {
             Ok(reply) => take(reply).map_err(|reply| refused(Ok(reply))),
-            Err(trouble) => Err(refused(Err(trouble))),
+            Err(error) => Err(refused(Err(error))),
         }
     }
 
@@ -205,7 +208,7 @@ impl ServerContext {
             other => Err(other),
         };
         let publish = convert::messages::publish_one(message)?;
-        self.ask_for(Command::Publish(publish), (None, None), take)
+        self.execute_with(Command::Publish(publish), (None, None), take)
             .await
     }
 
@@ -222,7 +225,12 @@ impl ServerContext {
 
     /// What the relays have reported. Only the leader hears from them.
     pub(crate) fn outbox_reports(&self) -> Vec<MessagesSeen> {
-        let Some(since) = self.office.borrow().as_ref().map(|office| office.began) else {
+        let Some(since) = self
+            .leadership
+            .borrow()
+            .as_ref()
+            .map(|leadership| leadership.began)
+        else {
             return Vec::new();
         };
         self.outboxes.all(&self.state.read(), since)
@@ -232,7 +240,7 @@ impl ServerContext {
     /// for it here the entry would change nothing. This state may lag behind by what is under way:
     /// a request that begins to wait after this look is met by the next news, which the agent
     /// sends every 100 ms as long as the wait lasts.
-    pub(crate) fn concerns_anyone(&self, blocked: Blocked) -> bool {
+    pub(crate) fn has_waiters(&self, blocked: Blocked) -> bool {
         self.state.read().holds_up(blocked.xid)
     }
 
@@ -242,11 +250,11 @@ impl ServerContext {
     pub(crate) fn job(&self, command: Command, to: ReplyTo) -> Job {
         let state = self.state.read();
         let kind = match &command {
-            Command::Begin(begin) if !state.is_awaited(begin.xid) => Job::Announced,
-            Command::BeginUnderLock(under) if !state.is_awaited(under.begin.xid) => Job::Announced,
-            Command::BranchDone(done) if !state.is_awaited(done.xid) => Job::Announced,
-            Command::FinishBranch(finish) if state.only_cleans_up(finish.xid) => Job::Announced,
-            Command::Trace(_) => Job::Announced,
+            Command::Begin(begin) if !state.is_awaited(begin.xid) => Job::Deferred,
+            Command::BeginUnderLock(under) if !state.is_awaited(under.begin.xid) => Job::Deferred,
+            Command::BranchDone(done) if !state.is_awaited(done.xid) => Job::Deferred,
+            Command::FinishBranch(finish) if state.only_cleans_up(finish.xid) => Job::Deferred,
+            Command::Trace(_) => Job::Deferred,
             Command::RegisterBranch(register)
                 if state.whereabouts(register.xid) == Whereabouts::NotBegun =>
             {
@@ -270,9 +278,9 @@ impl ServerContext {
     ) -> Result<T, SubmitError> {
         let (once, answer) = oneshot::channel();
         let read = move |state: Result<&State, SubmitError>| drop(once.send(state.map(look)));
-        self.intake.room().await;
-        self.intake.submit([Job::Read(Box::new(read))]);
-        answer.await.unwrap_or_else(|_| Err(gone()))
+        self.queue.wait_for_capacity().await;
+        self.queue.submit([Job::Read(Box::new(read))]);
+        answer.await.unwrap_or_else(|_| Err(leadership_lost()))
     }
 
     /// The same, or at once if the caller has asked for a local read.
@@ -300,15 +308,15 @@ impl ServerContext {
             orders: self.orders.counts(),
             log: self.log.stats(),
             access: self.access.health(),
-            queued: self.intake.len(),
+            queued: self.queue.len(),
             voters: self.member.as_ref().map_or((1, 1), cluster::voters),
-            leader: self.office().is_some(),
+            leader: self.leader_epoch().is_some(),
             uptime_seconds: (clock::now() - self.started).as_secs_f64(),
         })
     }
 }
 
 /// The driver dropped a caller.
-pub(crate) fn gone() -> SubmitError {
+pub(crate) fn leadership_lost() -> SubmitError {
     SubmitError::Unknown("the daemon lost leadership".to_owned())
 }

@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_says_what_to_do() {
+    fn error_messages_name_the_cause_or_remedy() {
         let address = SocketAddr::from(([10, 0, 0, 1], 7700));
         let cases = [
             (Error::OffLoopback { address }, "--insecure"),

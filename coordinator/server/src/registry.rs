@@ -27,10 +27,10 @@ impl Registry {
                 _ => drop(all.remove(endpoint)),
             });
         }
-        self.tidy(service);
+        self.remove_if_unused(service);
     }
 
-    /// Call [`Self::tidy`] after the result is dropped.
+    /// Call [`Self::remove_if_unused`] after the result is dropped.
     pub(crate) fn watch(&self, service: &str) -> watch::Receiver<Announced> {
         self.0
             .lock()
@@ -39,7 +39,7 @@ impl Registry {
             .subscribe()
     }
 
-    pub(crate) fn tidy(&self, service: &str) {
+    pub(crate) fn remove_if_unused(&self, service: &str) {
         let mut services = self.0.lock();
         if services
             .get(service)

@@ -20,12 +20,12 @@ use tonic_health::server::HealthReporter;
 use crate::{
     Error, ServerConfig,
     access::Access,
-    api::{http, own_worker::OwnWorker},
+    api::{http, local_worker::LocalWorker},
     cluster,
     compat::{port::Port, registries::Registration},
     context::ServerContext,
     limits::{BEFORE_HANDOVER, DRAIN, LEADER_LOOK, TAKE_OFFICE},
-    net::listen::{self, Ending},
+    net::listen::{self, ShutdownSignals},
     pipeline::{driver::Driver, machine::Machine, queue::Gate},
     telemetry::metrics::History,
 };
@@ -35,11 +35,11 @@ use crate::{
 /// Call [`Server::shutdown`] before the process exits. Dropping the server is equivalent to killing
 /// it, which is safe: everything that was acknowledged is in the log.
 pub struct Server {
-    hub: Arc<ServerContext>,
+    context: Arc<ServerContext>,
     addr: SocketAddr,
     broken: Arc<OnceLock<String>>,
     health: HealthReporter,
-    ending: Ending,
+    signals: ShutdownSignals,
     stop_driver: CancellationToken,
     driver_ended: CancellationToken,
     idle: watch::Receiver<bool>,
@@ -120,66 +120,69 @@ impl Server {
         machine.makes_spans = config.trace_endpoint.is_some();
         let log = match &member {
             Some(member) => {
-                let (routes, ending) = (http::while_starting(member, addr.ip()), Ending::default());
-                let _until_open = ending.graceful.clone().drop_guard();
+                let (routes, signals) = (
+                    http::startup_routes(member, addr.ip()),
+                    ShutdownSignals::default(),
+                );
+                let _until_open = signals.graceful.clone().drop_guard();
                 tokio::spawn(listen::accept(
                     Arc::clone(&listener),
                     routes,
                     Arc::clone(&access),
-                    ending,
+                    signals,
                 ));
                 Log::open_as(member, machine).await
             }
             None => Log::open(config.log(), machine).await,
         };
-        let log = log.map_err(|error| named(error, &broken))?;
-        let hub = Arc::new(ServerContext::new(
+        let log = log.map_err(|error| open_error(error, &broken))?;
+        let context = Arc::new(ServerContext::new(
             config,
             log,
             state,
             member,
             Arc::clone(&access),
         )?);
-        let driver = Driver::new(Arc::clone(&hub));
+        let driver = Driver::new(Arc::clone(&context));
         let idle = driver.idle();
-        let worker = OwnWorker::new(Arc::clone(&hub));
-        let ending = Ending::default();
+        let worker = LocalWorker::new(Arc::clone(&context));
+        let signals = ShutdownSignals::default();
         for port in ports {
-            port.open(Arc::clone(&hub), Arc::clone(&worker), ending.clone());
+            port.open(Arc::clone(&context), Arc::clone(&worker), signals.clone());
         }
-        let (routes, health) = http::routes(&hub, worker, console).await?;
-        calls.get_or_init(|| (routes.clone(), ending.clone()));
-        History::keep(&hub);
+        let (routes, health) = http::routes(&context, worker, console).await?;
+        calls.get_or_init(|| (routes.clone(), signals.clone()));
+        History::keep(&context);
         let stop_driver = CancellationToken::new();
         let driver_ended = CancellationToken::new();
-        let told = driver_ended.clone().drop_guard();
+        let ended_guard = driver_ended.clone().drop_guard();
         let stop = stop_driver.clone();
         let server = Self {
             driver: tokio::spawn(async move {
-                let _told = told;
+                let _ended_guard = ended_guard;
                 driver.run(stop).await;
             }),
-            acceptor: tokio::spawn(listen::accept(listener, routes, access, ending.clone())),
-            registration: hub.registries.register(&hub.metrics),
-            hub,
+            acceptor: tokio::spawn(listen::accept(listener, routes, access, signals.clone())),
+            registration: context.registries.register(&context.metrics),
+            context,
             addr,
             broken,
             health,
-            ending,
+            signals,
             stop_driver,
             driver_ended,
             idle,
         };
-        server.take_office().await
+        server.await_leadership().await
     }
 
-    async fn take_office(self) -> Result<Self, Error> {
-        let mut office = self.hub.office_changes();
-        let may_follow = self.hub.member.is_some();
-        let serves = office.wait_for(|office| may_follow || office.is_some());
+    async fn await_leadership(self) -> Result<Self, Error> {
+        let mut leadership = self.context.leadership_changes();
+        let may_follow = self.context.member.is_some();
+        let serves = leadership.wait_for(|leadership| may_follow || leadership.is_some());
         let problem = tokio::select! {
             failed = self.failed() => Some(failed),
-            in_office = timeout(TAKE_OFFICE, serves) => match in_office {
+            elected = timeout(TAKE_OFFICE, serves) => match elected {
                 Ok(Ok(_)) => None,
                 _ => Some(Error::NoOffice { seconds: TAKE_OFFICE.as_secs() }),
             },
@@ -203,13 +206,13 @@ impl Server {
     /// The id of the server's cluster, as clients and databases know it.
     #[must_use]
     pub fn cluster_id(&self) -> accede_log::ClusterId {
-        self.hub.log.cluster_id()
+        self.context.log.cluster_id()
     }
 
     /// The work that is unfinished at the moment.
     #[must_use]
     pub fn left(&self) -> Left {
-        Left::of(&self.hub.state.read().counts())
+        Left::of(&self.context.state.read().counts())
     }
 
     /// Waits until the daemon fails, which may be never.
@@ -217,7 +220,7 @@ impl Server {
     /// After a failure, nothing more is acknowledged. The caller should print the error and exit.
     pub async fn failed(&self) -> Error {
         let failure = tokio::select! {
-            failure = self.hub.log.failed() => Some(failure),
+            failure = self.context.log.failed() => Some(failure),
             () = self.driver_ended.cancelled() => None,
         };
         if let Some(what) = self.broken.get() {
@@ -231,19 +234,19 @@ impl Server {
 
     /// Spares the clients the wait for an election.
     async fn hand_over(&mut self) {
-        let leads = self.hub.office().is_some() && self.hub.log.failure().is_none();
-        let Some(member) = self.hub.member.as_ref().filter(|_| leads) else {
+        let leads = self.context.leader_epoch().is_some() && self.context.log.failure().is_none();
+        let Some(member) = self.context.member.as_ref().filter(|_| leads) else {
             return;
         };
         // A call that is in the log when the leader changes has an unknown outcome. So new calls
         // wait, and those that were already routed here finish first.
-        self.hub.resigns.store(true, Relaxed);
+        self.context.is_resigning.store(true, Relaxed);
         sleep(LEADER_LOOK).await;
         let _ = timeout(BEFORE_HANDOVER, self.idle.wait_for(|idle| *idle)).await;
         match member.hand_over(None).await {
             Ok(leader) => tracing::info!(leader, "transferred leadership to another member"),
             Err(reason) => {
-                self.hub.resigns.store(false, Relaxed);
+                self.context.is_resigning.store(false, Relaxed);
                 tracing::warn!(reason, "could not transfer leadership to another member");
             }
         }
@@ -261,7 +264,7 @@ impl Server {
         http::set_serving(&self.health, false).await;
         self.registration.end().await;
         self.hand_over().await;
-        self.hub.intake.narrow(Gate::Finishing);
+        self.context.queue.restrict(Gate::Finishing);
         let drained = timeout(DRAIN, self.idle.wait_for(|idle| *idle));
         // An error says that the driver has ended: then nothing is under way either.
         if drained.await.is_err() {
@@ -269,27 +272,27 @@ impl Server {
                 "requests are still open after {DRAIN:?}; their callers will retry them"
             );
         }
-        self.hub.intake.narrow(Gate::Shut);
+        self.context.queue.restrict(Gate::Shut);
         // Whoever waits for a row or a decision is told to ask the next daemon.
         self.stop_driver.cancel();
-        self.hub.end_sessions.cancel();
-        self.ending.graceful.cancel();
-        if timeout(DRAIN, self.ending.connections.wait())
+        self.context.end_sessions.cancel();
+        self.signals.graceful.cancel();
+        if timeout(DRAIN, self.signals.connections.wait())
             .await
             .is_err()
         {
             tracing::debug!("closing connections that did not end in time");
-            self.ending.abrupt.cancel();
-            self.ending.connections.wait().await;
+            self.signals.abrupt.cancel();
+            self.signals.connections.wait().await;
         }
         let part = |part| move |_| Error::Ended { part };
         let driver = timeout(DRAIN, &mut self.driver).await;
         self.acceptor.await.map_err(part("acceptor"))?;
-        let closed = self.hub.log.shutdown().await;
-        if let Some(traces) = &self.hub.traces {
+        let closed = self.context.log.shutdown().await;
+        if let Some(traces) = &self.context.traces {
             traces.close(DRAIN).await;
         }
-        if let Some(archive) = &self.hub.archive {
+        if let Some(archive) = &self.context.archive {
             archive.close(DRAIN).await;
         }
         if let Some(what) = self.broken.get() {
@@ -300,7 +303,7 @@ impl Server {
             Ok(ended) => ended.map_err(part("driver"))?,
             Err(_) => self.driver.abort(),
         }
-        let left = Left::of(&self.hub.state.read().counts());
+        let left = Left::of(&self.context.state.read().counts());
         tracing::info!(
             undecided = left.undecided,
             unfinished = left.unfinished,
@@ -312,7 +315,7 @@ impl Server {
 }
 
 /// An entry that cannot be read is named, whatever the log makes of it.
-fn named(error: OpenError, broken: &OnceLock<String>) -> Error {
+fn open_error(error: OpenError, broken: &OnceLock<String>) -> Error {
     match broken.get() {
         Some(what) => Error::Entry(what.clone()),
         None => Error::Open(error),

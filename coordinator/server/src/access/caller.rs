@@ -15,7 +15,7 @@ use parking_lot::RwLock;
 use tonic::{Code, Status};
 
 use super::{
-    Shown,
+    PeerCertificate,
     clients::{Client, Clients, Right},
 };
 use crate::{
@@ -88,11 +88,11 @@ impl Caller {
 
 /// Goes before all routes.
 pub(crate) async fn check(
-    State(hub): State<Arc<ServerContext>>,
+    State(context): State<Arc<ServerContext>>,
     mut request: Request,
     next: Next,
 ) -> Response {
-    let refused = match admit(&hub, &request) {
+    let refused = match admit(&context, &request) {
         Ok(caller) => {
             request.extensions_mut().insert(caller);
             return next.run(request).await;
@@ -101,9 +101,11 @@ pub(crate) async fn check(
     };
     // The console calls from inside the process, and without a token until somebody logs in.
     match request.extensions().get::<SocketAddr>() {
-        Some(peer) => hub.access.refuse_login(peer, refused.message()),
+        Some(peer) => context.access.refuse_login(peer, refused.message()),
         None if request.headers().contains_key(AUTHORIZATION) => {
-            hub.access.refuse_login(&"the console", refused.message());
+            context
+                .access
+                .refuse_login(&"the console", refused.message());
         }
         None => {}
     }
@@ -116,13 +118,13 @@ pub(crate) async fn check(
     (status, format!("{}\n", refused.message())).into_response()
 }
 
-fn admit(hub: &ServerContext, request: &Request) -> Result<Caller, Status> {
-    let clients = hub.access.clients.read();
+fn admit(context: &ServerContext, request: &Request) -> Result<Caller, Status> {
+    let clients = context.access.clients.read();
     let (Some(clients), (_, Some(right))) = (&*clients, method::of(request.uri().path())) else {
         return Ok(Caller(None));
     };
     let client =
-        identify(clients, hub.member.as_ref(), request).map_err(Status::unauthenticated)?;
+        identify(clients, context.member.as_ref(), request).map_err(Status::unauthenticated)?;
     if !client.may(right) {
         return Err(Status::permission_denied(format!(
             "client {} needs the role {} for this request; add it in the coordinator's clients file",
@@ -148,20 +150,20 @@ fn identify<'a>(
         let unknown = "unknown token: its hash is not in the coordinator's clients file";
         return clients.with_token(token.trim()).ok_or(unknown);
     }
-    let shown = request
+    let peer_certificate = request
         .extensions()
-        .get::<Shown>()
+        .get::<PeerCertificate>()
         .cloned()
         .unwrap_or_default();
     let is_member = || {
         member
             .into_iter()
             .flat_map(Member::names)
-            .any(|name| shown.is_of(&name))
+            .any(|name| peer_certificate.is_valid_for(&name))
     };
     let client = match header(FORWARDED_FOR) {
         Some(name) if is_member() => clients.named(name),
-        _ => clients.with_certificate(&shown),
+        _ => clients.with_certificate(&peer_certificate),
     };
     client.ok_or(
         "the coordinator needs a token, or a certificate for a name in its clients file; set \

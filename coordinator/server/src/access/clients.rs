@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use sha2::{Digest as _, Sha256};
 use tokio_util::sync::CancellationToken;
 
-use super::Shown;
+use super::PeerCertificate;
 use crate::{
     Error, MemberName, ServerConfig,
     config::{read_text, settings::setting},
@@ -168,10 +168,13 @@ impl Clients {
         self.0.values().find(|client| client.hashes.contains(&hash))
     }
 
-    pub(super) fn with_certificate(&self, shown: &Shown) -> Option<&Arc<Client>> {
+    pub(super) fn with_certificate(
+        &self,
+        peer_certificate: &PeerCertificate,
+    ) -> Option<&Arc<Client>> {
         self.0
             .values()
-            .find(|client| client.hashes.is_empty() && shown.is_of(&client.name))
+            .find(|client| client.hashes.is_empty() && peer_certificate.is_valid_for(&client.name))
     }
 }
 
@@ -193,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn roles_allow_what_they_name() {
+    fn roles_grant_their_rights_and_resources() {
         let clients =
             Clients::parse("# shop\r\n\r\nstock\tdecide serve=db,stock.* # ours\r\nadmin operate")
                 .unwrap();
@@ -216,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_line_is_named_and_not_quoted() {
+    fn invalid_line_is_reported_without_quoting_it() {
         for (text, why) in [
             ("a view\nb view secret", "line 2: word 3"),
             ("a view sha256:secret", "word 3"),

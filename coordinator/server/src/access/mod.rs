@@ -20,7 +20,7 @@ pub use self::clients::line_with_token;
 pub(crate) use self::{
     caller::{Caller, FORWARDED_FOR, check},
     clients::Right,
-    tls::{Shown, add_authorities},
+    tls::{PeerCertificate, add_authorities},
 };
 use self::{clients::Clients, services::Services, tls::Tls};
 use crate::{
@@ -137,8 +137,8 @@ impl Access {
                 "cannot reload a changed file; its previous content stays in effect: {failure}"
             ));
         }
-        if let Some(flaw) = self.tls.read().as_ref()?.flaw.as_ref() {
-            return Some(format!("tls_certificate is not valid: {flaw}"));
+        if let Some(defect) = self.tls.read().as_ref()?.defect.as_ref() {
+            return Some(format!("tls_certificate is not valid: {defect}"));
         }
         let health = self.health();
         health.certificate_expires_soon.then(|| {
@@ -167,7 +167,7 @@ impl Access {
         &self,
         stream: TcpStream,
         peer: SocketAddr,
-    ) -> Option<(Prefaced, Shown)> {
+    ) -> Option<(Prefaced, PeerCertificate)> {
         let tls = self.tls.read().clone();
         // Whoever connects and says nothing takes no room for long.
         let accepted = timeout(FIRST_BYTES, async {
@@ -175,15 +175,15 @@ impl Access {
             stream.set_nodelay(true)?;
             match tls {
                 Some(tls) => tls.accept(stream).await,
-                None => Ok((Box::new(stream) as _, Shown::default())),
+                None => Ok((Box::new(stream) as _, PeerCertificate::default())),
             }
         });
         let refused = |error: &io::Error| match tls::handshake_failure(error) {
             Some(reason) => self.refuse_login(&peer, &reason),
             None => tracing::debug!(%peer, %error, "refused a connection"),
         };
-        let (stream, shown) = accepted.await.ok()?.inspect_err(refused).ok()?;
-        Some((Prefaced::read(stream).await?, shown))
+        let (stream, peer_certificate) = accepted.await.ok()?.inspect_err(refused).ok()?;
+        Some((Prefaced::read(stream).await?, peer_certificate))
     }
 
     /// Connects to another member. Its name is looked up each time.

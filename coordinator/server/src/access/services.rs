@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_prefix_decides() {
+    fn longest_url_prefix_selects_the_credentials() {
         let services = parse(
             "[[service]]\r\nurl = 'http://h/'\r\nsecrets = ['SECRET']\r\n\
              [[service]]\nurl = 'http://h/a/b'\n[service.headers]\nX-Api-Key = 'Key 12345678'",
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_is_named_without_quoting_the_file() {
+    fn invalid_credentials_file_is_reported_without_quoting_it() {
         for (rest, why) in [
             ("secrets = [SECRET]", "line 3 is not valid TOML"),
             ("secrets = 'SECRET'", "must be a list"),

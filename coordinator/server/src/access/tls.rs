@@ -27,16 +27,16 @@ pub(super) struct Tls {
     /// When the certificate, its chain or the last authority expires, since 1970.
     pub(super) expiry: Option<Duration>,
     /// Why peers would refuse the certificate, when it was read.
-    pub(super) flaw: Option<String>,
+    pub(super) defect: Option<String>,
 }
 
 /// The certificate of the other side, if it has shown one. Our authority has signed it.
 #[derive(Clone, Default)]
-pub(crate) struct Shown(Option<Arc<CertificateDer<'static>>>);
+pub(crate) struct PeerCertificate(Option<Arc<CertificateDer<'static>>>);
 
-impl Shown {
+impl PeerCertificate {
     /// Whether it is valid for a client's name, or for the host of a member's.
-    pub(crate) fn is_of(&self, name: &str) -> bool {
+    pub(crate) fn is_valid_for(&self, name: &str) -> bool {
         let parsed = self.0.as_deref().map(ParsedCertificate::try_from);
         let (Some(Ok(parsed)), Ok(name)) = (parsed, name.parse::<MemberName>()) else {
             return false;
@@ -61,7 +61,7 @@ impl Tls {
         let bad_key = |why| setting("tls_key", &key.display(), why);
         let chain = certificates(certificate).map_err(bad_certificate)?;
         if let Some(name) = config.member_name()?
-            && !Shown(Some(Arc::new(chain[0].clone()))).is_of(&config.name)
+            && !PeerCertificate(Some(Arc::new(chain[0].clone()))).is_valid_for(&config.name)
         {
             return Err(bad_certificate(format!(
                 "it is not valid for {}; add that host as a subject alternative name",
@@ -89,10 +89,10 @@ impl Tls {
             );
         }
         let expiry = expiries.into_iter().flatten().min();
-        let misfit = |error| bad_key(format!("it does not match tls_certificate: {error}"));
+        let mismatch = |error| bad_key(format!("it does not match tls_certificate: {error}"));
         let roots = Arc::new(roots);
-        let verifier = client_verifier(&roots).map_err(misfit)?;
-        let flaw = match expiry.filter(|expiry| *expiry < validity::now()) {
+        let verifier = client_verifier(&roots).map_err(mismatch)?;
+        let defect = match expiry.filter(|expiry| *expiry < validity::now()) {
             Some(expiry) => Some(format!(
                 "it or its authority expired at {}; renew it",
                 validity::date(expiry)
@@ -100,12 +100,13 @@ impl Tls {
             None if config.members.is_empty() => None,
             None => validity::check_member(&chain, &roots, &*verifier).err(),
         };
-        let (acceptor, connector) = Self::sides(chain, secret, roots, verifier).map_err(misfit)?;
+        let (acceptor, connector) =
+            Self::sides(chain, secret, roots, verifier).map_err(mismatch)?;
         Ok(Some(Self {
             acceptor,
             connector,
             expiry,
-            flaw,
+            defect,
         }))
     }
 
@@ -113,10 +114,10 @@ impl Tls {
     pub(super) fn read_valid(config: &ServerConfig) -> Result<Option<Self>, Error> {
         let tls = Self::read(config)?;
         match (
-            tls.as_ref().and_then(|tls| tls.flaw.clone()),
+            tls.as_ref().and_then(|tls| tls.defect.clone()),
             &config.tls_certificate,
         ) {
-            (Some(flaw), Some(file)) => Err(setting("tls_certificate", &file.display(), flaw)),
+            (Some(defect), Some(file)) => Err(setting("tls_certificate", &file.display(), defect)),
             _ => Ok(tls),
         }
     }
@@ -143,15 +144,15 @@ impl Tls {
     pub(super) async fn accept(
         &self,
         stream: TcpStream,
-    ) -> io::Result<(Box<dyn Connection>, Shown)> {
+    ) -> io::Result<(Box<dyn Connection>, PeerCertificate)> {
         let stream = self.acceptor.accept(stream).await?;
-        let shown = stream
+        let peer_certificate = stream
             .get_ref()
             .1
             .peer_certificates()
             .and_then(<[_]>::first);
-        let shown = Shown(shown.cloned().map(Arc::new));
-        Ok((Box::new(stream), shown))
+        let peer_certificate = PeerCertificate(peer_certificate.cloned().map(Arc::new));
+        Ok((Box::new(stream), peer_certificate))
     }
 
     pub(super) async fn connect(

@@ -20,13 +20,13 @@ use crate::{
 };
 
 /// The `Branches` service.
-pub(crate) struct BranchesDoor {
-    hub: Arc<ServerContext>,
+pub(crate) struct BranchesService {
+    context: Arc<ServerContext>,
 }
 
-impl BranchesDoor {
-    pub(crate) fn new(hub: Arc<ServerContext>) -> Self {
-        Self { hub }
+impl BranchesService {
+    pub(crate) fn new(context: Arc<ServerContext>) -> Self {
+        Self { context }
     }
 
     async fn note(&self, xid: Xid, command: Command) -> Result<Response<Empty>, Status> {
@@ -34,7 +34,10 @@ impl BranchesDoor {
             Reply::Ok => Ok(Empty {}),
             other => Err(other),
         };
-        let noted = self.hub.ask_for(command, (Some(xid), None), take).await;
+        let noted = self
+            .context
+            .execute_with(command, (Some(xid), None), take)
+            .await;
         noted.map(Response::new).map_err(refused)
     }
 }
@@ -46,21 +49,21 @@ pub(super) fn may_serve<T>(request: &Request<T>, resource: &str) -> Result<(), S
 }
 
 #[tonic::async_trait]
-impl Branches for BranchesDoor {
+impl Branches for BranchesService {
     type SessionStream = OutputStream<BranchEvent>;
 
     async fn session(
         &self,
         request: Request<Streaming<BranchRequest>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        if self.hub.end_sessions.is_cancelled() {
+        if self.context.end_sessions.is_cancelled() {
             return Err(shutting_down());
         }
         let output = Output::new();
         let stream = OutputStream::new(Arc::clone(&output));
-        let hub = Arc::clone(&self.hub);
+        let context = Arc::clone(&self.context);
         tokio::spawn(branches_session::run(
-            hub,
+            context,
             Caller::of(&request),
             request.into_inner(),
             output,
@@ -87,7 +90,7 @@ impl Branches for BranchesDoor {
         };
         let about = (Some(join.xid), Some(wire.resource.as_str()));
         let command = Command::RegisterBranch(join);
-        let joined = self.hub.ask_for(command, about, take).await;
+        let joined = self.context.execute_with(command, about, take).await;
         joined.map(Response::new).map_err(refused)
     }
 
@@ -105,8 +108,8 @@ impl Branches for BranchesDoor {
         };
         let about = (Some(check.xid), Some(wire.resource.as_str()));
         let free = self
-            .hub
-            .ask_for(Command::CheckLocks(check), about, take)
+            .context
+            .execute_with(Command::CheckLocks(check), about, take)
             .await;
         free.map(Response::new).map_err(refused)
     }
@@ -114,7 +117,7 @@ impl Branches for BranchesDoor {
     async fn done(&self, request: Request<BranchDone>) -> Result<Response<Empty>, Status> {
         let caller = Caller::of(&request);
         let done = convert::done(request.into_inner()).map_err(refused)?;
-        let served = caller.serves_branch(&self.hub.state, done.xid, done.branch);
+        let served = caller.serves_branch(&self.context.state, done.xid, done.branch);
         served.map_err(|refusal| Status::permission_denied(refusal.message))?;
         self.note(done.xid, Command::BranchDone(done)).await
     }
@@ -129,7 +132,7 @@ impl Branches for BranchesDoor {
     async fn blocked(&self, request: Request<BranchBlocked>) -> Result<Response<Empty>, Status> {
         let blocked = convert::blocked(request.into_inner()).map_err(refused)?;
         // Whoever does not lead cannot tell who waits.
-        if self.hub.office().is_some() && !self.hub.concerns_anyone(blocked) {
+        if self.context.leader_epoch().is_some() && !self.context.has_waiters(blocked) {
             return Ok(Response::new(Empty {}));
         }
         self.note(blocked.xid, Command::Blocked(blocked)).await

@@ -9,7 +9,7 @@ use accede_proto::v1::{
 };
 use tonic::Streaming;
 
-use super::{Incoming, first, read_chunk, registry::Listed, while_valid};
+use super::{Incoming, first, read_chunk, registry::SessionRegistrations, while_valid};
 use crate::{
     access::Caller,
     api::names,
@@ -25,52 +25,58 @@ use crate::{
 
 /// Reads a session until it ends.
 pub(super) async fn run(
-    hub: Arc<ServerContext>,
+    context: Arc<ServerContext>,
     caller: Caller,
     mut requests: Streaming<BranchRequest>,
     output: Arc<Output<BranchEvent>>,
 ) {
-    let opening = match first(&hub, &mut requests).await {
+    let opening = match first(&context, &mut requests).await {
         Ok(opening) => opening,
         Err(status) => return output.fail(status),
     };
-    hub.metrics.branch_sessions.increment(1);
-    if let Some((session, resources)) = open(&hub, &caller, opening, &output).await {
+    context.metrics.branch_sessions.increment(1);
+    if let Some((session, resources)) = open(&context, &caller, opening, &output).await {
         let mut reader = Reader {
             session: Arc::clone(&session),
             resources,
             caller: caller.clone(),
-            listed: Listed::new(&hub, caller.clone()),
+            registrations: SessionRegistrations::new(&context, caller.clone()),
         };
-        while_valid(&hub, &caller, &output, reader.read(&hub, &mut requests)).await;
-        hub.orders.detach(&session);
+        while_valid(
+            &context,
+            &caller,
+            &output,
+            reader.read(&context, &mut requests),
+        )
+        .await;
+        context.orders.detach(&session);
         tracing::info!(agent = session.agent.0, "an agent disconnected");
     }
-    hub.metrics.branch_sessions.decrement(1);
+    context.metrics.branch_sessions.decrement(1);
     output.finish();
 }
 
 async fn open(
-    hub: &ServerContext,
+    context: &ServerContext,
     caller: &Caller,
     opening: BranchRequest,
     output: &Arc<Output<BranchEvent>>,
 ) -> Option<(Arc<BranchSession>, Vec<Resource>)> {
     let tag = opening.tag;
     let mut session = BranchSession {
-        number: hub.next_session(),
+        number: context.next_session(),
         agent: ProcessId(0),
         output: Arc::clone(output),
-        orders: Arc::clone(&hub.orders),
-        metrics: Arc::clone(&hub.metrics),
+        orders: Arc::clone(&context.orders),
+        metrics: Arc::clone(&context.metrics),
     };
     let Some(Body::Open(open)) = opening.body else {
         let text = "the first request of a session must be its opening frame";
         session.refuse(tag, refusal::invalid(text));
         return None;
     };
-    let _names = hub.names.lock().await;
-    let (agent, name, resources) = match attach(hub, caller, open).await {
+    let _names = context.names.lock().await;
+    let (agent, name, resources) = match attach(context, caller, open).await {
         Ok(attached) => attached,
         Err(refusal) => {
             if refusal.code() != Code::NotLeader {
@@ -81,12 +87,12 @@ async fn open(
         }
     };
     session.agent = agent;
-    let Some(epoch) = hub.office() else {
-        session.refuse(tag, refusal::of_trouble(&SubmitError::NotLeader));
+    let Some(epoch) = context.leader_epoch() else {
+        session.refuse(tag, refusal::of_submit_error(&SubmitError::NotLeader));
         return None;
     };
     let attached = Attached {
-        cluster_id: hub.cluster.clone(),
+        cluster_id: context.cluster.clone(),
         epoch: epoch.0,
     };
     session.push(tag, branch_event::Body::Attached(attached));
@@ -94,17 +100,17 @@ async fn open(
     let names: Vec<&str> = resources.iter().map(|resource| &**resource).collect();
     tracing::info!(name, agent = agent.0, resources = ?names, "an agent attached");
     // After the answer is queued: what waits for the agent comes behind it.
-    hub.orders.attach(&session, name, None, &resources);
+    context.orders.attach(&session, name, None, &resources);
     Some((session, resources))
 }
 
 /// Checks what the agent shows, ties databases to their names and makes the other names actions.
 async fn attach(
-    hub: &ServerContext,
+    context: &ServerContext,
     caller: &Caller,
     open: OpenBranchSession,
 ) -> Result<(ProcessId, String, Vec<Resource>), Box<Refusal>> {
-    convert::cluster(&open.cluster_id, &hub.cluster)?;
+    convert::cluster(&open.cluster_id, &context.cluster)?;
     let agent = convert::process(open.agent)?;
     let name = convert::name("agent's name", open.agent_name)?;
     convert::at_most(
@@ -113,20 +119,20 @@ async fn attach(
         RESOURCES_PER_AGENT,
     )?;
     let mut resources: Vec<Resource> = Vec::new();
-    for shown in open.resources {
-        let resource = convert::resource(&shown.name)?;
+    for announced in open.resources {
+        let resource = convert::resource(&announced.name)?;
         caller.serves(&resource)?;
-        let database = convert::database_id(&shown.database_id, &resource)?;
+        let database = convert::database_id(&announced.database_id, &resource)?;
         if resources.contains(&resource) {
             return Err(Box::new(refusal::invalid(format!(
                 "resource {resource:?} is listed twice"
             ))));
         }
-        names::know(hub, (agent, &name), &resource, database).await?;
+        names::bind(context, (agent, &name), &resource, database).await?;
         resources.push(resource);
     }
-    for shown in open.subscriptions {
-        let subscribe = convert::messages::subscribe(shown)?;
+    for announced in open.subscriptions {
+        let subscribe = convert::messages::subscribe(announced)?;
         if !resources.contains(&subscribe.name) {
             return Err(Box::new(refusal::invalid(format!(
                 "subscription {:?} is not among the agent's resources, so it would receive no \
@@ -134,7 +140,7 @@ async fn attach(
                 subscribe.name
             ))));
         }
-        names::subscribe(hub, subscribe).await?;
+        names::subscribe(context, subscribe).await?;
     }
     Ok((agent, name, resources))
 }
@@ -144,24 +150,24 @@ struct Reader {
     /// The agent's resources: requests share these names.
     resources: Vec<Resource>,
     caller: Caller,
-    listed: Listed,
+    registrations: SessionRegistrations,
 }
 
 impl Reader {
-    async fn read(&mut self, hub: &ServerContext, requests: &mut Streaming<BranchRequest>) {
+    async fn read(&mut self, context: &ServerContext, requests: &mut Streaming<BranchRequest>) {
         let mut buffer = Vec::new();
         let mut jobs = Vec::new();
         loop {
-            hub.intake.room().await;
+            context.queue.wait_for_capacity().await;
             let output = &self.session.output;
             let Incoming::Requests(mut chunk) =
-                read_chunk(hub, requests, output, std::mem::take(&mut buffer)).await
+                read_chunk(context, requests, output, std::mem::take(&mut buffer)).await
             else {
                 return;
             };
             for request in chunk.drain(..) {
                 let tag = request.tag;
-                match self.job(hub, request) {
+                match self.job(context, request) {
                     Ok(job) => jobs.extend(job),
                     Err(refusal) if tag == 0 => {
                         tracing::warn!(
@@ -174,7 +180,7 @@ impl Reader {
                     Err(refusal) => self.session.refuse(tag, *refusal),
                 }
             }
-            hub.intake.submit(jobs.drain(..));
+            context.queue.submit(jobs.drain(..));
             buffer = chunk;
         }
     }
@@ -192,7 +198,7 @@ impl Reader {
     /// What the driver has to do for a request; `None` if there is nothing.
     fn job(
         &mut self,
-        hub: &ServerContext,
+        context: &ServerContext,
         request: BranchRequest,
     ) -> Result<Option<Job>, Box<Refusal>> {
         let tag = request.tag;
@@ -202,7 +208,7 @@ impl Reader {
                 tag,
                 ask,
             };
-            Ok(Some(hub.job(command, ReplyTo::Branches(call))))
+            Ok(Some(context.job(command, ReplyTo::Branches(call))))
         };
         match request.body {
             Some(Body::Register(wire)) => {
@@ -220,7 +226,7 @@ impl Reader {
             Some(Body::Done(wire)) => {
                 let done = convert::done(wire)?;
                 self.caller
-                    .serves_branch(&hub.state, done.xid, done.branch)?;
+                    .serves_branch(&context.state, done.xid, done.branch)?;
                 let ask = BranchAsk::Note(done.xid);
                 job(Command::BranchDone(done), ask)
             }
@@ -238,7 +244,7 @@ impl Reader {
             Some(Body::Finished(wire)) => {
                 let (finish, in_progress) = convert::finished(wire)?;
                 self.caller
-                    .serves_branch(&hub.state, finish.xid, finish.branch)?;
+                    .serves_branch(&context.state, finish.xid, finish.branch)?;
                 if in_progress {
                     let agent = self.session.agent;
                     self.session
@@ -257,7 +263,7 @@ impl Reader {
             }
             Some(Body::Blocked(wire)) => {
                 let blocked = convert::blocked(wire)?;
-                if !hub.concerns_anyone(blocked) {
+                if !context.has_waiters(blocked) {
                     if tag != 0 {
                         self.session
                             .push(tag, branch_event::Body::Accepted(Empty {}));
@@ -294,7 +300,7 @@ impl Reader {
             Some(Body::AskName(wire)) => {
                 let name = self.resource(&wire.name)?;
                 let database = convert::database_id(&wire.database_id, &name)?;
-                names::is_free(hub, self.session.agent, name, database)?;
+                names::check_available(context, self.session.agent, name, database)?;
                 self.session
                     .push(tag, branch_event::Body::Accepted(Empty {}));
                 Ok(None)
@@ -308,14 +314,14 @@ impl Reader {
                 job(Command::PrepareMessage(half), BranchAsk::PrepareMessage)
             }
             Some(Body::MessagesSeen(seen)) => {
-                let expect = self.messages_seen(hub, tag, seen)?;
+                let expect = self.messages_seen(context, tag, seen)?;
                 Ok(expect.map(|command| Job::Command(command, ReplyTo::Nobody)))
             }
             Some(Body::UndoMissing(missing)) => {
                 self.undo_missing(tag, missing);
                 Ok(None)
             }
-            Some(Body::Announce(announce)) => self.listed.announce(announce).map(|()| None),
+            Some(Body::Announce(announce)) => self.registrations.announce(announce).map(|()| None),
             Some(Body::Open(_)) => Err(Box::new(refusal::invalid(
                 "the session is already open; open another stream to serve other resources",
             ))),
@@ -353,17 +359,17 @@ impl Reader {
     /// Returns the command that makes later leaders expect these reports, if it is still needed.
     fn messages_seen(
         &self,
-        hub: &ServerContext,
+        context: &ServerContext,
         tag: u64,
         seen: MessagesSeen,
     ) -> Result<Option<Command>, Box<Refusal>> {
         let database = self.resource(&seen.database)?;
-        let is_new = seen.needs_relay && !hub.state.read().relayed().contains(&database);
-        hub.outboxes.note(seen);
+        let is_new = seen.needs_relay && !context.state.read().relayed().contains(&database);
+        context.outboxes.note(seen);
         if tag != 0 {
-            let oldest_ms = hub
+            let oldest_ms = context
                 .outboxes
-                .oldest_anywhere_ms(&hub.state.read(), hub.clock.moment());
+                .oldest_anywhere_ms(&context.state.read(), context.clock.moment());
             self.session
                 .push(tag, branch_event::Body::Backlog(Backlog { oldest_ms }));
         }
@@ -384,7 +390,7 @@ impl Reader {
         let session = Arc::clone(&self.session);
         Ok(Job::Read(Box::new(move |state| match state {
             Ok(state) => session.push(tag, answer(state, &xids)),
-            Err(trouble) => session.refuse(tag, refusal::of_trouble(&trouble)),
+            Err(error) => session.refuse(tag, refusal::of_submit_error(&error)),
         })))
     }
 }

@@ -19,9 +19,9 @@ use crate::{
 };
 
 /// The `Cluster` service.
-pub(crate) struct ClusterDoor(pub(crate) Arc<ServerContext>);
+pub(crate) struct ClusterService(pub(crate) Arc<ServerContext>);
 
-impl ClusterDoor {
+impl ClusterService {
     fn member(&self) -> Result<&Member, Status> {
         let alone = || {
             Status::failed_precondition(
@@ -42,7 +42,7 @@ impl ClusterDoor {
             .hand_over(None)
             .await
             .map_err(Status::failed_precondition)?;
-        Err(refusal::status(&refusal::of_trouble(
+        Err(refusal::status(&refusal::of_submit_error(
             &SubmitError::NotLeader,
         )))
     }
@@ -76,19 +76,21 @@ fn on_wire(member: MemberStatus) -> ClusterMember {
 }
 
 /// The members as this daemon sees them.
-pub(super) fn members(hub: &ServerContext) -> ClusterMembers {
-    let member = hub.member.as_ref();
+pub(super) fn members(context: &ServerContext) -> ClusterMembers {
+    let member = context.member.as_ref();
     let all = member.into_iter().flat_map(Member::status);
     ClusterMembers {
         requests_sent: member.map_or(0, Member::requests_sent),
         needs_recovery: member.is_some_and(Member::needs_recovery),
-        seen_by: member.map_or(&*hub.config.name, Member::name).to_owned(),
+        seen_by: member
+            .map_or(&*context.config.name, Member::name)
+            .to_owned(),
         members: all.map(on_wire).collect(),
     }
 }
 
 #[tonic::async_trait]
-impl Cluster for ClusterDoor {
+impl Cluster for ClusterService {
     type BackupStream = BoxStream<'static, Result<BackupPiece, Status>>;
 
     async fn list_members(&self, _: Request<Empty>) -> Result<Response<ClusterMembers>, Status> {

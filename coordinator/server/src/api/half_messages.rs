@@ -64,7 +64,7 @@ impl HalfMessagesService {
         let Some(finish) = ending else { return Ok(()) };
         let about = (Some(finish.xid), None);
         self.0
-            .ask_for(Command::FinishBranch(finish), about, names::done)
+            .execute_with(Command::FinishBranch(finish), about, names::done)
             .await
     }
 
@@ -122,7 +122,7 @@ impl HalfMessages for HalfMessagesService {
         let command = Command::PrepareMessage(prepare.map_err(refused)?);
         let xid = self
             .0
-            .ask_for(command, (None, None), take)
+            .execute_with(command, (None, None), take)
             .await
             .map_err(refused)?;
         Ok(Response::new(HalfMessage {

@@ -26,9 +26,9 @@ use tonic_health::{ServingStatus, server::HealthReporter};
 use crate::{
     Error, access,
     api::{
-        branches::BranchesDoor, cluster::ClusterDoor, half_messages::HalfMessagesService,
-        locks::LocksDoor, operator::OperatorDoor, own_worker::OwnWorker, registry::RegistryDoor,
-        transactions::TransactionsDoor,
+        branches::BranchesService, cluster::ClusterService, half_messages::HalfMessagesService,
+        local_worker::LocalWorker, locks::LocksService, operator::OperatorService,
+        registry::RegistryService, transactions::TransactionsService,
     },
     cluster::route,
     context::ServerContext,
@@ -38,14 +38,14 @@ use crate::{
     wire::refusal,
 };
 
-type TransactionsService = TransactionsServer<TransactionsDoor>;
-type BranchesService = BranchesServer<BranchesDoor>;
-type OperatorService = OperatorServer<OperatorDoor>;
+type TransactionsGrpc = TransactionsServer<TransactionsService>;
+type BranchesGrpc = BranchesServer<BranchesService>;
+type OperatorGrpc = OperatorServer<OperatorService>;
 
 /// All routes, and what tells health checks how it goes.
 pub(crate) async fn routes(
-    hub: &Arc<ServerContext>,
-    worker: Arc<OwnWorker>,
+    context: &Arc<ServerContext>,
+    worker: Arc<LocalWorker>,
     console: impl FnOnce(Router) -> Router,
 ) -> Result<(Router, HealthReporter), Error> {
     let (health, health_service) = tonic_health::server::health_reporter();
@@ -57,52 +57,59 @@ pub(crate) async fn routes(
             tracing::error!(%error, "cannot read the compiled protobuf descriptors");
             Error::Ended { part: "reflection" }
         })?;
-    let transactions =
-        TransactionsServer::new(TransactionsDoor::new(Arc::clone(hub), Arc::clone(&worker)));
-    let locks = LocksDoor {
-        hub: Arc::clone(hub),
+    let transactions = TransactionsServer::new(TransactionsService::new(
+        Arc::clone(context),
+        Arc::clone(&worker),
+    ));
+    let locks = LocksService {
+        context: Arc::clone(context),
         worker,
     };
-    let branches = BranchesServer::new(BranchesDoor::new(Arc::clone(hub)));
-    let operator = OperatorServer::new(OperatorDoor::new(Arc::clone(hub)));
+    let branches = BranchesServer::new(BranchesService::new(Arc::clone(context)));
+    let operator = OperatorServer::new(OperatorService::new(Arc::clone(context)));
     let grpc = Routes::new(health_service)
         .add_service(reflection)
         .add_service(transactions.max_decoding_message_size(MESSAGE_BYTES))
         .add_service(branches.max_decoding_message_size(MESSAGE_BYTES))
         .add_service(operator.max_decoding_message_size(MESSAGE_BYTES))
-        .add_service(ClusterServer::new(ClusterDoor(Arc::clone(hub))))
-        .add_service(InsightServer::new(OperatorDoor::new(Arc::clone(hub))))
+        .add_service(ClusterServer::new(ClusterService(Arc::clone(context))))
+        .add_service(InsightServer::new(OperatorService::new(Arc::clone(
+            context,
+        ))))
         .add_service(HalfMessagesServer::new(HalfMessagesService(Arc::clone(
-            hub,
+            context,
         ))))
         .add_service(LocksServer::new(locks.clone()))
         .add_service(SequencesServer::new(locks))
-        .add_service(RegistryServer::new(RegistryDoor(Arc::clone(hub))))
+        .add_service(RegistryServer::new(RegistryService(Arc::clone(context))))
         .prepare()
         .into_axum_router();
     let pages = Router::new()
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
-        .route("/leaderz", get(leads))
+        .route("/leaderz", get(leader_probe))
         .route("/metrics", get(metrics))
-        .with_state(Arc::clone(hub));
+        .with_state(Arc::clone(context));
     set_serving(&health, false).await;
     let grpc = grpc
-        .route_layer(from_fn_with_state(route::Router::new(hub), route::route))
+        .route_layer(from_fn_with_state(
+            route::Router::new(context),
+            route::route,
+        ))
         .route_layer(from_fn(guard::only_grpc_or_json))
         .route_layer(from_fn(json::as_grpc));
     let mut all = pages
         .merge(grpc.reset_fallback())
         .fallback(guard::unknown_path)
-        .layer(from_fn_with_state(Arc::clone(hub), access::check));
-    if hub.config.has_console() {
+        .layer(from_fn_with_state(Arc::clone(context), access::check));
+    if context.config.has_console() {
         all = console(all.clone().with_state(())).merge(all);
     }
-    Ok((guard::guarded(all, hub.config.listen.ip()), health))
+    Ok((guard::guarded(all, context.config.listen.ip()), health))
 }
 
 /// An empty member may wait long for the others. It lives meanwhile, and says what it waits for.
-pub(crate) fn while_starting(member: &Member, listen: IpAddr) -> Router {
+pub(crate) fn startup_routes(member: &Member, listen: IpAddr) -> Router {
     let refuse = async |State(member): State<Member>, headers: HeaderMap| {
         let reason = member
             .waits_for()
@@ -123,9 +130,9 @@ pub(crate) fn while_starting(member: &Member, listen: IpAddr) -> Router {
 /// The services whose health is told, and by the empty name that of the whole.
 const SERVICES: [&str; 4] = [
     "",
-    TransactionsService::NAME,
-    BranchesService::NAME,
-    OperatorService::NAME,
+    TransactionsGrpc::NAME,
+    BranchesGrpc::NAME,
+    OperatorGrpc::NAME,
 ];
 
 /// Tells gRPC health checks whether requests are served.
@@ -141,37 +148,37 @@ pub(crate) async fn set_serving(health: &HealthReporter, serving: bool) {
 
 /// Ready means that the next member may be stopped. So a follower is ready too, once it is a voter
 /// and has caught up.
-async fn ready(State(hub): State<Arc<ServerContext>>) -> (StatusCode, String) {
-    let Some(member) = &hub.member else {
-        return leads(State(hub)).await;
+async fn ready(State(context): State<Arc<ServerContext>>) -> (StatusCode, String) {
+    let Some(member) = &context.member else {
+        return leader_probe(State(context)).await;
     };
     let is_current = member.behind().is_some_and(|behind| behind < READY_BEHIND);
-    let obstacle = match hub.office() {
+    let obstacle = match context.leader_epoch() {
         Some(_) => None,
         None if member.leader().is_none() => Some("it has no leader"),
         None => (!is_current).then_some("it is catching up"),
     };
     let Some(why) = member.lacks_vote().or(obstacle) else {
-        return probe(&hub, None);
+        return probe(&context, None);
     };
-    let majority = Majority::of(&super::cluster::members(&hub));
+    let majority = Majority::of(&super::cluster::members(&context));
     match majority.is_blocked() {
-        true => probe(&hub, Some(&format!("{why}. {}", majority.verdict()))),
-        false => probe(&hub, Some(why)),
+        true => probe(&context, Some(&format!("{why}. {}", majority.verdict()))),
+        false => probe(&context, Some(why)),
     }
 }
 
-async fn leads(State(hub): State<Arc<ServerContext>>) -> (StatusCode, String) {
-    let follows = hub.office().is_none();
+async fn leader_probe(State(context): State<Arc<ServerContext>>) -> (StatusCode, String) {
+    let follows = context.leader_epoch().is_none();
     probe(
-        &hub,
+        &context,
         follows.then_some("this coordinator is not the leader"),
     )
 }
 
-fn probe(hub: &ServerContext, obstacle: Option<&str>) -> (StatusCode, String) {
-    let is_stopping = hub.end_sessions.is_cancelled() || hub.intake.gate() != Gate::Open;
-    let failed = hub.log.failure().map(|_| "the log has failed");
+fn probe(context: &ServerContext, obstacle: Option<&str>) -> (StatusCode, String) {
+    let is_stopping = context.end_sessions.is_cancelled() || context.queue.gate() != Gate::Open;
+    let failed = context.log.failure().map(|_| "the log has failed");
     match failed
         .or(is_stopping.then_some("shutting down"))
         .or(obstacle)
@@ -182,11 +189,11 @@ fn probe(hub: &ServerContext, obstacle: Option<&str>) -> (StatusCode, String) {
 }
 
 async fn metrics(
-    State(hub): State<Arc<ServerContext>>,
+    State(context): State<Arc<ServerContext>>,
 ) -> ([(axum::http::HeaderName, &'static str); 1], String) {
     let content_type = "text/plain; version=0.0.4; charset=utf-8";
     (
         [(axum::http::header::CONTENT_TYPE, content_type)],
-        hub.render_metrics(),
+        context.render_metrics(),
     )
 }

@@ -11,9 +11,9 @@ use accede_proto::v1::{
 use tonic::{Request, Response, Status};
 
 use super::{
-    operator::{OperatorDoor, known},
+    operator::{OperatorService, known},
     refused,
-    situation::brief,
+    search::brief,
 };
 use crate::{
     access::{Caller, Right},
@@ -27,24 +27,24 @@ use crate::{
 type Answer<T> = Result<Response<T>, Status>;
 
 #[tonic::async_trait]
-impl Insight for OperatorDoor {
+impl Insight for OperatorService {
     async fn get_viewer(&self, request: Request<Empty>) -> Answer<Viewer> {
         let caller = Caller::of(&request);
         Ok(Response::new(Viewer {
             name: caller.name().to_owned(),
             may_operate: caller.may(Right::Operate),
-            coordinator: self.hub.config.name.clone(),
+            coordinator: self.context.config.name.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            stuck_transactions: self.hub.state.read().counts().stuck,
+            stuck_transactions: self.context.state.read().counts().stuck,
         }))
     }
 
     async fn get_settings(&self, _: Request<Empty>) -> Answer<EffectiveSettings> {
-        Ok(Response::new(self.hub.config.effective.clone()))
+        Ok(Response::new(self.context.config.effective.clone()))
     }
 
     async fn get_overview(&self, _: Request<Empty>) -> Answer<Overview> {
-        Ok(Response::new(self.hub.history.lock().overview()))
+        Ok(Response::new(self.context.history.lock().overview()))
     }
 
     async fn list_matches(&self, request: Request<Search>) -> Answer<Matches> {
@@ -53,22 +53,22 @@ impl Insight for OperatorDoor {
 
     async fn get_timeline(&self, request: Request<GetTransactionRequest>) -> Answer<Timeline> {
         let xid = convert::xid(request.into_inner().xid).map_err(refused)?;
-        let state = self.hub.state.read();
+        let state = self.context.state.read();
         Ok(Response::new(self.timeline(&state, known(&state, xid)?)))
     }
 
     async fn list_waits(&self, _: Request<Empty>) -> Answer<Waits> {
-        Ok(Response::new(self.waits(&self.hub.state.read())))
+        Ok(Response::new(self.waits(&self.context.state.read())))
     }
 
     async fn list_outboxes(&self, _: Request<Empty>) -> Answer<Outboxes> {
-        let mut outboxes = self.hub.outbox_reports();
+        let mut outboxes = self.context.outbox_reports();
         outboxes.retain(|seen| seen.oldest_ms > 0 || seen.silent_ms > millis(RELAY_SILENCE));
         Ok(Response::new(Outboxes { outboxes }))
     }
 }
 
-impl OperatorDoor {
+impl OperatorService {
     fn timeline(&self, state: &State, transaction: &Transaction) -> Timeline {
         let steps = transaction
             .saga()
@@ -83,7 +83,12 @@ impl OperatorDoor {
         let trace_id = transaction
             .trace()
             .map(|caller| format!("{:032x}", u128::from_be_bytes(caller.trace)));
-        let trace_url = self.hub.config.trace_url.as_ref().zip(trace_id.as_ref());
+        let trace_url = self
+            .context
+            .config
+            .trace_url
+            .as_ref()
+            .zip(trace_id.as_ref());
         // Otherwise the worker id may be another client's by now.
         let has_client = transaction.decision().is_none() && transaction.saga().is_none();
         let client = state
@@ -94,7 +99,7 @@ impl OperatorDoor {
             client: client.unwrap_or_default().to_owned(),
             decided: transaction.decided().map(After::ms),
             last: transaction
-                .after(transaction.ended_at().unwrap_or(self.hub.clock.at()))
+                .after(transaction.ended_at().unwrap_or(self.context.clock.at()))
                 .ms(),
             branches: transaction.branches().iter().map(times).collect(),
             steps: steps.collect(),
@@ -107,11 +112,11 @@ impl OperatorDoor {
     }
 
     fn waits(&self, state: &State) -> Waits {
-        let (now, counts) = (self.hub.clock.moment(), state.counts());
+        let (now, counts) = (self.context.clock.moment(), state.counts());
         let (mut all, mut named) = (state.rows_waited_for(), BTreeSet::new());
         // A request for many rows of one holder would fill the list alone.
         let mut pairs = BTreeSet::new();
-        let telling = all.by_ref().take(SCAN_CHUNK).filter(|row| {
+        let distinct = all.by_ref().take(SCAN_CHUNK).filter(|row| {
             let (holder, last) = (row.holders.first(), row.waiting.last());
             pairs.insert((
                 holder.map(|one| one.xid),
@@ -119,7 +124,7 @@ impl OperatorDoor {
                 row.waiting.len(),
             ))
         });
-        let rows = telling.take(CONTENDED_ROWS).map(|mut row| {
+        let rows = distinct.take(CONTENDED_ROWS).map(|mut row| {
             let more_waiting = row.waiting.len().saturating_sub(NAMED_PER_ROW) as u64;
             row.holders.truncate(NAMED_PER_ROW);
             row.waiting.truncate(NAMED_PER_ROW);

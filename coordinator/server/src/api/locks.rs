@@ -12,7 +12,7 @@ use accede_proto::v1::{
 };
 use tonic::{Request, Response, Status};
 
-use super::{own_worker::OwnWorker, refused};
+use super::{local_worker::LocalWorker, refused};
 use crate::{
     context::ServerContext,
     limits::AWAIT_TAKE_MS,
@@ -23,15 +23,15 @@ use crate::{
 type Answered<T> = Result<Response<T>, Status>;
 
 #[derive(Clone)]
-pub(crate) struct LocksDoor {
-    pub(crate) hub: Arc<ServerContext>,
-    pub(crate) worker: Arc<OwnWorker>,
+pub(crate) struct LocksService {
+    pub(crate) context: Arc<ServerContext>,
+    pub(crate) worker: Arc<LocalWorker>,
 }
 
 /// Ends a lock whose caller is refused, or goes away while it waits.
-struct Untaken<'a>(&'a ServerContext, Option<Xid>);
+struct RollbackGuard<'a>(&'a ServerContext, Option<Xid>);
 
-impl Drop for Untaken<'_> {
+impl Drop for RollbackGuard<'_> {
     fn drop(&mut self) {
         let give_up = |xid| {
             Command::RollBack(RollBack {
@@ -39,14 +39,14 @@ impl Drop for Untaken<'_> {
                 detail: "the lock was not acquired".to_owned(),
             })
         };
-        self.0.intake.submit(
+        self.0.queue.submit(
             self.1
                 .map(|xid| Job::Command(give_up(xid), ReplyTo::Nobody)),
         );
     }
 }
 
-impl LocksDoor {
+impl LocksService {
     async fn begin_under(
         &self,
         lock: Option<u64>,
@@ -63,7 +63,7 @@ impl LocksDoor {
     }
 
     async fn hold(&self, xid: Xid, command: Command) -> Answered<HeldLock> {
-        match self.hub.ask(command).await {
+        match self.context.execute(command).await {
             Ok(Reply::LockHeld { token }) => Ok(Response::new(HeldLock {
                 lock: xid.get(),
                 token,
@@ -74,7 +74,7 @@ impl LocksDoor {
 }
 
 #[tonic::async_trait]
-impl Locks for LocksDoor {
+impl Locks for LocksService {
     async fn take(&self, request: Request<TakeLockRequest>) -> Answered<HeldLock> {
         let TakeLockRequest {
             name,
@@ -93,7 +93,7 @@ impl Locks for LocksDoor {
         let xid = self
             .begin_under((under != 0).then_some(under), name, AWAIT_TAKE_MS)
             .await?;
-        let mut untaken = Untaken(&self.hub, Some(xid));
+        let mut guard = RollbackGuard(&self.context, Some(xid));
         let take = services::take_lock(
             TakeLock {
                 xid: xid.get(),
@@ -104,7 +104,7 @@ impl Locks for LocksDoor {
             term_ms,
         );
         let held = self.hold(xid, take.map_err(refused)?).await?;
-        untaken.1 = None;
+        guard.1 = None;
         Ok(held)
     }
 
@@ -117,13 +117,19 @@ impl Locks for LocksDoor {
         let xid = convert::xid(request.get_ref().lock).map_err(refused)?;
         // Whoever has the number of a lock has been told it after it was logged.
         let is_other = |known: &Transaction| known.token().is_none();
-        if self.hub.state.read().transaction(xid).is_some_and(is_other) {
+        if self
+            .context
+            .state
+            .read()
+            .transaction(xid)
+            .is_some_and(is_other)
+        {
             return Err(Status::invalid_argument(format!(
                 "{xid} is a transaction, not an acquired lock; release the lock that Take \
                  returned, or end the transaction with Commit or RollBack"
             )));
         }
-        let answer = match self.hub.ask(Command::Commit(Commit { xid })).await {
+        let answer = match self.context.execute(Command::Commit(Commit { xid })).await {
             // A lock that was released is forgotten at once.
             Ok(Reply::Decided(Decision::Commit, _) | Reply::Refused(Rejection::Forgotten)) => {
                 return Ok(Response::new(Empty {}));
@@ -146,15 +152,15 @@ impl Locks for LocksDoor {
 }
 
 #[tonic::async_trait]
-impl Sequences for LocksDoor {
+impl Sequences for LocksService {
     async fn take(&self, request: Request<TakeNumbers>) -> Answered<Numbers> {
         let command = services::take_numbers(request.into_inner()).map_err(refused)?;
         let take = |reply| match reply {
             Reply::Numbers { last } => Ok(Numbers { last }),
             other => Err(other),
         };
-        self.hub
-            .ask_for(command, (None, None), take)
+        self.context
+            .execute_with(command, (None, None), take)
             .await
             .map(Response::new)
             .map_err(refused)

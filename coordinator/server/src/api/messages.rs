@@ -12,22 +12,22 @@ use accede_proto::{
 };
 
 use super::{
-    operator::{OperatorDoor, limit},
-    scan::{Among, scan},
+    operator::{OperatorService, limit},
+    scan::{ScanFilter, scan},
 };
 use crate::wire::convert::{self, Checked, messages::delivery};
 
-impl OperatorDoor {
+impl OperatorService {
     /// The deliveries that are not over.
     pub(super) async fn messages(&self, wanted: &ListMessagesRequest) -> ListMessagesResponse {
         let mut found = ListMessagesResponse::default();
         scan(
-            &self.hub,
-            Among::Statuses(&[Status::Committing, Status::STUCK]),
+            &self.context,
+            ScanFilter::Statuses(&[Status::Committing, Status::STUCK]),
             Walk::Up(None),
             |state, transaction| {
                 for branch in transaction.branches() {
-                    if wanted.stuck && !self.needs_person(state, transaction, branch) {
+                    if wanted.stuck && !self.needs_operator(state, transaction, branch) {
                         continue;
                     }
                     let Some(message) = matching(wanted, branch) else {
@@ -51,14 +51,14 @@ impl OperatorDoor {
     }
 
     /// A question about a half message that nobody is there for needs one, too: to start the service.
-    fn needs_person(&self, state: &State, transaction: &Transaction, branch: &Branch) -> bool {
+    fn needs_operator(&self, state: &State, transaction: &Transaction, branch: &Branch) -> bool {
         let is_asked = transaction.name().starts_with(QUESTIONS) && branch.attempt().0 > 0;
         branch.status() == BranchStatus::Stuck
             || (is_asked && !self.is_served(state, branch.resource()))
     }
 
     fn is_served(&self, state: &State, subscription: &str) -> bool {
-        state.url_of(subscription).is_some() || self.hub.orders.of_resource(subscription).0 > 0
+        state.url_of(subscription).is_some() || self.context.orders.of_resource(subscription).0 > 0
     }
 
     fn waiting(&self, state: &State, transaction: &Transaction, branch: &Branch) -> WaitingMessage {
@@ -76,7 +76,7 @@ impl OperatorDoor {
             _ => For::Handler,
         };
         WaitingMessage {
-            age_ms: self.hub.clock.moment().age(transaction),
+            age_ms: self.context.clock.moment().age(transaction),
             subscription: name.to_string(),
             waits_for: waits_for.into(),
             problem: branch
@@ -96,15 +96,15 @@ impl OperatorDoor {
 
     /// Ends a delivery that is stuck.
     pub(super) async fn drop_delivery(&self, wire: DropMessageRequest) -> Checked<()> {
-        let drop = convert::messages::drop(&self.hub.state.read(), wire)?;
+        let drop = convert::messages::drop(&self.context.state.read(), wire)?;
         let xid = drop.xid;
         tracing::info!(%xid, by = drop.by, reason = drop.reason, "an operator requested to drop a message");
         let take = |reply| match reply {
             Reply::Repaired(_) => Ok(()),
             other => Err(other),
         };
-        self.hub
-            .ask_for(Command::DropMessage(drop), (Some(xid), None), take)
+        self.context
+            .execute_with(Command::DropMessage(drop), (Some(xid), None), take)
             .await
     }
 }

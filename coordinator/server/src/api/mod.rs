@@ -7,15 +7,15 @@ pub(crate) mod cluster;
 mod half_messages;
 pub(crate) mod http;
 mod insight;
+pub(crate) mod local_worker;
 pub(crate) mod locks;
 mod messages;
 pub(crate) mod names;
 pub(crate) mod operator;
-pub(crate) mod own_worker;
 pub(crate) mod registry;
 mod resources;
 mod scan;
-mod situation;
+mod search;
 mod subscriptions;
 pub(crate) mod transactions;
 mod transactions_session;
@@ -48,14 +48,14 @@ pub(crate) fn refused(refusal: Box<Refusal>) -> Status {
 /// Reads an open session until it ends, leadership is lost, or the client's entry in the clients file
 /// changes. The client then reconnects, and is redirected or authorized again.
 async fn while_valid<E>(
-    hub: &ServerContext,
+    context: &ServerContext,
     caller: &Caller,
     output: &Output<E>,
     read: impl Future<Output = ()>,
 ) {
     let why = tokio::select! {
         biased;
-        () = hub.office_ended() => "this coordinator is no longer the leader",
+        () = context.leadership_ended() => "this coordinator is no longer the leader",
         () = caller.revoked() => "this client's permissions have changed",
         () = read => return,
     };
@@ -72,7 +72,7 @@ enum Incoming<T> {
 
 /// Reads what has arrived, up to a chunk.
 async fn read_chunk<T, E>(
-    hub: &ServerContext,
+    context: &ServerContext,
     requests: &mut Streaming<T>,
     output: &Output<E>,
     into: Vec<T>,
@@ -84,16 +84,16 @@ async fn read_chunk<T, E>(
     tokio::select! {
         biased;
         () = output.closed().cancelled() => Incoming::End,
-        () = hub.end_sessions.cancelled() => Incoming::End,
+        () = context.end_sessions.cancelled() => Incoming::End,
         found = chunk => found,
     }
 }
 
 /// The opening frame, if it comes in time.
-async fn first<T>(hub: &ServerContext, requests: &mut Streaming<T>) -> Result<T, Status> {
+async fn first<T>(context: &ServerContext, requests: &mut Streaming<T>) -> Result<T, Status> {
     let in_time = tokio::time::timeout(OPENING, requests.message());
     let read = tokio::select! {
-        () = hub.end_sessions.cancelled() => {
+        () = context.end_sessions.cancelled() => {
             return Err(Status::unavailable("the coordinator is shutting down"));
         }
         read = in_time => read,

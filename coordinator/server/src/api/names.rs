@@ -31,65 +31,69 @@ use crate::{
 type Binding = (Resource, Option<DatabaseId>);
 
 /// Makes a name known as what an agent shows. Whoever calls holds [`ServerContext::names`].
-pub(crate) async fn know(
-    hub: &ServerContext,
+pub(crate) async fn bind(
+    context: &ServerContext,
     agent: (ProcessId, &str),
     name: &Resource,
-    shown: Option<DatabaseId>,
+    announced: Option<DatabaseId>,
 ) -> Checked<()> {
-    let shown = (Arc::clone(name), shown);
+    let announced = (Arc::clone(name), announced);
     // What stands needs no entry.
-    let Some(in_the_way) = in_the_way(&hub.state.read(), &shown) else {
+    let Some(conflicts) = conflicts(&context.state.read(), &announced) else {
         return Ok(());
     };
-    for known in in_the_way {
-        may_go_over(hub, agent.0, &known, &shown)?;
-        hand_over(hub, agent.1, &known, &shown).await?;
+    for known in conflicts {
+        check_reassignable(context, agent.0, &known, &announced)?;
+        release(context, agent.1, &known, &announced).await?;
     }
-    let (resource, database) = shown;
+    let (resource, database) = announced;
     let command = match database {
         Some(database) => Command::BindResource(BindResource { resource, database }),
         None => Command::NameAction(NameAction { action: resource }),
     };
-    hub.ask_for(command, (None, Some(name)), done).await
+    context
+        .execute_with(command, (None, Some(name)), done)
+        .await
 }
 
 /// Whether an agent could have a name now. Changes nothing.
-pub(crate) fn is_free(
-    hub: &ServerContext,
+pub(crate) fn check_available(
+    context: &ServerContext,
     agent: ProcessId,
     name: Resource,
-    shown: Option<DatabaseId>,
+    announced: Option<DatabaseId>,
 ) -> Checked<()> {
-    let shown = (name, shown);
-    let in_the_way = in_the_way(&hub.state.read(), &shown);
-    let mut in_the_way = in_the_way.into_iter().flatten();
-    in_the_way.try_for_each(|known| may_go_over(hub, agent, &known, &shown))
+    let announced = (name, announced);
+    let conflicts = conflicts(&context.state.read(), &announced);
+    let mut conflicts = conflicts.into_iter().flatten();
+    conflicts.try_for_each(|known| check_reassignable(context, agent, &known, &announced))
 }
 
 /// Frees a name because an operator says so, and tells what it stood for.
 pub(crate) async fn forget(
-    hub: &ServerContext,
+    context: &ServerContext,
     forget: ForgetResource,
 ) -> Checked<Option<DatabaseId>> {
-    leads(hub)?;
-    let _names = hub.names.lock().await;
+    require_leader(context)?;
+    let _names = context.names.lock().await;
     let name = Arc::clone(&forget.resource);
-    let Some((_, stood_for)) = stands_for(&hub.state.read(), &name) else {
+    let Some((_, former_database)) = binding_of(&context.state.read(), &name) else {
         return Err(Box::new(refusal::new(
             Code::ResourceUnknown,
             format!("there is no resource named {name:?}; `accede resource list` shows all names"),
         )));
     };
-    is_unserved(hub, &name)?;
+    check_unserved(context, &name)?;
     let command = Command::ForgetResource(forget);
-    hub.ask_for(command, (None, Some(&name)), done).await?;
-    Ok(stood_for)
+    context
+        .execute_with(command, (None, Some(&name)), done)
+        .await?;
+    Ok(former_database)
 }
 
 /// Refuses as long as an agent serves a name that an operator wants gone.
-pub(crate) fn is_unserved(hub: &ServerContext, name: &Resource) -> Checked<()> {
-    match hub.orders.service(name, None) {
+pub(crate) fn check_unserved(context: &ServerContext, name: &Resource) -> Checked<()> {
+    match context.orders.service(name, None) {
         Service::Idle(_) => Ok(()),
         Service::By(agents) => Err(Box::new(refusal::new(
             Code::ResourceMismatch,
@@ -103,13 +107,15 @@ pub(crate) fn is_unserved(hub: &ServerContext, name: &Resource) -> Checked<()> {
 
 /// Makes a subscription of an agent that shows it, unless it is there. Whoever calls holds
 /// [`ServerContext::names`].
-pub(crate) async fn subscribe(hub: &ServerContext, subscribe: Subscribe) -> Checked<()> {
-    if convert::messages::is_known(&hub.state.read(), &subscribe) {
+pub(crate) async fn subscribe(context: &ServerContext, subscribe: Subscribe) -> Checked<()> {
+    if convert::messages::is_known(&context.state.read(), &subscribe) {
         return Ok(());
     }
     let name = Arc::clone(&subscribe.name);
     let command = Command::Subscribe(subscribe);
-    let made = hub.ask_for(command, (None, Some(&name)), done).await;
+    let made = context
+        .execute_with(command, (None, Some(&name)), done)
+        .await;
     made.map_err(|refusal| {
         Box::new(Refusal {
             resource: (*name).to_owned(),
@@ -119,9 +125,9 @@ pub(crate) async fn subscribe(hub: &ServerContext, subscribe: Subscribe) -> Chec
 }
 
 /// Only a leader knows who serves what.
-pub(crate) fn leads(hub: &ServerContext) -> Checked<()> {
-    let office = hub.office().map(drop);
-    office.ok_or_else(|| Box::new(refusal::of_trouble(&SubmitError::NotLeader)))
+pub(crate) fn require_leader(context: &ServerContext) -> Checked<()> {
+    let leadership = context.leader_epoch().map(drop);
+    leadership.ok_or_else(|| Box::new(refusal::of_submit_error(&SubmitError::NotLeader)))
 }
 
 pub(crate) fn done(reply: Reply) -> Result<(), Reply> {
@@ -131,7 +137,7 @@ pub(crate) fn done(reply: Reply) -> Result<(), Reply> {
     }
 }
 
-fn stands_for(state: &State, name: &Resource) -> Option<Binding> {
+fn binding_of(state: &State, name: &Resource) -> Option<Binding> {
     let mut databases = state.resources();
     let database = databases.find(|(known, _)| *known == name);
     let action = || state.is_action(name).then(|| (Arc::clone(name), None));
@@ -142,10 +148,10 @@ fn stands_for(state: &State, name: &Resource) -> Option<Binding> {
 
 /// What has to go before a name stands for what is shown; `None` if it does already. Two names of
 /// one database would split its row locks.
-fn in_the_way(state: &State, shown: &Binding) -> Option<Vec<Binding>> {
-    let (name, database) = shown;
-    let known = stands_for(state, name);
-    if known.as_ref() == Some(shown) {
+fn conflicts(state: &State, announced: &Binding) -> Option<Vec<Binding>> {
+    let (name, database) = announced;
+    let known = binding_of(state, name);
+    if known.as_ref() == Some(announced) {
         return None;
     }
     let same = |(other, id): &(&Resource, &DatabaseId)| *other != name && Some(**id) == *database;
@@ -155,20 +161,20 @@ fn in_the_way(state: &State, shown: &Binding) -> Option<Vec<Binding>> {
 }
 
 /// Whether nothing can come any more of what is in the way of `shown`.
-fn may_go_over(
-    hub: &ServerContext,
+fn check_reassignable(
+    context: &ServerContext,
     agent: ProcessId,
     known: &Binding,
-    shown: &Binding,
+    announced: &Binding,
 ) -> Checked<()> {
-    leads(hub)?;
+    require_leader(context)?;
     let (name, _) = known;
-    let refuse = |why: &str| Box::new(mismatch(known, shown, why));
-    let kind = match shown {
+    let refuse = |why: &str| Box::new(mismatch(known, announced, why));
+    let kind = match announced {
         (_, Some(_)) => "database",
         (_, None) => "action",
     };
-    match hub.orders.service(name, Some(agent)) {
+    match context.orders.service(name, Some(agent)) {
         Service::By(agents) => {
             return Err(refuse(&format!(
                 "{} serves it; give the {kind} another name, the same in all services, or \
@@ -177,7 +183,7 @@ fn may_go_over(
             )));
         }
         // A database is never recreated as an action: that is a mistake, or needs an operator's decision.
-        Service::Idle(_) if known.1.is_some() != shown.1.is_some() => {
+        Service::Idle(_) if known.1.is_some() != announced.1.is_some() => {
             return Err(refuse(&format!(
                 "a name never changes its kind automatically; give the {kind} another name, \
                  the same in all services, or free this one: `accede resource forget {name}`"
@@ -196,7 +202,7 @@ fn may_go_over(
         Service::Idle(_) => {}
     }
     // Looked at before it is logged: an entry that would be refused is spared.
-    let needs = hub.state.read().needs(name);
+    let needs = context.state.read().needs(name);
     match needs {
         None => Ok(()),
         Some(xid) => Err(refuse(&format!(
@@ -208,30 +214,36 @@ fn may_go_over(
 }
 
 /// Frees a name for what an agent shows.
-async fn hand_over(
-    hub: &ServerContext,
+async fn release(
+    context: &ServerContext,
     agent: &str,
     known: &Binding,
-    shown: &Binding,
+    announced: &Binding,
 ) -> Checked<()> {
     let (name, _) = known;
     tracing::info!(
         %name,
         agent,
-        from = what(known),
-        to = what(shown),
+        from = describe(known),
+        to = describe(announced),
         "freeing a resource name because an agent needs it or its database"
     );
     let forget = ForgetResource {
         resource: Arc::clone(name),
         by: "accede".to_owned(),
-        reason: format!("agent {agent} announces {} as {:?}", what(shown), shown.0),
+        reason: format!(
+            "agent {agent} announces {} as {:?}",
+            describe(announced),
+            announced.0
+        ),
     };
     let command = Command::ForgetResource(forget);
-    hub.ask_for(command, (None, Some(name)), done).await
+    context
+        .execute_with(command, (None, Some(name)), done)
+        .await
 }
 
-fn what((_, database): &Binding) -> String {
+fn describe((_, database): &Binding) -> String {
     match database {
         Some(id) => format!("database {}", Uuid::from_bytes(*id)),
         None => "an action".to_owned(),
@@ -239,20 +251,20 @@ fn what((_, database): &Binding) -> String {
 }
 
 /// Says what the agent shows, what is in its way, and why that stays there.
-fn mismatch(known: &Binding, shown: &Binding, why: &str) -> Refusal {
-    let (name, _) = shown;
-    let held = match (known, shown) {
+fn mismatch(known: &Binding, announced: &Binding, why: &str) -> Refusal {
+    let (name, _) = announced;
+    let held = match (known, announced) {
         ((other, _), _) if other != name => format!("that database has the name {other:?}"),
         ((_, None), _) => format!("{name:?} is the name of an action"),
         ((_, Some(_)), (_, None)) => format!("{name:?} is the name of a database"),
-        ((_, Some(_)), (_, Some(_))) => format!("the name {name:?} belongs to {}", what(known)),
+        ((_, Some(_)), (_, Some(_))) => format!("the name {name:?} belongs to {}", describe(known)),
     };
-    let shown = what(shown);
+    let announced = describe(announced);
     Refusal {
         resource: (**name).to_owned(),
         ..refusal::new(
             Code::ResourceMismatch,
-            format!("the agent announces {shown} as resource {name:?}: {held}, and {why}"),
+            format!("the agent announces {announced} as resource {name:?}: {held}, and {why}"),
         )
     }
 }

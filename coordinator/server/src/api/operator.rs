@@ -21,33 +21,33 @@ use tonic::{Request, Response, Status};
 
 use super::{
     refused,
-    scan::{Among, scan, statuses},
+    scan::{ScanFilter, scan, statuses},
 };
 use crate::{
     clock::{self, Moment, millis},
     cluster::route,
     context::ServerContext,
-    dispatch::orders::Whereabouts,
+    dispatch::orders::OrderLocation,
     limits::{LIST_DEFAULT, LIST_MOST},
     telemetry::metrics::{STATUSES, by_status},
     wire::{convert, refusal, row_locks},
 };
 
 /// The `Operator` service.
-pub(crate) struct OperatorDoor {
-    pub(super) hub: Arc<ServerContext>,
+pub(crate) struct OperatorService {
+    pub(super) context: Arc<ServerContext>,
 }
 
-impl OperatorDoor {
-    pub(crate) fn new(hub: Arc<ServerContext>) -> Self {
-        Self { hub }
+impl OperatorService {
+    pub(crate) fn new(context: Arc<ServerContext>) -> Self {
+        Self { context }
     }
 
     fn status(&self) -> CoordinatorStatus {
-        let hub = &self.hub;
-        let log = hub.log.stats();
+        let context = &self.context;
+        let log = context.log.stats();
         let (counts, resources, epoch) = {
-            let state = hub.state.read();
+            let state = context.state.read();
             let databases = state
                 .resources()
                 .map(|(name, database)| (name.clone(), Some(*database)));
@@ -62,11 +62,11 @@ impl OperatorDoor {
             .collect();
         CoordinatorStatus {
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            cluster_id: hub.cluster.clone(),
-            data_dir: hub.config.data_dir.display().to_string(),
-            leader: hub.office().is_some(),
+            cluster_id: context.cluster.clone(),
+            data_dir: context.config.data_dir.display().to_string(),
+            leader: context.leader_epoch().is_some(),
             epoch: epoch.0,
-            uptime_ms: millis(clock::now() - hub.started),
+            uptime_ms: millis(clock::now() - context.started),
             log_index: log.durable_index,
             applied_index: log.applied_index,
             snapshot_index: log.snapshot_index,
@@ -80,14 +80,14 @@ impl OperatorDoor {
                 .into_iter()
                 .map(|(name, database)| self.resource(&name, database))
                 .collect(),
-            log_bytes: log.segments * hub.config.segment_bytes + log.snapshot_bytes,
+            log_bytes: log.segments * context.config.segment_bytes + log.snapshot_bytes,
             payload_bytes: counts.payload_bytes,
-            warnings: crate::cluster::warnings(hub),
+            warnings: crate::cluster::warnings(context),
         }
     }
 
     fn agents(&self) -> Vec<AttachedAgent> {
-        let agents = self.hub.orders.agents().into_iter();
+        let agents = self.context.orders.agents().into_iter();
         agents
             .map(|agent| AttachedAgent {
                 name: agent.name,
@@ -104,7 +104,7 @@ impl OperatorDoor {
     }
 
     fn resource(&self, name: &str, database: Option<core::DatabaseId>) -> ResourceStatus {
-        let (agents, waiting) = self.hub.orders.of_resource(name);
+        let (agents, waiting) = self.context.orders.of_resource(name);
         ResourceStatus {
             name: name.to_owned(),
             database_id: database.map_or_else(Bytes::new, |id| Bytes::copy_from_slice(&id)),
@@ -115,11 +115,11 @@ impl OperatorDoor {
 
     async fn list(&self, wanted: &ListTransactionsRequest) -> ListTransactionsResponse {
         let limit = limit(wanted.limit);
-        let now = self.hub.clock.moment();
+        let now = self.context.clock.moment();
         let mut found = ListTransactionsResponse::default();
         scan(
-            &self.hub,
-            Among::Statuses(&statuses(&wanted.statuses)),
+            &self.context,
+            ScanFilter::Statuses(&statuses(&wanted.statuses)),
             Walk::Up(Xid::new(wanted.after)),
             |_, transaction| {
                 if now.age(transaction) < wanted.older_than_ms {
@@ -143,11 +143,11 @@ impl OperatorDoor {
         only: Option<Xid>,
     ) -> ListRowLocksResponse {
         let limit = limit(wanted.limit);
-        let now = self.hub.clock.at();
+        let now = self.context.clock.at();
         let mut found = ListRowLocksResponse::default();
         scan(
-            &self.hub,
-            Among::OPEN,
+            &self.context,
+            ScanFilter::OPEN,
             Walk::Up(None),
             |state, transaction| {
                 for row in state.row_locks_of(transaction.xid()) {
@@ -169,7 +169,7 @@ impl OperatorDoor {
 
     pub(super) fn detail(&self, state: &State, transaction: &Transaction) -> TransactionDetail {
         let xid = transaction.xid();
-        let moment = self.hub.clock.moment();
+        let moment = self.context.clock.moment();
         let now = moment.at;
         let waiting = state.waiting(xid).into_iter();
         TransactionDetail {
@@ -215,16 +215,16 @@ impl OperatorDoor {
 
     /// Who has the order of a branch, and whether it waits because nobody is there.
     pub(super) fn agent_of(&self, xid: Xid, branch: &core::Branch) -> (String, bool) {
-        match self.hub.orders.whereabouts(xid, branch.id()) {
-            Whereabouts::Sent(agent) => (agent, false),
-            Whereabouts::Waits => {
+        match self.context.orders.location(xid, branch.id()) {
+            OrderLocation::Sent(agent) => (agent, false),
+            OrderLocation::Waits => {
                 // Agents of a subscription may have enough messages for now.
                 let has_agent = branch.mode() == core::Mode::Message
-                    && self.hub.orders.of_resource(branch.resource()).0 > 0;
+                    && self.context.orders.of_resource(branch.resource()).0 > 0;
                 (String::new(), !has_agent)
             }
-            Whereabouts::None => {
-                let called = self.hub.callbacks.whereabouts(xid, branch.id());
+            OrderLocation::None => {
+                let called = self.context.callbacks.location(xid, branch.id());
                 (called.unwrap_or_default(), false)
             }
         }
@@ -236,8 +236,8 @@ impl OperatorDoor {
         let (agent, waits) = self.agent_of(xid, branch);
         // Such a branch depends on its agent before it has an order. Only the leader knows the agents.
         let is_abandoned = branch.status() == core::BranchStatus::KeptOpen
-            && self.hub.office().is_some()
-            && self.hub.orders.of_resource(branch.resource()).0 == 0;
+            && self.context.leader_epoch().is_some()
+            && self.context.orders.of_resource(branch.resource()).0 == 0;
         BranchDetail {
             branch: branch.id().0,
             resource: shown(branch.resource()).to_owned(),
@@ -335,7 +335,7 @@ pub(super) fn summary(transaction: &Transaction, now: Moment) -> TransactionSumm
 }
 
 #[tonic::async_trait]
-impl Operator for OperatorDoor {
+impl Operator for OperatorService {
     async fn get_status(
         &self,
         _: Request<GetStatusRequest>,
@@ -357,11 +357,11 @@ impl Operator for OperatorDoor {
         let is_local = route::is_local(&request);
         let xid = convert::xid(request.into_inner().xid).map_err(refused)?;
         // Everything that was asked before is in the answer.
-        self.hub
+        self.context
             .read_as_asked(is_local, |_| ())
             .await
-            .map_err(|trouble| refusal::status(&refusal::of_trouble(&trouble)))?;
-        let state = self.hub.state.read();
+            .map_err(|error| refusal::status(&refusal::of_submit_error(&error)))?;
+        let state = self.context.state.read();
         Ok(Response::new(self.detail(&state, known(&state, xid)?)))
     }
 
@@ -460,8 +460,8 @@ impl Operator for OperatorDoor {
             other => Err(other),
         };
         let repaired = self
-            .hub
-            .ask_for(core::Command::Repair(repair), (Some(xid), None), take)
+            .context
+            .execute_with(core::Command::Repair(repair), (Some(xid), None), take)
             .await
             .map_err(refused)?;
         Ok(Response::new(RepairResponse {

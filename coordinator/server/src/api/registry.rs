@@ -24,17 +24,17 @@ use crate::{
 };
 
 /// What one session has announced and watches. Its endpoints go when this is dropped.
-pub(super) struct Listed {
+pub(super) struct SessionRegistrations {
     registry: Arc<Registry>,
     caller: Caller,
     announced: BTreeSet<(String, String)>,
     watched: BTreeSet<String>,
 }
 
-impl Listed {
-    pub(super) fn new(hub: &ServerContext, caller: Caller) -> Self {
+impl SessionRegistrations {
+    pub(super) fn new(context: &ServerContext, caller: Caller) -> Self {
         Self {
-            registry: Arc::clone(&hub.registry),
+            registry: Arc::clone(&context.registry),
             caller,
             announced: BTreeSet::new(),
             watched: BTreeSet::new(),
@@ -58,28 +58,28 @@ impl Listed {
 
     pub(super) fn watch(
         &mut self,
-        hub: &ServerContext,
+        context: &ServerContext,
         session: &Arc<TransactionSession>,
         service: String,
     ) -> Checked<()> {
         let service = self.has_room_for(service)?;
-        let office = hub.office_changes().borrow().clone();
-        if let Some(office) = office.filter(|_| self.watched.insert(service.clone())) {
+        let leadership = context.leadership_changes().borrow().clone();
+        if let Some(leadership) = leadership.filter(|_| self.watched.insert(service.clone())) {
             let (registry, session, ending) = (
                 Arc::clone(&self.registry),
                 Arc::clone(session),
-                hub.end_sessions.clone(),
+                context.end_sessions.clone(),
             );
             tokio::spawn(async move {
                 tokio::select! {
                     // When all sessions end, their endpoints go, which no watcher must hear.
                     biased;
                     () = ending.cancelled() => {}
-                    () = office.ended.cancelled() => {}
+                    () = leadership.ended.cancelled() => {}
                     () = session.output.closed().cancelled() => {}
-                    () = tell_changes(&registry, &service, &session, &office) => {}
+                    () = push_changes(&registry, &service, &session, &leadership) => {}
                 }
-                registry.tidy(&service);
+                registry.remove_if_unused(&service);
             });
         }
         Ok(())
@@ -96,7 +96,7 @@ impl Listed {
     }
 }
 
-impl Drop for Listed {
+impl Drop for SessionRegistrations {
     fn drop(&mut self) {
         for (service, endpoint) in &self.announced {
             self.registry.remove(service, endpoint);
@@ -104,52 +104,56 @@ impl Drop for Listed {
     }
 }
 
-async fn tell_changes(
+async fn push_changes(
     registry: &Registry,
     service: &str,
     session: &TransactionSession,
-    office: &LeaderEpoch,
+    leadership: &LeaderEpoch,
 ) {
     let mut announced = registry.watch(service);
     loop {
         let list = endpoints(
             service.to_owned(),
             &announced.borrow_and_update(),
-            Some(office),
+            Some(leadership),
         );
         let is_complete = list.complete;
         session.push(0, Body::Endpoints(list));
         tokio::select! {
             _ = announced.changed() => {}
-            () = sleep_until(complete_at(office)), if !is_complete => {}
+            () = sleep_until(complete_at(leadership)), if !is_complete => {}
         }
     }
 }
 
 /// By then all who are alive have found the leader.
-fn complete_at(office: &LeaderEpoch) -> Instant {
-    office.began + Duration::from_millis(GRACE_MS)
+fn complete_at(leadership: &LeaderEpoch) -> Instant {
+    leadership.began + Duration::from_millis(GRACE_MS)
 }
 
-fn endpoints(service: String, announced: &Announced, office: Option<&LeaderEpoch>) -> Endpoints {
+fn endpoints(
+    service: String,
+    announced: &Announced,
+    leadership: Option<&LeaderEpoch>,
+) -> Endpoints {
     Endpoints {
         service,
         endpoints: announced.keys().cloned().collect(),
-        complete: office.is_some_and(|office| clock::now() >= complete_at(office)),
+        complete: leadership.is_some_and(|leadership| clock::now() >= complete_at(leadership)),
     }
 }
 
-pub(crate) struct RegistryDoor(pub(crate) Arc<ServerContext>);
+pub(crate) struct RegistryService(pub(crate) Arc<ServerContext>);
 
 #[tonic::async_trait]
-impl registry_server::Registry for RegistryDoor {
+impl registry_server::Registry for RegistryService {
     async fn list_services(
         &self,
         request: Request<ListServicesRequest>,
     ) -> Result<Response<ListServicesResponse>, Status> {
-        let (wanted, office) = (
+        let (wanted, leadership) = (
             request.into_inner().service,
-            self.0.office_changes().borrow().clone(),
+            self.0.leadership_changes().borrow().clone(),
         );
         let all = self
             .0
@@ -158,7 +162,7 @@ impl registry_server::Registry for RegistryDoor {
             .into_iter()
             .filter(|(name, _)| wanted.is_empty() || *name == wanted);
         let services = all
-            .map(|(name, announced)| endpoints(name, &announced, office.as_ref()))
+            .map(|(name, announced)| endpoints(name, &announced, leadership.as_ref()))
             .collect();
         Ok(Response::new(ListServicesResponse { services }))
     }

@@ -9,46 +9,51 @@ use accede_proto::v1::{
 use bytes::Bytes;
 
 use super::{
-    operator::OperatorDoor,
-    scan::{Among, scan},
+    operator::OperatorService,
+    scan::{ScanFilter, scan},
 };
 use crate::{
     api::names,
-    dispatch::orders::{Service, Whereabouts},
+    dispatch::orders::{OrderLocation, Service},
     wire::{
         convert::{self, Checked},
         refusal,
     },
 };
 
-impl OperatorDoor {
+impl OperatorService {
     /// All names with what is open there.
     pub(super) async fn resources(&self) -> ListResourcesResponse {
         let names: Vec<(Resource, Option<DatabaseId>)> = {
-            let state = self.hub.state.read();
+            let state = self.context.state.read();
             let databases = state.resources();
             let databases = databases.map(|(name, id)| (Arc::clone(name), Some(*id)));
             let actions = state.actions().map(|name| (Arc::clone(name), None));
             databases.chain(actions).collect()
         };
         let mut open: HashMap<Resource, (u64, u64)> = HashMap::new();
-        scan(&self.hub, Among::OPEN, Walk::Up(None), |_, transaction| {
-            let mut places: Vec<&Resource> = transaction.open_places().collect();
-            places.sort_unstable();
-            for same in places.chunk_by(|a, b| a == b) {
-                let (transactions, branches) = open.entry(Arc::clone(same[0])).or_default();
-                *transactions += 1;
-                *branches += same.len() as u64;
-            }
-            ControlFlow::Continue(())
-        })
+        scan(
+            &self.context,
+            ScanFilter::OPEN,
+            Walk::Up(None),
+            |_, transaction| {
+                let mut places: Vec<&Resource> = transaction.open_places().collect();
+                places.sort_unstable();
+                for same in places.chunk_by(|a, b| a == b) {
+                    let (transactions, branches) = open.entry(Arc::clone(same[0])).or_default();
+                    *transactions += 1;
+                    *branches += same.len() as u64;
+                }
+                ControlFlow::Continue(())
+            },
+        )
         .await;
         let resources = names.into_iter().map(|(name, database)| {
-            let (_, waiting) = self.hub.orders.of_resource(&name);
+            let (_, waiting) = self.context.orders.of_resource(&name);
             let (open_transactions, open_branches) = open.remove(&name).unwrap_or_default();
             ResourceUse {
                 database_id: id_on_wire(database),
-                agents: match self.hub.orders.service(&name, None) {
+                agents: match self.context.orders.service(&name, None) {
                     Service::By(agents) => agents,
                     Service::Idle(_) => Vec::new(),
                 },
@@ -75,7 +80,7 @@ impl OperatorDoor {
             reason = %forget.reason,
             "an operator requested to free a resource name"
         );
-        let database_id = names::forget(&self.hub, forget).await.map(id_on_wire)?;
+        let database_id = names::forget(&self.context, forget).await.map(id_on_wire)?;
         Ok(ForgetResourceResponse { database_id })
     }
 
@@ -84,15 +89,15 @@ impl OperatorDoor {
         let Some(id) = repair.branch.filter(|_| repair.verb == RepairVerb::Skip) else {
             return Ok(());
         };
-        let state = self.hub.state.read();
+        let state = self.context.state.read();
         let branches = state.transaction(repair.xid).into_iter();
         let mut branches = branches.flat_map(|transaction| transaction.branches());
         let is_stuck = |branch: &accede_core::Branch| branch.status() == BranchStatus::Stuck;
         if branches.find(|b| b.id() == id).is_some_and(is_stuck) {
             return Ok(());
         }
-        match self.hub.orders.whereabouts(repair.xid, id) {
-            Whereabouts::Sent(agent) => Err(Box::new(refusal::new(
+        match self.context.orders.location(repair.xid, id) {
+            OrderLocation::Sent(agent) => Err(Box::new(refusal::new(
                 accede_proto::v1::refusal::Code::BranchState,
                 format!(
                     "agent {agent} is finishing branch {}; only a branch that is stuck, or \
@@ -100,7 +105,7 @@ impl OperatorDoor {
                     id.0
                 ),
             ))),
-            Whereabouts::Waits | Whereabouts::None => Ok(()),
+            OrderLocation::Waits | OrderLocation::None => Ok(()),
         }
     }
 }

@@ -8,12 +8,12 @@ use crate::{context::ServerContext, limits::SCAN_CHUNK, wire::convert};
 
 /// Which transactions are looked at. The others cost nothing.
 #[derive(Clone, Copy)]
-pub(super) enum Among<'a> {
+pub(super) enum ScanFilter<'a> {
     Statuses(&'a [Status]),
     WaitingForRows,
 }
 
-impl Among<'_> {
+impl ScanFilter<'_> {
     pub(super) const STUCK: Self = Self::Statuses(&[Status::STUCK]);
     pub(super) const OPEN: Self = Self::Statuses(&[
         Status::Active,
@@ -34,21 +34,23 @@ pub(super) fn statuses(wire: &[i32]) -> Vec<Status> {
 
 /// Shows transactions until `see` breaks off.
 pub(super) async fn scan(
-    hub: &ServerContext,
-    among: Among<'_>,
+    context: &ServerContext,
+    scan_filter: ScanFilter<'_>,
     mut walk: Walk,
-    mut see: impl FnMut(&State, &Transaction) -> ControlFlow<()>,
+    mut visit: impl FnMut(&State, &Transaction) -> ControlFlow<()>,
 ) {
     loop {
         {
-            let state = hub.state.read();
-            let mut rest: Box<dyn Iterator<Item = &Transaction>> = match among {
-                Among::Statuses(statuses) => Box::new(state.transactions_in(statuses, walk)),
-                Among::WaitingForRows => Box::new(state.transactions_waiting(walk)),
+            let state = context.state.read();
+            let mut rest: Box<dyn Iterator<Item = &Transaction>> = match scan_filter {
+                ScanFilter::Statuses(statuses) => Box::new(state.transactions_in(statuses, walk)),
+                ScanFilter::WaitingForRows => Box::new(state.transactions_waiting(walk)),
             };
             for _ in 0..SCAN_CHUNK {
                 match rest.next() {
-                    Some(next) if see(&state, next).is_continue() => walk = walk.behind(next.xid()),
+                    Some(next) if visit(&state, next).is_continue() => {
+                        walk = walk.behind(next.xid())
+                    }
                     _ => return,
                 }
             }

@@ -16,8 +16,8 @@ use accede_proto::{
 };
 
 use super::{
-    operator::OperatorDoor,
-    scan::{Among, scan},
+    operator::OperatorService,
+    scan::{ScanFilter, scan},
 };
 use crate::{
     api::names,
@@ -29,28 +29,33 @@ use crate::{
     },
 };
 
-impl OperatorDoor {
+impl OperatorService {
     /// All subscriptions, and what waits for them.
     pub(super) async fn subscriptions(&self) -> ListSubscriptionsResponse {
         let mut stuck: HashMap<Resource, u64> = HashMap::new();
-        scan(&self.hub, Among::STUCK, Walk::Up(None), |_, transaction| {
-            let branches = transaction.branches().iter();
-            let needs_person = branches.filter(|b| b.status() == BranchStatus::Stuck);
-            for branch in needs_person.filter(|_| transaction.is_message()) {
-                *stuck.entry(Arc::clone(branch.resource())).or_default() += 1;
-            }
-            ControlFlow::Continue(())
-        })
+        scan(
+            &self.context,
+            ScanFilter::STUCK,
+            Walk::Up(None),
+            |_, transaction| {
+                let branches = transaction.branches().iter();
+                let needs_operator = branches.filter(|b| b.status() == BranchStatus::Stuck);
+                for branch in needs_operator.filter(|_| transaction.is_message()) {
+                    *stuck.entry(Arc::clone(branch.resource())).or_default() += 1;
+                }
+                ControlFlow::Continue(())
+            },
+        )
         .await;
-        let now = self.hub.clock.moment();
-        let state = self.hub.state.read();
+        let now = self.context.clock.moment();
+        let state = self.context.state.read();
         let subscriptions =
             state
                 .subscriptions()
                 .map(|(topic, name, subscription)| SubscriptionUse {
                     name: (**name).to_owned(),
                     topic: (**topic).to_owned(),
-                    agents: match self.hub.orders.service(name, None) {
+                    agents: match self.context.orders.service(name, None) {
                         Service::By(agents) => agents,
                         Service::Idle(_) => Vec::new(),
                     },
@@ -76,20 +81,20 @@ impl OperatorDoor {
     pub(super) async fn add(&self, wire: AddSubscriptionRequest) -> Checked<()> {
         let subscribe = convert::messages::subscribe(wire.subscription.unwrap_or_default())?;
         let name = Arc::clone(&subscribe.name);
-        let allowed = self.hub.callbacks.check(&wire.url);
+        let allowed = self.context.callbacks.check(&wire.url);
         allowed.map_err(|why| refusal::invalid(format!("subscription {name:?} {why}")))?;
         if subscribe.topic.starts_with(QUESTIONS) && wire.url.starts_with("grpc") {
             let text = "the check-backs of half messages need an http or https URL";
             return Err(Box::new(refusal::invalid(text)));
         }
         tracing::info!(%name, topic = %subscribe.topic, "an operator requested to add a subscription");
-        let _names = self.hub.names.lock().await;
+        let _names = self.context.names.lock().await;
         let command = Command::SubscribeUrl(SubscribeUrl {
             subscribe,
             url: wire.url.into(),
         });
-        self.hub
-            .ask_for(command, (None, Some(&name)), names::done)
+        self.context
+            .execute_with(command, (None, Some(&name)), names::done)
             .await
     }
 
@@ -99,10 +104,10 @@ impl OperatorDoor {
         wire: ConfigureSubscriptionRequest,
     ) -> Checked<v1::DeliverySettings> {
         let name = convert::resource(&wire.name)?;
-        names::leads(&self.hub)?;
-        let _names = self.hub.names.lock().await;
+        names::require_leader(&self.context)?;
+        let _names = self.context.names.lock().await;
         let (old, has_url) = {
-            let state = self.hub.state.read();
+            let state = self.context.state.read();
             let found = state.subscriptions().find(|(_, known, _)| **known == name);
             let unknown =
                 || refusal::of_rejection(&Rejection::SubscriptionUnknown, None, Some(&name));
@@ -127,8 +132,8 @@ impl OperatorDoor {
             name: Arc::clone(&name),
             settings,
         });
-        self.hub
-            .ask_for(command, (None, Some(&name)), names::done)
+        self.context
+            .execute_with(command, (None, Some(&name)), names::done)
             .await?;
         Ok(convert::messages::settings(settings))
     }
@@ -145,15 +150,17 @@ impl OperatorDoor {
             reason = %remove.reason,
             "an operator requested to remove a subscription"
         );
-        names::leads(&self.hub)?;
-        let _names = self.hub.names.lock().await;
+        names::require_leader(&self.context)?;
+        let _names = self.context.names.lock().await;
         let name = Arc::clone(&remove.name);
-        names::is_unserved(&self.hub, &name)?;
+        names::check_unserved(&self.context, &name)?;
         let take = |reply| match reply {
             Reply::SubscriptionRemoved { dropped } => Ok(RemoveSubscriptionResponse { dropped }),
             other => Err(other),
         };
         let command = Command::RemoveSubscription(remove);
-        self.hub.ask_for(command, (None, Some(&name)), take).await
+        self.context
+            .execute_with(command, (None, Some(&name)), take)
+            .await
     }
 }

@@ -11,7 +11,7 @@ use accede_proto::v1::{
 };
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{own_worker::OwnWorker, refused, transactions_session};
+use super::{local_worker::LocalWorker, refused, transactions_session};
 use crate::{
     access::Caller,
     clock,
@@ -27,14 +27,17 @@ use crate::{
 };
 
 /// The `Transactions` service.
-pub(crate) struct TransactionsDoor {
-    hub: Arc<ServerContext>,
-    own_worker: Arc<OwnWorker>,
+pub(crate) struct TransactionsService {
+    context: Arc<ServerContext>,
+    local_worker: Arc<LocalWorker>,
 }
 
-impl TransactionsDoor {
-    pub(crate) fn new(hub: Arc<ServerContext>, own_worker: Arc<OwnWorker>) -> Self {
-        Self { hub, own_worker }
+impl TransactionsService {
+    pub(crate) fn new(context: Arc<ServerContext>, local_worker: Arc<LocalWorker>) -> Self {
+        Self {
+            context,
+            local_worker,
+        }
     }
 
     async fn decide(&self, xid: Xid, command: Command) -> Result<Response<Outcome>, Status> {
@@ -44,27 +47,30 @@ impl TransactionsDoor {
             }
             other => Err(other),
         };
-        let decided = self.hub.ask_for(command, (Some(xid), None), take).await;
+        let decided = self
+            .context
+            .execute_with(command, (Some(xid), None), take)
+            .await;
         decided.map(Response::new).map_err(refused)
     }
 }
 
 #[tonic::async_trait]
-impl Transactions for TransactionsDoor {
+impl Transactions for TransactionsService {
     type SessionStream = OutputStream<TransactionEvent>;
 
     async fn session(
         &self,
         request: Request<Streaming<TransactionRequest>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        if self.hub.end_sessions.is_cancelled() {
+        if self.context.end_sessions.is_cancelled() {
             return Err(transactions_session::shutting_down());
         }
         let output = Output::new();
         let stream = OutputStream::new(Arc::clone(&output));
-        let hub = Arc::clone(&self.hub);
+        let context = Arc::clone(&self.context);
         tokio::spawn(transactions_session::run(
-            hub,
+            context,
             Caller::of(&request),
             request.into_inner(),
             output,
@@ -77,15 +83,15 @@ impl Transactions for TransactionsDoor {
         request: Request<BeginRequest>,
     ) -> Result<Response<BeginResponse>, Status> {
         let (headers, _, begin) = request.into_parts();
-        let xid = self.own_worker.begin(begin).await;
+        let xid = self.local_worker.begin(begin).await;
         let xid = xid.map_err(refused)?.get();
         let caller = headers
             .get(TRACEPARENT)
             .and_then(|value| value.to_str().ok());
-        if let Some(trace) = caller.and_then(|caller| self.hub.trace(xid, caller)) {
-            self.hub
-                .intake
-                .submit([self.hub.job(trace, ReplyTo::Nobody)]);
+        if let Some(trace) = caller.and_then(|caller| self.context.trace(xid, caller)) {
+            self.context
+                .queue
+                .submit([self.context.job(trace, ReplyTo::Nobody)]);
         }
         Ok(Response::new(BeginResponse { xid }))
     }
@@ -94,7 +100,7 @@ impl Transactions for TransactionsDoor {
         let xid = convert::xid(request.into_inner().xid).map_err(refused)?;
         let asked = clock::now();
         let outcome = self.decide(xid, Command::Commit(Commit { xid })).await?;
-        self.hub
+        self.context
             .metrics
             .times
             .record(Timed::Commit, clock::now() - asked);
@@ -113,11 +119,14 @@ impl Transactions for TransactionsDoor {
         &self,
         request: Request<StartSagaRequest>,
     ) -> Result<Response<SagaOutcome>, Status> {
-        let command = self.hub.saga(request.into_inner()).map_err(refused)?;
+        let command = self.context.saga(request.into_inner()).map_err(refused)?;
         let xid = command.xid;
         let take = |reply| convert::saga::ended(xid, reply);
         let command = Command::StartSaga(command);
-        let ended = self.hub.ask_for(command, (Some(xid), None), take).await;
+        let ended = self
+            .context
+            .execute_with(command, (Some(xid), None), take)
+            .await;
         ended.map(Response::new).map_err(refused)
     }
 
@@ -128,11 +137,11 @@ impl Transactions for TransactionsDoor {
         let is_local = route::is_local(&request);
         let xid = convert::xid(request.into_inner().xid).map_err(refused)?;
         let outcome = self
-            .hub
+            .context
             .read_as_asked(is_local, move |state| convert::outcome(state, xid))
             .await;
         outcome
-            .unwrap_or_else(|trouble| Err(refusal::of_trouble(&trouble)))
+            .unwrap_or_else(|error| Err(refusal::of_submit_error(&error)))
             .map(Response::new)
             .map_err(|refusal| refusal::status(&refusal))
     }

@@ -9,7 +9,7 @@ use accede_proto::v1::{
 };
 use tonic::{Status, Streaming};
 
-use super::{Incoming, first, read_chunk, registry::Listed, while_valid};
+use super::{Incoming, first, read_chunk, registry::SessionRegistrations, while_valid};
 use crate::{
     access::Caller,
     clock,
@@ -25,32 +25,32 @@ use crate::{
 
 /// Reads a session until it ends.
 pub(super) async fn run(
-    hub: Arc<ServerContext>,
+    context: Arc<ServerContext>,
     caller: Caller,
     mut requests: Streaming<TransactionRequest>,
     output: Arc<Output<TransactionEvent>>,
 ) {
-    let opening = match first(&hub, &mut requests).await {
+    let opening = match first(&context, &mut requests).await {
         Ok(opening) => opening,
         Err(status) => return output.fail(status),
     };
-    hub.metrics.transaction_sessions.increment(1);
-    if let Some((session, worker)) = open(&hub, opening, &output).await {
-        let listed = Listed::new(&hub, caller.clone());
-        let read = read(&hub, &mut requests, &session, (worker, listed));
-        while_valid(&hub, &caller, &output, read).await;
+    context.metrics.transaction_sessions.increment(1);
+    if let Some((session, worker)) = open(&context, opening, &output).await {
+        let registrations = SessionRegistrations::new(&context, caller.clone());
+        let read = read(&context, &mut requests, &session, (worker, registrations));
+        while_valid(&context, &caller, &output, read).await;
         tracing::debug!(
             process = session.process.0,
             worker = worker.0,
             "a transaction manager disconnected"
         );
     }
-    hub.metrics.transaction_sessions.decrement(1);
+    context.metrics.transaction_sessions.decrement(1);
     output.finish();
 }
 
 async fn open(
-    hub: &ServerContext,
+    context: &ServerContext,
     opening: TransactionRequest,
     output: &Arc<Output<TransactionEvent>>,
 ) -> Option<(Arc<TransactionSession>, WorkerId)> {
@@ -58,15 +58,15 @@ async fn open(
     let mut session = TransactionSession {
         process: ProcessId(0),
         output: Arc::clone(output),
-        cluster: hub.cluster.clone(),
-        metrics: Arc::clone(&hub.metrics),
+        cluster: context.cluster.clone(),
+        metrics: Arc::clone(&context.metrics),
     };
     let Some(Body::Open(open)) = opening.body else {
         let text = "the first request of a session must be its opening frame";
         session.refuse(tag, refusal::invalid(text));
         return None;
     };
-    let command = match lease(hub, open) {
+    let command = match lease(context, open) {
         Ok(command) => command,
         Err(refusal) => {
             session.refuse(tag, *refusal);
@@ -75,7 +75,7 @@ async fn open(
     };
     session.process = command.process;
     let client = command.name.clone();
-    match hub.ask(Command::LeaseWorker(command)).await {
+    match context.execute(Command::LeaseWorker(command)).await {
         Ok(Reply::Leased(lease)) => {
             let worker = lease.worker;
             tracing::debug!(
@@ -84,7 +84,7 @@ async fn open(
                 worker = worker.0,
                 "a transaction manager connected"
             );
-            let lease = convert::lease(&lease, &hub.cluster);
+            let lease = convert::lease(&lease, &context.cluster);
             session.push(tag, transaction_event::Body::Lease(lease));
             Some((Arc::new(session), worker))
         }
@@ -96,10 +96,10 @@ async fn open(
 }
 
 fn lease(
-    hub: &ServerContext,
+    context: &ServerContext,
     open: OpenTransactionSession,
 ) -> Result<LeaseWorker, Box<accede_proto::v1::Refusal>> {
-    convert::cluster(&open.cluster_id, &hub.cluster)?;
+    convert::cluster(&open.cluster_id, &context.cluster)?;
     Ok(LeaseWorker {
         process: convert::process(open.client)?,
         name: convert::name("client's name", open.client_name)?,
@@ -125,17 +125,22 @@ fn worker(number: u32) -> Result<WorkerId, Box<accede_proto::v1::Refusal>> {
 }
 
 async fn read(
-    hub: &ServerContext,
+    context: &ServerContext,
     requests: &mut Streaming<TransactionRequest>,
     session: &Arc<TransactionSession>,
-    (worker, mut listed): (WorkerId, Listed),
+    (worker, mut registrations): (WorkerId, SessionRegistrations),
 ) {
     let mut buffer = Vec::new();
     let mut jobs = Vec::new();
     loop {
-        hub.intake.room().await;
-        let Incoming::Requests(mut chunk) =
-            read_chunk(hub, requests, &session.output, std::mem::take(&mut buffer)).await
+        context.queue.wait_for_capacity().await;
+        let Incoming::Requests(mut chunk) = read_chunk(
+            context,
+            requests,
+            &session.output,
+            std::mem::take(&mut buffer),
+        )
+        .await
         else {
             return;
         };
@@ -145,21 +150,21 @@ async fn read(
                 closing = Some(());
                 break;
             }
-            jobs.extend(job(hub, session, &mut listed, request));
+            jobs.extend(job(context, session, &mut registrations, request));
         }
-        hub.intake.submit(jobs.drain(..));
+        context.queue.submit(jobs.drain(..));
         if closing.is_some() {
-            drop(listed);
-            return close(hub, session.process, worker).await;
+            drop(registrations);
+            return close(context, session.process, worker).await;
         }
         buffer = chunk;
     }
 }
 
 /// The client says goodbye: its lease ends. That its undecided transactions roll back follows.
-async fn close(hub: &ServerContext, process: ProcessId, worker: WorkerId) {
-    let ended = hub
-        .ask(Command::EndLease(EndLease { process, worker }))
+async fn close(context: &ServerContext, process: ProcessId, worker: WorkerId) {
+    let ended = context
+        .execute(Command::EndLease(EndLease { process, worker }))
         .await;
     if !matches!(ended, Ok(Reply::Ok)) {
         tracing::debug!(
@@ -172,9 +177,9 @@ async fn close(hub: &ServerContext, process: ProcessId, worker: WorkerId) {
 
 /// What the driver has to do for a request; `None` if it is answered already.
 fn job(
-    hub: &ServerContext,
+    context: &ServerContext,
     session: &Arc<TransactionSession>,
-    listed: &mut Listed,
+    registrations: &mut SessionRegistrations,
     request: TransactionRequest,
 ) -> Option<Job> {
     let tag = request.tag;
@@ -190,10 +195,10 @@ fn job(
         Job::Command(command, ask)
     };
     let checked = match request.body {
-        Some(Body::Begin(begin)) => return begin_job(hub, session, begin, None),
+        Some(Body::Begin(begin)) => return begin_job(context, session, begin, None),
         Some(Body::BeginUnderLock(under)) => {
             return begin_job(
-                hub,
+                context,
                 session,
                 under.begin.unwrap_or_default(),
                 Some(under.lock),
@@ -211,14 +216,19 @@ fn job(
         Some(Body::LeaseForIds(lease)) => convert::process(lease.client).map(|process| {
             Job::Command(Command::LeaseForIds(process), call(TransactionAsk::Renew))
         }),
-        Some(Body::Announce(announce)) => Err(listed.announce(announce).err()?),
-        Some(Body::WatchService(watch)) => Err(listed.watch(hub, session, watch.service).err()?),
+        Some(Body::Announce(announce)) => Err(registrations.announce(announce).err()?),
+        Some(Body::WatchService(watch)) => {
+            Err(registrations.watch(context, session, watch.service).err()?)
+        }
         Some(Body::Traced(traced)) => {
-            return Some(hub.job(hub.trace(traced.xid, &traced.traceparent)?, ReplyTo::Nobody));
+            return Some(context.job(
+                context.trace(traced.xid, &traced.traceparent)?,
+                ReplyTo::Nobody,
+            ));
         }
         Some(Body::Commit(commit)) => convert::xid(commit.xid).map(|xid| {
             let command = Command::Commit(Commit { xid });
-            hub.job(
+            context.job(
                 command,
                 call(TransactionAsk::Decide(xid, Some(clock::now()))),
             )
@@ -227,7 +237,7 @@ fn job(
             let ask = call(TransactionAsk::Decide(command.xid, None));
             Job::Command(Command::RollBack(command), ask)
         }),
-        Some(Body::StartSaga(start)) => hub.saga(start).map(|command| {
+        Some(Body::StartSaga(start)) => context.saga(start).map(|command| {
             let ask = call(TransactionAsk::Saga(command.xid));
             Job::Command(Command::StartSaga(command), ask)
         }),
@@ -256,7 +266,7 @@ fn job(
 }
 
 fn begin_job(
-    hub: &ServerContext,
+    context: &ServerContext,
     session: &Arc<TransactionSession>,
     begin: Begin,
     lock: Option<u64>,
@@ -272,13 +282,13 @@ fn begin_job(
         tag: 0,
         ask: TransactionAsk::Begin(xid),
     };
-    Some(hub.job(command, ReplyTo::Transactions(call)))
+    Some(context.job(command, ReplyTo::Transactions(call)))
 }
 
 fn outcome_job(session: Arc<TransactionSession>, tag: u64, xid: Xid) -> Job {
     Job::Read(Box::new(move |state| {
         let outcome = state
-            .map_err(|trouble| refusal::of_trouble(&trouble))
+            .map_err(|error| refusal::of_submit_error(&error))
             .and_then(|state| convert::outcome(state, xid));
         match outcome {
             Ok(outcome) => session.push(tag, transaction_event::Body::Outcome(outcome)),
@@ -289,7 +299,7 @@ fn outcome_job(session: Arc<TransactionSession>, tag: u64, xid: Xid) -> Job {
 
 /// The status of a stream that cannot be opened at all.
 pub(super) fn shutting_down() -> Status {
-    refusal::status(&refusal::of_trouble(
+    refusal::status(&refusal::of_submit_error(
         &crate::wire::submit_error::SubmitError::ShuttingDown,
     ))
 }

@@ -46,7 +46,8 @@ impl Forwarder {
     pub(super) async fn forward_session(&self, request: Request, leader: &Leader) -> Response {
         // One connection of a client can carry any number of sessions.
         let Some(permit) = FORWARDED.admit(&leader.name) else {
-            return refusal::status(&refusal::of_trouble(&SubmitError::Overloaded)).into_http();
+            return refusal::status(&refusal::of_submit_error(&SubmitError::Overloaded))
+                .into_http();
         };
         let response = Self::send(request, leader, self.channel(leader)).await;
         response.map(|body| {
@@ -77,11 +78,11 @@ impl Forwarder {
             let reason =
                 std::iter::successors(Some(&*error as &dyn Error), |&error| error.source()).last();
             let reason = reason.map(ToString::to_string).unwrap_or_default();
-            let trouble = SubmitError::Unknown(format!(
+            let unknown = SubmitError::Unknown(format!(
                 "the leader {} did not respond: {reason}",
                 leader.name
             ));
-            refusal::status(&refusal::of_trouble(&trouble)).into_http()
+            refusal::status(&refusal::of_submit_error(&unknown)).into_http()
         })
     }
 

@@ -24,12 +24,12 @@ use crate::{
     limits::RELOAD,
     net::{
         descriptors::{CLIENTS, PEERS},
-        listen::{self, Ending},
+        listen::{self, ShutdownSignals},
     },
 };
 
 /// The routes for the calls that other members forward, once the daemon serves.
-pub(crate) type Calls = Arc<OnceLock<(Router, Ending)>>;
+pub(crate) type Calls = Arc<OnceLock<(Router, ShutdownSignals)>>;
 
 /// Opens the port for other members, and begins to look for them. `None`: there are none.
 pub(crate) async fn start(
@@ -68,20 +68,20 @@ struct PeerPort {
 
 impl PeerPort {
     async fn answer(self, stream: TcpStream, peer: SocketAddr) {
-        let Some((connection, shown)) = self.access.accept(stream, peer).await else {
+        let Some((connection, peer_certificate)) = self.access.accept(stream, peer).await else {
             return;
         };
-        let is_called = |name: &str| !self.access.has_tls() || shown.is_of(name);
+        let is_called = |name: &str| !self.access.has_tls() || peer_certificate.is_valid_for(name);
         if !connection.is_http2 {
             return self.member.answer(Box::new(connection), is_called).await;
         }
         let is_member = self.member.names().iter().any(|name| is_called(name));
         // Forwarded sessions count as clients, so that they cannot crowd out the log's connections.
-        if let Some((routes, ending)) = self.calls.get().filter(|_| is_member).cloned()
+        if let Some((routes, signals)) = self.calls.get().filter(|_| is_member).cloned()
             && let Some(permit) = CLIENTS.admit(peer)
         {
-            ending.connections.clone().spawn(async move {
-                listen::serve_routes(routes, (connection, shown), peer, &ending).await;
+            signals.connections.clone().spawn(async move {
+                listen::serve_routes(routes, (connection, peer_certificate), peer, &signals).await;
                 drop(permit);
             });
         }
@@ -96,9 +96,9 @@ impl PeerPort {
 }
 
 /// What an operator should know about this daemon, or about any member that is running.
-pub(crate) fn warnings(hub: &ServerContext) -> Vec<String> {
-    let Some(member) = &hub.member else {
-        return hub.access.warning().into_iter().collect();
+pub(crate) fn warnings(context: &ServerContext) -> Vec<String> {
+    let Some(member) = &context.member else {
+        return context.access.warning().into_iter().collect();
     };
     let running = member.status().into_iter().filter(|one| one.is_present);
     running

@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_has_one_form() {
+    fn member_names_are_normalized_and_validated() {
         for (given, name) in [
             ("TC-1.Example.", "tc-1.example"),
             ("tc-1.example.:7701", "tc-1.example"),

@@ -27,15 +27,18 @@ use crate::{
 
 #[derive(Clone)]
 pub(crate) struct Router {
-    hub: Arc<ServerContext>,
+    context: Arc<ServerContext>,
     forwarder: Arc<Forwarder>,
 }
 
 impl Router {
-    pub(crate) fn new(hub: &Arc<ServerContext>) -> Self {
+    pub(crate) fn new(context: &Arc<ServerContext>) -> Self {
         Self {
-            hub: Arc::clone(hub),
-            forwarder: Arc::new(Forwarder::new(Arc::clone(&hub.access), hub.config.log())),
+            context: Arc::clone(context),
+            forwarder: Arc::new(Forwarder::new(
+                Arc::clone(&context.access),
+                context.config.log(),
+            )),
         }
     }
 }
@@ -55,7 +58,7 @@ pub(crate) fn is_local<T>(request: &tonic::Request<T>) -> bool {
 
 /// Goes before gRPC's routes.
 pub(crate) async fn route(
-    State(Router { hub, forwarder }): State<Router>,
+    State(Router { context, forwarder }): State<Router>,
     request: Request,
     next: Next,
 ) -> Response {
@@ -66,7 +69,7 @@ pub(crate) async fn route(
         .filter(|_| kind == Kind::Read)
     {
         Some(how) if how == header::LOCAL => {
-            let age = hub
+            let age = context
                 .member
                 .as_ref()
                 .map_or(Some(Duration::ZERO), Member::behind);
@@ -79,13 +82,14 @@ pub(crate) async fn route(
         }
         _ => {}
     }
-    let Some(member) = hub.member.as_ref().filter(|_| kind != Kind::Own) else {
+    let Some(member) = context.member.as_ref().filter(|_| kind != Kind::Own) else {
         return next.run(request).await;
     };
-    let leader = await_leader(&hub, member).await;
+    let leader = await_leader(&context, member).await;
     // Once, because two members may take each other for the leader. One that shuts down cannot lead
     // again, so it passes on what it was sent.
-    let can_forward = !request.headers().contains_key(FORWARDED_FOR) || hub.resigns.load(Relaxed);
+    let can_forward =
+        !request.headers().contains_key(FORWARDED_FOR) || context.is_resigning.load(Relaxed);
     match (kind, leader) {
         // Behind one load balancer, a redirect could lead here again.
         (Kind::Session, Leader::At(leader))
@@ -112,7 +116,7 @@ pub(crate) async fn route(
                 Some(addresses.join(",")),
             )
         }
-        (Kind::Read, Leader::Here) => match hub.read(|_| ()).await {
+        (Kind::Read, Leader::Here) => match context.read(|_| ()).await {
             Ok(()) => next.run(request).await,
             Err(_) => no_leader(member),
         },
@@ -127,16 +131,16 @@ pub(crate) async fn route(
 }
 
 /// Waits for the end of an election, so that clients need not ask again and again.
-pub(crate) async fn await_leader(hub: &ServerContext, member: &Member) -> Leader {
+pub(crate) async fn await_leader(context: &ServerContext, member: &Member) -> Leader {
     let until = clock::now() + AWAIT_LEADER;
     loop {
-        if hub.office().is_some() && !hub.resigns.load(Relaxed) {
+        if context.leader_epoch().is_some() && !context.is_resigning.load(Relaxed) {
             return Leader::Here;
         }
         if let Some(leader) = member.leader() {
             return Leader::At(leader);
         }
-        if clock::now() >= until || !member.sees_majority() || hub.end_sessions.is_cancelled() {
+        if clock::now() >= until || !member.sees_majority() || context.end_sessions.is_cancelled() {
             return Leader::Nobody;
         }
         sleep(LEADER_LOOK).await;

@@ -15,7 +15,7 @@ use tokio::{
 use tower::BoxError;
 
 use super::{dtm::Requests, seata};
-use crate::api::own_worker::OwnWorker;
+use crate::api::local_worker::LocalWorker;
 use crate::{
     Error, MemberName, ServerConfig, clock,
     cluster::route::{Leader, await_leader},
@@ -25,7 +25,7 @@ use crate::{
     limits::{FIRST_BYTES, PASSED_ON_LOOK},
     net::{
         descriptors::{CLIENTS, FORWARDED},
-        listen::{self, Ending},
+        listen::{self, ShutdownSignals},
         preface::Prefaced,
         resolve,
     },
@@ -47,7 +47,7 @@ pub(crate) struct Port {
 impl Port {
     pub(crate) async fn bind_all(config: &ServerConfig) -> Result<Vec<Self>, Error> {
         let mut ports = Vec::new();
-        for (key, protocol, address) in config.doors() {
+        for (key, protocol, address) in config.compat_ports() {
             let failed = |error| {
                 setting(
                     key,
@@ -68,34 +68,39 @@ impl Port {
     }
 
     /// Serves until the daemon ends.
-    pub(crate) fn open(self, hub: Arc<ServerContext>, worker: Arc<OwnWorker>, ending: Ending) {
+    pub(crate) fn open(
+        self,
+        context: Arc<ServerContext>,
+        worker: Arc<LocalWorker>,
+        signals: ShutdownSignals,
+    ) {
         match self.protocol {
-            Protocol::Seata => tokio::spawn(self.accept(hub, worker, None, ending)),
+            Protocol::Seata => tokio::spawn(self.accept(context, worker, None, signals)),
             Protocol::Dtm => {
                 let requests =
-                    Requests::new(Arc::clone(&hub), Arc::clone(&worker), self.address.ip());
-                let connections = ending.connections.clone();
+                    Requests::new(Arc::clone(&context), Arc::clone(&worker), self.address.ip());
+                let connections = signals.connections.clone();
                 let thread = side_thread::start(async move { connections.wait().await });
-                thread.spawn(self.accept(hub, worker, Some(requests), ending))
+                thread.spawn(self.accept(context, worker, Some(requests), signals))
             }
         };
     }
 
     async fn accept(
         self,
-        hub: Arc<ServerContext>,
-        worker: Arc<OwnWorker>,
+        context: Arc<ServerContext>,
+        worker: Arc<LocalWorker>,
         dtm: Option<Arc<Requests>>,
-        ending: Ending,
+        signals: ShutdownSignals,
     ) {
         let tracked = |stream, peer| {
-            let (hub, worker) = (Arc::clone(&hub), Arc::clone(&worker));
-            let (dtm, ending) = (dtm.clone(), ending.clone());
+            let (context, worker) = (Arc::clone(&context), Arc::clone(&worker));
+            let (dtm, signals) = (dtm.clone(), signals.clone());
             let bound_at = self.bound_at;
-            ending.connections.clone().track_future(async move {
+            signals.connections.clone().track_future(async move {
                 let served = match dtm {
-                    Some(dtm) => serve_dtm(&hub, dtm, &ending, stream, peer).await,
-                    None => serve_seata(hub, worker, &ending, stream, peer, bound_at).await,
+                    Some(dtm) => serve_dtm(&context, dtm, &signals, stream, peer).await,
+                    None => serve_seata(context, worker, &signals, stream, peer, bound_at).await,
                 };
                 if let Err(reason) = served {
                     tracing::warn!(%peer, %reason, "cannot serve a Seata or DTM client");
@@ -105,7 +110,7 @@ impl Port {
         listen::each_connection(
             Arc::new(self.listener),
             &CLIENTS,
-            ending.graceful.cancelled(),
+            signals.graceful.cancelled(),
             tracked,
         )
         .await;
@@ -113,18 +118,18 @@ impl Port {
 }
 
 async fn serve_seata(
-    hub: Arc<ServerContext>,
-    worker: Arc<OwnWorker>,
-    ending: &Ending,
+    context: Arc<ServerContext>,
+    worker: Arc<LocalWorker>,
+    signals: &ShutdownSignals,
     stream: TcpStream,
     peer: SocketAddr,
     bound_at: Instant,
 ) -> Result<(), BoxError> {
     let mut socket = seata::Socket::new(stream)?;
-    match route(&hub, socket.stream(), ending).await? {
-        Route::Here => seata::serve(hub, worker, socket, peer, bound_at).await,
+    match route(&context, socket.stream(), signals).await? {
+        Route::Here => seata::serve(context, worker, socket, peer, bound_at).await,
         Route::Leader(name, mut leader, _permit) => {
-            relay(&hub, &name, ending, socket.relay(&mut leader)).await;
+            relay(&context, &name, signals, socket.relay(&mut leader)).await;
         }
         Route::Close => {}
     }
@@ -132,29 +137,30 @@ async fn serve_seata(
 }
 
 async fn serve_dtm(
-    hub: &ServerContext,
+    context: &ServerContext,
     dtm: Arc<Requests>,
-    ending: &Ending,
+    signals: &ShutdownSignals,
     mut stream: TcpStream,
     peer: SocketAddr,
 ) -> Result<(), BoxError> {
-    match route(hub, &stream, ending).await? {
+    match route(context, &stream, signals).await? {
         Route::Here => {
             let service = service_fn(move |request| {
                 Arc::clone(&dtm).answer(request).map(Ok::<_, Infallible>)
             });
-            let stream = ending
+            let stream = signals
                 .graceful
                 .run_until_cancelled(Prefaced::read(Box::new(stream)));
             if let Some(stream) = stream.await.flatten().map(Prefaced::with_any_authority) {
-                listen::converse(service, stream, peer, ending, hub.office_ended()).await;
+                listen::serve_http(service, stream, peer, signals, context.leadership_ended())
+                    .await;
             }
         }
         Route::Leader(name, mut leader, _permit) => {
             relay(
-                hub,
+                context,
                 &name,
-                ending,
+                signals,
                 copy_bidirectional(&mut stream, &mut leader),
             )
             .await;
@@ -174,24 +180,30 @@ enum Route {
 }
 
 async fn route(
-    hub: &ServerContext,
+    context: &ServerContext,
     client: &TcpStream,
-    ending: &Ending,
+    signals: &ShutdownSignals,
 ) -> Result<Route, BoxError> {
-    let found = ending.graceful.run_until_cancelled(find_route(hub, client));
+    let found = signals
+        .graceful
+        .run_until_cancelled(find_route(context, client));
     found.await.unwrap_or(Ok(Route::Close))
 }
 
-async fn find_route(hub: &ServerContext, client: &TcpStream) -> Result<Route, BoxError> {
+async fn find_route(context: &ServerContext, client: &TcpStream) -> Result<Route, BoxError> {
     client.set_nodelay(true)?;
     if !matches!(timeout(FIRST_BYTES, client.peek(&mut [0])).await, Ok(Ok(1))) {
         return Ok(Route::Close);
     }
-    let Some(member) = &hub.member else {
-        timeout(FIRST_BYTES, hub.office_changes().wait_for(Option::is_some)).await??;
+    let Some(member) = &context.member else {
+        timeout(
+            FIRST_BYTES,
+            context.leadership_changes().wait_for(Option::is_some),
+        )
+        .await??;
         return Ok(Route::Here);
     };
-    match await_leader(hub, member).await {
+    match await_leader(context, member).await {
         Leader::Here => Ok(Route::Here),
         Leader::Nobody => Err("the cluster has no leader; see `accede cluster status`".into()),
         Leader::At(leader) => {
@@ -224,8 +236,13 @@ async fn connect(leader: &str, own: SocketAddr) -> Result<TcpStream, BoxError> {
 
 /// Runs `copy` until it ends, another member leads, or the daemon shuts down. The client reconnects in
 /// each case.
-async fn relay(hub: &ServerContext, leader: &str, ending: &Ending, copy: impl Future) {
-    let current = || hub.member.as_ref().and_then(Member::leader);
+async fn relay(
+    context: &ServerContext,
+    leader: &str,
+    signals: &ShutdownSignals,
+    copy: impl Future,
+) {
+    let current = || context.member.as_ref().and_then(Member::leader);
     let deposed = async {
         while current().is_some_and(|now| now.name == leader) {
             sleep(PASSED_ON_LOOK).await;
@@ -234,6 +251,6 @@ async fn relay(hub: &ServerContext, leader: &str, ending: &Ending, copy: impl Fu
     tokio::select! {
         _ = copy => {}
         () = deposed => {}
-        () = ending.graceful.cancelled() => {}
+        () = signals.graceful.cancelled() => {}
     }
 }

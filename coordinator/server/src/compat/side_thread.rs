@@ -18,7 +18,7 @@ pub(crate) fn start(until: impl Future<Output = ()> + Send + 'static) -> Handle 
     if here.metrics().num_workers() > 1 {
         return here;
     }
-    let (end, (tell, started)) = (CancellationToken::new(), mpsc::channel());
+    let (end, (handle_sender, started)) = (CancellationToken::new(), mpsc::channel());
     let ends = end.clone().drop_guard();
     tokio::spawn(async move {
         until.await;
@@ -27,7 +27,7 @@ pub(crate) fn start(until: impl Future<Output = ()> + Send + 'static) -> Handle 
     // The caller's runtime waits for this when it ends, so that no task outlives it.
     spawn_blocking(
         move || match Builder::new_current_thread().enable_all().build() {
-            Ok(runtime) if tell.send(runtime.handle().clone()).is_ok() => {
+            Ok(runtime) if handle_sender.send(runtime.handle().clone()).is_ok() => {
                 runtime.block_on(end.cancelled())
             }
             Ok(_) => {}
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn tasks_run_on_another_thread_until_the_end() {
+    async fn tasks_run_on_the_side_thread_until_it_is_stopped() {
         let (end, until) = oneshot::channel::<()>();
         let side = start(async { drop(until.await) });
         let there = side.spawn(async { thread::current().id() }).await;
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn several_workers_need_no_other_thread() {
+    async fn runtime_with_several_workers_starts_no_side_thread() {
         let workers = start(pending()).metrics().num_workers();
         assert_eq!(workers, 2);
     }

@@ -249,7 +249,7 @@ impl ServerConfig {
         }
         self.trust()?;
         self.collector()?;
-        self.check_doors()?;
+        self.check_compat_ports()?;
         self.dtm_services()?;
         Registries::read(self)?;
         self.check_cluster()?;
@@ -263,7 +263,9 @@ impl ServerConfig {
     }
 
     /// The ports for clients of other coordinators, with their settings.
-    pub(crate) fn doors(&self) -> impl Iterator<Item = (&'static str, Protocol, SocketAddr)> {
+    pub(crate) fn compat_ports(
+        &self,
+    ) -> impl Iterator<Item = (&'static str, Protocol, SocketAddr)> {
         let all = [
             ("seata_listen", Protocol::Seata, self.seata_listen),
             ("dtm_listen", Protocol::Dtm, self.dtm_listen),
@@ -273,12 +275,12 @@ impl ServerConfig {
             .filter_map(|(key, protocol, at)| Some((key, protocol, at?)))
     }
 
-    fn check_doors(&self) -> Result<(), Error> {
+    fn check_compat_ports(&self) -> Result<(), Error> {
         let reason = "its clients use neither TLS nor authentication; restrict access to the port, and set \
          insecure_compat_ports";
         let is_allowed = self.insecure || self.insecure_compat_ports;
         match self
-            .doors()
+            .compat_ports()
             .find(|(.., at)| !is_allowed && !at.ip().is_loopback())
         {
             Some((key, _, at)) => Err(setting(key, &at, reason.to_owned())),
@@ -410,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_can_work() {
+    fn default_config_is_valid() {
         ServerConfig::new("/d").check().expect("sound");
         let mut open = ServerConfig::new("/d");
         open.listen.set_ip([0, 0, 0, 0].into());
@@ -419,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn members_that_cannot_work_are_named() {
+    fn invalid_member_list_is_refused_with_a_reason() {
         for (name, members, why) in [
             ("a", "a b", "3 or 5"),
             ("a", "a b A:7701", "a is listed twice"),
@@ -455,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_work_is_named() {
+    fn error_names_the_invalid_setting() {
         let text = refused(|config| config.listen.set_ip([0, 0, 0, 0].into()));
         assert!(text.contains("0.0.0.0:7700") && text.contains("--insecure"));
         assert!(refused(|config| config.segment_bytes = 1).contains("segment_bytes"));

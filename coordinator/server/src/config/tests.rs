@@ -38,7 +38,7 @@ fn assert_has(text: &str, parts: &[&str]) {
 }
 
 #[test]
-fn defaults_work_and_say_that_they_are_defaults() {
+fn defaults_load_and_report_default_as_their_source() {
     let settings = loaded(None, &[], &[]).expect("sound");
     assert_eq!(settings.server.listen.to_string(), "127.0.0.1:7700");
     assert_eq!(settings.log_format, LogFormat::Text);
@@ -63,7 +63,7 @@ fn every_default_can_be_set_and_every_setting_has_an_effect() {
 }
 
 #[test]
-fn flags_win_over_variables_over_the_file() {
+fn flags_override_variables_which_override_the_file() {
     let file = "name = 'file'\nlisten = '127.0.0.1:1'\nsegment_bytes = 16777216\ninsecure = true\n";
     let variables = [
         ("ACCEDE_NAME", "variable"),
@@ -90,7 +90,7 @@ fn flags_win_over_variables_over_the_file() {
 }
 
 #[test]
-fn gids_of_dtm_are_known_for_long_unless_the_retention_is_set() {
+fn dtm_listener_raises_default_retention_to_30_days() {
     let flags = [("dtm-listen", "127.0.0.1:1"), ("retention", "1h")];
     let seconds = |flags| {
         loaded(None, &[], flags)
@@ -129,7 +129,7 @@ fn every_key_takes_effect() {
 }
 
 #[test]
-fn unknown_names_are_refused_with_the_nearest_one() {
+fn unknown_setting_is_refused_with_a_suggestion() {
     let text = refused(Some("segment_byte = 1"), &[], &[]);
     assert_has(
         &text,
@@ -208,13 +208,13 @@ fn values_out_of_range_are_refused() {
 }
 
 #[test]
-fn off_loopback_is_refused_and_says_where_the_address_stands() {
+fn non_loopback_address_is_refused_and_its_source_is_named() {
     let text = refused(Some("listen = '0.0.0.0:7700'"), &[], &[]);
     assert_has(&text, &["accede.toml", "0.0.0.0:7700", "--insecure"]);
 }
 
 #[test]
-fn files_that_are_none_are_refused() {
+fn missing_malformed_or_oversized_config_file_is_refused() {
     let missing = Inputs {
         file: Some("/nowhere/accede.toml".into()),
         ..Inputs::default()
@@ -231,7 +231,7 @@ fn files_that_are_none_are_refused() {
 }
 
 #[test]
-fn variables_that_kubernetes_sets_are_let_be() {
+fn kubernetes_service_variables_are_ignored() {
     let links = [
         ("ACCEDE_SERVICE_HOST", "10.0.0.1"),
         ("ACCEDE_SERVICE_PORT_GRPC", "7700"),
@@ -247,7 +247,7 @@ fn variables_that_kubernetes_sets_are_let_be() {
 }
 
 #[test]
-fn variables_of_others_are_ignored_and_misspelt_settings_are_not() {
+fn unrelated_variables_are_ignored_but_misspelled_settings_are_refused() {
     let of_others = [
         "ADDRESS",
         "ACTIVE_USERS",
@@ -288,7 +288,7 @@ fn variables_of_others_are_ignored_and_misspelt_settings_are_not() {
 }
 
 #[test]
-fn values_are_taken_as_people_and_shells_write_them() {
+fn values_tolerate_quotes_whitespace_and_case() {
     let variables = [
         ("ACCEDE_LISTEN", "\"127.0.0.1:7701\" "),
         ("ACCEDE_INSECURE", "True\r"),
@@ -335,7 +335,7 @@ fn a_directory_with_quotes_in_its_name_is_still_found() {
 }
 
 #[test]
-fn files_are_read_as_editors_save_them() {
+fn config_file_may_have_a_bom_crlf_or_utf16() {
     let text = "name = 'Zürich'  \r\ninsecure = \"TRUE\"\r\n";
     let utf16 = |unit: fn(u16) -> [u8; 2]| {
         let marked = format!("\u{feff}{text}");
@@ -367,7 +367,7 @@ fn files_are_read_as_editors_save_them() {
 }
 
 #[test]
-fn durations_have_units() {
+fn durations_are_parsed_and_shown_with_units() {
     for (text, seconds, shown) in [
         ("30s", 30, "30s"),
         ("90 s", 90, "90s"),

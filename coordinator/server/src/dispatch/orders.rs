@@ -27,7 +27,7 @@ use crate::{clock, dispatch::sessions::BranchSession, limits::ORDER_SILENCE};
 use window::Window;
 
 pub(crate) use promises::Promises;
-pub(crate) use status::{AgentStatus, OrderCounts, Service, Whereabouts};
+pub(crate) use status::{AgentStatus, OrderCounts, OrderLocation, Service};
 
 type Key = (Xid, BranchId);
 
@@ -136,7 +136,7 @@ impl Orders {
         };
         table.agents.insert(session.agent, agent);
         if let Some(former) = &former {
-            table.take_back(session.agent);
+            table.requeue_orders_of(session.agent);
             for resource in &former.resources {
                 table.send_unsent(resource);
             }
@@ -184,7 +184,7 @@ impl Orders {
         let Some(agent) = table.remove_agent(session.agent) else {
             return;
         };
-        table.take_back(session.agent);
+        table.requeue_orders_of(session.agent);
         for resource in &agent.resources {
             table.send_unsent(resource);
         }
@@ -373,16 +373,16 @@ impl Orders {
         Service::Idle(clock::now() - left.unwrap_or(table.since).max(table.since))
     }
 
-    pub(crate) fn whereabouts(&self, xid: Xid, branch: BranchId) -> Whereabouts {
+    pub(crate) fn location(&self, xid: Xid, branch: BranchId) -> OrderLocation {
         let table = self.table.lock();
         match table.open.get(&(xid, branch)) {
-            None => Whereabouts::None,
-            Some(Open { sent: None, .. }) => Whereabouts::Waits,
+            None => OrderLocation::None,
+            Some(Open { sent: None, .. }) => OrderLocation::Waits,
             Some(Open {
                 sent: Some(sent), ..
             }) => {
                 let agent = table.agents.get(&sent.to);
-                Whereabouts::Sent(agent.map_or_else(String::new, |agent| agent.name.clone()))
+                OrderLocation::Sent(agent.map_or_else(String::new, |agent| agent.name.clone()))
             }
         }
     }
@@ -408,7 +408,7 @@ impl Orders {
         OrderCounts {
             agents: table.agents.len(),
             open: table.open.len(),
-            unattached: table.unsent_but_messages(),
+            unattached: table.unsent_except_messages(),
             promises: table.promises(),
         }
     }

@@ -8,23 +8,23 @@ use accede_seata::names::{ANY_APPLICATION, PREFIX};
 use crate::{compat::seata::machines, context::ServerContext};
 
 /// Starts delivering an order, without waiting.
-pub(crate) fn order(hub: &Arc<ServerContext>, order: Order) {
-    if is_keyed(hub, &order) {
-        if order.resource.starts_with(PREFIX) && is_machine(hub, &order) {
-            machines::open(hub, order);
+pub(crate) fn order(context: &Arc<ServerContext>, order: Order) {
+    if is_keyed(context, &order) {
+        if order.resource.starts_with(PREFIX) && is_machine(context, &order) {
+            machines::open(context, order);
         } else {
-            hub.callbacks.open_dtm(hub, order);
+            context.callbacks.open_dtm(context, order);
         }
-    } else if goes_to_url(hub, &order) {
-        hub.callbacks.open(hub, order);
+    } else if goes_to_url(context, &order) {
+        context.callbacks.open(context, order);
     } else {
-        let span = hub.span_of(&order);
-        let application = application_of(hub, &order);
+        let span = context.span_of(&order);
+        let application = application_of(context, &order);
         let window = match order.mode {
-            Mode::Message => hub.settings_of(&order).concurrency,
+            Mode::Message => context.settings_of(&order).concurrency,
             _ => 0,
         };
-        hub.orders.open(order, application, span, window);
+        context.orders.open(order, application, span, window);
     }
 }
 
@@ -35,35 +35,35 @@ pub(crate) fn bound_application(branch: &Branch) -> Option<&Arc<str>> {
         .filter(|name| ***name != *ANY_APPLICATION)
 }
 
-fn application_of(hub: &ServerContext, order: &Order) -> Option<Arc<str>> {
+fn application_of(context: &ServerContext, order: &Order) -> Option<Arc<str>> {
     // Spares all other orders the lock on the state.
     if !order.resource.starts_with(PREFIX) {
         return None;
     }
-    let state = hub.state.read();
+    let state = context.state.read();
     bound_application(state.transaction(order.xid)?.branch(order.branch)?).cloned()
 }
 
-fn is_machine(hub: &ServerContext, order: &Order) -> bool {
-    let state = hub.state.read();
+fn is_machine(context: &ServerContext, order: &Order) -> bool {
+    let state = context.state.read();
     state
         .transaction(order.xid)
         .is_some_and(machines::is_machine)
 }
 
-fn is_keyed(hub: &ServerContext, order: &Order) -> bool {
+fn is_keyed(context: &ServerContext, order: &Order) -> bool {
     order.agent.0 == 0
         && order.mode != Mode::Message
-        && hub
+        && context
             .state
             .read()
             .transaction(order.xid)
             .is_some_and(|known| known.keyed().is_some())
 }
 
-fn goes_to_url(hub: &ServerContext, order: &Order) -> bool {
+fn goes_to_url(context: &ServerContext, order: &Order) -> bool {
     match order.mode {
-        Mode::Message => hub.state.read().url_of(&order.resource).is_some(),
+        Mode::Message => context.state.read().url_of(&order.resource).is_some(),
         _ => order.step.as_ref().is_some_and(|step| step.callback),
     }
 }

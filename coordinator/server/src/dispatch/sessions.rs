@@ -98,7 +98,7 @@ impl TransactionCall {
             TransactionAsk::Saga(xid) => {
                 let ended = match answer {
                     Ok(reply) => convert::saga::ended(xid, reply).map_err(Ok),
-                    trouble => Err(trouble),
+                    error => Err(error),
                 };
                 match ended {
                     Ok(ended) => session.push(tag, transaction_event::Body::Saga(ended)),

@@ -80,24 +80,27 @@ pub(crate) static SHARES: LazyLock<Shares> = LazyLock::new(|| {
     shares
 });
 
-pub(crate) static CLIENTS: LazyLock<Room> = LazyLock::new(|| Room::new(SHARES.clients));
+pub(crate) static CLIENTS: LazyLock<ConnectionLimiter> =
+    LazyLock::new(|| ConnectionLimiter::new(SHARES.clients));
 
 /// The connections that a follower opens to the leader for its clients.
-pub(crate) static FORWARDED: LazyLock<Room> = LazyLock::new(|| Room::new(SHARES.clients));
+pub(crate) static FORWARDED: LazyLock<ConnectionLimiter> =
+    LazyLock::new(|| ConnectionLimiter::new(SHARES.clients));
 
-pub(crate) static PEERS: LazyLock<Room> = LazyLock::new(|| Room::new(SHARES.peers));
+pub(crate) static PEERS: LazyLock<ConnectionLimiter> =
+    LazyLock::new(|| ConnectionLimiter::new(SHARES.peers));
 
 /// The DNS lookups for services, registries and the trace collector.
 pub(crate) static LOOKUPS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(SHARES.lookups));
 
 /// The connections of one kind.
-pub(crate) struct Room {
+pub(crate) struct ConnectionLimiter {
     most: usize,
     free: Semaphore,
     refusals: Throttle,
 }
 
-impl Room {
+impl ConnectionLimiter {
     fn new(most: usize) -> Self {
         Self {
             most,
@@ -123,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_shares_leave_files_for_the_log_under_any_limit() {
+    fn file_descriptors_remain_for_the_log_under_any_limit() {
         for files in (128..70_000).chain([usize::MAX]) {
             let all = Shares::of(files);
             let calls = all.callbacks + all.deliveries;

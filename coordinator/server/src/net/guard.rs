@@ -30,10 +30,10 @@ type Refused = (StatusCode, String);
 /// Wraps the routes of a listener on this address so that they refuse requests from cross-origin
 /// web pages.
 pub fn guarded(routes: Router, listen: IpAddr) -> Router {
-    routes.layer(from_fn_with_state(listen, keep_pages_out))
+    routes.layer(from_fn_with_state(listen, refuse_cross_site))
 }
 
-async fn keep_pages_out(State(listen): State<IpAddr>, request: Request, next: Next) -> Response {
+async fn refuse_cross_site(State(listen): State<IpAddr>, request: Request, next: Next) -> Response {
     match refusal(listen, &request) {
         None => next.run(request).await,
         Some(refusal) => refusal,
@@ -42,7 +42,7 @@ async fn keep_pages_out(State(listen): State<IpAddr>, request: Request, next: Ne
 
 /// The answer to a request that is kept out of a port that listens on this address.
 pub(crate) fn refusal(listen: IpAddr, request: &Request) -> Option<Response> {
-    let checked = asks_for_this_host(listen, request).and_then(|()| comes_from_no_page(request));
+    let checked = check_host(listen, request).and_then(|()| check_origin(request));
     checked.err().map(|refused| refuse(request, refused))
 }
 
@@ -99,7 +99,7 @@ pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
 }
 
 /// Off loopback the port has whatever names its network gives it.
-fn asks_for_this_host(listen: IpAddr, request: &Request) -> Result<(), Refused> {
+fn check_host(listen: IpAddr, request: &Request) -> Result<(), Refused> {
     if !listen.to_canonical().is_loopback() {
         return Ok(());
     }
@@ -134,7 +134,7 @@ fn is_loopback(host: &str) -> bool {
 }
 
 /// A page of this very port may send what it likes: that is the console.
-fn comes_from_no_page(request: &Request) -> Result<(), Refused> {
+fn check_origin(request: &Request) -> Result<(), Refused> {
     if [Method::GET, Method::HEAD, Method::OPTIONS].contains(request.method()) {
         return Ok(());
     }
@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_loopbacks_own_names_are_taken() {
+    fn only_loopback_host_names_are_accepted() {
         for host in [
             "localhost",
             "localhost:7700",
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn an_origin_has_the_hosts_name_and_port() {
+    fn origin_must_match_the_host_name_and_port() {
         for (origin, host, same) in [
             ("http://localhost:7700", "localhost:7700", true),
             ("http://LOCALHOST", "localhost:80", true),

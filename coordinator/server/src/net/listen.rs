@@ -19,13 +19,13 @@ use tower::Layer as _;
 
 use super::{
     body::bounded,
-    descriptors::{CLIENTS, Room},
+    descriptors::{CLIENTS, ConnectionLimiter},
     preface::Prefaced,
     throttle::Throttle,
 };
 use crate::{
     Error,
-    access::{Access, Shown},
+    access::{Access, PeerCertificate},
     limits::{
         ACCEPT_PAUSE, CONNECTION_WINDOW_BYTES, FIRST_BYTES, KEEP_ALIVE_INTERVAL,
         KEEP_ALIVE_TIMEOUT, STREAM_WINDOW_BYTES, STREAMS, UNREAD_RESPONSE,
@@ -34,7 +34,7 @@ use crate::{
 
 /// How connections are ended.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Ending {
+pub(crate) struct ShutdownSignals {
     /// No new connection and no new stream.
     pub(crate) graceful: CancellationToken,
     /// Now; only after `graceful`.
@@ -56,7 +56,7 @@ pub(crate) async fn accept(
     listener: Arc<TcpListener>,
     routes: Router,
     access: Arc<Access>,
-    ending: Ending,
+    signals: ShutdownSignals,
 ) {
     let serve = |stream, peer| {
         let served = serve(
@@ -64,18 +64,18 @@ pub(crate) async fn accept(
             Arc::clone(&access),
             stream,
             peer,
-            ending.clone(),
+            signals.clone(),
         );
-        ending.connections.track_future(served)
+        signals.connections.track_future(served)
     };
-    each_connection(listener, &CLIENTS, ending.graceful.cancelled(), serve).await;
-    ending.connections.close();
+    each_connection(listener, &CLIENTS, signals.graceful.cancelled(), serve).await;
+    signals.connections.close();
 }
 
 /// Starts a task for each connection, until `end`.
 pub(crate) async fn each_connection<F>(
     listener: Arc<TcpListener>,
-    room: &'static Room,
+    limiter: &'static ConnectionLimiter,
     end: impl Future<Output = ()>,
     serve: impl Fn(TcpStream, SocketAddr) -> F,
 ) where
@@ -98,7 +98,7 @@ pub(crate) async fn each_connection<F>(
                 continue;
             }
         };
-        let Some(permit) = room.admit(peer) else {
+        let Some(permit) = limiter.admit(peer) else {
             continue;
         };
         // Without it, the connection only lacks this deadline.
@@ -136,32 +136,33 @@ async fn serve(
     access: Arc<Access>,
     stream: TcpStream,
     peer: SocketAddr,
-    ending: Ending,
+    signals: ShutdownSignals,
 ) {
-    let accepted = ending
+    let accepted = signals
         .graceful
         .run_until_cancelled(access.accept(stream, peer));
     if let Some(accepted) = accepted.await.flatten() {
-        serve_routes(routes, accepted, peer, &ending).await;
+        serve_routes(routes, accepted, peer, &signals).await;
     }
 }
 
 pub(crate) async fn serve_routes(
     routes: Router,
-    (stream, shown): (Prefaced, Shown),
+    (stream, peer_certificate): (Prefaced, PeerCertificate),
     peer: SocketAddr,
-    ending: &Ending,
+    signals: &ShutdownSignals,
 ) {
-    let service = TowerToHyperService::new(Extension(shown).layer(Extension(peer).layer(routes)));
-    converse(service, stream, peer, ending, pending()).await;
+    let service =
+        TowerToHyperService::new(Extension(peer_certificate).layer(Extension(peer).layer(routes)));
+    serve_http(service, stream, peer, signals, pending()).await;
 }
 
 /// Answers the requests of one connection. After `leave`, it takes no new ones.
-pub(crate) async fn converse<S>(
+pub(crate) async fn serve_http<S>(
     service: S,
     stream: Prefaced,
     peer: SocketAddr,
-    ending: &Ending,
+    signals: &ShutdownSignals,
     leave: impl Future<Output = ()>,
 ) where
     S: Service<Request, Response = Response, Error = Infallible, Future: Send + 'static>,
@@ -174,11 +175,11 @@ pub(crate) async fn converse<S>(
     tokio::pin!(connection);
     let ended = tokio::select! {
         ended = &mut connection => ended,
-        _ = ending.graceful.run_until_cancelled(leave) => {
+        _ = signals.graceful.run_until_cancelled(leave) => {
             connection.as_mut().graceful_shutdown();
             tokio::select! {
                 ended = &mut connection => ended,
-                () = ending.abrupt.cancelled() => return,
+                () = signals.abrupt.cancelled() => return,
             }
         }
     };

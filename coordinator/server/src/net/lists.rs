@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_largest_real_requests_pass_and_lists_of_nothing_do_not() {
+    fn largest_valid_requests_pass_but_huge_lists_of_empty_elements_fail() {
         let locks = accede_core::limits::MAX_LOCKS_PER_BRANCH;
         let key = |n: usize| n.to_be_bytes().to_vec().into();
         let escrow = |n| EscrowRowLock {

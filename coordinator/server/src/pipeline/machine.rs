@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_is_taken_back() {
+    fn snapshot_restores_the_state() {
         let mut first = machine();
         let entry = codec::encode_batch(
             Timestamp(5),
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_that_cannot_be_read_ends_the_log_by_name() {
+    fn unreadable_entry_panics_and_records_its_index() {
         let mut machine = machine();
         let broken = Arc::clone(&machine.broken);
         let ended = std::thread::spawn(move || machine.apply(9, &[255; 40])).join();

@@ -29,7 +29,7 @@ pub(crate) enum Job {
     Command(Command, ReplyTo),
     /// The same, but nobody waits for it: it shares the entry, and the fsync, of the next
     /// thing that somebody waits for, if that comes soon.
-    Announced(Command, ReplyTo),
+    Deferred(Command, ReplyTo),
     /// Somebody waits for it, but it has no answer before a begin or a done branch of its
     /// transaction is logged. That is announced on another stream, and may arrive a moment later.
     Ahead(Command, ReplyTo),
@@ -93,7 +93,7 @@ impl CommandQueue {
             for job in jobs {
                 match queue.refuses(&job) {
                     None => queue.push(job),
-                    Some(trouble) => shed.push((job, trouble)),
+                    Some(error) => shed.push((job, error)),
                 }
             }
             queue.schedule.due() != before
@@ -101,26 +101,26 @@ impl CommandQueue {
         if sooner {
             self.filled.notify_one();
         }
-        for (job, trouble) in shed {
-            job.refuse(trouble);
+        for (job, error) in shed {
+            job.refuse(error);
         }
     }
 
     /// Somebody began to wait: what was announced may be what for.
-    pub(crate) fn hurry(&self) {
-        if self.queue.lock().schedule.hurry() {
+    pub(crate) fn expedite(&self) {
+        if self.queue.lock().schedule.expedite() {
             self.filled.notify_one();
         }
     }
 
     /// Waits until the queue has room. Readers of sessions call it before they read on.
-    pub(crate) async fn room(&self) {
+    pub(crate) async fn wait_for_capacity(&self) {
         loop {
-            let told = self.room.notified();
+            let notified = self.room.notified();
             if self.len() < QUEUE_FOR_ALL {
                 return;
             }
-            told.await;
+            notified.await;
         }
     }
 
@@ -137,14 +137,14 @@ impl CommandQueue {
     /// Waits until there is something to take and it is time to.
     pub(crate) async fn filled(&self) {
         loop {
-            let told = self.filled.notified();
+            let notified = self.filled.notified();
             let due = self.queue.lock().schedule.due();
             match due {
                 Due::Now => return,
                 Due::At(at) if at <= clock::now() => return,
                 // Told or not, the queue says what is next.
-                Due::At(at) => drop(timeout_at(at, told).await),
-                Due::Never | Due::WhenIdle => told.await,
+                Due::At(at) => drop(timeout_at(at, notified).await),
+                Due::Never | Due::WhenIdle => notified.await,
             }
         }
     }
@@ -158,7 +158,7 @@ impl CommandQueue {
             match queue.jobs.pop_front() {
                 Some(
                     Job::Command(command, to)
-                    | Job::Announced(command, to)
+                    | Job::Deferred(command, to)
                     | Job::Ahead(command, to),
                 ) => {
                     bytes += size(&command);
@@ -183,7 +183,7 @@ impl CommandQueue {
     }
 
     /// From now on takes less. Never opens again.
-    pub(crate) fn narrow(&self, to: Gate) {
+    pub(crate) fn restrict(&self, to: Gate) {
         let mut queue = self.queue.lock();
         queue.gate = queue.gate.max(to);
         let left = if to == Gate::Shut {
@@ -205,12 +205,12 @@ impl CommandQueue {
 }
 
 impl Job {
-    fn refuse(self, trouble: SubmitError) {
+    fn refuse(self, error: SubmitError) {
         match self {
-            Self::Command(_, to) | Self::Announced(_, to) | Self::Ahead(_, to) => {
-                to.answer(Err(trouble))
+            Self::Command(_, to) | Self::Deferred(_, to) | Self::Ahead(_, to) => {
+                to.answer(Err(error))
             }
-            Self::Read(read) => read(Err(trouble)),
+            Self::Read(read) => read(Err(error)),
         }
     }
 }
@@ -223,7 +223,7 @@ impl Queue {
 
     fn refuses(&self, job: &Job) -> Option<SubmitError> {
         let limit = match job {
-            Job::Command(command, _) | Job::Announced(command, _) | Job::Ahead(command, _) => {
+            Job::Command(command, _) | Job::Deferred(command, _) | Job::Ahead(command, _) => {
                 shed_from(command)
             }
             Job::Read(_) => None,

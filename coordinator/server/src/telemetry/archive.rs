@@ -73,7 +73,7 @@ impl Archive {
         };
         let (files, last) = Files::open(&config.directory, config.bytes).map_err(failed)?;
         let (jobs, queue) = sync_channel(ARCHIVE_QUEUE);
-        let (told, ended) = oneshot::channel();
+        let (ended_sender, ended) = oneshot::channel();
         let mut writer = Writer {
             state,
             files,
@@ -90,7 +90,7 @@ impl Archive {
                 // Gives up the lock on the directory: who waits for the end may open it again.
                 drop(writer);
                 // Nobody may wait.
-                let _ = told.send(());
+                let _ = ended_sender.send(());
             })
             .map_err(failed)?;
         Ok(Self {

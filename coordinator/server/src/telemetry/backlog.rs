@@ -45,13 +45,13 @@ impl Outboxes {
             .collect();
         let reports = self.0.lock();
         for database in state.relayed() {
-            let heard = reports
+            let last_report = reports
                 .get(&**database)
                 .map_or(leads_since, |(at, _)| leads_since.max(*at));
             let seen = all.entry(database.to_string()).or_default();
             seen.database = database.to_string();
             seen.needs_relay = true;
-            seen.silent_ms = clock::millis(clock::now() - heard);
+            seen.silent_ms = clock::millis(clock::now() - last_report);
         }
         all.into_values().collect()
     }
@@ -82,6 +82,6 @@ impl Outboxes {
     }
 }
 
-fn is_fresh(told: Instant) -> bool {
-    clock::now() - told < OUTBOX_REPORT_STALE
+fn is_fresh(reported_at: Instant) -> bool {
+    clock::now() - reported_at < OUTBOX_REPORT_STALE
 }

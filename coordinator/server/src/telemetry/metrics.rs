@@ -25,7 +25,7 @@ pub(crate) use history::History;
 pub(crate) use messages::MessageReading;
 use table::{
     AGENTS, ARCHIVE_DROPPED, ARCHIVE_REMOVED, ARCHIVED, BEGUN, CERTIFICATE_EXPIRY, COMMANDS,
-    DECIDED, ENTRIES, FLUSH, FLUSH_MAX, FLUSH_PENDING, FLUSH_SUM, FORCED, LATE_RETRIES, LEADER,
+    DECIDED, ENTRIES, FLUSH, FLUSH_MAX, FLUSH_PENDING, FLUSH_SUM, FSYNCS, LATE_RETRIES, LEADER,
     LOG_BYTES, LOG_INDEX, MEMBERS, MEMBERS_PRESENT, OPEN_ORDERS, PAYLOAD_BYTES, PREPARE_FAILURES,
     PROMISES, PROMISES_ALONE, PROMISES_IMPOSSIBLE, PROMISES_OLDEST, QUEUE, REFUSALS,
     REFUSED_LOGINS, REGISTRATION_FAILURES, RELOAD_FAILED, ROLLED_BACK, ROW_LOCKS, SEGMENTS,
@@ -220,7 +220,7 @@ impl Metrics {
         let log = &reading.log;
         for (metric, value) in [
             (&ENTRIES, log.entries),
-            (&FORCED, log.forced_writes),
+            (&FSYNCS, log.forced_writes),
             (&LOG_BYTES, log.bytes),
             (&PREPARE_FAILURES, log.prepare_failures),
             (&REFUSED_LOGINS, reading.access.refused_logins),
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn each_metric_says_what_it_means() {
+    fn each_metric_has_a_conventional_name_a_unit_and_help_text() {
         let names: BTreeSet<&str> = TABLE.iter().map(|metric| metric.name).collect();
         assert_eq!(names.len(), TABLE.len());
         for metric in TABLE {
@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_code_is_the_last() {
+    fn last_code_constant_is_the_highest_refusal_code() {
         assert!(Code::try_from(LAST_CODE as i32).is_ok());
         assert!(Code::try_from(LAST_CODE as i32 + 1).is_err());
     }

@@ -7,7 +7,7 @@ mod replies;
 pub(crate) mod saga;
 pub(crate) mod services;
 
-use operator::on_record;
+use operator::check_audit_fields;
 pub(crate) use operator::{forget, repair};
 
 use std::sync::Arc;
@@ -83,7 +83,7 @@ pub(crate) fn name(what: &str, text: String) -> Checked<String> {
 }
 
 /// Cuts a text for people where it gets too long.
-pub(crate) fn cut(mut text: String, most: usize) -> String {
+pub(crate) fn truncate(mut text: String, most: usize) -> String {
     if text.len() > most {
         text.truncate(text.floor_char_boundary(most));
     }
@@ -265,7 +265,7 @@ pub(crate) fn doomed(wire: v1::BranchDoomed) -> Checked<core::DoomBranch> {
     Ok(core::DoomBranch {
         xid: xid(wire.xid)?,
         branch: branch(wire.branch)?,
-        detail: cut(wire.detail, limits::DETAIL_BYTES),
+        detail: truncate(wire.detail, limits::DETAIL_BYTES),
     })
 }
 
@@ -278,7 +278,7 @@ pub(crate) fn blocked(wire: v1::BranchBlocked) -> Checked<core::Blocked> {
 pub(crate) fn roll_back(wire: v1::RollBackRequest) -> Checked<core::RollBack> {
     Ok(core::RollBack {
         xid: xid(wire.xid)?,
-        detail: cut(wire.reason, limits::DETAIL_BYTES),
+        detail: truncate(wire.reason, limits::DETAIL_BYTES),
     })
 }
 
@@ -314,8 +314,8 @@ pub(crate) fn finished(wire: v1::BranchFinished) -> Checked<(core::FinishBranch,
 fn problem(wire: v1::PhaseTwoFailure) -> Problem {
     let most = core_limits::MAX_PROBLEM_BYTES;
     Problem {
-        reason: cut(wire.reason, most),
-        difference: cut(wire.difference, most),
+        reason: truncate(wire.reason, most),
+        difference: truncate(wire.difference, most),
         // Half a statement is worse than none.
         repair_statement: if wire.repair_statement.len() > most {
             String::new()

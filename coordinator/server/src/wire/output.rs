@@ -186,7 +186,7 @@ mod tests {
     use tokio_stream::StreamExt as _;
 
     #[tokio::test]
-    async fn events_come_in_order_and_the_newest_first() {
+    async fn stream_yields_the_latest_superseding_event_before_queued_events() {
         let output = Output::new();
         let mut stream = OutputStream::new(Arc::clone(&output));
         output.push(1);
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_waiting_stream_is_woken() {
+    async fn push_wakes_a_waiting_stream() {
         let output = Output::new();
         let mut stream = OutputStream::new(Arc::clone(&output));
         let reader = tokio::spawn(async move { stream.next().await });

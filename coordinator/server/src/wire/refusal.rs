@@ -57,13 +57,13 @@ pub(crate) fn of_answer(answer: Answer, xid: Option<Xid>, resource: Option<&str>
              coordinator";
             new(Code::UnknownOutcome, text)
         }
-        Err(trouble) => of_trouble(&trouble),
+        Err(error) => of_submit_error(&error),
     }
 }
 
 /// Why a request did not get through.
-pub(crate) fn of_trouble(trouble: &SubmitError) -> Refusal {
-    match trouble {
+pub(crate) fn of_submit_error(error: &SubmitError) -> Refusal {
+    match error {
         SubmitError::Overloaded => Refusal {
             retry_after_ms: RETRY_AFTER_MS,
             ..new(
@@ -158,7 +158,7 @@ pub(crate) fn of_rejection(
             Code::AlreadyDecided,
             format!(
                 "{it} is already decided: it {}; roll back the local transaction",
-                went(*decision)
+                decision_verb(*decision)
             ),
         ),
         Rejection::CommitAsked => (
@@ -243,7 +243,7 @@ pub(crate) fn of_rejection(
             Code::Deadlock,
             format!(
                 "{it}: waiting for the row would deadlock: {}; roll back and retry",
-                circle(cycle)
+                format_cycle(cycle)
             ),
         ),
         Rejection::LockWaitTimedOut { holder } => {
@@ -348,14 +348,14 @@ pub(crate) fn of_rejection(
     }
 }
 
-fn went(decision: Decision) -> &'static str {
+fn decision_verb(decision: Decision) -> &'static str {
     match decision {
         Decision::Commit => "commits",
         Decision::RollBack => "rolls back",
     }
 }
 
-pub(crate) fn circle(cycle: &[Xid]) -> String {
+pub(crate) fn format_cycle(cycle: &[Xid]) -> String {
     let path = cycle.iter().chain(cycle.first()).map(ToString::to_string);
     path.collect::<Vec<_>>().join(" waits for ")
 }

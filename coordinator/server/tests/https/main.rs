@@ -72,7 +72,7 @@ fn step(service: &Service, protocol: &str, what: &str) -> Step {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn services_are_called_by_tls() {
+async fn saga_steps_are_called_over_tls() {
     let authority = Authority::new("ours");
     let service = Service::start(&authority.certificate("127.0.0.1"), &[]).await;
     let c = Coordinator::start(&authority, &[&service]).await;
@@ -89,7 +89,7 @@ async fn services_are_called_by_tls() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_certificate_that_is_no_good_is_named_and_the_step_is_tried_again() {
+async fn invalid_certificate_is_reported_and_the_step_is_retried() {
     let authority = Authority::new("ours");
     let good = authority.certificate("127.0.0.1");
     let bad: [(Certificate, &str); 3] = [
@@ -120,7 +120,7 @@ async fn a_certificate_that_is_no_good_is_named_and_the_step_is_tried_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_service_without_tls_is_not_called_by_it() {
+async fn tls_call_to_a_plaintext_service_fails() {
     let authority = Authority::new("ours");
     let service = Service::without_tls().await;
     let c = Coordinator::start(&authority, &[&service]).await;

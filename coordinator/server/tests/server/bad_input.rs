@@ -16,7 +16,7 @@ fn commit(xid: u64) -> TmBody {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn transactions_that_are_none_or_over() {
+async fn requests_for_invalid_unknown_or_decided_xids_are_refused() {
     let daemon = Daemon::start().await;
     let mut tm = Tm::connect(&daemon).await;
     let mut rm = Rm::connect(&daemon, &["stock"]).await;
@@ -54,7 +54,7 @@ async fn transactions_that_are_none_or_over() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn repeats_are_the_same_or_refused() {
+async fn repeated_registration_is_idempotent_unless_changed_or_withdrawn() {
     let daemon = Daemon::start().await;
     let mut tm = Tm::connect(&daemon).await;
     let mut rm = Rm::connect(&daemon, &["stock"]).await;
@@ -90,7 +90,7 @@ async fn repeats_are_the_same_or_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn oversized_parts() {
+async fn oversized_fields_and_messages_are_refused() {
     let daemon = Daemon::start().await;
     let mut tm = Tm::connect(&daemon).await;
     let mut rm = Rm::connect(&daemon, &["stock"]).await;
@@ -148,7 +148,7 @@ async fn oversized_parts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn streams_that_do_not_open_properly() {
+async fn session_without_an_opening_frame_is_refused() {
     let daemon = Daemon::start().await;
     let (requests, mut events) = tm_stream(&daemon).await;
     let early = TransactionRequest {
@@ -179,7 +179,7 @@ async fn streams_that_do_not_open_properly() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn openings_that_do_not_fit() {
+async fn invalid_opening_frames_are_refused() {
     let daemon = Daemon::start().await;
     let _rm = Rm::connect(&daemon, &["stock"]).await;
     let mut other = resource("stock");
@@ -232,7 +232,7 @@ async fn openings_that_do_not_fit() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn random_bytes_on_the_port() {
+async fn daemon_keeps_serving_after_random_bytes_on_its_port() {
     let daemon = Daemon::start().await;
     let mut seed = 0x9e37_79b9_7f4a_7c15_u64;
     let mut bytes = |count: usize| -> Vec<u8> {
@@ -293,7 +293,7 @@ async fn unary_refusals_carry_their_code() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn daemons_that_cannot_start() {
+async fn start_fails_on_a_locked_directory_or_a_used_or_unprotected_port() {
     let daemon = Daemon::start().await;
     let second = Server::start(config(daemon.dir.path())).await;
     let error = second.expect_err("one directory, one daemon");

@@ -54,7 +54,7 @@ async fn the_transaction_client_commits_two_branches() {
 
 /// Asks for more than the daemon keeps and never reads an answer.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_does_not_read_is_ended_and_nobody_else_notices() {
+async fn client_that_does_not_read_is_disconnected_without_affecting_others() {
     let daemon = Daemon::start().await;
     let (requests, stream) = tokio::sync::mpsc::channel(1024);
     let mut client = daemon.branches().await;

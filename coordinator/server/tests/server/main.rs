@@ -2,14 +2,14 @@
 
 mod bad_input;
 mod clients;
+mod cross_site;
 mod messages;
 mod modes;
 mod names;
 mod one_phase;
 mod orders;
-mod plain;
 mod row_locks;
+mod sessions;
 mod slow_disk;
 mod support;
-mod web_pages;
-mod whole;
+mod unary;

@@ -98,7 +98,7 @@ async fn remove(daemon: &Daemon, name: &str) -> Result<u64, String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_published_arrives_also_after_a_failure_and_a_restart() {
+async fn published_messages_are_delivered_despite_a_failure_and_a_restart() {
     let daemon = Daemon::start().await;
     let mut stock = subscriber(&daemon, "order.placed", "stock.reserve").await;
     let mut relay = Rm::connect(&daemon, &["shop"]).await;
@@ -140,7 +140,7 @@ async fn what_is_published_arrives_also_after_a_failure_and_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_refusal_stands_in_its_place_and_says_whether_to_try_again() {
+async fn publish_returns_an_outcome_per_message_in_request_order() {
     let daemon = Daemon::start().await;
     let _stock = subscriber(&daemon, "order.placed", "stock.reserve").await;
     let mut relay = Rm::connect(&daemon, &["shop"]).await;
@@ -158,7 +158,7 @@ async fn a_refusal_stands_in_its_place_and_says_whether_to_try_again() {
         of(|m| m.headers = "x".repeat(16_385)),
         of(|m| (m.topic, m.may_go_unheard) = ("order.lost".into(), true)),
     ];
-    let told: Vec<Option<Code>> = publish(&mut relay, messages)
+    let response: Vec<Option<Code>> = publish(&mut relay, messages)
         .await
         .into_iter()
         .map(|outcome| match outcome {
@@ -171,7 +171,7 @@ async fn a_refusal_stands_in_its_place_and_says_whether_to_try_again() {
         .collect();
     let never = Some(Code::NeverPossible);
     let unheard = Some(Code::NobodyListens);
-    assert_eq!(told, [never, None, unheard, never, never, never, None]);
+    assert_eq!(response, [never, None, unheard, never, never, never, None]);
 
     let many = vec![message(1, None); 1_025];
     let body = RmBody::Publish(v1::Publish { messages: many });
@@ -180,7 +180,7 @@ async fn a_refusal_stands_in_its_place_and_says_whether_to_try_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_agent_gets_a_backlog_in_portions() {
+async fn backlog_delivery_is_limited_by_the_agents_window() {
     let daemon = Daemon::start().await;
     let mut stock = subscriber(&daemon, "order.placed", "stock.reserve").await;
     let mut relay = Rm::connect(&daemon, &["shop"]).await;
@@ -211,7 +211,7 @@ async fn an_agent_gets_a_backlog_in_portions() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_subscription_ends_when_an_operator_says_so() {
+async fn operator_can_remove_a_subscription_once_no_agent_serves_it() {
     let daemon = Daemon::start().await;
     let stock = subscriber(&daemon, "order.placed", "stock.reserve").await;
     let mut relay = Rm::connect(&daemon, &["shop"]).await;
@@ -228,18 +228,22 @@ async fn a_subscription_ends_when_an_operator_says_so() {
     assert_eq!(refusal.code(), RefusalCode::Invalid);
 
     accepted(&mut relay, vec![message(1, Some("17"))]).await;
-    let told = remove(&daemon, "stock.reserve").await;
-    assert!(told.expect_err("it is served").contains("is served by"));
+    let response = remove(&daemon, "stock.reserve").await;
+    assert!(response.expect_err("it is served").contains("is served by"));
     drop(stock);
     let dropped = loop {
         match remove(&daemon, "stock.reserve").await {
             Ok(dropped) => break dropped,
-            Err(told) => assert!(told.contains("is served"), "{told}"),
+            Err(response) => assert!(response.contains("is served"), "{response}"),
         }
     };
     assert_eq!(dropped, 1);
-    let told = remove(&daemon, "stock.reserve").await;
-    assert!(told.expect_err("it is gone").contains("no subscription"));
+    let response = remove(&daemon, "stock.reserve").await;
+    assert!(
+        response
+            .expect_err("it is gone")
+            .contains("no subscription")
+    );
     assert_eq!(subscriptions(&daemon).await, []);
 
     let listed = v1::ListTransactionsRequest::default();

@@ -34,7 +34,7 @@ async fn refused(rm: &mut Rm, registration: v1::RegisterBranch) -> v1::Refusal {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn arguments_come_back_with_the_order_and_show_their_size() {
+async fn tcc_payload_is_returned_in_the_order_and_its_size_is_reported() {
     let daemon = Daemon::start().await;
     let mut tm = Tm::connect(&daemon).await;
     let mut rm = attach(&daemon, vec![action("account.freeze"), resource("stock")]).await;
@@ -85,7 +85,7 @@ async fn arguments_come_back_with_the_order_and_show_their_size() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_name_is_one_thing_and_the_request_must_fit_it() {
+async fn branch_mode_must_match_whether_the_resource_is_a_database_or_an_action() {
     let daemon = Daemon::start().await;
     let mut tm = Tm::connect(&daemon).await;
     let mut rm = attach(&daemon, vec![action("freeze"), resource("stock")]).await;
@@ -151,7 +151,7 @@ async fn standing(rm: &mut Rm, xids: Vec<u64>) -> Vec<v1::standing::State> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn branches_of_3pc_hear_of_the_commit_before_their_order() {
+async fn three_phase_branches_get_a_pre_commit_before_the_commit() {
     use v1::standing::State;
     let daemon = Daemon::start().await;
     let mut tm = Tm::connect(&daemon).await;
@@ -193,8 +193,8 @@ async fn branches_of_3pc_hear_of_the_commit_before_their_order() {
             .contains("accede_transactions{status=\"pre_committed\"} 1")
     );
     for order in &early {
-        let heard = v1::branch_finished::Result::PreCommitted(v1::Empty {});
-        rm.finish(order, heard).await;
+        let result = v1::branch_finished::Result::PreCommitted(v1::Empty {});
+        rm.finish(order, result).await;
     }
     let orders = [rm.order().await, rm.order().await];
     assert_eq!(standing(&mut rm, vec![xid]).await, [State::Committing]);
@@ -216,7 +216,7 @@ async fn branches_of_3pc_hear_of_the_commit_before_their_order() {
 
 /// Two agents of an action look at the same database.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn promises_that_wait_are_in_the_metrics_as_long_as_their_agents_are_attached() {
+async fn waiting_promises_are_in_the_metrics_while_their_agents_are_attached() {
     let daemon = Daemon::start().await;
     let mut one = attach(&daemon, vec![action("pay"), action("ship")]).await;
     let mut other = attach(&daemon, vec![action("pay")]).await;

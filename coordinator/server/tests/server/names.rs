@@ -8,7 +8,7 @@ use accede_proto::v1::{
 use crate::support::{Daemon, Rm, Tm, process, refusal, resource};
 
 /// Another database of the same name.
-fn made_anew(name: &str) -> v1::Resource {
+fn recreated(name: &str) -> v1::Resource {
     v1::Resource {
         database_id: vec![9; 16].into(),
         ..resource(name)
@@ -34,7 +34,7 @@ async fn forget(daemon: &Daemon, name: &str) -> Result<Vec<u8>, String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_name_is_forgotten_when_nobody_serves_or_needs_it() {
+async fn resource_can_be_forgotten_only_when_unserved_and_unused() {
     let daemon = Daemon::start().await;
     let mut tm = Tm::connect(&daemon).await;
     let mut rm = Rm::connect(&daemon, &["stock", "account"]).await;
@@ -48,33 +48,39 @@ async fn a_name_is_forgotten_when_nobody_serves_or_needs_it() {
     assert_eq!((stock.open_transactions, stock.open_branches), (1, 2));
     assert_eq!(stock.agents, ["agent"]);
 
-    let told = forget(&daemon, "account").await.expect_err("it is served");
-    assert!(told.contains("is served by agent"), "{told}");
-    let told = forget(&daemon, "unheard-of").await.expect_err("no name");
-    assert!(told.contains("there is no resource named"), "{told}");
+    let response = forget(&daemon, "account").await.expect_err("it is served");
+    assert!(response.contains("is served by agent"), "{response}");
+    let response = forget(&daemon, "unheard-of").await.expect_err("no name");
+    assert!(
+        response.contains("there is no resource named"),
+        "{response}"
+    );
     drop(rm);
     // The daemon hears of it a moment later.
-    let stood_for = loop {
+    let former_database = loop {
         match forget(&daemon, "account").await {
             Ok(id) => break id,
-            Err(told) => assert!(told.contains("is served"), "{told}"),
+            Err(response) => assert!(response.contains("is served"), "{response}"),
         }
         tokio::task::yield_now().await;
     };
-    assert_eq!(stood_for, resource("account").database_id);
-    let told = forget(&daemon, "stock").await.expect_err("it is needed");
-    assert!(told.contains(&format!("transaction {xid:016x}")), "{told}");
+    assert_eq!(former_database, resource("account").database_id);
+    let response = forget(&daemon, "stock").await.expect_err("it is needed");
+    assert!(
+        response.contains(&format!("transaction {xid:016x}")),
+        "{response}"
+    );
     assert_eq!(uses(&daemon).await.len(), 1);
     daemon.server.shutdown().await.expect("it ends");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_live_databases_never_have_one_name() {
+async fn resource_name_is_not_reassigned_while_its_database_is_served() {
     let daemon = Daemon::start().await;
     let first = Rm::connect(&daemon, &["stock"]).await;
     let mut other = Rm::connect(&daemon, &[]).await;
     for shown in [
-        made_anew("stock"),
+        recreated("stock"),
         // The same database by another name, and an action.
         v1::Resource {
             name: "stores".into(),
@@ -98,10 +104,10 @@ async fn two_live_databases_never_have_one_name() {
     drop((first, other));
     let daemon = daemon.restart().await;
     let mut other = Rm::connect(&daemon, &[]).await;
-    let soon = refusal(other.call(RmBody::AskName(made_anew("stock"))).await);
+    let soon = refusal(other.call(RmBody::AskName(recreated("stock"))).await);
     assert!(soon.retry_after_ms > 0, "{soon:?}");
     let first = Rm::connect(&daemon, &["stock"]).await;
-    let never = refusal(other.call(RmBody::AskName(made_anew("stock"))).await);
+    let never = refusal(other.call(RmBody::AskName(recreated("stock"))).await);
     assert_eq!(never.retry_after_ms, 0, "{never:?}");
     let free = other.call(RmBody::AskName(resource("stock"))).await;
     assert!(
@@ -113,7 +119,7 @@ async fn two_live_databases_never_have_one_name() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_branch_in_an_agents_hands_is_not_skipped() {
+async fn branch_cannot_be_skipped_while_an_agent_is_finishing_it() {
     let daemon = Daemon::start().await;
     let mut tm = Tm::connect(&daemon).await;
     let mut rm = Rm::connect(&daemon, &["stock"]).await;
@@ -130,15 +136,15 @@ async fn a_branch_in_an_agents_hands_is_not_skipped() {
         reason: "seen".into(),
     };
     let mut operator = daemon.operator().await;
-    let told = operator.repair(skip.clone()).await.expect_err("in hand");
+    let response = operator.repair(skip.clone()).await.expect_err("in hand");
     assert!(
-        told.message().contains("agent agent is finishing"),
-        "{told}"
+        response.message().contains("agent agent is finishing"),
+        "{response}"
     );
     drop((rm, order));
     // The daemon hears of it a moment later.
-    while let Err(told) = operator.repair(skip.clone()).await {
-        assert!(told.message().contains("is finishing"), "{told}");
+    while let Err(response) = operator.repair(skip.clone()).await {
+        assert!(response.message().contains("is finishing"), "{response}");
         tokio::task::yield_now().await;
     }
     tm.reaches(xid, v1::Status::Committed).await;

@@ -28,7 +28,7 @@ async fn status(daemon: &Daemon, xid: u64) -> Status {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_only_branch_decides_and_the_client_hears_it() {
+async fn one_phase_commit_of_the_only_branch_decides_the_transaction() {
     let daemon = Daemon::start().await;
     let mut tm = Tm::connect(&daemon).await;
     let mut rm = Rm::connect(&daemon, &["stock"]).await;
@@ -62,25 +62,25 @@ async fn the_only_branch_decides_and_the_client_hears_it() {
         ..Default::default()
     };
     rm.finish(&order, End::Refused(no)).await;
-    let mut heard = Vec::new();
-    while heard.len() < 2 {
+    let mut answered_tags = Vec::new();
+    while answered_tags.len() < 2 {
         let event = tm.next().await;
         if let Some(v1::transaction_event::Body::Outcome(outcome)) = event.body {
             assert_eq!(outcome.decision(), Decision::RollBack);
             let why = outcome.reason.expect("a reason");
             assert_eq!(why.code(), Code::BranchFailed);
             assert_eq!(why.detail, "branch 1: a check failed");
-            heard.push(event.tag);
+            answered_tags.push(event.tag);
         }
     }
-    heard.sort_unstable();
-    assert_eq!(heard, [77, 78]);
+    answered_tags.sort_unstable();
+    assert_eq!(answered_tags, [77, 78]);
     tm.reaches(xid, Status::RolledBack).await;
     daemon.server.shutdown().await.expect("it ends");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_branch_has_it_prepared_and_the_commit_waits_for_the_vote() {
+async fn second_branch_triggers_prepare_and_the_commit_waits_for_it() {
     let daemon = Daemon::start().await;
     let mut tm = Tm::connect(&daemon).await;
     let mut rm = Rm::connect(&daemon, &["stock"]).await;
@@ -135,7 +135,7 @@ async fn the_explanation_names_a_kept_open_branch_and_its_missing_agent() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn after_a_restart_the_order_waits_a_little_for_the_agent_that_keeps_it_open() {
+async fn after_a_restart_a_one_phase_order_waits_briefly_for_its_own_agent() {
     let daemon = Daemon::start().await;
     let me = process();
     let mut tm = Tm::connect(&daemon).await;

@@ -17,7 +17,7 @@ async fn committed(tm: &mut Tm, rm: &mut Rm) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_agents_orders_go_to_another_or_back_to_itself() {
+async fn orders_of_a_disconnected_agent_are_resent_on_reconnect_or_to_another_agent() {
     let daemon = Daemon::start().await;
     let mut tm = Tm::connect(&daemon).await;
     let me = process();
@@ -60,7 +60,7 @@ async fn a_lost_agents_orders_go_to_another_or_back_to_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restart_goes_on_with_what_is_owed() {
+async fn restart_resends_open_orders_and_keeps_leases() {
     let daemon = Daemon::start().await;
     let me = process();
     let mut tm = Tm::connect(&daemon).await;
@@ -90,7 +90,7 @@ async fn a_restart_goes_on_with_what_is_owed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_cannot_be_finished_is_stuck_and_can_be_repaired() {
+async fn unfinishable_branch_becomes_stuck_and_can_be_repaired() {
     let daemon = Daemon::start().await;
     let mut tm = Tm::connect(&daemon).await;
     let mut rm = Rm::connect(&daemon, &["stock"]).await;
@@ -168,7 +168,7 @@ async fn what_cannot_be_finished_is_stuck_and_can_be_repaired() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sweepers_are_told_what_has_ended() {
+async fn ask_ended_reports_the_state_of_each_transaction() {
     let daemon = Daemon::start().await;
     let mut tm = Tm::connect(&daemon).await;
     let mut rm = Rm::connect(&daemon, &["stock"]).await;
@@ -206,7 +206,7 @@ async fn logged_blocked(daemon: &Daemon, count: u32) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_waits_for_a_blocked_transaction_lets_go() {
+async fn row_lock_wait_is_refused_when_the_holder_is_blocked() {
     let daemon = Daemon::start().await;
     let mut tm = Tm::connect(&daemon).await;
     let mut agent = Rm::connect(&daemon, &["stock"]).await;

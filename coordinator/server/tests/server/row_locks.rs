@@ -22,7 +22,7 @@ fn escrow(delta: i64, value: i64) -> v1::EscrowRowLock {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rows_are_shared_and_operators_see_how() {
+async fn shared_and_escrow_locks_have_several_holders_and_are_listed() {
     let daemon = Daemon::start().await;
     let mut tm = Tm::connect(&daemon).await;
     let mut rm = Rm::connect(&daemon, &["stock"]).await;
@@ -62,7 +62,7 @@ async fn rows_are_shared_and_operators_see_how() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn modes_without_sense_are_refused() {
+async fn invalid_lock_modes_are_refused() {
     let daemon = Daemon::start().await;
     let mut tm = Tm::connect(&daemon).await;
     let mut rm = Rm::connect(&daemon, &["stock"]).await;

@@ -7,13 +7,13 @@ use accede_core::{
 use accede_dtm::{Global, Kind, kept::Branch};
 use prost::Message as _;
 
-use super::{Door, Result, error, transaction};
+use super::{DtmService, Result, error, transaction};
 
-impl Door {
+impl DtmService {
     /// Begins it, unless its gid is known. A message with a `question` waits for its submit.
     pub(super) async fn begin(&self, global: &Global, question: Option<&Branch>) -> Result<Xid> {
         let (gid, kind, content) = (&*global.gid, global.kind, global.content());
-        if self.hub.state.read().transaction_by_key(gid).is_none() {
+        if self.context.state.read().transaction_by_key(gid).is_none() {
             let branches = if kind == Kind::Message {
                 self.deliveries(&global.steps)?
             } else {
@@ -48,12 +48,12 @@ impl Door {
                 .await
                 .map_err(|refusal| error(*refusal))?;
             // Another request with this gid may have been first.
-            if self.hub.state.read().transaction(xid).is_some() {
+            if self.context.state.read().transaction(xid).is_some() {
                 tracing::debug!(%xid, gid, "a DTM client began a transaction");
                 return Ok(xid);
             }
         }
-        self.look(gid, |known| known.is_same(kind, Some(content)))
+        self.inspect(gid, |known| known.is_same(kind, Some(content)))
     }
 
     fn plan(&self, global: &Global, question: Option<&Branch>) -> Result<Option<Vec<StepPlan>>> {
@@ -100,7 +100,7 @@ impl Door {
     pub(super) fn called(&self, kind: Kind, branch: &Branch) -> Result<CalledBranch> {
         let urls = [&branch.forward, &branch.backward];
         for url in urls.into_iter().filter(|url| !url.is_empty()) {
-            self.hub.dtm_target(url)?;
+            self.context.dtm_target(url)?;
         }
         let mode = match kind {
             Kind::Tcc => Mode::Tcc,

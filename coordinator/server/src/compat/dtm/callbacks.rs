@@ -21,7 +21,7 @@ use url::Url;
 use crate::dispatch::callbacks::{Callbacks, problem, raw_grpc, trust::reason};
 use crate::{
     clock,
-    compat::dtm::{services::Place, transaction::DtmTransaction},
+    compat::dtm::{services::Destination, transaction::DtmTransaction},
     context::ServerContext,
     limits::{DTM_BYTES, DTM_XA_AGAIN},
 };
@@ -95,7 +95,7 @@ impl Call {
         ]
     }
 
-    fn outcome(&self, (verdict, said): Answer) -> Outcome {
+    fn outcome(&self, (verdict, description): Answer) -> Outcome {
         let pause = self
             .options
             .retry_interval_ms
@@ -103,43 +103,48 @@ impl Call {
             .unwrap_or(u32::MAX);
         match (self.action, self.kind, verdict) {
             // Only its own submit ends a workflow.
-            (Action::Run, Kind::Workflow, _) => Outcome::Later(problem(said), pause),
+            (Action::Run, Kind::Workflow, _) => Outcome::Later(problem(description), pause),
             (Action::Run, _, Verdict::Success) => Outcome::Ran(Payload::default()),
-            (Action::Run, _, Verdict::Failure) => Outcome::Refused(problem(said)),
+            (Action::Run, _, Verdict::Failure) => Outcome::Refused(problem(description)),
             // It does not count against the limit.
             (Action::Run, _, Verdict::Ongoing) if self.options.retry_limit > 0 => {
-                Outcome::Unavailable(problem(said))
+                Outcome::Unavailable(problem(description))
             }
-            (Action::Run, ..) => Outcome::Later(problem(said), pause),
+            (Action::Run, ..) => Outcome::Later(problem(description), pause),
             (.., Verdict::Success) => Outcome::Finished,
             // These branches have no retry budget.
-            _ => Outcome::Later(problem(said), pause),
+            _ => Outcome::Later(problem(description), pause),
         }
     }
 }
 
 impl Callbacks {
     /// As [`Callbacks::open`], for a transaction of DTM.
-    pub(crate) fn open_dtm(&self, hub: &Arc<ServerContext>, order: Order) {
-        let call = hub
+    pub(crate) fn open_dtm(&self, context: &Arc<ServerContext>, order: Order) {
+        let call = context
             .state
             .read()
             .transaction(order.xid)
-            .and_then(|known| Call::of(known, &order, &hub.config.dtm));
+            .and_then(|known| Call::of(known, &order, &context.config.dtm));
         let shown = call
             .as_ref()
             .map(|call| Target::shown(call.url_and_op().0).to_owned());
-        self.start(hub, order, shown.unwrap_or_default(), |hub, _| async move {
-            match call {
-                Some(call) => call.outcome(hub.callbacks.carry_out(&hub, &call).await),
-                None => Outcome::Unavailable(problem(
-                    "the logged data of this branch cannot be read".to_owned(),
-                )),
-            }
-        });
+        self.start(
+            context,
+            order,
+            shown.unwrap_or_default(),
+            |context, _| async move {
+                match call {
+                    Some(call) => call.outcome(context.callbacks.execute(&context, &call).await),
+                    None => Outcome::Unavailable(problem(
+                        "the logged data of this branch cannot be read".to_owned(),
+                    )),
+                }
+            },
+        );
     }
 
-    async fn carry_out(&self, hub: &ServerContext, call: &Call) -> Answer {
+    async fn execute(&self, context: &ServerContext, call: &Call) -> Answer {
         if let Some(ms) = call.not_before_ms.checked_sub(clock::wall().0) {
             sleep(Duration::from_millis(ms)).await;
         }
@@ -148,11 +153,11 @@ impl Callbacks {
             return (Verdict::Success, "there is no URL to call".to_owned());
         }
         // Boxed, so that the many calls that wait for their time stay small.
-        let mut answer = Box::pin(self.ask(hub, call, url)).await;
+        let mut answer = Box::pin(self.ask(context, call, url)).await;
         if let (Some(behind), Ok((Verdict::Success, _))) = (&call.xa_behind, &answer) {
-            answer = Box::pin(self.commit_xa(hub, call, behind)).await;
+            answer = Box::pin(self.commit_xa(context, call, behind)).await;
         }
-        let (verdict, said) = answer.unwrap_or_else(|error| {
+        let (verdict, description) = answer.unwrap_or_else(|error| {
             (
                 Verdict::Unknown,
                 format!("did not respond: {}", reason(&*error)),
@@ -160,8 +165,11 @@ impl Callbacks {
         });
         // Nobody reads of a success, unless it does not end the calls.
         match verdict {
-            Verdict::Success if call.kind != Kind::Workflow => (verdict, said),
-            _ => (verdict, format!("{} ({op}) {said}", Target::shown(url))),
+            Verdict::Success if call.kind != Kind::Workflow => (verdict, description),
+            _ => (
+                verdict,
+                format!("{} ({op}) {description}", Target::shown(url)),
+            ),
         }
     }
 
@@ -175,7 +183,7 @@ impl Callbacks {
     /// locks during the delay, and their second one when it is their turn.
     async fn commit_xa(
         &self,
-        hub: &ServerContext,
+        context: &ServerContext,
         first: &Call,
         behind: &[Branch],
     ) -> Result<Answer, BoxError> {
@@ -183,25 +191,30 @@ impl Callbacks {
         for branch in behind.iter().filter(|branch| !branch.forward.is_empty()) {
             early.branch = branch.clone();
             if !matches!(
-                self.ask(hub, &early, &branch.forward).await,
+                self.ask(context, &early, &branch.forward).await,
                 Ok((Verdict::Success, _))
             ) {
                 break;
             }
         }
         sleep(DTM_XA_AGAIN).await;
-        self.ask(hub, first, &first.branch.forward).await
+        self.ask(context, first, &first.branch.forward).await
     }
 
     /// Tries the instances of a service in random order, until one responds.
-    async fn ask(&self, hub: &ServerContext, call: &Call, url: &str) -> Result<Answer, BoxError> {
-        let (target, place) = hub.dtm_target(url)?;
+    async fn ask(
+        &self,
+        context: &ServerContext,
+        call: &Call,
+        url: &str,
+    ) -> Result<Answer, BoxError> {
+        let (target, place) = context.dtm_target(url)?;
         let mut instances = match place {
-            Place::One(url) => return self.ask_instance(call, target, &url).await,
-            Place::Several(instances) => instances,
-            Place::Registered(lookup) => {
-                let _turn = self.registry_turn().await;
-                Box::pin(hub.instances_of(lookup)).await?
+            Destination::One(url) => return self.ask_instance(call, target, &url).await,
+            Destination::Several(instances) => instances,
+            Destination::Registered(lookup) => {
+                let _slot = self.acquire_registry_slot().await;
+                Box::pin(context.instances_of(lookup)).await?
             }
         };
         instances.shuffle(&mut rand::rng());
@@ -225,7 +238,7 @@ impl Callbacks {
         for (name, value) in &call.options.headers {
             headers.insert(name.parse::<HeaderName>()?, value.parse()?);
         }
-        let (_turn, limit) = (self.turn(url).await, call.options.request_timeout());
+        let (_slot, limit) = (self.acquire_slot(url).await, call.options.request_timeout());
         let id = call.parameters().map(|(_, value)| value).join("-");
         self.access
             .services()

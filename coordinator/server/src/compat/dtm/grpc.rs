@@ -6,7 +6,7 @@ use accede_dtm::{
 };
 use tonic::{Request, Response, Status};
 
-use super::{Door, Result, new_gid};
+use super::{DtmService, Result, new_gid};
 use crate::net::lists;
 
 type Answer<T> = std::result::Result<Response<T>, Status>;
@@ -21,7 +21,7 @@ fn global(request: Request<wire::Global>) -> std::result::Result<Global, Status>
 }
 
 #[tonic::async_trait]
-impl Dtm for Door {
+impl Dtm for DtmService {
     async fn new_gid(&self, _: Request<()>) -> Answer<wire::Gid> {
         answer(Ok(wire::Gid { gid: new_gid() }))
     }

@@ -15,7 +15,7 @@ use http::{
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{Door, new_gid, query::Filter};
+use super::{DtmService, new_gid, query::Filter};
 use crate::{limits::DTM_BYTES, net::lists};
 
 /// The requests that each transaction makes. They go around the router, to save its boxes and copies.
@@ -37,28 +37,28 @@ impl Verb {
         }
     }
 
-    pub(super) async fn answer(self, door: &Door, request: Request) -> Response {
+    pub(super) async fn answer(self, service: &DtmService, request: Request) -> Response {
         if request.method() != Method::POST {
             return (StatusCode::METHOD_NOT_ALLOWED, [(ALLOW, "POST")]).into_response();
         }
-        self.carry_out(door, request.into_body())
+        self.execute(service, request.into_body())
             .await
             .into_response()
     }
 
-    async fn carry_out(self, door: &Door, body: axum::body::Body) -> Done {
+    async fn execute(self, service: &DtmService, body: axum::body::Body) -> SuccessResponse {
         let Body(json) = Body::read(body).await?;
         done(match self {
-            Self::Prepare => door.prepare(Global::from_json(&json)?).await,
-            Self::Register => door.register(Registration::from_json(&json)?).await,
-            Self::Submit => door.submit(Global::from_json(&json)?).await,
-            Self::Abort => door.abort(Global::from_json(&json)?).await,
+            Self::Prepare => service.prepare(Global::from_json(&json)?).await,
+            Self::Register => service.register(Registration::from_json(&json)?).await,
+            Self::Submit => service.submit(Global::from_json(&json)?).await,
+            Self::Abort => service.abort(Global::from_json(&json)?).await,
         })
     }
 }
 
 /// All requests that are not a [`Verb`].
-pub(super) fn routes(door: Door) -> Router {
+pub(super) fn routes(service: DtmService) -> Router {
     let version =
         || async { Json(json!({"version": concat!("accede-", env!("CARGO_PKG_VERSION"))})) };
     let new_gid = || async { Json(json!({"gid": new_gid(), "dtm_result": "SUCCESS"})) };
@@ -72,16 +72,16 @@ pub(super) fn routes(door: Door) -> Router {
         .route("/api/dtmsvr/query", get(query))
         .route("/api/dtmsvr/all", get(all))
         .route("/api/dtmsvr/forceStop", post(force_stop))
-        .route("/api/dtmsvr/resetNextCronTime", post(hurry))
+        .route("/api/dtmsvr/resetNextCronTime", post(retry_now))
         .route("/api/dtmsvr/subscribe", get(subscribe))
         .route("/api/dtmsvr/unsubscribe", get(unsubscribe))
         .route("/api/dtmsvr/topic/{topic}", delete(delete_topic))
         .fallback((StatusCode::NOT_FOUND, unknown))
-        .with_state(door)
+        .with_state(service)
 }
 
 type Answer = Result<Json<Value>, Refused>;
-type Done = Result<([(HeaderName, HeaderValue); 1], &'static str), Refused>;
+type SuccessResponse = Result<([(HeaderName, HeaderValue); 1], &'static str), Refused>;
 
 struct Refused(Error);
 
@@ -105,10 +105,10 @@ impl IntoResponse for Refused {
 /// Whatever its content type says.
 struct Body(Bytes);
 
-impl FromRequest<Door> for Body {
+impl FromRequest<DtmService> for Body {
     type Rejection = Refused;
 
-    async fn from_request(request: Request, _: &Door) -> Result<Self, Refused> {
+    async fn from_request(request: Request, _: &DtmService) -> Result<Self, Refused> {
         Self::read(request.into_body()).await
     }
 }
@@ -142,61 +142,71 @@ struct Named {
 }
 
 /// Always the same text, because SDKs search it for words.
-fn done(result: super::Result) -> Done {
+fn done(result: super::Result) -> SuccessResponse {
     result?;
     let json = HeaderValue::from_static("application/json");
     Ok(([(CONTENT_TYPE, json)], r#"{"dtm_result":"SUCCESS"}"#))
 }
 
 /// An error is not JSON here: Go's SDK would take it for a workflow, and panic.
-async fn prepare_workflow(State(door): State<Door>, body: Result<Body, Refused>) -> Response {
-    let prepared = async { Ok(door.prepare_workflow(Global::from_json(&body?.0)?).await?) };
+async fn prepare_workflow(
+    State(service): State<DtmService>,
+    body: Result<Body, Refused>,
+) -> Response {
+    let prepared = async {
+        Ok(service
+            .prepare_workflow(Global::from_json(&body?.0)?)
+            .await?)
+    };
     match prepared.await {
         Ok(workflow) => Json(workflow.to_json()).into_response(),
         Err(Refused(error)) => (error.to_http().0, error.to_string()).into_response(),
     }
 }
 
-async fn query(State(door): State<Door>, Query(named): Query<Named>) -> Answer {
-    Ok(Json(door.query(&gid(&named.gid)?).await?))
+async fn query(State(service): State<DtmService>, Query(named): Query<Named>) -> Answer {
+    Ok(Json(service.query(&gid(&named.gid)?).await?))
 }
 
-async fn all(State(door): State<Door>, Query(filter): Query<Filter>) -> Answer {
-    Ok(Json(door.all(&filter).await?))
+async fn all(State(service): State<DtmService>, Query(filter): Query<Filter>) -> Answer {
+    Ok(Json(service.all(&filter).await?))
 }
 
-async fn force_stop(State(door): State<Door>, body: Body) -> Done {
-    done(door.force_stop(&body.gid()?).await)
+async fn force_stop(State(service): State<DtmService>, body: Body) -> SuccessResponse {
+    done(service.force_stop(&body.gid()?).await)
 }
 
-async fn hurry(State(door): State<Door>, body: Body) -> Done {
-    done(door.hurry(&body.gid()?).await)
+async fn retry_now(State(service): State<DtmService>, body: Body) -> SuccessResponse {
+    done(service.retry_now(&body.gid()?).await)
 }
 
 async fn subscribe(
-    State(door): State<Door>,
+    State(service): State<DtmService>,
     headers: HeaderMap,
     Query(named): Query<Named>,
-) -> Done {
-    is_no_browser(&headers)?;
-    done(door.subscribe(&named.topic, &named.url).await)
+) -> SuccessResponse {
+    refuse_browser(&headers)?;
+    done(service.subscribe(&named.topic, &named.url).await)
 }
 
 async fn unsubscribe(
-    State(door): State<Door>,
+    State(service): State<DtmService>,
     headers: HeaderMap,
     Query(named): Query<Named>,
-) -> Done {
-    is_no_browser(&headers)?;
-    done(door.unsubscribe(&named.topic, Some(&named.url)).await)
+) -> SuccessResponse {
+    refuse_browser(&headers)?;
+    done(service.unsubscribe(&named.topic, Some(&named.url)).await)
 }
 
-async fn delete_topic(State(door): State<Door>, Path(topic): Path<String>) -> Done {
-    done(door.unsubscribe(&topic, None).await)
+async fn delete_topic(
+    State(service): State<DtmService>,
+    Path(topic): Path<String>,
+) -> SuccessResponse {
+    done(service.unsubscribe(&topic, None).await)
 }
 
 /// Any web page can make a browser send a GET, and the port's guard lets those through.
-fn is_no_browser(headers: &HeaderMap) -> super::Result {
+fn refuse_browser(headers: &HeaderMap) -> super::Result {
     // Node's fetch sends a star.
     let has_language = headers
         .get(ACCEPT_LANGUAGE)

@@ -35,7 +35,7 @@ use tonic::service::Routes;
 use tower::ServiceExt as _;
 
 use self::{http::Verb, transaction::DtmTransaction};
-use crate::api::own_worker::OwnWorker;
+use crate::api::local_worker::LocalWorker;
 use crate::{context::ServerContext, limits::DTM_BYTES, net::guard};
 
 type Result<T = ()> = std::result::Result<T, Error>;
@@ -44,33 +44,34 @@ type Result<T = ()> = std::result::Result<T, Error>;
 type XidAndGid<'a> = (Xid, &'a str);
 
 #[derive(Clone)]
-struct Door {
-    hub: Arc<ServerContext>,
-    worker: Arc<OwnWorker>,
+struct DtmService {
+    context: Arc<ServerContext>,
+    worker: Arc<LocalWorker>,
 }
 
 /// Answers what comes to a port. Either port has both HTTP and gRPC.
 pub(crate) struct Requests {
-    door: Door,
+    service: DtmService,
     listen: IpAddr,
     others: Router,
 }
 
 impl Requests {
     pub(crate) fn new(
-        hub: Arc<ServerContext>,
-        worker: Arc<OwnWorker>,
+        context: Arc<ServerContext>,
+        worker: Arc<LocalWorker>,
         listen: IpAddr,
     ) -> Arc<Self> {
-        let door = Door { hub, worker };
-        let grpc = Routes::new(DtmServer::new(door.clone()).max_decoding_message_size(DTM_BYTES));
+        let service = DtmService { context, worker };
+        let grpc =
+            Routes::new(DtmServer::new(service.clone()).max_decoding_message_size(DTM_BYTES));
         let grpc = grpc
             .into_axum_router()
             .route_layer(from_fn(guard::only_grpc))
             .reset_fallback();
-        let others = http::routes(door.clone()).merge(grpc).with_state(());
+        let others = http::routes(service.clone()).merge(grpc).with_state(());
         Arc::new(Self {
-            door,
+            service,
             listen,
             others,
         })
@@ -83,7 +84,7 @@ impl Requests {
             return refusal;
         }
         match Verb::of(&request) {
-            Some(verb) => verb.answer(&self.door, request).await,
+            Some(verb) => verb.answer(&self.service, request).await,
             None => Box::pin(self.others.clone().oneshot(request))
                 .await
                 .into_response(),
@@ -102,21 +103,25 @@ fn is_from_grpc_client(request: &Request<Body>) -> bool {
         && !request.headers().contains_key(ORIGIN)
 }
 
-impl Door {
+impl DtmService {
     /// The state holds only what is durable, and no decision is ever taken back: this needs no barrier.
-    fn look<T>(&self, gid: &str, look: impl FnOnce(&DtmTransaction<'_>) -> Result<T>) -> Result<T> {
-        let state = self.hub.state.read();
-        look(&known(state.transaction_by_key(gid), gid)?)
+    fn inspect<T>(
+        &self,
+        gid: &str,
+        inspect: impl FnOnce(&DtmTransaction<'_>) -> Result<T>,
+    ) -> Result<T> {
+        let state = self.context.state.read();
+        inspect(&known(state.transaction_by_key(gid), gid)?)
     }
 
     /// The same where the XID is known, which is the shorter way.
-    fn look_at<T>(
+    fn inspect_by_xid<T>(
         &self,
         (xid, gid): XidAndGid<'_>,
-        look: impl FnOnce(&DtmTransaction<'_>) -> Result<T>,
+        inspect: impl FnOnce(&DtmTransaction<'_>) -> Result<T>,
     ) -> Result<T> {
-        let state = self.hub.state.read();
-        look(&known(state.transaction(xid), gid)?)
+        let state = self.context.state.read();
+        inspect(&known(state.transaction(xid), gid)?)
     }
 
     async fn log(&self, command: Command) -> Result {
@@ -125,8 +130,8 @@ impl Door {
             Reply::Refused(_) => Err(reply),
             _ => Ok(()),
         };
-        self.hub
-            .ask_for(command, (xid, None), take)
+        self.context
+            .execute_with(command, (xid, None), take)
             .await
             .map_err(|refusal| error(*refusal))
     }

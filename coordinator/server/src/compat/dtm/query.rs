@@ -9,7 +9,7 @@ use accede_dtm::{Error, Kind};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{Door, Result, error, transaction::DtmTransaction};
+use super::{DtmService, Result, error, transaction::DtmTransaction};
 use crate::{limits::DTM_PAGE, wire::refusal};
 
 /// Who is on record for the repairs that DTM's API asks for.
@@ -29,18 +29,18 @@ pub(super) struct Filter {
     create_time_end: String,
 }
 
-impl Door {
+impl DtmService {
     /// Waits until the state has all that was acknowledged by any leader.
-    pub(super) async fn current(&self) -> Result {
-        self.hub
+    pub(super) async fn read_barrier(&self) -> Result {
+        self.context
             .read(|_| ())
             .await
-            .map_err(|trouble| error(refusal::of_trouble(&trouble)))
+            .map_err(|cause| error(refusal::of_submit_error(&cause)))
     }
 
     pub(super) async fn query(&self, gid: &str) -> Result<Value> {
-        self.current().await?;
-        let found = self.look(gid, |known| {
+        self.read_barrier().await?;
+        let found = self.inspect(gid, |known| {
             Ok(json!({"transaction": known.to_json(), "branches": known.branches()}))
         });
         Ok(found.unwrap_or_else(|_| json!({"transaction": null, "branches": []})))
@@ -65,10 +65,10 @@ impl Door {
                 && ["", known.kind.as_str()].contains(&&*filter.trans_type)
                 && times.contains(&known.transaction.began_wall().0)
         };
-        self.current().await?;
+        self.read_barrier().await?;
         let (mut found, mut next) = (Vec::new(), String::new());
         if filter.gid.is_empty() {
-            let state = self.hub.state.read();
+            let state = self.context.state.read();
             for (seen, transaction) in
                 (1..).zip(state.transactions_in(&Status::ALL, Walk::Down(Xid::new(position))))
             {
@@ -83,14 +83,14 @@ impl Door {
                 }
             }
         } else {
-            found.extend(self.look(&filter.gid, |known| Ok(known.to_json())));
+            found.extend(self.inspect(&filter.gid, |known| Ok(known.to_json())));
         }
         Ok(json!({"transactions": found, "next_position": next}))
     }
 
     /// Rolls back an undecided transaction. Of a decided one, makes no further calls.
     pub(super) async fn force_stop(&self, gid: &str) -> Result {
-        let (kind, xid, is_in_phase_two) = self.look(gid, |known| {
+        let (kind, xid, is_in_phase_two) = self.inspect(gid, |known| {
             let status = known.transaction.status();
             let is_in_phase_two = status.decision().is_some() && !status.has_ended();
             Ok((known.kind, known.transaction.xid(), is_in_phase_two))
@@ -105,10 +105,10 @@ impl Door {
     }
 
     /// Ends the pauses between the attempts of a transaction.
-    pub(super) async fn hurry(&self, gid: &str) -> Result {
-        let xid = self.look(gid, |known| Ok(known.transaction.xid()))?;
+    pub(super) async fn retry_now(&self, gid: &str) -> Result {
+        let xid = self.inspect(gid, |known| Ok(known.transaction.xid()))?;
         let (by, reason) = (CLIENT.to_owned(), "resetNextCronTime".to_owned());
-        let asked = self.hub.ask(Command::Repair(Repair {
+        let asked = self.context.execute(Command::Repair(Repair {
             xid,
             branch: None,
             verb: RepairVerb::Retry,
@@ -119,7 +119,7 @@ impl Door {
         asked
             .await
             .map(drop)
-            .map_err(|trouble| error(refusal::of_trouble(&trouble)))
+            .map_err(|cause| error(refusal::of_submit_error(&cause)))
     }
 }
 

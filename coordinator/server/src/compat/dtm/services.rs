@@ -21,7 +21,7 @@ pub(crate) struct Services {
 }
 
 /// Where a branch is called.
-pub(super) enum Place<'a> {
+pub(super) enum Destination<'a> {
     One(Arc<Url>),
     Several(Vec<Arc<Url>>),
     /// The instances are looked up for each call.
@@ -63,25 +63,28 @@ fn has_port(host: &str) -> bool {
 
 impl ServerContext {
     /// Refuses a URL that may not be called, or whose name cannot be resolved here.
-    pub(super) fn dtm_target<'a>(&'a self, url: &'a str) -> Result<(Target<'a>, Place<'a>), Error> {
+    pub(super) fn dtm_target<'a>(
+        &'a self,
+        url: &'a str,
+    ) -> Result<(Target<'a>, Destination<'a>), Error> {
         let target = Target::of(url)?;
         let place = match target {
-            Target::Http { base, .. } => self.allowed_url(base).map(Place::One),
-            Target::Grpc { place, .. } => self.place_of(place),
+            Target::Http { base, .. } => self.allowed_url(base).map(Destination::One),
+            Target::Grpc { place, .. } => self.destination_of(place),
         };
         let place = place.map_err(|why| Error::Invalid(format!("a branch {why}")))?;
         Ok((target, place))
     }
 
-    fn place_of<'a>(&'a self, name: &'a str) -> Result<Place<'a>, String> {
+    fn destination_of<'a>(&'a self, name: &'a str) -> Result<Destination<'a>, String> {
         let mapped = self.dtm_services.hosts_of(name).map(Service::Hosts);
         let (etcd, lookup) = match mapped.unwrap_or_else(|| Service::of(name)) {
             Service::Hosts(host) if !host.contains(',') => {
-                return self.allowed_host(host).map(Place::One);
+                return self.allowed_host(host).map(Destination::One);
             }
             Service::Hosts(hosts) => {
                 let all = hosts.split(',').map(|host| self.allowed_host(host));
-                return all.collect::<Result<_, _>>().map(Place::Several);
+                return all.collect::<Result<_, _>>().map(Destination::Several);
             }
             Service::GoZero { hosts, key } => {
                 let mut all = self.registries.etcd.iter();
@@ -97,7 +100,10 @@ impl ServerContext {
                 Target::shown(name)
             )
         };
-        Ok(Place::Registered((&**etcd.ok_or_else(unknown)?, lookup)))
+        Ok(Destination::Registered((
+            &**etcd.ok_or_else(unknown)?,
+            lookup,
+        )))
     }
 
     /// The registered instances that may be called.

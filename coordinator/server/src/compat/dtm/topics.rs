@@ -7,7 +7,7 @@ use accede_core::{
 };
 use accede_dtm::{Error, Kind, Step, TOPIC, digest, kept::Branch};
 
-use super::{Door, Result, error};
+use super::{DtmService, Result, error};
 use crate::wire::refusal;
 
 /// Apart from Accede's own topics, whose subscribers are called in another way.
@@ -15,12 +15,12 @@ fn own_name(topic: &str) -> String {
     format!("dtm:{topic}")
 }
 
-impl Door {
+impl DtmService {
     pub(super) async fn subscribe(&self, topic: &str, url: &str) -> Result {
         if topic.is_empty() {
             return Err(Error::Invalid("the topic is empty; specify one".to_owned()));
         }
-        self.hub.dtm_target(url)?;
+        self.context.dtm_target(url)?;
         let subscribe = Subscribe {
             topic: own_name(topic).into(),
             name: format!("dtm:{:016x}", digest([topic, url])).into(),
@@ -58,7 +58,7 @@ impl Door {
 
     /// Names and URLs; at least one.
     fn subscribers(&self, topic: &str) -> Result<Vec<(Resource, String)>> {
-        let (state, own) = (self.hub.state.read(), own_name(topic));
+        let (state, own) = (self.context.state.read(), own_name(topic));
         let of_topic = state.subscriptions().filter(|(topic, ..)| ***topic == own);
         let all: Vec<_> = of_topic
             .filter_map(|(_, name, _)| Some((name.clone(), state.url_of(name)?.to_string())))

@@ -21,7 +21,7 @@ pub(crate) struct DtmTransaction<'a> {
 
 /// The name of a transaction. Its kind is read from there.
 pub(super) fn name(kind: Kind, gid: &str) -> String {
-    convert::cut(format!("dtm {} {gid}", kind.as_str()), MAX_NAME_BYTES)
+    convert::truncate(format!("dtm {} {gid}", kind.as_str()), MAX_NAME_BYTES)
 }
 
 /// The name of a branch's resource, which outlives its payload: its URL or op, and DTM's id.
@@ -103,7 +103,7 @@ impl<'a> DtmTransaction<'a> {
     }
 
     /// For the text of an error.
-    pub(super) fn stands(&self) -> String {
+    pub(super) fn describe(&self) -> String {
         let (xid, reason) = (self.transaction.xid(), self.rollback_reason());
         let colon = if reason.is_empty() { "" } else { ": " };
         format!(

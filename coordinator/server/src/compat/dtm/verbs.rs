@@ -13,7 +13,7 @@ use accede_dtm::{
 use prost::Message as _;
 use tokio::time::timeout;
 
-use super::{Door, Result, error};
+use super::{DtmService, Result, error};
 use crate::{
     clock,
     limits::DTM_END_WAIT,
@@ -25,9 +25,9 @@ fn invalid<T>(text: &str) -> Result<T> {
     Err(Error::Invalid(text.to_owned()))
 }
 
-impl Door {
+impl DtmService {
     pub(super) async fn prepare(&self, global: Global) -> Result {
-        let global = global.with_defaults(&self.hub.config.dtm);
+        let global = global.with_defaults(&self.context.config.dtm);
         self.amend(&global, None).await?;
         let xid = match (global.kind, &global.question) {
             (Kind::Saga | Kind::Workflow, _) => {
@@ -41,16 +41,16 @@ impl Door {
             }
             (_, question) => self.begin(&global, question.as_ref()).await?,
         };
-        self.look_at((xid, &global.gid), |known| {
+        self.inspect_by_xid((xid, &global.gid), |known| {
             match known.transaction.decision() {
                 None => Ok(()),
-                Some(_) => Err(Error::Failure(known.stands())),
+                Some(_) => Err(Error::Failure(known.describe())),
             }
         })
     }
 
     pub(super) async fn prepare_workflow(&self, global: Global) -> Result<Workflow> {
-        let global = global.with_defaults(&self.hub.config.dtm);
+        let global = global.with_defaults(&self.context.config.dtm);
         let (Kind::Workflow, Some(question)) = (global.kind, &global.question) else {
             return invalid(
                 "prepareWorkflow needs the trans_type workflow, and a name in custom_data",
@@ -58,8 +58,8 @@ impl Door {
         };
         self.begin(&global, Some(question)).await?;
         // A former leader would tell too little, and steps would be done again.
-        self.current().await?;
-        self.look(&global.gid, |known| {
+        self.read_barrier().await?;
+        self.inspect(&global.gid, |known| {
             let steps = known
                 .transaction
                 .branches()
@@ -104,7 +104,7 @@ impl Door {
     }
 
     pub(super) async fn submit(&self, global: Global) -> Result {
-        let global = global.with_defaults(&self.hub.config.dtm);
+        let global = global.with_defaults(&self.context.config.dtm);
         let (gid, asked) = (&global.gid, clock::now());
         self.amend(&global, Some(Decision::Commit)).await?;
         let xid = match (global.kind, &global.ending) {
@@ -112,7 +112,7 @@ impl Door {
             (Kind::Tcc | Kind::Xa, _) => {
                 let xid = self.xid(gid, global.kind)?;
                 self.log(Command::Commit(Commit { xid })).await?;
-                self.hub
+                self.context
                     .metrics
                     .times
                     .record(Timed::Commit, clock::now() - asked);
@@ -123,10 +123,10 @@ impl Door {
                 if !global.steps.is_empty() {
                     self.begin(&global, None).await?;
                 }
-                self.answer_question(&global, &global.options.delay_ms.encode_to_vec())
+                self.resolve_check_back(&global, &global.options.delay_ms.encode_to_vec())
                     .await?
             }
-            (Kind::Workflow, Some(Ok(result))) => self.answer_question(&global, result).await?,
+            (Kind::Workflow, Some(Ok(result))) => self.resolve_check_back(&global, result).await?,
             (Kind::Workflow, Some(Err(reason))) => {
                 return self.roll_back(gid, global.kind, reason).await.map(drop);
             }
@@ -151,21 +151,21 @@ impl Door {
     pub(super) async fn roll_back(&self, gid: &str, kind: Kind, reason: &str) -> Result<Xid> {
         let (xid, detail) = (
             self.xid(gid, kind)?,
-            convert::cut(reason.to_owned(), MAX_TEXT_BYTES),
+            convert::truncate(reason.to_owned(), MAX_TEXT_BYTES),
         );
         self.log(Command::RollBack(RollBack { xid, detail }))
             .await?;
-        self.look_at((xid, gid), |known| match known.transaction.decision() {
+        self.inspect_by_xid((xid, gid), |known| match known.transaction.decision() {
             Some(Decision::RollBack) => Ok(xid),
-            _ if kind == Kind::Workflow => Err(Error::Unknown(known.stands())),
-            _ => Err(Error::Failure(known.stands())),
+            _ if kind == Kind::Workflow => Err(Error::Unknown(known.describe())),
+            _ => Err(Error::Failure(known.describe())),
         })
     }
 
     /// Options that a later request brings count for all further calls, unless the request will be refused.
     /// SDKs send them so when they are set inside the transaction's function.
     async fn amend(&self, global: &Global, wanted: Option<Decision>) -> Result {
-        let amend = self.look(&global.gid, |known| {
+        let amend = self.inspect(&global.gid, |known| {
             let content = (!global.steps.is_empty()).then(|| global.content());
             let (xid, decision) = (
                 known.is_same(global.kind, content)?,
@@ -198,10 +198,10 @@ impl Door {
     }
 
     fn xid(&self, gid: &str, kind: Kind) -> Result<Xid> {
-        self.look(gid, |known| known.is_same(kind, None))
+        self.inspect(gid, |known| known.is_same(kind, None))
     }
 
-    async fn answer_question(&self, global: &Global, result: &[u8]) -> Result<Xid> {
+    async fn resolve_check_back(&self, global: &Global, result: &[u8]) -> Result<Xid> {
         if result.len() > MAX_STEP_RESULT_BYTES {
             return Err(error(refusal::too_large(
                 "the result of the workflow (in bytes)",
@@ -210,7 +210,7 @@ impl Door {
             )));
         }
         let xid = self.xid(&global.gid, global.kind)?;
-        let Some(branch) = self.look_at((xid, &global.gid), |known| {
+        let Some(branch) = self.inspect_by_xid((xid, &global.gid), |known| {
             Ok(known.question().and_then(Step::branch))
         })?
         else {
@@ -233,25 +233,25 @@ impl Door {
     async fn report(&self, global: &Global, xid: Xid, wanted: Decision) -> Result {
         let found = (xid, &*global.gid);
         if global.wait_result {
-            let calls = self.look_at(found, |known| {
+            let calls = self.inspect_by_xid(found, |known| {
                 let branches = known.transaction.branches().len().max(global.steps.len());
                 let options = known.options().unwrap_or_default();
                 Ok(options
-                    .with_defaults(&self.hub.config.dtm)
+                    .with_defaults(&self.context.config.dtm)
                     .request_timeout()
                     * branches as u32)
             })?;
             // It goes on if this gives up.
             let _ = timeout(
                 calls + DTM_END_WAIT,
-                self.hub.endings.of(&self.hub.state, xid),
+                self.context.completions.wait(&self.context.state, xid),
             )
             .await;
         }
-        self.look_at(found, |known| match known.transaction.decision() {
-            Some(decision) if decision != wanted => Err(Error::Failure(known.stands())),
+        self.inspect_by_xid(found, |known| match known.transaction.decision() {
+            Some(decision) if decision != wanted => Err(Error::Failure(known.describe())),
             _ if global.wait_result && !known.transaction.status().has_ended() => {
-                Err(Error::Ongoing(known.stands()))
+                Err(Error::Ongoing(known.describe()))
             }
             _ => Ok(()),
         })

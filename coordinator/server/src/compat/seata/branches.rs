@@ -85,14 +85,14 @@ impl Peer {
             other => Err(other),
         };
         let branch = self
-            .hub
-            .ask_for(command, (Some(xid), Some(&resource)), take)
+            .context
+            .execute_with(command, (Some(xid), Some(&resource)), take)
             .await?;
         // These clients report only failures. If a crash loses this, the transaction rolls back.
         let done = Command::BranchDone(BranchDone { xid, branch });
-        self.hub
-            .intake
-            .submit([self.hub.job(done, ReplyTo::Nobody)]);
+        self.context
+            .queue
+            .submit([self.context.job(done, ReplyTo::Nobody)]);
         Ok(names::branch_id(xid.get(), branch.0))
     }
 
@@ -116,8 +116,8 @@ impl Peer {
             }
         };
         let checked = self
-            .hub
-            .ask_for(command, (asker, Some(&resource)), take)
+            .context
+            .execute_with(command, (asker, Some(&resource)), take)
             .await;
         checked.or_else(|refusal| self.conflict(refusal.code()).map(|_| false).ok_or(refusal))
     }
@@ -130,12 +130,12 @@ impl Peer {
         data: &str,
     ) -> Checked<()> {
         let xid = xid(text)?;
-        let found = find(&self.hub.state.read(), xid, id)
+        let found = find(&self.context.state.read(), xid, id)
             .map(|branch| (branch.id(), branch.mode(), branch.payload().to_vec()));
         // The states of a machine are not branches here, and their reports do not name their type.
         if found.is_none()
             && self
-                .hub
+                .context
                 .state
                 .read()
                 .transaction(xid)
@@ -173,7 +173,9 @@ impl Peer {
                     ..Stored::read(&former)
                 })?,
             });
-            self.hub.ask_for(command, (Some(xid), None), done).await
+            self.context
+                .execute_with(command, (Some(xid), None), done)
+                .await
         };
         let amended = amend.await;
         // The libraries may swallow the error, and the application would commit the rest.
@@ -192,7 +194,7 @@ impl Peer {
     /// Whether a transaction can go on without an XA branch that was rolled back locally, as in Seata.
     /// The application knows of the failure, except with `seata-go`, which may swallow it.
     fn may_drop(&self, xid: Xid, branch: BranchId) -> bool {
-        let may = !self.hub.config.seata_xa_strict && self.client() != Client::Go;
+        let may = !self.context.config.seata_xa_strict && self.client() != Client::Go;
         if may && self.client().may_hide_failed_prepare() {
             tracing::warn!(
                 %xid,
@@ -210,7 +212,7 @@ impl Peer {
         let count = names::lock_keys(rows).count();
         at_most("the number of rows", count, MAX_SEATA_LOCKS)?;
         // The log entry also holds a few bytes for each key, and other commands.
-        let room = self.hub.config.segment_bytes as usize - 2 * BATCH_BYTES - 4 * count;
+        let room = self.context.config.segment_bytes as usize - 2 * BATCH_BYTES - 4 * count;
         let (mut keys, mut bytes) = (Vec::<LockKey>::with_capacity(count), 0);
         for (table, key) in names::lock_keys(rows) {
             let table = table[..table.floor_char_boundary(MAX_NAME_BYTES)].to_lowercase();

@@ -17,7 +17,7 @@ use tokio::{
 use tokio_util::codec::Framed;
 use tower::BoxError;
 
-use super::{Identity, Opening, OwnWorker, Peer, Socket, orders::InHand};
+use super::{AcceptInfo, Identity, LocalWorker, Peer, Socket, orders::InFlightOrders};
 use crate::{
     clock,
     context::ServerContext,
@@ -31,8 +31,8 @@ type Wire = Framed<Socket, Frames>;
 type Answer<'a> = BoxFuture<'a, Result<Option<(u32, Outgoing)>, BoxError>>;
 
 pub(crate) async fn serve(
-    hub: Arc<ServerContext>,
-    worker: Arc<OwnWorker>,
+    context: Arc<ServerContext>,
+    worker: Arc<LocalWorker>,
     socket: Socket,
     from: SocketAddr,
     listening_since: Instant,
@@ -43,12 +43,12 @@ pub(crate) async fn serve(
             most_bytes: SEATA_FRAME_BYTES,
         },
     );
-    let peer = Arc::new(Peer::new(&hub, worker, from, listening_since));
-    hub.seata_go.add_connection(&peer);
+    let peer = Arc::new(Peer::new(&context, worker, from, listening_since));
+    context.seata_go.add_connection(&peer);
     let ended = tokio::select! {
-        ended = peer.converse(&mut wire) => ended,
-        () = hub.office_ended() => return,
-        () = hub.end_sessions.cancelled() => return,
+        ended = peer.run(&mut wire) => ended,
+        () = context.leadership_ended() => return,
+        () = context.end_sessions.cancelled() => return,
     };
     peer.hand_over_resources();
     if let Err(reason) = ended {
@@ -58,26 +58,26 @@ pub(crate) async fn serve(
 
 impl Peer {
     fn new(
-        hub: &Arc<ServerContext>,
-        worker: Arc<OwnWorker>,
+        context: &Arc<ServerContext>,
+        worker: Arc<LocalWorker>,
         from: SocketAddr,
         listening_since: Instant,
     ) -> Self {
         Self {
-            hub: Arc::clone(hub),
+            context: Arc::clone(context),
             worker,
             from: from.ip(),
-            opening: Opening::now(hub, listening_since),
+            accept_info: AcceptInfo::now(context, listening_since),
             registered: SetOnce::new(),
             unknown: Identity::unknown(from.ip()),
             is_go: Default::default(),
             last_register_tm: Default::default(),
             session: Arc::new(BranchSession {
-                number: hub.next_session(),
+                number: context.next_session(),
                 agent: ProcessId(rand::random_range(1..=u64::MAX)),
                 output: Output::new(),
-                orders: Arc::clone(&hub.orders),
-                metrics: Arc::clone(&hub.metrics),
+                orders: Arc::clone(&context.orders),
+                metrics: Arc::clone(&context.metrics),
             }),
             resources: Default::default(),
             announced: Default::default(),
@@ -85,11 +85,11 @@ impl Peer {
         }
     }
 
-    async fn converse(&self, wire: &mut Wire) -> Result<(), BoxError> {
+    async fn run(&self, wire: &mut Wire) -> Result<(), BoxError> {
         let mut answers = FuturesUnordered::new();
         let mut events = OutputStream::new(Arc::clone(&self.session.output));
-        let (mut in_hand, mut ticks, mut heard) = (
-            InHand::new(self),
+        let (mut in_flight, mut ticks, mut last_received) = (
+            InFlightOrders::new(self),
             interval(SEATA_SILENCE / 10),
             clock::now(),
         );
@@ -100,29 +100,29 @@ impl Peer {
             let next = tokio::select! {
                 biased;
                 _ = ticks.tick() => {
-                    if clock::now() - heard > SEATA_SILENCE {
+                    if clock::now() - last_received > SEATA_SILENCE {
                         return Err(format!("it sent nothing for {SEATA_SILENCE:?}").into());
                     }
-                    in_hand.give_up_silent();
+                    in_flight.give_up_silent();
                     // Each frame that a Java client writes postpones its own heartbeat.
                     quiet += ticks.period();
                     let is_due = quiet >= SEATA_KEEPALIVE && self.client() != Client::Go;
                     is_due.then_some((0, Outgoing::Heartbeat))
                 }
                 Some(answer) = answers.next() => answer?,
-                Some(event) = events.next(), if in_hand.has_room() => match event?.body {
-                    Some(Body::Order(order)) => in_hand.send(order),
+                Some(event) = events.next(), if in_flight.has_room() => match event?.body {
+                    Some(Body::Order(order)) => in_flight.send(order),
                     _ => None,
                 },
                 // Only now, so that all that was ready shares one write.
                 () = async {}, if has_unsent => timeout(SEATA_SILENCE, wire.flush()).await?.map(|()| None)?,
                 frame = wire.next(), if answers.len() < SEATA_REQUESTS => {
                     if let Some(Err(Unreadable::Damaged | Unreadable::Size(..))) = frame {
-                        in_hand.give_up_all();
+                        in_flight.give_up_all();
                     }
                     let Some((id, incoming)) = frame.transpose()? else { return Ok(()) };
-                    heard = clock::now();
-                    answers.extend(self.take(id, incoming, &mut in_hand));
+                    last_received = clock::now();
+                    answers.extend(self.take(id, incoming, &mut in_flight));
                     None
                 }
             };
@@ -133,7 +133,12 @@ impl Peer {
         }
     }
 
-    fn take(&self, id: u32, incoming: Incoming, in_hand: &mut InHand<'_>) -> Vec<Answer<'_>> {
+    fn take(
+        &self,
+        id: u32,
+        incoming: Incoming,
+        in_flight: &mut InFlightOrders<'_>,
+    ) -> Vec<Answer<'_>> {
         let alone = |(id, request): (u32, Request)| {
             self.answer(id, request)
                 .map(move |reply| Ok(reply.map(|reply| (id, Outgoing::Reply(reply)))))
@@ -156,7 +161,7 @@ impl Peer {
                 vec![replies.map(together).boxed()]
             }
             Incoming::Finished(finished) => {
-                in_hand.finished(id, &finished);
+                in_flight.finished(id, &finished);
                 Vec::new()
             }
         }

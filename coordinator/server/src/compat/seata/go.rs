@@ -78,7 +78,13 @@ impl Peer {
     /// This connection has carried the response to an order that only `sender` was given, so both
     /// belong to one process.
     pub(super) fn share_identity_with(&self, sender: ProcessId) {
-        let sender = self.hub.seata_go.connections.lock().get(&sender).cloned();
+        let sender = self
+            .context
+            .seata_go
+            .connections
+            .lock()
+            .get(&sender)
+            .cloned();
         let Some(sender) = sender.as_ref().and_then(Weak::upgrade) else {
             return;
         };
@@ -96,7 +102,7 @@ impl Peer {
         if self.client() != Client::Go {
             return;
         }
-        let go = &self.hub.seata_go;
+        let go = &self.context.seata_go;
         // Copied first, because dropping a peer takes this lock.
         let others: Vec<_> = go.connections.lock().values().cloned().collect();
         let others: Vec<_> = others.iter().filter_map(Weak::upgrade).collect();
@@ -106,13 +112,13 @@ impl Peer {
             let Some(owner) = own.cloned().or_else(|| go.only_user(&given)) else {
                 continue;
             };
-            let heirs = others.iter().filter(|other| {
+            let successors = others.iter().filter(|other| {
                 other.session.agent != self.session.agent
                     && other.identity().owner == owner
                     && other.client() == Client::Go
                     && !other.resources.lock().contains_key(&name)
             });
-            heirs.for_each(|heir| heir.take_orders(&name, &given));
+            successors.for_each(|successor| successor.take_orders(&name, &given));
         }
     }
 }

@@ -36,7 +36,7 @@ impl Identity {
             application: hello.application.clone(),
             group: hello.group.clone(),
             owner: application_name(&hello.application),
-            name: convert::cut(format!("{}@{from}", hello.application), MAX_NAME_BYTES),
+            name: convert::truncate(format!("{}@{from}", hello.application), MAX_NAME_BYTES),
             claimed: hello.client,
             is_doubtful: hello.resources.is_some() && hello.client.may_be_go(),
         }
@@ -66,7 +66,7 @@ impl Peer {
 
     /// Gives a new connection's registration the time to arrive. `None`: it has gone elsewhere.
     pub(super) async fn await_identity(&self) -> Option<&Identity> {
-        let until = self.opening.at + SEATA_HELLO;
+        let until = self.accept_info.at + SEATA_HELLO;
         timeout_at(until, self.registered.wait()).await.ok()
     }
 
@@ -77,7 +77,7 @@ impl Peer {
     pub(super) fn client(&self) -> Client {
         let identity = self.identity();
         let is_go = self.is_go.load(Relaxed)
-            || identity.is_doubtful && self.hub.seata_go.has_application(&identity.owner);
+            || identity.is_doubtful && self.context.seata_go.has_application(&identity.owner);
         if is_go { Client::Go } else { identity.claimed }
     }
 
@@ -87,7 +87,7 @@ impl Peer {
         let _resources = self.resources.lock();
         if self.registered.set(identity).is_ok() {
             let (agent, Identity { name, owner, .. }) = (self.session.agent, self.identity());
-            self.hub.orders.rename(agent, name, owner);
+            self.context.orders.rename(agent, name, owner);
         }
     }
 
@@ -96,7 +96,7 @@ impl Peer {
             self.identify(Identity::of(hello, self.from));
             tracing::info!(client = self.name(), library = ?hello.client, "a Seata client connected");
         }
-        let (go, owner) = (&self.hub.seata_go, &self.identity().owner);
+        let (go, owner) = (&self.context.seata_go, &self.identity().owner);
         if hello.client == Client::Go {
             self.is_go.store(true, Relaxed);
             self.last_register_tm.store(id, Relaxed);

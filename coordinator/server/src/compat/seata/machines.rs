@@ -64,7 +64,7 @@ impl Machine {
         [&head[..], &self.timeout_ms.to_be_bytes()].concat()[..].into()
     }
 
-    fn turned(self, xid: Xid, status: GlobalStatus) -> Command {
+    fn set_status(self, xid: Xid, status: GlobalStatus) -> Command {
         Command::AmendKeyed(AmendKeyed {
             xid,
             options: Self { status, ..self }.options(),
@@ -91,17 +91,18 @@ fn compensated(xid: Xid) -> Command {
 }
 
 /// Passes an order for a machine's step on to its engine, once the engine needs it.
-pub(crate) fn open(hub: &Arc<ServerContext>, order: Order) {
+pub(crate) fn open(context: &Arc<ServerContext>, order: Order) {
     let shown = String::new();
-    hub.callbacks
-        .start(hub, order, shown, |hub, order| async move {
-            let Some(wait) = wait_before(&hub, &order) else {
+    context
+        .callbacks
+        .start(context, order, shown, |context, order| async move {
+            let Some(wait) = wait_before(&context, &order) else {
                 return Outcome::Finished;
             };
             sleep(wait).await;
             {
                 // With the state locked, whatever supersedes this order is carried out afterwards.
-                let state = hub.state.read();
+                let state = context.state.read();
                 let step = state.transaction(order.xid).and_then(|t| t.branch(STEP));
                 let is_current = step.is_some_and(|step| {
                     (step.attempt(), step.action()) == (order.attempt, order.action)
@@ -109,7 +110,7 @@ pub(crate) fn open(hub: &Arc<ServerContext>, order: Order) {
                         && !step.status().is_over()
                 });
                 if is_current {
-                    hub.orders.open(Order::clone(&order), None, None, 0);
+                    context.orders.open(Order::clone(&order), None, None, 0);
                 }
             }
             // The connection logs the outcome, and the next order or the end aborts this task.
@@ -118,11 +119,11 @@ pub(crate) fn open(hub: &Arc<ServerContext>, order: Order) {
 }
 
 /// `None`: the engine need not be asked.
-fn wait_before(hub: &ServerContext, order: &Order) -> Option<Duration> {
-    let state = hub.state.read();
+fn wait_before(context: &ServerContext, order: &Order) -> Option<Duration> {
+    let state = context.state.read();
     let transaction = state.transaction(order.xid)?;
     let machine = Machine::of(transaction)?;
-    let age = transaction.after(hub.clock.at()).ms();
+    let age = transaction.after(context.clock.at()).ms();
     match (order.action, transaction.reason()) {
         (Action::Accept, _) => None,
         (_, Some(RollBackReason::Requested(detail))) if detail == COMPENSATED => None,
@@ -169,7 +170,7 @@ impl Peer {
             let (application, action) = name.strip_prefix(names::PREFIX)?.split_once('/')?;
             Some(action.starts_with(&engine(application, "")))
         };
-        let state = self.hub.state.read();
+        let state = self.context.state.read();
         let mut engines = state.actions().filter(|name| is_engine(name) == Some(true));
         match (engines.next(), engines.next()) {
             (Some(only), None) => Ok(Resource::from(&**only)),
@@ -225,7 +226,7 @@ impl Peer {
 
     /// The engine uses the id as a key in its own tables. No order ever names it.
     pub(super) fn register_state(&self, text: &str) -> Checked<u64> {
-        let (xid, state) = (xid(text)?, self.hub.state.read());
+        let (xid, state) = (xid(text)?, self.context.state.read());
         if state.transaction(xid).is_some_and(|t| !is_machine(t)) {
             return Err(refusal::invalid(format!(
                 "transaction {xid} was not begun by the state machine engine, so a rollback would \
@@ -247,7 +248,7 @@ impl Peer {
             let attempt = transaction.branch(STEP)?.attempt();
             Some((Machine::of(transaction)?, attempt, state.epoch()))
         };
-        let Some((machine, attempt, epoch)) = read(&self.hub.state.read()) else {
+        let Some((machine, attempt, epoch)) = read(&self.context.state.read()) else {
             return Ok(status);
         };
         let finish = |outcome| {
@@ -264,45 +265,51 @@ impl Peer {
             GlobalStatus::Rollbacked | GlobalStatus::Finished => vec![compensated(xid)],
             _ => {
                 let reason = format!("{} reported {status:?}; see its log", self.name());
-                vec![machine.turned(xid, status), finish(failed(reason))]
+                vec![machine.set_status(xid, status), finish(failed(reason))]
             }
         };
         for command in commands {
-            let logged = self.hub.ask(command).await;
-            logged.map_err(|trouble| refusal::of_trouble(&trouble))?;
+            let logged = self.context.execute(command).await;
+            logged.map_err(|error| refusal::of_submit_error(&error))?;
         }
         Ok(status)
     }
 
     pub(super) fn machine_answered(&self, order: &v1::Order, answer: &Finished) {
-        let known = Xid::new(order.xid)
-            .and_then(|xid| Some((xid, Machine::of(self.hub.state.read().transaction(xid)?)?)));
+        let known = Xid::new(order.xid).and_then(|xid| {
+            Some((
+                xid,
+                Machine::of(self.context.state.read().transaction(xid)?)?,
+            ))
+        });
         let Some((xid, machine)) = known else { return };
         let log = |command| {
-            self.hub
-                .intake
+            self.context
+                .queue
                 .submit([Job::Command(command, ReplyTo::Nobody)])
         };
         let status = answer.failure.is_none().then_some(answer.status);
         let goes_forward = machine.status == GlobalStatus::CommitRetrying;
         let next = match (order.action(), status) {
             (v1::Action::Run, Some(BranchStatus::Committed)) => {
-                return self.tell(order, Outcome::Ran(Payload::default()));
+                return self.log_outcome(order, Outcome::Ran(Payload::default()));
             }
             (v1::Action::Run, Some(BranchStatus::RolledBack | BranchStatus::PhaseOneFailed)) => {
                 return log(compensated(xid));
             }
-            (_, Some(BranchStatus::RolledBack)) => return self.tell(order, Outcome::Finished),
+            (_, Some(BranchStatus::RolledBack)) => {
+                return self.log_outcome(order, Outcome::Finished);
+            }
             (v1::Action::Run, Some(BranchStatus::RetryCommit)) if !goes_forward => {
-                log(machine.turned(xid, GlobalStatus::CommitRetrying));
+                log(machine.set_status(xid, GlobalStatus::CommitRetrying));
                 "will resume the state machine after its timeout"
             }
             (v1::Action::Run, Some(BranchStatus::RetryRollback)) if goes_forward => {
-                log(machine.turned(xid, GlobalStatus::RollbackRetrying));
+                log(machine.set_status(xid, GlobalStatus::RollbackRetrying));
                 "could not compensate the state machine; see its log"
             }
             _ => "could not finish the state machine; see its log",
         };
-        self.tell(order, failed(format!("{} {next}", self.name())));
+        self.log_outcome(order, failed(format!("{} {next}", self.name())));
     }
 }

@@ -29,8 +29,8 @@ use tokio::sync::SetOnce;
 pub(crate) use self::connection::serve;
 pub(crate) use self::go::GoClients;
 pub(crate) use self::socket::Socket;
-use self::{identity::Identity, timeout::Opening};
-use crate::api::own_worker::OwnWorker;
+use self::{identity::Identity, timeout::AcceptInfo};
+use crate::api::local_worker::LocalWorker;
 use crate::{
     context::ServerContext,
     dispatch::sessions::BranchSession,
@@ -42,10 +42,10 @@ use crate::{
 
 /// The client of one connection.
 struct Peer {
-    hub: Arc<ServerContext>,
-    worker: Arc<OwnWorker>,
+    context: Arc<ServerContext>,
+    worker: Arc<LocalWorker>,
     from: IpAddr,
-    opening: Opening,
+    accept_info: AcceptInfo,
     registered: SetOnce<Identity>,
     /// Applies until it has registered.
     unknown: Identity,
@@ -64,8 +64,8 @@ struct Peer {
 
 impl Drop for Peer {
     fn drop(&mut self) {
-        self.hub.seata_go.remove_connection(self.session.agent);
-        self.hub.orders.detach(&self.session);
+        self.context.seata_go.remove_connection(self.session.agent);
+        self.context.orders.detach(&self.session);
     }
 }
 

@@ -28,7 +28,7 @@ use crate::{
 const FIRST_ID: u32 = 1 << 30;
 
 /// The orders that a connection has not answered, by the ids of their frames.
-pub(super) struct InHand<'a> {
+pub(super) struct InFlightOrders<'a> {
     peer: &'a Peer,
     sent: HashMap<u32, Sent>,
     last_id: u32,
@@ -41,7 +41,7 @@ struct Sent {
     database_seen: Option<Timestamp>,
 }
 
-impl<'a> InHand<'a> {
+impl<'a> InFlightOrders<'a> {
     pub(super) fn new(peer: &'a Peer) -> Self {
         // At random, because Go's library may answer on another connection.
         Self {
@@ -59,12 +59,12 @@ impl<'a> InHand<'a> {
     pub(super) fn send(&mut self, order: Order) -> Option<(u32, Outgoing)> {
         let (peer, branch) = (self.peer, names::branch_id(order.xid, order.branch));
         // One that waited long for room may have been repeated meanwhile.
-        let agent = find(&peer.hub.state.read(), Xid::new(order.xid)?, branch)
+        let agent = find(&peer.context.state.read(), Xid::new(order.xid)?, branch)
             .filter(|branch| !branch.status().is_over())?
             .agent();
         let resource = peer.resources.lock().get(&*order.resource)?.clone();
         let frame = if order.step.is_some() {
-            machines::order(&peer.hub.state.read(), &order, resource)?
+            machines::order(&peer.context.state.read(), &order, resource)?
         } else {
             let stored = Stored::read(&order.payload);
             // One `seata-go` process may open a database with several logins.
@@ -75,7 +75,9 @@ impl<'a> InHand<'a> {
                 resource
             };
             let kind = kind(&order, stored.data);
-            let kind = kind.map_err(|outcome| peer.tell(&order, outcome)).ok()?;
+            let kind = kind
+                .map_err(|outcome| peer.log_outcome(&order, outcome))
+                .ok()?;
             seata::Order {
                 commits: commits(&order),
                 xid: xid_text(order.xid, stored.is_plain),
@@ -113,9 +115,9 @@ impl<'a> InHand<'a> {
             if peer.client() == Client::Go {
                 peer.learn_from_success(&order, sent.is_some());
             }
-            peer.tell(&order, Outcome::Finished);
+            peer.log_outcome(&order, Outcome::Finished);
         } else if let Some(order) = sent {
-            peer.tell(&order, peer.failure(&order, answer));
+            peer.log_outcome(&order, peer.failure(&order, answer));
         }
     }
 
@@ -123,7 +125,7 @@ impl<'a> InHand<'a> {
     pub(super) fn give_up_silent(&mut self) {
         let is_overdue = |_: &u32, sent: &mut Sent| clock::now() - sent.at > SEATA_SILENCE;
         for (_, sent) in self.sent.extract_if(is_overdue) {
-            self.peer.tell(&sent.order, self.peer.silence(&sent));
+            self.peer.log_outcome(&sent.order, self.peer.silence(&sent));
         }
     }
 
@@ -135,7 +137,7 @@ impl<'a> InHand<'a> {
                  see its log",
                 self.peer.name()
             );
-            self.peer.tell(&order, failed(reason));
+            self.peer.log_outcome(&order, failed(reason));
         }
     }
 }
@@ -191,7 +193,7 @@ fn is_success(order: &Order, answer: &Finished) -> bool {
 impl Peer {
     /// The newest order for the branch that an answer names.
     fn order_of(&self, answer: &Finished) -> Option<Order> {
-        let (state, xid) = (self.hub.state.read(), xid(&answer.xid).ok()?);
+        let (state, xid) = (self.context.state.read(), xid(&answer.xid).ok()?);
         let branch = find(&state, xid, answer.branch).filter(|branch| branch.attempt().0 > 0)?;
         Some(convert::order(
             &state.transaction(xid)?.order(branch, state.epoch()),
@@ -199,19 +201,23 @@ impl Peer {
     }
 
     fn learn_from_success(&self, order: &Order, was_sent_here: bool) {
-        let hub = &self.hub;
+        let context = &self.context;
         if order.mode() == Mode::Xa {
-            hub.seata_go.note_finished(&order.resource, hub.clock.at());
+            context
+                .seata_go
+                .note_finished(&order.resource, context.clock.at());
         }
         let key = Xid::new(order.xid).map(|xid| (xid, BranchId(order.branch)));
-        if !was_sent_here && let Some(sender) = key.and_then(|key| hub.orders.only_recipient(key)) {
+        if !was_sent_here
+            && let Some(sender) = key.and_then(|key| context.orders.only_recipient(key))
+        {
             self.share_identity_with(sender);
         }
     }
 
     fn database_seen(&self, order: &Order) -> Option<Timestamp> {
         let may_matter = is_xa_rollback(order) && self.client() == Client::Go;
-        may_matter.then(|| self.hub.seata_go.last_finished(&order.resource))?
+        may_matter.then(|| self.context.seata_go.last_finished(&order.resource))?
     }
 
     /// `seata-go` is silent if the database does not know the branch, but also if the database is
@@ -244,7 +250,7 @@ impl Peer {
 
     /// Whether a branch that the database does not know at this time will never appear there.
     fn is_beyond_doubt(&self, order: &Order, at: Timestamp) -> Option<bool> {
-        let state = self.hub.state.read();
+        let state = self.context.state.read();
         let transaction = state.transaction(Xid::new(order.xid)?)?;
         let since = if commits(order) {
             transaction.decided()
@@ -282,13 +288,13 @@ impl Peer {
     /// been too long for that.
     fn not_prepared(&self, order: &Order) -> Option<Outcome> {
         let id = names::branch_id(order.xid, order.branch);
-        let agent = find(&self.hub.state.read(), Xid::new(order.xid)?, id)?.agent();
+        let agent = find(&self.context.state.read(), Xid::new(order.xid)?, id)?.agent();
         if commits(order) && order.attempt == 1 && agent == self.session.agent {
             let reason = "the database never prepared the branch, or has lost it; apply its changes \
              manually, then skip it";
             return Some(Outcome::Stuck(problem(reason.to_owned())));
         }
-        (!self.is_beyond_doubt(order, self.hub.clock.at())?).then(|| {
+        (!self.is_beyond_doubt(order, self.context.clock.at())?).then(|| {
             Outcome::Unavailable(problem(
                 "the database does not know the branch; it will count as finished if that \
                  does not change"
@@ -297,7 +303,7 @@ impl Peer {
         })
     }
 
-    pub(super) fn tell(&self, order: &Order, outcome: Outcome) {
+    pub(super) fn log_outcome(&self, order: &Order, outcome: Outcome) {
         let Some(xid) = Xid::new(order.xid) else {
             return;
         };
@@ -325,8 +331,8 @@ impl Peer {
             epoch,
             outcome,
         });
-        self.hub.intake.submit([match order.mode() {
-            Mode::At => self.hub.job(command, to),
+        self.context.queue.submit([match order.mode() {
+            Mode::At => self.context.job(command, to),
             // The answer to the commit waits for it.
             _ => Job::Command(command, to),
         }]);

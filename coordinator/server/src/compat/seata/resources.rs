@@ -57,7 +57,7 @@ impl Peer {
     /// From now on, the orders of this resource may come here.
     pub(super) async fn serve(&self, given: &str) -> Checked<Resource> {
         let names::Resource { name, database } = named(&self.identity().application, given);
-        let (hub, name) = (&self.hub, Resource::from(name));
+        let (context, name) = (&self.context, Resource::from(name));
         match self.resources.lock() {
             known if known.contains_key(&name) => return Ok(name),
             known if known.len() >= SEATA_RESOURCES => {
@@ -66,15 +66,16 @@ impl Peer {
             }
             _ => {}
         }
-        let _names = hub.names.lock().await;
-        crate::api::names::know(hub, (self.session.agent, self.name()), &name, database).await?;
+        let _names = context.names.lock().await;
+        crate::api::names::bind(context, (self.session.agent, self.name()), &name, database)
+            .await?;
         self.take_orders(&name, given);
         if let Some(identity) = self.registered.get().filter(|known| known.may_be_go()) {
-            hub.seata_go.add_user(given, &identity.owner);
+            context.seata_go.add_user(given, &identity.owner);
         }
-        let of_anybody = Resource::from(named(ANY_APPLICATION, given).name);
-        if hub.state.read().is_action(&of_anybody) {
-            self.take_orders(&of_anybody, given);
+        let unowned = Resource::from(named(ANY_APPLICATION, given).name);
+        if context.state.read().is_action(&unowned) {
+            self.take_orders(&unowned, given);
         }
         Ok(name)
     }
@@ -89,7 +90,7 @@ impl Peer {
         } = self.identity();
         let engine = machines::engine(application, group);
         let kept: BTreeSet<String> = {
-            let state = self.hub.state.read();
+            let state = self.context.state.read();
             let open: Vec<_> = Status::ALL.into_iter().filter(|s| !s.has_ended()).collect();
             let open = state.transactions_in(&open, Walk::Up(None));
             let has_engine = state.is_action(&named(application, &engine).name.into());
@@ -106,7 +107,7 @@ impl Peer {
     }
 
     pub(super) fn take_orders(&self, name: &Resource, given: &str) {
-        let (orders, mut known) = (&self.hub.orders, self.resources.lock());
+        let (orders, mut known) = (&self.context.orders, self.resources.lock());
         if known.is_empty() {
             let application = Some(Arc::clone(&self.identity().owner));
             orders.attach(&self.session, self.name().to_owned(), application, &[]);
@@ -133,7 +134,7 @@ impl Peer {
                 application: Arc::clone(&identity.owner),
             });
         }
-        let application = match self.hub.orders.of_resource(&own.name) {
+        let application = match self.context.orders.of_resource(&own.name) {
             (0, _) => self.provider_of(given).await?,
             _ => identity.application.clone(),
         };
@@ -147,7 +148,7 @@ impl Peer {
     /// for as long as it lasts; the application matters only after that.
     async fn infer_owner(&self, given: &str) -> Checked<Owner> {
         if named(ANY_APPLICATION, given).database.is_some() {
-            let user = self.hub.seata_go.only_user(given);
+            let user = self.context.seata_go.only_user(given);
             return Ok(Owner {
                 resource: self.serve(given).await?,
                 application: user.unwrap_or_else(|| ANY_APPLICATION.into()),
@@ -164,10 +165,10 @@ impl Peer {
 
     /// The one application that has ever announced an action, or else whichever does so first.
     async fn provider_of(&self, given: &str) -> Checked<String> {
-        let hub = &self.hub;
-        let _names = hub.names.lock().await;
+        let context = &self.context;
+        let _names = context.names.lock().await;
         let mut providers: Vec<String> = {
-            let state = hub.state.read();
+            let state = context.state.read();
             let known = state
                 .actions()
                 .filter_map(|name| names::provider(name, given));
@@ -186,7 +187,7 @@ impl Peer {
             return Ok(provider);
         }
         let name = named(ANY_APPLICATION, given).name.into();
-        crate::api::names::know(hub, (self.session.agent, self.name()), &name, None).await?;
+        crate::api::names::bind(context, (self.session.agent, self.name()), &name, None).await?;
         Ok(ANY_APPLICATION.to_owned())
     }
 }

@@ -27,18 +27,18 @@ const USUAL_DELAY: Duration = Duration::from_millis(100);
 
 /// The circumstances in which a connection was accepted.
 #[derive(Clone, Copy)]
-pub(super) struct Opening {
+pub(super) struct AcceptInfo {
     pub(super) at: Instant,
     /// If the leader is new: how long the first requests may have waited for it.
     held: Option<Duration>,
 }
 
-impl Opening {
-    pub(super) fn now(hub: &ServerContext, listening_since: Instant) -> Self {
+impl AcceptInfo {
+    pub(super) fn now(context: &ServerContext, listening_since: Instant) -> Self {
         let at = clock::now();
-        let epoch = hub.office_changes().borrow().clone();
+        let epoch = context.leadership_changes().borrow().clone();
         let is_new = epoch.is_none_or(|epoch| at - epoch.began < RECONNECT);
-        let held = match hub.member {
+        let held = match context.member {
             Some(_) => AWAIT_LEADER,
             None => at - listening_since,
         };
@@ -72,7 +72,7 @@ impl Peer {
         if self.client() != Client::Go {
             return;
         }
-        let Opening { at, held } = self.opening;
+        let AcceptInfo { at, held } = self.accept_info;
         // A request gets its id before it waits for a connection, and a RegisterTM gets its id when the
         // connection opens. The very first request of a process waits long only during an outage.
         let was_queued = id < self.last_register_tm.load(Relaxed) && (id > 1 || held.is_some());
@@ -84,8 +84,8 @@ impl Peer {
             delay += held.unwrap_or_default();
         }
         if delay > USUAL_DELAY {
-            let delays = &self.hub.seata_go.delays;
-            delays.insert(&self.hub.state.read(), xid, delay);
+            let delays = &self.context.seata_go.delays;
+            delays.insert(&self.context.state.read(), xid, delay);
         }
     }
 
@@ -94,12 +94,12 @@ impl Peer {
             client if !client.hides_time_outs() => return false,
             Client::Java(..) => SEATA_CLOCK_LEAD,
             Client::Go => {
-                let delay = self.hub.seata_go.delays.0.lock().get(&xid).copied();
+                let delay = self.context.seata_go.delays.0.lock().get(&xid).copied();
                 SEATA_GO_CLOCK_LEAD + delay.unwrap_or_default()
             }
         };
         // The age includes outages, during which the client's clock runs and the deadline does not.
-        let now = self.hub.clock.moment();
+        let now = self.context.clock.moment();
         state.transaction(xid).is_none_or(|known| {
             now.age(known) + millis(lead) >= known.deadline().since(known.began_at())
         })

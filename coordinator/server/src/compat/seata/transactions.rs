@@ -29,8 +29,8 @@ impl Peer {
         let timeout_ms = u32::try_from(timeout_ms).ok().filter(|ms| *ms > 0);
         let timeout_ms = timeout_ms.unwrap_or(DEFAULT_TIMEOUT_MS);
         // Unless one is given, it is the signature of a method.
-        let name = convert::cut(name, MAX_NAME_BYTES);
-        let is_plain = self.hub.config.has_plain_seata_xids();
+        let name = convert::truncate(name, MAX_NAME_BYTES);
+        let is_plain = self.context.config.has_plain_seata_xids();
         let xid = if name.starts_with(machines::NAME_PREFIX) {
             self.begin_machine(name, timeout_ms, is_plain).await?
         } else {
@@ -52,7 +52,7 @@ impl Peer {
             return Ok(None);
         }
         self.await_phase_two(xid).await;
-        self.hub
+        self.context
             .metrics
             .times
             .record(Timed::Commit, clock::now() - asked);
@@ -67,7 +67,7 @@ impl Peer {
         }))
         .await?;
         self.await_phase_two(xid).await;
-        let state = self.hub.state.read();
+        let state = self.context.state.read();
         if self.may_hide_timeout(&state, xid) {
             let reason = format!(
                 "transaction {xid} is rolling back close to its timeout; this Seata client \
@@ -80,8 +80,8 @@ impl Peer {
 
     pub(super) async fn status(&self, text: &str) -> Checked<GlobalStatus> {
         let xid = xid(text)?;
-        let read = self.hub.read(move |state| status(state, xid)).await;
-        Ok(read.map_err(|trouble| refusal::of_trouble(&trouble))?)
+        let read = self.context.read(move |state| status(state, xid)).await;
+        Ok(read.map_err(|error| refusal::of_submit_error(&error))?)
     }
 
     pub(super) async fn decide(&self, command: Command) -> Checked<Decision> {
@@ -89,7 +89,7 @@ impl Peer {
             Reply::Decided(decision, _) => Ok(decision),
             other => Err(other),
         });
-        self.hub.ask_for(command, (xid, None), take).await
+        self.context.execute_with(command, (xid, None), take).await
     }
 
     /// Applications read their rows right after the response. As in Seata, it comes when phase two is
@@ -105,7 +105,7 @@ impl Peer {
         };
         let began = clock::now();
         let is_stalled = |branch: &Branch| {
-            self.hub.orders.lacks_agent(xid, branch.id())
+            self.context.orders.lacks_agent(xid, branch.id())
                 || may_stay_silent(branch) && clock::now() - began > SEATA_GO_XA_WAIT
         };
         let held_up = async {
@@ -115,13 +115,13 @@ impl Peer {
             }
         };
         tokio::select! {
-            () = self.hub.endings.of(&self.hub.state, xid) => {}
+            () = self.context.completions.wait(&self.context.state, xid) => {}
             _ = timeout(longest, held_up) => {}
         }
     }
 
     fn is_worth_waiting(&self, xid: Xid, is_stalled: impl Fn(&Branch) -> bool) -> bool {
-        let state = self.hub.state.read();
+        let state = self.context.state.read();
         let Some(transaction) = state.transaction(xid) else {
             return false;
         };

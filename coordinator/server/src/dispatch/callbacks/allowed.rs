@@ -188,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_below_a_prefix_is_called() {
+    fn only_urls_below_an_allowed_prefix_pass() {
         let allowed = Allowed::read([
             "http://127.0.0.1:8080/steps/",
             "http://Parcels.example/a",
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_allows_its_addresses_and_no_names() {
+    fn allowed_network_matches_ip_addresses_but_not_host_names() {
         let networks = ["grpc://10.42.0.0/16", "grpcs://[fd00::]:9000/8"];
         let allowed = Allowed::read(networks).expect("sound");
         for (url, is_allowed) in [
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn only_services_that_may_be_called_can_be_strict() {
+    fn strict_prefix_must_be_in_the_allowlist() {
         let allowed = || Allowed::read(["http://h/steps/"]).expect("sound");
         let strict = allowed().with_strict(["http://h/steps/new/"]);
         let strict = strict.expect("below the prefix");

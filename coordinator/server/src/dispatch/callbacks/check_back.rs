@@ -15,8 +15,8 @@ use url::Url;
 
 use super::{
     Callbacks,
-    message::{Missed, never},
-    place,
+    message::{DeliveryError, permanent},
+    origin,
 };
 use crate::{clock, context::ServerContext};
 
@@ -31,11 +31,11 @@ enum Answer {
 impl Callbacks {
     pub(super) async fn check_back(
         &self,
-        hub: &ServerContext,
+        context: &ServerContext,
         url: &Url,
         payload: &[u8],
-    ) -> Result<(), Missed> {
-        let message = OutgoingMessage::decode(payload).map_err(never)?;
+    ) -> Result<(), DeliveryError> {
+        let message = OutgoingMessage::decode(payload).map_err(permanent)?;
         let (shown, age_ms) = (
             MessageDelivery::from(message.clone()),
             clock::wall().0.saturating_sub(message.created_ms),
@@ -58,23 +58,23 @@ impl Callbacks {
             .sign(url, &id, question.as_bytes(), &mut headers);
         let response = self.post(url, headers, question.into()).await?;
         let answer = serde_json::from_slice(&response).map_err(|_| {
-            Missed::Failed(format!(
+            DeliveryError::Failed(format!(
                 "{} responded to a check-back without an answer; return {{\"answer\": \"happened\"}}, \
                  \"did_not\" or \"still_running\"",
-                place(url)
+                origin(url)
             ))
         })?;
         match answer {
             // The check-back ends only after this, so a crash in between causes a duplicate at worst.
             Answer::Happened => {
-                let published = hub.publish(message).await;
-                published.map_err(|refusal| Missed::Away(refusal.message, None))
+                let published = context.publish(message).await;
+                published.map_err(|refusal| DeliveryError::Unavailable(refusal.message, None))
             }
             Answer::DidNot => Ok(()),
-            Answer::StillRunning if age_ms < clock::millis(HALF_MESSAGE_PATIENCE) => {
-                Err(Missed::Away("the work is still running".to_owned(), None))
-            }
-            Answer::StillRunning => Err(Missed::Never(format!(
+            Answer::StillRunning if age_ms < clock::millis(HALF_MESSAGE_PATIENCE) => Err(
+                DeliveryError::Unavailable("the work is still running".to_owned(), None),
+            ),
+            Answer::StillRunning => Err(DeliveryError::Permanent(format!(
                 "the work is still running after {} minutes; find out how it ended",
                 age_ms / 60_000
             ))),

@@ -10,7 +10,7 @@ use tonic::{Code, Request, Status, metadata::MetadataMap, transport::Endpoint};
 use url::Url;
 
 use super::{
-    Call, Came, problem,
+    Call, CallResult, problem,
     trust::{Connector, reason},
 };
 use crate::{
@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// Room for the message around a result.
-const AROUND: usize = 1_024;
+const ENVELOPE_BYTES: usize = 1_024;
 
 /// Where a `grpc://` or `grpcs://` URL leads.
 pub(crate) fn endpoint(url: &Url) -> Result<Endpoint, tonic::transport::Error> {
@@ -32,18 +32,18 @@ pub(crate) fn endpoint(url: &Url) -> Result<Endpoint, tonic::transport::Error> {
     Ok(Endpoint::from_shared(place)?.connect_timeout(CALLBACK_CONNECT))
 }
 
-pub(super) async fn call(connector: Connector, call: &Call<'_>) -> Came {
+pub(super) async fn call(connector: Connector, call: &Call<'_>) -> CallResult {
     let url = call.shown();
     let endpoint = match endpoint(&call.url) {
         Ok(endpoint) => endpoint.timeout(call.limit),
-        Err(error) => return call.definitely_not(format!("{url} cannot be called: {error}")),
+        Err(error) => return call.definite_failure(format!("{url} cannot be called: {error}")),
     };
     let channel = match endpoint.connect_with_connector(connector).await {
         Ok(channel) => channel,
         Err(error) => return call.unreachable(&reason(&error)),
     };
     let most = match call.runs() {
-        true => core_limits::MAX_STEP_RESULT_BYTES + AROUND,
+        true => core_limits::MAX_STEP_RESULT_BYTES + ENVELOPE_BYTES,
         // Nobody looks at what a compensation returns.
         false => MESSAGE_BYTES,
     };
@@ -68,12 +68,12 @@ pub(super) async fn call(connector: Connector, call: &Call<'_>) -> Came {
     match client.run(request).await {
         Ok(_) if !call.runs() => Outcome::Finished.into(),
         Ok(done) => Outcome::Ran(Payload::from(&done.into_inner().result[..])).into(),
-        Err(status) => trouble(call, &status),
+        Err(status) => from_status(call, &status),
     }
 }
 
-fn trouble(call: &Call<'_>, status: &Status) -> Came {
-    let said = format!(
+fn from_status(call: &Call<'_>, status: &Status) -> CallResult {
+    let description = format!(
         "{} returned {:?}: {}",
         call.shown(),
         status.code(),
@@ -81,17 +81,19 @@ fn trouble(call: &Call<'_>, status: &Status) -> Came {
     );
     match status.code() {
         // Not the service's word: the connection broke, whatever code stands for that.
-        _ if status.source().is_some() => call.silent(format!(
+        _ if status.source().is_some() => call.no_response(format!(
             "{} did not respond: {}",
             call.shown(),
             status.message()
         )),
         Code::FailedPrecondition if !status.message().is_empty() => {
-            call.definitely_not(status.message().to_owned())
+            call.definite_failure(status.message().to_owned())
         }
         // Also what a result that is too large comes to.
-        Code::FailedPrecondition | Code::OutOfRange => call.definitely_not(said),
-        Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled => call.silent(said),
-        _ => Outcome::Failed(problem(said)).into(),
+        Code::FailedPrecondition | Code::OutOfRange => call.definite_failure(description),
+        Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled => {
+            call.no_response(description)
+        }
+        _ => Outcome::Failed(problem(description)).into(),
     }
 }

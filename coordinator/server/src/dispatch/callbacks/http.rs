@@ -20,8 +20,8 @@ use tokio::time::timeout;
 use tower::BoxError;
 
 use super::{
-    Call, Came,
-    earlier::is_under_way,
+    Call, CallResult,
+    call_history::may_be_in_progress,
     pool::{Pool, Unanswered},
     problem,
     trust::{Connector, reason},
@@ -40,7 +40,7 @@ pub(crate) fn client(connector: Connector) -> Client {
         .build(connector)
 }
 
-pub(super) async fn call(pool: &Pool, call: &Call<'_>) -> Came {
+pub(super) async fn call(pool: &Pool, call: &Call<'_>) -> CallResult {
     let (key, body) = (call.idempotency_key(), body(call));
     let headers = call.headers(&body);
     let request = Request::post(call.url.as_str())
@@ -64,7 +64,7 @@ pub(super) async fn call(pool: &Pool, call: &Call<'_>) -> Came {
         match pool.send(request, core_limits::MAX_STEP_RESULT_BYTES).await {
             Ok(response) => read(call, response),
             Err(Unanswered::Unreachable(error)) => call.unreachable(&reason(&*error)),
-            Err(error) => call.silent(format!(
+            Err(error) => call.no_response(format!(
                 "{} did not respond: {}",
                 call.shown(),
                 reason(&error)
@@ -72,8 +72,8 @@ pub(super) async fn call(pool: &Pool, call: &Call<'_>) -> Came {
         }
     };
     match timeout(call.limit, answered).await {
-        Ok(came) => came,
-        Err(_) => call.silent(format!(
+        Ok(call_result) => call_result,
+        Err(_) => call.no_response(format!(
             "{} did not respond within {:?}",
             call.shown(),
             call.limit
@@ -103,19 +103,21 @@ fn body(call: &Call<'_>) -> Vec<u8> {
     serde_json::to_vec(&body).unwrap_or_default()
 }
 
-fn read(call: &Call<'_>, response: Response<Result<Bytes, BoxError>>) -> Came {
+fn read(call: &Call<'_>, response: Response<Result<Bytes, BoxError>>) -> CallResult {
     let (status, url) = (response.status(), call.shown());
-    let wished = retry_after(response.headers());
+    let requested_delay = retry_after(response.headers());
     let most = core_limits::MAX_STEP_RESULT_BYTES;
     let text = match response.into_body() {
         Ok(text) => Some(text),
         // A page of a proxy, for example.
         Err(error) if error.is::<LengthLimitError>() => None,
-        Err(error) => return call.silent(format!("{url} did not respond: {}", reason(&*error))),
+        Err(error) => {
+            return call.no_response(format!("{url} did not respond: {}", reason(&*error)));
+        }
     };
     let words = text.as_deref().map(String::from_utf8_lossy);
     let words = words.as_deref().map(str::trim);
-    let said = match words {
+    let description = match words {
         None => format!("{url} returned {status} with more than {most} bytes"),
         Some("") => format!("{url} returned {status}"),
         Some(words) => format!("{url} returned {status}: {words}"),
@@ -123,7 +125,7 @@ fn read(call: &Call<'_>, response: Response<Result<Bytes, BoxError>>) -> Came {
     match Verdict::of_status(status.as_u16()) {
         Verdict::Done if !call.runs() => Outcome::Finished.into(),
         Verdict::Done => match text {
-            None => call.definitely_not(said),
+            None => call.definite_failure(description),
             Some(text) if text.is_empty() || serde_json::from_slice::<Value>(&text).is_ok() => {
                 Outcome::Ran(Payload::from(&text[..])).into()
             }
@@ -134,63 +136,72 @@ fn read(call: &Call<'_>, response: Response<Result<Bytes, BoxError>>) -> Came {
         },
         // What servers that know the key say while the first request is being processed.
         Verdict::CannotBe
-            if status == StatusCode::CONFLICT && is_under_way(call.unanswered, call.limit) =>
+            if status == StatusCode::CONFLICT
+                && may_be_in_progress(call.unanswered, call.limit) =>
         {
             let why = "an earlier call may still be in progress there, so the call will be retried; \
              return 410 to signal a definite failure";
-            call.ask_again(with_hint(call, format!("{said}; {why}")), wished)
+            call.retry_later(
+                with_hint(call, format!("{description}; {why}")),
+                requested_delay,
+            )
         }
-        Verdict::CannotBe => call.definitely_not(match words {
-            None | Some("") => said,
+        Verdict::CannotBe => call.definite_failure(match words {
+            None | Some("") => description,
             Some(words) => words.to_owned(),
         }),
-        Verdict::Later => later(call, status, said, wished),
+        Verdict::Later => later(call, status, description, requested_delay),
     }
 }
 
 /// Says what to do about a service that wants the same body in all attempts.
-fn with_hint(call: &Call<'_>, said: String) -> String {
+fn with_hint(call: &Call<'_>, description: String) -> String {
     match call.strict || call.unanswered.is_none() {
-        true => said,
+        true => description,
         false => format!(
-            "{said}; if the service compares the bodies of retries, add it to the \
+            "{description}; if the service compares the bodies of retries, add it to the \
              saga_callbacks_strict setting"
         ),
     }
 }
 
 /// It may work later.
-fn later(call: &Call<'_>, status: StatusCode, said: String, wished: Option<u32>) -> Came {
-    let nobody_there = matches!(
+fn later(
+    call: &Call<'_>,
+    status: StatusCode,
+    description: String,
+    requested_delay: Option<u32>,
+) -> CallResult {
+    let is_unavailable = matches!(
         status,
         StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT
     );
-    let came = match wished {
-        _ if nobody_there && !call.runs() => call.ask_again(said, wished),
-        Some(ms) => Outcome::Later(problem(said), ms).into(),
+    let call_result = match requested_delay {
+        _ if is_unavailable && !call.runs() => call.retry_later(description, requested_delay),
+        Some(ms) => Outcome::Later(problem(description), ms).into(),
         None if status == StatusCode::UNPROCESSABLE_ENTITY => {
-            Outcome::Failed(problem(with_hint(call, said))).into()
+            Outcome::Failed(problem(with_hint(call, description))).into()
         }
-        None => Outcome::Failed(problem(said)).into(),
+        None => Outcome::Failed(problem(description)).into(),
     };
-    Came {
+    CallResult {
         // By these two a proxy tells of a service that it has called.
-        under_way: nobody_there && status != StatusCode::SERVICE_UNAVAILABLE,
-        ..came
+        in_progress: is_unavailable && status != StatusCode::SERVICE_UNAVAILABLE,
+        ..call_result
     }
 }
 
 /// Milliseconds until the service wants to be asked again: it names seconds, or a date.
 pub(super) fn retry_after(headers: &HeaderMap) -> Option<u32> {
-    let wished = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
-    let ms = match wished.parse::<u64>() {
+    let requested_delay = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
+    let ms = match requested_delay.parse::<u64>() {
         Ok(seconds) => seconds.saturating_mul(1_000),
         Err(_) => {
             // By the service's own clock, if it tells.
             let sent = headers.get(DATE).and_then(|date| date.to_str().ok());
             let sent = sent.and_then(|date| parse_http_date(date).ok());
             let sent = sent.unwrap_or_else(|| UNIX_EPOCH + Duration::from_millis(clock::wall().0));
-            let wait = parse_http_date(wished).ok()?.duration_since(sent);
+            let wait = parse_http_date(requested_delay).ok()?.duration_since(sent);
             // A date in the past: at once.
             wait.map_or(0, clock::millis)
         }
@@ -203,9 +214,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pause_is_named_in_seconds_or_by_a_date() {
+    fn retry_after_is_parsed_as_seconds_or_as_a_date() {
         const NOON: &str = "Tue, 15 Nov 1994 12:00:00 GMT";
-        for (wished, ms) in [
+        for (requested_delay, ms) in [
             ("120", Some(120_000)),
             (" 0 ", Some(0)),
             ("99999999999", Some(600_000)),
@@ -220,9 +231,9 @@ mod tests {
             ("", None),
         ] {
             let mut headers = HeaderMap::new();
-            headers.insert(RETRY_AFTER, wished.parse().expect("a value"));
+            headers.insert(RETRY_AFTER, requested_delay.parse().expect("a value"));
             headers.insert(DATE, NOON.parse().expect("a value"));
-            assert_eq!(retry_after(&headers), ms, "{wished:?}");
+            assert_eq!(retry_after(&headers), ms, "{requested_delay:?}");
         }
         let mut headers = HeaderMap::new();
         assert_eq!(retry_after(&headers), None);

@@ -4,14 +4,14 @@
 //! nothing here, because the next leader's state records which calls are still due.
 
 mod allowed;
+mod call_history;
 mod check_back;
-mod earlier;
 pub(crate) mod grpc;
 pub(crate) mod http;
+mod limiter;
 mod message;
 mod pool;
 pub(crate) mod raw_grpc;
-mod room;
 mod share;
 pub(crate) mod trust;
 
@@ -39,7 +39,7 @@ pub(crate) use self::{
     trust::Trust,
 };
 use self::{
-    earlier::Earlier,
+    call_history::CallHistory,
     pool::Pool,
     share::{Share, Slot},
 };
@@ -66,8 +66,8 @@ pub(crate) struct Callbacks {
     open: Mutex<HashMap<Key, Open>>,
     /// Cleared when full: instances in an allowed network come and go.
     channels: Mutex<HashMap<Url, Channel>>,
-    earlier: Earlier,
-    subscriptions: room::Rooms,
+    call_history: CallHistory,
+    subscriptions: limiter::Limiters,
     pub(crate) access: Arc<Access>,
 }
 
@@ -99,20 +99,20 @@ struct Call<'a> {
 }
 
 /// What came of a call.
-struct Came {
+struct CallResult {
     outcome: Outcome,
     /// The service may still be at it.
-    under_way: bool,
+    in_progress: bool,
     /// How long the service wants to be left alone, if `outcome` cannot say it.
     pause: Option<Duration>,
 }
 
-impl From<Outcome> for Came {
+impl From<Outcome> for CallResult {
     /// The service has answered.
     fn from(outcome: Outcome) -> Self {
         Self {
             outcome,
-            under_way: false,
+            in_progress: false,
             pause: None,
         }
     }
@@ -152,7 +152,7 @@ impl Call<'_> {
     }
 
     /// It cannot be done.
-    fn definitely_not(&self, why: String) -> Came {
+    fn definite_failure(&self, why: String) -> CallResult {
         let outcome = match self.runs() {
             true => Outcome::Refused(problem(why)),
             false => Outcome::Stuck(problem(why)),
@@ -161,24 +161,24 @@ impl Call<'_> {
     }
 
     /// There is no connection to the service.
-    fn unreachable(&self, why: &str) -> Came {
+    fn unreachable(&self, why: &str) -> CallResult {
         self.outage(format!("{} cannot be reached: {why}", self.shown()))
             .into()
     }
 
     /// Nobody answered, and the service may be at it.
-    fn silent(&self, why: String) -> Came {
-        Came {
-            under_way: true,
+    fn no_response(&self, why: String) -> CallResult {
+        CallResult {
+            in_progress: true,
             ..self.outage(why).into()
         }
     }
 
     /// It may be done later, and no attempt is used up. A step has no time to pause in: its attempt
     /// would count as failed meanwhile.
-    fn ask_again(&self, why: String, pause_ms: Option<u32>) -> Came {
+    fn retry_later(&self, why: String, pause_ms: Option<u32>) -> CallResult {
         let pause = pause_ms.filter(|_| !self.runs());
-        Came {
+        CallResult {
             pause: pause.map(|ms| Duration::from_millis(ms.into())),
             ..Outcome::Unavailable(problem(why)).into()
         }
@@ -194,7 +194,7 @@ impl Call<'_> {
 }
 
 /// Scheme, host and port.
-fn place(url: &Url) -> String {
+fn origin(url: &Url) -> String {
     let (scheme, host) = (url.scheme(), url.host_str().unwrap_or_default());
     let port = url.port_or_known_default().unwrap_or_default();
     format!("{scheme}://{host}:{port}")
@@ -214,8 +214,8 @@ impl Callbacks {
             deliveries: Share::new(SHARES.deliveries, SHARES.deliveries),
             open: Mutex::default(),
             channels: Mutex::default(),
-            earlier: Earlier::default(),
-            subscriptions: room::Rooms::default(),
+            call_history: CallHistory::default(),
+            subscriptions: limiter::Limiters::default(),
             access,
         }
     }
@@ -226,24 +226,24 @@ impl Callbacks {
     }
 
     /// Carries an order out; takes the place of an earlier one for the same branch.
-    pub(crate) fn open(&self, hub: &Arc<ServerContext>, order: Order) {
+    pub(crate) fn open(&self, context: &Arc<ServerContext>, order: Order) {
         let url = match order.mode {
-            Mode::Message => self.url_of(hub, &order),
+            Mode::Message => self.url_of(context, &order),
             _ => self.allowed.check(&order.resource),
         };
-        let host = url.as_ref().map(place).unwrap_or_default();
-        self.start(hub, order, host, |hub, order| async move {
+        let host = url.as_ref().map(origin).unwrap_or_default();
+        self.start(context, order, host, |context, order| async move {
             match order.mode {
-                Mode::Message => hub.callbacks.deliver(&hub, &order).await,
+                Mode::Message => context.callbacks.deliver(&context, &order).await,
                 // Boxed, so that the many messages that wait for their turn stay small.
-                _ => Box::pin(hub.callbacks.call(&order, hub.span_of(&order), url)).await,
+                _ => Box::pin(context.callbacks.call(&order, context.span_of(&order), url)).await,
             }
         });
     }
 
     pub(crate) fn start<F>(
         &self,
-        hub: &Arc<ServerContext>,
+        context: &Arc<ServerContext>,
         order: Order,
         host: String,
         call: impl FnOnce(Arc<ServerContext>, Arc<Order>) -> F + Send + 'static,
@@ -251,11 +251,11 @@ impl Callbacks {
         F: Future<Output = Outcome> + Send,
     {
         let (key, attempt, epoch) = ((order.xid, order.branch), order.attempt, order.epoch);
-        let (hub, order, mut table) = (Arc::clone(hub), Arc::new(order), self.open.lock());
+        let (context, order, mut table) = (Arc::clone(context), Arc::new(order), self.open.lock());
         let task = tokio::spawn(async move {
-            let outcome = call(Arc::clone(&hub), Arc::clone(&order)).await;
-            tell(&hub, &order, outcome).await;
-            hub.callbacks.is_over(&order);
+            let outcome = call(Arc::clone(&context), Arc::clone(&order)).await;
+            log_outcome(&context, &order, outcome).await;
+            context.callbacks.is_over(&order);
         });
         table.insert(
             key,
@@ -269,12 +269,12 @@ impl Callbacks {
     }
 
     /// Waits until a connection to the URL's host may be used.
-    pub(crate) async fn turn(&self, url: &Url) -> Slot<'_> {
-        self.calls.slot(&place(url)).await
+    pub(crate) async fn acquire_slot(&self, url: &Url) -> Slot<'_> {
+        self.calls.slot(&origin(url)).await
     }
 
     /// Waits until a connection to a registry may be used.
-    pub(crate) async fn registry_turn(&self) -> Slot<'_> {
+    pub(crate) async fn acquire_registry_slot(&self) -> Slot<'_> {
         self.calls.slot("registry").await
     }
 
@@ -311,16 +311,16 @@ impl Callbacks {
                 return Outcome::Unavailable(problem(format!("step {:?} {why}", step.name)));
             }
         };
-        self.earlier.end_of_pause(order).await;
-        let turn = match order.action {
+        self.call_history.wait_out_pause(order).await;
+        let slot = match order.action {
             // The state machine times this attempt, and would count the wait as the service's failure.
-            Action::Run => timeout(limit / 2, self.turn(&url)).await.ok(),
-            _ => Some(self.turn(&url).await),
+            Action::Run => timeout(limit / 2, self.acquire_slot(&url)).await.ok(),
+            _ => Some(self.acquire_slot(&url).await),
         };
-        let Some(_turn) = turn else {
+        let Some(_slot) = slot else {
             return Outcome::Unavailable(problem(format!(
                 "{} was not called yet, because too many callbacks are in progress",
-                place(&url)
+                origin(&url)
             )));
         };
         let call = Call {
@@ -329,21 +329,21 @@ impl Callbacks {
             limit,
             strict: self.allowed.is_strict(&url),
             url,
-            unanswered: self.earlier.begin(order),
+            unanswered: self.call_history.begin(order),
             span,
             access: &self.access,
         };
-        let came = match call.url.scheme() {
+        let call_result = match call.url.scheme() {
             "grpc" | "grpcs" => grpc::call(self.trust.grpc(), &call).await,
             _ => http::call(&self.http, &call).await,
         };
-        if !came.under_way {
-            self.earlier.is_over(order, call.unanswered);
+        if !call_result.in_progress {
+            self.call_history.is_over(order, call.unanswered);
         }
-        if let Some(pause) = came.pause {
-            self.earlier.pause(order, pause);
+        if let Some(pause) = call_result.pause {
+            self.call_history.pause(order, pause);
         }
-        self.redacted(&call.url, came.outcome)
+        self.redacted(&call.url, call_result.outcome)
     }
 
     /// Keeps the secrets that a service has echoed out of the log.
@@ -368,17 +368,17 @@ impl Callbacks {
     /// Forgets all calls: the state machine will reissue those that are due.
     pub(crate) fn clear(&self) {
         self.open.lock().clear();
-        self.earlier.clear();
+        self.call_history.clear();
     }
 
     /// All branches of a transaction are finished.
     pub(crate) fn ended(&self, xid: Xid) {
-        self.earlier.forget(xid);
+        self.call_history.forget(xid);
     }
 
     /// Takes over from a former leader, which may have made these calls.
     pub(crate) fn inherit(&self, owed: &[Effect]) {
-        self.earlier.inherit(owed);
+        self.call_history.inherit(owed);
     }
 
     fn is_over(&self, order: &Order) {
@@ -391,13 +391,13 @@ impl Callbacks {
     }
 
     /// Where a branch is being called, for operators.
-    pub(crate) fn whereabouts(&self, xid: Xid, branch: BranchId) -> Option<String> {
+    pub(crate) fn location(&self, xid: Xid, branch: BranchId) -> Option<String> {
         Some(self.open.lock().get(&(xid, branch))?.host.clone())
     }
 }
 
 /// Has the outcome logged, unless this coordinator leads no more: then its successor calls again.
-async fn tell(hub: &ServerContext, order: &Order, outcome: Outcome) {
+async fn log_outcome(context: &ServerContext, order: &Order, outcome: Outcome) {
     let finish = FinishBranch {
         xid: order.xid,
         branch: order.branch,
@@ -405,8 +405,8 @@ async fn tell(hub: &ServerContext, order: &Order, outcome: Outcome) {
         epoch: order.epoch,
         outcome,
     };
-    while hub.office() == Some(order.epoch) {
-        match hub.ask(Command::FinishBranch(finish.clone())).await {
+    while context.leader_epoch() == Some(order.epoch) {
+        match context.execute(Command::FinishBranch(finish.clone())).await {
             Err(SubmitError::Unknown(_) | SubmitError::Overloaded) => sleep(TELL_AGAIN).await,
             Ok(_) | Err(_) => return,
         }

@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn receivers_that_keep_their_slots_leave_some_for_the_next() {
+    fn hanging_receivers_leave_slots_for_other_receivers() {
         let share = Share::new(30, 9);
         let held: Vec<_> = (0..11)
             .map(|receiver| all_it_gets(&share, &receiver.to_string()))

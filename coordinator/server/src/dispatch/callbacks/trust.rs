@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_holds_no_authority_is_refused() {
+    fn ca_file_without_a_valid_certificate_is_refused() {
         let missing = Trust::read(false, Some(Path::new("/nowhere/ca.pem")));
         let missing = missing.expect_err("refused");
         assert!(missing.contains("cannot be read as PEM"), "{missing}");

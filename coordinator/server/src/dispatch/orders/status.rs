@@ -18,7 +18,7 @@ pub(crate) struct AgentStatus {
 
 /// Where an order is, for operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Whereabouts {
+pub(crate) enum OrderLocation {
     /// Sent to the agent of this name.
     Sent(String),
     /// No agent of the resource is attached, or none has room.

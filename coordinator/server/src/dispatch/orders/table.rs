@@ -41,7 +41,7 @@ impl Table {
     }
 
     /// Counts the orders at a lost session as not sent.
-    pub(super) fn take_back(&mut self, process: ProcessId) {
+    pub(super) fn requeue_orders_of(&mut self, process: ProcessId) {
         let lost: Vec<Key> = self
             .open
             .iter()

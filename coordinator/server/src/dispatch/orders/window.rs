@@ -44,7 +44,7 @@ impl Table {
 
     /// Orders that are not sent. A backlog of messages is no reason for an alarm; it has metrics of
     /// its own.
-    pub(super) fn unsent_but_messages(&self) -> usize {
+    pub(super) fn unsent_except_messages(&self) -> usize {
         // A name is a subscription or not, so the first order speaks for all.
         let branches = self.unsent.values().filter_map(|keys| {
             let first = &self.open.get(keys.first()?)?.order;

@@ -15,22 +15,22 @@ use crate::{
 impl Driver {
     pub(super) fn leadership_changed(&mut self) {
         self.leadership.mark_unchanged();
-        self.leave_office();
-        self.stand_for_office();
+        self.step_down();
+        self.try_lead();
     }
 
     /// Called repeatedly while this daemon is not serving as leader.
-    pub(super) fn stand_for_office(&mut self) {
-        self.follow_the_log();
+    pub(super) fn try_lead(&mut self) {
+        self.sync_clock_to_log();
         // A new cluster promises nothing while only its founder's disk would keep it.
-        let is_founding = self.hub.state.read().epoch() == Epoch::default()
+        let is_bootstrapping = self.context.state.read().epoch() == Epoch::default()
             && self
-                .hub
+                .context
                 .member
                 .as_ref()
                 .is_some_and(|member| !member.has_grown());
         let leads = matches!(*self.leadership.borrow(), Leadership::Leader { .. });
-        if leads && !is_founding && self.hub.log.failure().is_none() {
+        if leads && !is_bootstrapping && self.context.log.failure().is_none() {
             self.in_flight.push_back(InFlight {
                 pending: self.barrier(),
                 callers: Vec::new(),
@@ -41,16 +41,16 @@ impl Driver {
         }
     }
 
-    pub(super) async fn propose_office(&mut self) {
-        self.follow_the_log();
-        let retention = self.hub.config.retention();
+    pub(super) async fn propose_first_entry(&mut self) {
+        self.sync_clock_to_log();
+        let retention = self.context.config.retention();
         let mut commands = Vec::from(TakeOffice { retention }.with_level());
         commands.push(accede_core::Command::LimitBranches(
-            self.hub.config.max_branches,
+            self.context.config.max_branches,
         ));
         // In the same entry, so that no client renews such a lease first.
-        commands.extend(self.hub.state.read().set_spoilt_workers_aside());
-        self.propose(&commands, Vec::new(), Vec::new(), Kind::TakeOffice)
+        commands.extend(self.context.state.read().set_spoilt_workers_aside());
+        self.propose(&commands, Vec::new(), Vec::new(), Kind::FirstEntry)
             .await;
     }
 
@@ -59,22 +59,22 @@ impl Driver {
         if self.leadership.has_changed().unwrap_or(true) {
             return;
         }
-        self.in_office = true;
-        self.hub.orders.clear();
-        self.hub.callbacks.clear();
-        self.hub.set_office(Some(epoch));
-        let owed = self.hub.state.read().resume();
+        self.is_leader = true;
+        self.context.orders.clear();
+        self.context.callbacks.clear();
+        self.context.set_leader_epoch(Some(epoch));
+        let owed = self.context.state.read().resume();
         tracing::info!(
             epoch = epoch.0,
             owed = owed.len(),
             "this daemon is now the leader"
         );
-        self.hub.callbacks.inherit(&owed);
+        self.context.callbacks.inherit(&owed);
         for effect in owed {
-            self.carry_out(effect);
+            self.execute_effect(effect);
         }
-        self.hub.orders.inherit();
-        if let Some(archive) = &self.hub.archive {
+        self.context.orders.inherit();
+        if let Some(archive) = &self.context.archive {
             archive.catch_up();
         }
     }
@@ -82,41 +82,41 @@ impl Driver {
     /// What was promised here can no longer be kept here. Callers whose requests may be in the log are
     /// dropped: a unary call hears that its outcome is unknown, and a session ends, so that its client
     /// repeats its requests at the next leader.
-    pub(super) fn leave_office(&mut self) {
-        if std::mem::take(&mut self.in_office) {
+    pub(super) fn step_down(&mut self) {
+        if std::mem::take(&mut self.is_leader) {
             tracing::warn!("this daemon is no longer the leader");
         }
-        self.hub.set_office(None);
-        self.hub.orders.clear();
-        self.hub.callbacks.clear();
-        self.hub.endings.clear();
+        self.context.set_leader_epoch(None);
+        self.context.orders.clear();
+        self.context.callbacks.clear();
+        self.context.completions.clear();
         self.in_flight.clear();
         self.waiters = Waiters::default();
         // Under the next leadership, they would overtake the requests that were dropped.
-        while self.hub.intake.len() > 0 {
-            let queued = self.hub.intake.take(usize::MAX, Drained::default());
+        while self.context.queue.len() > 0 {
+            let queued = self.context.queue.take(usize::MAX, Drained::default());
             refuse(queued.callers, queued.reads, &SubmitError::NotLeader);
         }
         (self.deadline, self.armed) = (None, None);
         (self.expire_due, self.expire_in_flight) = (false, false);
     }
 
-    fn follow_the_log(&mut self) {
-        self.awake_at = self.hub.state.read().now();
-        self.hub.clock.go_on_from(self.awake_at);
+    fn sync_clock_to_log(&mut self) {
+        self.awake_at = self.context.state.read().now();
+        self.context.clock.resume_from(self.awake_at);
     }
 
     /// The coordinator's time. While this process or its machine stood still, no client could renew a
     /// lease or meet a deadline, so that time does not count.
     pub(super) fn now(&mut self) -> Timestamp {
-        let now = self.hub.clock.at();
+        let now = self.context.clock.at();
         let ms = now.since(self.awake_at);
         if ms > millis(STOOD_STILL) {
             tracing::warn!(
                 ms,
                 "this daemon was paused; the pause does not count toward timeouts or leases"
             );
-            self.hub.clock.go_on_from(self.awake_at);
+            self.context.clock.resume_from(self.awake_at);
         } else {
             self.awake_at = now;
         }
@@ -139,7 +139,7 @@ mod tests {
         access::Access,
         context::ServerContext,
         pipeline::{
-            driver::next_done,
+            driver::next_result,
             machine::{Machine, SharedState},
         },
     };
@@ -154,27 +154,28 @@ mod tests {
             .wait_for(|now| matches!(now, Leadership::Leader { .. }))
             .await
             .unwrap();
-        let (access, tell) = (Access::watch(&config).unwrap(), watch::Sender::new(leads));
+        let (access, leadership_sender) =
+            (Access::watch(&config).unwrap(), watch::Sender::new(leads));
         let mut driver = Driver::new(Arc::new(
             ServerContext::new(config, log, state, None, access).unwrap(),
         ));
-        driver.leadership = tell.subscribe();
+        driver.leadership = leadership_sender.subscribe();
         driver.leadership_changed();
-        (driver, tell)
+        (driver, leadership_sender)
     }
 
     async fn step(driver: &mut Driver) {
-        let done = next_done(&mut driver.in_flight).await;
-        driver.done(done).await;
+        let result = next_result(&mut driver.in_flight).await;
+        driver.handle_result(result).await;
     }
 
     #[tokio::test]
-    async fn a_new_leader_goes_on_from_the_time_of_entries_that_it_had_not_applied() {
+    async fn new_leader_resumes_its_clock_from_entries_it_had_not_yet_applied() {
         let folder = tempfile::tempdir().unwrap();
-        let (mut driver, _tell) = driver(&folder).await;
+        let (mut driver, _leadership_sender) = driver(&folder).await;
         let tail = codec::encode_batch(Timestamp(1_000_000), WallTime(0), &[Command::Expire]);
         driver
-            .hub
+            .context
             .log
             .propose(tail.into())
             .await
@@ -183,18 +184,18 @@ mod tests {
             .unwrap();
         step(&mut driver).await;
         step(&mut driver).await;
-        assert!(driver.hub.office().is_some());
+        assert!(driver.context.leader_epoch().is_some());
         assert!(driver.now() >= Timestamp(1_000_000));
     }
 
     #[tokio::test]
-    async fn a_deposed_leader_takes_no_office_when_its_entry_is_decided() {
+    async fn deposed_leader_does_not_serve_when_its_first_entry_commits() {
         let folder = tempfile::tempdir().unwrap();
-        let (mut driver, tell) = driver(&folder).await;
+        let (mut driver, leadership_sender) = driver(&folder).await;
         step(&mut driver).await;
-        tell.send_replace(Leadership::Follower { leader: Some(2) });
+        leadership_sender.send_replace(Leadership::Follower { leader: Some(2) });
         step(&mut driver).await;
-        assert_ne!(driver.hub.state.read().epoch(), Epoch::default());
-        assert_eq!(driver.hub.office(), None);
+        assert_ne!(driver.context.state.read().epoch(), Epoch::default());
+        assert_eq!(driver.context.leader_epoch(), None);
     }
 }

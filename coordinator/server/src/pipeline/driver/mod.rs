@@ -1,7 +1,7 @@
 //! The loop between the request handlers and the log. It takes commands from the queue, timestamps
 //! them, logs each batch as one entry, and dispatches responses and effects in log order.
 
-mod carry_out;
+mod effects;
 mod leadership;
 mod parts;
 mod waiters;
@@ -62,13 +62,13 @@ enum Kind {
     /// No entry: a new leader waits until it has applied those of the leaders before it.
     CatchUp,
     /// The first entry of this leader.
-    TakeOffice,
+    FirstEntry,
     /// Callers' commands after an `Expire` of ours.
     Expire,
 }
 
 /// What an entry came to.
-enum Done {
+enum EntryResult {
     Applied(Applied),
     Current,
     Failed(ProposeError),
@@ -77,7 +77,7 @@ enum Done {
 /// The driver. Runs until it is told to stop; nothing is in flight when it has stopped, unless
 /// the log has failed.
 pub(crate) struct Driver {
-    hub: Arc<ServerContext>,
+    context: Arc<ServerContext>,
     leadership: watch::Receiver<Leadership>,
     in_flight: VecDeque<InFlight>,
     parts: Parts,
@@ -86,7 +86,7 @@ pub(crate) struct Driver {
     spare_commands: Vec<Command>,
     spare_callers: Vec<Vec<ReplyTo>>,
     waiters: Waiters,
-    in_office: bool,
+    is_leader: bool,
     /// When it last looked at the clock.
     awake_at: Timestamp,
     /// When the state wants an `Expire`.
@@ -101,16 +101,16 @@ pub(crate) struct Driver {
 }
 
 impl Driver {
-    pub(crate) fn new(hub: Arc<ServerContext>) -> Self {
+    pub(crate) fn new(context: Arc<ServerContext>) -> Self {
         Self {
-            leadership: hub.log.leadership(),
-            hub,
+            leadership: context.log.leadership(),
+            context,
             in_flight: VecDeque::new(),
             parts: Parts::default(),
             spare_commands: Vec::new(),
             spare_callers: Vec::new(),
             waiters: Waiters::default(),
-            in_office: false,
+            is_leader: false,
             awake_at: Timestamp::default(),
             deadline: None,
             armed: None,
@@ -133,19 +133,19 @@ impl Driver {
         let mut ticks = 0_u32;
         self.leadership_changed();
         loop {
-            let hub = Arc::clone(&self.hub);
+            let context = Arc::clone(&self.context);
             let weights = self.in_flight.iter().map(|entry| entry.weight);
             let room = self.parts.has_room(weights);
-            let takes = room && (self.in_office || self.in_flight.is_empty());
+            let takes = room && (self.is_leader || self.in_flight.is_empty());
             self.note_idle();
             tokio::select! {
                 biased;
-                done = next_done(&mut self.in_flight), if !self.in_flight.is_empty() => {
-                    self.done(done).await;
+                result = next_result(&mut self.in_flight), if !self.in_flight.is_empty() => {
+                    self.handle_result(result).await;
                 }
                 Ok(()) = self.leadership.changed() => self.leadership_changed(),
-                () = &mut self.timer, if self.armed.is_some() => self.timer_rang(),
-                () = std::future::ready(()), if room && self.in_office && self.expire_due => {
+                () = &mut self.timer, if self.armed.is_some() => self.timer_fired(),
+                () = std::future::ready(()), if room && self.is_leader && self.expire_due => {
                     self.propose_next().await;
                 }
                 // Before the queue, which is never empty under an overload.
@@ -153,7 +153,7 @@ impl Driver {
                     ticks = ticks.wrapping_add(1);
                     self.tick(ticks);
                 }
-                () = hub.intake.filled(), if takes => {
+                () = context.queue.filled(), if takes => {
                     // Whoever else is ready may add its commands, so that they share the entry.
                     tokio::task::yield_now().await;
                     self.propose_next().await;
@@ -166,21 +166,21 @@ impl Driver {
 
     fn note_idle(&self) {
         if self.in_flight.is_empty() {
-            self.hub.intake.log_is_idle();
+            self.context.queue.log_is_idle();
         }
-        let idle = self.in_flight.is_empty() && self.hub.intake.len() == 0;
+        let idle = self.in_flight.is_empty() && self.context.queue.len() == 0;
         self.idle
             .send_if_modified(|was| std::mem::replace(was, idle) != idle);
     }
 
     fn tick(&mut self, ticks: u32) {
         self.now();
-        if !self.in_office && self.in_flight.is_empty() {
-            self.stand_for_office();
+        if !self.is_leader && self.in_flight.is_empty() {
+            self.try_lead();
         }
-        self.hub.orders.tick();
+        self.context.orders.tick();
         if ticks.is_multiple_of(SWEEP_TICKS) {
-            self.hub.orders.repeat_silent();
+            self.context.orders.repeat_silent();
             self.waiters.sweep();
         }
     }
@@ -196,8 +196,8 @@ impl Driver {
             mut commands,
             callers,
             reads,
-        } = self.hub.intake.take(self.parts.commands(), spare);
-        if !self.in_office {
+        } = self.context.queue.take(self.parts.commands(), spare);
+        if !self.is_leader {
             refuse(callers, reads, &SubmitError::NotLeader);
             return;
         }
@@ -225,11 +225,16 @@ impl Driver {
         let pending = if commands.is_empty() {
             self.barrier()
         } else {
-            self.hub.metrics.commands(commands);
+            self.context.metrics.commands(commands);
             let entry = codec::encode_batch(self.now(), clock::wall(), commands);
             (weight.commands, weight.bytes) = (commands.len(), entry.len());
             // A copy, because the log's cache would keep the spare room of the vector, too.
-            match self.hub.log.propose(Bytes::copy_from_slice(&entry)).await {
+            match self
+                .context
+                .log
+                .propose(Bytes::copy_from_slice(&entry))
+                .await
+            {
                 Ok(proposal) => Pending::Entry(proposal, clock::now()),
                 Err(error) => Pending::Refused(Some(error)),
             }
@@ -244,12 +249,12 @@ impl Driver {
     }
 
     fn barrier(&self) -> Pending {
-        let log = self.hub.log.clone();
+        let log = self.context.log.clone();
         Pending::Barrier(Box::pin(async move { log.read_barrier().await }))
     }
 
     /// The oldest entry has come to an end.
-    async fn done(&mut self, done: Done) {
+    async fn handle_result(&mut self, result: EntryResult) {
         let Some(entry) = self.in_flight.pop_front() else {
             return;
         };
@@ -263,13 +268,13 @@ impl Driver {
         if kind == Kind::Expire {
             self.expire_in_flight = false;
         }
-        match done {
-            Done::Applied(applied) => {
+        match result {
+            EntryResult::Applied(applied) => {
                 if let Pending::Entry(_, proposed) = pending {
                     let took = clock::now() - proposed;
-                    self.hub.metrics.times.record(Timed::LogEntry, took);
-                    self.hub.intake.written_in(took);
-                    self.parts.observe(self.hub.log.stats());
+                    self.context.metrics.times.record(Timed::LogEntry, took);
+                    self.context.queue.written_in(took);
+                    self.parts.observe(self.context.log.stats());
                 }
                 self.applied(applied, callers.drain(..), kind);
                 if callers.capacity() > 0 && self.spare_callers.len() < SPARE_LISTS {
@@ -281,20 +286,21 @@ impl Driver {
                     tokio::task::yield_now().await;
                 }
             }
-            Done::Current if kind == Kind::CatchUp => self.propose_office().await,
-            Done::Current => self.answer_reads(reads),
-            Done::Failed(error) => {
+            EntryResult::Current if kind == Kind::CatchUp => self.propose_first_entry().await,
+            EntryResult::Current => self.answer_reads(reads),
+            EntryResult::Failed(error) => {
                 tracing::warn!(%error, callers = callers.len(), "could not log an entry");
                 let is_deposed = match &error {
                     ProposeError::NotLeader { .. } => true,
                     // It may be applied all the same, and its effects would be missing here.
                     ProposeError::Unknown { .. } => {
-                        matches!(pending, Pending::Entry(..)) && self.hub.log.failure().is_none()
+                        matches!(pending, Pending::Entry(..))
+                            && self.context.log.failure().is_none()
                     }
                     _ => false,
                 };
                 if is_deposed {
-                    return self.leave_office();
+                    return self.step_down();
                 }
                 refuse(callers, reads, &SubmitError::from(error));
                 self.arm();
@@ -312,16 +318,16 @@ impl Driver {
                 self.settle(reply, to);
             }
             for effect in effects.by_ref().take((end - start) as usize) {
-                if self.in_office {
-                    self.carry_out(effect);
+                if self.is_leader {
+                    self.execute_effect(effect);
                 }
             }
             start = end;
         }
         for (timed, took) in applied.times {
-            self.hub.metrics.times.record(timed, took);
+            self.context.metrics.times.record(timed, took);
         }
-        if let Some(traces) = &self.hub.traces {
+        if let Some(traces) = &self.context.traces {
             traces.send(applied.spans);
         }
         self.deadline = applied.next_deadline;
@@ -333,7 +339,7 @@ impl Driver {
         match reply {
             Reply::Waiting(waiter) => {
                 self.waiters.park(waiter, to);
-                self.hub.intake.hurry();
+                self.context.queue.expedite();
             }
             reply => to.answer(Ok(reply)),
         }
@@ -351,13 +357,13 @@ impl Driver {
         if reads.is_empty() {
             return;
         }
-        let state = self.hub.state.read();
+        let state = self.context.state.read();
         for read in reads {
             read(Ok(&state));
         }
     }
 
-    fn timer_rang(&mut self) {
+    fn timer_fired(&mut self) {
         self.armed = None;
         let now = self.now();
         let due = self.deadline.is_some_and(|deadline| now >= deadline);
@@ -370,7 +376,7 @@ impl Driver {
 
     /// Sets the timer, unless it rings early enough anyway.
     fn arm(&mut self) {
-        if !self.in_office || self.expire_due || self.expire_in_flight {
+        if !self.is_leader || self.expire_due || self.expire_in_flight {
             return;
         }
         let Some(deadline) = self.deadline else {
@@ -378,7 +384,7 @@ impl Driver {
         };
         if self.armed.is_none_or(|armed| armed > deadline) {
             self.armed = Some(deadline);
-            let at = self.hub.clock.instant_of(deadline);
+            let at = self.context.clock.instant_of(deadline);
             self.timer.as_mut().reset(at);
         }
     }
@@ -394,22 +400,22 @@ fn refuse(callers: Vec<ReplyTo>, reads: Vec<Read>, why: &SubmitError) {
 }
 
 /// Waits for the oldest entry; it stays in the queue, so that this can be dropped.
-async fn next_done(in_flight: &mut VecDeque<InFlight>) -> Done {
+async fn next_result(in_flight: &mut VecDeque<InFlight>) -> EntryResult {
     let Some(oldest) = in_flight.front_mut() else {
         return std::future::pending().await;
     };
     let failed = match &mut oldest.pending {
         Pending::Entry(proposal, _) => match proposal.await {
-            Ok(applied) => return Done::Applied(applied),
+            Ok(applied) => return EntryResult::Applied(applied),
             Err(error) => error,
         },
         Pending::Barrier(barrier) => match barrier.await {
-            Ok(()) => return Done::Current,
+            Ok(()) => return EntryResult::Current,
             Err(error) => error,
         },
         Pending::Refused(error) => error.take().unwrap_or(ProposeError::Unknown {
             reason: "its refusal was told before".to_owned(),
         }),
     };
-    Done::Failed(failed)
+    EntryResult::Failed(failed)
 }

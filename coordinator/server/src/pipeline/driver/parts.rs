@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_follow_the_disk() {
+    fn batch_size_scales_with_fsync_latency() {
         let mut parts = Parts::default();
         assert_eq!(after_writes_of(&mut parts, PART_WRITE / 4), PART_COMMANDS);
         let slower = after_writes_of(&mut parts, PART_WRITE * 5);

@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn all_callers_are_answered_and_gone_ones_forgotten() {
+    fn waiting_callers_are_answered_and_disconnected_ones_are_swept() {
         let mut waiters = Waiters::default();
         let (first, mut first_answer) = oneshot::channel();
         let (second, mut second_answer) = oneshot::channel();
@@ -91,9 +91,9 @@ mod tests {
         }
         assert_eq!(waiters.len(), CALLERS_PER_WAITER);
         waiters.give_up(&SubmitError::NotLeader);
-        let told = answers
+        let answered = answers
             .iter_mut()
             .filter_map(|answer| answer.try_recv().ok());
-        assert_eq!(told.count(), CALLERS_PER_WAITER);
+        assert_eq!(answered.count(), CALLERS_PER_WAITER);
     }
 }

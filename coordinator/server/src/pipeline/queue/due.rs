@@ -37,8 +37,8 @@ pub(super) struct Schedule {
     /// The latest request registered a branch, so that its caller has another one to send.
     more_to_come: bool,
     /// Whether there is a begin or a done branch in the queue, and in what is being written.
-    has_news: bool,
-    writes_news: bool,
+    has_report: bool,
+    writes_report: bool,
 }
 
 impl Schedule {
@@ -49,8 +49,8 @@ impl Schedule {
             entry_time: ANNOUNCED_WAIT / ANNOUNCED_ENTRIES,
             ahead: Vec::new(),
             more_to_come: false,
-            has_news: false,
-            writes_news: false,
+            has_report: false,
+            writes_report: false,
         }
     }
 
@@ -66,8 +66,8 @@ impl Schedule {
         if let Job::Command(request, _) | Job::Ahead(request, _) = job {
             self.more_to_come = request.registration().is_some();
         }
-        if let Job::Command(command, _) | Job::Announced(command, _) = job {
-            self.has_news |= matches!(
+        if let Job::Command(command, _) | Job::Deferred(command, _) = job {
+            self.has_report |= matches!(
                 command,
                 Command::Begin(_) | Command::BeginUnderLock(_) | Command::BranchDone(_)
             );
@@ -82,26 +82,26 @@ impl Schedule {
         match job {
             _ if queued.len() + 1 >= BATCH_COMMANDS => Due::Now,
             // It is the last of its transaction, so only another transaction can bring a next request.
-            Job::Announced(Command::FinishBranch(_), _)
+            Job::Deferred(Command::FinishBranch(_), _)
                 if matches!(self.due, Due::Never | Due::WhenIdle) && !self.more_to_come =>
             {
                 Due::WhenIdle
             }
-            Job::Announced(news, _) if xid_of(news).is_some_and(|x| self.ahead.contains(&x)) => {
+            Job::Deferred(report, _) if xid_of(report).is_some_and(|x| self.ahead.contains(&x)) => {
                 Due::Now
             }
-            Job::Announced(..) => self.with_the_next(),
+            Job::Deferred(..) => self.with_next_request(),
             // Its news may be in what is being written.
-            Job::Ahead(request, _) if !self.writes_news && lacks_news(request, queued) => {
+            Job::Ahead(request, _) if !self.writes_report && lacks_report(request, queued) => {
                 self.ahead.extend(xid_of(request));
-                self.with_the_next()
+                self.with_next_request()
             }
             Job::Ahead(..) | Job::Command(..) | Job::Read(_) => Due::Now,
         }
     }
 
     /// Finishes that wait for an idle log then wait for that request, too.
-    fn with_the_next(&self) -> Due {
+    fn with_next_request(&self) -> Due {
         match self.due {
             Due::Never | Due::WhenIdle => {
                 Due::At(clock::now() + self.entry_time * ANNOUNCED_ENTRIES)
@@ -111,7 +111,7 @@ impl Schedule {
     }
 
     /// Somebody began to wait for what may be queued. Whether it is now due sooner.
-    pub(super) fn hurry(&mut self) -> bool {
+    pub(super) fn expedite(&mut self) -> bool {
         let lingers = !matches!(self.due, Due::Now | Due::Never);
         if lingers {
             self.due = Due::Now;
@@ -123,14 +123,14 @@ impl Schedule {
     pub(super) fn taken(&mut self, left: usize) {
         self.due = if left == 0 { Due::Never } else { Due::Now };
         self.is_busy = true;
-        self.writes_news |= self.has_news;
-        self.has_news &= left > 0;
+        self.writes_report |= self.has_report;
+        self.has_report &= left > 0;
         self.ahead.clear();
     }
 
     pub(super) fn log_is_idle(&mut self) {
         self.is_busy = false;
-        self.writes_news = false;
+        self.writes_report = false;
     }
 
     pub(super) fn written_in(&mut self, time: Duration) {
@@ -139,10 +139,10 @@ impl Schedule {
     }
 }
 
-fn lacks_news(request: &Command, queued: &VecDeque<Job>) -> bool {
+fn lacks_report(request: &Command, queued: &VecDeque<Job>) -> bool {
     let xid = xid_of(request);
-    let is_news = |job: &Job| matches!(job, Job::Announced(news, _) if xid_of(news) == xid);
-    queued.len() <= SEARCHED && !queued.iter().any(is_news)
+    let is_report = |job: &Job| matches!(job, Job::Deferred(report, _) if xid_of(report) == xid);
+    queued.len() <= SEARCHED && !queued.iter().any(is_report)
 }
 
 /// The transaction of news, or of a request that may be ahead of news.

@@ -28,17 +28,17 @@ fn commit() -> Command {
     Command::Commit(Commit { xid: xid() })
 }
 
-fn fill(intake: &CommandQueue, count: usize) {
-    intake.submit((0..count).map(|_| Job::Command(commit(), ReplyTo::Nobody)));
+fn fill(queue: &CommandQueue, count: usize) {
+    queue.submit((0..count).map(|_| Job::Command(commit(), ReplyTo::Nobody)));
 }
 
-fn take(intake: &CommandQueue) -> Drained {
-    intake.take(BATCH_COMMANDS, Drained::default())
+fn take(queue: &CommandQueue) -> Drained {
+    queue.take(BATCH_COMMANDS, Drained::default())
 }
 
-async fn answer(intake: &CommandQueue, command: Command) -> Option<SubmitError> {
+async fn answer(queue: &CommandQueue, command: Command) -> Option<SubmitError> {
     let (once, answer) = oneshot::channel();
-    intake.submit([Job::Command(command, ReplyTo::Once(once))]);
+    queue.submit([Job::Command(command, ReplyTo::Once(once))]);
     tokio::select! {
         biased;
         answer = answer => answer.expect("answered").err(),
@@ -47,16 +47,13 @@ async fn answer(intake: &CommandQueue, command: Command) -> Option<SubmitError> 
 }
 
 #[tokio::test]
-async fn new_work_is_shed_first_and_decisions_never() {
-    let intake = CommandQueue::new();
-    fill(&intake, QUEUE_FOR_NEW_WORK - 1);
-    assert_eq!(answer(&intake, begin()).await, None);
-    assert_eq!(
-        answer(&intake, begin()).await,
-        Some(SubmitError::Overloaded)
-    );
-    assert_eq!(answer(&intake, commit()).await, None);
-    assert_eq!(intake.len(), QUEUE_FOR_NEW_WORK + 1);
+async fn overload_sheds_begins_first_and_never_commits() {
+    let queue = CommandQueue::new();
+    fill(&queue, QUEUE_FOR_NEW_WORK - 1);
+    assert_eq!(answer(&queue, begin()).await, None);
+    assert_eq!(answer(&queue, begin()).await, Some(SubmitError::Overloaded));
+    assert_eq!(answer(&queue, commit()).await, None);
+    assert_eq!(queue.len(), QUEUE_FOR_NEW_WORK + 1);
     let check = || {
         convert::check_locks(
             &CheckRowLocks {
@@ -73,69 +70,66 @@ async fn new_work_is_shed_first_and_decisions_never() {
         .expect("sound")
     };
     assert_eq!(
-        answer(&intake, check()).await,
+        answer(&queue, check()).await,
         None,
         "its transaction has begun"
     );
-    fill(&intake, QUEUE_FOR_BRANCHES - intake.len());
-    assert_eq!(
-        answer(&intake, check()).await,
-        Some(SubmitError::Overloaded)
-    );
-    assert_eq!(answer(&intake, commit()).await, None);
+    fill(&queue, QUEUE_FOR_BRANCHES - queue.len());
+    assert_eq!(answer(&queue, check()).await, Some(SubmitError::Overloaded));
+    assert_eq!(answer(&queue, commit()).await, None);
 }
 
 #[tokio::test]
-async fn a_full_queue_holds_readers_back_until_something_is_taken() {
-    let intake = CommandQueue::new();
-    fill(&intake, QUEUE_FOR_ALL);
-    let mut room = std::pin::pin!(intake.room());
+async fn full_queue_blocks_readers_until_a_batch_is_taken() {
+    let queue = CommandQueue::new();
+    fill(&queue, QUEUE_FOR_ALL);
+    let mut room = std::pin::pin!(queue.wait_for_capacity());
     tokio::select! {
         biased;
         () = &mut room => panic!("there is none"),
         () = std::future::ready(()) => {}
     }
-    assert_eq!(take(&intake).commands.len(), BATCH_COMMANDS);
+    assert_eq!(take(&queue).commands.len(), BATCH_COMMANDS);
     room.await;
 }
 
-fn announce(intake: &CommandQueue) {
-    intake.submit([Job::Announced(begin(), ReplyTo::Nobody)]);
+fn submit_deferred(queue: &CommandQueue) {
+    queue.submit([Job::Deferred(begin(), ReplyTo::Nobody)]);
 }
 
-async fn waited(intake: &CommandQueue) -> std::time::Duration {
+async fn waited(queue: &CommandQueue) -> std::time::Duration {
     let start = clock::now();
-    intake.filled().await;
+    queue.filled().await;
     clock::now() - start
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_announced_goes_with_what_is_waited_for() {
-    let intake = CommandQueue::new();
-    announce(&intake);
+async fn deferred_command_is_flushed_with_the_next_awaited_command() {
+    let queue = CommandQueue::new();
+    submit_deferred(&queue);
     let (once, _answer) = oneshot::channel();
-    intake.submit([Job::Command(commit(), ReplyTo::Once(once))]);
-    assert!(waited(&intake).await.is_zero());
-    let commands = take(&intake).commands;
+    queue.submit([Job::Command(commit(), ReplyTo::Once(once))]);
+    assert!(waited(&queue).await.is_zero());
+    let commands = take(&queue).commands;
     assert_eq!(commands, [begin(), commit()]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_announced_goes_alone_after_a_while() {
-    let intake = CommandQueue::new();
-    announce(&intake);
+async fn deferred_command_is_flushed_alone_after_a_delay() {
+    let queue = CommandQueue::new();
+    submit_deferred(&queue);
     let start = clock::now();
     tokio::time::advance(ANNOUNCED_WAIT / 2).await;
-    announce(&intake);
-    intake.filled().await;
+    submit_deferred(&queue);
+    queue.filled().await;
     assert!(clock::now() - start >= ANNOUNCED_WAIT);
     assert!(clock::now() - start < ANNOUNCED_WAIT * 2);
-    assert_eq!(take(&intake).commands.len(), 2);
-    announce(&intake);
-    assert!(!waited(&intake).await.is_zero(), "it is a new one's turn");
+    assert_eq!(take(&queue).commands.len(), 2);
+    submit_deferred(&queue);
+    assert!(!waited(&queue).await.is_zero(), "it is a new one's turn");
 }
 
-fn finish(intake: &CommandQueue) {
+fn finish(queue: &CommandQueue) {
     let finish = Command::FinishBranch(accede_core::FinishBranch {
         xid: xid(),
         branch: accede_core::BranchId(1),
@@ -143,39 +137,39 @@ fn finish(intake: &CommandQueue) {
         epoch: accede_core::Epoch(1),
         outcome: accede_core::Outcome::Finished,
     });
-    intake.submit([Job::Announced(finish, ReplyTo::Nobody)]);
+    queue.submit([Job::Deferred(finish, ReplyTo::Nobody)]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_finish_waits_for_the_disk_and_for_nothing_else() {
-    let intake = CommandQueue::new();
-    finish(&intake);
-    assert!(waited(&intake).await.is_zero());
-    take(&intake);
-    finish(&intake);
-    finish(&intake);
-    let meanwhile = tokio::time::timeout(ANNOUNCED_WAIT_LONGEST, intake.filled()).await;
+async fn finish_branch_is_flushed_as_soon_as_the_log_is_idle() {
+    let queue = CommandQueue::new();
+    finish(&queue);
+    assert!(waited(&queue).await.is_zero());
+    take(&queue);
+    finish(&queue);
+    finish(&queue);
+    let meanwhile = tokio::time::timeout(ANNOUNCED_WAIT_LONGEST, queue.filled()).await;
     assert!(meanwhile.is_err(), "the first one is being written");
-    intake.log_is_idle();
-    assert!(waited(&intake).await.is_zero());
-    assert_eq!(take(&intake).commands.len(), 2);
+    queue.log_is_idle();
+    assert!(waited(&queue).await.is_zero());
+    assert_eq!(take(&queue).commands.len(), 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_finish_goes_with_the_request_that_a_begin_promises() {
-    let intake = CommandQueue::new();
-    announce(&intake);
-    finish(&intake);
-    assert!(!waited(&intake).await.is_zero());
-    take(&intake);
-    intake.log_is_idle();
-    finish(&intake);
-    announce(&intake);
-    assert!(!waited(&intake).await.is_zero(), "in either order");
+async fn finish_branch_waits_for_the_request_that_follows_a_begin() {
+    let queue = CommandQueue::new();
+    submit_deferred(&queue);
+    finish(&queue);
+    assert!(!waited(&queue).await.is_zero());
+    take(&queue);
+    queue.log_is_idle();
+    finish(&queue);
+    submit_deferred(&queue);
+    assert!(!waited(&queue).await.is_zero(), "in either order");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_finish_goes_with_the_request_that_follows_a_registration() {
+async fn finish_branch_waits_for_the_request_that_follows_a_registration() {
     let register = Command::RegisterBranch(accede_core::RegisterBranch {
         xid: Xid::new(2 << 22).expect("an id"),
         request: accede_core::RequestId {
@@ -191,135 +185,135 @@ async fn a_finish_goes_with_the_request_that_follows_a_registration() {
         holds_local_locks: false,
         can_keep_open: false,
     });
-    let intake = CommandQueue::new();
+    let queue = CommandQueue::new();
     for (request, waits) in [(register, true), (commit(), false)] {
-        intake.submit([Job::Command(request, ReplyTo::Nobody)]);
-        take(&intake);
-        intake.log_is_idle();
-        finish(&intake);
-        assert_eq!(!waited(&intake).await.is_zero(), waits);
-        take(&intake);
+        queue.submit([Job::Command(request, ReplyTo::Nobody)]);
+        take(&queue);
+        queue.log_is_idle();
+        finish(&queue);
+        assert_eq!(!waited(&queue).await.is_zero(), waits);
+        take(&queue);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_wait_for_a_request_follows_the_disk() {
-    let intake = CommandQueue::new();
+async fn flush_delay_scales_with_log_latency() {
+    let queue = CommandQueue::new();
     for entry_ms in [10, 1, 60_000] {
         let entry = Duration::from_millis(entry_ms);
-        (0..100).for_each(|_| intake.written_in(entry));
-        announce(&intake);
+        (0..100).for_each(|_| queue.written_in(entry));
+        submit_deferred(&queue);
         let expected = ANNOUNCED_WAIT_LONGEST.min(entry * ANNOUNCED_ENTRIES);
         // Timers count whole milliseconds.
-        assert!(waited(&intake).await.abs_diff(expected) <= Duration::from_millis(1));
-        take(&intake);
+        assert!(waited(&queue).await.abs_diff(expected) <= Duration::from_millis(1));
+        take(&queue);
     }
 }
 
-fn ahead(intake: &CommandQueue) {
-    intake.submit([Job::Ahead(commit(), ReplyTo::Nobody)]);
+fn ahead(queue: &CommandQueue) {
+    queue.submit([Job::Ahead(commit(), ReplyTo::Nobody)]);
 }
 
-fn done(intake: &CommandQueue, xid: Xid) {
+fn done(queue: &CommandQueue, xid: Xid) {
     let branch = accede_core::BranchId(1);
     let done = Command::BranchDone(accede_core::BranchDone { xid, branch });
-    intake.submit([Job::Announced(done, ReplyTo::Nobody)]);
+    queue.submit([Job::Deferred(done, ReplyTo::Nobody)]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_and_its_news_share_an_entry_in_either_order() {
-    let intake = CommandQueue::new();
-    ahead(&intake);
-    done(&intake, Xid::new(2 << 22).expect("an id"));
+async fn commit_and_branch_done_share_an_entry_in_either_order() {
+    let queue = CommandQueue::new();
+    ahead(&queue);
+    done(&queue, Xid::new(2 << 22).expect("an id"));
     assert!(
-        intake.filled().now_or_never().is_none(),
+        queue.filled().now_or_never().is_none(),
         "that is another's news"
     );
-    done(&intake, xid());
-    assert!(waited(&intake).await.is_zero());
-    assert_eq!(take(&intake).commands.len(), 3);
-    intake.log_is_idle();
-    done(&intake, xid());
-    ahead(&intake);
-    assert!(waited(&intake).await.is_zero());
+    done(&queue, xid());
+    assert!(waited(&queue).await.is_zero());
+    assert_eq!(take(&queue).commands.len(), 3);
+    queue.log_is_idle();
+    done(&queue, xid());
+    ahead(&queue);
+    assert!(waited(&queue).await.is_zero());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_whose_news_does_not_come_goes_alone() {
-    let intake = CommandQueue::new();
-    ahead(&intake);
-    assert!(!waited(&intake).await.is_zero());
-    take(&intake);
-    ahead(&intake);
+async fn commit_is_flushed_alone_if_branch_done_does_not_arrive() {
+    let queue = CommandQueue::new();
+    ahead(&queue);
+    assert!(!waited(&queue).await.is_zero());
+    take(&queue);
+    ahead(&queue);
     assert!(
-        !waited(&intake).await.is_zero(),
+        !waited(&queue).await.is_zero(),
         "the entry that is written has no news"
     );
-    done(&intake, xid());
-    take(&intake);
-    ahead(&intake);
+    done(&queue, xid());
+    take(&queue);
+    ahead(&queue);
     assert!(
-        waited(&intake).await.is_zero(),
+        waited(&queue).await.is_zero(),
         "its news may be in the entry that is written"
     );
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_announced_goes_at_once_when_somebody_waits_for_it() {
-    let intake = CommandQueue::new();
-    intake.hurry();
-    announce(&intake);
-    intake.hurry();
-    assert!(waited(&intake).await.is_zero());
-    take(&intake);
+async fn deferred_commands_are_due_immediately_when_expedited_or_an_entry_is_full() {
+    let queue = CommandQueue::new();
+    queue.expedite();
+    submit_deferred(&queue);
+    queue.expedite();
+    assert!(waited(&queue).await.is_zero());
+    take(&queue);
     for _ in 0..BATCH_COMMANDS {
-        announce(&intake);
+        submit_deferred(&queue);
     }
-    assert!(waited(&intake).await.is_zero(), "an entry's worth");
-    announce(&intake);
-    take(&intake);
-    assert!(waited(&intake).await.is_zero(), "left by a full entry");
+    assert!(waited(&queue).await.is_zero(), "an entry's worth");
+    submit_deferred(&queue);
+    take(&queue);
+    assert!(waited(&queue).await.is_zero(), "left by a full entry");
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_rest_of_a_burst_is_due_at_once() {
-    let intake = CommandQueue::new();
-    fill(&intake, 2);
-    announce(&intake);
-    let part = intake.take(2, Drained::default());
+async fn remainder_of_a_burst_is_due_immediately() {
+    let queue = CommandQueue::new();
+    fill(&queue, 2);
+    submit_deferred(&queue);
+    let part = queue.take(2, Drained::default());
     assert_eq!(part.commands, [commit(), commit()]);
-    assert!(waited(&intake).await.is_zero());
-    assert_eq!(take(&intake).commands, [begin()]);
+    assert!(waited(&queue).await.is_zero());
+    assert_eq!(take(&queue).commands, [begin()]);
 }
 
 #[test]
-fn an_entry_has_a_size() {
-    let intake = CommandQueue::new();
+fn batch_is_limited_in_bytes() {
+    let queue = CommandQueue::new();
     let big = Command::RollBack(RollBack {
         xid: xid(),
         detail: "x".repeat(BATCH_BYTES / 4),
     });
-    intake.submit((0..9).map(|_| Job::Command(big.clone(), ReplyTo::Nobody)));
-    assert_eq!(take(&intake).commands.len(), 4);
+    queue.submit((0..9).map(|_| Job::Command(big.clone(), ReplyTo::Nobody)));
+    assert_eq!(take(&queue).commands.len(), 4);
 }
 
 #[tokio::test]
-async fn a_shutdown_finishes_before_it_refuses_all() {
-    let intake = CommandQueue::new();
-    intake.narrow(Gate::Finishing);
+async fn shutdown_refuses_new_work_first_and_then_all_commands() {
+    let queue = CommandQueue::new();
+    queue.restrict(Gate::Finishing);
     assert_eq!(
-        answer(&intake, begin()).await,
+        answer(&queue, begin()).await,
         Some(SubmitError::ShuttingDown)
     );
-    assert_eq!(answer(&intake, commit()).await, None);
+    assert_eq!(answer(&queue, commit()).await, None);
     let (once, left) = oneshot::channel();
-    intake.submit([Job::Command(commit(), ReplyTo::Once(once))]);
-    intake.narrow(Gate::Shut);
+    queue.submit([Job::Command(commit(), ReplyTo::Once(once))]);
+    queue.restrict(Gate::Shut);
     assert_eq!(left.await, Ok(Err(SubmitError::ShuttingDown)));
     assert_eq!(
-        answer(&intake, commit()).await,
+        answer(&queue, commit()).await,
         Some(SubmitError::ShuttingDown)
     );
-    intake.narrow(Gate::Open);
-    assert_eq!(intake.gate(), Gate::Shut);
+    queue.restrict(Gate::Open);
+    assert_eq!(queue.gate(), Gate::Shut);
 }

@@ -52,7 +52,7 @@ impl Files {
         let mut last = LastInstant::default();
         for (number, path) in files.list()?.into_iter().rev() {
             files.number = files.number.max(number);
-            let (file, length, tail) = whole(&path)?;
+            let (file, length, tail) = open_and_trim(&path)?;
             if number == files.number {
                 files.file = Some((file, length));
             }
@@ -159,7 +159,7 @@ fn open(path: &Path) -> io::Result<File> {
 }
 
 /// Opens a file and cuts off what follows its last whole line. Also its length and its last bytes.
-fn whole(path: &Path) -> io::Result<(File, u64, Vec<u8>)> {
+fn open_and_trim(path: &Path) -> io::Result<(File, u64, Vec<u8>)> {
     let mut file = open(path)?;
     let length = file.metadata()?.len();
     // At least the last line, and a torn one behind it.

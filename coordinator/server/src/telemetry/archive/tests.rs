@@ -122,7 +122,7 @@ fn counted(metrics: &Metrics, line: &str) -> bool {
 }
 
 #[test]
-fn a_line_says_all_that_is_known() {
+fn archive_line_contains_the_transaction_and_its_branches() {
     let mut world = World::new();
     let xid = world.begin();
     let registered = world.apply(Command::RegisterBranch(RegisterBranch {
@@ -167,7 +167,7 @@ fn a_line_says_all_that_is_known() {
 }
 
 #[test]
-fn the_time_without_a_coordinator_counts_for_people() {
+fn displayed_age_and_end_time_include_coordinator_downtime() {
     const HOUR_MS: u64 = 3_600_000;
     let mut world = World::new();
     let xid = world.begin();
@@ -193,7 +193,7 @@ fn the_time_without_a_coordinator_counts_for_people() {
 }
 
 #[tokio::test]
-async fn what_ended_is_written_in_order_and_once() {
+async fn ended_transactions_are_archived_once_and_in_order() {
     let folder = tempfile::tempdir().expect("a folder");
     let directory = folder.path().join("history");
     let mut world = World::new();
@@ -213,7 +213,7 @@ async fn what_ended_is_written_in_order_and_once() {
 }
 
 #[tokio::test]
-async fn a_crash_loses_nothing_that_is_still_known() {
+async fn catch_up_after_a_crash_archives_all_retained_transactions() {
     let folder = tempfile::tempdir().expect("a folder");
     let mut world = World::new();
     let (archive, _) = world.start(folder.path());
@@ -251,7 +251,7 @@ async fn a_crash_loses_nothing_that_is_still_known() {
 }
 
 #[tokio::test]
-async fn of_many_that_ended_in_one_instant_only_the_missing_are_added() {
+async fn catch_up_adds_only_missing_transactions_of_the_same_timestamp() {
     let folder = tempfile::tempdir().expect("a folder");
     let mut world = World::new();
     let all: Vec<Xid> = (0..1_000).map(|_| world.begin()).collect();
@@ -276,7 +276,7 @@ async fn of_many_that_ended_in_one_instant_only_the_missing_are_added() {
 }
 
 #[tokio::test]
-async fn a_closed_archive_can_be_opened_at_once() {
+async fn closed_archive_can_be_reopened_immediately() {
     let folder = tempfile::tempdir().expect("a folder");
     let world = World::new();
     for _ in 0..300 {
@@ -286,7 +286,7 @@ async fn a_closed_archive_can_be_opened_at_once() {
 }
 
 #[tokio::test]
-async fn an_archive_that_is_behind_leaves_out_and_delays_nobody() {
+async fn full_archive_queue_drops_transactions_without_blocking() {
     let folder = tempfile::tempdir().expect("a folder");
     let mut world = World::new();
     let xid = world.committed();
@@ -294,7 +294,7 @@ async fn an_archive_that_is_behind_leaves_out_and_delays_nobody() {
     {
         // The thread waits for this lock at the latest with its first batch.
         let state = Arc::clone(&world.state);
-        let _nobody_reads = state.write();
+        let _write_guard = state.write();
         for _ in 0..ARCHIVE_QUEUE + ARCHIVE_BATCH + 7 {
             archive.ended(xid);
         }
@@ -310,7 +310,7 @@ async fn an_archive_that_is_behind_leaves_out_and_delays_nobody() {
 }
 
 #[tokio::test]
-async fn what_was_forgotten_before_is_counted() {
+async fn transaction_forgotten_before_archiving_is_counted_as_dropped() {
     let folder = tempfile::tempdir().expect("a folder");
     let mut world = World::new();
     let never = world.begin();
@@ -325,7 +325,7 @@ async fn what_was_forgotten_before_is_counted() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_written_is_counted_until_it_can_be_again() {
+async fn failed_archive_write_is_counted_and_later_writes_succeed() {
     let folder = tempfile::tempdir().expect("a folder");
     let directory = folder.path().join("history");
     let mut world = World::new();
@@ -345,7 +345,7 @@ async fn what_cannot_be_written_is_counted_until_it_can_be_again() {
 }
 
 #[test]
-fn files_stay_within_their_bound_and_the_oldest_goes() {
+fn archive_deletes_the_oldest_file_to_stay_within_its_size_limit() {
     let folder = tempfile::tempdir().expect("a folder");
     let most = MIN_ARCHIVE_BYTES;
     let mut line = vec![b'x'; ARCHIVE_BATCH_BYTES - 1];
@@ -376,7 +376,7 @@ fn files_stay_within_their_bound_and_the_oldest_goes() {
 }
 
 #[test]
-fn a_directory_that_cannot_be_is_named() {
+fn error_names_an_unusable_archive_directory() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("file");
     fs::write(&file, "").expect("written");

@@ -208,7 +208,7 @@ pub const ALERTS: &[Alert] = &[
         summary: "An fsync takes more than 100 ms on average, and every commit waits for one.",
         action: "",
         page: "/console",
-        value: Value::Over(5, |a, b| b.forced_write_since(a).as_secs_f64()),
+        value: Value::Over(5, |a, b| b.mean_fsync_since(a).as_secs_f64()),
     },
     Alert {
         name: "AccedeDiskHangs",

@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_counts_for_its_mode_from_its_bound_on() {
+    fn duration_is_counted_in_the_cumulative_buckets_of_its_mode() {
         for mode in Mode::ALL {
             let (histograms, mut text) = (Histograms::new(), String::new());
             histograms.record(Timed::Finish(mode), Duration::from_millis(1));

@@ -50,11 +50,15 @@ pub(super) struct Sample {
 }
 
 impl Sample {
-    fn take(hub: &ServerContext) -> Self {
-        let (voters, present) = hub.member.as_ref().map_or((1, 1), cluster::voters);
-        let (metrics, orders, now) = (&hub.metrics, hub.orders.counts(), hub.clock.moment());
-        let outboxes = hub.outbox_reports();
-        let state = hub.state.read();
+    fn take(context: &ServerContext) -> Self {
+        let (voters, present) = context.member.as_ref().map_or((1, 1), cluster::voters);
+        let (metrics, orders, now) = (
+            &context.metrics,
+            context.orders.counts(),
+            context.clock.moment(),
+        );
+        let outboxes = context.outbox_reports();
+        let state = context.state.read();
         let ages = state
             .subscriptions()
             .map(|(_, _, one)| backlog::oldest_ms(&state, one, now));
@@ -62,7 +66,7 @@ impl Sample {
             .subscriptions()
             .filter(|(_, _, one)| backlog::oldest_ms(&state, one, now) > 30_000);
         Self {
-            uptime: clock::now() - hub.started,
+            uptime: clock::now() - context.started,
             committed: metrics.times.count(Timed::Undecided(Decision::Commit)),
             rolled_back: metrics.times.count(Timed::Undecided(Decision::RollBack)),
             timed_out: metrics.timed_out.load(Relaxed),
@@ -87,13 +91,13 @@ impl Sample {
                 .map(|(_, _, one)| one.backlog_ratio())
                 .fold(0.0, f64::max),
             orders,
-            log: hub.log.stats(),
-            access: hub.access.health(),
+            log: context.log.stats(),
+            access: context.access.health(),
         }
     }
 
     /// The average.
-    pub(super) fn forced_write_since(&self, earlier: &Self) -> Duration {
+    pub(super) fn mean_fsync_since(&self, earlier: &Self) -> Duration {
         let writes = (self.log.forced_writes - earlier.log.forced_writes).max(1);
         (self.log.flush_time - earlier.log.flush_time).div_f64(writes as f64)
     }
@@ -108,13 +112,13 @@ pub(crate) struct History {
 
 impl History {
     /// Takes samples until the daemon ends, or is dropped.
-    pub(crate) fn keep(hub: &Arc<ServerContext>) {
-        let hub = Arc::downgrade(hub);
+    pub(crate) fn keep(context: &Arc<ServerContext>) {
+        let context = Arc::downgrade(context);
         tokio::spawn(async move {
-            while let Some(hub) = hub.upgrade() {
-                let sample = Sample::take(&hub);
-                hub.history.lock().add(sample);
-                drop(hub);
+            while let Some(context) = context.upgrade() {
+                let sample = Sample::take(&context);
+                context.history.lock().add(sample);
+                drop(context);
                 sleep(HISTORY_STEP).await;
             }
         });
@@ -148,7 +152,7 @@ impl History {
             committed: new.committed - old.committed,
             rolled_back: new.rolled_back - old.rolled_back,
             waiting_requests: new.waiting,
-            forced_write_us: new.forced_write_since(old).as_micros() as u64,
+            forced_write_us: new.mean_fsync_since(old).as_micros() as u64,
         });
         let alarms = ALERTS
             .iter()
@@ -177,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn alarms_come_after_their_time_and_go_with_their_cause() {
+    fn alerts_fire_after_their_duration_and_clear_with_their_cause() {
         let mut history = History::default();
         for step in 0..1_000 {
             let mut sample = Sample {

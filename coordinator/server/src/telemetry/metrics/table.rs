@@ -128,7 +128,7 @@ pub(super) const ENTRIES: Metric = counter(
     "Log entries written. Divide accede_commands_total by this for the average number of \
      commands per entry.",
 );
-pub(super) const FORCED: Metric = counter(
+pub(super) const FSYNCS: Metric = counter(
     "accede_log_forced_writes_total",
     "",
     "writes",
@@ -400,7 +400,7 @@ pub const TABLE: &[Metric] = &[
     COMMANDS,
     REFUSALS,
     ENTRIES,
-    FORCED,
+    FSYNCS,
     LOG_BYTES,
     FLUSH,
     FLUSH_SUM,

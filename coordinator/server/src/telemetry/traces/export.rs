@@ -235,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn endpoints_are_taken_as_people_write_them() {
+    fn collector_urls_are_normalized_and_validated() {
         for (given, path) in [
             ("", ""),
             ("/", ""),

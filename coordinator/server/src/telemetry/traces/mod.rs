@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_comes_long_after_the_decision_links_to_the_trace() {
+    fn span_long_after_the_decision_starts_a_new_linked_trace() {
         let (mut state, process, wall) = (State::new(), ProcessId(1), WallTime::XID_EPOCH);
         let mut apply = |command| {
             state.apply(

@@ -10,7 +10,7 @@ use accede_proto::v1::{
 };
 use prost::Message as _;
 
-use super::{Checked, name, on_record, resource};
+use super::{Checked, check_audit_fields, name, resource};
 use crate::{limits, wire::refusal};
 
 /// Messages of a request that are refused before anything is logged, by their places in it.
@@ -26,7 +26,7 @@ pub(crate) fn subscribe(wire: v1::Subscription) -> Checked<core::Subscribe> {
 pub(crate) fn remove_subscription(
     wire: v1::RemoveSubscriptionRequest,
 ) -> Checked<core::RemoveSubscription> {
-    on_record(&wire.by, &wire.reason)?;
+    check_audit_fields(&wire.by, &wire.reason)?;
     Ok(core::RemoveSubscription {
         name: resource(&wire.name)?,
         by: wire.by,
@@ -100,7 +100,7 @@ pub(crate) fn drop(
     state: &core::State,
     wire: v1::DropMessageRequest,
 ) -> Checked<core::DropMessage> {
-    on_record(&wire.by, &wire.reason)?;
+    check_audit_fields(&wire.by, &wire.reason)?;
     let (xid, id) = (super::xid(wire.xid)?, core::BranchId(wire.branch));
     let mut branches = state
         .transaction(xid)

@@ -18,7 +18,7 @@ pub(crate) fn repair(wire: v1::RepairRequest) -> Checked<core::Repair> {
             )));
         }
     };
-    on_record(&wire.by, &wire.reason)?;
+    check_audit_fields(&wire.by, &wire.reason)?;
     Ok(core::Repair {
         xid: xid(wire.xid)?,
         branch: (wire.branch != 0).then_some(BranchId(wire.branch)),
@@ -29,7 +29,7 @@ pub(crate) fn repair(wire: v1::RepairRequest) -> Checked<core::Repair> {
 }
 
 pub(crate) fn forget(wire: v1::ForgetResourceRequest) -> Checked<core::ForgetResource> {
-    on_record(&wire.by, &wire.reason)?;
+    check_audit_fields(&wire.by, &wire.reason)?;
     Ok(core::ForgetResource {
         resource: resource(&wire.name)?,
         by: wire.by,
@@ -38,7 +38,7 @@ pub(crate) fn forget(wire: v1::ForgetResourceRequest) -> Checked<core::ForgetRes
 }
 
 /// Checks who asks for what is kept on record, and why.
-pub(super) fn on_record(by: &str, reason: &str) -> Checked<()> {
+pub(super) fn check_audit_fields(by: &str, reason: &str) -> Checked<()> {
     if by.is_empty() || reason.is_empty() {
         return Err(Box::new(refusal::invalid(
             "this action is recorded: specify who requests it and why",

@@ -97,7 +97,7 @@ pub(super) fn ran(wire: &v1::StepRan) -> core::Outcome {
 /// A problem of one sentence.
 pub(crate) fn problem(reason: String) -> core::Problem {
     core::Problem {
-        reason: super::cut(reason, core_limits::MAX_PROBLEM_BYTES),
+        reason: super::truncate(reason, core_limits::MAX_PROBLEM_BYTES),
         ..core::Problem::default()
     }
 }

@@ -98,7 +98,7 @@ pub(crate) fn refused(xid: Option<Xid>, answer: Answer) -> Box<Refusal> {
         )),
         Ok(Reply::Refused(Rejection::Deadlock { cycle })) => Some(format!(
             "waiting for the lock would deadlock: {}; acquire locks in a consistent order",
-            refusal::circle(cycle)
+            refusal::format_cycle(cycle)
         )),
         Ok(Reply::Refused(Rejection::AlreadyDecided(_) | Rejection::Forgotten)) => xid.map(|xid| {
             format!("{xid} was released, lost or rolled back; stop its work and start again")

@@ -148,7 +148,7 @@ fn every_rejection_has_its_code_and_says_why() {
 }
 
 #[test]
-fn what_programs_need_stands_in_fields() {
+fn refusal_has_fields_for_decision_holder_and_retry_delay() {
     let decided = of_rejection(&Rejection::AlreadyDecided(Decision::RollBack), None, None);
     assert_eq!(decided.decision(), v1::Decision::RollBack);
     let holder = Rejection::HolderRollingBack { holder: xid(5) };
@@ -164,7 +164,7 @@ fn what_programs_need_stands_in_fields() {
 }
 
 #[test]
-fn every_trouble_says_what_to_do() {
+fn every_submit_error_has_a_code_and_advice() {
     let cases = [
         (SubmitError::Overloaded, Code::Overloaded, "retry later"),
         (
@@ -179,8 +179,8 @@ fn every_trouble_says_what_to_do() {
             "shutting down",
         ),
     ];
-    for (trouble, code, words) in cases {
-        let refusal = of_answer(Err(trouble), None, None);
+    for (error, code, words) in cases {
+        let refusal = of_answer(Err(error), None, None);
         assert_eq!(refusal.code(), code);
         assert!(refusal.message.contains(words), "{}", refusal.message);
         assert!(status(&refusal).code() != tonic::Code::Ok);

@@ -83,7 +83,7 @@ async fn grpc_needs_its_own_content_type() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn on_loopback_only_its_own_names_are_answered() {
+async fn loopback_listener_refuses_other_host_names() {
     let daemon = Daemon::start().await;
     for (host, expected) in [
         ("host: localhost", 200),
@@ -113,7 +113,7 @@ async fn on_loopback_only_its_own_names_are_answered() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_browser_says_against_a_request_counts() {
+async fn post_with_cross_origin_browser_headers_is_refused() {
     let daemon = Daemon::start().await;
     for refused in [
         "sec-fetch-site: cross-site",
@@ -146,7 +146,7 @@ async fn what_a_browser_says_against_a_request_counts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unknown_path_is_told() {
+async fn unknown_path_returns_not_found_with_a_hint() {
     let daemon = Daemon::start().await;
     for path in ["/", "/healthz/", "/accede.v1.Nothing/Begin"] {
         let answer = daemon.page(path).await;
@@ -167,7 +167,7 @@ async fn an_unknown_path_is_told() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_health_of_the_whole_ends_with_the_shutdown() {
+async fn grpc_health_becomes_not_serving_at_shutdown() {
     let daemon = Daemon::start().await;
     let mut health = HealthClient::new(daemon.channel().await);
     let whole = HealthCheckRequest::default();
@@ -177,7 +177,7 @@ async fn the_health_of_the_whole_ends_with_the_shutdown() {
         watched
             .message()
             .await
-            .map(|told| told.map(|told| told.status))
+            .map(|response| response.map(|response| response.status))
     };
     assert_eq!(next().await.expect("sound"), Some(1));
     let shutdown = tokio::spawn(daemon.server.shutdown());

@@ -12,7 +12,7 @@ use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
     clock,
-    context::{ServerContext, gone},
+    context::{ServerContext, leadership_lost},
     pipeline::{queue::Job, reply_to::ReplyTo},
     wire::{
         convert::{self, Checked},
@@ -30,40 +30,40 @@ const USABLE: Duration = Duration::from_millis(LEASE_TTL_MS as u64 * 2 / 3);
 const PROCESS: ProcessId = ProcessId(0xacce_deac_cede_acce);
 
 /// The lease and the last id made under it.
-pub(crate) struct OwnWorker {
-    hub: Arc<ServerContext>,
-    held: Mutex<Held>,
+pub(crate) struct LocalWorker {
+    context: Arc<ServerContext>,
+    held: Mutex<LeaseState>,
     /// One renewal at a time.
     renewing: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
-struct Held {
+struct LeaseState {
     lease: Option<(Lease, Instant)>,
-    maker: Maker,
+    generator: XidGenerator,
     /// In which the lease was last renewed.
-    office: Option<Epoch>,
+    epoch: Option<Epoch>,
 }
 
-impl Held {
+impl LeaseState {
     /// `None`: a lease is needed first.
-    fn next_xid(&mut self, office: Option<Epoch>) -> Option<Xid> {
+    fn next_xid(&mut self, epoch: Option<Epoch>) -> Option<Xid> {
         let (lease, _) = self
-            .lease_in(office)
+            .lease_in(epoch)
             .filter(|(_, since)| clock::now() - *since < USABLE)?;
-        self.maker.make(&lease, clock::wall())
+        self.generator.generate(&lease, clock::wall())
     }
 
     /// Between two offices of this daemon, another leader may have made ids under the lease.
-    fn lease_in(&self, office: Option<Epoch>) -> Option<(Lease, Instant)> {
-        self.lease.clone().filter(|_| self.office == office)
+    fn lease_in(&self, epoch: Option<Epoch>) -> Option<(Lease, Instant)> {
+        self.lease.clone().filter(|_| self.epoch == epoch)
     }
 }
 
-impl OwnWorker {
-    pub(crate) fn new(hub: Arc<ServerContext>) -> Arc<Self> {
+impl LocalWorker {
+    pub(crate) fn new(context: Arc<ServerContext>) -> Arc<Self> {
         let worker = Arc::new(Self {
-            hub,
+            context,
             held: Mutex::default(),
             renewing: tokio::sync::Mutex::new(()),
         });
@@ -90,27 +90,27 @@ impl OwnWorker {
             {
                 // The id is generated and its begin queued in one step, so begins are queued in id order.
                 let mut held = self.held.lock();
-                if let Some(xid) = held.next_xid(self.hub.office()) {
-                    self.hub
-                        .intake
+                if let Some(xid) = held.next_xid(self.context.leader_epoch()) {
+                    self.context
+                        .queue
                         .submit([Job::Command(command(PROCESS, xid)?, ReplyTo::Once(once))]);
                     break xid;
                 }
             }
             if std::mem::replace(&mut is_renewed, true) {
-                return Err(refusal::of_trouble(&SubmitError::Overloaded).into());
+                return Err(refusal::of_submit_error(&SubmitError::Overloaded).into());
             }
             self.renew().await?;
         };
-        let answer = answer.await.unwrap_or_else(|_| Err(gone()));
+        let answer = answer.await.unwrap_or_else(|_| Err(leadership_lost()));
         match answer {
             Ok(Reply::Ok) => {
-                self.hub.metrics.begun.increment(1);
+                self.context.metrics.begun.increment(1);
                 Ok(xid)
             }
             other => {
                 let refusal = refusal::of_answer(other, Some(xid), None);
-                self.hub.metrics.refused(refusal.code());
+                self.context.metrics.refused(refusal.code());
                 Err(Box::new(refusal))
             }
         }
@@ -118,14 +118,14 @@ impl OwnWorker {
 
     /// Takes a lease or renews it.
     async fn renew(self: &Arc<Self>) -> Result<(), Box<Refusal>> {
-        let _one = self.renewing.lock().await;
+        let _guard = self.renewing.lock().await;
         let asked = clock::now();
-        let office = self.hub.office();
+        let epoch = self.context.leader_epoch();
         let is_fresh = |since: Instant| asked.duration_since(since) < Duration::from_millis(50);
         if self
             .held
             .lock()
-            .lease_in(office)
+            .lease_in(epoch)
             .is_some_and(|(_, since)| is_fresh(since))
         {
             // Another call has just renewed it.
@@ -133,38 +133,42 @@ impl OwnWorker {
         }
         let command = Command::LeaseWorker(LeaseWorker {
             process: PROCESS,
-            name: format!("unary calls of {}", self.hub.config.name),
+            name: format!("unary calls of {}", self.context.config.name),
             worker: None,
         });
         let take = |reply| match reply {
             Reply::Leased(lease) => Ok(lease),
             other => Err(other),
         };
-        let lease = self.hub.ask_for(command, (None, None), take).await?;
+        let lease = self
+            .context
+            .execute_with(command, (None, None), take)
+            .await?;
         let mut held = self.held.lock();
-        (held.lease, held.office) = (Some((lease, asked)), office.or(self.hub.office()));
+        (held.lease, held.epoch) = (Some((lease, asked)), epoch.or(self.context.leader_epoch()));
         Ok(())
     }
 
     /// Renews the lease whenever this daemon leads: its end would roll back what is open. Also
     /// ends the leases on spoilt worker ids.
     async fn keep_alive(self: Arc<Self>) {
-        let mut office = self.hub.office_changes();
+        let mut epoch = self.context.leadership_changes();
         loop {
-            let is_ours = self.hub.office().is_some() && self.hub.state.read().has_lease(PROCESS);
-            if self.hub.office().is_some() {
+            let is_ours = self.context.leader_epoch().is_some()
+                && self.context.state.read().has_lease(PROCESS);
+            if self.context.leader_epoch().is_some() {
                 // Before the renewal, which replaces a spoilt id of its own.
-                let commands = self.hub.state.read().set_spoilt_workers_aside();
+                let commands = self.context.state.read().set_spoilt_workers_aside();
                 let job = |command| Job::Command(command, ReplyTo::Nobody);
-                self.hub.intake.submit(commands.into_iter().map(job));
+                self.context.queue.submit(commands.into_iter().map(job));
             }
             if is_ours && let Err(refusal) = self.renew().await {
                 tracing::debug!(reason = %refusal.message, "could not renew the lease for unary calls");
             }
             tokio::select! {
-                () = self.hub.end_sessions.cancelled() => return,
+                () = self.context.end_sessions.cancelled() => return,
                 () = tokio::time::sleep(RENEW_AFTER) => {}
-                Ok(()) = office.changed() => {}
+                Ok(()) = epoch.changed() => {}
             }
         }
     }
@@ -172,16 +176,16 @@ impl OwnWorker {
 
 /// Makes ids under a lease, strictly increasing.
 #[derive(Debug, Default)]
-struct Maker {
+struct XidGenerator {
     last: u64,
 }
 
-impl Maker {
+impl XidGenerator {
     const WORKER_BITS: u32 = 13;
     const SEQUENCE_BITS: u32 = 9;
 
     /// `None` when the lease's range is used up.
-    fn make(&mut self, lease: &Lease, wall: WallTime) -> Option<Xid> {
+    fn generate(&mut self, lease: &Lease, wall: WallTime) -> Option<Xid> {
         let shift = Self::WORKER_BITS + Self::SEQUENCE_BITS;
         // The parts above the worker, counted as one number.
         let from_time = wall.since_xid_epoch().max(lease.floor_ms) << Self::SEQUENCE_BITS;
@@ -221,23 +225,23 @@ mod tests {
     }
 
     #[test]
-    fn ids_grow_inside_the_range_whatever_the_clock_says() {
-        let mut maker = Maker::default();
+    fn xids_increase_within_the_lease_range_despite_clock_jumps() {
+        let mut generator = XidGenerator::default();
         let mut last = 0;
         for wall in [at(0), at(1001), at(5), at(1001)] {
-            let xid = maker.make(&lease(), wall).expect("in range");
+            let xid = generator.generate(&lease(), wall).expect("in range");
             assert!(xid.get() > last);
             assert_eq!(xid.worker(), WorkerId(77));
             assert!((1000..1003).contains(&xid.time_ms()));
             last = xid.get();
         }
-        assert_eq!(maker.make(&lease(), at(1003)), None);
+        assert_eq!(generator.generate(&lease(), at(1003)), None);
     }
 
     #[test]
-    fn a_range_can_be_used_up() {
-        let mut maker = Maker::default();
-        let made = std::iter::from_fn(|| maker.make(&lease(), at(0))).count();
-        assert_eq!(made, 3 << Maker::SEQUENCE_BITS);
+    fn xid_generation_stops_when_the_lease_range_is_exhausted() {
+        let mut generator = XidGenerator::default();
+        let made = std::iter::from_fn(|| generator.generate(&lease(), at(0))).count();
+        assert_eq!(made, 3 << XidGenerator::SEQUENCE_BITS);
     }
 }

@@ -6,7 +6,7 @@ use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 use crate::support::{Daemon, Rm, Tm, soon};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_transaction_by_unary_calls() {
+async fn transaction_commits_and_rolls_back_through_unary_calls() {
     let daemon = Daemon::start().await;
     let mut agent = Rm::connect(&daemon, &["stock"]).await;
     let mut transactions = daemon.transactions().await;
@@ -94,7 +94,7 @@ async fn a_transaction_by_unary_calls() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leases_are_renewed_and_given_back() {
+async fn leases_can_be_renewed_and_released() {
     let daemon = Daemon::start().await;
     let mut tm = Tm::connect(&daemon).await;
     let worker = tm.lease.worker;
@@ -124,7 +124,7 @@ async fn leases_are_renewed_and_given_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pages_health_and_status() {
+async fn health_metrics_and_status_endpoints_respond() {
     let daemon = Daemon::start().await;
     assert!(daemon.page("/healthz").await.starts_with("HTTP/1.1 200"));
     assert!(daemon.page("/readyz").await.starts_with("HTTP/1.1 200"));
@@ -158,7 +158,7 @@ async fn pages_health_and_status() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_shutdown_tells_what_it_leaves() {
+async fn shutdown_reports_the_remaining_transactions() {
     let daemon = Daemon::start().await;
     let mut tm = Tm::connect(&daemon).await;
     tm.begun(60_000).await;

@@ -10,28 +10,28 @@ use crate::dispatch::route;
 
 impl Driver {
     /// Carries one effect out; never waits. It may have been carried out before.
-    pub(super) fn carry_out(&mut self, effect: Effect) {
+    pub(super) fn execute_effect(&mut self, effect: Effect) {
         match effect {
             Effect::Order(order) => {
                 self.note_late_retry(&order);
-                route::order(&self.hub, order);
+                route::order(&self.context, order);
             }
             Effect::DropOrder { xid, branch } => {
-                self.hub.orders.drop_order(xid, branch);
-                self.hub.callbacks.drop_order(xid, branch);
+                self.context.orders.drop_order(xid, branch);
+                self.context.callbacks.drop_order(xid, branch);
             }
             Effect::Answer { waiter, reply } => self.waiters.answer(waiter, &reply),
             Effect::Decided { xid, decision } => self.decided(xid, decision),
             Effect::Ended { xid, decision } => {
                 tracing::debug!(%xid, ?decision, "transaction ended");
-                self.hub.callbacks.ended(xid);
-                self.hub.endings.tell(xid);
-                if let Some(archive) = &self.hub.archive {
+                self.context.callbacks.ended(xid);
+                self.context.completions.notify(xid);
+                if let Some(archive) = &self.context.archive {
                     archive.ended(xid);
                 }
             }
             Effect::StepOver { xid, branch, how } => {
-                self.hub.metrics.step_over(how);
+                self.context.metrics.step_over(how);
                 tracing::debug!(
                     %xid,
                     branch = branch.0,
@@ -48,7 +48,7 @@ impl Driver {
         if order.attempt.0 <= RETRY_BUDGET || order.mode == Mode::Message {
             return;
         }
-        self.hub.metrics.late_retries.add();
+        self.context.metrics.late_retries.add();
         if order.attempt.0 == RETRY_BUDGET + 1 {
             let xid = order.xid;
             tracing::warn!(
@@ -62,15 +62,15 @@ impl Driver {
     fn decided(&self, xid: Xid, decision: Decision) {
         match decision {
             Decision::Commit => {
-                self.hub.metrics.decided(decision, None);
+                self.context.metrics.decided(decision, None);
                 tracing::debug!(%xid, "decided to commit");
             }
             Decision::RollBack => {
-                let state = self.hub.state.read();
+                let state = self.context.state.read();
                 let why = state
                     .transaction(xid)
                     .and_then(|transaction| transaction.reason());
-                self.hub.metrics.decided(decision, why);
+                self.context.metrics.decided(decision, why);
                 if let Some(RollBackReason::Requested(_)) = why {
                     tracing::debug!(%xid, "decided to roll back, as requested");
                 } else {
@@ -81,9 +81,9 @@ impl Driver {
     }
 
     fn stuck(&self, xid: Xid, branch: BranchId) {
-        self.hub.metrics.stuck.increment(1);
-        self.hub.endings.tell(xid);
-        let state = self.hub.state.read();
+        self.context.metrics.stuck.increment(1);
+        self.context.completions.notify(xid);
+        let state = self.context.state.read();
         let branch_record = state
             .transaction(xid)
             .and_then(|transaction| transaction.branch(branch));

@@ -14,27 +14,27 @@ use crate::limits::{URL_DELIVERIES_AT_ONCE, URL_DELIVERIES_OVERDUE, URL_DELIVERY
 /// Apart from the room of sagas: a backlog must not use up the time of their steps. As many entries
 /// as operators have named subscriptions.
 #[derive(Default)]
-pub(super) struct Rooms(Mutex<HashMap<Resource, Arc<Room>>>);
+pub(super) struct Limiters(Mutex<HashMap<Resource, Arc<Limiter>>>);
 
-pub(super) struct Room {
-    turns: Semaphore,
+pub(super) struct Limiter {
+    permits: Semaphore,
     /// How many turns exist.
     size: Mutex<usize>,
     overdue: Semaphore,
 }
 
 /// The right to call the URL.
-pub(super) struct Turn<'a> {
+pub(super) struct Permit<'a> {
     _permit: SemaphorePermit<'a>,
     /// `None`: the operator has set the concurrency, which is then a hard limit.
     overdue: Option<&'a Semaphore>,
 }
 
-impl Rooms {
-    pub(super) fn of(&self, subscription: &Resource) -> Arc<Room> {
+impl Limiters {
+    pub(super) fn of(&self, subscription: &Resource) -> Arc<Limiter> {
         let new = || {
-            Arc::new(Room {
-                turns: Semaphore::new(1),
+            Arc::new(Limiter {
+                permits: Semaphore::new(1),
                 size: Mutex::new(1),
                 overdue: Semaphore::new(URL_DELIVERIES_OVERDUE),
             })
@@ -48,11 +48,11 @@ impl Rooms {
     }
 }
 
-impl Room {
+impl Limiter {
     /// Waits for a turn. `concurrency` is read afterwards, so that a change applies to the backlog too.
-    pub(super) async fn turn(&self, concurrency: impl Fn() -> u32) -> Turn<'_> {
+    pub(super) async fn acquire(&self, concurrency: impl Fn() -> u32) -> Permit<'_> {
         loop {
-            let permit = self.turns.acquire().await.expect("it is never closed");
+            let permit = self.permits.acquire().await.expect("it is never closed");
             let (wanted, overdue) = match concurrency() {
                 0 => (URL_DELIVERIES_AT_ONCE, Some(&self.overdue)),
                 set => (set as usize, None),
@@ -63,9 +63,9 @@ impl Room {
                 permit.forget();
                 continue;
             }
-            self.turns.add_permits(wanted - *size);
+            self.permits.add_permits(wanted - *size);
             *size = wanted;
-            return Turn {
+            return Permit {
                 _permit: permit,
                 overdue,
             };
@@ -73,7 +73,7 @@ impl Room {
     }
 }
 
-impl Turn<'_> {
+impl Permit<'_> {
     /// Runs a call. One that hangs gives its turn to the next message, so that it blocks only its key.
     pub(super) async fn run<T>(&mut self, call: impl Future<Output = T>) -> T {
         let mut call = pin!(call);
@@ -96,12 +96,12 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_new_concurrency_applies_at_once() {
-        let room = Rooms::default().of(&"mail".into());
+    async fn changed_concurrency_applies_immediately() {
+        let limiter = Limiters::default().of(&"mail".into());
         for (set, expected) in [(0, URL_DELIVERIES_AT_ONCE), (20, 20), (2, 2)] {
-            let free = std::iter::from_fn(|| room.turn(|| set).now_or_never());
-            let turns: Vec<_> = free.collect();
-            assert_eq!(turns.len(), expected);
+            let free = std::iter::from_fn(|| limiter.acquire(|| set).now_or_never());
+            let permits: Vec<_> = free.collect();
+            assert_eq!(permits.len(), expected);
         }
     }
 }

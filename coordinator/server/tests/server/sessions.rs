@@ -34,7 +34,7 @@ async fn two_branches_commit() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_time_out_rolls_back() {
+async fn timed_out_transaction_rolls_back() {
     let daemon = Daemon::start().await;
     let mut tm = Tm::connect(&daemon).await;
     let mut rm = Rm::connect(&daemon, &["stock"]).await;
@@ -56,7 +56,7 @@ async fn a_time_out_rolls_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_row_lock_is_handed_over() {
+async fn row_lock_passes_to_the_waiter_when_the_holder_commits() {
     let daemon = Daemon::start().await;
     let mut tm = Tm::connect(&daemon).await;
     let mut first = Rm::connect(&daemon, &["stock"]).await;
@@ -85,7 +85,7 @@ async fn a_row_lock_is_handed_over() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_commit_waits_for_a_late_done() {
+async fn commit_waits_for_a_late_branch_done_report() {
     let daemon = Daemon::start().await;
     let mut tm = Tm::connect(&daemon).await;
     let mut rm = Rm::connect(&daemon, &["stock"]).await;

@@ -12,13 +12,13 @@ use crate::{clock, limits::CALLBACK_UNDER_WAY};
 
 /// Whether the last call that nobody has answered may still be under way at the service. Nothing runs
 /// for ever: in the end it is over, whether anybody has heard of it or not.
-pub(super) fn is_under_way(unanswered: Option<Instant>, attempt: Duration) -> bool {
+pub(super) fn may_be_in_progress(unanswered: Option<Instant>, attempt: Duration) -> bool {
     unanswered.is_some_and(|since| clock::now() - since < attempt + CALLBACK_UNDER_WAY)
 }
 
 /// At most the steps of transactions that have not ended, as the state bounds them.
 #[derive(Default)]
-pub(super) struct Earlier(Mutex<BTreeMap<Key, Calls>>);
+pub(super) struct CallHistory(Mutex<BTreeMap<Key, Calls>>);
 
 /// The calls for one step in one direction.
 #[derive(Clone, Copy, Debug)]
@@ -44,7 +44,7 @@ fn key(order: &Order) -> Key {
     (order.xid, order.branch)
 }
 
-impl Earlier {
+impl CallHistory {
     /// Orders that a former leader gave: it may have called, and nobody has heard the answer.
     pub(super) fn inherit(&self, owed: &[Effect]) {
         let now = clock::now();
@@ -70,7 +70,7 @@ impl Earlier {
         }
     }
 
-    /// The call that began last left nothing under way; what [`Earlier::begin`] returned counts.
+    /// The call that began last left nothing under way; what [`CallHistory::begin`] returned counts.
     pub(super) fn is_over(&self, order: &Order, before: Option<Instant>) {
         if let Some(calls) = self.0.lock().get_mut(&key(order)) {
             calls.unanswered = before;
@@ -85,7 +85,7 @@ impl Earlier {
     }
 
     /// Waits as long as the service has asked for.
-    pub(super) async fn end_of_pause(&self, order: &Order) {
+    pub(super) async fn wait_out_pause(&self, order: &Order) {
         let pause = self.0.lock().get(&key(order)).and_then(|calls| calls.pause);
         if let Some(until) = pause {
             sleep_until(until).await;
@@ -133,46 +133,49 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_call_without_an_answer_is_under_way_for_a_while() {
-        let earlier = Earlier::default();
+    async fn unanswered_call_counts_as_in_progress_until_a_deadline() {
+        let call_history = CallHistory::default();
         let (first, second) = (order(Action::Run, 1), order(Action::Run, 2));
-        assert_eq!(earlier.begin(&first), None);
-        earlier.is_over(&first, None);
-        assert_eq!(earlier.begin(&second), None, "it was answered");
+        assert_eq!(call_history.begin(&first), None);
+        call_history.is_over(&first, None);
+        assert_eq!(call_history.begin(&second), None, "it was answered");
         let third = order(Action::Run, 3);
-        let unanswered = earlier.begin(&third);
-        assert!(is_under_way(unanswered, ATTEMPT));
+        let unanswered = call_history.begin(&third);
+        assert!(may_be_in_progress(unanswered, ATTEMPT));
         // What is answered meanwhile says nothing about that one.
-        earlier.is_over(&third, unanswered);
-        assert_eq!(earlier.begin(&order(Action::Run, 4)), unanswered);
+        call_history.is_over(&third, unanswered);
+        assert_eq!(call_history.begin(&order(Action::Run, 4)), unanswered);
         tokio::time::advance(ATTEMPT + CALLBACK_UNDER_WAY).await;
-        assert!(!is_under_way(unanswered, ATTEMPT));
+        assert!(!may_be_in_progress(unanswered, ATTEMPT));
         let back = order(Action::RollBack, 5);
-        assert_eq!(earlier.begin(&back), None, "the other direction");
-        earlier.forget(back.xid);
-        assert!(earlier.0.lock().is_empty());
+        assert_eq!(call_history.begin(&back), None, "the other direction");
+        call_history.forget(back.xid);
+        assert!(call_history.0.lock().is_empty());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_a_former_leader_called_may_be_under_way() {
-        let earlier = Earlier::default();
+    async fn calls_of_a_former_leader_count_as_unanswered() {
+        let call_history = CallHistory::default();
         let (owed, waits) = (order(Action::Run, 1), order(Action::RollBack, 3));
-        earlier.inherit(&[Effect::Order(owed.clone())]);
-        assert!(earlier.begin(&owed).is_some());
-        earlier.clear();
-        assert_eq!(earlier.begin(&owed), None);
-        earlier.clear();
-        assert!(earlier.begin(&waits).is_some(), "its pause was not over");
+        call_history.inherit(&[Effect::Order(owed.clone())]);
+        assert!(call_history.begin(&owed).is_some());
+        call_history.clear();
+        assert_eq!(call_history.begin(&owed), None);
+        call_history.clear();
+        assert!(
+            call_history.begin(&waits).is_some(),
+            "its pause was not over"
+        );
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_service_is_left_alone_as_long_as_it_wants() {
-        let (earlier, back) = (Earlier::default(), order(Action::RollBack, 2));
+    async fn next_call_waits_for_the_delay_that_the_service_requested() {
+        let (call_history, back) = (CallHistory::default(), order(Action::RollBack, 2));
         let pause = Duration::from_secs(90);
-        earlier.begin(&back);
-        earlier.pause(&back, pause);
+        call_history.begin(&back);
+        call_history.pause(&back, pause);
         let since = clock::now();
-        earlier.end_of_pause(&back).await;
+        call_history.wait_out_pause(&back).await;
         assert!(clock::now() - since >= pause);
     }
 }

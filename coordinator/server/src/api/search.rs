@@ -9,8 +9,8 @@ use accede_proto::callback::shown;
 use accede_proto::v1::{Matches, Search, Situation, WaitsFor};
 
 use super::{
-    operator::{OperatorDoor, limit, summary},
-    scan::{Among, scan, statuses},
+    operator::{OperatorService, limit, summary},
+    scan::{ScanFilter, scan, statuses},
 };
 use crate::{
     clock::{self, Moment},
@@ -18,7 +18,7 @@ use crate::{
     wire::convert,
 };
 
-impl OperatorDoor {
+impl OperatorService {
     pub(super) async fn search(&self, wanted: &Search) -> Matches {
         if let Some(gid) = wanted.name.strip_prefix("dtm:") {
             return Matches {
@@ -29,21 +29,21 @@ impl OperatorDoor {
         let mut statuses = statuses(&wanted.statuses);
         statuses
             .retain(|status| wanted.waits_for() == WaitsFor::Unspecified || !status.has_ended());
-        let among = match wanted.waits_for() {
-            WaitsFor::Person => Among::STUCK,
-            WaitsFor::RowLock => Among::WaitingForRows,
-            _ => Among::Statuses(&statuses),
+        let scan_filter = match wanted.waits_for() {
+            WaitsFor::Person => ScanFilter::STUCK,
+            WaitsFor::RowLock => ScanFilter::WaitingForRows,
+            _ => ScanFilter::Statuses(&statuses),
         };
         let walk = if wanted.newest_first {
             Walk::Down
         } else {
             Walk::Up
         };
-        let (now, until) = (self.hub.clock.moment(), clock::now() + SEARCH_TIME);
+        let (now, until) = (self.context.clock.moment(), clock::now() + SEARCH_TIME);
         let (mut found, mut last, mut looked_at) = (Matches::default(), 0, 0_usize);
         scan(
-            &self.hub,
-            among,
+            &self.context,
+            scan_filter,
             walk(Xid::new(wanted.after)),
             |state, transaction| {
                 looked_at += 1;
@@ -66,11 +66,11 @@ impl OperatorDoor {
     }
 
     fn with_gid(&self, gid: &str) -> Option<Situation> {
-        let state = self.hub.state.read();
+        let state = self.context.state.read();
         Some(self.situation(
             &state,
             state.transaction_by_key(gid)?,
-            self.hub.clock.moment(),
+            self.context.clock.moment(),
         ))
     }
 

@@ -10,12 +10,12 @@ use crate::pipeline::machine::SharedState;
 
 /// At most one entry for each open transaction.
 #[derive(Default)]
-pub(crate) struct Endings(Mutex<HashMap<Xid, CancellationToken>>);
+pub(crate) struct Completions(Mutex<HashMap<Xid, CancellationToken>>);
 
-impl Endings {
+impl Completions {
     /// Waits until it has ended or is stuck, or leadership is lost.
-    pub(crate) async fn of(&self, state: &SharedState, xid: Xid) {
-        let told = {
+    pub(crate) async fn wait(&self, state: &SharedState, xid: Xid) {
+        let token = {
             // The state stays locked, so that the end cannot come between the look and the entry.
             let state = state.read();
             match state
@@ -26,19 +26,19 @@ impl Endings {
                 Some(_) => self.0.lock().entry(xid).or_default().clone(),
             }
         };
-        told.cancelled().await;
+        token.cancelled().await;
     }
 
-    pub(crate) fn tell(&self, xid: Xid) {
+    pub(crate) fn notify(&self, xid: Xid) {
         let mut all = self.0.lock();
         if !all.is_empty()
-            && let Some(told) = all.remove(&xid)
+            && let Some(token) = all.remove(&xid)
         {
-            told.cancel();
+            token.cancel();
         }
     }
 
     pub(crate) fn clear(&self) {
-        self.0.lock().drain().for_each(|(_, told)| told.cancel());
+        self.0.lock().drain().for_each(|(_, token)| token.cancel());
     }
 }
