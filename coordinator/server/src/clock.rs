@@ -9,7 +9,7 @@ use tokio::time::Instant;
 /// The monotonic clock of this process.
 #[expect(
     clippy::disallowed_methods,
-    reason = "the one clock reader of this crate"
+    reason = "the only clock reader in this crate"
 )]
 pub(crate) fn now() -> Instant {
     Instant::now()
@@ -19,7 +19,7 @@ pub(crate) fn now() -> Instant {
 /// it is never later than [`WallTime::LATEST_BELIEVED`].
 #[expect(
     clippy::disallowed_methods,
-    reason = "the one clock reader of this crate"
+    reason = "the only clock reader in this crate"
 )]
 pub(crate) fn wall() -> WallTime {
     static READINGS: Mutex<Readings> = Mutex::new(Readings::NONE);
@@ -28,7 +28,7 @@ pub(crate) fn wall() -> WallTime {
     READINGS.lock().sanitize(reading, now())
 }
 
-/// What the system clock has shown.
+/// The readings of the system clock, used to ignore implausible ones.
 struct Readings {
     last_plausible: Option<(WallTime, Instant)>,
     is_wrong: bool,
@@ -52,8 +52,8 @@ impl Readings {
                 "the system clock is beyond the year 2060 and is ignored; set it right"
             );
         }
-        // Without an earlier reading, only the latest time is sure not to repeat a token after a
-        // restore.
+        // Estimate from the last plausible reading. Without one, use the latest allowed time: only
+        // that is sure not to repeat a fencing token after a restore.
         let estimate = self.last_plausible.map_or(reading, |(wall, at)| {
             WallTime(wall.0 + millis(now.saturating_duration_since(at)))
         });
@@ -61,26 +61,26 @@ impl Readings {
     }
 }
 
-/// A moment by both clocks.
+/// A point in time, by both the coordinator's clock and the wall clock.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Moment {
-    /// The coordinator's time, by which things fall due.
+    /// The coordinator's time, which deadlines use.
     pub(crate) at: Timestamp,
     pub(crate) wall: WallTime,
 }
 
 impl Moment {
-    /// How many milliseconds ago a transaction began, for people: the time in which no coordinator
-    /// ran counts too. A wall clock that was set back makes nothing younger than it is.
+    /// The age of a transaction in milliseconds, for display. It includes time in which no
+    /// coordinator ran, and does not shrink if the wall clock is set back.
     pub(crate) fn age(self, of: &Transaction) -> u64 {
         let by_wall = self.wall.0.saturating_sub(of.began_wall().0);
         by_wall.max(self.at.since(of.began_at()))
     }
 }
 
-/// The coordinator's time: what the log said last, plus what has passed since.
+/// The coordinator's time: the last timestamp in the log, plus the time that has passed since.
 ///
-/// It stands still while no coordinator leads, so a restart expires nothing by itself.
+/// It does not advance while no coordinator leads, so a restart alone expires nothing.
 #[derive(Debug)]
 pub(crate) struct Clock {
     base: Mutex<(Timestamp, Instant)>,
@@ -93,7 +93,7 @@ impl Clock {
         }
     }
 
-    /// Goes on from this time. What has passed here beyond it does not count.
+    /// Resumes from this timestamp, discarding any time that has passed locally beyond it.
     pub(crate) fn resume_from(&self, last: Timestamp) {
         *self.base.lock() = (last, now());
     }
@@ -103,7 +103,7 @@ impl Clock {
         base.plus(millis(now().saturating_duration_since(since)))
     }
 
-    /// Now, to tell ages by.
+    /// The current time by both clocks, for computing ages.
     pub(crate) fn moment(&self) -> Moment {
         Moment {
             at: self.at(),
@@ -111,25 +111,25 @@ impl Clock {
         }
     }
 
-    /// The moment of this process at which the coordinator's time reaches `at`.
+    /// The local instant at which the coordinator's time reaches `at`.
     pub(crate) fn instant_of(&self, at: Timestamp) -> Instant {
         let (base, since) = *self.base.lock();
-        // Far enough for a timer that is reset when it fires.
+        // The cap is harmless, because the timer is set again when it fires.
         since + Duration::from_millis(at.since(base).min(LONGEST_TIMER_MS))
     }
 }
 
-/// A year, in milliseconds: keeps the sum of an instant and a time representable.
+/// One year in milliseconds. The cap keeps additions to an `Instant` from overflowing.
 const LONGEST_TIMER_MS: u64 = 366 * 24 * 60 * 60 * 1000;
 
-/// Whole milliseconds.
+/// Converts a duration to whole milliseconds, saturating.
 pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// What something has lately taken, after it took `latest` once more.
+/// Adds the sample `latest` to the exponential moving average `usual`.
 pub(crate) fn smoothed(usual: Duration, latest: Duration) -> Duration {
-    /// The latest time counts for one part in so many.
+    /// The inverse of the newest sample's weight.
     const SMOOTHING: u32 = 8;
     (usual * (SMOOTHING - 1) + latest) / SMOOTHING
 }

@@ -150,13 +150,13 @@ pub enum ConfigError {
     },
 }
 
-/// A value as its source wrote it.
+/// A value as its source provides it, before validation.
 #[derive(Clone, Debug)]
 enum Raw {
     Text(String),
     Number(u64),
     Switch(bool),
-    /// Of texts.
+    /// A list of strings.
     List(Vec<String>),
     Other(String),
 }
@@ -218,7 +218,8 @@ pub fn load(inputs: &Inputs) -> Result<Settings, ConfigError> {
     for (place, name, raw) in collect(inputs)? {
         settings.take(&place, &name, &raw)?;
     }
-    // DTM's callers choose their gids, and may send one again after a long time.
+    // DTM clients choose their own gids and may resend one much later, so retain transactions
+    // longer.
     let serves_dtm = settings
         .server
         .dtm_listen
@@ -270,7 +271,7 @@ fn collect(inputs: &Inputs) -> Result<Vec<(Place, String, Raw)>, ConfigError> {
     Ok(values)
 }
 
-/// A small file that a person has written; an error says what is wrong with it.
+/// Reads a small, hand-written text file. The error says what is wrong with the file.
 pub(crate) fn read_text(path: &Path) -> Result<String, String> {
     let length = std::fs::metadata(path).map_err(|e| e.to_string())?.len();
     if length > MAX_FILE_BYTES {
@@ -292,7 +293,7 @@ fn read_file(path: &Path) -> Result<Vec<(String, Raw)>, ConfigError> {
         .collect()
         .map_err(|error| ConfigError::Syntax {
             path: path.to_path_buf(),
-            // It quotes the line.
+            // The parser's message quotes the line, which may contain a secret.
             reason: error
                 .to_string()
                 .trim_end()
@@ -305,7 +306,7 @@ fn read_file(path: &Path) -> Result<Vec<(String, Raw)>, ConfigError> {
         .into_iter()
         .map(|(key, value)| (key, Raw::from(value)))
         .collect();
-    // The table has no order of its own; the first error reported must not depend on chance.
+    // The table is unordered, so sort it to make the first reported error deterministic.
     values.sort_by(|(a, _), (b, _)| a.cmp(b));
     Ok(values)
 }
@@ -326,7 +327,7 @@ impl Settings {
             });
         };
         if raw.to_string().contains("-----BEGIN") {
-            // Every other error would quote it.
+            // Check this first, because every other error would quote the PEM content.
             let reason = format!("{} takes a file path, not the file's content", setting.key);
             return Err(ConfigError::Refused {
                 place: place.clone(),
@@ -472,7 +473,7 @@ impl Settings {
     }
 }
 
-/// `None` stands for `auto`.
+/// Parses `on`, `off` or `auto`, which becomes `None`.
 fn automatic(value: &str) -> Result<Option<bool>, String> {
     match value {
         "auto" => Ok(None),

@@ -43,7 +43,7 @@ use crate::{
     },
 };
 
-/// A time in which this daemon leads without a break.
+/// An uninterrupted period in which this daemon is the leader.
 #[derive(Clone)]
 pub(crate) struct LeaderEpoch {
     pub(crate) epoch: Epoch,
@@ -51,12 +51,12 @@ pub(crate) struct LeaderEpoch {
     pub(crate) ended: CancellationToken,
 }
 
-/// The daemon's parts, as the request handlers, the driver and the HTTP pages see them.
+/// The daemon's components, shared by the request handlers, the driver and the HTTP endpoints.
 pub(crate) struct ServerContext {
     pub(crate) config: ServerConfig,
     pub(crate) cluster: Bytes,
     pub(crate) log: Log<Machine>,
-    /// `None`: it runs alone.
+    /// `None` on a single node.
     pub(crate) member: Option<Member>,
     pub(crate) access: Arc<Access>,
     pub(crate) state: SharedState,
@@ -75,14 +75,15 @@ pub(crate) struct ServerContext {
     pub(crate) history: Mutex<History>,
     pub(crate) traces: Option<Exporter>,
     pub(crate) started: Instant,
-    /// Ends all sessions.
+    /// Canceled to end all sessions.
     pub(crate) end_sessions: CancellationToken,
-    /// It led when the shutdown began. New calls wait for its successor.
+    /// Set while a leader that is shutting down transfers leadership. New calls wait for its
+    /// successor.
     pub(crate) is_resigning: AtomicBool,
     leadership: watch::Sender<Option<LeaderEpoch>>,
     session_numbers: AtomicU64,
-    /// Held from the look at what a name stands for until the agent that shows it is attached: no
-    /// name goes over to another database in between.
+    /// Held from the lookup of a name's binding until the announcing agent is attached, so that the
+    /// name cannot be reassigned to another database in between.
     pub(crate) names: tokio::sync::Mutex<()>,
 }
 
@@ -171,7 +172,7 @@ impl ServerContext {
         self.session_numbers.fetch_add(1, Relaxed) + 1
     }
 
-    /// Logs a command and waits for its answer.
+    /// Logs a command and waits for its reply.
     pub(crate) async fn execute(&self, command: Command) -> Answer {
         let (once, answer) = oneshot::channel();
         self.queue.wait_for_capacity().await;
@@ -180,7 +181,8 @@ impl ServerContext {
         answer.await.unwrap_or_else(|_| Err(leadership_lost()))
     }
 
-    /// As [`Self::execute`], for calls whose good answer is picked by `take`.
+    /// Like [`Self::execute`], but `take` extracts the expected reply. Anything else becomes a
+    /// refusal that names the XID and resource in `about`.
     pub(crate) async fn execute_with<T>(
         &self,
         command: Command,
@@ -223,7 +225,7 @@ impl ServerContext {
             .unwrap_or_default()
     }
 
-    /// What the relays have reported. Only the leader hears from them.
+    /// The relays' reports about their outboxes. Only the leader receives them.
     pub(crate) fn outbox_reports(&self) -> Vec<MessagesSeen> {
         let Some(since) = self
             .leadership
@@ -236,17 +238,19 @@ impl ServerContext {
         self.outboxes.all(&self.state.read(), since)
     }
 
-    /// Whether news that a transaction stands still in a database must be logged. If nobody waits
-    /// for it here the entry would change nothing. This state may lag behind by what is under way:
-    /// a request that begins to wait after this look is met by the next news, which the agent
-    /// sends every 100 ms as long as the wait lasts.
+    /// Whether a report that a transaction is blocked in a database must be logged. If no request
+    /// waits for the transaction, the entry would change nothing.
+    ///
+    /// The state may lag behind the entries in flight. A request that starts waiting after this
+    /// check is caught by the next report, which the agent sends every 100 ms while it is blocked.
     pub(crate) fn has_waiters(&self, blocked: Blocked) -> bool {
         self.state.read().holds_up(blocked.xid)
     }
 
-    /// A command of a session. Where nobody waits for what it changes it is announced only. This
-    /// state may lag behind by what is under way: who begins to wait after this look makes the
-    /// driver hurry.
+    /// Wraps a session's command in a job, which is deferred if no request waits for its effect.
+    ///
+    /// The state may lag behind the entries in flight. If a request starts waiting after this
+    /// check, the driver expedites the queue.
     pub(crate) fn job(&self, command: Command, to: ReplyTo) -> Job {
         let state = self.state.read();
         let kind = match &command {
@@ -266,12 +270,12 @@ impl ServerContext {
         kind(command, to)
     }
 
-    /// Reads a plan, whose callbacks must be allowed.
+    /// Converts a saga plan, and checks its callbacks against the allowlist.
     pub(crate) fn saga(&self, wire: StartSagaRequest) -> Checked<accede_core::StartSaga> {
         convert::saga::start(wire, |url| self.callbacks.check(url))
     }
 
-    /// Looks at the state as it is after everything that was asked before.
+    /// Performs a linearizable read, which sees the state after all earlier requests.
     pub(crate) async fn read<T: Send + 'static>(
         &self,
         look: impl FnOnce(&State) -> T + Send + 'static,
@@ -283,7 +287,7 @@ impl ServerContext {
         answer.await.unwrap_or_else(|_| Err(leadership_lost()))
     }
 
-    /// The same, or at once if the caller has asked for a local read.
+    /// Like [`Self::read`], but reads the local state immediately if `is_local` is set.
     pub(crate) async fn read_as_asked<T: Send + 'static>(
         &self,
         is_local: bool,
@@ -316,7 +320,7 @@ impl ServerContext {
     }
 }
 
-/// The driver dropped a caller.
+/// The error for a caller that the driver dropped without a reply.
 pub(crate) fn leadership_lost() -> SubmitError {
     SubmitError::Unknown("the daemon lost leadership".to_owned())
 }

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-/// The endpoints of a service, each with the number of sessions that have announced it. A process that
-/// connects again has two for a moment.
+/// The endpoints of a service, each with the number of sessions that have announced it. A process
+/// that reconnects briefly has two sessions.
 pub(crate) type Announced = BTreeMap<String, usize>;
 
-/// A service is here while somebody serves or watches it.
+/// The services that at least one session announces or watches.
 #[derive(Default)]
 pub(crate) struct Registry(Mutex<BTreeMap<String, watch::Sender<Announced>>>);
 
@@ -30,7 +30,7 @@ impl Registry {
         self.remove_if_unused(service);
     }
 
-    /// Call [`Self::remove_if_unused`] after the result is dropped.
+    /// Watches a service's endpoints. Call [`Self::remove_if_unused`] after dropping the receiver.
     pub(crate) fn watch(&self, service: &str) -> watch::Receiver<Announced> {
         self.0
             .lock()
@@ -49,7 +49,7 @@ impl Registry {
         }
     }
 
-    /// The services that somebody serves.
+    /// The services that have at least one endpoint.
     pub(crate) fn list(&self) -> Vec<(String, Announced)> {
         let services = self.0.lock();
         let all = services

@@ -188,7 +188,7 @@ impl Server {
             },
         };
         if let Some(problem) = problem {
-            // What it left does not matter: it has done nothing.
+            // The shutdown's result does not matter, because the daemon has not served anything.
             let _ = self.shutdown().await;
             return Err(problem);
         }
@@ -232,7 +232,7 @@ impl Server {
         }
     }
 
-    /// Spares the clients the wait for an election.
+    /// Transfers leadership to another member, so that clients need not wait for an election.
     async fn hand_over(&mut self) {
         let leads = self.context.leader_epoch().is_some() && self.context.log.failure().is_none();
         let Some(member) = self.context.member.as_ref().filter(|_| leads) else {
@@ -266,14 +266,15 @@ impl Server {
         self.hand_over().await;
         self.context.queue.restrict(Gate::Finishing);
         let drained = timeout(DRAIN, self.idle.wait_for(|idle| *idle));
-        // An error says that the driver has ended: then nothing is under way either.
+        // This fails only on a timeout. If the driver has ended, nothing is in flight either.
         if drained.await.is_err() {
             tracing::warn!(
                 "requests are still open after {DRAIN:?}; their callers will retry them"
             );
         }
         self.context.queue.restrict(Gate::Shut);
-        // Whoever waits for a row or a decision is told to ask the next daemon.
+        // Stopping the driver tells callers that wait for a row lock or a decision to ask the next
+        // daemon.
         self.stop_driver.cancel();
         self.context.end_sessions.cancel();
         self.signals.graceful.cancel();
@@ -314,7 +315,7 @@ impl Server {
     }
 }
 
-/// An entry that cannot be read is named, whatever the log makes of it.
+/// Reports an unreadable entry in preference to the log's own error.
 fn open_error(error: OpenError, broken: &OnceLock<String>) -> Error {
     match broken.get() {
         Some(what) => Error::Entry(what.clone()),

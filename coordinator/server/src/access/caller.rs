@@ -24,18 +24,20 @@ use crate::{
     wire::{convert::Checked, refusal},
 };
 
-/// In a request that a member passes on: the name of its client. It counts only with the
-/// certificate of a member.
+/// The header that names the client of a request that a member has forwarded. It is trusted only on
+/// a connection with a member's certificate.
 pub(crate) const FORWARDED_FOR: &str = "accede-forwarded-for";
 
-/// Who has sent a request. `None`: nobody is asked for that.
+/// The client that sent a request. `None` if the request needs no authentication.
 #[derive(Clone)]
 pub(crate) struct Caller(Option<Arc<Client>>);
 
 impl Caller {
     pub(crate) fn of<T>(request: &tonic::Request<T>) -> Self {
         let caller = request.extensions().get::<Self>();
-        caller.expect("`check` goes before all routes").clone()
+        caller
+            .expect("the `check` middleware wraps all routes")
+            .clone()
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -68,7 +70,8 @@ impl Caller {
         }))
     }
 
-    /// A branch that is not known here is left to the state machine.
+    /// Checks that the client may serve the branch's resource. An unknown branch passes, and the
+    /// state machine deals with it.
     pub(crate) fn serves_branch(
         &self,
         state: &RwLock<accede_core::State>,
@@ -86,7 +89,7 @@ impl Caller {
     }
 }
 
-/// Goes before all routes.
+/// Middleware that authenticates and authorizes a request before it reaches any route.
 pub(crate) async fn check(
     State(context): State<Arc<ServerContext>>,
     mut request: Request,
@@ -99,7 +102,7 @@ pub(crate) async fn check(
         }
         Err(refused) => refused,
     };
-    // The console calls from inside the process, and without a token until somebody logs in.
+    // The console calls from inside the process, and sends no token until a user logs in.
     match request.extensions().get::<SocketAddr>() {
         Some(peer) => context.access.refuse_login(peer, refused.message()),
         None if request.headers().contains_key(AUTHORIZATION) => {

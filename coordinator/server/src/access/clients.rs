@@ -19,13 +19,13 @@ use crate::{
 /// What a role allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Right {
-    /// To begin, commit and roll back.
+    /// Begin, commit and roll back transactions.
     Decide,
-    /// To be an agent.
+    /// Act as an agent.
     Serve,
-    /// To read lists and metrics.
+    /// Read lists and metrics.
     View,
-    /// To repair, to change members, to take backups; also to decide and to view.
+    /// Repair transactions, change members and take backups. Includes `Decide` and `View`.
     Operate,
 }
 
@@ -46,16 +46,17 @@ impl Right {
 pub(super) struct Client {
     pub(super) name: String,
     rights: Vec<Right>,
-    /// Names, or their beginnings before a `*`.
+    /// The resources that the client may serve: exact names, or prefixes followed by `*`.
     resources: Vec<String>,
-    /// Without any, it is known by a certificate for its name.
+    /// The hashes of the client's tokens. If there are none, the client is identified by a
+    /// certificate for its name.
     hashes: Vec<String>,
-    /// Its line has changed or gone.
+    /// Canceled when the client's line changes or is removed.
     pub(super) revoked: CancellationToken,
 }
 
 impl Client {
-    /// An error quotes nothing: a token may stand where it should not.
+    /// Parses one line. Errors never quote the line, because it may contain a misplaced token.
     fn read(line: &str) -> Result<Self, String> {
         let mut words = line.split_whitespace();
         let name = words.next().unwrap_or_default().to_owned();
@@ -142,14 +143,15 @@ impl Clients {
                 ));
             }
         }
-        // An editor that is writing the file must not shut everybody out.
+        // An editor may briefly leave the file empty while saving, which must not lock out all
+        // clients.
         match clients.is_empty() {
             true => Err("it lists no clients; add a line such as: admin operate".to_owned()),
             false => Ok(Self(clients)),
         }
     }
 
-    /// Sessions of clients whose lines are as before go on.
+    /// Replaces the list. Only clients whose lines are unchanged keep their sessions.
     pub(super) fn replace_by(&mut self, new: Self) {
         for (name, former) in std::mem::replace(&mut self.0, new.0) {
             match self.0.get_mut(&name) {

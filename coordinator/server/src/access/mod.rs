@@ -30,10 +30,11 @@ use crate::{
 };
 
 impl ServerConfig {
-    /// Checks that the certificate has not expired, and that other members would accept it. The daemon
-    /// starts all the same, because it takes up a renewed one without a restart.
+    /// Checks that the certificate has not expired, and that other members would accept it. The
+    /// daemon starts even if this fails, because it loads a renewed certificate without a restart.
     ///
     /// # Errors
+    ///
     /// Names the file and what is wrong with it.
     pub fn check_certificate(&self) -> Result<(), Error> {
         Tls::read_valid(self).map(drop)
@@ -43,20 +44,20 @@ impl ServerConfig {
 /// The state of the files and of logins, for metrics and alerts.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Health {
-    /// Since 1970; zero without TLS.
+    /// The time since the Unix epoch; zero without TLS.
     pub(crate) certificate_expiry: Duration,
     pub(crate) certificate_expires_soon: bool,
     pub(crate) reload_failed: bool,
     pub(crate) refused_logins: u64,
 }
 
-/// What the files said when they could last be read.
+/// The certificates, clients and callback credentials, as last loaded successfully.
 pub(crate) struct Access {
     tls: RwLock<Option<Tls>>,
-    /// `None`: anybody may do anything.
+    /// `None` if there is no clients file, so that every client has full access.
     clients: RwLock<Option<Clients>>,
     services: RwLock<Arc<Services>>,
-    /// Why the files on disk are not the ones in effect.
+    /// Why the last reload failed. The files on disk then differ from the ones in effect.
     reload_failure: RwLock<Option<String>>,
     refusals: Throttle,
 }
@@ -72,7 +73,7 @@ impl Access {
         })
     }
 
-    /// Reads the files, and again whenever they change, as long as anybody has the result.
+    /// Loads the files, and reloads them on every change until the returned value is dropped.
     pub(crate) fn watch(config: &ServerConfig) -> Result<Arc<Self>, Error> {
         let mut seen = contents(config);
         let access = Arc::new(Self::read(config)?);
@@ -83,7 +84,8 @@ impl Access {
                 sleep(RELOAD).await;
                 let Some(access) = weak.upgrade() else { return };
                 let now = contents(&config);
-                // A certificate that was not valid yet becomes so without a change.
+                // Retry after a failure too: a certificate that is not yet valid becomes valid
+                // without any change to its file.
                 if std::mem::replace(&mut seen, now) != seen || access.health().reload_failed {
                     access.reload(&config);
                 }
@@ -97,7 +99,8 @@ impl Access {
         Ok(access)
     }
 
-    /// A broken certificate does not keep a client from being shut out, nor the other way round.
+    /// Reloads each file independently, so that a broken certificate does not delay a client's
+    /// revocation, or the other way around.
     fn reload(&self, config: &ServerConfig) {
         let tls = Tls::read_valid(config).map(|tls| *self.tls.write() = tls);
         let clients = Clients::read(config).map(|new| {
@@ -130,7 +133,7 @@ impl Access {
         }
     }
 
-    /// What an operator must do about the files, if anything.
+    /// A warning for operators if the files need attention.
     pub(crate) fn warning(&self) -> Option<String> {
         if let Some(failure) = &*self.reload_failure.read() {
             return Some(format!(
@@ -162,16 +165,17 @@ impl Access {
         self.tls.read().is_some()
     }
 
-    /// `None`: the other side said nothing, or nothing acceptable.
+    /// Performs the TLS handshake, if any, and reads the first bytes. Returns `None` if the peer
+    /// stays silent or is refused.
     pub(crate) async fn accept(
         &self,
         stream: TcpStream,
         peer: SocketAddr,
     ) -> Option<(Prefaced, PeerCertificate)> {
         let tls = self.tls.read().clone();
-        // Whoever connects and says nothing takes no room for long.
+        // The timeout keeps a silent peer from holding a connection slot for long.
         let accepted = timeout(FIRST_BYTES, async {
-            // Small answers must not wait for the acknowledgement of earlier ones.
+            // Small responses must not wait until earlier ones are acknowledged.
             stream.set_nodelay(true)?;
             match tls {
                 Some(tls) => tls.accept(stream).await,
@@ -186,7 +190,7 @@ impl Access {
         Some((Prefaced::read(stream).await?, peer_certificate))
     }
 
-    /// Connects to another member. Its name is looked up each time.
+    /// Connects to another member, resolving its name on every call.
     pub(crate) async fn connect(&self, to: &MemberName) -> io::Result<Box<dyn Connection>> {
         let stream = crate::net::resolve::connect(to.host(), to.port).await?;
         stream.set_nodelay(true)?;
@@ -198,7 +202,8 @@ impl Access {
     }
 }
 
-/// Times of files do not tell of a change where a link to them is swapped, as Kubernetes does it.
+/// Reads the files to detect changes. Modification times would miss a swapped symlink, which is how
+/// Kubernetes updates files.
 fn contents(config: &ServerConfig) -> Vec<Option<Vec<u8>>> {
     let files = [
         &config.tls_certificate,

@@ -18,7 +18,8 @@ use crate::{
 
 /// The specification's range for the size of a secret.
 const SECRET_BYTES: std::ops::RangeInclusive<usize> = 24..=64;
-/// A shorter text is not hidden in responses: it is no secret, and could match by chance.
+/// Shorter strings are not redacted from responses: they are not secrets, and could match by
+/// chance.
 const SHORTEST_HIDDEN: usize = 8;
 /// Headers that the coordinator or its HTTP client sets, by name or by prefix.
 const OWN_HEADERS: [&str; 6] = [
@@ -31,7 +32,7 @@ const OWN_HEADERS: [&str; 6] = [
 ];
 const OWN_PREFIXES: [&str; 4] = ["webhook-", "ce-", "accede-", "grpc-"];
 
-/// With the longest prefix first.
+/// The configured services, sorted with the longest URL prefix first.
 #[derive(Default)]
 pub(crate) struct Services(Vec<Service>);
 
@@ -102,14 +103,14 @@ impl Services {
             ("webhook-timestamp", &timestamp),
             ("webhook-signature", &signatures),
         ] {
-            // Without one of them, the receiver refuses the call.
+            // If a header has to be omitted, the receiver refuses the call.
             if let Ok(value) = value.parse() {
                 headers.insert(name, value);
             }
         }
     }
 
-    /// Hides what an error page has echoed of a call's query and fixed headers.
+    /// Redacts the call's query and fixed header values from an error page that echoes them.
     pub(crate) fn redact(&self, url: &Url, text: &mut String) {
         let headers = self
             .of(url)
@@ -221,7 +222,7 @@ mod tests {
     const SECRET: &str = "whsec_c2VjcmV0IHNlY3JldCBzZWNyZXQgc2VjcmV0";
 
     fn parse(text: &str) -> Result<Services, String> {
-        let allowed = Allowed::read(["http://h/a/", "grpc://h:1"]).expect("sound");
+        let allowed = Allowed::read(["http://h/a/", "grpc://h:1"]).expect("valid");
         Services::parse(&text.replace("SECRET", SECRET), &allowed)
     }
 
@@ -231,7 +232,7 @@ mod tests {
             "[[service]]\r\nurl = 'http://h/'\r\nsecrets = ['SECRET']\r\n\
              [[service]]\nurl = 'http://h/a/b'\n[service.headers]\nX-Api-Key = 'Key 12345678'",
         );
-        let services = services.expect("sound");
+        let services = services.expect("valid");
         for (url, expected) in [
             ("http://h/a/b/c?d", "x-api-key"),
             (

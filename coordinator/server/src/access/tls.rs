@@ -24,18 +24,18 @@ use crate::{
 pub(super) struct Tls {
     acceptor: TlsAcceptor,
     connector: TlsConnector,
-    /// When the certificate, its chain or the last authority expires, since 1970.
+    /// When the certificate, its chain or the last authority expires, as time since the Unix epoch.
     pub(super) expiry: Option<Duration>,
-    /// Why peers would refuse the certificate, when it was read.
+    /// Why peers would refuse the certificate, as of the time it was loaded.
     pub(super) defect: Option<String>,
 }
 
-/// The certificate of the other side, if it has shown one. Our authority has signed it.
+/// The peer's certificate, if it presented one. It has been verified against `tls_ca`.
 #[derive(Clone, Default)]
 pub(crate) struct PeerCertificate(Option<Arc<CertificateDer<'static>>>);
 
 impl PeerCertificate {
-    /// Whether it is valid for a client's name, or for the host of a member's.
+    /// Whether the certificate is valid for a client's name, or for the host in a member's name.
     pub(crate) fn is_valid_for(&self, name: &str) -> bool {
         let parsed = self.0.as_deref().map(ParsedCertificate::try_from);
         let (Some(Ok(parsed)), Ok(name)) = (parsed, name.parse::<MemberName>()) else {
@@ -68,7 +68,7 @@ impl Tls {
                 name.host()
             )));
         }
-        // What the parser says may quote the key.
+        // The parser's error is dropped because it may quote the key.
         let no_key = |_| bad_key("it contains no unencrypted private key in PEM format".to_owned());
         let text = read_text(key).map_err(bad_key)?;
         let secret = PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(no_key)?;
@@ -79,7 +79,8 @@ impl Tls {
         if let Some(file) = &config.tls_ca {
             let bad_ca = |why| setting("tls_ca", &file.display(), why);
             add_authorities(&mut roots, file).map_err(bad_ca)?;
-            // During a rotation, the old authority may expire.
+            // Only the latest expiry counts, because the old authority may expire during a
+            // rotation.
             expiries.push(
                 certificates(file)
                     .map_err(bad_ca)?
@@ -110,7 +111,7 @@ impl Tls {
         }))
     }
 
-    /// Like [`Self::read`], but a flaw is an error.
+    /// Like [`Self::read`], but fails if peers would refuse the certificate.
     pub(super) fn read_valid(config: &ServerConfig) -> Result<Option<Self>, Error> {
         let tls = Self::read(config)?;
         match (
@@ -168,7 +169,7 @@ impl Tls {
     }
 }
 
-/// `None` if the connection has failed, and not TLS.
+/// Describes a TLS error. Returns `None` for an ordinary connection error.
 pub(super) fn handshake_failure(error: &io::Error) -> Option<String> {
     let error = error.get_ref()?.downcast_ref()?;
     Some(format!(
@@ -177,7 +178,8 @@ pub(super) fn handshake_failure(error: &io::Error) -> Option<String> {
     ))
 }
 
-/// Clients with a token and probes have no certificate. Whoever needs one is refused later, with a reason.
+/// Makes client certificates optional, because probes and clients with a token have none. A client
+/// that needs one is refused later, with a reason.
 fn client_verifier(roots: &Arc<RootCertStore>) -> Result<Arc<dyn ClientCertVerifier>, BoxError> {
     if roots.is_empty() {
         return Ok(Arc::new(NoClientAuth));
@@ -187,11 +189,11 @@ fn client_verifier(roots: &Arc<RootCertStore>) -> Result<Arc<dyn ClientCertVerif
     Ok(builder.allow_unauthenticated().build()?)
 }
 
-/// At least one.
+/// Reads the certificates in a PEM file, and fails if there are none.
 fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let text = read_text(file).map_err(|why| format!("it cannot be read as PEM: {why}"))?;
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
-    // The file may hold a key, too, which the parser would quote.
+    // The parser's error is dropped because it could quote a key in the same file.
     let all = all.map_err(|_| "it cannot be read as PEM".to_owned())?;
     match all.is_empty() {
         true => Err("it contains no certificate (BEGIN CERTIFICATE)".to_owned()),
@@ -199,7 +201,7 @@ fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     }
 }
 
-/// Trusts the authorities in a file.
+/// Adds the certificate authorities in a file to the trusted roots.
 pub(crate) fn add_authorities(roots: &mut RootCertStore, file: &Path) -> Result<(), String> {
     for (number, certificate) in (1..).zip(certificates(file)?) {
         let unusable = |error| format!("certificate {number} in it cannot be used: {error}");

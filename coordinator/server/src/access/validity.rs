@@ -36,7 +36,8 @@ fn verify(
     verify_server_cert_signed_by_trust_anchor(&parsed, roots, &chain[1..], at, algorithms)
 }
 
-/// rustls reveals the date only in the error for a later one.
+/// Finds the expiry date by verifying at a time far in the future, because rustls reveals the date
+/// only in its error.
 pub(super) fn expiry(certificate: &CertificateDer<'_>) -> Option<Duration> {
     let alone = std::slice::from_ref(certificate);
     match verify(alone, &RootCertStore::empty(), Duration::MAX) {
@@ -48,7 +49,8 @@ pub(super) fn expiry(certificate: &CertificateDer<'_>) -> Option<Duration> {
     }
 }
 
-/// A member is both a server and a client of the others.
+/// Verifies the certificate for both roles, because a member is both a server and a client of the
+/// other members.
 pub(super) fn check_member(
     chain: &[CertificateDer<'_>],
     roots: &RootCertStore,
@@ -63,7 +65,8 @@ pub(super) fn check_member(
         .map_err(|error| format!("the other members would refuse it: {}", explain(&error)))
 }
 
-/// Unlike the error's own text, this does not change with the time.
+/// Describes a TLS error. Unlike the error's own text, the result does not contain the current
+/// time.
 pub(super) fn explain(error: &rustls::Error) -> String {
     let date = |time: &UnixTime| date(Duration::from_secs(time.as_secs()));
     let rustls::Error::InvalidCertificate(error) = error else {

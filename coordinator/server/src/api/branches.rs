@@ -131,7 +131,7 @@ impl Branches for BranchesService {
 
     async fn blocked(&self, request: Request<BranchBlocked>) -> Result<Response<Empty>, Status> {
         let blocked = convert::blocked(request.into_inner()).map_err(refused)?;
-        // Whoever does not lead cannot tell who waits.
+        // Only the leader knows whether any request waits for this transaction.
         if self.context.leader_epoch().is_some() && !self.context.has_waiters(blocked) {
             return Ok(Response::new(Empty {}));
         }

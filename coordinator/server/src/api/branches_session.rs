@@ -99,12 +99,13 @@ async fn open(
     let session = Arc::new(session);
     let names: Vec<&str> = resources.iter().map(|resource| &**resource).collect();
     tracing::info!(name, agent = agent.0, resources = ?names, "an agent attached");
-    // After the answer is queued: what waits for the agent comes behind it.
+    // Attach after queuing the response, so that waiting orders follow it on the stream.
     context.orders.attach(&session, name, None, &resources);
     Some((session, resources))
 }
 
-/// Checks what the agent shows, ties databases to their names and makes the other names actions.
+/// Validates the opening frame, binds each resource name to its database or to an action, and
+/// creates the agent's subscriptions.
 async fn attach(
     context: &ServerContext,
     caller: &Caller,
@@ -147,7 +148,7 @@ async fn attach(
 
 struct Reader {
     session: Arc<BranchSession>,
-    /// The agent's resources: requests share these names.
+    /// The agent's resources. Requests share these names instead of allocating their own.
     resources: Vec<Resource>,
     caller: Caller,
     registrations: SessionRegistrations,
@@ -195,7 +196,7 @@ impl Reader {
         }
     }
 
-    /// What the driver has to do for a request; `None` if there is nothing.
+    /// Converts a request to a job for the driver. Returns `None` if the request needs no job.
     fn job(
         &mut self,
         context: &ServerContext,
@@ -376,8 +377,8 @@ impl Reader {
         Ok(is_new.then_some(Command::ExpectRelay(database)))
     }
 
-    /// A question about transactions, answered once the state is known to be current: by a leader
-    /// that a majority has confirmed, after its own first entry.
+    /// Builds a linearizable read about transactions. It is answered only by a leader that a
+    /// majority has confirmed, and only after that leader's first entry.
     fn ask_about(
         &self,
         tag: u64,

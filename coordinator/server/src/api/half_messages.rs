@@ -28,7 +28,7 @@ use crate::{
 pub(crate) struct HalfMessagesService(pub(crate) Arc<ServerContext>);
 
 impl HalfMessagesService {
-    /// The command that ends the check-back; `None` if it has ended already.
+    /// Returns the command that ends the check-back, or `None` if the check-back has already ended.
     fn ending(&self, half: &HalfMessage) -> Checked<Option<FinishBranch>> {
         let (state, xid) = (self.0.state.read(), convert::xid(half.xid)?);
         let Some(known) = state

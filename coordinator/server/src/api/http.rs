@@ -42,7 +42,7 @@ type TransactionsGrpc = TransactionsServer<TransactionsService>;
 type BranchesGrpc = BranchesServer<BranchesService>;
 type OperatorGrpc = OperatorServer<OperatorService>;
 
-/// All routes, and what tells health checks how it goes.
+/// Builds all routes, and the reporter that sets the status of the gRPC health checks.
 pub(crate) async fn routes(
     context: &Arc<ServerContext>,
     worker: Arc<LocalWorker>,
@@ -108,7 +108,8 @@ pub(crate) async fn routes(
     Ok((guard::guarded(all, context.config.listen.ip()), health))
 }
 
-/// An empty member may wait long for the others. It lives meanwhile, and says what it waits for.
+/// The routes that are served until the log is open. A member without data may wait a long time for
+/// the others, so it passes liveness probes meanwhile and reports what it is waiting for.
 pub(crate) fn startup_routes(member: &Member, listen: IpAddr) -> Router {
     let refuse = async |State(member): State<Member>, headers: HeaderMap| {
         let reason = member
@@ -127,7 +128,7 @@ pub(crate) fn startup_routes(member: &Member, listen: IpAddr) -> Router {
     guard::guarded(routes, listen)
 }
 
-/// The services whose health is told, and by the empty name that of the whole.
+/// The services that gRPC health checks report on. The empty name means the whole server.
 const SERVICES: [&str; 4] = [
     "",
     TransactionsGrpc::NAME,
@@ -135,7 +136,7 @@ const SERVICES: [&str; 4] = [
     OperatorGrpc::NAME,
 ];
 
-/// Tells gRPC health checks whether requests are served.
+/// Sets the status that gRPC health checks report.
 pub(crate) async fn set_serving(health: &HealthReporter, serving: bool) {
     let status = match serving {
         true => ServingStatus::Serving,

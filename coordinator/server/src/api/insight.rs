@@ -89,7 +89,7 @@ impl OperatorService {
             .trace_url
             .as_ref()
             .zip(trace_id.as_ref());
-        // Otherwise the worker id may be another client's by now.
+        // Once the client is done with the transaction, its worker id may belong to another client.
         let has_client = transaction.decision().is_none() && transaction.saga().is_none();
         let client = state
             .worker_name(transaction.xid().worker())
@@ -114,7 +114,7 @@ impl OperatorService {
     fn waits(&self, state: &State) -> Waits {
         let (now, counts) = (self.context.clock.moment(), state.counts());
         let (mut all, mut named) = (state.rows_waited_for(), BTreeSet::new());
-        // A request for many rows of one holder would fill the list alone.
+        // Skip similar rows, or one request for many rows of the same holder would fill the list.
         let mut pairs = BTreeSet::new();
         let distinct = all.by_ref().take(SCAN_CHUNK).filter(|row| {
             let (holder, last) = (row.holders.first(), row.waiting.last());

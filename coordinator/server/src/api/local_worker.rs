@@ -21,19 +21,21 @@ use crate::{
     },
 };
 
-/// A lease is renewed when this part of its life has passed.
+/// A lease is renewed after a third of its lifetime.
 const RENEW_AFTER: Duration = Duration::from_millis(LEASE_TTL_MS as u64 / 3);
-/// A lease is not used in the last part of its life: its begins must arrive before it ends.
+/// A lease is not used in the last third of its lifetime, so that its begins are logged before it
+/// expires.
 const USABLE: Duration = Duration::from_millis(LEASE_TTL_MS as u64 * 2 / 3);
 
-/// The same for every leader, so that the next one finds the lease, and the open transactions go on.
+/// Every leader uses the same process id, so that its successor finds the lease and the open
+/// transactions continue.
 const PROCESS: ProcessId = ProcessId(0xacce_deac_cede_acce);
 
-/// The lease and the last id made under it.
+/// The daemon's own worker, with its lease and its XID generator.
 pub(crate) struct LocalWorker {
     context: Arc<ServerContext>,
     held: Mutex<LeaseState>,
-    /// One renewal at a time.
+    /// Allows only one renewal at a time.
     renewing: tokio::sync::Mutex<()>,
 }
 
@@ -41,12 +43,12 @@ pub(crate) struct LocalWorker {
 struct LeaseState {
     lease: Option<(Lease, Instant)>,
     generator: XidGenerator,
-    /// In which the lease was last renewed.
+    /// The epoch in which the lease was last renewed.
     epoch: Option<Epoch>,
 }
 
 impl LeaseState {
-    /// `None`: a lease is needed first.
+    /// Returns `None` if the lease must be acquired or renewed first.
     fn next_xid(&mut self, epoch: Option<Epoch>) -> Option<Xid> {
         let (lease, _) = self
             .lease_in(epoch)
@@ -54,7 +56,8 @@ impl LeaseState {
         self.generator.generate(&lease, clock::wall())
     }
 
-    /// Between two offices of this daemon, another leader may have made ids under the lease.
+    /// The lease, if it was renewed in this epoch. Between two leaderships of this daemon, another
+    /// leader may have generated XIDs under it.
     fn lease_in(&self, epoch: Option<Epoch>) -> Option<(Lease, Instant)> {
         self.lease.clone().filter(|_| self.epoch == epoch)
     }
@@ -80,7 +83,7 @@ impl LocalWorker {
         self.begin_by(begin).await
     }
 
-    /// The same by any command that begins one.
+    /// Like [`Self::begin`], for any command that begins a transaction.
     pub(crate) async fn begin_by(
         self: &Arc<Self>,
         command: impl FnOnce(ProcessId, Xid) -> Checked<Command>,
@@ -116,7 +119,7 @@ impl LocalWorker {
         }
     }
 
-    /// Takes a lease or renews it.
+    /// Acquires or renews the lease.
     async fn renew(self: &Arc<Self>) -> Result<(), Box<Refusal>> {
         let _guard = self.renewing.lock().await;
         let asked = clock::now();
@@ -149,15 +152,16 @@ impl LocalWorker {
         Ok(())
     }
 
-    /// Renews the lease whenever this daemon leads: its end would roll back what is open. Also
-    /// ends the leases on spoilt worker ids.
+    /// Renews the lease while this daemon leads, because its expiry would roll back the open
+    /// transactions. Also ends the leases of worker ids that are no longer usable.
     async fn keep_alive(self: Arc<Self>) {
         let mut epoch = self.context.leadership_changes();
         loop {
             let is_ours = self.context.leader_epoch().is_some()
                 && self.context.state.read().has_lease(PROCESS);
             if self.context.leader_epoch().is_some() {
-                // Before the renewal, which replaces a spoilt id of its own.
+                // This must precede the renewal, which replaces this worker's own id if that is
+                // unusable.
                 let commands = self.context.state.read().set_spoilt_workers_aside();
                 let job = |command| Job::Command(command, ReplyTo::Nobody);
                 self.context.queue.submit(commands.into_iter().map(job));
@@ -174,7 +178,7 @@ impl LocalWorker {
     }
 }
 
-/// Makes ids under a lease, strictly increasing.
+/// Generates strictly increasing XIDs under a lease.
 #[derive(Debug, Default)]
 struct XidGenerator {
     last: u64,
@@ -187,10 +191,10 @@ impl XidGenerator {
     /// `None` when the lease's range is used up.
     fn generate(&mut self, lease: &Lease, wall: WallTime) -> Option<Xid> {
         let shift = Self::WORKER_BITS + Self::SEQUENCE_BITS;
-        // The parts above the worker, counted as one number.
+        // The time and sequence bits, which are above the worker id, count as one number.
         let from_time = wall.since_xid_epoch().max(lease.floor_ms) << Self::SEQUENCE_BITS;
         let begun = lease.begun_through.map_or(0, Xid::get);
-        // The range of another worker id may have been far ahead of this one's.
+        // Ignore the last XID if it had another worker id, whose range may have been far ahead.
         let last = Xid::new(self.last).filter(|last| last.worker() == lease.worker);
         let after = last.map_or(0, Xid::get).max(begun) >> Self::WORKER_BITS;
         let next = from_time.max(after + 1);

@@ -28,7 +28,7 @@ pub(crate) struct LocksService {
     pub(crate) worker: Arc<LocalWorker>,
 }
 
-/// Ends a lock whose caller is refused, or goes away while it waits.
+/// Rolls back the lock's transaction if the caller is refused, or disconnects while it waits.
 struct RollbackGuard<'a>(&'a ServerContext, Option<Xid>);
 
 impl Drop for RollbackGuard<'_> {
@@ -115,7 +115,7 @@ impl Locks for LocksService {
 
     async fn release(&self, request: Request<LockRequest>) -> Answered<Empty> {
         let xid = convert::xid(request.get_ref().lock).map_err(refused)?;
-        // Whoever has the number of a lock has been told it after it was logged.
+        // This read needs no barrier: a caller learns the id of a lock only after it is logged.
         let is_other = |known: &Transaction| known.token().is_none();
         if self
             .context
@@ -130,7 +130,7 @@ impl Locks for LocksService {
             )));
         }
         let answer = match self.context.execute(Command::Commit(Commit { xid })).await {
-            // A lock that was released is forgotten at once.
+            // A released lock is forgotten immediately, so a repeated release also succeeds.
             Ok(Reply::Decided(Decision::Commit, _) | Reply::Refused(Rejection::Forgotten)) => {
                 return Ok(Response::new(Empty {}));
             }

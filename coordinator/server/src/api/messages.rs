@@ -18,7 +18,7 @@ use super::{
 use crate::wire::convert::{self, Checked, messages::delivery};
 
 impl OperatorService {
-    /// The deliveries that are not over.
+    /// Lists the unfinished deliveries that match the request.
     pub(super) async fn messages(&self, wanted: &ListMessagesRequest) -> ListMessagesResponse {
         let mut found = ListMessagesResponse::default();
         scan(
@@ -50,7 +50,8 @@ impl OperatorService {
         found
     }
 
-    /// A question about a half message that nobody is there for needs one, too: to start the service.
+    /// Whether a delivery needs an operator: it is stuck, or it is the check-back of a half message
+    /// whose service is not running.
     fn needs_operator(&self, state: &State, transaction: &Transaction, branch: &Branch) -> bool {
         let is_asked = transaction.name().starts_with(QUESTIONS) && branch.attempt().0 > 0;
         branch.status() == BranchStatus::Stuck
@@ -94,7 +95,7 @@ impl OperatorService {
         }
     }
 
-    /// Ends a delivery that is stuck.
+    /// Drops a stuck delivery.
     pub(super) async fn drop_delivery(&self, wire: DropMessageRequest) -> Checked<()> {
         let drop = convert::messages::drop(&self.context.state.read(), wire)?;
         let xid = drop.xid;

@@ -36,10 +36,10 @@ use crate::{
     wire::{output::Output, refusal},
 };
 
-/// A refusal as a unary call's answer.
+/// Converts a refusal to the status of a unary call.
 #[expect(
     clippy::needless_pass_by_value,
-    reason = "handed to map_err, which gives the error away"
+    reason = "passed to `map_err`, which moves the error"
 )]
 pub(crate) fn refused(refusal: Box<Refusal>) -> Status {
     refusal::status(&refusal)
@@ -62,15 +62,15 @@ async fn while_valid<E>(
     output.fail(Status::unavailable(why));
 }
 
-/// What a session's reader finds.
+/// The result of reading from a session.
 enum Incoming<T> {
     /// At least one request.
     Requests(Vec<T>),
-    /// The client has nothing more to say, or the session is over.
+    /// The client has closed its stream, or the session has ended.
     End,
 }
 
-/// Reads what has arrived, up to a chunk.
+/// Reads the requests that have arrived, up to `READ_CHUNK`.
 async fn read_chunk<T, E>(
     context: &ServerContext,
     requests: &mut Streaming<T>,
@@ -89,7 +89,7 @@ async fn read_chunk<T, E>(
     }
 }
 
-/// The opening frame, if it comes in time.
+/// Reads the opening frame, with a timeout.
 async fn first<T>(context: &ServerContext, requests: &mut Streaming<T>) -> Result<T, Status> {
     let in_time = tokio::time::timeout(OPENING, requests.message());
     let read = tokio::select! {
@@ -126,7 +126,8 @@ impl<T> Future for Chunk<'_, T> {
         while this.taken.len() < READ_CHUNK {
             match Pin::new(&mut *this.requests).poll_next(cx) {
                 Poll::Ready(Some(Ok(request))) => this.taken.push(request),
-                // What was read before is not lost: the end is found again.
+                // If requests were read first, they are returned, and the next poll sees the end
+                // again.
                 Poll::Ready(None) if this.taken.is_empty() => return Poll::Ready(Incoming::End),
                 Poll::Ready(Some(Err(status))) => {
                     tracing::debug!(%status, "a session stream failed");

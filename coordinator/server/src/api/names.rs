@@ -27,10 +27,11 @@ use crate::{
     },
 };
 
-/// A name and what it stands for; `None`: an action.
+/// A resource name and its database. `None` means that the name is an action.
 type Binding = (Resource, Option<DatabaseId>);
 
-/// Makes a name known as what an agent shows. Whoever calls holds [`ServerContext::names`].
+/// Binds a name to the database or action that an agent announces. The caller must hold
+/// [`ServerContext::names`].
 pub(crate) async fn bind(
     context: &ServerContext,
     agent: (ProcessId, &str),
@@ -38,7 +39,7 @@ pub(crate) async fn bind(
     announced: Option<DatabaseId>,
 ) -> Checked<()> {
     let announced = (Arc::clone(name), announced);
-    // What stands needs no entry.
+    // An existing binding needs no log entry.
     let Some(conflicts) = conflicts(&context.state.read(), &announced) else {
         return Ok(());
     };
@@ -56,7 +57,7 @@ pub(crate) async fn bind(
         .await
 }
 
-/// Whether an agent could have a name now. Changes nothing.
+/// Checks whether an agent could bind a name now, without changing anything.
 pub(crate) fn check_available(
     context: &ServerContext,
     agent: ProcessId,
@@ -69,7 +70,7 @@ pub(crate) fn check_available(
     conflicts.try_for_each(|known| check_reassignable(context, agent, &known, &announced))
 }
 
-/// Frees a name because an operator says so, and tells what it stood for.
+/// Frees a name at an operator's request, and returns the database that it was bound to.
 pub(crate) async fn forget(
     context: &ServerContext,
     forget: ForgetResource,
@@ -91,7 +92,7 @@ pub(crate) async fn forget(
     Ok(former_database)
 }
 
-/// Refuses as long as an agent serves a name that an operator wants gone.
+/// Refuses an operator's removal of a name while an agent still serves it.
 pub(crate) fn check_unserved(context: &ServerContext, name: &Resource) -> Checked<()> {
     match context.orders.service(name, None) {
         Service::Idle(_) => Ok(()),
@@ -105,7 +106,7 @@ pub(crate) fn check_unserved(context: &ServerContext, name: &Resource) -> Checke
     }
 }
 
-/// Makes a subscription of an agent that shows it, unless it is there. Whoever calls holds
+/// Creates a subscription that an agent announces, unless it exists. The caller must hold
 /// [`ServerContext::names`].
 pub(crate) async fn subscribe(context: &ServerContext, subscribe: Subscribe) -> Checked<()> {
     if convert::messages::is_known(&context.state.read(), &subscribe) {
@@ -124,7 +125,7 @@ pub(crate) async fn subscribe(context: &ServerContext, subscribe: Subscribe) -> 
     })
 }
 
-/// Only a leader knows who serves what.
+/// Refuses the request on a follower, because only the leader knows which agents serve a resource.
 pub(crate) fn require_leader(context: &ServerContext) -> Checked<()> {
     let leadership = context.leader_epoch().map(drop);
     leadership.ok_or_else(|| Box::new(refusal::of_submit_error(&SubmitError::NotLeader)))
@@ -146,8 +147,8 @@ fn binding_of(state: &State, name: &Resource) -> Option<Binding> {
         .or_else(action)
 }
 
-/// What has to go before a name stands for what is shown; `None` if it does already. Two names of
-/// one database would split its row locks.
+/// The bindings that must be released before `announced` can be bound, or `None` if it is bound
+/// already. Another name for the same database conflicts too, because it would split the row locks.
 fn conflicts(state: &State, announced: &Binding) -> Option<Vec<Binding>> {
     let (name, database) = announced;
     let known = binding_of(state, name);
@@ -160,7 +161,7 @@ fn conflicts(state: &State, announced: &Binding) -> Option<Vec<Binding>> {
     Some(known.into_iter().chain(other_name).collect())
 }
 
-/// Whether nothing can come any more of what is in the way of `shown`.
+/// Checks that the conflicting binding `known` is unused, and can be released for `announced`.
 fn check_reassignable(
     context: &ServerContext,
     agent: ProcessId,
@@ -201,7 +202,7 @@ fn check_reassignable(
         }
         Service::Idle(_) => {}
     }
-    // Looked at before it is logged: an entry that would be refused is spared.
+    // Checking here avoids logging a command that the state machine would refuse.
     let needs = context.state.read().needs(name);
     match needs {
         None => Ok(()),
@@ -213,7 +214,7 @@ fn check_reassignable(
     }
 }
 
-/// Frees a name for what an agent shows.
+/// Releases a binding that conflicts with the one that an agent announces.
 async fn release(
     context: &ServerContext,
     agent: &str,
@@ -250,7 +251,7 @@ fn describe((_, database): &Binding) -> String {
     }
 }
 
-/// Says what the agent shows, what is in its way, and why that stays there.
+/// Builds a refusal that names the announced binding, the conflicting one, and why it is kept.
 fn mismatch(known: &Binding, announced: &Binding, why: &str) -> Refusal {
     let (name, _) = announced;
     let held = match (known, announced) {

@@ -213,12 +213,14 @@ impl OperatorService {
         }
     }
 
-    /// Who has the order of a branch, and whether it waits because nobody is there.
+    /// Returns who has the order for a branch, and whether the order is waiting because no agent is
+    /// attached.
     pub(super) fn agent_of(&self, xid: Xid, branch: &core::Branch) -> (String, bool) {
         match self.context.orders.location(xid, branch.id()) {
             OrderLocation::Sent(agent) => (agent, false),
             OrderLocation::Waits => {
-                // Agents of a subscription may have enough messages for now.
+                // A message can also wait because the windows of its subscription's agents are
+                // full.
                 let has_agent = branch.mode() == core::Mode::Message
                     && self.context.orders.of_resource(branch.resource()).0 > 0;
                 (String::new(), !has_agent)
@@ -234,7 +236,8 @@ impl OperatorService {
         let xid = of.xid();
         let step = of.saga().and_then(|saga| saga.step_of(branch.id()));
         let (agent, waits) = self.agent_of(xid, branch);
-        // Such a branch depends on its agent before it has an order. Only the leader knows the agents.
+        // A kept-open branch needs its agent even before it has an order. Only the leader knows
+        // which agents are attached.
         let is_abandoned = branch.status() == core::BranchStatus::KeptOpen
             && self.context.leader_epoch().is_some()
             && self.context.orders.of_resource(branch.resource()).0 == 0;
@@ -285,7 +288,7 @@ fn wants_row(wanted: &ListRowLocksRequest, only: Option<Xid>, row: &core::RowLoc
         && only.is_none_or(concerns)
 }
 
-/// The transaction, or why there is none.
+/// Looks up a transaction, or returns an error that says why it is unknown.
 pub(super) fn known(state: &State, xid: Xid) -> Result<&Transaction, Status> {
     state
         .transaction(xid)
@@ -356,7 +359,7 @@ impl Operator for OperatorService {
     ) -> Result<Response<TransactionDetail>, Status> {
         let is_local = route::is_local(&request);
         let xid = convert::xid(request.into_inner().xid).map_err(refused)?;
-        // Everything that was asked before is in the answer.
+        // The barrier makes the response reflect all earlier requests.
         self.context
             .read_as_asked(is_local, |_| ())
             .await

@@ -23,7 +23,8 @@ use crate::{
     },
 };
 
-/// What one session has announced and watches. Its endpoints go when this is dropped.
+/// The services that one session has announced or watches. Dropping this removes the session's
+/// endpoints from the registry.
 pub(super) struct SessionRegistrations {
     registry: Arc<Registry>,
     caller: Caller,
@@ -72,7 +73,7 @@ impl SessionRegistrations {
             );
             tokio::spawn(async move {
                 tokio::select! {
-                    // When all sessions end, their endpoints go, which no watcher must hear.
+                    // Ending all sessions removes their endpoints, which watchers must not see.
                     biased;
                     () = ending.cancelled() => {}
                     () = leadership.ended.cancelled() => {}
@@ -126,7 +127,8 @@ async fn push_changes(
     }
 }
 
-/// By then all who are alive have found the leader.
+/// When the list of endpoints counts as complete: by then, every live client has found the new
+/// leader.
 fn complete_at(leadership: &LeaderEpoch) -> Instant {
     leadership.began + Duration::from_millis(GRACE_MS)
 }

@@ -22,7 +22,7 @@ use crate::{
 };
 
 impl OperatorService {
-    /// All names with what is open there.
+    /// Lists all resource names, with their open transactions and branches.
     pub(super) async fn resources(&self) -> ListResourcesResponse {
         let names: Vec<(Resource, Option<DatabaseId>)> = {
             let state = self.context.state.read();
@@ -84,7 +84,8 @@ impl OperatorService {
         Ok(ForgetResourceResponse { database_id })
     }
 
-    /// A branch that is not stuck can be skipped as long as nobody is there to finish it.
+    /// Checks a request to skip a branch. A branch that is not stuck can be skipped only while no
+    /// agent is finishing it.
     pub(super) fn check_skip(&self, repair: &Repair) -> Checked<()> {
         let Some(id) = repair.branch.filter(|_| repair.verb == RepairVerb::Skip) else {
             return Ok(());

@@ -6,7 +6,7 @@ use accede_core::{State, Status, Transaction, Walk};
 
 use crate::{context::ServerContext, limits::SCAN_CHUNK, wire::convert};
 
-/// Which transactions are looked at. The others cost nothing.
+/// Selects the transactions to scan. The others are never visited.
 #[derive(Clone, Copy)]
 pub(super) enum ScanFilter<'a> {
     Statuses(&'a [Status]),
@@ -25,14 +25,14 @@ impl ScanFilter<'_> {
     ]);
 }
 
-/// Those that a request names; all if it names none.
+/// The statuses that a request names, or all statuses if it names none.
 pub(super) fn statuses(wire: &[i32]) -> Vec<Status> {
     let is_named =
         |status: &Status| wire.is_empty() || wire.contains(&convert::status(*status).into());
     Status::ALL.into_iter().filter(is_named).collect()
 }
 
-/// Shows transactions until `see` breaks off.
+/// Calls `visit` for each selected transaction, until it breaks.
 pub(super) async fn scan(
     context: &ServerContext,
     scan_filter: ScanFilter<'_>,

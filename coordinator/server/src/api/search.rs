@@ -190,7 +190,7 @@ impl OperatorService {
     }
 }
 
-/// Without the advice that follows a semicolon, and no longer than two lines.
+/// Shortens a failure reason to about two lines, and drops the advice after a semicolon.
 pub(super) fn brief(reason: &str) -> String {
     let reason = reason.split("; ").next().unwrap_or_default();
     let kept = &reason[..reason.floor_char_boundary(FAILED_REASON_BYTES - 4)];

@@ -30,7 +30,7 @@ use crate::{
 };
 
 impl OperatorService {
-    /// All subscriptions, and what waits for them.
+    /// Lists all subscriptions with their backlogs.
     pub(super) async fn subscriptions(&self) -> ListSubscriptionsResponse {
         let mut stuck: HashMap<Resource, u64> = HashMap::new();
         scan(
@@ -77,7 +77,7 @@ impl OperatorService {
         }
     }
 
-    /// Makes a subscription that is served at a URL, or changes its URL.
+    /// Creates a subscription that is served at a URL, or changes its URL.
     pub(super) async fn add(&self, wire: AddSubscriptionRequest) -> Checked<()> {
         let subscribe = convert::messages::subscribe(wire.subscription.unwrap_or_default())?;
         let name = Arc::clone(&subscribe.name);
@@ -98,7 +98,7 @@ impl OperatorService {
             .await
     }
 
-    /// Changes the settings that are given, and returns all.
+    /// Changes the settings that the request gives, and returns all of the subscription's settings.
     pub(super) async fn configure(
         &self,
         wire: ConfigureSubscriptionRequest,
@@ -138,7 +138,7 @@ impl OperatorService {
         Ok(convert::messages::settings(settings))
     }
 
-    /// Ends a subscription that no agent serves: one that does would recreate it.
+    /// Removes a subscription. No agent may be serving it, because that agent would recreate it.
     pub(super) async fn remove(
         &self,
         wire: RemoveSubscriptionRequest,

@@ -161,7 +161,7 @@ async fn read(
     }
 }
 
-/// The client says goodbye: its lease ends. That its undecided transactions roll back follows.
+/// Ends the lease of a client that closes its session, which rolls back its undecided transactions.
 async fn close(context: &ServerContext, process: ProcessId, worker: WorkerId) {
     let ended = context
         .execute(Command::EndLease(EndLease { process, worker }))
@@ -175,7 +175,7 @@ async fn close(context: &ServerContext, process: ProcessId, worker: WorkerId) {
     }
 }
 
-/// What the driver has to do for a request; `None` if it is answered already.
+/// Converts a request to a job for the driver. Returns `None` if the request was already handled.
 fn job(
     context: &ServerContext,
     session: &Arc<TransactionSession>,
@@ -297,7 +297,7 @@ fn outcome_job(session: Arc<TransactionSession>, tag: u64, xid: Xid) -> Job {
     }))
 }
 
-/// The status of a stream that cannot be opened at all.
+/// The status for a stream that is opened during a shutdown.
 pub(super) fn shutting_down() -> Status {
     refusal::status(&refusal::of_submit_error(
         &crate::wire::submit_error::SubmitError::ShuttingDown,

@@ -25,7 +25,7 @@ use crate::{
 pub(super) struct Forwarder {
     access: Arc<Access>,
     timeouts: LogConfig,
-    /// The last leader, and the connection to it.
+    /// The leader that was last used, and the connection to it.
     last: Mutex<Option<(Leader, Channel)>>,
 }
 
@@ -42,9 +42,10 @@ impl Forwarder {
         Self::send(request, leader, self.shared_channel(leader)).await
     }
 
-    /// On a connection of its own, so that a client that stops reading delays nobody else.
+    /// Forwards a session on its own connection, so that a client that stops reading delays no
+    /// other.
     pub(super) async fn forward_session(&self, request: Request, leader: &Leader) -> Response {
-        // One connection of a client can carry any number of sessions.
+        // Each session needs a permit, because one client connection can carry any number of them.
         let Some(permit) = FORWARDED.admit(&leader.name) else {
             return refusal::status(&refusal::of_submit_error(&SubmitError::Overloaded))
                 .into_http();
@@ -103,12 +104,12 @@ impl Forwarder {
             false => leader.address.split_once("://").unwrap_or_default().1,
         };
         let (name, access): (MemberName, _) = (place.parse()?, Arc::clone(&self.access));
-        // It adds TLS itself, with the certificates of the moment.
+        // The connector adds TLS itself, so that it uses the current certificates.
         let connector = service_fn(move |_| {
             let (name, access) = (name.clone(), Arc::clone(&access));
             async move { io::Result::Ok(TokioIo::new(access.connect(&name).await?)) }
         });
-        // A leader whose clients are on loopback accepts no other host.
+        // A leader that listens for clients on loopback accepts no other host name.
         Ok(Endpoint::from_static("http://localhost")
             .connect_timeout(self.timeouts.scaled(CONNECT))
             .http2_keep_alive_interval(self.timeouts.election_timeout)

@@ -31,7 +31,7 @@ use crate::{
 /// The routes for the calls that other members forward, once the daemon serves.
 pub(crate) type Calls = Arc<OnceLock<(Router, ShutdownSignals)>>;
 
-/// Opens the port for other members, and begins to look for them. `None`: there are none.
+/// Opens the peer port and starts looking for the other members. Returns `None` on a single node.
 pub(crate) async fn start(
     config: &ServerConfig,
     access: &Arc<Access>,
@@ -95,7 +95,7 @@ impl PeerPort {
     }
 }
 
-/// What an operator should know about this daemon, or about any member that is running.
+/// The warnings for operators about this daemon or, in a cluster, about all running members.
 pub(crate) fn warnings(context: &ServerContext) -> Vec<String> {
     let Some(member) = &context.member else {
         return context.access.warning().into_iter().collect();
@@ -122,7 +122,7 @@ fn votes(member: &MemberStatus) -> bool {
     matches!(member.role, Role::Leader | Role::Follower)
 }
 
-/// How many members have a vote, and how many of them answer.
+/// Returns the number of voting members, and how many of them respond.
 pub(crate) fn voters(member: &Member) -> (usize, usize) {
     let all: Vec<_> = member.status().into_iter().filter(votes).collect();
     (

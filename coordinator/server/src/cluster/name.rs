@@ -11,10 +11,10 @@ pub const DEFAULT_PEER_PORT: u16 = 7701;
 /// A host with an optional port. Equivalent spellings of a name are normalized to the same text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberName {
-    /// As in a URL: an IPv6 address has brackets.
+    /// The host as it appears in a URL, so an IPv6 address has brackets.
     host: String,
     pub(crate) port: u16,
-    /// What its certificate must be valid for.
+    /// The name that the member's certificate must be valid for.
     pub(crate) certified: ServerName<'static>,
 }
 

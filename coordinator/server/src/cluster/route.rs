@@ -56,7 +56,7 @@ pub(crate) fn is_local<T>(request: &tonic::Request<T>) -> bool {
         .is_some_and(|how| how == header::LOCAL)
 }
 
-/// Goes before gRPC's routes.
+/// Middleware for the gRPC routes that handles a request locally, forwards it or redirects it.
 pub(crate) async fn route(
     State(Router { context, forwarder }): State<Router>,
     request: Request,
@@ -86,18 +86,18 @@ pub(crate) async fn route(
         return next.run(request).await;
     };
     let leader = await_leader(&context, member).await;
-    // Once, because two members may take each other for the leader. One that shuts down cannot lead
-    // again, so it passes on what it was sent.
+    // Forward only once, because two members may each take the other for the leader. A member that
+    // is shutting down cannot lead again, so it may forward a second time.
     let can_forward =
         !request.headers().contains_key(FORWARDED_FOR) || context.is_resigning.load(Relaxed);
     match (kind, leader) {
-        // Behind one load balancer, a redirect could lead here again.
+        // If all members share one load balancer, a redirect could lead back here.
         (Kind::Session, Leader::At(leader))
             if can_forward && leader.takes_calls && leader.address == member.address() =>
         {
             forwarder.forward_session(request, &leader).await
         }
-        // Without leadership, the handler refuses the opening frame.
+        // On a follower, the handler refuses the opening frame, and the header names the leader.
         (Kind::Session, Leader::At(leader)) => with(
             next.run(request).await,
             header::LEADER,
@@ -130,7 +130,7 @@ pub(crate) async fn route(
     }
 }
 
-/// Waits for the end of an election, so that clients need not ask again and again.
+/// Waits for an election to end, so that clients do not have to retry.
 pub(crate) async fn await_leader(context: &ServerContext, member: &Member) -> Leader {
     let until = clock::now() + AWAIT_LEADER;
     loop {

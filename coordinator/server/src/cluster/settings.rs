@@ -27,7 +27,7 @@ impl ServerConfig {
         self.member(&name, self.listen.port()).map(drop)
     }
 
-    /// `None`: the daemon runs alone.
+    /// This member's name, or `None` on a single node.
     pub(crate) fn member_name(&self) -> Result<Option<MemberName>, Error> {
         let name = (!self.members.is_empty()).then(|| self.name.parse());
         name.transpose()

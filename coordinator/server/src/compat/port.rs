@@ -67,7 +67,7 @@ impl Port {
         Ok(ports)
     }
 
-    /// Serves until the daemon ends.
+    /// Serves the port in the background until the daemon shuts down.
     pub(crate) fn open(
         self,
         context: Arc<ServerContext>,

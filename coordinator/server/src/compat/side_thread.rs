@@ -12,7 +12,8 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// Where to spawn such work. The thread ends after `until`, or with the caller's runtime.
+/// Returns the runtime on which to spawn HTTP work. The thread ends when `until` completes, or with
+/// the caller's runtime.
 pub(crate) fn start(until: impl Future<Output = ()> + Send + 'static) -> Handle {
     let here = Handle::current();
     if here.metrics().num_workers() > 1 {
@@ -24,7 +25,7 @@ pub(crate) fn start(until: impl Future<Output = ()> + Send + 'static) -> Handle 
         until.await;
         drop(ends);
     });
-    // The caller's runtime waits for this when it ends, so that no task outlives it.
+    // The caller's runtime waits for blocking tasks when it ends, so no task outlives it.
     spawn_blocking(
         move || match Builder::new_current_thread().enable_all().build() {
             Ok(runtime) if handle_sender.send(runtime.handle().clone()).is_ok() => {

@@ -2,16 +2,16 @@
 
 use super::{Place, SETTINGS, Setting, VARIABLE_PREFIX};
 
-/// Variables with the prefix that the commands read themselves.
+/// Variables with the prefix that belong to CLI commands instead of the daemon.
 const OF_COMMANDS: [&str; 4] = [
     "ACCEDE_COORDINATOR",
     "ACCEDE_CONFIG",
     "ACCEDE_LOCK",
     "ACCEDE_LOCK_TOKEN",
 ];
-/// A misspelt name is at most this many edits away from the right one; a short one is closer.
+/// The maximum edit distance of a misspelled name. Short names must be closer.
 const NEAR: usize = 3;
-/// What other programs call these settings.
+/// The names that other programs use for these settings, and the corresponding keys.
 const ELSEWHERE: [(&str, &str); 5] = [
     ("port", "listen"),
     ("log", "log_filter"),
@@ -20,7 +20,7 @@ const ELSEWHERE: [(&str, &str); 5] = [
     ("data_directory", "data_dir"),
 ];
 
-/// How a source calls a setting.
+/// The name of a setting in a source: its variable, its flag or its key.
 pub(super) fn in_place(setting: &Setting, place: &Place) -> String {
     match place {
         Place::Variable(_) => setting.variable(),
@@ -29,7 +29,7 @@ pub(super) fn in_place(setting: &Setting, place: &Place) -> String {
     }
 }
 
-/// Whether a variable is one that nobody else is known to have set.
+/// Whether a variable has the prefix and is not known to serve another purpose.
 pub(super) fn may_be_setting(name: &str, value: &str) -> bool {
     name.starts_with(VARIABLE_PREFIX)
         && !OF_COMMANDS.contains(&name)
@@ -37,7 +37,7 @@ pub(super) fn may_be_setting(name: &str, value: &str) -> bool {
         && !is_service_link(name, value)
 }
 
-/// Kubernetes sets such variables for a service called "accede" or "accede-…".
+/// Whether Kubernetes set this variable for a service called "accede" or "accede-…".
 fn is_service_link(name: &str, value: &str) -> bool {
     let numbered =
         |at: usize| name[at + "_PORT_".len()..].starts_with(|c: char| c.is_ascii_digit());
@@ -47,7 +47,7 @@ fn is_service_link(name: &str, value: &str) -> bool {
         || name.find("_PORT_").is_some_and(numbered)
 }
 
-/// Whether a name that is not a setting was probably meant to be one, and what to say of it.
+/// Returns whether an unknown name was probably meant as a setting, and a hint for the error.
 pub(super) fn hint(place: &Place, name: &str) -> (bool, String) {
     let lower = name.to_ascii_lowercase().replace('-', "_");
     let given = lower.strip_prefix("accede_").unwrap_or(&lower);
@@ -70,7 +70,7 @@ pub(super) fn hint(place: &Place, name: &str) -> (bool, String) {
     (false, format!("valid names: {}", names.join(", ")))
 }
 
-/// Misspelt, or with a word more or less.
+/// Whether `given` is a misspelling of `key`, or differs from it only by trailing words.
 fn is_near(key: &str, given: &str) -> bool {
     let most = match key.len() {
         ..5 => 1,

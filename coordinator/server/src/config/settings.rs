@@ -24,10 +24,10 @@ use crate::{
 /// The default client port.
 pub const DEFAULT_PORT: u16 = 7700;
 
-/// What stands for the id of a trace in the setting `trace_url`.
+/// The placeholder for the trace id in the `trace_url` setting.
 pub(crate) const TRACE_ID: &str = "{trace_id}";
 
-/// The cluster of all coordinators that keep nothing.
+/// The cluster id that all coordinators with a temporary data directory share.
 const TRIALS: ClusterId = ClusterId(0xacce_deac_cede_acce_deac_cede_acce_deac);
 
 /// The daemon's configuration. Start from [`ServerConfig::new`] and override fields as needed.
@@ -116,9 +116,9 @@ pub struct ServerConfig {
     pub trace_url: Option<String>,
     /// The file system that the log uses. Crash tests substitute a simulated one.
     pub fs: Arc<dyn Fs>,
-    /// Variables that look like settings and are not; said at the start.
+    /// Variables that have the prefix but are not settings. They are reported at startup.
     pub(crate) ignored: Vec<String>,
-    /// For the console.
+    /// The effective settings, for the console.
     pub(crate) effective: EffectiveSettings,
 }
 
@@ -262,7 +262,7 @@ impl ServerConfig {
         Ok(())
     }
 
-    /// The ports for clients of other coordinators, with their settings.
+    /// The configured Seata and DTM ports, each with the key of its setting.
     pub(crate) fn compat_ports(
         &self,
     ) -> impl Iterator<Item = (&'static str, Protocol, SocketAddr)> {
@@ -293,7 +293,8 @@ impl ServerConfig {
             .map_err(|reason| setting("dtm_services", &self.dtm_services.join(" "), reason))
     }
 
-    /// A client that knows several addresses logs an error for each XID that contains another one.
+    /// Whether Seata XIDs omit the address. A client that knows several coordinator addresses logs
+    /// an error for each XID that contains a different one.
     pub(crate) fn has_plain_seata_xids(&self) -> bool {
         self.seata_plain_xids.unwrap_or(!self.members.is_empty())
     }
@@ -309,7 +310,7 @@ impl ServerConfig {
         self.console.unwrap_or(self.is_protected())
     }
 
-    /// Where spans go, if anywhere.
+    /// The trace collector and its trust store, if one is configured.
     pub(crate) fn collector(&self) -> Result<Option<(Collector, Trust)>, Error> {
         if let Some(url) = &self.trace_url
             && !(url.contains(TRACE_ID)
@@ -331,7 +332,7 @@ impl ServerConfig {
         Ok(Some((collector, trust.map_err(refuse)?)))
     }
 
-    /// The URLs that may be called.
+    /// The allowlist of callback URLs.
     pub(crate) fn callbacks(&self) -> Result<Allowed, Error> {
         let allowed = prefixes("saga_callbacks", &self.saga_callbacks, |given| {
             Allowed::read(given.iter().map(String::as_str))
@@ -343,7 +344,7 @@ impl ServerConfig {
         )
     }
 
-    /// Who is believed to be the service behind a URL.
+    /// The trust store for TLS callbacks.
     pub(crate) fn trust(&self) -> Result<Trust, Error> {
         let uses_tls = self.callbacks()?.uses_tls();
         let file = self.saga_callback_ca.as_deref();
@@ -413,11 +414,11 @@ mod tests {
 
     #[test]
     fn default_config_is_valid() {
-        ServerConfig::new("/d").check().expect("sound");
+        ServerConfig::new("/d").check().expect("valid");
         let mut open = ServerConfig::new("/d");
         open.listen.set_ip([0, 0, 0, 0].into());
         open.insecure = true;
-        open.check().expect("the operator said so");
+        open.check().expect("insecure allows any address");
     }
 
     #[test]

@@ -1,6 +1,6 @@
 use super::*;
 
-/// Loads a file with this content, these variables and these flags.
+/// Loads the settings from a file with this content, these variables and these flags.
 fn loaded(
     file: Option<&str>,
     variables: &[(&str, &str)],
@@ -39,7 +39,7 @@ fn assert_has(text: &str, parts: &[&str]) {
 
 #[test]
 fn defaults_load_and_report_default_as_their_source() {
-    let settings = loaded(None, &[], &[]).expect("sound");
+    let settings = loaded(None, &[], &[]).expect("valid");
     assert_eq!(settings.server.listen.to_string(), "127.0.0.1:7700");
     assert_eq!(settings.log_format, LogFormat::Text);
     assert_eq!(settings.effective.len(), SETTINGS.len());
@@ -53,7 +53,7 @@ fn defaults_load_and_report_default_as_their_source() {
 
 #[test]
 fn every_default_can_be_set_and_every_setting_has_an_effect() {
-    let defaults = loaded(None, &[], &[]).expect("sound");
+    let defaults = loaded(None, &[], &[]).expect("valid");
     for (setting, (key, value, _)) in SETTINGS.iter().zip(&defaults.effective) {
         assert_eq!(setting.key, *key);
         let again = loaded(None, &[(&setting.variable(), value)], &[]).expect("the same value");
@@ -71,7 +71,7 @@ fn flags_override_variables_which_override_the_file() {
         ("HOME", "/root"),
     ];
     let flags = [("name", "flag"), ("snapshot-bytes", "64 MiB")];
-    let settings = loaded(Some(file), &variables, &flags).expect("sound");
+    let settings = loaded(Some(file), &variables, &flags).expect("valid");
     assert_eq!(settings.server.name, "flag");
     assert_eq!(settings.server.listen.port(), 2);
     assert_eq!(settings.server.segment_bytes, 16 * 1024 * 1024);
@@ -94,7 +94,7 @@ fn dtm_listener_raises_default_retention_to_30_days() {
     let flags = [("dtm-listen", "127.0.0.1:1"), ("retention", "1h")];
     let seconds = |flags| {
         loaded(None, &[], flags)
-            .expect("sound")
+            .expect("valid")
             .server
             .retention
             .as_secs()
@@ -117,7 +117,7 @@ fn every_key_takes_effect() {
         ("insecure", "true"),
         ("listen", "0.0.0.0:0"),
     ];
-    let settings = loaded(None, &[], &flags).expect("sound");
+    let settings = loaded(None, &[], &flags).expect("valid");
     assert_eq!(settings.server.data_dir, PathBuf::from("/srv/a"));
     assert_eq!(
         settings.server.cluster_id.map(|c| c.to_string()).as_deref(),
@@ -239,7 +239,7 @@ fn kubernetes_service_variables_are_ignored() {
         ("ACCEDE_PORT_7700_TCP_ADDR", "10.0.0.1"),
         ("ACCEDE_COORDINATOR", "http://127.0.0.1:7700"),
     ];
-    loaded(None, &links, &[]).expect("not ours");
+    loaded(None, &links, &[]).expect("unrelated variables");
     assert_has(
         &refused(None, &[("ACCEDE_PORT", "7700")], &[]),
         &["no setting ACCEDE_PORT"],
@@ -266,7 +266,7 @@ fn unrelated_variables_are_ignored_but_misspelled_settings_are_refused() {
     ]
     .map(|name| format!("ACCEDE_{name}"));
     let variables = of_others.each_ref().map(|name| (name.as_str(), "x"));
-    let settings = loaded(None, &variables, &[]).expect("none is ours");
+    let settings = loaded(None, &variables, &[]).expect("unrelated variables");
     assert_eq!(settings.server.ignored, of_others);
     for (misspelt, meant) in [
         ("DATADIR", "DATA_DIR"),
@@ -303,7 +303,7 @@ fn values_tolerate_quotes_whitespace_and_case() {
             "\"http://a/\", 'http://b/'  http://c/,http://d:1/x/",
         ),
     ];
-    let settings = loaded(None, &variables, &[]).expect("sound");
+    let settings = loaded(None, &variables, &[]).expect("valid");
     let server = &settings.server;
     assert_eq!(server.listen.port(), 7701);
     assert!(server.insecure);
@@ -324,13 +324,13 @@ fn values_tolerate_quotes_whitespace_and_case() {
     assert_eq!(shown.expect("it is listed").1, "json");
 }
 
-/// An earlier version took the quotes for a part of the name.
+/// An earlier version treated the quotes as part of the directory name.
 #[test]
 fn a_directory_with_quotes_in_its_name_is_still_found() {
     let folder = tempfile::tempdir().expect("a folder");
     let quoted = format!("{}/\"data\" ", folder.path().display());
     std::fs::create_dir(&quoted).expect("made");
-    let settings = loaded(None, &[("ACCEDE_DATA_DIR", &quoted)], &[]).expect("sound");
+    let settings = loaded(None, &[("ACCEDE_DATA_DIR", &quoted)], &[]).expect("valid");
     assert_eq!(settings.server.data_dir, PathBuf::from(quoted));
 }
 
@@ -378,7 +378,7 @@ fn durations_are_parsed_and_shown_with_units() {
         ("30d", 2_592_000, "30d"),
     ] {
         let file = format!("retention = '{text}'\nretention_transactions = 5000\n");
-        let settings = loaded(Some(&file), &[], &[]).expect("sound");
+        let settings = loaded(Some(&file), &[], &[]).expect("valid");
         assert_eq!(settings.server.retention.as_secs(), seconds);
         assert_eq!(settings.server.retention_transactions, 5_000);
         let (_, value, _) = settings

@@ -12,7 +12,7 @@ use super::Raw;
 pub(super) enum Kind {
     Text,
     Path,
-    /// One of a few.
+    /// One of a few keywords, in any case.
     Word,
     Switch,
     List,
@@ -31,10 +31,11 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    /// What the file or the text says, in the form that `Settings` takes.
+    /// Validates a raw value, and normalizes it to the text that `Settings` assigns.
     pub(super) fn read(&self, raw: &Raw) -> Result<String, String> {
         match (self, raw) {
-            // Made before quotes and spaces were taken off: it may hold a log.
+            // An existing path is used as it is. An earlier version, which kept quotes and spaces,
+            // may have created it and written a log there.
             (Self::Path, Raw::Text(text)) if Path::new(text).exists() => Ok(text.clone()),
             (Self::List, Raw::Text(text)) => self.read_text(text),
             (_, Raw::Text(text)) => self.read_text(bare(text)),
@@ -69,12 +70,13 @@ impl Kind {
                 word if matches!(word.as_str(), "true" | "false") => Ok(word),
                 _ => Err("has the wrong type: a string".to_owned()),
             },
-            // With commas between them, or each in quotes.
+            // Items may be separated by commas, and each may be quoted.
             Self::List => {
                 let items = text.split_whitespace().flat_map(each_url);
                 let items = items.map(|item| item.trim_matches([',', ';', '"', '\'']));
                 let items: Vec<&str> = items.filter(|item| !item.is_empty()).collect();
-                // A password may have a separator, and later errors quote single items.
+                // Refuse this here: a password may contain a separator, and later errors quote
+                // single items.
                 match items
                     .iter()
                     .any(|item| item.contains('@') && !item.contains("://"))
@@ -123,7 +125,8 @@ fn each_url(text: &str) -> Vec<&str> {
     urls
 }
 
-/// For a link that every viewer of the console gets. Their browsers ask for the login instead.
+/// Removes the credentials from a link that every console user sees. The browser asks for a login
+/// instead.
 pub(super) fn without_login(url: &str) -> String {
     let Some((scheme, rest)) = url.split_once("://") else {
         return url.to_owned();
@@ -133,8 +136,8 @@ pub(super) fn without_login(url: &str) -> String {
     format!("{scheme}://{}", &rest[host..])
 }
 
-/// A value without what shells, files of variables and Windows leave around it: one pair of quotes,
-/// spaces, the end of a line.
+/// Strips what shells, environment files and Windows leave around a value: one pair of quotes,
+/// spaces and line endings.
 fn bare(text: &str) -> &str {
     let text = text.trim();
     let inner = ['"', '\'']
@@ -168,7 +171,7 @@ pub(super) fn show_duration(duration: Duration) -> String {
     format!("{}{name}", ms / factor)
 }
 
-/// Reads `67108864`, `64MiB`, `64 MiB`.
+/// Parses a size such as `67108864`, `64MiB` or `64 MiB`.
 fn parse_bytes(text: &str) -> Option<u64> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = text.split_at(digits);

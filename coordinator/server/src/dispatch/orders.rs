@@ -31,8 +31,7 @@ pub(crate) use status::{AgentStatus, OrderCounts, OrderLocation, Service};
 
 type Key = (Xid, BranchId);
 
-/// The attached agents and the open orders. Nothing here is lost by a crash: it is rebuilt from
-/// the state.
+/// The attached agents and the open orders. After a crash, the orders are rebuilt from the state.
 pub(crate) struct Orders {
     table: Mutex<Table>,
 }
@@ -40,14 +39,14 @@ pub(crate) struct Orders {
 struct Table {
     agents: HashMap<ProcessId, Agent>,
     by_resource: HashMap<Resource, Vec<ProcessId>>,
-    /// When the last agent of a resource went away, for `NAME_IDLE` at least.
+    /// When the last agent of each resource detached. Entries are kept for at least `NAME_IDLE`.
     left: HashMap<Resource, Instant>,
     /// When this daemon became the leader: agents may still be reconnecting.
     since: Instant,
     open: HashMap<Key, Open>,
-    /// Those of `open` that are not sent, by resource.
+    /// The keys of the open orders that are not sent yet, by resource.
     unsent: HashMap<Resource, BTreeSet<Key>>,
-    /// Shares the orders of lost agents out among the others.
+    /// The round-robin position for orders that cannot go to their own agent.
     turn: usize,
     /// The concurrency of the subscriptions that have one set.
     windows: HashMap<Resource, usize>,
@@ -61,29 +60,29 @@ struct Agent {
     since: Instant,
     open: u32,
     messages: Window,
-    /// What it last saw, by its resources.
+    /// The agent's latest report about 3PC promises, by resource.
     promises: HashMap<Resource, Promises>,
 }
 
 struct Open {
     order: Order,
-    /// Whose agents alone may get it.
+    /// If set, only agents of this application may get the order.
     application: Option<Arc<str>>,
     span: Option<Box<TraceContext>>,
     sent: Option<Sent>,
-    /// An agent may have carried it out before it was last sent.
+    /// Whether an agent may have executed the order before it was last sent.
     is_repeat: bool,
-    /// Since when it is open, or its agent away.
+    /// When the order was opened, or when its agent detached.
     since: Instant,
 }
 
-/// What came of an attempt to send an order.
+/// The result of an attempt to send an order.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Sending {
     Sent,
-    /// For the one agent or application that it should go to.
+    /// The order waits for a specific agent or application.
     Waits,
-    /// No agent has room.
+    /// No agent has capacity for the order.
     NoRoom,
 }
 
@@ -109,8 +108,8 @@ impl Orders {
         })
     }
 
-    /// An agent's session is open: it gets what waits for it. A former session of the same
-    /// process is ended.
+    /// Attaches an agent and sends it the waiting orders. Any earlier session of the same process
+    /// is ended.
     pub(crate) fn attach(
         &self,
         session: &Arc<BranchSession>,
@@ -152,7 +151,7 @@ impl Orders {
         }
     }
 
-    /// An attached agent turns out to belong to this application.
+    /// Sets the name and application of an attached agent once they are known.
     pub(crate) fn rename(&self, process: ProcessId, name: &str, application: &Arc<str>) {
         if let Some(agent) = self.table.lock().agents.get_mut(&process) {
             name.clone_into(&mut agent.name);
@@ -160,7 +159,7 @@ impl Orders {
         }
     }
 
-    /// An attached agent serves one more resource.
+    /// Adds a resource to an attached agent.
     pub(crate) fn serve(&self, process: ProcessId, resource: &Resource) {
         let mut table = self.table.lock();
         if let Some(agent) = table.agents.get_mut(&process) {
@@ -174,7 +173,7 @@ impl Orders {
         }
     }
 
-    /// An agent's session is over. Its orders go to other agents, or wait.
+    /// Detaches an agent whose session has ended. Its orders go to other agents, or wait.
     pub(crate) fn detach(&self, session: &BranchSession) {
         let mut table = self.table.lock();
         let current = table.agents.get(&session.agent);
@@ -190,8 +189,8 @@ impl Orders {
         }
     }
 
-    /// An order of the state machine; takes the place of an earlier one for the same branch.
-    /// `window`: for a message, the concurrency that is set for its subscription, or 0.
+    /// Opens and sends an order, replacing any earlier order for the same branch. For a message,
+    /// `window` is its subscription's concurrency, or 0 for the default.
     pub(crate) fn open(
         &self,
         order: Order,
@@ -222,34 +221,34 @@ impl Orders {
         table.send(key);
     }
 
-    /// The orders that are open now are owed from former leaders, which may have sent them.
+    /// Marks all open orders as repeats, because a former leader may have sent them.
     pub(crate) fn inherit(&self) {
         for open in self.table.lock().open.values_mut() {
             open.is_repeat = true;
         }
     }
 
-    /// The resource of an order that this agent has, if nobody has had it before.
+    /// The resource of an order, if it was sent to this agent and has never been sent before.
     pub(crate) fn first_sent_to(&self, agent: ProcessId, key: Key) -> Option<Resource> {
         let table = self.table.lock();
         let open = table.open.get(&key).filter(|open| !open.is_repeat)?;
         (open.sent?.to == agent).then(|| Arc::clone(&open.order.resource))
     }
 
-    /// The agent that has an order, if no other has had it before.
+    /// The agent that an order was sent to, if it has never been sent before.
     pub(crate) fn only_recipient(&self, key: Key) -> Option<ProcessId> {
         let table = self.table.lock();
         let open = table.open.get(&key).filter(|open| !open.is_repeat)?;
         Some(open.sent?.to)
     }
 
-    /// The state machine no longer wants this order carried out.
+    /// Closes an order that the state machine has dropped.
     pub(crate) fn drop_order(&self, xid: Xid, branch: BranchId) {
         self.table.lock().close((xid, branch));
     }
 
-    /// The state machine has taken note of an outcome. One of an earlier attempt that was no
-    /// success changes nothing.
+    /// Closes an order after the state machine has recorded its outcome. A failure of an earlier
+    /// attempt leaves the order open.
     pub(crate) fn answered(
         &self,
         xid: Xid,
@@ -267,7 +266,7 @@ impl Orders {
         }
     }
 
-    /// The agent still works on it.
+    /// Restarts the timeout of an order that the agent is still working on.
     pub(crate) fn in_progress(&self, agent: ProcessId, xid: Xid, branch: BranchId) {
         let mut table = self.table.lock();
         if let Some(sent) = table
@@ -280,7 +279,7 @@ impl Orders {
         }
     }
 
-    /// Tries again what could not be sent.
+    /// Retries the orders that could not be sent.
     pub(crate) fn tick(&self) {
         let mut table = self.table.lock();
         let waiting: Vec<Resource> = table
@@ -294,7 +293,7 @@ impl Orders {
         }
     }
 
-    /// Repeats the orders about which their agents have been silent for too long.
+    /// Resends the orders that their agents have not responded to for too long.
     pub(crate) fn repeat_silent(&self) {
         let now = clock::now();
         let mut table = self.table.lock();
@@ -318,8 +317,8 @@ impl Orders {
         }
     }
 
-    /// Forgets all orders: leadership has changed, and the state machine will reissue what is
-    /// owed.
+    /// Forgets all orders after a leadership change. The state machine reissues those that are
+    /// still due.
     pub(crate) fn clear(&self) {
         let mut table = self.table.lock();
         table.since = clock::now();
@@ -350,7 +349,7 @@ impl Orders {
         agents
     }
 
-    /// Attached agents of a resource, and orders that wait for one.
+    /// Returns the number of a resource's attached agents, and the number of its unsent orders.
     pub(crate) fn of_resource(&self, resource: &str) -> (usize, usize) {
         let table = self.table.lock();
         (
@@ -359,7 +358,7 @@ impl Orders {
         )
     }
 
-    /// Whether others than the process that asks serve a resource.
+    /// Which agents serve a resource, not counting the process `asks`.
     pub(crate) fn service(&self, resource: &str, asks: Option<ProcessId>) -> Service {
         let table = self.table.lock();
         let agents = table.by_resource.get(resource).into_iter().flatten();
@@ -413,7 +412,7 @@ impl Orders {
         }
     }
 
-    /// What an agent saw of the promises of one of its resources.
+    /// Records an agent's report about the 3PC promises of one of its resources.
     pub(crate) fn promises_seen(&self, agent: ProcessId, resource: &Resource, seen: Promises) {
         let mut table = self.table.lock();
         if let Some(agent) = table.agents.get_mut(&agent)

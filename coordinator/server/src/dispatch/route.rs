@@ -36,7 +36,7 @@ pub(crate) fn bound_application(branch: &Branch) -> Option<&Arc<str>> {
 }
 
 fn application_of(context: &ServerContext, order: &Order) -> Option<Arc<str>> {
-    // Spares all other orders the lock on the state.
+    // Only Seata branches have an application, so other orders need not lock the state.
     if !order.resource.starts_with(PREFIX) {
         return None;
     }

@@ -32,18 +32,18 @@ pub(crate) struct TransactionSession {
     pub(crate) metrics: Arc<Metrics>,
 }
 
-/// What a transaction manager asked.
+/// The kind of a transaction manager's request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TransactionAsk {
-    /// To begin this.
+    /// Begin this transaction.
     Begin(Xid),
-    /// To decide this. A commit has the time at which it came.
+    /// Commit or roll back this transaction. A commit includes its arrival time.
     Decide(Xid, Option<Instant>),
-    /// To renew its lease.
+    /// Renew the lease.
     Renew,
-    /// To do a saga, or how it ended.
+    /// Run a saga, or return its outcome.
     Saga(Xid),
-    /// For a lock, a key or numbers.
+    /// Take a lock, claim a key or take sequence numbers.
     Service(Option<Xid>),
 }
 
@@ -132,7 +132,7 @@ fn begun(session: &TransactionSession, xid: Xid, answer: Answer) {
                 body: Some(transaction_event::Body::BegunThrough(begun)),
             });
         }
-        // The client announces it again over its next connection: nothing is lost.
+        // Nothing is lost, because the client resends the begin on its next connection.
         Err(SubmitError::Unknown(_) | SubmitError::NotLeader | SubmitError::ShuttingDown) => {
             session.output.fail(Status::unavailable(
                 "the begin could not be logged; reconnect and announce it again",
@@ -144,7 +144,7 @@ fn begun(session: &TransactionSession, xid: Xid, answer: Answer) {
 
 /// A resource manager's session.
 pub(crate) struct BranchSession {
-    /// Tells sessions of the same process apart.
+    /// Distinguishes the sessions of the same process.
     pub(crate) number: u64,
     pub(crate) agent: ProcessId,
     pub(crate) output: Arc<Output<BranchEvent>>,
@@ -152,18 +152,18 @@ pub(crate) struct BranchSession {
     pub(crate) metrics: Arc<Metrics>,
 }
 
-/// What a resource manager asked.
+/// The kind of a resource manager's request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum BranchAsk {
-    /// To register a branch or check locks.
+    /// Register a branch or check row locks.
     Join(Xid, Resource),
-    /// To take note of how phase one ended.
+    /// Record how phase one ended.
     Note(Xid),
-    /// To take messages over. These were refused before.
+    /// Publish messages. Holds those that were refused before logging.
     Publish(RefusedEarly),
-    /// To keep a half message.
+    /// Store a half message.
     PrepareMessage,
-    /// To take note of what came of an order.
+    /// Record the outcome of an order.
     Finish {
         xid: Xid,
         branch: BranchId,
@@ -207,7 +207,8 @@ impl BranchCall {
                 epoch,
                 finished,
             } => {
-                // Whatever the state machine said, it knows now; a further attempt is a new order.
+                // Any reply means that the state machine has seen the outcome. A further attempt is
+                // a new order.
                 if answer.is_ok() {
                     session
                         .orders

@@ -98,7 +98,8 @@ impl AuthorityFilter {
     }
 }
 
-/// The place of a malformed authority in the payload of a HEADERS frame, and the bytes to put there.
+/// The range of a malformed authority in the payload of a HEADERS frame, and the bytes that replace
+/// it.
 fn replacement(payload: &[u8], flags: u8) -> Option<(Range<usize>, Vec<u8>)> {
     let (mut at, mut end) = (0, payload.len());
     if flags & PADDED != 0 {
@@ -179,7 +180,7 @@ impl<'a> Fields<'a> {
         if number < usize::from(prefix) {
             return Some(number);
         }
-        // h2 reads no more bytes than these.
+        // The h2 crate accepts at most four continuation bytes.
         for shift in [0, 7, 14, 21] {
             let byte = self.byte()?;
             number += usize::from(byte & 0x7f) << shift;
@@ -217,7 +218,8 @@ impl<'a> Literal<'a> {
 
     fn is_authority(&self) -> bool {
         const NAME: &[u8] = b":authority";
-        // Its Huffman code has 8 bytes. Most other names are not decoded.
+        // The Huffman code of the name has 8 bytes. Comparing lengths avoids decoding most other
+        // names.
         let length = if self.is_huffman { 8 } else { NAME.len() };
         self.bytes.len() == length && self.decode().is_some_and(|name| *name == *NAME)
     }

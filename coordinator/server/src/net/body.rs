@@ -18,7 +18,7 @@ use tower::BoxError;
 use super::{guard::is_grpc, lists};
 use crate::limits::{MESSAGE_BYTES, WHOLE_BODY};
 
-/// Before each gRPC message: whether it is compressed, and its length.
+/// The size of the prefix of each gRPC message: a compression flag and the length.
 pub(crate) const HEAD_BYTES: usize = 5;
 
 pub(super) fn bounded(request: Request<Incoming>) -> Request<Body> {
@@ -42,7 +42,7 @@ pub(super) fn bounded(request: Request<Incoming>) -> Request<Body> {
 struct Bounded {
     incoming: Incoming,
     is_stream: bool,
-    /// Starts with the first wait, which most requests do not have.
+    /// Starts when the body first has to wait for data, which most requests never do.
     deadline: Option<Pin<Box<Sleep>>>,
     messages: Option<Messages>,
 }
@@ -91,13 +91,14 @@ struct Messages {
     uri: Uri,
     head: [u8; HEAD_BYTES],
     head_bytes: usize,
-    /// What is missing of the current message.
+    /// How many bytes of the current message have not arrived yet.
     missing: usize,
     copy: Option<Vec<u8>>,
 }
 
 impl Messages {
-    /// Fails before the decoder has the last bytes of a message that it must not decode.
+    /// Processes the next bytes of the body. For a message that is too costly to decode, this fails
+    /// before the decoder gets the last bytes.
     fn follow(&mut self, mut bytes: &[u8]) -> Result<(), Status> {
         while let [first, rest @ ..] = bytes {
             if self.missing == 0 {
@@ -105,7 +106,8 @@ impl Messages {
                 (self.head_bytes, bytes) = ((self.head_bytes + 1) % HEAD_BYTES, rest);
                 if let (0, [_, length @ ..]) = (self.head_bytes, self.head) {
                     self.missing = u32::from_be_bytes(length) as usize;
-                    // The decoder refuses a larger one by its length.
+                    // A larger message needs no check, because the decoder refuses it by its
+                    // length.
                     let needs_count =
                         (lists::HARMLESS_BYTES..=MESSAGE_BYTES).contains(&self.missing);
                     self.copy = needs_count.then(Vec::new);

@@ -29,11 +29,12 @@ pub fn raise_file_limit() -> usize {
         .unwrap_or(usize::MAX)
 }
 
-/// The most descriptors that each use may hold.
+/// The maximum number of file descriptors for each purpose.
 #[derive(Debug)]
 pub(crate) struct Shares {
-    /// On all client listeners together. A follower may forward as many to the leader. The leader
-    /// forwards nothing, which leaves a second socket for each call that tries IPv4 beside IPv6.
+    /// Connections on all client listeners together. A follower may forward as many to the leader.
+    /// The leader forwards nothing, which leaves a second socket for each call that tries IPv4 and
+    /// IPv6 in parallel.
     clients: usize,
     peers: usize,
     /// Calls in progress for sagas, TCC and DTM, with their lookups in a registry.
@@ -93,7 +94,7 @@ pub(crate) static PEERS: LazyLock<ConnectionLimiter> =
 /// The DNS lookups for services, registries and the trace collector.
 pub(crate) static LOOKUPS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(SHARES.lookups));
 
-/// The connections of one kind.
+/// Limits the number of open connections of one kind.
 pub(crate) struct ConnectionLimiter {
     most: usize,
     free: Semaphore,
@@ -109,7 +110,7 @@ impl ConnectionLimiter {
         }
     }
 
-    /// `None` if the connection must be closed.
+    /// Returns a permit, or `None` if the limit is reached and the connection must be closed.
     pub(crate) fn admit(&self, peer: impl Display) -> Option<SemaphorePermit<'_>> {
         let permit = self.free.try_acquire().ok();
         if permit.is_none()

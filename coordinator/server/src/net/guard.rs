@@ -40,19 +40,19 @@ async fn refuse_cross_site(State(listen): State<IpAddr>, request: Request, next:
     }
 }
 
-/// The answer to a request that is kept out of a port that listens on this address.
+/// The refusal for a request that a port on this address must not accept, if any.
 pub(crate) fn refusal(listen: IpAddr, request: &Request) -> Option<Response> {
     let checked = check_host(listen, request).and_then(|()| check_origin(request));
     checked.err().map(|refused| refuse(request, refused))
 }
 
-/// Goes before gRPC's routes.
+/// Middleware that refuses requests without gRPC's content type.
 pub(crate) async fn only_grpc(request: Request, next: Next) -> Response {
     let text = "this path accepts only gRPC: the Content-Type header must be application/grpc\n";
     require_grpc(request, next, text).await
 }
 
-/// The same where JSON has been translated to gRPC before.
+/// Like [`only_grpc`], for routes where JSON has already been translated to gRPC.
 pub(crate) async fn only_grpc_or_json(request: Request, next: Next) -> Response {
     let text = "the Content-Type header must be application/json or application/grpc; with curl, add \
                 -H 'Content-Type: application/json'\n";
@@ -69,7 +69,7 @@ async fn require_grpc(request: Request, next: Next, text: &str) -> Response {
     )
 }
 
-/// What no route is for. A gRPC client hears it in gRPC's own way.
+/// The fallback for unknown paths. A gRPC client gets a gRPC status.
 pub(crate) async fn unknown_path(request: Request) -> Response {
     let path = request.uri().path();
     if is_grpc(request.headers()) {
@@ -98,12 +98,12 @@ pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
         .is_some_and(|start| start.eq_ignore_ascii_case(grpc))
 }
 
-/// Off loopback the port has whatever names its network gives it.
+/// Refuses foreign host names on loopback. On other addresses, the port can have any name.
 fn check_host(listen: IpAddr, request: &Request) -> Result<(), Refused> {
     if !listen.to_canonical().is_loopback() {
         return Ok(());
     }
-    // HTTP/2 has it in the address. Old probes send none at all; browsers always do.
+    // HTTP/2 sends the host in the URI. Old probes send no host at all, but browsers always do.
     let in_address = request.uri().authority().map(Authority::as_str);
     let in_headers = request.headers().get_all(HOST).iter();
     let in_headers = in_headers.map(|host| host.to_str().unwrap_or("(not text)"));
@@ -133,7 +133,8 @@ fn is_loopback(host: &str) -> bool {
         || address.is_ok_and(|address: IpAddr| address.is_loopback())
 }
 
-/// A page of this very port may send what it likes: that is the console.
+/// Refuses unsafe methods from pages of other origins. Pages from this port, such as the console,
+/// may send any request.
 fn check_origin(request: &Request) -> Result<(), Refused> {
     if [Method::GET, Method::HEAD, Method::OPTIONS].contains(request.method()) {
         return Ok(());
@@ -161,7 +162,8 @@ fn check_origin(request: &Request) -> Result<(), Refused> {
     Err((StatusCode::FORBIDDEN, text.to_owned()))
 }
 
-/// Whether a page of `origin` came from `host`; either may leave out the scheme's own port.
+/// Whether `origin` has the same name and port as `host`. Either may omit the scheme's default
+/// port.
 fn is_origin_of(origin: &str, host: &str) -> bool {
     let (Ok(origin), Ok(host)) = (origin.parse::<Uri>(), host.parse::<Authority>()) else {
         return false;

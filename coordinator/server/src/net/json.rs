@@ -27,7 +27,7 @@ use crate::{
     wire::refusal::REFUSAL_KEY,
 };
 
-/// Goes before gRPC's routes.
+/// Middleware that translates a JSON request to gRPC, and the response back to JSON.
 pub(crate) async fn as_grpc(request: Request, next: Next) -> Response {
     if !is_json(request.headers()) {
         return next.run(request).await;
@@ -111,7 +111,7 @@ async fn call(request: Request, next: Next) -> Result<Response, Status> {
     Ok((head.headers, Json(answer)).into_response())
 }
 
-/// An error names the field.
+/// Decodes a JSON message. The error names the invalid field.
 fn decode(descriptor: MessageDescriptor, text: &[u8]) -> Result<DynamicMessage, String> {
     let (mut json, mut track) = (serde_json::Deserializer::from_slice(text), Track::new());
     let tracked = serde_path_to_error::Deserializer::new(&mut json, &mut track);

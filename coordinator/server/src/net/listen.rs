@@ -32,14 +32,14 @@ use crate::{
     },
 };
 
-/// How connections are ended.
+/// The signals that close connections at shutdown.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ShutdownSignals {
-    /// No new connection and no new stream.
+    /// Canceled to stop accepting new connections and streams.
     pub(crate) graceful: CancellationToken,
-    /// Now; only after `graceful`.
+    /// Canceled after `graceful` to close the remaining connections immediately.
     pub(crate) abrupt: CancellationToken,
-    /// Told when the last connection has ended.
+    /// Tracks the open connections, so that a shutdown can wait for them.
     pub(crate) connections: TaskTracker,
 }
 
@@ -51,7 +51,7 @@ pub(crate) async fn bind(address: SocketAddr) -> Result<(Arc<TcpListener>, Socke
     Ok((Arc::new(listener), bound))
 }
 
-/// Serves clients until it is told to end.
+/// Serves clients until a graceful shutdown begins.
 pub(crate) async fn accept(
     listener: Arc<TcpListener>,
     routes: Router,
@@ -101,7 +101,7 @@ pub(crate) async fn each_connection<F>(
         let Some(permit) = limiter.admit(peer) else {
             continue;
         };
-        // Without it, the connection only lacks this deadline.
+        // If this fails, the connection still works, but without this timeout.
         #[cfg(target_os = "linux")]
         let _ = socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(UNREAD_RESPONSE));
         let served = serve(stream, peer);
@@ -157,7 +157,7 @@ pub(crate) async fn serve_routes(
     serve_http(service, stream, peer, signals, pending()).await;
 }
 
-/// Answers the requests of one connection. After `leave`, it takes no new ones.
+/// Serves the requests of one connection. Accepts no new requests once `leave` completes.
 pub(crate) async fn serve_http<S>(
     service: S,
     stream: Prefaced,

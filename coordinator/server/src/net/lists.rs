@@ -13,15 +13,16 @@ use crate::{limits::DECODED_BYTES, wire::refusal};
 /// A request of this size cannot exceed the limit, whatever it holds.
 pub(crate) const HARMLESS_BYTES: usize = 16 * 1024;
 
-/// Roughly what each takes in memory.
+/// The approximate decoded size of each kind of element, in bytes.
 const MESSAGE: usize = 128;
 const TEXT: usize = 32;
 const NUMBER: usize = 8;
 const JSON_OBJECT: usize = 512;
 const JSON_VALUE: usize = 64;
 
-static DESCRIPTORS: LazyLock<DescriptorPool> =
-    LazyLock::new(|| DescriptorPool::decode(FILE_DESCRIPTORS).expect("the build has made them"));
+static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
+    DescriptorPool::decode(FILE_DESCRIPTORS).expect("the build generates valid descriptors")
+});
 
 /// The gRPC method at this path.
 pub(crate) fn method(path: &str) -> Option<MethodDescriptor> {
@@ -58,7 +59,8 @@ pub(crate) fn check_json(text: &[u8]) -> Result<(), Status> {
 
 pub(crate) fn check_protobuf(path: &str, message: &[u8]) -> Result<(), Status> {
     let mut decoded = 0;
-    // The decoder refuses a malformed message, but only after it has kept what came before.
+    // Count a malformed message too: the decoder refuses it only after allocating the fields before
+    // the error.
     let _ = add_fields(
         method(path).map(|method| method.input()).as_ref(),
         message,
@@ -67,7 +69,8 @@ pub(crate) fn check_protobuf(path: &str, message: &[u8]) -> Result<(), Status> {
     check(decoded, message.len())
 }
 
-/// Without a descriptor, as for DTM's messages, any field may belong to a list of texts.
+/// Adds the estimated size of a message's lists to `decoded`. Without a descriptor, as for DTM's
+/// messages, every field counts as an element of a string list.
 fn add_fields(
     descriptor: Option<&MessageDescriptor>,
     mut bytes: &[u8],
@@ -80,7 +83,7 @@ fn add_fields(
             WireType::Varint => decode_varint(&mut bytes).map(|_| 0).ok()?,
             WireType::SixtyFourBit => 8,
             WireType::ThirtyTwoBit => 4,
-            // What is inside is counted as if it were outside.
+            // The fields of a group are counted as fields of the enclosing message.
             WireType::StartGroup | WireType::EndGroup => 0,
         };
         let value;
@@ -91,7 +94,7 @@ fn add_fields(
         };
         let size = match field.kind() {
             Kind::Message(inner) => {
-                // No request type contains itself, so this ends.
+                // The recursion ends, because no request type contains itself.
                 add_fields(Some(&inner), value, decoded);
                 MESSAGE
             }
@@ -151,6 +154,6 @@ mod tests {
 
         let objects = "{},".repeat(100_000);
         assert!(check_json(format!("[{objects}]").as_bytes()).is_err());
-        check_json(format!(r#"["\"{objects}"]"#).as_bytes()).expect("a text is no list");
+        check_json(format!(r#"["\"{objects}"]"#).as_bytes()).expect("a string is not a list");
     }
 }

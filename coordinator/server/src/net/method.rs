@@ -4,17 +4,18 @@ use crate::access::Right;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// A stream. A follower tells the client where the leader is.
+    /// A session stream. A follower tells the client where the leader is.
     Session,
-    /// A follower passes it on to the leader.
+    /// A write. A follower forwards it to the leader.
     Change,
-    /// The same, unless a local read is asked for.
+    /// A read. A follower forwards it to the leader, unless the client asks for a local read.
     Read,
-    /// Every member answers for itself.
+    /// A request that every member handles locally.
     Own,
 }
 
-/// `None`: anybody may call it. An unknown method needs the highest right, an unknown page `view`.
+/// The kind of a path and the right that it requires, which is `None` for public paths. An unknown
+/// method requires the highest right, and an unknown page requires `view`.
 pub(crate) fn of(path: &str) -> (Kind, Option<Right>) {
     let Some((service, method)) = path
         .strip_prefix("/accede.v1.")

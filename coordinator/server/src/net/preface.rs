@@ -19,17 +19,17 @@ use crate::limits::FIRST_BYTES;
 
 const HTTP2: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// A connection whose first bytes are known, and are read again.
+/// A connection whose first bytes have been inspected, and are replayed to its reader.
 pub(crate) struct Prefaced {
     pub(crate) is_http2: bool,
     first: Bytes,
-    /// If present, it has taken over the first bytes.
+    /// If present, the filter holds the first bytes instead of `first`.
     filter: Option<AuthorityFilter>,
     rest: Box<dyn Connection>,
 }
 
 impl Prefaced {
-    /// `None` if they do not arrive in time.
+    /// Reads the first bytes. Returns `None` if they do not arrive in time.
     pub(crate) async fn read(mut rest: Box<dyn Connection>) -> Option<Self> {
         let mut first = Vec::with_capacity(1024);
         let read = async {

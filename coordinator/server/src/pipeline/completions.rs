@@ -8,15 +8,16 @@ use tokio_util::sync::CancellationToken;
 
 use crate::pipeline::machine::SharedState;
 
-/// At most one entry for each open transaction.
+/// The transactions that callers wait for, with at most one entry for each open transaction.
 #[derive(Default)]
 pub(crate) struct Completions(Mutex<HashMap<Xid, CancellationToken>>);
 
 impl Completions {
-    /// Waits until it has ended or is stuck, or leadership is lost.
+    /// Waits until the transaction has ended or is stuck, or leadership is lost.
     pub(crate) async fn wait(&self, state: &SharedState, xid: Xid) {
         let token = {
-            // The state stays locked, so that the end cannot come between the look and the entry.
+            // Hold the state lock, so that the transaction cannot end between the check and the
+            // insert.
             let state = state.read();
             match state
                 .transaction(xid)

@@ -14,29 +14,29 @@ use crate::telemetry::{
     traces::spans::{self, Span},
 };
 
-/// The state, shared with those who only read it. Written by the log's task alone.
+/// The state, shared with its readers. Only the log's task writes it.
 pub(crate) type SharedState = Arc<RwLock<State>>;
 
 /// Applies entries to the state.
 pub(crate) struct Machine {
     state: SharedState,
-    /// Why it can go on no longer.
+    /// Why the machine has stopped, if an entry could not be decoded.
     broken: Arc<OnceLock<String>>,
     pub(crate) makes_spans: bool,
 }
 
-/// What came of one log entry.
+/// The result of applying one log entry.
 #[derive(Debug)]
 pub(crate) struct Applied {
-    /// One for each command, in order.
+    /// One reply for each command, in order.
     pub(crate) replies: Vec<Reply>,
     /// The effects of all commands, in order.
     pub(crate) effects: Effects,
     /// For each command, where its effects end in `effects`.
     pub(crate) ends: Vec<u32>,
-    /// When the state wants an `Expire`.
+    /// When the state machine next needs an `Expire`.
     pub(crate) next_deadline: Option<Timestamp>,
-    /// Like the effects, these two count only at the leader that has proposed the entry.
+    /// Like the effects, the timings and spans are used only by the leader that proposed the entry.
     pub(crate) times: Vec<(Timed, Duration)>,
     pub(crate) spans: Vec<Span>,
 }
@@ -62,8 +62,8 @@ impl StateMachine for Machine {
         let batch = match codec::decode_batch(entry) {
             Ok(batch) => batch,
             Err(error) => {
-                // Whoever skips an entry has another state than it was acknowledged: the panic
-                // ends the log's task, by which the whole daemon ends.
+                // Skipping the entry would make the state differ from what was acknowledged. The
+                // panic ends the log's task, which stops the whole daemon.
                 let what = format!("log entry {index} cannot be read: {error}");
                 panic!("{}", self.broken.get_or_init(|| what));
             }
@@ -109,7 +109,7 @@ impl StateMachine for Machine {
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
         let state = State::from_snapshot(snapshot).map_err(|error| error.to_string())?;
-        // A large state takes long to free, and nobody shall wait for the lock meanwhile.
+        // Drop the old state after releasing the lock, because a large state takes long to free.
         let former = std::mem::replace(&mut *self.state.write(), state);
         drop(former);
         Ok(())
@@ -147,7 +147,7 @@ mod tests {
         );
         first.apply(3, &entry);
         let mut second = machine();
-        second.restore(&first.snapshot()).expect("sound");
+        second.restore(&first.snapshot()).expect("valid");
         assert_eq!(second.state.read().epoch().0, 3);
         assert!(second.restore(b"no snapshot").is_err());
     }

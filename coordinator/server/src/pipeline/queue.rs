@@ -20,45 +20,46 @@ use crate::{
     wire::submit_error::SubmitError,
 };
 
-/// A question to the state, asked after everything that was queued before it is applied.
+/// A read of the state, which runs once everything queued before it has been applied.
 pub(crate) type Read = Box<dyn FnOnce(Result<&State, SubmitError>) + Send>;
 
-/// One thing for the driver.
+/// A unit of work for the driver.
 pub(crate) enum Job {
-    /// To be logged.
+    /// A command to log immediately.
     Command(Command, ReplyTo),
-    /// The same, but nobody waits for it: it shares the entry, and the fsync, of the next
-    /// thing that somebody waits for, if that comes soon.
+    /// A command that no caller waits for. It shares the entry and the fsync of the next awaited
+    /// command, if that arrives soon.
     Deferred(Command, ReplyTo),
-    /// Somebody waits for it, but it has no answer before a begin or a done branch of its
-    /// transaction is logged. That is announced on another stream, and may arrive a moment later.
+    /// An awaited command that cannot be answered until a begin or a branch-done report of its
+    /// transaction is logged. That report comes on another stream, and may arrive a moment later.
     Ahead(Command, ReplyTo),
-    /// To be answered from the state.
+    /// A read, which is answered from the state.
     Read(Read),
 }
 
-/// One drain of the queue.
+/// A batch taken from the queue.
 #[derive(Default)]
 pub(crate) struct Drained {
     pub(crate) commands: Vec<Command>,
-    /// One for each command.
+    /// One caller for each command.
     pub(crate) callers: Vec<ReplyTo>,
     pub(crate) reads: Vec<Read>,
 }
 
-/// How far a shutdown has come.
+/// Which commands the queue accepts, which narrows during a shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Gate {
-    /// Everything is taken.
+    /// All commands.
     Open,
-    /// Only what finishes transactions.
+    /// Only commands that finish transactions.
     Finishing,
-    /// Nothing.
+    /// No commands.
     Shut,
 }
 
-/// The queue. Bounded: begins are refused first, then registrations; the rest of the room is for
-/// what finishes transactions, and a full queue holds the sessions' readers back.
+/// The bounded command queue. As it fills, it refuses begins first and then registrations. The
+/// remaining capacity is for commands that finish transactions, and a full queue stops sessions
+/// from reading.
 pub(crate) struct CommandQueue {
     queue: Mutex<Queue>,
     filled: Notify,
@@ -84,7 +85,7 @@ impl CommandQueue {
         }
     }
 
-    /// Queues jobs in order. Those that are shed are answered at once.
+    /// Queues jobs in order. Jobs that are shed are refused immediately.
     pub(crate) fn submit(&self, jobs: impl IntoIterator<Item = Job>) {
         let mut shed = Vec::new();
         let sooner = {
@@ -106,14 +107,15 @@ impl CommandQueue {
         }
     }
 
-    /// Somebody began to wait: what was announced may be what for.
+    /// Makes deferred commands due now, because a request has started waiting and may depend on one
+    /// of them.
     pub(crate) fn expedite(&self) {
         if self.queue.lock().schedule.expedite() {
             self.filled.notify_one();
         }
     }
 
-    /// Waits until the queue has room. Readers of sessions call it before they read on.
+    /// Waits until the queue has capacity. Sessions call this before they read more requests.
     pub(crate) async fn wait_for_capacity(&self) {
         loop {
             let notified = self.room.notified();
@@ -124,17 +126,18 @@ impl CommandQueue {
         }
     }
 
-    /// An entry took so long from its proposal until it was applied.
+    /// Records how long an entry took from its proposal until it was applied.
     pub(crate) fn written_in(&self, time: Duration) {
         self.queue.lock().schedule.written_in(time);
     }
 
-    /// All that was taken has come to an end. For the driver, which calls [`Self::filled`] next.
+    /// Records that no entry is in flight. This wakes no task, because the driver calls
+    /// [`Self::filled`] next.
     pub(crate) fn log_is_idle(&self) {
         self.queue.lock().schedule.log_is_idle();
     }
 
-    /// Waits until there is something to take and it is time to.
+    /// Waits until the queue has jobs that are due.
     pub(crate) async fn filled(&self) {
         loop {
             let notified = self.filled.notified();
@@ -142,15 +145,15 @@ impl CommandQueue {
             match due {
                 Due::Now => return,
                 Due::At(at) if at <= clock::now() => return,
-                // Told or not, the queue says what is next.
+                // The loop checks the schedule again, after either a notification or the timeout.
                 Due::At(at) => drop(timeout_at(at, notified).await),
                 Due::Never | Due::WhenIdle => notified.await,
             }
         }
     }
 
-    /// Takes what fits one entry of at most so many commands, into the empty lists that the caller
-    /// brings.
+    /// Takes the jobs for one entry of at most `commands` commands, into the caller's empty
+    /// vectors.
     pub(crate) fn take(&self, commands: usize, mut drained: Drained) -> Drained {
         let mut bytes = 0;
         let mut queue = self.queue.lock();
@@ -182,7 +185,7 @@ impl CommandQueue {
         self.queue.lock().jobs.len()
     }
 
-    /// From now on takes less. Never opens again.
+    /// Restricts which commands are accepted. The gate never widens again.
     pub(crate) fn restrict(&self, to: Gate) {
         let mut queue = self.queue.lock();
         queue.gate = queue.gate.max(to);
@@ -235,8 +238,8 @@ impl Queue {
     }
 }
 
-/// The length of the queue from which a command is shed. A renewed lease never is: its transactions
-/// would roll back.
+/// The queue length at which a command is shed. A lease renewal is never shed, because its
+/// transactions would roll back.
 fn shed_from(command: &Command) -> Option<usize> {
     match command {
         Command::BeginKeyed(_)

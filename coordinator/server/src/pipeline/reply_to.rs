@@ -7,9 +7,9 @@ use crate::{
     wire::submit_error::Answer,
 };
 
-/// Who asked. An answer to a caller that is gone is dropped.
+/// The caller of a command. A reply to a caller that has disconnected is dropped.
 pub(crate) enum ReplyTo {
-    /// Nobody wants an answer.
+    /// No reply is needed.
     Nobody,
     /// A unary call.
     Once(oneshot::Sender<Answer>),
@@ -20,18 +20,18 @@ pub(crate) enum ReplyTo {
 }
 
 impl ReplyTo {
-    /// Hands the answer over; never waits.
+    /// Sends the reply without blocking.
     pub(crate) fn answer(self, answer: Answer) {
         match self {
             Self::Nobody => {}
-            // The caller is gone: no error.
+            // It is not an error if the caller has disconnected.
             Self::Once(once) => drop(once.send(answer)),
             Self::Transactions(call) => call.answer(answer),
             Self::Branches(call) => call.answer(answer),
         }
     }
 
-    /// The caller went away.
+    /// Whether the caller has disconnected.
     pub(crate) fn is_gone(&self) -> bool {
         match self {
             Self::Nobody => true,

@@ -44,19 +44,19 @@ pub(crate) struct ArchiveConfig {
 }
 
 enum Job {
-    /// This one has ended, just now.
+    /// This transaction ended at this time.
     Ended(Xid, WallTime),
     /// This daemon became the leader: some transactions may have ended without a notification.
     CatchUp,
 }
 
-/// The way to the thread that writes.
+/// The handle to the thread that writes the archive.
 pub(crate) struct Archive {
-    /// `None` once it is closed.
+    /// `None` once the archive is closed.
     jobs: Mutex<Option<SyncSender<Job>>>,
     ended: Mutex<Option<oneshot::Receiver<()>>>,
     metrics: Arc<Metrics>,
-    /// The queue was full when last looked at.
+    /// Whether the queue was full at the last attempt to add a job.
     behind: AtomicBool,
 }
 
@@ -87,9 +87,10 @@ impl Archive {
             .name("accede-archive".to_owned())
             .spawn(move || {
                 writer.run(&queue);
-                // Gives up the lock on the directory: who waits for the end may open it again.
+                // Release the directory lock before signaling, so that the waiter can reopen the
+                // archive.
                 drop(writer);
-                // Nobody may wait.
+                // The receiver may have been dropped.
                 let _ = ended_sender.send(());
             })
             .map_err(failed)?;
@@ -101,12 +102,13 @@ impl Archive {
         })
     }
 
-    /// A transaction has ended. Never waits.
+    /// Queues a transaction that has ended, without blocking.
     pub(crate) fn ended(&self, xid: Xid) {
         self.queue(Job::Ended(xid, clock::wall()));
     }
 
-    /// This daemon became the leader. Never waits.
+    /// Queues a scan for missing transactions after this daemon became the leader, without
+    /// blocking.
     pub(crate) fn catch_up(&self) {
         self.queue(Job::CatchUp);
     }
@@ -127,7 +129,7 @@ impl Archive {
                     );
                 }
             }
-            // The thread has ended by a panic; that was printed.
+            // The thread has panicked, which was already printed.
             Err(TrySendError::Disconnected(_)) => self.metrics.archive_dropped("behind", 1),
         }
     }
@@ -144,7 +146,7 @@ impl Archive {
     }
 }
 
-/// The thread's own.
+/// The state of the archive's thread.
 struct Writer {
     state: SharedState,
     files: Files,
@@ -153,7 +155,7 @@ struct Writer {
     /// Lines that are not written yet.
     lines: Vec<u8>,
     waiting: u64,
-    /// The last write failed.
+    /// Whether the last write failed.
     failing: bool,
 }
 
@@ -175,7 +177,7 @@ impl Writer {
         }
     }
 
-    /// Looks transactions up and makes their lines.
+    /// Looks up the transactions and buffers their lines.
     fn take(&mut self, ended: &[(Xid, WallTime)]) {
         let found: Vec<_> = {
             let state = self.state.read();
@@ -197,7 +199,7 @@ impl Writer {
         }
     }
 
-    /// `ended` is when, if it was told in that moment.
+    /// Buffers a transaction's line. `ended` is the wall time of its end, if that was observed.
     fn add(&mut self, transaction: &Transaction, ended: Option<WallTime>) {
         self.lines.extend(line(transaction, ended));
         self.waiting += 1;
@@ -207,7 +209,8 @@ impl Writer {
         }
     }
 
-    /// Goes through those that ended since the last line, and those of its instant that have no line.
+    /// Archives the transactions that ended after the last line, and those with the same timestamp
+    /// that are missing.
     fn catch_up(&mut self) {
         let (mut from, until) = (self.last.at.unwrap_or_default(), self.state.read().now());
         let mut after = None;
@@ -221,7 +224,7 @@ impl Writer {
             let Some(newest) = found.last() else { break };
             let ended_at = newest.ended_at().unwrap_or_default();
             (from, after) = (ended_at, Some(newest.xid()));
-            // Those that have ended since it began are told as well.
+            // Transactions that ended after this scan began are queued separately.
             let ended_before = |t: &&Transaction| t.ended_at().is_some_and(|at| at <= until);
             for transaction in found.iter().filter(ended_before) {
                 if !self.last.has(transaction) {
@@ -230,7 +233,7 @@ impl Writer {
                 }
             }
             self.write();
-            // Whatever ends from here on is told.
+            // The remaining transactions are queued when they end.
             if ended_at > until {
                 break;
             }

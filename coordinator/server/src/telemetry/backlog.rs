@@ -19,7 +19,7 @@ pub(crate) fn oldest_ms(state: &State, subscription: &Subscription, now: Moment)
     oldest.map_or(0, |transaction| now.age(transaction))
 }
 
-/// What relays last saw, by database. Not logged: they tell it again.
+/// The latest report of each database's relay. Reports are not logged, because relays repeat them.
 #[derive(Default)]
 pub(crate) struct Outboxes(Mutex<BTreeMap<String, (Instant, MessagesSeen)>>);
 
@@ -56,7 +56,8 @@ impl Outboxes {
         all.into_values().collect()
     }
 
-    /// The messages of a relay that has fallen silent go on growing older, so that the alert comes.
+    /// The reports with pending messages. Their ages keep growing if a relay falls silent, so that
+    /// the alert fires.
     fn pending(&self) -> Vec<MessagesSeen> {
         let all = self.0.lock();
         let fresh = all
@@ -72,7 +73,7 @@ impl Outboxes {
         aged.collect()
     }
 
-    /// The age of the oldest message that waits there or here.
+    /// The age of the oldest waiting message, in any database or in the coordinator.
     pub(crate) fn oldest_anywhere_ms(&self, state: &State, now: Moment) -> u64 {
         let here = state
             .subscriptions()

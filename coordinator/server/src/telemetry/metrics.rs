@@ -51,7 +51,7 @@ impl Tally {
     }
 }
 
-/// The counters of one daemon. Several daemons in one process count apart.
+/// The metrics of one daemon. Several daemons in one process have separate metrics.
 pub(crate) struct Metrics {
     recorder: PrometheusRecorder,
     render: PrometheusHandle,
@@ -75,13 +75,13 @@ pub(crate) struct Metrics {
     pub(crate) spans_exported: Counter,
     pub(crate) spans_dropped: Counter,
     pub(crate) times: Histograms,
-    /// For alarms: the exporter's counters cannot be read.
+    /// Copies for the console's alerts, because the exporter's counters cannot be read.
     timed_out: AtomicU64,
     overloaded: AtomicU64,
     lost_branches: AtomicU64,
 }
 
-/// What is only looked at when somebody asks for the metrics.
+/// The values that are sampled only when the metrics are scraped.
 #[cfg_attr(test, derive(Default))]
 pub(crate) struct Reading {
     pub(crate) counts: Counts,
@@ -91,7 +91,7 @@ pub(crate) struct Reading {
     pub(crate) access: crate::access::Health,
     pub(crate) queued: usize,
     pub(crate) leader: bool,
-    /// How many there are, and how many of them answer.
+    /// The number of voting members, and how many of them respond.
     pub(crate) voters: (usize, usize),
     pub(crate) uptime_seconds: f64,
 }
@@ -148,7 +148,7 @@ impl Metrics {
         }
     }
 
-    /// Commands of one entry, which is about to be proposed.
+    /// Counts the commands of an entry that is about to be proposed.
     pub(crate) fn commands(&self, commands: &[Command]) {
         let mut counts = [0_u64; VERBS.len()];
         for command in commands {
@@ -170,18 +170,18 @@ impl Metrics {
         }
     }
 
-    /// The first commit order of a branch found no undo record.
+    /// Counts a branch whose first commit order found no undo record.
     pub(crate) fn undo_missing(&self) {
         self.undo_missing.increment(1);
         self.lost_branches.fetch_add(1, Relaxed);
     }
 
-    /// Steps that participants of 3PC did by themselves.
+    /// Counts steps that 3PC participants took without an order.
     pub(crate) fn went_alone(&self, steps: u64) {
         self.alone.increment(steps);
     }
 
-    /// An attempt to do a step of a saga is over.
+    /// Counts a finished attempt of a saga step.
     pub(crate) fn step_over(&self, how: StepOver) {
         let place = StepOver::ALL.iter().position(|known| *known == how);
         if let Some(counter) = place.and_then(|place| self.steps.get(place)) {
@@ -189,7 +189,8 @@ impl Metrics {
         }
     }
 
-    /// Transactions that the archive lacks, by one of the reasons in [`LEFT_OUT`].
+    /// Counts transactions that are missing from the archive, for one of the reasons in
+    /// [`LEFT_OUT`].
     pub(crate) fn archive_dropped(&self, why: &str, count: u64) {
         let place = LEFT_OUT.iter().position(|reason| *reason == why);
         if let Some(counter) = place.and_then(|place| self.archive_dropped.get(place)) {
@@ -212,7 +213,7 @@ impl Metrics {
         }
     }
 
-    /// The text for `/metrics`.
+    /// Renders the text for `/metrics`.
     pub(crate) fn render(&self, reading: &Reading) -> String {
         for (status, count) in STATUSES.iter().zip(by_status(&reading.counts)) {
             self.gauge(&TRANSACTIONS, status, count as f64);
@@ -267,7 +268,7 @@ impl Metrics {
         let mut text = self.render.render();
         text += &with_fraction(&FLUSH, log.flush_time.as_secs_f64());
         reading.messages.render(&mut text);
-        // Writing to a text cannot fail.
+        // Writing to a `String` cannot fail.
         let _ = self.times.render(&mut text);
         text
     }
@@ -283,7 +284,7 @@ fn help(metric: &Metric) -> String {
     format!("{} Unit: {}.", metric.meaning, metric.unit)
 }
 
-/// The lines of a counter whose value is not whole, which the exporter cannot hold.
+/// Renders a counter with a fractional value, which the exporter does not support.
 fn with_fraction(metric: &Metric, value: f64) -> String {
     let (name, help) = (metric.name, help(metric));
     format!("# HELP {name} {help}\n# TYPE {name} counter\n{name} {value}\n")

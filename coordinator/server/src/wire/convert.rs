@@ -29,7 +29,7 @@ pub(crate) use replies::{
 
 pub(crate) type Checked<T> = Result<T, Box<Refusal>>;
 
-/// Reads an XID.
+/// Validates an XID.
 pub(crate) fn xid(bits: u64) -> Checked<Xid> {
     Xid::new(bits).ok_or_else(|| {
         Box::new(refusal::invalid(format!(
@@ -38,12 +38,13 @@ pub(crate) fn xid(bits: u64) -> Checked<Xid> {
     })
 }
 
-/// An XID for a reader; 0 stands for a local transaction outside of any global one.
+/// Converts an XID for the protocol, in which 0 means a local transaction outside any global one.
 pub(crate) fn on_wire(xid: Xid) -> u64 {
     if xid.is_outside() { 0 } else { xid.get() }
 }
 
-/// Reads who asks about row locks: 0 stands for a local transaction outside of any global one.
+/// Parses the XID of a row lock request, in which 0 means a local transaction outside any global
+/// one.
 fn asker(bits: u64, request: core::RequestId) -> Checked<Xid> {
     match bits {
         0 => Ok(Xid::outside(request)),
@@ -51,7 +52,7 @@ fn asker(bits: u64, request: core::RequestId) -> Checked<Xid> {
     }
 }
 
-/// Reads a process's random number.
+/// Validates the random id of a process.
 pub(crate) fn process(number: u64) -> Checked<ProcessId> {
     if number == 0 {
         return Err(Box::new(refusal::invalid(
@@ -62,7 +63,7 @@ pub(crate) fn process(number: u64) -> Checked<ProcessId> {
     Ok(ProcessId(number))
 }
 
-/// Refuses what is over a limit.
+/// Refuses a size or count that exceeds its limit.
 pub(crate) fn at_most(what: &str, found: usize, limit: usize) -> Checked<()> {
     match found <= limit {
         true => Ok(()),
@@ -70,7 +71,7 @@ pub(crate) fn at_most(what: &str, found: usize, limit: usize) -> Checked<()> {
     }
 }
 
-/// Checks a name that is shown to people.
+/// Checks the length of a display name.
 pub(crate) fn name(what: &str, text: String) -> Checked<String> {
     if text.len() > core_limits::MAX_NAME_BYTES {
         return Err(Box::new(refusal::too_large(
@@ -82,7 +83,7 @@ pub(crate) fn name(what: &str, text: String) -> Checked<String> {
     Ok(text)
 }
 
-/// Cuts a text for people where it gets too long.
+/// Truncates a text to at most `most` bytes, at a character boundary.
 pub(crate) fn truncate(mut text: String, most: usize) -> String {
     if text.len() > most {
         text.truncate(text.floor_char_boundary(most));
@@ -125,7 +126,8 @@ fn request_id(id: Option<v1::RequestId>) -> Checked<core::RequestId> {
     })
 }
 
-/// Checks the wire's cluster id against ours; empty: the caller does not know yet.
+/// Checks that the client's cluster id matches ours. An empty id means that the client has none
+/// yet.
 pub(crate) fn cluster(theirs: &[u8], ours: &[u8]) -> Checked<()> {
     if theirs.is_empty() || theirs == ours {
         return Ok(());
@@ -190,7 +192,7 @@ pub(crate) fn register(
     agent: ProcessId,
     resource: Resource,
 ) -> Checked<core::RegisterBranch> {
-    // Before it is copied.
+    // Check the size before the payload is copied.
     at_most(
         "the branch's payload (in bytes)",
         wire.payload.len(),
@@ -282,7 +284,7 @@ pub(crate) fn roll_back(wire: v1::RollBackRequest) -> Checked<core::RollBack> {
     })
 }
 
-/// Reads what came of an order; `None`: the agent still works on it.
+/// Converts the outcome of an order. The flag is true if the agent is still working on it.
 pub(crate) fn finished(wire: v1::BranchFinished) -> Checked<(core::FinishBranch, bool)> {
     use branch_finished::Result as Wire;
     let (outcome, in_progress) = match wire.result {
@@ -316,7 +318,7 @@ fn problem(wire: v1::PhaseTwoFailure) -> Problem {
     Problem {
         reason: truncate(wire.reason, most),
         difference: truncate(wire.difference, most),
-        // Half a statement is worse than none.
+        // Omit an oversized statement, because a truncated one is worse than none.
         repair_statement: if wire.repair_statement.len() > most {
             String::new()
         } else {
@@ -325,7 +327,7 @@ fn problem(wire: v1::PhaseTwoFailure) -> Problem {
     }
 }
 
-/// Reads which database a resource is; `None`: it is an action.
+/// Parses the database id of a resource. Returns `None` for an action.
 pub(crate) fn database_id(bytes: &[u8], resource: &str) -> Checked<Option<core::DatabaseId>> {
     if bytes.is_empty() {
         return Ok(None);
@@ -338,7 +340,7 @@ pub(crate) fn database_id(bytes: &[u8], resource: &str) -> Checked<Option<core::
     })
 }
 
-// From here on: what goes out.
+// The conversions below are for responses.
 
 pub(crate) fn repair_verb(verb: core::RepairVerb) -> v1::RepairVerb {
     match verb {

@@ -14,8 +14,8 @@ use tonic::Status;
 
 use crate::limits::{SESSION_EVENTS, SESSION_ORDERS};
 
-/// The queue of one session's events. Filled by the driver and the session's reader, emptied by
-/// its [`OutputStream`]. Never waits: a session whose queue is full is ended.
+/// The queue of one session's events. The driver and the session's reader fill it, and its
+/// [`OutputStream`] drains it. Pushing never blocks: a session whose queue is full is ended.
 #[derive(Debug)]
 pub(crate) struct Output<E> {
     inner: Mutex<Inner<E>>,
@@ -25,7 +25,7 @@ pub(crate) struct Output<E> {
 #[derive(Debug)]
 struct Inner<E> {
     queue: VecDeque<E>,
-    /// The newest of a kind of event of which only the newest counts; written first.
+    /// The latest of the events that supersede each other. It is written before the queue.
     newest: Option<E>,
     waker: Option<Waker>,
     /// How the stream ends once everything before is written.
@@ -45,7 +45,7 @@ impl<E> Output<E> {
         })
     }
 
-    /// Told when nothing can be written any more.
+    /// Canceled when no more events can be queued.
     pub(crate) fn closed(&self) -> &CancellationToken {
         &self.closed
     }
@@ -71,7 +71,7 @@ impl<E> Output<E> {
         }
     }
 
-    /// Queues an order; false if the session has enough to do, or is over.
+    /// Queues an order. Returns false if too many events are queued, or the session has ended.
     pub(crate) fn push_order(&self, event: E) -> bool {
         let taken = self.change(|inner| {
             let room = inner.queue.len() < SESSION_ORDERS;
@@ -83,7 +83,7 @@ impl<E> Output<E> {
         taken == Some(true)
     }
 
-    /// Queues an event that says all that its predecessor said.
+    /// Queues an event that supersedes the previous one queued by this method.
     pub(crate) fn push_newest(&self, event: E) {
         self.change(|inner| inner.newest = Some(event));
     }
@@ -94,7 +94,7 @@ impl<E> Output<E> {
         self.closed.cancel();
     }
 
-    /// Ends the stream at once; what is queued is lost.
+    /// Ends the stream immediately, discarding the queued events.
     pub(crate) fn fail(&self, status: Status) {
         self.change(|inner| {
             inner.queue = VecDeque::new();
@@ -104,7 +104,7 @@ impl<E> Output<E> {
         self.closed.cancel();
     }
 
-    /// `None` when the stream is over.
+    /// Changes the queue and wakes the stream. Returns `None` if the stream has ended.
     fn change<T>(&self, change: impl FnOnce(&mut Inner<E>) -> T) -> Option<T> {
         let (result, waker) = {
             let mut inner = self.inner.lock();
@@ -162,7 +162,7 @@ impl<E: Unpin> Stream for OutputStream<E> {
             };
         }
         if !this.yielded {
-            // Whoever else is ready may add its events, so that they share a write.
+            // Let other ready tasks add their events, so that they share a write.
             this.yielded = true;
             cx.waker().wake_by_ref();
             return Poll::Pending;
@@ -194,12 +194,12 @@ mod tests {
         output.push_newest(91);
         assert!(output.push_order(2));
         for expected in [91, 1, 2] {
-            assert_eq!(stream.next().await.expect("open").expect("sound"), expected);
+            assert_eq!(stream.next().await.expect("open").expect("valid"), expected);
         }
         output.push(3);
         output.finish();
         output.push(4);
-        assert_eq!(stream.next().await.expect("open").expect("sound"), 3);
+        assert_eq!(stream.next().await.expect("open").expect("valid"), 3);
         assert!(stream.next().await.is_none());
         assert!(output.is_closed());
     }
@@ -212,7 +212,7 @@ mod tests {
         tokio::task::yield_now().await;
         output.push(5);
         let read = reader.await.expect("no panic").expect("open");
-        assert_eq!(read.expect("sound"), 5);
+        assert_eq!(read.expect("valid"), 5);
         assert!(output.is_closed(), "its stream is gone");
         assert!(!output.push_order(6));
     }
@@ -224,14 +224,14 @@ mod tests {
         let orders = (0..SESSION_EVENTS)
             .filter(|n| output.push_order(*n))
             .count();
-        assert_eq!(orders, SESSION_ORDERS, "answers keep their room");
+        assert_eq!(orders, SESSION_ORDERS, "capacity remains for responses");
         for n in 0..SESSION_EVENTS - SESSION_ORDERS {
             output.push(n);
         }
         assert!(!output.is_closed());
         output.push(0);
         assert!(output.is_closed());
-        let end = stream.next().await.expect("told").expect_err("ended");
+        let end = stream.next().await.expect("an event").expect_err("ended");
         assert!(end.message().contains("read faster"), "{end}");
         assert!(stream.next().await.is_none());
     }

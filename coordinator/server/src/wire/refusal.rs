@@ -30,12 +30,12 @@ pub(crate) fn new(code: Code, message: impl Into<String>) -> Refusal {
     }
 }
 
-/// Breaks a rule of the protocol.
+/// The refusal for a request that violates the protocol.
 pub(crate) fn invalid(message: impl Into<String>) -> Refusal {
     new(Code::Invalid, message)
 }
 
-/// Over a limit.
+/// The refusal for a value that exceeds a limit.
 pub(crate) fn too_large(what: &str, found: usize, limit: usize) -> Refusal {
     new(
         Code::TooLarge,
@@ -43,7 +43,7 @@ pub(crate) fn too_large(what: &str, found: usize, limit: usize) -> Refusal {
     )
 }
 
-/// What a caller is told whose answer is no good one.
+/// Converts a rejection, a submit error or an unexpected reply to a refusal.
 pub(crate) fn of_answer(answer: Answer, xid: Option<Xid>, resource: Option<&str>) -> Refusal {
     match answer {
         Ok(Reply::Refused(rejection)) => of_rejection(&rejection, xid, resource),
@@ -61,7 +61,7 @@ pub(crate) fn of_answer(answer: Answer, xid: Option<Xid>, resource: Option<&str>
     }
 }
 
-/// Why a request did not get through.
+/// Converts a submit error to a refusal.
 pub(crate) fn of_submit_error(error: &SubmitError) -> Refusal {
     match error {
         SubmitError::Overloaded => Refusal {
@@ -91,7 +91,8 @@ pub(crate) fn of_submit_error(error: &SubmitError) -> Refusal {
     }
 }
 
-/// The state machine's rejection. `xid` and `resource` are those of the request.
+/// Converts the state machine's rejection to a refusal. `xid` and `resource` are those of the
+/// request.
 pub(crate) fn of_rejection(
     rejection: &Rejection,
     xid: Option<Xid>,

@@ -13,10 +13,11 @@ use crate::wire::{
     refusal,
 };
 
-/// All row locks of a register, sorted by key.
+/// Converts all row locks of a registration, sorted by key.
 ///
 /// # Errors
-/// Says which is too large or has no sense.
+///
+/// Names the lock that is too large or invalid.
 pub(crate) fn wanted(wire: &v1::RegisterBranch) -> Checked<Vec<RowLock>> {
     let exclusive = keys(&wire.row_locks)?;
     let mut locks: Vec<RowLock> = exclusive.into_iter().map(RowLock::from).collect();
@@ -43,10 +44,11 @@ pub(crate) fn wanted(wire: &v1::RegisterBranch) -> Checked<Vec<RowLock>> {
     Ok(locks)
 }
 
-/// Sorts and checks a list of row locks.
+/// Validates, sorts and deduplicates a list of row lock keys.
 ///
 /// # Errors
-/// Says which is too large or has no sense.
+///
+/// Names the lock that is too large or invalid.
 pub(crate) fn keys(wire: &[Bytes]) -> Checked<Vec<LockKey>> {
     at_most(
         "the number of row locks",
@@ -89,7 +91,7 @@ fn delta(wire: &v1::ColumnDelta) -> ColumnDelta {
     }
 }
 
-/// A row for an operator.
+/// Converts the holders and waiters of a row for operators.
 pub(crate) fn status(row: &RowLockStatus, now: Timestamp) -> v1::RowLockStatus {
     let holders = row.holders.iter().map(|holder| {
         let (mode, columns) = mode(&holder.mode);

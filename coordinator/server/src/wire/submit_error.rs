@@ -3,20 +3,20 @@
 use accede_core::Reply;
 use accede_log::ProposeError;
 
-/// What is told instead of a reply. Nothing here is the request's own fault.
+/// Why a request got no reply from the state machine. The request itself is not at fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum SubmitError {
-    /// Shed: the queue holds too much. Nothing was done; try again later.
+    /// The request was shed because the queue is too long. Nothing was done, so retry later.
     Overloaded,
-    /// It may or may not be in the log: ask again with the same id.
+    /// The request may or may not be in the log. Retry it with the same id.
     Unknown(String),
-    /// Another daemon leads, or none. Nothing was done.
+    /// This daemon is not the leader. Nothing was done.
     NotLeader,
     /// The daemon is shutting down. Nothing was done.
     ShuttingDown,
 }
 
-/// What a caller gets.
+/// The result of a submitted command.
 pub(crate) type Answer = Result<Reply, SubmitError>;
 
 impl From<ProposeError> for SubmitError {
@@ -24,7 +24,8 @@ impl From<ProposeError> for SubmitError {
         match error {
             ProposeError::NotLeader { .. } => Self::NotLeader,
             ProposeError::Overloaded { .. } => Self::Overloaded,
-            // Not queued, but the daemon is about to end: its successor knows best.
+            // Even if the entry was not queued, the daemon is about to stop, so the caller should
+            // ask its successor.
             other => Self::Unknown(other.to_string()),
         }
     }

@@ -20,7 +20,7 @@ struct Coordinator {
 }
 
 impl Coordinator {
-    /// One that trusts this authority and calls all services.
+    /// Starts a coordinator that trusts this authority and may call these services.
     async fn start(authority: &Authority, services: &[&Service]) -> Self {
         let folder = tempfile::tempdir().expect("a folder");
         let file = folder.path().join("ca.pem");
@@ -32,11 +32,11 @@ impl Coordinator {
             .iter()
             .flat_map(|service| PROTOCOLS.map(|protocol| service.url(protocol, "")))
             .collect();
-        let server = Server::start(config).await.expect("it starts");
+        let server = Server::start(config).await.expect("the daemon starts");
         let address = format!("http://{}", server.addr());
         let transactions = TransactionClient::connect(address)
             .await
-            .expect("it listens");
+            .expect("the daemon listens");
         Self {
             server,
             transactions,
@@ -46,11 +46,11 @@ impl Coordinator {
 
     async fn run(&self, step: Step) -> Result<u32, SagaError> {
         let saga = Saga::builder("trip").timeout(SOON).step(step).build();
-        let trip = saga.expect("sound").run(&self.transactions).await?;
+        let trip = saga.expect("valid").run(&self.transactions).await?;
         trip.result("flight")
     }
 
-    /// Why a step could not be done.
+    /// Runs a step that must fail, and returns the reason for the rollback.
     async fn refused(&self, step: Step) -> String {
         match self.run(step).await {
             Err(SagaError::RolledBack(back)) => {
@@ -63,7 +63,7 @@ impl Coordinator {
 
     async fn end(self) {
         self.transactions.shutdown().await;
-        self.server.shutdown().await.expect("it ends");
+        self.server.shutdown().await.expect("clean shutdown");
     }
 }
 
@@ -82,7 +82,7 @@ async fn saga_steps_are_called_over_tls() {
     }
     let why = c.refused(step(&service, "https", "moved")).await;
     assert!(why.contains("302 Found"), "{why}");
-    // However long a proxy's page is.
+    // A proxy's error page leads to a retry, however large it is.
     let page = step(&service, "https", "page").retry_backward(2);
     assert_eq!(c.run(page).await.expect("done"), 2);
     c.end().await;
@@ -105,7 +105,7 @@ async fn invalid_certificate_is_reported_and_the_step_is_retried() {
     ];
     for (bad, words) in bad {
         for protocol in PROTOCOLS {
-            // Replaced by a good one after the first connection.
+            // Each service presents the bad certificate only on its first connection.
             let service = Service::start(&good, &[&bad]).await;
             let renewed = Service::start(&good, &[&bad]).await;
             let c = Coordinator::start(&authority, &[&service, &renewed]).await;

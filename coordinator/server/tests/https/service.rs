@@ -27,10 +27,10 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 use tonic::{Request, Status, service::Routes};
 
-/// Signs certificates.
+/// A certificate authority for tests.
 pub(crate) struct Authority(CertifiedIssuer<'static, KeyPair>);
 
-/// What a service shows.
+/// The certificate and key that a service presents.
 pub(crate) struct Certificate(Arc<ServerConfig>);
 
 impl Authority {
@@ -65,7 +65,7 @@ impl Authority {
             .expect("versions")
             .with_no_client_auth()
             .with_single_cert(vec![signed.der().clone()], key)
-            .expect("they fit");
+            .expect("the key matches");
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Certificate(Arc::new(config))
     }
@@ -76,7 +76,7 @@ pub(crate) struct Service {
 }
 
 impl Service {
-    /// Its first connections get these certificates, one each, and all others the last.
+    /// Starts a service that presents each of `first` on one connection, and `last` from then on.
     pub(crate) async fn start(last: &Certificate, first: &[&Certificate]) -> Self {
         let first: Vec<_> = first.iter().map(|first| Arc::clone(&first.0)).collect();
         let (mut first, last) = (first.into_iter(), Arc::clone(&last.0));
@@ -120,7 +120,7 @@ async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {
         .route("/steps/{what}", post(by_http));
     let service = TowerToHyperService::new(routes);
     let builder = auto::Builder::new(TokioExecutor::new());
-    // The caller sees how it ends.
+    // The client sees any connection error, so it is ignored here.
     let _ = builder
         .serve_connection(TokioIo::new(stream), service)
         .await;

@@ -50,7 +50,7 @@ async fn requests_for_invalid_unknown_or_decided_xids_are_refused() {
     let done = v1::BranchDone { xid, branch: 9 };
     let refused = refusal(rm.call(RmBody::Done(done)).await);
     assert_eq!(refused.code(), Code::BranchState);
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -72,7 +72,7 @@ async fn repeated_registration_is_idempotent_unless_changed_or_withdrawn() {
     other.row_locks.push(b"c"[..].into());
     let refused = refusal(rm.call(RmBody::Register(other)).await);
     assert_eq!(refused.code(), Code::DifferentContent);
-    // A request that was never seen can be withdrawn, and is then refused.
+    // A request can be withdrawn before it arrives, and is then refused.
     let unseen = rm.registration(xid, "stock", &["z"]);
     let withdrawn = v1::BranchWithdrawn {
         xid,
@@ -86,7 +86,7 @@ async fn repeated_registration_is_idempotent_unless_changed_or_withdrawn() {
     );
     let refused = refusal(rm.call(RmBody::Register(unseen)).await);
     assert_eq!(refused.code(), Code::Withdrawn);
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -136,7 +136,7 @@ async fn oversized_fields_and_messages_are_refused() {
             panic!("begun");
         };
         assert_eq!(refused.xid, xid);
-        assert_eq!(refused.refusal.expect("why").code(), code);
+        assert_eq!(refused.refusal.expect("a reason").code(), code);
     }
     // A message above the limit ends its own stream only.
     let huge = rm.registration(xid, "stock", &[&"x".repeat(5 * 1024 * 1024)]);
@@ -144,7 +144,7 @@ async fn oversized_fields_and_messages_are_refused() {
     let over = soon(rm.events.message()).await;
     assert!(!matches!(over, Ok(Some(_))), "{over:?}");
     assert_eq!(tm.outcome(xid).await.status(), v1::Status::Active);
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -155,12 +155,15 @@ async fn session_without_an_opening_frame_is_refused() {
         tag: 5,
         body: Some(commit(1 << 22)),
     };
-    requests.send(early).await.expect("it reads");
-    let event = soon(events.message()).await.expect("sound").expect("told");
+    requests.send(early).await.expect("the daemon reads");
+    let event = soon(events.message())
+        .await
+        .expect("valid")
+        .expect("an event");
     assert_eq!(event.tag, 5);
     let refused = tm_refusal(event.body.expect("a body"));
     assert!(refused.message.contains("opening frame"), "{refused:?}");
-    assert!(soon(events.message()).await.expect("sound").is_none());
+    assert!(soon(events.message()).await.expect("valid").is_none());
 
     let (requests, mut events) = rm_stream(&daemon).await;
     drop(requests);
@@ -172,10 +175,13 @@ async fn session_without_an_opening_frame_is_refused() {
 
     let (requests, mut events) = rm_stream(&daemon).await;
     let empty = BranchRequest { tag: 3, body: None };
-    requests.send(empty).await.expect("it reads");
-    let event = soon(events.message()).await.expect("sound").expect("told");
+    requests.send(empty).await.expect("the daemon reads");
+    let event = soon(events.message())
+        .await
+        .expect("valid")
+        .expect("an event");
     assert_eq!(refusal(event.body.expect("a body")).code(), Code::Invalid);
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -222,13 +228,16 @@ async fn invalid_opening_frames_are_refused() {
         tag: 1,
         body: Some(TmBody::Open(open)),
     };
-    requests.send(open).await.expect("it reads");
-    let event = soon(events.message()).await.expect("sound").expect("told");
+    requests.send(open).await.expect("the daemon reads");
+    let event = soon(events.message())
+        .await
+        .expect("valid")
+        .expect("an event");
     assert_eq!(
         tm_refusal(event.body.expect("a body")).code(),
         Code::OtherCluster
     );
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -256,18 +265,18 @@ async fn daemon_keeps_serving_after_random_bytes_on_its_port() {
         let address = daemon.server.addr();
         let mut stream = tokio::net::TcpStream::connect(address)
             .await
-            .expect("it listens");
-        // It may hang up in the middle.
+            .expect("the daemon listens");
+        // The daemon may close the connection at any point.
         let _ = stream.write_all(&sent).await;
         let _ = stream.shutdown().await;
         let mut answer = Vec::new();
         let _ = soon(stream.read_to_end(&mut answer)).await;
     }
-    // Garbage inside a gRPC stream.
+    // The daemon still serves other clients.
     let mut tm = Tm::connect(&daemon).await;
     let xid = tm.begun(60_000).await;
     assert_eq!(tm.outcome(xid).await.status(), v1::Status::Active);
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -289,7 +298,7 @@ async fn unary_refusals_carry_their_code() {
         .get_transaction(v1::GetTransactionRequest { xid: 1 << 23 })
         .await;
     assert_eq!(status.expect_err("refused").code(), tonic::Code::NotFound);
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -308,5 +317,5 @@ async fn start_fails_on_a_locked_directory_or_a_used_or_unprotected_port() {
     open.listen.set_ip([0, 0, 0, 0].into());
     let error = Server::start(open).await.expect_err("off loopback");
     assert!(error.to_string().contains("--insecure"), "{error}");
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }

@@ -49,10 +49,10 @@ async fn the_transaction_client_commits_two_branches() {
         .await;
     }
     client.shutdown().await;
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }
 
-/// Asks for more than the daemon keeps and never reads an answer.
+/// The client sends requests without reading the responses, until its output queue overflows.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_that_does_not_read_is_disconnected_without_affecting_others() {
     let daemon = Daemon::start().await;
@@ -102,10 +102,10 @@ async fn client_that_does_not_read_is_disconnected_without_affecting_others() {
     let mut tm = Tm::connect(&daemon).await;
     tm.begun(60_000).await;
     drop(requests);
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }
 
-/// Entries of a version to come, as after a downgrade.
+/// Simulates a downgrade, after which the log has entries of a newer version.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_entry_that_cannot_be_read_is_never_skipped() {
     struct Writer;

@@ -8,7 +8,7 @@ use crate::support::Daemon;
 
 const BEGIN: &str = "/accede.v1.Transactions/Begin";
 
-/// A begin as gRPC frames it.
+/// A begin request in gRPC framing.
 fn begin() -> Vec<u8> {
     let message = v1::BeginRequest {
         name: "by a page".into(),
@@ -20,7 +20,7 @@ fn begin() -> Vec<u8> {
     [&[0], &length.to_be_bytes()[..], &message].concat()
 }
 
-/// The status of the answer to a POST.
+/// Posts a begin with these headers, and returns the HTTP status.
 async fn post(daemon: &Daemon, path: &str, headers: &[&str]) -> u16 {
     let body = begin();
     let length = body.len();
@@ -79,7 +79,7 @@ async fn grpc_needs_its_own_content_type() {
             "{kind}"
         );
     }
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -90,7 +90,7 @@ async fn loopback_listener_refuses_other_host_names() {
         ("host: 127.0.0.1:7700", 200),
         ("host: 127.1.2.3", 200),
         ("host: [::1]:9", 200),
-        // Probes of the old kind; every browser names a host.
+        // Old HTTP/1.0 probes send no host, but every browser does.
         ("accept: */*", 200),
         ("host: rebind.example", 421),
         ("host: 127.0.0.1.example.org", 421),
@@ -109,7 +109,7 @@ async fn loopback_listener_refuses_other_host_names() {
     }
     let rebound = post(&daemon, BEGIN, &["host: rebind.example", GRPC]).await;
     assert_eq!((rebound, open_transactions(&daemon).await), (421, 0));
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -138,11 +138,11 @@ async fn post_with_cross_origin_browser_headers_is_refused() {
             "{taken}"
         );
     }
-    // Links to a page are no harm: other pages cannot read it.
+    // A cross-site GET is allowed, because the other page cannot read the response.
     let linked = "GET /healthz HTTP/1.1\r\nhost: localhost\r\nsec-fetch-site: cross-site\r\n\
                   connection: close\r\n\r\n";
     assert_eq!(status(&daemon.answer(linked.as_bytes()).await), 200);
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -156,14 +156,14 @@ async fn unknown_path_returns_not_found_with_a_hint() {
     let answer = daemon.page("/console").await;
     assert_eq!(status(&answer), 404);
     assert!(answer.contains("accede console --coordinator"), "{answer}");
-    // A gRPC client hears it in its own way.
+    // A gRPC client gets a gRPC status instead.
     let request = format!(
         "POST /accede.v1.Nothing/Begin HTTP/1.1\r\n{HOST}\r\n{GRPC}\r\nconnection: close\r\n\r\n"
     );
     let answer = daemon.answer(request.as_bytes()).await;
     assert_eq!(status(&answer), 200);
     assert!(answer.contains("grpc-status: 12"), "{answer}");
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -179,9 +179,9 @@ async fn grpc_health_becomes_not_serving_at_shutdown() {
             .await
             .map(|response| response.map(|response| response.status))
     };
-    assert_eq!(next().await.expect("sound"), Some(1));
+    assert_eq!(next().await.expect("valid"), Some(1));
     let shutdown = tokio::spawn(daemon.server.shutdown());
-    assert_eq!(next().await.expect("sound"), Some(2));
+    assert_eq!(next().await.expect("valid"), Some(2));
     drop(watched);
-    shutdown.await.expect("no panic").expect("it ends");
+    shutdown.await.expect("no panic").expect("clean shutdown");
 }

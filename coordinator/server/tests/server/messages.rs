@@ -63,7 +63,7 @@ async fn accepted(rm: &mut Rm, messages: Vec<OutgoingMessage>) {
     }
 }
 
-/// The next delivery and its number.
+/// Receives and checks the next delivery. Returns its order and the message's number.
 async fn delivery(rm: &mut Rm) -> (v1::Order, u8) {
     let order = rm.order().await;
     assert_eq!(order.mode(), v1::Mode::Message);
@@ -136,7 +136,7 @@ async fn published_messages_are_delivered_despite_a_failure_and_a_restart() {
     }
     let of_key: Vec<u8> = arrived.iter().copied().filter(|n| *n != 4).collect();
     assert_eq!((arrived.len(), of_key), (3, vec![2, 3]));
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -192,7 +192,7 @@ async fn backlog_delivery_is_limited_by_the_agents_window() {
         orders.push(stock.order().await);
     }
     let more = tokio::time::timeout(std::time::Duration::from_millis(700), stock.order()).await;
-    assert!(more.is_err(), "it has enough to do");
+    assert!(more.is_err(), "the agent's window is full");
     let metrics = daemon.page("/metrics").await;
     for line in [
         "accede_unattached_orders 0",
@@ -224,7 +224,7 @@ async fn operator_can_remove_a_subscription_once_no_agent_serves_it() {
         ..opening(&[("order.paid", "ship")])
     };
     let refusal = Rm::try_open(&daemon, nameless).await.err();
-    let refusal = refusal.expect("nobody would get its messages");
+    let refusal = refusal.expect("the subscription is not a resource");
     assert_eq!(refusal.code(), RefusalCode::Invalid);
 
     accepted(&mut relay, vec![message(1, Some("17"))]).await;

@@ -62,7 +62,7 @@ async fn tcc_payload_is_returned_in_the_order_and_its_size_is_reported() {
     let detail = detail.expect("known").into_inner();
     assert_eq!(detail.branches[0].mode(), Mode::Tcc);
     assert_eq!(detail.branches[0].payload_bytes, 12);
-    let summary = detail.summary.expect("always there");
+    let summary = detail.summary.expect("a summary");
     assert_eq!(summary.modes().collect::<Vec<_>>(), [Mode::At, Mode::Tcc]);
     assert!(
         daemon
@@ -81,7 +81,7 @@ async fn tcc_payload_is_returned_in_the_order_and_its_size_is_reported() {
         rm.finished(order).await;
     }
     tm.reaches(xid, Status::Committed).await;
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -89,7 +89,7 @@ async fn branch_mode_must_match_whether_the_resource_is_a_database_or_an_action(
     let daemon = Daemon::start().await;
     let mut tm = Tm::connect(&daemon).await;
     let mut rm = attach(&daemon, vec![action("freeze"), resource("stock")]).await;
-    // Shown again, also by another process, it is the same.
+    // Another process may announce the same action.
     let _other = attach(&daemon, vec![action("freeze")]).await;
     for (shown, words) in [
         (resource("freeze"), "\"freeze\" is the name of an action"),
@@ -135,10 +135,10 @@ async fn branch_mode_must_match_whether_the_resource_is_a_database_or_an_action(
     };
     let no = refused(&mut rm, with_locks).await;
     assert!(no.message.contains("row locks"), "{}", no.message);
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }
 
-/// How these transactions stand, as participants of 3PC are told.
+/// Asks for the states of these transactions, as a 3PC participant does.
 async fn standing(rm: &mut Rm, xids: Vec<u64>) -> Vec<v1::standing::State> {
     let ask = v1::AskStanding {
         resource: "account.pay".into(),
@@ -184,7 +184,7 @@ async fn three_phase_branches_get_a_pre_commit_before_the_commit() {
     let mut operator = daemon.operator().await;
     let get = v1::GetTransactionRequest { xid };
     let detail = operator.get_transaction(get).await.expect("known");
-    let summary = detail.into_inner().summary.expect("always there");
+    let summary = detail.into_inner().summary.expect("a summary");
     assert_eq!(summary.status(), Status::PreCommitted);
     assert!(
         daemon
@@ -211,10 +211,10 @@ async fn three_phase_branches_get_a_pre_commit_before_the_commit() {
     };
     tm.call(TmBody::RollBack(roll_back)).await;
     assert_eq!(standing(&mut rm, vec![back]).await, [State::RollingBack]);
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }
 
-/// Two agents of an action look at the same database.
+/// Two agents of one action report on the same database, so their counts are not added.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiting_promises_are_in_the_metrics_while_their_agents_are_attached() {
     let daemon = Daemon::start().await;
@@ -231,7 +231,7 @@ async fn waiting_promises_are_in_the_metrics_while_their_agents_are_attached() {
     };
     one.send(0, seen("pay", 3, 12_500, 1)).await;
     one.send(0, seen("ship", 4, 11_000, 0)).await;
-    // Of an action that it does not serve.
+    // This report is ignored, because the agent does not serve the action.
     other.send(0, seen("ship", 99, 1, 0)).await;
     other.send(0, seen("pay", 2, 12_000, 1)).await;
     let page = |expected: [&'static str; 4]| {
@@ -267,5 +267,5 @@ async fn waiting_promises_are_in_the_metrics_while_their_agents_are_attached() {
         "accede_promises_alone_total 2",
     ])
     .await;
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }

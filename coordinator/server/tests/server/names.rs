@@ -7,7 +7,7 @@ use accede_proto::v1::{
 
 use crate::support::{Daemon, Rm, Tm, process, refusal, resource};
 
-/// Another database of the same name.
+/// A resource with the same name but another database id, as after recreating the database.
 fn recreated(name: &str) -> v1::Resource {
     v1::Resource {
         database_id: vec![9; 16].into(),
@@ -56,7 +56,7 @@ async fn resource_can_be_forgotten_only_when_unserved_and_unused() {
         "{response}"
     );
     drop(rm);
-    // The daemon hears of it a moment later.
+    // Retry until the daemon notices the disconnect.
     let former_database = loop {
         match forget(&daemon, "account").await {
             Ok(id) => break id,
@@ -71,7 +71,7 @@ async fn resource_can_be_forgotten_only_when_unserved_and_unused() {
         "{response}"
     );
     assert_eq!(uses(&daemon).await.len(), 1);
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -81,7 +81,7 @@ async fn resource_name_is_not_reassigned_while_its_database_is_served() {
     let mut other = Rm::connect(&daemon, &[]).await;
     for shown in [
         recreated("stock"),
-        // The same database by another name, and an action.
+        // The same database under another name, and an action under the same name.
         v1::Resource {
             name: "stores".into(),
             ..resource("stock")
@@ -100,7 +100,7 @@ async fn resource_name_is_not_reassigned_while_its_database_is_served() {
             assert!(refusal.message.contains("agent serves it"), "{refusal:?}");
         }
     }
-    // Right after a restart the agents of the old one may be on their way.
+    // Right after a restart, the agents of the old database may still be reconnecting.
     drop((first, other));
     let daemon = daemon.restart().await;
     let mut other = Rm::connect(&daemon, &[]).await;
@@ -112,10 +112,10 @@ async fn resource_name_is_not_reassigned_while_its_database_is_served() {
     let free = other.call(RmBody::AskName(resource("stock"))).await;
     assert!(
         matches!(free, branch_event::Body::Accepted(_)),
-        "it is its own"
+        "the name is bound to this database"
     );
     drop(first);
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -136,17 +136,17 @@ async fn branch_cannot_be_skipped_while_an_agent_is_finishing_it() {
         reason: "seen".into(),
     };
     let mut operator = daemon.operator().await;
-    let response = operator.repair(skip.clone()).await.expect_err("in hand");
+    let response = operator.repair(skip.clone()).await.expect_err("in flight");
     assert!(
         response.message().contains("agent agent is finishing"),
         "{response}"
     );
     drop((rm, order));
-    // The daemon hears of it a moment later.
+    // Retry until the daemon notices the disconnect.
     while let Err(response) = operator.repair(skip.clone()).await {
         assert!(response.message().contains("is finishing"), "{response}");
         tokio::task::yield_now().await;
     }
     tm.reaches(xid, v1::Status::Committed).await;
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }

@@ -24,7 +24,7 @@ async fn status(daemon: &Daemon, xid: u64) -> Status {
     let mut operator = daemon.operator().await;
     let request = v1::GetTransactionRequest { xid };
     let detail = operator.get_transaction(request).await.expect("known");
-    detail.into_inner().summary.expect("always there").status()
+    detail.into_inner().summary.expect("a summary").status()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -49,7 +49,7 @@ async fn one_phase_commit_of_the_only_branch_decides_the_transaction() {
     assert_eq!(outcome.decision(), Decision::Commit);
     tm.reaches(xid, Status::Committed).await;
 
-    // One that cannot; a rollback that is asked for meanwhile hears the same.
+    // This branch fails to commit. A concurrent rollback request gets the same outcome.
     let xid = tm.begun(60_000).await;
     open(&mut rm, xid).await;
     tm.send(77, TmBody::Commit(v1::CommitRequest { xid })).await;
@@ -76,7 +76,7 @@ async fn one_phase_commit_of_the_only_branch_decides_the_transaction() {
     answered_tags.sort_unstable();
     assert_eq!(answered_tags, [77, 78]);
     tm.reaches(xid, Status::RolledBack).await;
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -99,7 +99,7 @@ async fn second_branch_triggers_prepare_and_the_commit_waits_for_it() {
         rm.finished(&order).await;
     }
     tm.reaches(xid, Status::Committed).await;
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -131,7 +131,7 @@ async fn the_explanation_names_a_kept_open_branch_and_its_missing_agent() {
     let second = other.registration(xid, "money", &[]);
     other.call(RmBody::Register(second)).await;
     until_it_says("no process that serves stock is attached").await;
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -157,7 +157,7 @@ async fn after_a_restart_a_one_phase_order_waits_briefly_for_its_own_agent() {
     rm.finished(&orders[0]).await;
     let mut tm = Tm::connect_as(&daemon, client, Some(worker)).await;
     tm.reaches(first, Status::Committed).await;
-    // It does not come back: then it is for any other.
+    // If the agent does not return, the order goes to another agent.
     drop(rm);
     let order = other.order().await;
     assert_eq!(
@@ -167,5 +167,5 @@ async fn after_a_restart_a_one_phase_order_waits_briefly_for_its_own_agent() {
     let gone = PhaseTwoFailure::default();
     other.finish(&order, End::Refused(gone)).await;
     tm.reaches(second, Status::RolledBack).await;
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }

@@ -25,7 +25,7 @@ async fn orders_of_a_disconnected_agent_are_resent_on_reconnect_or_to_another_ag
     let xid = committed(&mut tm, &mut first).await;
     let order = first.order().await;
     drop(first);
-    // Nobody is attached: it waits where operators see it.
+    // With no agent attached, the order waits and is visible to operators.
     let mut operator = daemon.operator().await;
     soon(async {
         loop {
@@ -46,7 +46,7 @@ async fn orders_of_a_disconnected_agent_are_resent_on_reconnect_or_to_another_ag
     assert!(detail.branches[0].waiting_for_agent);
     let mut again = Rm::connect_as(&daemon, me, &["stock"]).await;
     assert_eq!(again.order().await, order);
-    // A second session of the same process takes the first one's place.
+    // A second session of the same process replaces the first.
     let mut newest = Rm::connect_as(&daemon, me, &["stock"]).await;
     assert_eq!(newest.order().await, order);
     let ended = soon(again.events.message()).await.expect_err("ended");
@@ -56,7 +56,7 @@ async fn orders_of_a_disconnected_agent_are_resent_on_reconnect_or_to_another_ag
     assert_eq!(other.order().await, order);
     other.finished(&order).await;
     tm.reaches(xid, Status::Committed).await;
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -83,10 +83,10 @@ async fn restart_resends_open_orders_and_keeps_leases() {
     assert_eq!(tm.lease.worker, worker);
     assert_eq!(tm.lease.begun_through, open);
     assert_eq!(tm.outcome(open).await.status(), Status::Active);
-    // An outcome of the former epoch: a success is a success.
+    // A success counts even if its order is from the previous epoch.
     rm.finished(&before).await;
     tm.reaches(xid, Status::Committed).await;
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -116,7 +116,7 @@ async fn unfinishable_branch_becomes_stuck_and_can_be_repaired() {
     rm.finish(&second, End::Stuck(failure("the row was changed")))
         .await;
     let outcome = tm.reaches(xid, Status::Stuck).await;
-    assert_eq!(outcome.reason.expect("why").detail, "no money");
+    assert_eq!(outcome.reason.expect("a reason").detail, "no money");
     let mut operator = daemon.operator().await;
     let wanted = v1::ListTransactionsRequest {
         statuses: vec![Status::Stuck.into()],
@@ -164,7 +164,7 @@ async fn unfinishable_branch_becomes_stuck_and_can_be_repaired() {
         .expect("known")
         .into_inner();
     assert_eq!(detail.repairs[0].by, "ann");
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -192,10 +192,10 @@ async fn ask_ended_reports_the_state_of_each_transaction() {
         states,
         [State::Open, State::Ended, State::NeverBegun, State::Ended]
     );
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }
 
-/// Whether so many such commands were logged.
+/// Whether exactly `count` `Blocked` commands have been logged.
 async fn logged_blocked(daemon: &Daemon, count: u32) -> bool {
     let line = format!("accede_commands_total{{verb=\"blocked\"}} {count}");
     daemon
@@ -214,7 +214,7 @@ async fn row_lock_wait_is_refused_when_the_holder_is_blocked() {
     let branch = agent.register(x, "stock", &["apple"]).await;
     agent.done(x, branch).await;
 
-    // Nobody waits for it: noted, and nothing is logged.
+    // While no request waits for the transaction, the report is accepted but not logged.
     let blocked = v1::BranchBlocked { xid: x };
     for _ in 0..3 {
         let answer = agent.call(RmBody::Blocked(blocked)).await;
@@ -224,7 +224,7 @@ async fn row_lock_wait_is_refused_when_the_holder_is_blocked() {
             .await
             .blocked(blocked)
             .await
-            .expect("noted");
+            .expect("accepted");
     }
     assert!(logged_blocked(&daemon, 0).await);
 
@@ -245,7 +245,7 @@ async fn row_lock_wait_is_refused_when_the_holder_is_blocked() {
         .await;
         if unary {
             let mut branches = daemon.branches().await;
-            branches.blocked(blocked).await.expect("noted");
+            branches.blocked(blocked).await.expect("accepted");
         } else {
             agent.send(0, RmBody::Blocked(blocked)).await;
         }
@@ -258,5 +258,5 @@ async fn row_lock_wait_is_refused_when_the_holder_is_blocked() {
     let nonsense = v1::BranchBlocked { xid: 0 };
     let refusal = refusal(agent.call(RmBody::Blocked(nonsense)).await);
     assert_eq!(refusal.code(), v1::refusal::Code::Invalid);
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }

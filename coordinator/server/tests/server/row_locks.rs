@@ -7,7 +7,7 @@ use accede_proto::v1::{
 
 use crate::support::{Daemon, Rm, Tm, refusal};
 
-/// Took or put `delta` into a number that may be 0 to 10.
+/// An escrow lock that adds `delta` to a column with bounds 0 and 10.
 fn escrow(delta: i64, value: i64) -> v1::EscrowRowLock {
     v1::EscrowRowLock {
         row: b"apple"[..].into(),
@@ -48,7 +48,8 @@ async fn shared_and_escrow_locks_have_several_holders_and_are_listed() {
     }
     assert_eq!(rows[0].holders[0].columns, escrow(-3, 5).columns);
 
-    // Nobody writes what they rely on, and nothing is taken that may not be there.
+    // A shared row cannot be written, and an escrow change that could violate the bounds is
+    // refused.
     let writer = tm.begin(60_000).await;
     let mut write = rm.registration(writer, "stock", &["price"]);
     write.wait_limit_ms = 0;

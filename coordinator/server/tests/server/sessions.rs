@@ -28,9 +28,9 @@ async fn two_branches_commit() {
     }
     let ended = tm.reaches(xid, Status::Committed).await;
     assert_eq!(ended.decision(), Decision::Commit);
-    // A repeat is told what was decided.
+    // A repeated commit returns the same decision.
     assert_eq!(tm.commit(xid).await.decision(), Decision::Commit);
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -46,13 +46,13 @@ async fn timed_out_transaction_rolls_back() {
     assert!(!order.was_done);
     rm.finished(&order).await;
     let ended = tm.reaches(xid, Status::RolledBack).await;
-    assert_eq!(ended.reason.expect("why").code(), Code::TimedOut);
+    assert_eq!(ended.reason.expect("a reason").code(), Code::TimedOut);
     let text = daemon.page("/metrics").await;
     assert!(
         text.contains("accede_rolled_back_total{reason=\"timed_out\"} 1"),
         "{text}"
     );
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -66,7 +66,7 @@ async fn row_lock_passes_to_the_waiter_when_the_holder_commits() {
     let request = second.registration(waiter, "stock", &["a"]);
     let body = v1::branch_request::Body::Register(request);
     let tag = second.ask(body.clone()).await;
-    // A repeat joins the wait, and both are answered.
+    // A repeated request joins the wait, and both get a response.
     let repeat = second.ask(body).await;
     first.done(holder, branch).await;
     assert_eq!(tm.commit(holder).await.decision(), Decision::Commit);
@@ -81,7 +81,7 @@ async fn row_lock_passes_to_the_waiter_when_the_holder_commits() {
     }
     answered.sort_unstable();
     assert_eq!(answered, [tag, repeat]);
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -93,10 +93,10 @@ async fn commit_waits_for_a_late_branch_done_report() {
     let branch = rm.register(xid, "stock", &["a"]).await;
     let commit = v1::transaction_request::Body::Commit(v1::CommitRequest { xid });
     tm.send(77, commit).await;
-    // The commit is in the log before "done" is sent.
+    // This read ensures that the commit is logged before the branch reports that it is done.
     assert_eq!(tm.outcome(xid).await.status(), Status::Active);
     rm.done(xid, branch).await;
     let event = tm.next().await;
     assert_eq!(event.tag, 77);
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }

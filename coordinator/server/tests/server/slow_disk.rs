@@ -16,7 +16,7 @@ const TIMEOUT_MS: u32 = 600_000;
 
 #[derive(Debug, Default)]
 struct Gate {
-    /// How many more fsyncs may finish. `None`: all.
+    /// How many more fsyncs may finish. `None` means no limit.
     permits: Mutex<Option<u32>>,
     changed: Condvar,
 }
@@ -112,7 +112,7 @@ async fn start() -> (Daemon, Disk) {
     let (dir, gate) = (tempfile::tempdir().expect("a directory"), Arc::default());
     let mut config = config(dir.path());
     config.fs = Arc::new(Gated(RealFs, Arc::clone(&gate)));
-    let server = Server::start(config).await.expect("it starts");
+    let server = Server::start(config).await.expect("the daemon starts");
     (Daemon { dir, server }, Disk(gate))
 }
 
@@ -148,7 +148,7 @@ async fn requests_that_arrive_during_an_fsync_share_the_next() {
     for &xid in &xids {
         propose_commit(&daemon, &mut tm, xid).await;
     }
-    // The last one may not have reached the writer yet.
+    // The last commit may not have reached the log's writer yet.
     xids.pop();
 
     disk.0.permit(Some(2));

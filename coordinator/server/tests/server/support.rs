@@ -15,12 +15,12 @@ use tokio::{sync::mpsc, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Streaming, transport::Channel};
 
-/// Long enough for a loaded machine; nothing waits for it when all goes well.
+/// A timeout that is long enough for a loaded machine. Passing tests never wait this long.
 pub(crate) const SOON: Duration = Duration::from_secs(30);
 
-/// Waits for something that must happen.
+/// Awaits a future, and panics if it takes longer than [`SOON`].
 pub(crate) async fn soon<T>(what: impl Future<Output = T>) -> T {
-    timeout(SOON, what).await.expect("it happens soon")
+    timeout(SOON, what).await.expect("no timeout")
 }
 
 pub(crate) fn config(dir: &std::path::Path) -> ServerConfig {
@@ -30,7 +30,7 @@ pub(crate) fn config(dir: &std::path::Path) -> ServerConfig {
     config
 }
 
-/// A daemon on a directory that is removed with it.
+/// A daemon with a temporary data directory.
 pub(crate) struct Daemon {
     pub(crate) dir: tempfile::TempDir,
     pub(crate) server: Server,
@@ -39,21 +39,25 @@ pub(crate) struct Daemon {
 impl Daemon {
     pub(crate) async fn start() -> Self {
         let dir = tempfile::tempdir().expect("a directory");
-        let server = Server::start(config(dir.path())).await.expect("it starts");
+        let server = Server::start(config(dir.path()))
+            .await
+            .expect("the daemon starts");
         Self { dir, server }
     }
 
     pub(crate) async fn restart(self) -> Self {
         let Self { dir, server } = self;
-        server.shutdown().await.expect("it ends");
-        let server = Server::start(config(dir.path())).await.expect("it starts");
+        server.shutdown().await.expect("clean shutdown");
+        let server = Server::start(config(dir.path()))
+            .await
+            .expect("the daemon starts");
         Self { dir, server }
     }
 
     pub(crate) async fn channel(&self) -> Channel {
         let address = format!("http://{}", self.server.addr());
         let endpoint = Channel::from_shared(address).expect("an address");
-        endpoint.connect().await.expect("it listens")
+        endpoint.connect().await.expect("the daemon listens")
     }
 
     pub(crate) async fn transactions(&self) -> TransactionsClient<Channel> {
@@ -68,20 +72,21 @@ impl Daemon {
         OperatorClient::new(self.channel().await)
     }
 
-    /// A page over HTTP/1.
+    /// Fetches a page over HTTP/1, and returns the raw response.
     pub(crate) async fn page(&self, path: &str) -> String {
         let request =
             format!("GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n");
         self.answer(request.as_bytes()).await
     }
 
-    /// What a request that is written by hand is answered with. It says `connection: close`.
+    /// Sends a raw HTTP request and returns the raw response. The request must include `connection:
+    /// close`.
     pub(crate) async fn answer(&self, request: &[u8]) -> String {
         use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
         let mut stream = tokio::net::TcpStream::connect(self.server.addr())
             .await
-            .expect("it listens");
-        stream.write_all(request).await.expect("it reads");
+            .expect("the daemon listens");
+        stream.write_all(request).await.expect("the daemon reads");
         let mut answer = Vec::new();
         soon(stream.read_to_end(&mut answer))
             .await
@@ -168,17 +173,17 @@ impl Tm {
             tag,
             body: Some(body),
         };
-        self.requests.send(request).await.expect("it reads");
+        self.requests.send(request).await.expect("the daemon reads");
     }
 
     pub(crate) async fn next(&mut self) -> TransactionEvent {
         soon(self.events.message())
             .await
-            .expect("a sound stream")
+            .expect("no stream error")
             .expect("one more event")
     }
 
-    /// Asks and waits for the answer; news are skipped.
+    /// Sends a request and waits for its response, skipping untagged events.
     pub(crate) async fn call(
         &mut self,
         body: transaction_request::Body,
@@ -200,7 +205,7 @@ impl Tm {
         (self.made << 13) | u64::from(self.lease.worker)
     }
 
-    /// Announces a transaction.
+    /// Sends a begin without waiting for it to be logged.
     pub(crate) async fn begin(&mut self, timeout_ms: u32) -> u64 {
         let xid = self.make_xid();
         let begin = v1::Begin {
@@ -213,7 +218,7 @@ impl Tm {
         xid
     }
 
-    /// Announces a transaction and waits until that is logged.
+    /// Sends a begin and waits until it is logged.
     pub(crate) async fn begun(&mut self, timeout_ms: u32) -> u64 {
         let xid = self.begin(timeout_ms).await;
         loop {
@@ -237,7 +242,7 @@ impl Tm {
         outcome(self.call(body).await)
     }
 
-    /// Asks until the transaction has this status.
+    /// Polls until the transaction has this status.
     pub(crate) async fn reaches(&mut self, xid: u64, status: v1::Status) -> v1::Outcome {
         soon(async {
             loop {
@@ -265,13 +270,13 @@ pub(crate) struct Rm {
     pub(crate) events: Streaming<BranchEvent>,
     pub(crate) attached: v1::Attached,
     pub(crate) process: u64,
-    /// Orders that came while an answer was waited for.
+    /// Orders that arrived while waiting for a response.
     pub(crate) orders: std::collections::VecDeque<v1::Order>,
     tag: u64,
     sequence: u64,
 }
 
-/// A resource as an agent shows it; its database is made from its name.
+/// A resource as an agent announces it. The database id is derived from the name.
 pub(crate) fn resource(name: &str) -> v1::Resource {
     let mut id = [0_u8; 16];
     for (place, byte) in id.iter_mut().zip(name.bytes()) {
@@ -353,13 +358,13 @@ impl Rm {
             tag,
             body: Some(body),
         };
-        self.requests.send(request).await.expect("it reads");
+        self.requests.send(request).await.expect("the daemon reads");
     }
 
     pub(crate) async fn next(&mut self) -> BranchEvent {
         soon(self.events.message())
             .await
-            .expect("a sound stream")
+            .expect("no stream error")
             .expect("one more event")
     }
 
@@ -371,7 +376,7 @@ impl Rm {
         tag
     }
 
-    /// The answer to one request; orders are kept.
+    /// Waits for the response with this tag, and buffers any orders.
     pub(crate) async fn answer(&mut self, tag: u64) -> branch_event::Body {
         loop {
             let event = self.next().await;
@@ -414,7 +419,7 @@ impl Rm {
         }
     }
 
-    /// Registers a branch; answers its number.
+    /// Registers a branch and returns its number.
     pub(crate) async fn register(&mut self, xid: u64, resource: &str, locks: &[&str]) -> u32 {
         let body = self.registration(xid, resource, locks);
         match self.call(branch_request::Body::Register(body)).await {
@@ -446,7 +451,7 @@ impl Rm {
         }
     }
 
-    /// Answers an order.
+    /// Reports the result of an order.
     pub(crate) async fn finish(&mut self, order: &v1::Order, result: v1::branch_finished::Result) {
         let body = branch_request::Body::Finished(v1::BranchFinished {
             xid: order.xid,

@@ -37,7 +37,7 @@ async fn transaction_commits_and_rolls_back_through_unary_calls() {
             row_locks: request.row_locks.clone(),
             ..Default::default()
         };
-        // A local transaction outside of any asks about the same rows.
+        // A local transaction outside any global one checks the same rows.
         let outside = v1::CheckRowLocks {
             xid: 0,
             holds_local_locks: true,
@@ -59,11 +59,11 @@ async fn transaction_commits_and_rolls_back_through_unary_calls() {
             request: outside.request,
             resource: outside.resource,
         };
-        branches.withdraw(withdrawal).await.expect("noted");
+        branches.withdraw(withdrawal).await.expect("accepted");
         branches
             .done(v1::BranchDone { xid, branch })
             .await
-            .expect("noted");
+            .expect("accepted");
         let outcome = if decide == Decision::Commit {
             transactions.commit(v1::CommitRequest { xid }).await
         } else {
@@ -90,7 +90,7 @@ async fn transaction_commits_and_rolls_back_through_unary_calls() {
         })
         .await;
     }
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -112,15 +112,15 @@ async fn leases_can_be_renewed_and_released() {
     // The daemon ends the stream.
     while soon(tm.events.message())
         .await
-        .expect("a sound stream")
+        .expect("no stream error")
         .is_some()
     {}
     let gone = Tm::try_connect(&daemon, process, Some(worker)).await;
     assert_eq!(
-        gone.err().expect("given back").code(),
+        gone.err().expect("released").code(),
         v1::refusal::Code::LeaseEnded
     );
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -154,7 +154,7 @@ async fn health_metrics_and_status_endpoints_respond() {
     assert_eq!(status.agents[0].agent, 4711);
     assert_eq!(status.resources[0].attached_agents, 1);
     assert_eq!(status.transactions["stuck"], 0);
-    daemon.server.shutdown().await.expect("it ends");
+    daemon.server.shutdown().await.expect("clean shutdown");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -162,6 +162,6 @@ async fn shutdown_reports_the_remaining_transactions() {
     let daemon = Daemon::start().await;
     let mut tm = Tm::connect(&daemon).await;
     tm.begun(60_000).await;
-    let left = daemon.server.shutdown().await.expect("it ends");
+    let left = daemon.server.shutdown().await.expect("clean shutdown");
     assert_eq!((left.undecided, left.unfinished, left.stuck), (1, 0, 0));
 }

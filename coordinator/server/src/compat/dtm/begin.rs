@@ -10,7 +10,8 @@ use prost::Message as _;
 use super::{DtmService, Result, error, transaction};
 
 impl DtmService {
-    /// Begins it, unless its gid is known. A message with a `question` waits for its submit.
+    /// Begins the transaction, unless its gid is known. A message with a check-back (`question`)
+    /// waits for its submit.
     pub(super) async fn begin(&self, global: &Global, question: Option<&Branch>) -> Result<Xid> {
         let (gid, kind, content) = (&*global.gid, global.kind, global.content());
         if self.context.state.read().transaction_by_key(gid).is_none() {
@@ -47,7 +48,7 @@ impl DtmService {
                 .begin_by(command)
                 .await
                 .map_err(|refusal| error(*refusal))?;
-            // Another request with this gid may have been first.
+            // A concurrent request with the same gid may have begun the transaction first.
             if self.context.state.read().transaction(xid).is_some() {
                 tracing::debug!(%xid, gid, "a DTM client began a transaction");
                 return Ok(xid);
@@ -67,7 +68,7 @@ impl DtmService {
                 callback: true,
                 input: payload,
                 after: after.to_vec(),
-                // The call has its own timeout, which starts when its turn comes.
+                // The call has its own timeout, which starts once it has a slot.
                 attempt_timeout_ms: MAX_TIMEOUT_MS,
                 on_trouble: match global.options.retry_limit {
                     0 => OnTrouble::Forward,
@@ -96,7 +97,7 @@ impl DtmService {
         steps.map(Some)
     }
 
-    /// Refuses a branch that could not be called, or not be taken back.
+    /// Converts a branch, and refuses it if its forward or backward URL may not be called.
     pub(super) fn called(&self, kind: Kind, branch: &Branch) -> Result<CalledBranch> {
         let urls = [&branch.forward, &branch.backward];
         for url in urls.into_iter().filter(|url| !url.is_empty()) {

@@ -26,7 +26,7 @@ use crate::{
     limits::{DTM_BYTES, DTM_XA_AGAIN},
 };
 
-/// One order, in DTM's words.
+/// An order, expressed as a call to a DTM service.
 #[derive(Clone)]
 struct Call {
     gid: String,
@@ -34,17 +34,18 @@ struct Call {
     action: Action,
     branch: Branch,
     options: Options,
-    /// The wall time before which it is not made.
+    /// The call is not made before this wall time.
     not_before_ms: u64,
-    /// For the first commit of XA: the branches behind it. See [`Callbacks::commit_xa`].
+    /// For the first commit of an XA transaction, the remaining branches. See
+    /// [`Callbacks::commit_xa`].
     xa_behind: Option<Vec<Branch>>,
 }
 
-/// What it means, and the same for people.
+/// The verdict on a response, and its description for operators.
 type Answer = (Verdict, String);
 
 impl Call {
-    /// `None`: its transaction has ended, or what was kept of it cannot be read.
+    /// Returns `None` if the transaction has ended, or its logged data cannot be decoded.
     fn of(transaction: &Transaction, order: &Order, defaults: &Defaults) -> Option<Self> {
         let known = DtmTransaction::of(transaction)?;
         let options = known.options()?.with_defaults(defaults);
@@ -66,11 +67,11 @@ impl Call {
             action: order.action,
             branch: Branch::decode(&order.payload[..]).ok()?,
             options,
-            // Without a wait, a clock that was set back must not matter.
+            // A call without a delay must not be held up by a clock that was set back.
             not_before_ms: if wait_ms == 0 {
                 0
             } else {
-                // Nor must one that was far ahead at the begin make the wait longer.
+                // A clock that was far ahead at the begin must not lengthen the delay.
                 let began = transaction.began_wall().min(clock::wall());
                 began.0.saturating_add(wait_ms)
             },
@@ -85,7 +86,7 @@ impl Call {
         }
     }
 
-    /// What the barrier goes by.
+    /// The parameters by which DTM's barrier identifies the call.
     fn parameters(&self) -> [(&str, &str); 4] {
         [
             ("gid", &self.gid),
@@ -102,11 +103,11 @@ impl Call {
             .try_into()
             .unwrap_or(u32::MAX);
         match (self.action, self.kind, verdict) {
-            // Only its own submit ends a workflow.
+            // A workflow ends only through its own submit.
             (Action::Run, Kind::Workflow, _) => Outcome::Later(problem(description), pause),
             (Action::Run, _, Verdict::Success) => Outcome::Ran(Payload::default()),
             (Action::Run, _, Verdict::Failure) => Outcome::Refused(problem(description)),
-            // It does not count against the limit.
+            // An ongoing call does not count toward the retry limit.
             (Action::Run, _, Verdict::Ongoing) if self.options.retry_limit > 0 => {
                 Outcome::Unavailable(problem(description))
             }
@@ -119,7 +120,7 @@ impl Call {
 }
 
 impl Callbacks {
-    /// As [`Callbacks::open`], for a transaction of DTM.
+    /// Like [`Callbacks::open`], for a DTM transaction.
     pub(crate) fn open_dtm(&self, context: &Arc<ServerContext>, order: Order) {
         let call = context
             .state
@@ -163,7 +164,7 @@ impl Callbacks {
                 format!("did not respond: {}", reason(&*error)),
             )
         });
-        // Nobody reads of a success, unless it does not end the calls.
+        // The description of a success is shown only for a workflow, whose calls continue after it.
         match verdict {
             Verdict::Success if call.kind != Kind::Workflow => (verdict, description),
             _ => (
@@ -250,7 +251,7 @@ impl Callbacks {
                 timeout(limit, self.ask_by_http(call, url, headers)).await
             }
             Target::Grpc { method, .. } => {
-                // Boxed, because it is several times as large as a call by HTTP.
+                // Boxed, because this future is several times as large as the one for HTTP.
                 timeout(
                     limit,
                     Box::pin(self.ask_by_grpc(call, url, method, headers)),
@@ -280,7 +281,7 @@ impl Callbacks {
             Method::POST
         };
         if method == Method::POST {
-            // Some servers refuse an empty POST without it.
+            // Some servers refuse an empty POST without this header.
             headers.insert(http::header::CONTENT_LENGTH, payload.len().into());
         }
         let mut request = Request::builder()

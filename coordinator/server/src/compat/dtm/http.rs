@@ -18,7 +18,8 @@ use serde_json::{Value, json};
 use super::{DtmService, new_gid, query::Filter};
 use crate::{limits::DTM_BYTES, net::lists};
 
-/// The requests that each transaction makes. They go around the router, to save its boxes and copies.
+/// The requests that every transaction makes. They bypass the router, to avoid its allocations and
+/// copies.
 pub(super) enum Verb {
     Prepare,
     Register,
@@ -93,7 +94,7 @@ impl From<Error> for Refused {
 
 impl IntoResponse for Refused {
     fn into_response(self) -> Response {
-        // Some SDKs do not show the text.
+        // Log the reason, because some SDKs do not show it.
         if let Error::Invalid(reason) = &self.0 {
             tracing::warn!(reason, "refused a request from a DTM client");
         }
@@ -102,7 +103,7 @@ impl IntoResponse for Refused {
     }
 }
 
-/// Whatever its content type says.
+/// A request body, accepted with any content type.
 struct Body(Bytes);
 
 impl FromRequest<DtmService> for Body {
@@ -141,14 +142,14 @@ struct Named {
     url: String,
 }
 
-/// Always the same text, because SDKs search it for words.
+/// Returns a fixed text on success, because SDKs search the response for keywords.
 fn done(result: super::Result) -> SuccessResponse {
     result?;
     let json = HeaderValue::from_static("application/json");
     Ok(([(CONTENT_TYPE, json)], r#"{"dtm_result":"SUCCESS"}"#))
 }
 
-/// An error is not JSON here: Go's SDK would take it for a workflow, and panic.
+/// Returns errors as plain text, because the Go SDK would parse JSON as a workflow and panic.
 async fn prepare_workflow(
     State(service): State<DtmService>,
     body: Result<Body, Refused>,
@@ -205,9 +206,10 @@ async fn delete_topic(
     done(service.unsubscribe(&topic, None).await)
 }
 
-/// Any web page can make a browser send a GET, and the port's guard lets those through.
+/// Refuses requests from browsers. Any web page can make a browser send a GET, and the port's guard
+/// lets those through.
 fn refuse_browser(headers: &HeaderMap) -> super::Result {
-    // Node's fetch sends a star.
+    // Node's `fetch` is not a browser, and sends `*` as its language.
     let has_language = headers
         .get(ACCEPT_LANGUAGE)
         .is_some_and(|language| language != "*");

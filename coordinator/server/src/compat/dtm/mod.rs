@@ -40,7 +40,7 @@ use crate::{context::ServerContext, limits::DTM_BYTES, net::guard};
 
 type Result<T = ()> = std::result::Result<T, Error>;
 
-/// A gid, and the XID that it stands for.
+/// The XID and the gid of one transaction.
 type XidAndGid<'a> = (Xid, &'a str);
 
 #[derive(Clone)]
@@ -49,7 +49,7 @@ struct DtmService {
     worker: Arc<LocalWorker>,
 }
 
-/// Answers what comes to a port. Either port has both HTTP and gRPC.
+/// Handles the requests on a DTM port. Both ports serve HTTP as well as gRPC.
 pub(crate) struct Requests {
     service: DtmService,
     listen: IpAddr,
@@ -92,10 +92,11 @@ impl Requests {
     }
 }
 
-/// Such a call may name any host: go-zero and Kratos send the name that they looked up.
+/// Whether a request is a gRPC call that cannot come from a browser. Such a call may name any host,
+/// because go-zero and Kratos send the name that they looked up.
 ///
-/// The content type alone proves nothing, because a page may send any to its own rebound name. But
-/// no browser speaks HTTP/2 without TLS, and each of its POSTs has an `Origin`.
+/// The content type alone proves nothing, because a page may send any type to its own rebound name.
+/// But no browser speaks HTTP/2 without TLS, and every POST from a browser has an `Origin`.
 fn is_from_grpc_client(request: &Request<Body>) -> bool {
     request.version() == Version::HTTP_2
         && request.method() == Method::POST
@@ -104,7 +105,8 @@ fn is_from_grpc_client(request: &Request<Body>) -> bool {
 }
 
 impl DtmService {
-    /// The state holds only what is durable, and no decision is ever taken back: this needs no barrier.
+    /// Reads a transaction by its gid. This needs no read barrier, because the state holds only
+    /// durable entries and decisions are final.
     fn inspect<T>(
         &self,
         gid: &str,
@@ -114,7 +116,7 @@ impl DtmService {
         inspect(&known(state.transaction_by_key(gid), gid)?)
     }
 
-    /// The same where the XID is known, which is the shorter way.
+    /// Like [`Self::inspect`], but faster when the XID is known.
     fn inspect_by_xid<T>(
         &self,
         (xid, gid): XidAndGid<'_>,

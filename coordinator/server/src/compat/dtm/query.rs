@@ -12,11 +12,11 @@ use serde_json::{Value, json};
 use super::{DtmService, Result, error, transaction::DtmTransaction};
 use crate::{limits::DTM_PAGE, wire::refusal};
 
-/// Who is on record for the repairs that DTM's API asks for.
+/// The requester that is recorded for repairs made through DTM's API.
 const CLIENT: &str = "a client of DTM";
 pub(super) const FORCE_STOP: &str = "forceStop";
 
-/// The parameters of `all`. An empty one chooses everything.
+/// The query parameters of `all`. An empty parameter matches everything.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct Filter {
@@ -30,7 +30,7 @@ pub(super) struct Filter {
 }
 
 impl DtmService {
-    /// Waits until the state has all that was acknowledged by any leader.
+    /// Waits until the state includes everything that any leader has acknowledged.
     pub(super) async fn read_barrier(&self) -> Result {
         self.context
             .read(|_| ())
@@ -46,7 +46,8 @@ impl DtmService {
         Ok(found.unwrap_or_else(|_| json!({"transaction": null, "branches": []})))
     }
 
-    /// The newest first. A page may be short, and is the last one only if its `next_position` is empty.
+    /// Lists transactions, newest first. A page may be short, and is the last one only if its
+    /// `next_position` is empty.
     pub(super) async fn all(&self, filter: &Filter) -> Result<Value> {
         let number = |name, text: &str, default| match text {
             "" => Ok(default),
@@ -88,7 +89,7 @@ impl DtmService {
         Ok(json!({"transactions": found, "next_position": next}))
     }
 
-    /// Rolls back an undecided transaction. Of a decided one, makes no further calls.
+    /// Rolls back an undecided transaction, or stops the remaining calls of a decided one.
     pub(super) async fn force_stop(&self, gid: &str) -> Result {
         let (kind, xid, is_in_phase_two) = self.inspect(gid, |known| {
             let status = known.transaction.status();
@@ -104,7 +105,7 @@ impl DtmService {
             .await
     }
 
-    /// Ends the pauses between the attempts of a transaction.
+    /// Retries the transaction's branches now, skipping their backoff.
     pub(super) async fn retry_now(&self, gid: &str) -> Result {
         let xid = self.inspect(gid, |known| Ok(known.transaction.xid()))?;
         let (by, reason) = (CLIENT.to_owned(), "resetNextCronTime".to_owned());
@@ -115,7 +116,7 @@ impl DtmService {
             by,
             reason,
         }));
-        // A refusal says that nothing pauses.
+        // A refusal only means that no branch is waiting for a retry, so it is ignored.
         asked
             .await
             .map(drop)
@@ -144,7 +145,7 @@ impl DtmTransaction<'_> {
         json
     }
 
-    /// A row for each op of each branch, the backward one first.
+    /// Returns a row for each operation of each branch, with the backward operation first.
     fn branches(&self) -> Vec<Value> {
         let all = self.transaction.branches();
         match (self.kind, self.transaction.saga()) {

@@ -14,13 +14,13 @@ use crate::{
     limits::DTM_URLS_KNOWN,
 };
 
-/// The setting `dtm_services`, and the URLs that were found to be allowed.
+/// The `dtm_services` setting, and a cache of the URLs that passed the allowlist.
 pub(crate) struct Services {
     mapped: Vec<(String, String)>,
     allowed: Mutex<HashMap<String, Arc<Url>>>,
 }
 
-/// Where a branch is called.
+/// The addresses at which a branch is called.
 pub(super) enum Destination<'a> {
     One(Arc<Url>),
     Several(Vec<Arc<Url>>),
@@ -47,7 +47,8 @@ impl Services {
         Ok(Self { mapped, allowed })
     }
 
-    /// The hosts of the longest prefix. `stock` is no prefix of `stock-v2`.
+    /// The hosts of the longest matching prefix. Only whole names match, so `stock` does not match
+    /// `stock-v2`.
     fn hosts_of(&self, name: &str) -> Option<&str> {
         self.mapped.iter().find_map(|(prefix, hosts)| {
             let rest = name.strip_prefix(prefix)?;
@@ -127,13 +128,14 @@ impl ServerContext {
         Ok(allowed)
     }
 
-    /// gRPC uses TLS if the host is allowed only with it.
+    /// Checks a gRPC host against the allowlist. TLS is used if the host is allowed only with TLS.
     fn allowed_host(&self, host: &str) -> Result<Arc<Url>, String> {
         let with = |scheme| self.allowed_url(&format!("{scheme}://{host}"));
         with("grpc").or_else(|why| with("grpcs").or(Err(why)))
     }
 
-    /// The same few URLs come with every transaction, so they are parsed once.
+    /// Parses and checks a URL. The result is cached, because every transaction brings the same few
+    /// URLs.
     fn allowed_url(&self, text: &str) -> Result<Arc<Url>, String> {
         let mut known = self.dtm_services.allowed.lock();
         if let Some(url) = known.get(text) {

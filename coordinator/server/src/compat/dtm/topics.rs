@@ -10,7 +10,8 @@ use accede_dtm::{Error, Kind, Step, TOPIC, digest, kept::Branch};
 use super::{DtmService, Result, error};
 use crate::wire::refusal;
 
-/// Apart from Accede's own topics, whose subscribers are called in another way.
+/// The internal name of a DTM topic. The prefix separates it from Accede's own topics, whose
+/// subscribers are called differently.
 fn own_name(topic: &str) -> String {
     format!("dtm:{topic}")
 }
@@ -32,7 +33,7 @@ impl DtmService {
         .await
     }
 
-    /// Without a URL: all subscribers.
+    /// Removes the subscriber with this URL, or all subscribers if there is no URL.
     pub(super) async fn unsubscribe(&self, topic: &str, url: Option<&str>) -> Result {
         let mut leaving = self.subscribers(topic)?;
         leaving.retain(|(_, known)| url.is_none_or(|url| url == known));
@@ -56,7 +57,7 @@ impl DtmService {
         Ok(())
     }
 
-    /// Names and URLs; at least one.
+    /// The names and URLs of a topic's subscribers. Fails if there are none.
     fn subscribers(&self, topic: &str) -> Result<Vec<(Resource, String)>> {
         let (state, own) = (self.context.state.read(), own_name(topic));
         let of_topic = state.subscriptions().filter(|(topic, ..)| ***topic == own);
@@ -71,7 +72,7 @@ impl DtmService {
         }
     }
 
-    /// The branches of a message.
+    /// Builds the branches of a message, with one for each subscriber of a topic.
     pub(super) fn deliveries(&self, steps: &[Step]) -> Result<Vec<CalledBranch>> {
         let (mut all, mut bytes) = (Vec::new(), 0);
         for Step { branch, .. } in steps {
@@ -97,7 +98,7 @@ impl DtmService {
                         ..branch.clone()
                     },
                 )?;
-                // Here already, because each subscriber multiplies what the request has brought.
+                // Check the size as it grows, because each subscriber adds a copy of the payload.
                 bytes += called.payload.len();
                 if bytes > MAX_PLAN_BYTES {
                     return Err(error(refusal::too_large(

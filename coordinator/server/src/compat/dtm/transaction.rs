@@ -19,12 +19,13 @@ pub(crate) struct DtmTransaction<'a> {
     pub(crate) kind: Kind,
 }
 
-/// The name of a transaction. Its kind is read from there.
+/// Builds the name of a transaction, which also stores its DTM kind.
 pub(super) fn name(kind: Kind, gid: &str) -> String {
     convert::truncate(format!("dtm {} {gid}", kind.as_str()), MAX_NAME_BYTES)
 }
 
-/// The name of a branch's resource, which outlives its payload: its URL or op, and DTM's id.
+/// Builds the resource name of a branch from its URL or operation and DTM's branch id. The name is
+/// still available after the payload has been dropped.
 pub(super) fn resource(branch: &Branch) -> Resource {
     let what = if branch.forward.is_empty() {
         &branch.op
@@ -45,13 +46,13 @@ impl<'a> DtmTransaction<'a> {
         })
     }
 
-    /// `None` once it has ended.
+    /// The transaction's options, or `None` once it has ended.
     pub(crate) fn options(&self) -> Option<Options> {
         let kept = &self.transaction.keyed()?.options;
         Options::decode(&kept[..]).ok().filter(|_| !kept.is_empty())
     }
 
-    /// Of a prepared message or a workflow.
+    /// The check-back step of a prepared message, or the resume step of a workflow.
     pub(super) fn question(&self) -> Option<&'a Step> {
         self.transaction
             .saga()
@@ -60,7 +61,7 @@ impl<'a> DtmTransaction<'a> {
             .first()
     }
 
-    /// What its submit has brought: the result of a workflow, the delay of a message.
+    /// The data from the submit request: the result of a workflow, or the delay of a message.
     pub(crate) fn result(&self) -> &'a [u8] {
         self.question().and_then(Step::result).unwrap_or_default()
     }
@@ -71,7 +72,7 @@ impl<'a> DtmTransaction<'a> {
     }
 
     pub(super) fn status(&self) -> &'static str {
-        // A workflow has done everything before it tells of its end.
+        // A workflow submits its outcome only after it has run all its steps.
         let has_ended = self.transaction.status().has_ended() || self.kind == Kind::Workflow;
         match self.transaction.decision() {
             _ if self.is_stopped() => "failed",
@@ -102,7 +103,7 @@ impl<'a> DtmTransaction<'a> {
         workflow::Transaction::new(self.gid, self.status(), self.rollback_reason(), result)
     }
 
-    /// For the text of an error.
+    /// Describes the transaction's status for an error message.
     pub(super) fn describe(&self) -> String {
         let (xid, reason) = (self.transaction.xid(), self.rollback_reason());
         let colon = if reason.is_empty() { "" } else { ": " };
@@ -113,7 +114,7 @@ impl<'a> DtmTransaction<'a> {
         )
     }
 
-    /// Refuses a request that has this gid but means another transaction.
+    /// Returns the XID, or refuses a request that reuses this gid for a different transaction.
     pub(super) fn is_same(&self, kind: Kind, content: Option<u64>) -> Result<Xid> {
         let own = self.transaction.keyed().map(|keyed| keyed.content);
         if kind == self.kind && content.is_none_or(|content| own == Some(content)) {

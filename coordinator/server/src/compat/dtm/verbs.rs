@@ -57,7 +57,7 @@ impl DtmService {
             );
         };
         self.begin(&global, Some(question)).await?;
-        // A former leader would tell too little, and steps would be done again.
+        // A deposed leader could return incomplete progress, and steps would run again.
         self.read_barrier().await?;
         self.inspect(&global.gid, |known| {
             let steps = known
@@ -95,9 +95,11 @@ impl DtmService {
             branch: self.called(kind, &branch)?,
         };
         match self.log(Command::AddBranch(add)).await {
+            // A workflow must not see a definite failure here:
+            //
             // 1. A slow workflow is resumed, so that it runs twice. One run succeeds.
-            // 2. The other one registers a step, and hears of a failure.
-            // 3. The SDK takes that for a failure of the step, and undoes all that has succeeded.
+            // 2. The other run registers a step, and gets a failure.
+            // 3. The SDK takes that for a failure of the step, and undoes all successful steps.
             Err(Error::Failure(text)) if kind == Kind::Workflow => Err(Error::Unknown(text)),
             other => other,
         }
@@ -119,7 +121,7 @@ impl DtmService {
                 xid
             }
             (Kind::Message, _) => {
-                // What was prepared may be submitted by its gid alone.
+                // A prepared message may be submitted with only its gid.
                 if !global.steps.is_empty() {
                     self.begin(&global, None).await?;
                 }
@@ -162,8 +164,8 @@ impl DtmService {
         })
     }
 
-    /// Options that a later request brings count for all further calls, unless the request will be refused.
-    /// SDKs send them so when they are set inside the transaction's function.
+    /// Applies the options of a later request to all further calls, unless the request will be
+    /// refused. SDKs send options late when they are set inside the transaction's function.
     async fn amend(&self, global: &Global, wanted: Option<Decision>) -> Result {
         let amend = self.inspect(&global.gid, |known| {
             let content = (!global.steps.is_empty()).then(|| global.content());
@@ -179,7 +181,7 @@ impl DtmService {
                 .filter(|_| counts)
                 .map(|kept| (xid, kept, was_in_turn)))
         });
-        // The gid is new, or the caller finds what is wrong with the request.
+        // Ignore errors: either the gid is new, or the calling function reports the problem.
         let Ok(Some((xid, kept, was_in_turn))) = amend else {
             return Ok(());
         };
@@ -216,7 +218,7 @@ impl DtmService {
         else {
             return Ok(xid);
         };
-        // A success of any attempt counts.
+        // The state machine accepts a success from any attempt, so the numbers do not matter.
         let (attempt, epoch, outcome) = (Attempt(0), Epoch::default(), Outcome::Ran(result.into()));
         self.log(Command::FinishBranch(FinishBranch {
             xid,
@@ -229,7 +231,8 @@ impl DtmService {
         Ok(xid)
     }
 
-    /// Whether the transaction goes the way that was asked for; with `wait_result`, whether it has ended so.
+    /// Succeeds unless the decision differs from `wanted`. With `wait_result`, the transaction must
+    /// also have ended.
     async fn report(&self, global: &Global, xid: Xid, wanted: Decision) -> Result {
         let found = (xid, &*global.gid);
         if global.wait_result {
@@ -241,7 +244,7 @@ impl DtmService {
                     .request_timeout()
                     * branches as u32)
             })?;
-            // It goes on if this gives up.
+            // The transaction continues even if this wait times out.
             let _ = timeout(
                 calls + DTM_END_WAIT,
                 self.context.completions.wait(&self.context.state, xid),

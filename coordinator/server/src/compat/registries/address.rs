@@ -5,7 +5,8 @@ use std::{
     net::{IpAddr, SocketAddr},
 };
 
-/// Where clients reach a listener. A name is registered as it is, and each client resolves it.
+/// The address at which clients reach a listener. A host name is registered unresolved, and each
+/// client resolves it.
 #[derive(Clone)]
 pub(super) struct Address {
     /// A host name, or an IP address without brackets.
@@ -27,7 +28,7 @@ impl Address {
         }
         let (host, port) = text.split_once(':').unzip();
         match host.unwrap_or(text) {
-            // Go's way to write only a port.
+            // Go writes a port without a host as `:PORT`.
             "" if port.is_some() => {}
             name if is_host_name(name) => name.clone_into(&mut address.host),
             _ => return Err(MALFORMED.into()),
@@ -52,8 +53,8 @@ impl Address {
 const MALFORMED: &str = "address must be one host name or IP address, optionally with a port from \
     1 to 65535, as in address=accede-1:36790";
 
-/// Underscores occur in the names of Compose services. A number at the end is a port without its
-/// host, or a mistyped IP address.
+/// Allows underscores, which occur in the names of Compose services. Refuses a numeric last label,
+/// which is a port without its host or a mistyped IP address.
 fn is_host_name(name: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
     let mut labels = name.strip_suffix('.').unwrap_or(name).rsplit('.');

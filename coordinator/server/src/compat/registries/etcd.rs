@@ -27,11 +27,11 @@ use crate::{
 
 pub(crate) struct Etcd {
     remote: Remote,
-    /// By key prefix.
+    /// The instances of each service, by key prefix.
     cache: Mutex<HashMap<String, Cached>>,
 }
 
-/// When the instances of a service must be read again, and their addresses.
+/// When a cache entry expires, and the addresses of the service's instances.
 type Cached = (Instant, Arc<[String]>);
 
 /// The name of a service.
@@ -88,13 +88,14 @@ impl Etcd {
         hosts.split(',').any(is_own)
     }
 
-    /// While etcd is down, the last known instances are returned.
+    /// Looks up the addresses of a service. While etcd is down, this returns the last known ones.
     pub(crate) async fn instances(&self, name: Name<'_>) -> Result<Arc<[String]>> {
         let prefix = name.prefix();
         let known = match self.cache.lock().get_mut(&prefix) {
             Some((until, known)) if clock::now() < *until => return Ok(Arc::clone(known)),
             Some((until, known)) => {
-                // Other calls do not wait for this one, and a failure is not repeated immediately.
+                // Extend the entry, so that concurrent calls do not wait for this lookup, and a
+                // failed lookup is not repeated immediately.
                 *until = clock::now() + REGISTRY_HEARTBEAT;
                 Some(Arc::clone(known))
             }
@@ -117,7 +118,7 @@ impl Etcd {
     }
 
     async fn read(&self, prefix: &str, name: Name<'_>) -> Result<Arc<[String]>> {
-        // '0' follows '/'.
+        // The range ends at '0', the character after '/'.
         let end = format!("{}0", &prefix[..prefix.len() - 1]);
         let range = json!({"key": encode(prefix), "range_end": encode(end), "serializable": true});
         let found = self.call("kv/range", range).await?;
@@ -140,7 +141,8 @@ impl Etcd {
             (Name::Kratos(name), instance.to_string()),
         ] {
             let key = encode(name.prefix() + lease);
-            // Each write wakes all clients that watch the name. A role may lack the right to read.
+            // Write only missing keys, because each write wakes all clients that watch the name.
+            // The read can fail if the etcd role lacks the permission.
             let read = self.call("kv/range", json!({"key": key}));
             if is_new || read.await.is_ok_and(|found| found["kvs"].is_null()) {
                 let record = json!({"key": key, "value": encode(value), "lease": lease});
@@ -161,7 +163,7 @@ impl Etcd {
         self.remote.call(&call).await
     }
 
-    /// Logs in when the token is missing or has expired.
+    /// Sends a request, and logs in if the token is missing or has expired.
     async fn call(&self, path: &str, body: Value) -> Result<Value> {
         let token = self.remote.token.lock().clone();
         let response = self.send(path, &body, token.as_deref()).await?;
@@ -204,7 +206,7 @@ impl Registry for Etcd {
         if renewed["result"]["TTL"].is_null() {
             return Ok(false);
         }
-        // A lease outlives the deletion of its keys.
+        // A lease outlives the deletion of its keys, so restore them if they are missing.
         self.put_missing(own, lease, false).await.map(|()| true)
     }
 

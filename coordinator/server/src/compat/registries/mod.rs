@@ -31,9 +31,9 @@ type Result<T = (), E = BoxError> = std::result::Result<T, E>;
 /// A registry in which a record lasts as long as its heartbeats.
 trait Registry: Send + Sync + 'static {
     fn remote(&self) -> &Remote;
-    /// Returns the id of the record.
+    /// Registers the address, and returns the id of the record.
     fn register(&self, own: &Address) -> impl Future<Output = Result<String>> + Send;
-    /// Returns false if the registry has lost the record.
+    /// Sends a heartbeat. Returns false if the registry has lost the record.
     fn renew(&self, own: &Address, id: &str) -> impl Future<Output = Result<bool>> + Send;
     fn deregister(&self, own: &Address, id: &str) -> impl Future<Output = Result> + Send;
 }
@@ -54,7 +54,8 @@ impl Registries {
             .iter()
             .map(|url| ("seata_registry", url));
         for (key, url) in seata.chain(config.dtm_registry.iter().map(|url| ("dtm_registry", url))) {
-            // A password may hold any character, so nothing around an @ is shown.
+            // A password may contain any character, so only the scheme of a URL with an `@` is
+            // shown.
             let shown = match url.contains('@') {
                 true => format!("{}:…", url.split([':', '@']).next().unwrap_or_default()),
                 false => url.split('?').next().unwrap_or_default().to_owned(),
@@ -104,7 +105,7 @@ impl Registries {
     }
 }
 
-/// Keeps the records alive. If it is dropped, they expire.
+/// Keeps the registry records alive. If this is dropped, the records expire.
 pub(crate) struct Registration {
     tasks: TaskTracker,
     leave: CancellationToken,

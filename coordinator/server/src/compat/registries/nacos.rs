@@ -57,7 +57,7 @@ impl Api {
 
     /// Returns false if a heartbeat was for an unknown instance.
     fn outcome(self, action: Action, response: &Response) -> Result<bool> {
-        // Some other implementations of the API also respond to a heartbeat in this way.
+        // Some other implementations of the API also respond to a heartbeat with a plain `ok`.
         if self == Self::V1 && response.require(StatusCode::OK, "ok").is_ok() {
             return Ok(true);
         }
@@ -131,7 +131,7 @@ impl Nacos {
         query.finish()
     }
 
-    /// Logs in when the token is missing or has expired.
+    /// Sends a request, and logs in if the token is missing or has expired.
     async fn call(&self, api: Api, action: Action, own: &Address) -> Result<bool> {
         let send = async || {
             let (method, path) = api.route(action);

@@ -28,20 +28,20 @@ use crate::{
 
 const COMMON_PARAMETERS: &[&str] = &["address", "username", "password_file"];
 
-/// `KIND[+https]://HOST:PORT[,HOST:PORT…][/PATH][?NAME=VALUE…]`
+/// A registry, configured as `KIND[+https]://HOST:PORT[,HOST:PORT…][/PATH][?NAME=VALUE…]`.
 pub(super) struct Remote {
     kind: String,
     has_tls: bool,
     pub(super) hosts: Vec<String>,
-    /// Without slashes at its ends.
+    /// The path, without leading or trailing slashes.
     pub(super) path: String,
     parameters: HashMap<String, String>,
     /// The listener to register, if any.
     listener: Option<Address>,
     client: client::Client,
-    /// The host that responded last.
+    /// The index of the host that responded last.
     current: AtomicUsize,
-    /// From the last login.
+    /// The access token from the last login.
     pub(super) token: Mutex<Option<String>>,
 }
 
@@ -65,7 +65,8 @@ impl Response {
         }
     }
 
-    /// Succeeds only for this very response. A login page or another server may return 200 too.
+    /// Requires exactly this status and body, because a login page or another server may also
+    /// return 200.
     pub(super) fn require(&self, status: StatusCode, body: &str) -> Result {
         match self.success()? == body.as_bytes() && self.0 == status {
             true => Ok(()),
@@ -96,7 +97,8 @@ impl Remote {
         let (scheme, rest) = url.split_once("://").ok_or("it is not a URL")?;
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (hosts, path) = rest.split_once('/').unwrap_or((rest, ""));
-        // A password with a slash or a question mark goes on in the path or in the first parameter's name.
+        // If a password contains a slash or a question mark, its `@` ends up in the path or in the
+        // first parameter's name.
         let first_name = query.split(['=', '&']).next().unwrap_or_default();
         if rest.contains('@') || first_name.contains('@') {
             return Err(
@@ -112,7 +114,8 @@ impl Remote {
         }
         let pairs = form_urlencoded::parse(query.as_bytes());
         let known = [known, COMMON_PARAMETERS].concat();
-        // The first one, because later ones may be pieces of its value, which may be a password.
+        // Name only the first unknown parameter. Later ones may be pieces of its value, which may
+        // be a password.
         if let Some((name, _)) = pairs
             .into_iter()
             .find(|(name, _)| !known.contains(&&**name))
@@ -141,7 +144,8 @@ impl Remote {
         Ok(remote)
     }
 
-    /// Refuses an address that the registry's clients could not reach.
+    /// Sets the listener to register. Refuses an address that the registry's clients could not
+    /// reach.
     pub(super) fn announcing(
         mut self,
         key: &str,
@@ -166,7 +170,7 @@ impl Remote {
         Ok(self)
     }
 
-    /// Kratos writes an address as a URL.
+    /// Strips the scheme from an address, which Kratos writes as a URL.
     fn without_scheme<'a>(&self, address: &'a str) -> Result<&'a str, &'static str> {
         match (address.split_once("://"), &*self.kind) {
             (None, _) => Ok(address),
@@ -193,7 +197,8 @@ impl Remote {
         self.parameters.get(name).map_or(default, String::as_str)
     }
 
-    /// The file is read for each login, so the password can be rotated.
+    /// Returns the user name and password. The file is read for each login, so the password can be
+    /// rotated.
     pub(super) fn login(&self) -> Result<Option<(&str, String)>, String> {
         match ["username", "password_file"].map(|name| self.parameters.get(name)) {
             [None, None] => Ok(None),
@@ -206,7 +211,8 @@ impl Remote {
         }
     }
 
-    /// For a listener on all interfaces, this is the address from which the registry is reached.
+    /// The address to register. For a listener on all interfaces, this is the local address from
+    /// which the registry is reached.
     pub(super) async fn own_address(&self) -> Result<Address> {
         let listener = self.listener.as_ref().ok_or("there is no listener")?;
         let Some(all) = listener.ip().filter(IpAddr::is_unspecified) else {

@@ -26,9 +26,10 @@ use crate::{
     },
 };
 
-/// The data of XA branches, which have none of their own: what the client has reported of phase one.
+/// The client reported that phase one failed. XA branches have no data of their own, so their
+/// payload stores this and the following markers.
 pub(super) const XA_FAILED: &str = "failed";
-/// It was rolled back locally, and the transaction can commit without it.
+/// The XA branch was rolled back locally, and the transaction can commit without it.
 pub(super) const XA_DROPPED: &str = "dropped";
 pub(super) const XA_READ_ONLY: &str = "read only";
 
@@ -88,7 +89,8 @@ impl Peer {
             .context
             .execute_with(command, (Some(xid), Some(&resource)), take)
             .await?;
-        // These clients report only failures. If a crash loses this, the transaction rolls back.
+        // Seata clients report only failures, so mark the branch as done now. If a crash loses this
+        // command, the transaction rolls back.
         let done = Command::BranchDone(BranchDone { xid, branch });
         self.context
             .queue
@@ -132,7 +134,8 @@ impl Peer {
         let xid = xid(text)?;
         let found = find(&self.context.state.read(), xid, id)
             .map(|branch| (branch.id(), branch.mode(), branch.payload().to_vec()));
-        // The states of a machine are not branches here, and their reports do not name their type.
+        // The states of a state machine are not branches here, and their reports do not name a
+        // branch type.
         if found.is_none()
             && self
                 .context
@@ -151,7 +154,7 @@ impl Peer {
         let has_failed =
             !is_dropped && !matches!(status, BranchStatus::PhaseOneOk | BranchStatus::ReadOnly);
         let data = match (mode, status) {
-            // Its local commit may have happened all the same. Either order finds out.
+            // The local commit may still have happened. The commit or rollback order will find out.
             (Mode::At, BranchStatus::PhaseOneFailed | BranchStatus::PhaseOneTimedOut) => {
                 return Ok(());
             }
@@ -178,7 +181,8 @@ impl Peer {
                 .await
         };
         let amended = amend.await;
-        // The libraries may swallow the error, and the application would commit the rest.
+        // Roll back here, because the client library may swallow the error and the application
+        // would then commit the other branches.
         if has_failed || amended.is_err() {
             let why = amended
                 .as_ref()
@@ -207,7 +211,8 @@ impl Peer {
         may
     }
 
-    /// Rows whose names are cut, or differ in the case of their table alone, only wait for each other.
+    /// Converts Seata's rows to lock keys. Names are truncated and tables are lowercased, which at
+    /// worst makes different rows wait for each other.
     fn lock_keys(&self, rows: &str) -> Checked<Vec<LockKey>> {
         let count = names::lock_keys(rows).count();
         at_most("the number of rows", count, MAX_SEATA_LOCKS)?;
@@ -251,7 +256,7 @@ impl Peer {
     }
 }
 
-/// A branch by Seata's id, if it is one of a Seata client.
+/// Finds a branch by its Seata id, provided that a Seata client registered it.
 pub(super) fn find(state: &State, xid: Xid, id: u64) -> Option<&Branch> {
     let number = names::branch_number(xid.get(), id)?;
     state

@@ -27,7 +27,7 @@ use crate::{
 };
 
 type Wire = Framed<Socket, Frames>;
-/// An error ends the connection.
+/// A pending response frame. An error closes the connection.
 type Answer<'a> = BoxFuture<'a, Result<Option<(u32, Outgoing)>, BoxError>>;
 
 pub(crate) async fn serve(
@@ -93,7 +93,8 @@ impl Peer {
             interval(SEATA_SILENCE / 10),
             clock::now(),
         );
-        // Counted in ticks, which saves reading the clock for each frame.
+        // The time since the last write, counted in ticks to avoid reading the clock for each
+        // frame.
         let mut quiet = Duration::ZERO;
         loop {
             let has_unsent = !wire.write_buffer().is_empty();
@@ -104,7 +105,8 @@ impl Peer {
                         return Err(format!("it sent nothing for {SEATA_SILENCE:?}").into());
                     }
                     in_flight.give_up_silent();
-                    // Each frame that a Java client writes postpones its own heartbeat.
+                    // Send a heartbeat, because a Java client postpones its own with each frame
+                    // that it writes.
                     quiet += ticks.period();
                     let is_due = quiet >= SEATA_KEEPALIVE && self.client() != Client::Go;
                     is_due.then_some((0, Outgoing::Heartbeat))
@@ -114,7 +116,7 @@ impl Peer {
                     Some(Body::Order(order)) => in_flight.send(order),
                     _ => None,
                 },
-                // Only now, so that all that was ready shares one write.
+                // Flush only when no other frame is ready, so that frames share one write.
                 () = async {}, if has_unsent => timeout(SEATA_SILENCE, wire.flush()).await?.map(|()| None)?,
                 frame = wire.next(), if answers.len() < SEATA_REQUESTS => {
                     if let Some(Err(Unreadable::Damaged | Unreadable::Size(..))) = frame {

@@ -1,4 +1,5 @@
-//! Remembers what `seata-go` says on one connection, because it applies to its others too.
+//! Remembers what `seata-go` sends on one connection, because it also applies to the client's other
+//! connections.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -12,12 +13,12 @@ use parking_lot::Mutex;
 use super::Peer;
 use crate::limits::SEATA_RESOURCES;
 
-/// Kept in memory only. A new leader learns it again.
+/// What is known about `seata-go` clients. It is not logged, so a new leader learns it again.
 #[derive(Default)]
 pub(crate) struct GoClients {
     /// The applications that have registered with `seata-go`.
     applications: Mutex<HashSet<Arc<str>>>,
-    /// The application that uses a resource id, credentials included. `None`: several do.
+    /// The application that uses each resource id, credentials included, or `None` if several do.
     users: Mutex<HashMap<String, Option<Arc<str>>>>,
     /// All open Seata connections.
     connections: Mutex<HashMap<ProcessId, Weak<Peer>>>,
@@ -55,7 +56,8 @@ impl GoClients {
         self.users.lock().get(given)?.clone()
     }
 
-    /// Only resources that the state knows get orders, which bounds the map.
+    /// Records that a database finished an XA branch. Only known resources get orders, which bounds
+    /// the map.
     pub(super) fn note_finished(&self, resource: &str, at: Timestamp) {
         self.last_finished.lock().insert(resource.to_owned(), at);
     }
@@ -75,8 +77,8 @@ impl GoClients {
 }
 
 impl Peer {
-    /// This connection has carried the response to an order that only `sender` was given, so both
-    /// belong to one process.
+    /// Called when this connection carries the response to an order that was sent only to `sender`.
+    /// Both connections then belong to the same process.
     pub(super) fn share_identity_with(&self, sender: ProcessId) {
         let sender = self
             .context
@@ -103,7 +105,7 @@ impl Peer {
             return;
         }
         let go = &self.context.seata_go;
-        // Copied first, because dropping a peer takes this lock.
+        // Copy the list first, because dropping a peer takes this lock.
         let others: Vec<_> = go.connections.lock().values().cloned().collect();
         let others: Vec<_> = others.iter().filter_map(Weak::upgrade).collect();
         let own = self.registered.get().map(|identity| &identity.owner);

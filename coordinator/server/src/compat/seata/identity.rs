@@ -16,14 +16,14 @@ use tokio::time::timeout_at;
 use super::{Peer, resources::application_name};
 use crate::{limits::SEATA_HELLO, wire::convert};
 
-/// What a connection's first registration says.
+/// The client's identity, from the first registration on a connection.
 #[derive(Clone)]
 pub(super) struct Identity {
     pub(super) application: String,
     pub(super) group: String,
     /// The application's name as branches store it.
     pub(super) owner: Arc<str>,
-    /// For operators.
+    /// The client's name as operators see it.
     name: String,
     claimed: Client,
     /// Whether `seata-go` could have sent this registration as well.
@@ -42,7 +42,8 @@ impl Identity {
         }
     }
 
-    /// Only `seata-go` uses a connection before it has registered there.
+    /// The identity before a registration. Only `seata-go` uses a connection without registering
+    /// first.
     pub(super) fn unknown(from: IpAddr) -> Self {
         Self {
             application: ANY_APPLICATION.to_owned(),
@@ -64,7 +65,8 @@ impl Peer {
         self.registered.get().unwrap_or(&self.unknown)
     }
 
-    /// Gives a new connection's registration the time to arrive. `None`: it has gone elsewhere.
+    /// Waits briefly for a new connection's registration. Returns `None` if none arrives, which
+    /// means that it went over another connection.
     pub(super) async fn await_identity(&self) -> Option<&Identity> {
         let until = self.accept_info.at + SEATA_HELLO;
         timeout_at(until, self.registered.wait()).await.ok()
@@ -81,7 +83,7 @@ impl Peer {
         if is_go { Client::Go } else { identity.claimed }
     }
 
-    /// Only the first identity counts.
+    /// Sets the connection's identity, unless it already has one.
     pub(super) fn identify(&self, identity: Identity) {
         // Keeps `take_orders` from attaching the agent under the old identity in between.
         let _resources = self.resources.lock();
@@ -108,7 +110,7 @@ impl Peer {
 
     pub(super) fn note_request(&self, request: &Request) {
         use Request::{GlobalBegin, GlobalCommit, GlobalRollback, GlobalStatus};
-        // Java clients never use a resource manager's connection for these.
+        // Java clients never send these requests on a resource manager's connection.
         let manages = matches!(
             request,
             GlobalBegin { .. } | GlobalCommit(_) | GlobalRollback(_) | GlobalStatus(_)

@@ -31,13 +31,13 @@ use crate::{
     wire::{convert::Checked, refusal},
 };
 
-/// The engine puts this before the name of a machine.
+/// The prefix that the engine adds to the name of a state machine.
 pub(super) const NAME_PREFIX: &str = "$Saga_";
 const STEP: BranchId = BranchId(1);
-/// The rollback reason that tells that the engine has nothing left to undo.
+/// The rollback reason that means that the engine has nothing left to undo.
 const COMPENSATED: &str = "the state machine failed, and its engine has compensated it";
 
-/// What is logged about a machine, in the options of its transaction.
+/// The logged data of a state machine, stored in the options of its transaction.
 #[derive(Clone, Copy)]
 struct Machine {
     /// `Begin` until the engine asks for recovery.
@@ -101,7 +101,8 @@ pub(crate) fn open(context: &Arc<ServerContext>, order: Order) {
             };
             sleep(wait).await;
             {
-                // With the state locked, whatever supersedes this order is carried out afterwards.
+                // Hold the state lock, so that any effect that supersedes this order runs
+                // afterward.
                 let state = context.state.read();
                 let step = state.transaction(order.xid).and_then(|t| t.branch(STEP));
                 let is_current = step.is_some_and(|step| {
@@ -118,7 +119,7 @@ pub(crate) fn open(context: &Arc<ServerContext>, order: Order) {
         });
 }
 
-/// `None`: the engine need not be asked.
+/// How long to wait before sending the order, or `None` if the engine does not need it.
 fn wait_before(context: &ServerContext, order: &Order) -> Option<Duration> {
     let state = context.state.read();
     let transaction = state.transaction(order.xid)?;
@@ -158,7 +159,8 @@ pub(super) fn engine(application: &str, group: &str) -> String {
 }
 
 impl Peer {
-    /// A connection that has not registered can only belong to an engine that has announced itself.
+    /// The resource of this client's engine. An unregistered connection is assigned to the only
+    /// engine that has announced itself, and is refused otherwise.
     async fn engine_resource(&self) -> Checked<Resource> {
         if let Some(Identity {
             application, group, ..
@@ -210,7 +212,7 @@ impl Peer {
                 name: name.into(),
                 timeout_ms: NO_TIMEOUT_MS,
                 keyed: Keyed {
-                    // No gid of DTM contains a semicolon.
+                    // The key cannot collide with a DTM gid, which never contains a semicolon.
                     key: format!(";{xid}").into(),
                     content: 0,
                     options: machine.options(),
@@ -224,7 +226,8 @@ impl Peer {
         self.worker.begin_by(begin).await
     }
 
-    /// The engine uses the id as a key in its own tables. No order ever names it.
+    /// Returns a branch id for a state. The engine uses it as a key in its own tables, and no order
+    /// ever names it.
     pub(super) fn register_state(&self, text: &str) -> Checked<u64> {
         let (xid, state) = (xid(text)?, self.context.state.read());
         if state.transaction(xid).is_some_and(|t| !is_machine(t)) {

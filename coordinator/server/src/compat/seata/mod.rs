@@ -47,17 +47,18 @@ struct Peer {
     from: IpAddr,
     accept_info: AcceptInfo,
     registered: SetOnce<Identity>,
-    /// Applies until it has registered.
+    /// The identity that applies until the client registers.
     unknown: Identity,
     /// Whether a frame has shown that the library is `seata-go`.
     is_go: AtomicBool,
     /// The frame id of `seata-go`'s latest RegisterTM here, or 0.
     last_register_tm: AtomicU32,
     session: Arc<BranchSession>,
-    /// What the client calls each resource. That may contain a password, so it is logged only for
-    /// `seata-go`, which does not repeat it.
+    /// The client's own id for each resource. An id may contain a password, so it is logged only
+    /// for `seata-go`, which does not announce it again.
     resources: Mutex<HashMap<Resource, String>>,
-    /// The resources that it has announced, by their names here, whether they are served yet or not.
+    /// The internal names of the resources that the client has announced, including those not yet
+    /// served.
     announced: Mutex<HashSet<String>>,
     requests: AtomicU64,
 }
@@ -70,7 +71,7 @@ impl Drop for Peer {
 }
 
 impl Peer {
-    /// `None`: the client must not get an answer.
+    /// Handles a request. Returns `None` if the client must not get a response.
     async fn answer(&self, id: u32, request: Request) -> Option<Reply> {
         self.note_request(&request);
         let reply = match request {
@@ -109,7 +110,7 @@ impl Peer {
         };
         reply.map_or_else(
             |refusal| {
-                // The client will not show the text.
+                // Log the reason, because the client will not show it.
                 tracing::warn!(
                     client = self.name(),
                     reason = refusal.message,
@@ -122,8 +123,8 @@ impl Peer {
     }
 }
 
-/// Only the two spellings that orders can reproduce are accepted: the client writes the text into its
-/// undo record.
+/// Parses an XID. Only the two spellings that orders can reproduce are accepted, because the client
+/// writes the text into its undo record.
 fn xid(text: &str) -> Checked<Xid> {
     let foreign = || {
         refusal::invalid(format!(
@@ -150,7 +151,7 @@ fn xid_text(bits: u64, is_plain: bool) -> String {
         .unwrap_or_default()
 }
 
-#[expect(clippy::boxed_local, reason = "it is given to `map_err`")]
+#[expect(clippy::boxed_local, reason = "passed to `map_err`")]
 fn failure(refusal: Box<accede_proto::v1::Refusal>) -> Failure {
     Failure(FailureCode::Other, refusal.message)
 }

@@ -24,7 +24,8 @@ use crate::{
     wire::convert::{self, saga::problem},
 };
 
-/// The ids of orders begin here: Go's library mixes them up with those of its own requests.
+/// The lowest frame id for orders. `seata-go` would confuse lower ids with those of its own
+/// requests.
 const FIRST_ID: u32 = 1 << 30;
 
 /// The orders that a connection has not answered, by the ids of their frames.
@@ -37,13 +38,13 @@ pub(super) struct InFlightOrders<'a> {
 struct Sent {
     order: Order,
     at: Instant,
-    /// When its database had last finished an XA branch of `seata-go`.
+    /// When the order's database had last finished an XA branch of `seata-go`, as of sending.
     database_seen: Option<Timestamp>,
 }
 
 impl<'a> InFlightOrders<'a> {
     pub(super) fn new(peer: &'a Peer) -> Self {
-        // At random, because Go's library may answer on another connection.
+        // Start at a random id, because `seata-go` may respond on another connection.
         Self {
             peer,
             sent: HashMap::new(),
@@ -55,10 +56,10 @@ impl<'a> InFlightOrders<'a> {
         self.sent.len() < SEATA_ORDERS
     }
 
-    /// The frame for an order, if it needs one.
+    /// Builds the frame for an order and tracks it. Returns `None` if no frame has to be sent.
     pub(super) fn send(&mut self, order: Order) -> Option<(u32, Outgoing)> {
         let (peer, branch) = (self.peer, names::branch_id(order.xid, order.branch));
-        // One that waited long for room may have been repeated meanwhile.
+        // An order that was queued for long may have been finished by a repeat in the meantime.
         let agent = find(&peer.context.state.read(), Xid::new(order.xid)?, branch)
             .filter(|branch| !branch.status().is_over())?
             .agent();
@@ -107,7 +108,8 @@ impl<'a> InFlightOrders<'a> {
         if let Some(order) = sent.as_ref().filter(|order| order.step.is_some()) {
             return peer.machine_answered(order, answer);
         }
-        // A success counts whenever and wherever it comes, a failure only for its own attempt.
+        // A success counts at any time and on any connection. A failure counts only for its own
+        // attempt.
         if let Some(order) = peer
             .order_of(answer)
             .filter(|order| is_success(order, answer))
@@ -121,7 +123,7 @@ impl<'a> InFlightOrders<'a> {
         }
     }
 
-    /// Go's library says nothing when an order fails.
+    /// Times out unanswered orders, because `seata-go` does not respond when an order fails.
     pub(super) fn give_up_silent(&mut self) {
         let is_overdue = |_: &u32, sent: &mut Sent| clock::now() - sent.at > SEATA_SILENCE;
         for (_, sent) in self.sent.extract_if(is_overdue) {
@@ -129,7 +131,8 @@ impl<'a> InFlightOrders<'a> {
         }
     }
 
-    /// When phase two throws an unchecked exception, Java's 1.x clients send half a frame.
+    /// Fails all orders in flight after a malformed frame. Java 1.x clients send half a frame when
+    /// phase two throws an unchecked exception.
     pub(super) fn give_up_all(&mut self) {
         for (_, Sent { order, .. }) in self.sent.drain() {
             let reason = format!(
@@ -142,12 +145,14 @@ impl<'a> InFlightOrders<'a> {
     }
 }
 
-/// As in Seata, a failed order is retried indefinitely. The clients do not tell an outage from a bug.
+/// A failure that is retried indefinitely, as in Seata. The clients do not distinguish an outage
+/// from a bug.
 pub(super) fn failed(reason: String) -> Outcome {
     Outcome::Unavailable(problem(reason))
 }
 
-/// The outcome instead, if the order needs no message or cannot be expressed in one.
+/// The branch type for an order's message. Returns the order's outcome as the error if it needs no
+/// message, or cannot be expressed in one.
 fn kind(order: &Order, data: &str) -> Result<BranchType, Outcome> {
     let stuck = |reason: &str| Err(Outcome::Stuck(problem(reason.to_owned())));
     match (order.mode(), order.action()) {
@@ -167,7 +172,8 @@ fn kind(order: &Order, data: &str) -> Result<BranchType, Outcome> {
     }
 }
 
-/// To accept the rows of AT, the client drops the undo record as in a commit.
+/// Whether the order is sent as a commit. That includes `Accept`, for which the client must drop
+/// the AT undo record as a commit does.
 fn commits(order: &Order) -> bool {
     matches!(order.action(), Action::Commit | Action::Accept)
 }
@@ -220,9 +226,10 @@ impl Peer {
         may_matter.then(|| self.context.seata_go.last_finished(&order.resource))?
     }
 
-    /// `seata-go` is silent if the database does not know the branch, but also if the database is
-    /// down and the branch is prepared. So the database must have finished other branches both
-    /// before and after this attempt, at a time when this one could no longer be prepared.
+    /// Whether an unanswered XA rollback counts as finished. `seata-go` is silent if the database
+    /// does not know the branch, but also if the database is down and the branch is prepared. So
+    /// the database must have finished other branches both before and after this attempt, at a time
+    /// when this branch could no longer be prepared.
     fn ends_by_silence(&self, sent: &Sent) -> bool {
         let order = &sent.order;
         let was_up = sent.database_seen.is_some_and(|before| {
@@ -283,9 +290,9 @@ impl Peer {
         }
     }
 
-    /// The database knows no such branch of XA. An earlier order may have finished it. But its prepare may
-    /// also still come, or, in MySQL, a connection of another process may still hold it. `None`: it has
-    /// been too long for that.
+    /// The outcome when the database does not know an XA branch. An earlier order may have finished
+    /// the branch. But its prepare may still arrive or, in MySQL, another process's connection may
+    /// still hold it. Returns `None` once too much time has passed for either.
     fn not_prepared(&self, order: &Order) -> Option<Outcome> {
         let id = names::branch_id(order.xid, order.branch);
         let agent = find(&self.context.state.read(), Xid::new(order.xid)?, id)?.agent();
@@ -333,7 +340,7 @@ impl Peer {
         });
         self.context.queue.submit([match order.mode() {
             Mode::At => self.context.job(command, to),
-            // The answer to the commit waits for it.
+            // Not deferred, because the response to the commit waits for this outcome.
             _ => Job::Command(command, to),
         }]);
     }

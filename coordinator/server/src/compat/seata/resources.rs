@@ -18,7 +18,7 @@ use crate::{
     wire::{convert::Checked, refusal},
 };
 
-/// Where a branch is finished.
+/// The resource and the application that must finish a branch.
 pub(super) struct Owner {
     pub(super) resource: Resource,
     pub(super) application: Arc<str>,
@@ -33,7 +33,7 @@ pub(super) fn application_name(given: &str) -> Arc<str> {
 }
 
 impl Peer {
-    /// Notes an announcement immediately: the registration of a branch may be the next frame.
+    /// Records an announcement synchronously, because the next frame may already register a branch.
     pub(super) fn announce(&self, given: &str) {
         let name = named(&self.identity().application, given).name;
         self.refresh_id(&name, given);
@@ -44,8 +44,8 @@ impl Peer {
         }
     }
 
-    /// An id that was taken from an earlier branch may have an old password. `seata-go` ignores orders
-    /// with such an id, so the one that it sends itself takes precedence.
+    /// Replaces a resource id that was taken from an earlier branch and may have an old password.
+    /// `seata-go` ignores orders with such an id, so the id that it sends itself takes precedence.
     fn refresh_id(&self, name: &str, given: &str) {
         if self.client() == Client::Go
             && let Some(known) = self.resources.lock().get_mut(name)
@@ -54,7 +54,7 @@ impl Peer {
         }
     }
 
-    /// From now on, the orders of this resource may come here.
+    /// Binds a resource, and makes this connection eligible for its orders.
     pub(super) async fn serve(&self, given: &str) -> Checked<Resource> {
         let names::Resource { name, database } = named(&self.identity().application, given);
         let (context, name) = (&self.context, Resource::from(name));
@@ -80,7 +80,8 @@ impl Peer {
         Ok(name)
     }
 
-    /// `seata-go` announces nothing after a reconnect. Its unfinished branches tell what it serves.
+    /// Restores the resources of a `seata-go` client from its unfinished branches, because it
+    /// announces nothing after a reconnect.
     pub(super) async fn serve_again(&self) -> Checked<()> {
         let Identity {
             application,
@@ -117,13 +118,13 @@ impl Peer {
         }
     }
 
-    /// Who finishes a branch that this connection registers.
+    /// Determines who must finish a branch that this connection registers.
     pub(super) async fn owner_of(&self, given: &str) -> Checked<Owner> {
         let Some(identity) = self.await_identity().await else {
             return self.infer_owner(given).await;
         };
         let own = named(&identity.application, given);
-        // Go's library announces nothing after a reconnect.
+        // `seata-go` announces nothing after a reconnect, so it always owns its branches.
         let is_own = own.database.is_some()
             || self.client() == Client::Go
             || self.announced.lock().contains(&own.name);
@@ -144,8 +145,9 @@ impl Peer {
         })
     }
 
-    /// The same for a connection on which `seata-go` has not registered. It gets the branch's orders
-    /// for as long as it lasts; the application matters only after that.
+    /// Like [`Self::owner_of`], for a connection on which `seata-go` has not registered. The
+    /// connection gets the branch's orders while it is open, so the application matters only
+    /// afterward.
     async fn infer_owner(&self, given: &str) -> Checked<Owner> {
         if named(ANY_APPLICATION, given).database.is_some() {
             let user = self.context.seata_go.only_user(given);
@@ -163,7 +165,8 @@ impl Peer {
         })
     }
 
-    /// The one application that has ever announced an action, or else whichever does so first.
+    /// The only application that has ever announced an action. If there is none, the action goes to
+    /// the first application that announces it.
     async fn provider_of(&self, given: &str) -> Checked<String> {
         let context = &self.context;
         let _names = context.names.lock().await;

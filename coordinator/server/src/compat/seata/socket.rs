@@ -19,7 +19,7 @@ use tokio_util::codec::{BytesCodec, FramedWrite, LengthDelimitedCodec};
 
 use crate::limits::SEATA_FRAME_BYTES;
 
-/// Each write must end with the end of a frame.
+/// A Seata client's socket. Each write must end at a frame boundary.
 pub(crate) struct Socket {
     stream: TcpStream,
     is_within_frame: bool,
@@ -59,7 +59,7 @@ impl Socket {
 impl Drop for Socket {
     fn drop(&mut self) {
         if !self.is_within_frame {
-            // If this fails, the reset remains.
+            // If this write fails, the client still gets the reset.
             let _ = self.stream.try_write(&[0]);
         }
     }
@@ -90,7 +90,7 @@ impl AsyncWrite for Socket {
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 
-    /// Never closes cleanly.
+    /// Only flushes, because the connection must never close cleanly.
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.poll_flush(cx)
     }

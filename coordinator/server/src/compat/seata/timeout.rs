@@ -58,7 +58,7 @@ impl BeginDelays {
         let mut delays = self.0.lock();
         if delays.len() == delays.capacity() {
             delays.retain(|xid, _| state.transaction(*xid).is_some());
-            // Keeps these sweeps rare.
+            // Reserve extra capacity to keep these sweeps rare.
             let kept = delays.len();
             delays.reserve(kept);
         }
@@ -67,7 +67,8 @@ impl BeginDelays {
 }
 
 impl Peer {
-    /// `id` is that of the begin request, which was read at `received`.
+    /// Estimates how long a `seata-go` begin was delayed. `id` is the frame id of the request,
+    /// which was read at `received`.
     pub(super) fn note_begin(&self, xid: Xid, id: u32, received: Instant) {
         if self.client() != Client::Go {
             return;

@@ -20,7 +20,7 @@ use crate::{
     },
 };
 
-/// Seata's own.
+/// Seata's default transaction timeout.
 const DEFAULT_TIMEOUT_MS: u32 = 60_000;
 
 impl Peer {
@@ -28,7 +28,7 @@ impl Peer {
         let received = clock::now();
         let timeout_ms = u32::try_from(timeout_ms).ok().filter(|ms| *ms > 0);
         let timeout_ms = timeout_ms.unwrap_or(DEFAULT_TIMEOUT_MS);
-        // Unless one is given, it is the signature of a method.
+        // By default the name is a method signature, which can be long.
         let name = convert::truncate(name, MAX_NAME_BYTES);
         let is_plain = self.context.config.has_plain_seata_xids();
         let xid = if name.starts_with(machines::NAME_PREFIX) {
@@ -45,7 +45,7 @@ impl Peer {
         Ok(xid_text(xid.get(), is_plain))
     }
 
-    /// `None`: it rolls back.
+    /// Returns `None` if the transaction rolls back instead.
     pub(super) async fn commit(&self, text: &str) -> Checked<Option<GlobalStatus>> {
         let (xid, asked) = (xid(text)?, clock::now());
         if self.decide(Command::Commit(Commit { xid })).await? == Decision::RollBack {
@@ -92,10 +92,12 @@ impl Peer {
         self.context.execute_with(command, (xid, None), take).await
     }
 
-    /// Applications read their rows right after the response. As in Seata, it comes when phase two is
-    /// over, or as soon as an attempt fails or cannot be made. Phase two goes on either way.
+    /// Delays the response, because applications read their rows right after it. As in Seata, the
+    /// wait ends when phase two is over, or as soon as an attempt fails or cannot be made. Phase
+    /// two continues either way.
     async fn await_phase_two(&self, xid: Xid) {
-        // Whether an order has an agent is known only once it is dispatched.
+        // Ignore stalls in the first check: whether an order has an agent is known only after
+        // dispatch.
         if !self.is_worth_waiting(xid, |_| false) {
             return;
         }
@@ -133,7 +135,7 @@ impl Peer {
                 .find(|branch| branch.mode() != Mode::At)
                 .is_some_and(makes_progress);
         }
-        // XA rollbacks run beside the others, which go from the newest to the oldest.
+        // XA rollbacks run concurrently with the others, which go from newest to oldest.
         let next_in_turn = transaction
             .unfinished()
             .rfind(|branch| branch.mode() != Mode::Xa);
@@ -142,8 +144,8 @@ impl Peer {
     }
 }
 
-/// `seata-go` does not respond to the rollback of an XA branch whose statement has failed. Only its
-/// branches store their resource id.
+/// Whether a rollback may get no response. `seata-go` does not respond for an XA branch whose
+/// statement has failed. Its branches are the only ones that store a resource id.
 fn may_stay_silent(branch: &Branch) -> bool {
     branch.mode() == Mode::Xa
         && branch.action() == Action::RollBack

@@ -12,13 +12,13 @@ use url::Url;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Allowed {
     prefixes: Vec<Url>,
-    /// Those of services that hold whoever calls them to the rules of `Idempotency-Key`.
+    /// The prefixes of services that strictly enforce the rules of `Idempotency-Key`.
     strict: Vec<Url>,
     networks: Vec<Network>,
 }
 
-/// `grpc://10.42.0.0/16`, or `grpc://10.42.0.0:9000/16` for one port. Instances from a registry have
-/// addresses that nobody knows in advance.
+/// An allowed network, such as `grpc://10.42.0.0/16`, or `grpc://10.42.0.0:9000/16` for one port.
+/// The addresses of instances from a registry are not known in advance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Network {
     addresses: IpNet,
@@ -48,11 +48,11 @@ fn address(url: &Url) -> Option<IpAddr> {
     url.host_str()?.trim_matches(['[', ']']).parse().ok()
 }
 
-/// What can hide where a path leads.
+/// Sequences that could disguise a path traversal.
 const HIDDEN: [&str; 4] = ["%2e", "%2f", "%5c", "\\"];
 
 impl Allowed {
-    /// Reads prefixes; an error says what is wrong with which.
+    /// Parses the prefixes. The error names the invalid prefix and the reason.
     pub(crate) fn read<'a>(prefixes: impl IntoIterator<Item = &'a str>) -> Result<Self, String> {
         let mut allowed = Self::default();
         for text in prefixes {
@@ -68,7 +68,7 @@ impl Allowed {
         is_below_one(url, &self.prefixes) || self.networks.iter().any(|one| one.contains(url))
     }
 
-    /// Names the strict services among those that may be called; an error says which is not.
+    /// Marks prefixes as strict. Fails if one of them is not in the allowlist.
     pub(crate) fn with_strict<'a>(
         mut self,
         prefixes: impl IntoIterator<Item = &'a str>,
@@ -83,7 +83,8 @@ impl Allowed {
         Ok(self)
     }
 
-    /// Reads a prefix below which something may be called. Any other is probably misspelled.
+    /// Parses a prefix that must overlap with the allowlist. Any other prefix is probably
+    /// misspelled.
     pub(crate) fn overlapping(&self, text: &str) -> Result<Url, String> {
         let url = prefix(text)?;
         match self.covers(&url) || self.prefixes.iter().any(|allowed| is_below(allowed, &url)) {
@@ -97,14 +98,14 @@ impl Allowed {
         is_below_one(url, &self.strict)
     }
 
-    /// Whether services are called by TLS.
+    /// Whether any allowed prefix or network uses TLS.
     pub(crate) fn uses_tls(&self) -> bool {
         let mut schemes = self.prefixes.iter().map(Url::scheme);
         schemes.any(|scheme| matches!(scheme, "https" | "grpcs"))
             || self.networks.iter().any(|network| network.has_tls)
     }
 
-    /// Whether a URL is below a prefix; if not, why, to follow the name of its step.
+    /// Checks a URL against the allowlist. The error is worded to follow the name of a step.
     pub(crate) fn check(&self, text: &str) -> Result<Url, String> {
         let (parsed, text) = (parse(text), redact(text));
         let url = parsed.map_err(|why| format!("has the callback {text:?}, which {why}"))?;
@@ -196,7 +197,7 @@ mod tests {
             "https://parcels.example/tls/",
             "grpcs://h:50052",
         ]);
-        let allowed = allowed.expect("sound");
+        let allowed = allowed.expect("valid");
         for url in [
             "http://127.0.0.1:8080/steps/book",
             "http://127.0.0.1:8080/steps/a/b?c=d",
@@ -242,7 +243,7 @@ mod tests {
             ("grpcs://h:1", true),
             ("https://h/", true),
         ] {
-            assert_eq!(Allowed::read([prefix]).expect("sound").uses_tls(), tls);
+            assert_eq!(Allowed::read([prefix]).expect("valid").uses_tls(), tls);
         }
         let none = Allowed::default().check("http://h/").expect_err("none");
         assert!(none.contains("callbacks are disabled"), "{none}");
@@ -254,7 +255,7 @@ mod tests {
     #[test]
     fn allowed_network_matches_ip_addresses_but_not_host_names() {
         let networks = ["grpc://10.42.0.0/16", "grpcs://[fd00::]:9000/8"];
-        let allowed = Allowed::read(networks).expect("sound");
+        let allowed = Allowed::read(networks).expect("valid");
         for (url, is_allowed) in [
             ("grpc://10.42.7.1:9000", true),
             ("grpcs://[fd12::1]:9000", true),
@@ -272,7 +273,7 @@ mod tests {
 
     #[test]
     fn strict_prefix_must_be_in_the_allowlist() {
-        let allowed = || Allowed::read(["http://h/steps/"]).expect("sound");
+        let allowed = || Allowed::read(["http://h/steps/"]).expect("valid");
         let strict = allowed().with_strict(["http://h/steps/new/"]);
         let strict = strict.expect("below the prefix");
         for (url, is) in [("http://h/steps/new/a", true), ("http://h/steps/a", false)] {

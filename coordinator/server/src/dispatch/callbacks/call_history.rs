@@ -10,13 +10,14 @@ use tokio::time::{Instant, sleep_until};
 use super::Key;
 use crate::{clock, limits::CALLBACK_UNDER_WAY};
 
-/// Whether the last call that nobody has answered may still be under way at the service. Nothing runs
-/// for ever: in the end it is over, whether anybody has heard of it or not.
+/// Whether the service may still be processing the last unanswered call. After a while, the call is
+/// assumed to have ended even without a response.
 pub(super) fn may_be_in_progress(unanswered: Option<Instant>, attempt: Duration) -> bool {
     unanswered.is_some_and(|since| clock::now() - since < attempt + CALLBACK_UNDER_WAY)
 }
 
-/// At most the steps of transactions that have not ended, as the state bounds them.
+/// The earlier calls of each step. Only steps of open transactions have an entry, so the state's
+/// limits bound the map.
 #[derive(Default)]
 pub(super) struct CallHistory(Mutex<BTreeMap<Key, Calls>>);
 
@@ -24,9 +25,9 @@ pub(super) struct CallHistory(Mutex<BTreeMap<Key, Calls>>);
 #[derive(Clone, Copy, Debug)]
 struct Calls {
     runs: bool,
-    /// When the last one began that was not answered.
+    /// When the last unanswered call began.
     unanswered: Option<Instant>,
-    /// The service wants to be left alone until then.
+    /// The service has asked not to be called before this time.
     pause: Option<Instant>,
 }
 
@@ -45,11 +46,12 @@ fn key(order: &Order) -> Key {
 }
 
 impl CallHistory {
-    /// Orders that a former leader gave: it may have called, and nobody has heard the answer.
+    /// Treats a former leader's open orders as unanswered calls, because it may have made them.
     pub(super) fn inherit(&self, owed: &[Effect]) {
         let now = clock::now();
         let orders = owed.iter().filter_map(|effect| match effect {
-            // Nobody tells when a message has ended.
+            // Skip messages: their entries would never be removed, because their end is not
+            // reported.
             Effect::Order(order) if order.mode != Mode::Message => {
                 Some((key(order), Calls::unanswered(order, now)))
             }
@@ -58,33 +60,35 @@ impl CallHistory {
         self.0.lock().extend(orders);
     }
 
-    /// A call begins. Returns when the last one before it began that nobody has answered.
+    /// Records the start of a call. Returns when the last unanswered call before it began.
     pub(super) fn begin(&self, order: &Order) -> Option<Instant> {
         let calls = Calls::unanswered(order, clock::now());
         match self.0.lock().insert(key(order), calls) {
             Some(before) if before.runs == calls.runs => before.unanswered,
             Some(_) => None,
-            // Before the first attempt at a step there was none; of others a former leader may know.
+            // The first attempt of a step has no earlier call. For any other, a former leader may
+            // have made one.
             None if calls.runs && order.attempt == Attempt(1) => None,
             None => calls.unanswered,
         }
     }
 
-    /// The call that began last left nothing under way; what [`CallHistory::begin`] returned counts.
+    /// Records that the latest call has ended at the service. `before` is the result of
+    /// [`CallHistory::begin`], which applies again.
     pub(super) fn is_over(&self, order: &Order, before: Option<Instant>) {
         if let Some(calls) = self.0.lock().get_mut(&key(order)) {
             calls.unanswered = before;
         }
     }
 
-    /// The next call has to wait.
+    /// Delays the next call for this step.
     pub(super) fn pause(&self, order: &Order, pause: Duration) {
         if let Some(calls) = self.0.lock().get_mut(&key(order)) {
             calls.pause = Some(clock::now() + pause);
         }
     }
 
-    /// Waits as long as the service has asked for.
+    /// Waits for the delay that the service has requested, if any.
     pub(super) async fn wait_out_pause(&self, order: &Order) {
         let pause = self.0.lock().get(&key(order)).and_then(|calls| calls.pause);
         if let Some(until) = pause {
@@ -92,7 +96,7 @@ impl CallHistory {
         }
     }
 
-    /// Nothing is owed to a transaction any more.
+    /// Removes the entries of a transaction that has ended.
     pub(super) fn forget(&self, xid: Xid) {
         let mut steps = self.0.lock();
         while let Some((key, _)) = steps.range((xid, BranchId(0))..).next()
@@ -142,7 +146,7 @@ mod tests {
         let third = order(Action::Run, 3);
         let unanswered = call_history.begin(&third);
         assert!(may_be_in_progress(unanswered, ATTEMPT));
-        // What is answered meanwhile says nothing about that one.
+        // A response to a later call says nothing about the unanswered one.
         call_history.is_over(&third, unanswered);
         assert_eq!(call_history.begin(&order(Action::Run, 4)), unanswered);
         tokio::time::advance(ATTEMPT + CALLBACK_UNDER_WAY).await;
@@ -164,7 +168,7 @@ mod tests {
         call_history.clear();
         assert!(
             call_history.begin(&waits).is_some(),
-            "its pause was not over"
+            "a former leader may have called"
         );
     }
 

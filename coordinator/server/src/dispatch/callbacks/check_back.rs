@@ -51,7 +51,8 @@ impl Callbacks {
         let question = question.to_string();
         let mut headers = HeaderMap::new();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-        // Not the message's own id, or a replayed check-back would pass for the message.
+        // Sign with a different id than the message's, or a replayed check-back would pass for the
+        // message.
         let id = format!("check-{}", shown.id());
         self.access
             .services()
@@ -65,7 +66,8 @@ impl Callbacks {
             ))
         })?;
         match answer {
-            // The check-back ends only after this, so a crash in between causes a duplicate at worst.
+            // The check-back ends only after the publish, so a crash in between causes a duplicate
+            // at worst.
             Answer::Happened => {
                 let published = context.publish(message).await;
                 published.map_err(|refusal| DeliveryError::Unavailable(refusal.message, None))

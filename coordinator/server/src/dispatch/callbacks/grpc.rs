@@ -18,10 +18,10 @@ use crate::{
     wire::convert,
 };
 
-/// Room for the message around a result.
+/// The allowance for the gRPC message that wraps a step's result.
 const ENVELOPE_BYTES: usize = 1_024;
 
-/// Where a `grpc://` or `grpcs://` URL leads.
+/// The endpoint for a `grpc://` or `grpcs://` URL.
 pub(crate) fn endpoint(url: &Url) -> Result<Endpoint, tonic::transport::Error> {
     let host = url.host_str().unwrap_or_default();
     let scheme = match url.scheme() {
@@ -44,7 +44,7 @@ pub(super) async fn call(connector: Connector, call: &Call<'_>) -> CallResult {
     };
     let most = match call.runs() {
         true => core_limits::MAX_STEP_RESULT_BYTES + ENVELOPE_BYTES,
-        // Nobody looks at what a compensation returns.
+        // The result of a compensation is ignored, so it may be larger.
         false => MESSAGE_BYTES,
     };
     let mut client = SagaStepClient::new(channel).max_decoding_message_size(most);
@@ -80,7 +80,8 @@ fn from_status(call: &Call<'_>, status: &Status) -> CallResult {
         status.message()
     );
     match status.code() {
-        // Not the service's word: the connection broke, whatever code stands for that.
+        // A status with a source comes from a broken connection and not from the service, whatever
+        // its code.
         _ if status.source().is_some() => call.no_response(format!(
             "{} did not respond: {}",
             call.shown(),
@@ -89,7 +90,7 @@ fn from_status(call: &Call<'_>, status: &Status) -> CallResult {
         Code::FailedPrecondition if !status.message().is_empty() => {
             call.definite_failure(status.message().to_owned())
         }
-        // Also what a result that is too large comes to.
+        // An oversized result also arrives as `OutOfRange`.
         Code::FailedPrecondition | Code::OutOfRange => call.definite_failure(description),
         Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled => {
             call.no_response(description)

@@ -28,7 +28,8 @@ use super::{
 };
 use crate::{clock, limits::REGISTRY_IDLE_PER_HOST};
 
-/// For registries and the trace collector, whose few hosts are in the settings. It follows no redirect.
+/// The HTTP client for registries and the trace collector, whose few hosts are configured. It does
+/// not follow redirects.
 pub(crate) type Client = legacy::Client<Connector, Full<Bytes>>;
 
 pub(crate) fn client(connector: Connector) -> Client {
@@ -109,7 +110,7 @@ fn read(call: &Call<'_>, response: Response<Result<Bytes, BoxError>>) -> CallRes
     let most = core_limits::MAX_STEP_RESULT_BYTES;
     let text = match response.into_body() {
         Ok(text) => Some(text),
-        // A page of a proxy, for example.
+        // An oversized body, such as a proxy's error page.
         Err(error) if error.is::<LengthLimitError>() => None,
         Err(error) => {
             return call.no_response(format!("{url} did not respond: {}", reason(&*error)));
@@ -134,7 +135,8 @@ fn read(call: &Call<'_>, response: Response<Result<Bytes, BoxError>>) -> CallRes
                 Outcome::Failed(problem(why)).into()
             }
         },
-        // What servers that know the key say while the first request is being processed.
+        // Servers that implement `Idempotency-Key` return 409 while the first request is in
+        // progress.
         Verdict::CannotBe
             if status == StatusCode::CONFLICT
                 && may_be_in_progress(call.unanswered, call.limit) =>
@@ -154,7 +156,7 @@ fn read(call: &Call<'_>, response: Response<Result<Bytes, BoxError>>) -> CallRes
     }
 }
 
-/// Says what to do about a service that wants the same body in all attempts.
+/// Adds a hint about services that require the same body in all attempts.
 fn with_hint(call: &Call<'_>, description: String) -> String {
     match call.strict || call.unanswered.is_none() {
         true => description,
@@ -165,7 +167,7 @@ fn with_hint(call: &Call<'_>, description: String) -> String {
     }
 }
 
-/// It may work later.
+/// Handles a status after which a retry may succeed.
 fn later(
     call: &Call<'_>,
     status: StatusCode,
@@ -185,24 +187,24 @@ fn later(
         None => Outcome::Failed(problem(description)).into(),
     };
     CallResult {
-        // By these two a proxy tells of a service that it has called.
+        // With 502 and 504, a proxy may already have passed the call on to the service.
         in_progress: is_unavailable && status != StatusCode::SERVICE_UNAVAILABLE,
         ..call_result
     }
 }
 
-/// Milliseconds until the service wants to be asked again: it names seconds, or a date.
+/// Parses `Retry-After`, which holds seconds or a date, into a delay in milliseconds.
 pub(super) fn retry_after(headers: &HeaderMap) -> Option<u32> {
     let requested_delay = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
     let ms = match requested_delay.parse::<u64>() {
         Ok(seconds) => seconds.saturating_mul(1_000),
         Err(_) => {
-            // By the service's own clock, if it tells.
+            // Measure against the service's own clock if the response has a `Date` header.
             let sent = headers.get(DATE).and_then(|date| date.to_str().ok());
             let sent = sent.and_then(|date| parse_http_date(date).ok());
             let sent = sent.unwrap_or_else(|| UNIX_EPOCH + Duration::from_millis(clock::wall().0));
             let wait = parse_http_date(requested_delay).ok()?.duration_since(sent);
-            // A date in the past: at once.
+            // A date in the past means no delay.
             wait.map_or(0, clock::millis)
         }
     };
@@ -221,7 +223,7 @@ mod tests {
             (" 0 ", Some(0)),
             ("99999999999", Some(600_000)),
             ("Tue, 15 Nov 1994 12:01:30 GMT", Some(90_000)),
-            // The two older forms.
+            // The two obsolete HTTP date formats.
             ("Tuesday, 15-Nov-94 12:01:30 GMT", Some(90_000)),
             ("Tue Nov 15 12:01:30 1994", Some(90_000)),
             ("Tue, 15 Nov 1994 11:00:00 GMT", Some(0)),
@@ -237,7 +239,7 @@ mod tests {
         }
         let mut headers = HeaderMap::new();
         assert_eq!(retry_after(&headers), None);
-        // Without a date of its own the coordinator's clock counts, by which that is long past.
+        // Without a `Date` header, the coordinator's clock applies, and the date is long past.
         headers.insert(RETRY_AFTER, NOON.parse().expect("a value"));
         assert_eq!(retry_after(&headers), Some(0));
     }

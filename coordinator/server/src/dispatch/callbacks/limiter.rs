@@ -11,22 +11,23 @@ use tokio::{
 
 use crate::limits::{URL_DELIVERIES_AT_ONCE, URL_DELIVERIES_OVERDUE, URL_DELIVERY_OVERDUE};
 
-/// Apart from the room of sagas: a backlog must not use up the time of their steps. As many entries
-/// as operators have named subscriptions.
+/// One limiter per subscription that operators have created. They are separate from the limit for
+/// sagas, so that a backlog does not use up the timeouts of saga steps.
 #[derive(Default)]
 pub(super) struct Limiters(Mutex<HashMap<Resource, Arc<Limiter>>>);
 
 pub(super) struct Limiter {
     permits: Semaphore,
-    /// How many turns exist.
+    /// The total number of permits.
     size: Mutex<usize>,
     overdue: Semaphore,
 }
 
-/// The right to call the URL.
+/// A permit to call the subscription's URL.
 pub(super) struct Permit<'a> {
     _permit: SemaphorePermit<'a>,
-    /// `None`: the operator has set the concurrency, which is then a hard limit.
+    /// The permits for overdue calls. `None` if an operator has set the concurrency, which is then
+    /// a hard limit.
     overdue: Option<&'a Semaphore>,
 }
 
@@ -49,10 +50,15 @@ impl Limiters {
 }
 
 impl Limiter {
-    /// Waits for a turn. `concurrency` is read afterwards, so that a change applies to the backlog too.
+    /// Waits for a permit. `concurrency` is read afterward, so that a change also applies to the
+    /// backlog.
     pub(super) async fn acquire(&self, concurrency: impl Fn() -> u32) -> Permit<'_> {
         loop {
-            let permit = self.permits.acquire().await.expect("it is never closed");
+            let permit = self
+                .permits
+                .acquire()
+                .await
+                .expect("the semaphore is never closed");
             let (wanted, overdue) = match concurrency() {
                 0 => (URL_DELIVERIES_AT_ONCE, Some(&self.overdue)),
                 set => (set as usize, None),
@@ -74,7 +80,8 @@ impl Limiter {
 }
 
 impl Permit<'_> {
-    /// Runs a call. One that hangs gives its turn to the next message, so that it blocks only its key.
+    /// Runs a call. A call that hangs passes its permit on to the next message, so that it blocks
+    /// only its own key.
     pub(super) async fn run<T>(&mut self, call: impl Future<Output = T>) -> T {
         let mut call = pin!(call);
         if let Some(overdue) = self.overdue {

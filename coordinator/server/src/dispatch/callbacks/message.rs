@@ -26,7 +26,8 @@ use crate::{
 
 /// Why a message was not delivered.
 pub(super) enum DeliveryError {
-    /// The service is away or busy, perhaps for so many milliseconds. No attempt is used up.
+    /// The service is down or busy, and may have requested a delay in milliseconds. This does not
+    /// use up an attempt.
     Unavailable(String, Option<u32>),
     Failed(String),
     Permanent(String),
@@ -47,7 +48,7 @@ impl Callbacks {
             .await;
         // The timeout starts after this wait, which is not the subscriber's fault.
         let slot = self.deliveries.slot(&order.resource).await;
-        // An operator may have changed it while the message waited.
+        // Read the URL now, because an operator may have changed it while the message waited.
         let url = self.url_of(context, order);
         let attempt = match &url {
             Ok(url) => Box::pin(permit.run(self.attempt(context, order, url))).await,
@@ -63,9 +64,10 @@ impl Callbacks {
             }
         };
         sleep(URL_DELIVERY_PAUSE).await;
-        // The service may throttle just this message's tenant, so the others go on.
+        // Release the permit before the delay: the service may be throttling only this message's
+        // tenant.
         drop(permit);
-        // The wish is that URL's, so it ends when an operator sets another.
+        // The requested delay applies to that URL, so it ends when an operator sets another.
         let moved = async {
             while self.url_of(context, order) == url {
                 sleep(URL_CHANGE_POLL).await;
@@ -134,7 +136,7 @@ impl Callbacks {
         }
     }
 
-    /// Returns the body of a successful response.
+    /// Sends a POST, and returns the body of a successful response.
     pub(super) async fn post(
         &self,
         url: &Url,
@@ -142,7 +144,7 @@ impl Callbacks {
         body: Bytes,
     ) -> Result<Bytes, DeliveryError> {
         let request = Request::post(url.as_str()).header(http::header::USER_AGENT, "accede");
-        // Without it, some servers refuse an empty body with 411.
+        // Without this header, some servers refuse an empty body with 411.
         let request = request.header(http::header::CONTENT_LENGTH, body.len());
         let mut request = request.body(Full::new(body)).map_err(permanent)?;
         request.headers_mut().extend(headers);

@@ -53,18 +53,20 @@ use crate::{
 
 type Key = (Xid, BranchId);
 
-/// The calls that are under way.
+/// Makes the callbacks and deliveries, and tracks those in progress.
 pub(crate) struct Callbacks {
     pub(crate) allowed: Allowed,
     trust: Trust,
     pub(crate) http: Pool,
-    /// By host.
+    /// Limits the concurrent calls, by host.
     calls: Share,
-    /// By subscription, and apart from the calls: a backlog must not delay phase two.
+    /// Limits the concurrent deliveries, by subscription. They have their own limit, because a
+    /// backlog must not delay phase two.
     deliveries: Share,
-    /// At most the steps and deliveries that are on order, as the state bounds them.
+    /// One entry per open order for a step or a delivery, so the state's limits bound the map.
     open: Mutex<HashMap<Key, Open>>,
-    /// Cleared when full: instances in an allowed network come and go.
+    /// Cached gRPC channels. The map is cleared when full, because instances in an allowed network
+    /// come and go.
     channels: Mutex<HashMap<Url, Channel>>,
     call_history: CallHistory,
     subscriptions: limiter::Limiters,
@@ -84,31 +86,31 @@ impl Drop for Open {
     }
 }
 
-/// One call.
+/// One call to a saga step.
 struct Call<'a> {
     order: &'a Order,
     step: &'a StepOrder,
     url: Url,
     limit: Duration,
-    /// The service wants the same body in all attempts, and the key as a quoted string.
+    /// Whether the service requires the same body in all attempts, and the key as a quoted string.
     strict: bool,
-    /// When the last call before this one began that nobody has answered.
+    /// When the last unanswered call before this one began.
     unanswered: Option<Instant>,
     span: Option<TraceContext>,
     access: &'a Access,
 }
 
-/// What came of a call.
+/// The result of a call.
 struct CallResult {
     outcome: Outcome,
-    /// The service may still be at it.
+    /// Whether the service may still be processing the call.
     in_progress: bool,
-    /// How long the service wants to be left alone, if `outcome` cannot say it.
+    /// The delay that the service requested, if `outcome` cannot express it.
     pause: Option<Duration>,
 }
 
 impl From<Outcome> for CallResult {
-    /// The service has answered.
+    /// The result of a call that is not in progress at the service.
     fn from(outcome: Outcome) -> Self {
         Self {
             outcome,
@@ -130,7 +132,7 @@ impl Call<'_> {
         }
     }
 
-    /// The same for all attempts in one direction.
+    /// The idempotency key, which is the same for all attempts in one direction.
     fn idempotency_key(&self) -> String {
         callback::idempotency_key(self.order.xid, self.order.branch.0, self.direction())
     }
@@ -140,7 +142,8 @@ impl Call<'_> {
         callback::shown(self.url.as_str())
     }
 
-    /// The trace, the signatures of this body, and the service's fixed headers.
+    /// The headers of the call: the trace context, the signatures of `body`, and the service's
+    /// fixed headers.
     fn headers(&self, body: &[u8]) -> HeaderMap {
         let trace = self.span.and_then(|span| span.to_string().parse().ok());
         let trace = trace.map(|value| (HeaderName::from_static(TRACEPARENT), value));
@@ -151,7 +154,7 @@ impl Call<'_> {
         headers
     }
 
-    /// It cannot be done.
+    /// A failure that no retry can fix. A step is refused, and a compensation becomes stuck.
     fn definite_failure(&self, why: String) -> CallResult {
         let outcome = match self.runs() {
             true => Outcome::Refused(problem(why)),
@@ -160,13 +163,13 @@ impl Call<'_> {
         outcome.into()
     }
 
-    /// There is no connection to the service.
+    /// The result when no connection to the service could be made.
     fn unreachable(&self, why: &str) -> CallResult {
         self.outage(format!("{} cannot be reached: {why}", self.shown()))
             .into()
     }
 
-    /// Nobody answered, and the service may be at it.
+    /// The result when no response arrived, so the service may still be processing the call.
     fn no_response(&self, why: String) -> CallResult {
         CallResult {
             in_progress: true,
@@ -174,8 +177,8 @@ impl Call<'_> {
         }
     }
 
-    /// It may be done later, and no attempt is used up. A step has no time to pause in: its attempt
-    /// would count as failed meanwhile.
+    /// Requests a retry without using up an attempt. Only compensations honor the delay, because a
+    /// step's attempt would time out in the meantime.
     fn retry_later(&self, why: String, pause_ms: Option<u32>) -> CallResult {
         let pause = pause_ms.filter(|_| !self.runs());
         CallResult {
@@ -184,7 +187,8 @@ impl Call<'_> {
         }
     }
 
-    /// Nobody is there. A step counts it; a compensation waits for as long as it takes.
+    /// The outcome when the service is down. A step uses up an attempt, but a compensation is
+    /// retried indefinitely.
     fn outage(&self, why: String) -> Outcome {
         match self.runs() {
             true => Outcome::Failed(problem(why)),
@@ -193,7 +197,7 @@ impl Call<'_> {
     }
 }
 
-/// Scheme, host and port.
+/// The scheme, host and port of a URL.
 fn origin(url: &Url) -> String {
     let (scheme, host) = (url.scheme(), url.host_str().unwrap_or_default());
     let port = url.port_or_known_default().unwrap_or_default();
@@ -220,12 +224,12 @@ impl Callbacks {
         }
     }
 
-    /// Whether a plan or a subscription may name a URL; if not, why.
+    /// Checks that a plan or a subscription may use this URL.
     pub(crate) fn check(&self, url: &str) -> Result<(), String> {
         self.allowed.check(url).map(drop)
     }
 
-    /// Carries an order out; takes the place of an earlier one for the same branch.
+    /// Starts the call for an order, replacing any earlier order for the same branch.
     pub(crate) fn open(&self, context: &Arc<ServerContext>, order: Order) {
         let url = match order.mode {
             Mode::Message => self.url_of(context, &order),
@@ -278,7 +282,7 @@ impl Callbacks {
         self.calls.slot("registry").await
     }
 
-    /// The connection to a service of gRPC.
+    /// Returns the cached channel to a gRPC service, or creates one.
     pub(crate) fn channel(&self, url: &Url) -> Result<Channel, tonic::transport::Error> {
         // Pings find a connection whose other end has vanished.
         let endpoint = grpc::endpoint(url)?.http2_keep_alive_interval(URL_DELIVERY / 2);
@@ -300,13 +304,14 @@ impl Callbacks {
             return Outcome::Stuck(problem("the order is not for a saga step".to_owned()));
         };
         if matches!(order.action, Action::Accept | Action::Commit) {
-            // Nobody is to be told.
+            // The service is not called for these actions.
             return Outcome::Finished;
         }
         let limit = Duration::from_millis(step.attempt_timeout_ms.into());
         let url = match url {
             Ok(url) => url,
-            // The setting was changed since. An operator changes it back, or repairs the branch.
+            // The allowlist has changed since the saga began. An operator must restore it or repair
+            // the branch.
             Err(why) => {
                 return Outcome::Unavailable(problem(format!("step {:?} {why}", step.name)));
             }
@@ -360,7 +365,7 @@ impl Callbacks {
         outcome
     }
 
-    /// The state machine no longer wants this carried out.
+    /// Cancels the call for an order that the state machine has dropped.
     pub(crate) fn drop_order(&self, xid: Xid, branch: BranchId) {
         self.open.lock().remove(&(xid, branch));
     }
@@ -371,7 +376,7 @@ impl Callbacks {
         self.call_history.clear();
     }
 
-    /// All branches of a transaction are finished.
+    /// Forgets the call history of a transaction that has ended.
     pub(crate) fn ended(&self, xid: Xid) {
         self.call_history.forget(xid);
     }
@@ -396,7 +401,7 @@ impl Callbacks {
     }
 }
 
-/// Has the outcome logged, unless this coordinator leads no more: then its successor calls again.
+/// Logs the outcome of a call. Gives up if leadership is lost, because the next leader calls again.
 async fn log_outcome(context: &ServerContext, order: &Order, outcome: Outcome) {
     let finish = FinishBranch {
         xid: order.xid,

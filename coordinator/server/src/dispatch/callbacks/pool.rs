@@ -42,7 +42,7 @@ pub(crate) enum Unanswered {
     /// The service has not seen the request.
     #[error("cannot connect")]
     Unreachable(#[source] BoxError),
-    /// The service may have seen it.
+    /// The service may have seen the request.
     #[error("the connection failed")]
     Broken(#[source] hyper::Error),
 }
@@ -123,7 +123,7 @@ impl Pool {
         let stream = self.connector.clone().oneshot(uri).await?;
         // Calls are small: a copy costs less than a vectored write.
         let (sender, connection) = Builder::new().writev(false).handshake(stream).await?;
-        // Its errors reach the request that they concern.
+        // Connection errors also reach the affected request, so they can be dropped here.
         let task = tokio::spawn(async move { drop(connection.await) });
         Ok(Connection {
             sender,

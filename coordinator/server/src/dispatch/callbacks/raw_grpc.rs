@@ -11,7 +11,7 @@ use tonic::{
 };
 use tower::BoxError;
 
-/// The answer's message is dropped.
+/// Makes a unary call and discards the response message. The outer error is a transport failure.
 pub(crate) async fn call(
     channel: Channel,
     method: &str,
@@ -22,7 +22,7 @@ pub(crate) async fn call(
     *request.metadata_mut() = MetadataMap::from_headers(headers);
     client.ready().await?;
     match client.unary(request, method.parse()?, Raw).await {
-        // The connection broke, whatever code stands for that.
+        // A status with a source comes from a broken connection, whatever its code.
         Err(status) if std::error::Error::source(&status).is_some() => Err(status.into()),
         answer => Ok(answer.map(drop)),
     }

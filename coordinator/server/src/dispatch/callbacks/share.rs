@@ -26,7 +26,7 @@ struct Receiver {
     further: Arc<Semaphore>,
 }
 
-/// The right to use one connection.
+/// A permit to use one connection.
 pub(crate) struct Slot<'a> {
     share: &'a Share,
     permits: Option<Permits<'a>>,
@@ -94,7 +94,7 @@ impl Share {
     async fn first_slot(&self, receiver: &Receiver) -> Permits<'_> {
         let own = Arc::clone(&receiver.first).acquire_owned().await;
         let both = own.ok().zip(self.first.acquire().await.ok());
-        both.expect("they are never closed")
+        both.expect("the semaphores are never closed")
     }
 
     async fn further_slot(&self, receiver: &Receiver) -> Permits<'_> {

@@ -47,18 +47,19 @@ impl tower::Service<Name> for Resolver {
     }
 }
 
-/// The authorities that count.
+/// The trusted certificate authorities.
 #[derive(Clone, Debug)]
 pub(crate) struct Trust(ClientConfig);
 
 impl Trust {
-    /// Reads the certificates of the system's authorities, if any URL is called by TLS, and those of
-    /// a file; an error says what is wrong with them.
+    /// Loads the system's certificate authorities if `uses_tls` is set, and those in `file`. The
+    /// error says what is wrong with them.
     pub(crate) fn read(uses_tls: bool, file: Option<&Path>) -> Result<Self, String> {
         let mut roots = RootCertStore::empty();
         if uses_tls {
             let found = rustls_native_certs::load_native_certs();
-            // Some are too old to be read; what they have signed is refused.
+            // Some system certificates are too old to parse. Certificates that they signed are
+            // refused.
             let (known, ignored) = roots.add_parsable_certificates(found.certs);
             tracing::debug!(
                 known,
@@ -86,7 +87,7 @@ impl Trust {
         ))
     }
 
-    /// Connects for HTTP/1.
+    /// A connector for HTTP/1.
     pub(crate) fn http(&self) -> Connector {
         let connector = HttpsConnectorBuilder::new().with_tls_config(self.0.clone());
         connector
@@ -95,7 +96,7 @@ impl Trust {
             .wrap_connector(tcp())
     }
 
-    /// Connects for HTTP/2, which gRPC speaks.
+    /// A connector for HTTP/2, which gRPC uses.
     pub(crate) fn grpc(&self) -> Connector {
         let connector = HttpsConnectorBuilder::new().with_tls_config(self.0.clone());
         connector
@@ -107,14 +108,14 @@ impl Trust {
 
 fn tcp() -> HttpConnector<Resolver> {
     let mut tcp = HttpConnector::new_with_resolver(Resolver);
-    // It is below TLS, too.
+    // Allow `https` URLs, because TLS also runs over this connector.
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
     tcp.set_connect_timeout(Some(CALLBACK_CONNECT));
     tcp
 }
 
-/// The innermost reason why a service was not reached, for people.
+/// Describes the root cause of an error for operators.
 pub(crate) fn reason(error: &(dyn StdError + 'static)) -> String {
     let mut innermost = error;
     loop {
@@ -122,7 +123,7 @@ pub(crate) fn reason(error: &(dyn StdError + 'static)) -> String {
             return of_tls(error);
         }
         let inner = match innermost.downcast_ref::<io::Error>() {
-            // Its source is the source of what it holds.
+            // `io::Error::source` would skip the wrapped error.
             Some(error) => error
                 .get_ref()
                 .map(|held| held as &(dyn StdError + 'static)),

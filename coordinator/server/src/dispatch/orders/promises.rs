@@ -9,7 +9,8 @@ pub(crate) struct Promises {
 }
 
 impl Promises {
-    /// Agents of one resource look at the same.
+    /// Merges two reports about the same resource. Its agents see the same promises, so counts are
+    /// not added.
     pub(super) fn seen_by_both(self, other: Self) -> Self {
         Self {
             waiting: self.waiting.max(other.waiting),

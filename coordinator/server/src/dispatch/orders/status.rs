@@ -19,24 +19,24 @@ pub(crate) struct AgentStatus {
 /// Where an order is, for operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum OrderLocation {
-    /// Sent to the agent of this name.
+    /// The order was sent to the agent with this name.
     Sent(String),
-    /// No agent of the resource is attached, or none has room.
+    /// No agent of the resource is attached, or none has capacity.
     Waits,
-    /// None is open.
+    /// The branch has no open order.
     None,
 }
 
 /// Who serves a resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Service {
-    /// The agents of these names.
+    /// The names of the agents that serve the resource.
     By(Vec<String>),
-    /// No agent for this long, as far as this leader knows.
+    /// No agent has served the resource for this long, as far as this leader knows.
     Idle(Duration),
 }
 
-/// How many there are.
+/// The numbers of agents, orders and promises, for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct OrderCounts {
     pub(crate) agents: usize,

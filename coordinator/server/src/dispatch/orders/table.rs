@@ -40,7 +40,7 @@ impl Table {
         Some(agent)
     }
 
-    /// Counts the orders at a lost session as not sent.
+    /// Marks the orders that were sent to a lost session as unsent.
     pub(super) fn requeue_orders_of(&mut self, process: ProcessId) {
         let lost: Vec<Key> = self
             .open
@@ -81,7 +81,7 @@ impl Table {
     }
 
     pub(super) fn no_longer_unsent(&mut self, resource: &Resource, key: Key) {
-        // Most orders are never in here.
+        // Skip the lookup in the common case that no order is waiting.
         if !self.unsent.is_empty()
             && let Some(keys) = self.unsent.get_mut(resource)
         {
@@ -92,7 +92,7 @@ impl Table {
         }
     }
 
-    /// Sends what waits for a resource for as long as its agents have room.
+    /// Sends the waiting orders of a resource until its agents have no more capacity.
     pub(super) fn send_unsent(&mut self, resource: &Resource) {
         let Some(mut left) = self.unsent.remove(resource) else {
             return;
@@ -102,20 +102,22 @@ impl Table {
                 break;
             }
         }
-        // Those that were tried and still wait. The others can be many, and are not touched.
+        // Add back the orders that were tried and still wait. The untried ones can be many, and are
+        // not moved.
         left.extend(self.unsent.remove(resource).into_iter().flatten());
         if !left.is_empty() {
             self.unsent.insert(Arc::clone(resource), left);
         }
     }
 
-    /// Sends an order to the best agent that has room, else it waits.
+    /// Sends an order to the best agent that has capacity, or leaves it waiting.
     pub(super) fn send(&mut self, key: Key) -> Sending {
         let Some(open) = self.open.get_mut(&key) else {
             return Sending::Sent;
         };
         let order = &open.order;
-        // Any other agent can only roll back what its own one keeps open.
+        // These orders should go to the agent that keeps the branch open. Any other agent can only
+        // roll it back.
         let of_open = matches!(order.action, Action::Prepare | Action::CommitOnePhase);
         let young = clock::now().duration_since(open.since) < OWN_AGENT_WAIT;
         let mut try_agent = |agents: &mut HashMap<ProcessId, Agent>, process: ProcessId| {

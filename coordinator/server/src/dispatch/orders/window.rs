@@ -7,9 +7,9 @@ use accede_core::{Mode, Order, Resource};
 use super::Table;
 use crate::limits::DELIVERIES_AT_ONCE;
 
-/// The messages that are out at one agent, by subscription: a backlog waits here and not in the
-/// memory of the agent, where it would hold up orders that end transactions. Other orders always
-/// have room.
+/// The number of messages in flight at one agent, by subscription. The limit keeps a backlog out of
+/// the agent's memory, where it would delay the orders that end transactions. Other orders are not
+/// limited.
 #[derive(Default)]
 pub(super) struct Window(HashMap<Resource, usize>);
 
@@ -34,7 +34,7 @@ impl Window {
 }
 
 impl Table {
-    /// 0: the default.
+    /// Sets the window of a subscription. 0 selects the default.
     pub(super) fn set_window(&mut self, subscription: &Resource, window: u32) {
         match window {
             0 => self.windows.remove(subscription),
@@ -42,10 +42,10 @@ impl Table {
         };
     }
 
-    /// Orders that are not sent. A backlog of messages is no reason for an alarm; it has metrics of
-    /// its own.
+    /// Counts the unsent orders, except messages. A message backlog should not trigger that alert,
+    /// and has its own metrics.
     pub(super) fn unsent_except_messages(&self) -> usize {
-        // A name is a subscription or not, so the first order speaks for all.
+        // A resource has either only messages or none, so checking its first order is enough.
         let branches = self.unsent.values().filter_map(|keys| {
             let first = &self.open.get(keys.first()?)?.order;
             (first.mode != Mode::Message).then_some(keys.len())
@@ -53,7 +53,7 @@ impl Table {
         branches.sum()
     }
 
-    /// An agent has finished a message: it may have room for one that waits.
+    /// Sends the next waiting message after an agent has finished one.
     pub(super) fn send_next(&mut self, subscription: &Resource) {
         let waiting = self.unsent.get(subscription);
         if let Some(first) = waiting.and_then(|keys| keys.first().copied()) {

@@ -9,7 +9,7 @@ use super::Driver;
 use crate::dispatch::route;
 
 impl Driver {
-    /// Carries one effect out; never waits. It may have been carried out before.
+    /// Executes one effect without blocking. The same effect may have been executed before.
     pub(super) fn execute_effect(&mut self, effect: Effect) {
         match effect {
             Effect::Order(order) => {
@@ -43,7 +43,8 @@ impl Driver {
         }
     }
 
-    /// Phase two of Seata and DTM clients never gets stuck, and neither does a database's outage.
+    /// Reports branches that are retried beyond the budget. Seata and DTM branches never become
+    /// stuck, and neither do branches whose database is down.
     fn note_late_retry(&self, order: &Order) {
         if order.attempt.0 <= RETRY_BUDGET || order.mode == Mode::Message {
             return;

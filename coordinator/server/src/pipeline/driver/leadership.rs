@@ -19,10 +19,12 @@ impl Driver {
         self.try_lead();
     }
 
-    /// Called repeatedly while this daemon is not serving as leader.
+    /// Starts the takeover if the log reports this daemon as the leader. Called repeatedly while it
+    /// is not serving.
     pub(super) fn try_lead(&mut self) {
         self.sync_clock_to_log();
-        // A new cluster promises nothing while only its founder's disk would keep it.
+        // A new cluster must not acknowledge anything while only its first member's disk would
+        // store it.
         let is_bootstrapping = self.context.state.read().epoch() == Epoch::default()
             && self
                 .context
@@ -48,14 +50,14 @@ impl Driver {
         commands.push(accede_core::Command::LimitBranches(
             self.context.config.max_branches,
         ));
-        // In the same entry, so that no client renews such a lease first.
+        // End these leases in the same entry, so that no client can renew one first.
         commands.extend(self.context.state.read().set_spoilt_workers_aside());
         self.propose(&commands, Vec::new(), Vec::new(), Kind::FirstEntry)
             .await;
     }
 
     pub(super) fn become_leader(&mut self, epoch: Epoch) {
-        // Its successor may have decided the entry.
+        // The entry may have been committed by a successor.
         if self.leadership.has_changed().unwrap_or(true) {
             return;
         }
@@ -79,9 +81,9 @@ impl Driver {
         }
     }
 
-    /// What was promised here can no longer be kept here. Callers whose requests may be in the log are
-    /// dropped: a unary call hears that its outcome is unknown, and a session ends, so that its client
-    /// repeats its requests at the next leader.
+    /// Stops serving as the leader. Callers whose requests may be in the log are dropped: a unary
+    /// call gets an unknown outcome, and a session ends, so that its client repeats its requests at
+    /// the next leader.
     pub(super) fn step_down(&mut self) {
         if std::mem::take(&mut self.is_leader) {
             tracing::warn!("this daemon is no longer the leader");
@@ -92,7 +94,8 @@ impl Driver {
         self.context.completions.clear();
         self.in_flight.clear();
         self.waiters = Waiters::default();
-        // Under the next leadership, they would overtake the requests that were dropped.
+        // Refuse the queued requests, or they would overtake the dropped ones under the next
+        // leadership.
         while self.context.queue.len() > 0 {
             let queued = self.context.queue.take(usize::MAX, Drained::default());
             refuse(queued.callers, queued.reads, &SubmitError::NotLeader);
@@ -106,8 +109,8 @@ impl Driver {
         self.context.clock.resume_from(self.awake_at);
     }
 
-    /// The coordinator's time. While this process or its machine stood still, no client could renew a
-    /// lease or meet a deadline, so that time does not count.
+    /// The coordinator's time. It excludes time in which this process or its machine was paused,
+    /// because no client could renew a lease or meet a deadline then.
     pub(super) fn now(&mut self) -> Timestamp {
         let now = self.context.clock.at();
         let ms = now.since(self.awake_at);
@@ -144,7 +147,8 @@ mod tests {
         },
     };
 
-    /// A driver on a log that leads. The test tells it about the leadership.
+    /// Creates a driver on a log that is the leader. The test reports leadership changes through
+    /// the sender.
     async fn driver(folder: &TempDir) -> (Driver, watch::Sender<Leadership>) {
         let (config, state) = (ServerConfig::new(folder.path()), SharedState::default());
         let machine = Machine::new(Arc::clone(&state), Arc::default());

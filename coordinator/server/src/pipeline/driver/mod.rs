@@ -34,10 +34,10 @@ use crate::{
     wire::submit_error::SubmitError,
 };
 
-/// Enough for all parts of a burst.
+/// The number of spare caller lists to keep, which is enough for all entries of a burst.
 const SPARE_LISTS: usize = ENTRIES_IN_FLIGHT * BATCH_COMMANDS / PART_COMMANDS;
 
-/// An entry that is proposed, with those who wait for it.
+/// A proposed entry and the callers that wait for it.
 struct InFlight {
     pending: Pending,
     callers: Vec<ReplyTo>,
@@ -47,56 +47,56 @@ struct InFlight {
 }
 
 enum Pending {
-    /// With the time at which it was proposed.
+    /// A proposed entry, and when it was proposed.
     Entry(Proposal<Applied>, Instant),
-    /// Reads without a command: the log says when the state is current.
+    /// A read barrier, for reads without a command. It completes when the state is current.
     Barrier(Pin<Box<dyn Future<Output = Result<(), ProposeError>> + Send>>),
-    /// It was not even queued.
+    /// The log refused the entry without queuing it.
     Refused(Option<ProposeError>),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
-    /// Commands of callers.
+    /// An entry with only callers' commands.
     Callers,
-    /// No entry: a new leader waits until it has applied those of the leaders before it.
+    /// A barrier with which a new leader waits until it has applied the entries of earlier leaders.
     CatchUp,
     /// The first entry of this leader.
     FirstEntry,
-    /// Callers' commands after an `Expire` of ours.
+    /// An entry that starts with the driver's own `Expire`, followed by callers' commands.
     Expire,
 }
 
-/// What an entry came to.
+/// The result of an entry or a read barrier.
 enum EntryResult {
     Applied(Applied),
     Current,
     Failed(ProposeError),
 }
 
-/// The driver. Runs until it is told to stop; nothing is in flight when it has stopped, unless
-/// the log has failed.
+/// Moves commands from the queue to the log. When it stops, nothing is in flight unless the log has
+/// failed.
 pub(crate) struct Driver {
     context: Arc<ServerContext>,
     leadership: watch::Receiver<Leadership>,
     in_flight: VecDeque<InFlight>,
     parts: Parts,
-    /// Empty lists of earlier entries. Those of large entries take hundreds of kilobytes, and an
-    /// allocator that always hands out new ones keeps many times as much.
+    /// Empty vectors that are reused between entries. Those of large entries take hundreds of
+    /// kilobytes, and allocating new ones makes the allocator retain many times as much.
     spare_commands: Vec<Command>,
     spare_callers: Vec<Vec<ReplyTo>>,
     waiters: Waiters,
     is_leader: bool,
-    /// When it last looked at the clock.
+    /// The coordinator's time at the last clock reading, used to detect pauses.
     awake_at: Timestamp,
-    /// When the state wants an `Expire`.
+    /// When the state machine next needs an `Expire`.
     deadline: Option<Timestamp>,
-    /// When the timer rings; not after `deadline`.
+    /// When the timer fires, which is never after `deadline`.
     armed: Option<Timestamp>,
     timer: Pin<Box<Sleep>>,
     expire_due: bool,
     expire_in_flight: bool,
-    /// Told whenever nothing is queued, in flight or waited for.
+    /// True while nothing is queued or in flight.
     idle: watch::Sender<bool>,
 }
 
@@ -148,13 +148,13 @@ impl Driver {
                 () = std::future::ready(()), if room && self.is_leader && self.expire_due => {
                     self.propose_next().await;
                 }
-                // Before the queue, which is never empty under an overload.
+                // Poll the tick before the queue, which is never empty under overload.
                 _ = tick.tick() => {
                     ticks = ticks.wrapping_add(1);
                     self.tick(ticks);
                 }
                 () = context.queue.filled(), if takes => {
-                    // Whoever else is ready may add its commands, so that they share the entry.
+                    // Let other ready tasks add their commands, so that they share the entry.
                     tokio::task::yield_now().await;
                     self.propose_next().await;
                 }
@@ -228,7 +228,7 @@ impl Driver {
             self.context.metrics.commands(commands);
             let entry = codec::encode_batch(self.now(), clock::wall(), commands);
             (weight.commands, weight.bytes) = (commands.len(), entry.len());
-            // A copy, because the log's cache would keep the spare room of the vector, too.
+            // Copy the bytes, or the log's cache would also retain the vector's spare capacity.
             match self
                 .context
                 .log
@@ -253,7 +253,7 @@ impl Driver {
         Pending::Barrier(Box::pin(async move { log.read_barrier().await }))
     }
 
-    /// The oldest entry has come to an end.
+    /// Handles the result of the oldest entry in flight.
     async fn handle_result(&mut self, result: EntryResult) {
         let Some(entry) = self.in_flight.pop_front() else {
             return;
@@ -282,7 +282,8 @@ impl Driver {
                 }
                 self.answer_reads(reads);
                 if weight.commands >= PART_COMMANDS {
-                    // The answers leave now, so that clients work while the next part is handled.
+                    // Let the responses go out now, so that clients work while the next entry is
+                    // handled.
                     tokio::task::yield_now().await;
                 }
             }
@@ -292,7 +293,7 @@ impl Driver {
                 tracing::warn!(%error, callers = callers.len(), "could not log an entry");
                 let is_deposed = match &error {
                     ProposeError::NotLeader { .. } => true,
-                    // It may be applied all the same, and its effects would be missing here.
+                    // The entry may still be applied, and this driver would then miss its effects.
                     ProposeError::Unknown { .. } => {
                         matches!(pending, Pending::Entry(..))
                             && self.context.log.failure().is_none()
@@ -334,7 +335,7 @@ impl Driver {
         self.arm();
     }
 
-    /// Hands a reply to its caller, or has the caller wait.
+    /// Sends a reply to its caller, or parks the caller if the reply is deferred.
     fn settle(&mut self, reply: Reply, to: ReplyTo) {
         match reply {
             Reply::Waiting(waiter) => {
@@ -374,7 +375,7 @@ impl Driver {
         }
     }
 
-    /// Sets the timer, unless it rings early enough anyway.
+    /// Sets the timer for the deadline, unless it already fires early enough.
     fn arm(&mut self) {
         if !self.is_leader || self.expire_due || self.expire_in_flight {
             return;
@@ -399,7 +400,8 @@ fn refuse(callers: Vec<ReplyTo>, reads: Vec<Read>, why: &SubmitError) {
     }
 }
 
-/// Waits for the oldest entry; it stays in the queue, so that this can be dropped.
+/// Waits for the result of the oldest entry. The entry stays in `in_flight`, so this is
+/// cancel-safe.
 async fn next_result(in_flight: &mut VecDeque<InFlight>) -> EntryResult {
     let Some(oldest) = in_flight.front_mut() else {
         return std::future::pending().await;

@@ -16,7 +16,7 @@ use crate::{
     },
 };
 
-/// How much an entry holds.
+/// The size of an entry, in commands and bytes.
 #[derive(Clone, Copy)]
 pub(super) struct Weight {
     pub(super) commands: usize,
@@ -36,12 +36,12 @@ impl Weight {
 pub(super) struct Parts {
     /// The recent fsync latency.
     write_time: Duration,
-    /// The log's counters at the last look.
+    /// The log's counters at the last observation.
     seen: LogStats,
 }
 
 impl Parts {
-    /// Learns from the fsyncs since the last call.
+    /// Updates the latency estimate from the fsyncs since the last call.
     pub(super) fn observe(&mut self, now: LogStats) {
         let writes = now.forced_writes.saturating_sub(self.seen.forced_writes);
         let time = now.flush_time.saturating_sub(self.seen.flush_time);
@@ -51,7 +51,7 @@ impl Parts {
         }
     }
 
-    /// The most commands that the next entry takes.
+    /// The maximum number of commands for the next entry.
     pub(super) fn commands(&self) -> usize {
         let slowness = self.write_time.div_duration_f64(PART_WRITE);
         ((PART_COMMANDS as f64 * slowness) as usize).clamp(PART_COMMANDS, BATCH_COMMANDS)
@@ -78,14 +78,14 @@ mod tests {
 
     use super::*;
 
-    /// The size of a part after a hundred more looks, with three fsyncs before each.
+    /// The batch size after a hundred more observations, each of three fsyncs of this duration.
     fn after_writes_of(parts: &mut Parts, each: Duration) -> usize {
         for _ in 0..100 {
             let mut stats = parts.seen;
             stats.forced_writes += 3;
             stats.flush_time += 3 * each;
             parts.observe(stats);
-            // Entries that have shared a write bring no news.
+            // An entry that shared an fsync must not change the estimate.
             parts.observe(stats);
         }
         parts.commands()
@@ -101,7 +101,7 @@ mod tests {
         assert_eq!(after_writes_of(&mut parts, PART_WRITE / 4), PART_COMMANDS);
     }
 
-    /// How many such entries may be in flight.
+    /// How many entries of this size may be in flight.
     fn most(commands: usize, bytes: usize) -> usize {
         let fits =
             |entries| Parts::default().has_room(repeat_n(Weight { commands, bytes }, entries));
@@ -110,7 +110,7 @@ mod tests {
             .count()
     }
 
-    /// The rest must stay in the queue, whose length decides when new work is refused.
+    /// Further commands must stay in the queue, whose length decides when new work is refused.
     #[test]
     fn commands_and_bytes_in_flight_are_bounded() {
         let parts = ENTRIES_IN_FLIGHT * BATCH_COMMANDS / PART_COMMANDS;

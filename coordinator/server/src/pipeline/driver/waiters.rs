@@ -8,12 +8,13 @@ use crate::{
     limits::CALLERS_PER_WAITER, pipeline::reply_to::ReplyTo, wire::submit_error::SubmitError,
 };
 
-/// Who waits for what. The state machine bounds how many waiters there are, and ends each.
+/// The parked callers, by what they wait for. The state machine bounds the number of waiters, and
+/// eventually answers each.
 #[derive(Default)]
 pub(super) struct Waiters(HashMap<Waiter, VecDeque<ReplyTo>>);
 
 impl Waiters {
-    /// Adds a caller; one that asked the same before may have gone away.
+    /// Parks a caller, and forgets earlier callers of the same waiter that have disconnected.
     pub(super) fn park(&mut self, waiter: Waiter, to: ReplyTo) {
         let callers = self.0.entry(waiter).or_default();
         callers.retain(|caller| !caller.is_gone());
@@ -30,14 +31,14 @@ impl Waiters {
         }
     }
 
-    /// Tells everybody that their answer will not come from here.
+    /// Fails all parked callers with this error.
     pub(super) fn give_up(&mut self, why: &SubmitError) {
         for caller in std::mem::take(&mut self.0).into_values().flatten() {
             caller.answer(Err(why.clone()));
         }
     }
 
-    /// Forgets callers that went away.
+    /// Forgets the callers that have disconnected.
     pub(super) fn sweep(&mut self) {
         self.0.retain(|_, callers| {
             callers.retain(|caller| !caller.is_gone());

@@ -12,31 +12,33 @@ use crate::{
     limits::{ANNOUNCED_ENTRIES, ANNOUNCED_WAIT, ANNOUNCED_WAIT_LONGEST, BATCH_COMMANDS},
 };
 
-/// A queue of more jobs is worth its own fsync, and is not searched.
+/// A queue with more jobs than this is worth its own fsync, so it is not searched for a report.
 const SEARCHED: usize = 64;
 
-/// When the queue is to be taken.
+/// When the queue should be flushed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Due {
     Now,
-    /// When all that was taken before has been written.
+    /// As soon as all entries in flight have been written.
     WhenIdle,
     At(Instant),
-    /// There is nothing.
+    /// The queue is empty.
     Never,
 }
 
 pub(super) struct Schedule {
     due: Due,
-    /// Something that was taken is still being written.
+    /// Whether an entry is in flight.
     is_busy: bool,
-    /// What an entry has lately taken.
+    /// The recent average latency of an entry.
     entry_time: Duration,
-    /// The transactions whose requests are queued ahead of their news.
+    /// The transactions with a queued request that waits for a begin or a branch-done report.
     ahead: Vec<Xid>,
-    /// The latest request registered a branch, so that its caller has another one to send.
+    /// Whether the latest request registered a branch, so that its caller will send another
+    /// request.
     more_to_come: bool,
-    /// Whether there is a begin or a done branch in the queue, and in what is being written.
+    /// Whether the queue contains a begin or a branch-done report. `writes_report` is the same for
+    /// the entries in flight.
     has_report: bool,
     writes_report: bool,
 }
@@ -61,7 +63,7 @@ impl Schedule {
         }
     }
 
-    /// A job comes behind those that are `queued`.
+    /// Updates the schedule for a job that is added behind those in `queued`.
     pub(super) fn add(&mut self, job: &Job, queued: &VecDeque<Job>) {
         if let Job::Command(request, _) | Job::Ahead(request, _) = job {
             self.more_to_come = request.registration().is_some();
@@ -77,11 +79,12 @@ impl Schedule {
         }
     }
 
-    /// When the queue is due with this job in it.
+    /// When the queue is due once it contains this job.
     fn due_of(&mut self, job: &Job, queued: &VecDeque<Job>) -> Due {
         match job {
             _ if queued.len() + 1 >= BATCH_COMMANDS => Due::Now,
-            // It is the last of its transaction, so only another transaction can bring a next request.
+            // This is the last command of its transaction, so only another transaction could bring
+            // a request to share the fsync with.
             Job::Deferred(Command::FinishBranch(_), _)
                 if matches!(self.due, Due::Never | Due::WhenIdle) && !self.more_to_come =>
             {
@@ -91,7 +94,7 @@ impl Schedule {
                 Due::Now
             }
             Job::Deferred(..) => self.with_next_request(),
-            // Its news may be in what is being written.
+            // Wait for the missing report, unless it may be in an entry in flight.
             Job::Ahead(request, _) if !self.writes_report && lacks_report(request, queued) => {
                 self.ahead.extend(xid_of(request));
                 self.with_next_request()
@@ -100,7 +103,8 @@ impl Schedule {
         }
     }
 
-    /// Finishes that wait for an idle log then wait for that request, too.
+    /// Waits a limited time for the next request. Commands that were waiting for an idle log then
+    /// wait for that request too.
     fn with_next_request(&self) -> Due {
         match self.due {
             Due::Never | Due::WhenIdle => {
@@ -110,7 +114,7 @@ impl Schedule {
         }
     }
 
-    /// Somebody began to wait for what may be queued. Whether it is now due sooner.
+    /// Makes the queued jobs due now. Returns whether that is sooner than before.
     pub(super) fn expedite(&mut self) -> bool {
         let lingers = !matches!(self.due, Due::Now | Due::Never);
         if lingers {
@@ -119,7 +123,7 @@ impl Schedule {
         lingers
     }
 
-    /// The driver has taken all jobs but those that are `left`.
+    /// Records that the driver has taken a batch, and that `left` jobs remain.
     pub(super) fn taken(&mut self, left: usize) {
         self.due = if left == 0 { Due::Never } else { Due::Now };
         self.is_busy = true;
@@ -145,7 +149,7 @@ fn lacks_report(request: &Command, queued: &VecDeque<Job>) -> bool {
     queued.len() <= SEARCHED && !queued.iter().any(is_report)
 }
 
-/// The transaction of news, or of a request that may be ahead of news.
+/// The XID of a report, or of a request that may arrive ahead of one.
 fn xid_of(command: &Command) -> Option<Xid> {
     match command {
         Command::Begin(begin) => Some(begin.xid),

@@ -2,7 +2,7 @@
 
 use accede_core::{Command, LockMode};
 
-/// About how many bytes a command takes in an entry; exact where it can be much.
+/// Estimates the encoded size of a command in bytes. Parts that can be large are counted exactly.
 pub(super) fn size(command: &Command) -> usize {
     const FIXED: usize = 48;
     let variable: usize = match command {

@@ -67,7 +67,7 @@ async fn overload_sheds_begins_first_and_never_commits() {
             "db".into(),
         )
         .map(Command::CheckLocks)
-        .expect("sound")
+        .expect("valid")
     };
     assert_eq!(
         answer(&queue, check()).await,
@@ -86,7 +86,7 @@ async fn full_queue_blocks_readers_until_a_batch_is_taken() {
     let mut room = std::pin::pin!(queue.wait_for_capacity());
     tokio::select! {
         biased;
-        () = &mut room => panic!("there is none"),
+        () = &mut room => panic!("the queue is full"),
         () = std::future::ready(()) => {}
     }
     assert_eq!(take(&queue).commands.len(), BATCH_COMMANDS);
@@ -126,7 +126,10 @@ async fn deferred_command_is_flushed_alone_after_a_delay() {
     assert!(clock::now() - start < ANNOUNCED_WAIT * 2);
     assert_eq!(take(&queue).commands.len(), 2);
     submit_deferred(&queue);
-    assert!(!waited(&queue).await.is_zero(), "it is a new one's turn");
+    assert!(
+        !waited(&queue).await.is_zero(),
+        "a new command has a new delay"
+    );
 }
 
 fn finish(queue: &CommandQueue) {
@@ -227,7 +230,7 @@ async fn commit_and_branch_done_share_an_entry_in_either_order() {
     done(&queue, Xid::new(2 << 22).expect("an id"));
     assert!(
         queue.filled().now_or_never().is_none(),
-        "that is another's news"
+        "that report is for another transaction"
     );
     done(&queue, xid());
     assert!(waited(&queue).await.is_zero());
@@ -247,14 +250,14 @@ async fn commit_is_flushed_alone_if_branch_done_does_not_arrive() {
     ahead(&queue);
     assert!(
         !waited(&queue).await.is_zero(),
-        "the entry that is written has no news"
+        "the entry in flight has no report"
     );
     done(&queue, xid());
     take(&queue);
     ahead(&queue);
     assert!(
         waited(&queue).await.is_zero(),
-        "its news may be in the entry that is written"
+        "its report may be in the entry in flight"
     );
 }
 
@@ -269,7 +272,7 @@ async fn deferred_commands_are_due_immediately_when_expedited_or_an_entry_is_ful
     for _ in 0..BATCH_COMMANDS {
         submit_deferred(&queue);
     }
-    assert!(waited(&queue).await.is_zero(), "an entry's worth");
+    assert!(waited(&queue).await.is_zero(), "the queue fills an entry");
     submit_deferred(&queue);
     take(&queue);
     assert!(waited(&queue).await.is_zero(), "left by a full entry");

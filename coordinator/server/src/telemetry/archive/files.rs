@@ -12,24 +12,25 @@ use crate::limits::{ARCHIVE_FILES, ARCHIVE_LINE_BYTES};
 
 const PREFIX: &str = "transactions-";
 const SUFFIX: &str = ".jsonl";
-/// Kept locked, so that no second daemon writes here.
+/// The file that is kept locked, so that no second daemon writes to the directory.
 const LOCK: &str = "lock";
 
 pub(super) struct Files {
     directory: PathBuf,
-    /// Bytes of all files together at most.
+    /// The maximum total size of all files, in bytes.
     most: u64,
-    /// Bytes from which a file is full.
+    /// The maximum size of one file, in bytes.
     full: u64,
     /// The newest file's number.
     number: u64,
-    /// The newest file with its length; `None` if a write to it failed, or there is none.
+    /// The newest file and its length. `None` if there is no file, or a write to it failed.
     file: Option<(File, u64)>,
     _lock: File,
 }
 
 impl Files {
-    /// Opens a directory, which is created if absent. Also says what its last whole lines are of.
+    /// Opens the directory, creating it if needed. Also returns the transactions of the last
+    /// complete lines.
     pub(super) fn open(directory: &Path, most: u64) -> io::Result<(Self, LastInstant)> {
         fs::create_dir_all(directory)?;
         let lock = OpenOptions::new()
@@ -70,10 +71,11 @@ impl Files {
         Ok((files, last))
     }
 
-    /// Adds whole lines. How many old files had to go for that.
+    /// Appends complete lines, and returns how many old files were deleted to make room.
     ///
     /// # Errors
-    /// Nothing of the lines counts then; the next ones begin a new file.
+    ///
+    /// After an error, none of the lines count as written, and the next write starts a new file.
     pub(super) fn write(&mut self, lines: &[u8]) -> io::Result<u64> {
         let mut removed = 0;
         let (mut file, length) = match self.file.take() {
@@ -88,7 +90,7 @@ impl Files {
             }
         };
         if let Err(error) = file.write_all(lines) {
-            // Half a line may stand there: what follows goes into another file.
+            // Try to remove a partial line. Later lines go into a new file in any case.
             let _ = file.set_len(length);
             return Err(error);
         }
@@ -158,11 +160,12 @@ fn open(path: &Path) -> io::Result<File> {
         .open(path)
 }
 
-/// Opens a file and cuts off what follows its last whole line. Also its length and its last bytes.
+/// Opens a file and truncates it after its last complete line. Also returns its length and its last
+/// bytes.
 fn open_and_trim(path: &Path) -> io::Result<(File, u64, Vec<u8>)> {
     let mut file = open(path)?;
     let length = file.metadata()?.len();
-    // At least the last line, and a torn one behind it.
+    // Enough for the last complete line and a torn one after it.
     let tail = length.min(2 * ARCHIVE_LINE_BYTES as u64);
     file.seek(SeekFrom::Start(length - tail))?;
     let mut bytes = Vec::new();

@@ -7,13 +7,13 @@ use accede_core::{Timestamp, Transaction, Xid};
 
 #[derive(Debug, Default)]
 pub(super) struct LastInstant {
-    /// In the log's time. `None`: there is no line.
+    /// The latest end time, by the coordinator's clock. `None` if the archive is empty.
     pub(super) at: Option<Timestamp>,
     written: HashSet<Xid>,
 }
 
 impl LastInstant {
-    /// A transaction that has ended at this time has its line.
+    /// Records that a transaction with this end time has been written.
     pub(super) fn note(&mut self, xid: Xid, ended_at: Option<Timestamp>) {
         if ended_at > self.at {
             self.at = ended_at;

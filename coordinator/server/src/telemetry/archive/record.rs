@@ -14,18 +14,18 @@ struct Record<'a> {
     name: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     parent: Option<String>,
-    /// committed or rolled_back
+    /// Either `committed` or `rolled_back`.
     outcome: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<Reason>,
     began_wall_ms: u64,
     ended_wall_ms: u64,
-    /// In the log's own time: grows along the archive.
+    /// The end time by the coordinator's clock, which increases through the archive.
     ended_at: u64,
     branches: Vec<BranchRecord<'a>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     repairs: Vec<RepairRecord<'a>>,
-    /// Problems and repairs were left out: the line would be too long.
+    /// Whether problems and repairs were omitted because the line would be too long.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     shortened: bool,
 }
@@ -63,15 +63,15 @@ struct RepairRecord<'a> {
     wall_ms: u64,
 }
 
-/// What is read back of a line.
+/// The fields that are read back from a line.
 #[derive(Deserialize)]
 struct Last {
     xid: String,
     ended_at: u64,
 }
 
-/// The line of an ended transaction, with its end. When that was follows from the log's own time,
-/// which stands still while no coordinator runs, unless it is known.
+/// Serializes an ended transaction, including the newline. If `ended` is unknown, the wall time is
+/// derived from the coordinator's clock, which does not advance while no coordinator runs.
 pub(super) fn line(transaction: &Transaction, ended: Option<WallTime>) -> Vec<u8> {
     let mut line = json(&record(transaction, ended, false));
     if line.len() > ARCHIVE_LINE_BYTES {
@@ -81,7 +81,7 @@ pub(super) fn line(transaction: &Transaction, ended: Option<WallTime>) -> Vec<u8
     line
 }
 
-/// The transaction of a line, and when it ended. `None`: it is not such a line.
+/// Parses the XID and the end time of a line. Returns `None` if the line is invalid.
 pub(super) fn read(line: &[u8]) -> Option<(Xid, Timestamp)> {
     let last: Last = serde_json::from_slice(line).ok()?;
     let xid = Xid::new(last.xid.parse::<accede_proto::Xid>().ok()?.as_u64())?;
@@ -107,7 +107,7 @@ fn record(transaction: &Transaction, ended_wall: Option<WallTime>, shortened: bo
         },
         reason: transaction.reason().map(reason),
         began_wall_ms,
-        // The clock may have been set back meanwhile.
+        // The wall clock may have been set back since the begin.
         ended_wall_ms: ended_wall.map_or(at_least, |wall| wall.0.max(at_least)),
         ended_at: ended.0,
         branches: transaction

@@ -12,7 +12,7 @@ use crate::limits::{ARCHIVE_FILES, MIN_ARCHIVE_BYTES};
 
 const SOON: Duration = Duration::from_secs(20);
 
-/// A state with ended transactions.
+/// A state machine in which tests begin and end transactions.
 struct World {
     state: SharedState,
     index: u64,
@@ -222,7 +222,7 @@ async fn catch_up_after_a_crash_archives_all_retained_transactions() {
     }
     archive.close(SOON).await;
     drop(archive);
-    // These ended while nobody wrote, and the last line was torn.
+    // These transactions ended while the archive was closed, and its last line was torn.
     let missed: Vec<Xid> = (0..500).map(|_| world.committed()).collect();
     let file = folder.path().join("transactions-0000000001.jsonl");
     let whole = fs::metadata(&file).expect("it is there").len();
@@ -242,7 +242,7 @@ async fn catch_up_after_a_crash_archives_all_retained_transactions() {
     assert!(missed.iter().all(|xid| found.contains(&xid.to_string())));
     drop(archive);
 
-    // Again: nothing is missing, so nothing is added.
+    // A second catch-up finds nothing missing, so it adds nothing.
     let before = lines(folder.path()).len();
     let (archive, _) = world.start(folder.path());
     archive.catch_up();
@@ -259,14 +259,14 @@ async fn catch_up_adds_only_missing_transactions_of_the_same_timestamp() {
     for &xid in all.iter().rev() {
         world.apply(Command::Commit(Commit { xid }));
     }
-    // The others were lost by a crash.
+    // Archive every third transaction, as if a crash had lost the others.
     all.iter()
         .rev()
         .step_by(3)
         .for_each(|xid| archive.ended(*xid));
     archive.close(SOON).await;
     let (archive, _) = world.start(folder.path());
-    // Two offices in a row.
+    // Simulate two leaderships in a row.
     archive.catch_up();
     archive.catch_up();
     archive.close(SOON).await;
@@ -292,7 +292,7 @@ async fn full_archive_queue_drops_transactions_without_blocking() {
     let xid = world.committed();
     let (archive, metrics) = world.start(folder.path());
     {
-        // The thread waits for this lock at the latest with its first batch.
+        // Holding the write lock blocks the archive's thread, at its first batch at the latest.
         let state = Arc::clone(&world.state);
         let _write_guard = state.write();
         for _ in 0..ARCHIVE_QUEUE + ARCHIVE_BATCH + 7 {
@@ -370,9 +370,9 @@ fn archive_deletes_the_oldest_file_to_stay_within_its_size_limit() {
     assert!(other.to_string().contains("another daemon"), "{other}");
     drop(files);
     let (mut files, last) = Files::open(folder.path(), most).expect("free again");
-    assert_eq!(last.at, None, "these are no transactions");
-    files.write(&line).expect("goes on");
-    files.sync().expect("forced");
+    assert_eq!(last.at, None, "these lines are not transactions");
+    files.write(&line).expect("appended");
+    files.sync().expect("fsynced");
 }
 
 #[test]

@@ -27,13 +27,13 @@ pub struct Alert {
     pub(super) value: Value,
 }
 
-/// The figure as the daemon finds it itself.
+/// How the daemon computes an alert's value for the console.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Value {
-    /// The console shows this trouble without an alarm and at once, or only a proxy has the figure.
+    /// The console shows this problem directly without an alert, or only a proxy has the value.
     NotNeeded,
     Now(fn(&Sample) -> f64),
-    /// From the sample of so many minutes ago, and the newest one.
+    /// Computed from the sample of this many minutes ago and the newest sample.
     Over(u64, fn(&Sample, &Sample) -> f64),
 }
 
@@ -291,7 +291,7 @@ pub const ALERTS: &[Alert] = &[
     },
     Alert {
         name: "AccedeProxyRefusesCommits",
-        // A share, because a busy service always has a few commits that come after a timeout.
+        // Use a ratio, because a busy service always has a few commits that arrive after a timeout.
         query: r#"sum without (result) (rate(accede_proxy_commits_total{result="refused"}[5m])) / sum without (result) (rate(accede_proxy_commits_total[5m]))"#,
         above: 0.05,
         minutes: 5,

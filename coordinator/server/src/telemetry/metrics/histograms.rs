@@ -57,7 +57,7 @@ pub const HISTOGRAMS: &[Histogram] = &[
     },
 ];
 
-/// The upper bounds of the buckets, in microseconds. One more takes the rest.
+/// The upper bounds of the buckets, in microseconds. A final bucket takes all larger values.
 const BOUNDS: [u64; 18] = [
     250,
     500,
@@ -90,7 +90,7 @@ pub(crate) enum Timed {
 }
 
 impl Timed {
-    /// The time that a happening ends, if it ends one.
+    /// The series and the duration to record for a state machine event, if any.
     pub(crate) fn of(
         transaction: &Transaction,
         happening: Happening<'_>,
@@ -126,7 +126,7 @@ struct Series {
     sum_us: AtomicU64,
 }
 
-/// In the order of [`HISTOGRAMS`] and their values.
+/// All series, in the order of [`HISTOGRAMS`] and their label values.
 pub(crate) struct Histograms(Vec<Vec<Series>>);
 
 impl Histograms {

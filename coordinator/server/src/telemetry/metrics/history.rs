@@ -26,7 +26,7 @@ use crate::{
     telemetry::backlog,
 };
 
-/// What grows counts from the start of the daemon.
+/// A snapshot of the metrics. Counters are totals since the daemon started.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Sample {
     uptime: Duration,
@@ -42,7 +42,8 @@ pub(super) struct Sample {
     pub(super) oldest_message_ms: u64,
     pub(super) oldest_in_outbox_ms: u64,
     pub(super) relay_silent_ms: u64,
-    /// Of the subscriptions whose oldest message is more than 30 seconds old.
+    /// The highest backlog ratio among subscriptions whose oldest message is more than 30 seconds
+    /// old.
     pub(super) backlog_ratio: f64,
     pub(super) orders: OrderCounts,
     pub(super) log: LogStats,
@@ -96,7 +97,7 @@ impl Sample {
         }
     }
 
-    /// The average.
+    /// The mean fsync latency since an earlier sample.
     pub(super) fn mean_fsync_since(&self, earlier: &Self) -> Duration {
         let writes = (self.log.forced_writes - earlier.log.forced_writes).max(1);
         (self.log.flush_time - earlier.log.flush_time).div_f64(writes as f64)
@@ -106,12 +107,12 @@ impl Sample {
 #[derive(Default)]
 pub(crate) struct History {
     samples: VecDeque<Sample>,
-    /// For how long each alert's figure has been above its bound.
+    /// How long each alert's value has been above its threshold.
     above_for: [Option<Duration>; ALERTS.len()],
 }
 
 impl History {
-    /// Takes samples until the daemon ends, or is dropped.
+    /// Takes samples in the background until the context is dropped.
     pub(crate) fn keep(context: &Arc<ServerContext>) {
         let context = Arc::downgrade(context);
         tokio::spawn(async move {

@@ -125,14 +125,14 @@ pub(crate) fn reason_word(of: &RollBackReason) -> &'static str {
     REASONS[reason(of)]
 }
 
-/// How attempts at steps of sagas end, in the order of [`StepOver::ALL`].
+/// The outcomes of saga step attempts, in the order of [`StepOver::ALL`].
 pub(super) const STEPS: [&str; StepOver::ALL.len()] =
     ["done", "failed", "unavailable", "timed_out", "refused"];
 
-/// Why the archive lacks a transaction.
+/// The reasons why a transaction can be missing from the archive.
 pub(super) const LEFT_OUT: [&str; 3] = ["behind", "forgotten", "failed"];
 
-/// Codes of refusals count from 0 to this.
+/// The highest refusal code. Codes are numbered from 0.
 pub(super) const LAST_CODE: Code = Code::OtherSaga;
 
 /// Statuses, in the order in which [`Reading`] fills them.

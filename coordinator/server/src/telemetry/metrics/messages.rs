@@ -24,7 +24,7 @@ const OF_DATABASES: [&Metric; 4] = [
     &table::RELAY_SILENT,
 ];
 
-/// Names with their values, in the order of the metrics.
+/// The values for each subscription and database, in the order of the metrics above.
 #[derive(Default)]
 pub(crate) struct MessageReading {
     subscriptions: Vec<(String, [f64; OF_SUBSCRIPTIONS.len()])>,
@@ -63,7 +63,7 @@ impl MessageReading {
     }
 }
 
-/// A label's value as the text format wants it.
+/// Escapes a label value for the Prometheus text format.
 fn escaped(name: &str) -> String {
     name.replace('\\', "\\\\")
         .replace('"', "\\\"")
@@ -81,7 +81,7 @@ fn render<const N: usize>(
             Kind::Gauge => "gauge",
         };
         let Metric { name, label, .. } = metric;
-        // Writing to a text cannot fail.
+        // Writing to a `String` cannot fail.
         let _ = writeln!(text, "# HELP {name} {}\n# TYPE {name} {kind}", help(metric));
         for (of, values) in readings {
             let value = values[place];

@@ -34,14 +34,14 @@ use crate::{
     telemetry::metrics::Metrics,
 };
 
-/// Where spans go.
+/// The OTLP endpoint to which spans are exported.
 pub(crate) enum Collector {
     Http(Url),
     Grpc(Box<Endpoint>),
 }
 
 impl Collector {
-    /// An error says what is wrong with the URL.
+    /// Parses a collector's URL. The error says what is wrong with it.
     pub(crate) fn at(given: &str) -> Result<Self, &'static str> {
         let wrong = "use http://HOST:4318 for OTLP over HTTP, or grpc://HOST:4317 for gRPC";
         let mut url = Url::parse(given).map_err(|_| wrong)?;
@@ -101,7 +101,7 @@ impl Connection {
     }
 }
 
-/// The queue before the collector.
+/// Queues spans for export to the collector.
 pub(crate) struct Exporter {
     queue: mpsc::Sender<Span>,
     metrics: Arc<Metrics>,
@@ -148,7 +148,7 @@ impl Exporter {
         }
     }
 
-    /// Sends what is queued, as far as that works within this time.
+    /// Exports the queued spans, and waits at most `within` for that.
     pub(crate) async fn close(&self, within: Duration) {
         self.closing.cancel();
         if timeout(within, self.queue.closed()).await.is_err() {
@@ -161,7 +161,7 @@ struct Sender {
     connection: Connection,
     resource: Resource,
     metrics: Arc<Metrics>,
-    /// An outage is logged once.
+    /// Whether the current outage has been logged.
     has_warned: bool,
 }
 
@@ -189,7 +189,7 @@ impl Sender {
         }
     }
 
-    /// How many of the spans the collector has refused; `None` if it did not take the request.
+    /// Returns how many spans the collector rejected, or `None` if the whole request failed.
     async fn export(&mut self, spans: Vec<Span>) -> Option<u64> {
         let resource_spans = vec![ResourceSpans {
             resource: Some(self.resource.clone()),

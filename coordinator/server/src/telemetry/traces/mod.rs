@@ -13,7 +13,8 @@ pub(crate) use self::export::{Collector, Exporter};
 use crate::{clock::millis, context::ServerContext, limits::TRACE_OPEN};
 
 impl ServerContext {
-    /// What to log of the span that a transaction was begun in. Without a collector that is nothing.
+    /// The command that logs the span in which a transaction began. Returns `None` without a
+    /// collector.
     pub(crate) fn trace(&self, xid: u64, traceparent: &str) -> Option<Command> {
         self.traces.as_ref()?;
         let caller = TraceContext::parse(traceparent).filter(|caller| caller.sampled)?;
@@ -27,7 +28,7 @@ impl ServerContext {
         }))
     }
 
-    /// The span that an order will have, for whoever carries it out.
+    /// The span context of an order, which is passed to the agent or service that executes it.
     pub(crate) fn span_of(&self, order: &Order) -> Option<TraceContext> {
         self.traces.as_ref()?;
         let state = self.state.read();
@@ -79,7 +80,8 @@ impl<'a> Ids<'a> {
         }
     }
 
-    /// One that starts long after the decision has a trace of its own: stores have closed the caller's.
+    /// Like [`Self::span`], but a span that starts long after the decision gets its own trace,
+    /// because trace stores have closed the caller's by then.
     fn span_at(&self, start: After, what: &str, numbers: [u64; 2]) -> TraceContext {
         let mut span = self.span(what, numbers);
         if self

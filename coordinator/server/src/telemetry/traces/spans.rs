@@ -23,7 +23,8 @@ use crate::{
     wire::{convert, refusal},
 };
 
-/// None if the transaction is not traced. The times are those of the entry that is being applied.
+/// The spans for a state machine event; empty if the transaction is not traced. The times are those
+/// of the entry that is being applied.
 pub(crate) fn of(
     transaction: &Transaction,
     happening: Happening<'_>,
@@ -94,7 +95,8 @@ pub(crate) fn of(
 }
 
 impl Ids<'_> {
-    /// It ends at the decision, which its caller waits for: phase two may take hours.
+    /// The transaction's span. It ends at the decision, which the caller waits for, because phase
+    /// two may take hours.
     fn until_decision(&self, wall: WallTime) -> Span {
         let (transaction, name) = (self.transaction, self.transaction.name());
         let mut span = self.child(
@@ -165,7 +167,8 @@ impl Ids<'_> {
         span
     }
 
-    /// A child of the transaction's span, or linked to that from another trace.
+    /// Builds a child of the transaction's span. If it is in another trace, it gets a link instead
+    /// of a parent.
     fn child(&self, id: TraceContext, name: String, wall_ms: Range<u64>) -> Span {
         let mut span = Span {
             trace_id: id.trace_id.to_be_bytes().into(),

@@ -13,7 +13,7 @@ use prost::Message as _;
 use super::{Checked, check_audit_fields, name, resource};
 use crate::{limits, wire::refusal};
 
-/// Messages of a request that are refused before anything is logged, by their places in it.
+/// The messages that are refused before anything is logged, with their positions in the request.
 pub(crate) type RefusedEarly = Vec<(usize, MessageRefused)>;
 
 pub(crate) fn subscribe(wire: v1::Subscription) -> Checked<core::Subscribe> {
@@ -42,7 +42,8 @@ pub(crate) fn publish(wire: v1::Publish) -> Checked<(core::Publish, RefusedEarly
     }
     let mut messages = Vec::with_capacity(found);
     let mut refused = RefusedEarly::new();
-    // Later messages of their keys would overtake them.
+    // The keys of refused messages. Later messages with these keys are refused too, or they would
+    // overtake.
     let mut held = HashSet::new();
     for (place, message) in wire.messages.into_iter().enumerate() {
         let key = message.key.as_ref();
@@ -79,7 +80,8 @@ pub(crate) fn settings(settings: core::DeliverySettings) -> v1::DeliverySettings
 pub(crate) fn prepare(wire: v1::PrepareMessage) -> Checked<core::PrepareMessage> {
     let message = wire.message.unwrap_or_default();
     check(&message).map_err(refusal::invalid)?;
-    // The state machine sees these only at the confirmation, after the work is done.
+    // Check the key and topic now. The state machine sees them only at the confirmation, after the
+    // work is done.
     let key = message.key.as_ref().map_or(0, String::len);
     super::at_most(
         "the key (in bytes)",
@@ -106,7 +108,7 @@ pub(crate) fn drop(
         .transaction(xid)
         .into_iter()
         .flat_map(core::Transaction::branches);
-    // The state machine refuses a branch that is not there.
+    // If the branch does not exist, the state machine refuses the command.
     let branch = branches
         .find(|branch| branch.id() == id)
         .filter(|_| wire.compensate);
@@ -126,7 +128,7 @@ pub(crate) fn delivery(branch: &core::Branch) -> MessageDelivery {
     MessageDelivery::decode(branch.payload()).unwrap_or_default()
 }
 
-/// What the state machine does not see, as the payload is opaque to it.
+/// Validates the fields that the state machine cannot check, because the payload is opaque to it.
 fn check(message: &v1::OutgoingMessage) -> Result<(), String> {
     let id = message.message_id.len();
     if id != 16 {
@@ -159,7 +161,8 @@ fn outgoing(wire: v1::OutgoingMessage) -> core::Message {
     }
 }
 
-/// The answer to a request: what was refused early, and between that what the state machine says.
+/// Builds the response to a publish, merging the early refusals with the state machine's outcomes
+/// in request order.
 pub(crate) fn published(
     early: RefusedEarly,
     outcomes: Vec<Result<(), Rejection>>,
@@ -185,7 +188,7 @@ fn refused(rejection: &Rejection) -> MessageRefused {
     let code = match rejection {
         Rejection::NobodyListens { .. } => Code::NobodyListens,
         Rejection::BehindRefused => Code::BehindAnother,
-        // It helps to wait.
+        // A later retry may succeed.
         _ if refusal.retry_after_ms > 0 => Code::TooMuchWaiting,
         _ => Code::NeverPossible,
     };
@@ -204,14 +207,14 @@ fn never(reason: String) -> MessageRefused {
     }
 }
 
-/// What a transaction delivers, if it is a message's.
+/// Summarizes the message that a transaction delivers. Returns `None` for other transactions.
 pub(crate) fn summary(transaction: &core::Transaction) -> Option<v1::MessageSummary> {
     if !transaction.is_message() {
         return None;
     }
     let branches = transaction.branches().iter();
     let missed = branches.filter(|branch| branch.status() != core::BranchStatus::Finished);
-    // Every branch that is not over has the same.
+    // All unfinished branches have the same payload.
     let payloads = transaction.branches().iter().map(core::Branch::payload);
     let payload = payloads.into_iter().find(|payload| !payload.is_empty());
     let delivery = payload.and_then(|payload| MessageDelivery::decode(payload).ok());
@@ -223,7 +226,7 @@ pub(crate) fn summary(transaction: &core::Transaction) -> Option<v1::MessageSumm
     })
 }
 
-/// Whether a subscription is known as it is shown.
+/// Whether an agent's subscription already exists with this topic and without a URL.
 pub(crate) fn is_known(state: &core::State, shown: &core::Subscribe) -> bool {
     let mut all = state.subscriptions();
     state.url_of(&shown.name).is_none()

@@ -37,7 +37,7 @@ pub(crate) fn forget(wire: v1::ForgetResourceRequest) -> Checked<core::ForgetRes
     })
 }
 
-/// Checks who asks for what is kept on record, and why.
+/// Validates the requester and the reason, which are recorded with an operator's action.
 pub(super) fn check_audit_fields(by: &str, reason: &str) -> Checked<()> {
     if by.is_empty() || reason.is_empty() {
         return Err(Box::new(refusal::invalid(

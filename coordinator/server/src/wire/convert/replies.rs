@@ -75,7 +75,7 @@ pub(crate) fn reason(reason: &RollBackReason) -> v1::RollBackReason {
     }
 }
 
-/// What was decided, as the answer to a commit or roll back.
+/// Builds the response to a commit or rollback from the decision.
 pub(crate) fn decided(
     xid: Xid,
     decided: core::Decision,
@@ -93,7 +93,7 @@ pub(crate) fn decided(
     }
 }
 
-/// Where a transaction stands.
+/// The current status and decision of a transaction.
 pub(crate) fn outcome(state: &core::State, xid: Xid) -> Result<v1::Outcome, Refusal> {
     let Some(transaction) = state.transaction(xid) else {
         let why = match state.whereabouts(xid) {
@@ -129,12 +129,12 @@ pub(crate) fn ended(state: &core::State, xids: &[Xid]) -> v1::Ended {
     }
 }
 
-/// How these transactions stand, for participants of 3PC.
+/// The states of these transactions, for 3PC participants.
 pub(crate) fn standing(state: &core::State, xids: &[Xid]) -> v1::Standing {
     use core::alone::{Knows, Standing};
     use v1::standing::State as Wire;
     let wire = |xid: &Xid| match state.standing(*xid) {
-        // Silence is what nobody can answer.
+        // `Silence` means that no response arrived, so it is never the coordinator's answer.
         Standing::Known(Knows::Undecided | Knows::Silence) => Wire::Undecided,
         Standing::Known(Knows::PreCommitted) => Wire::PreCommitted,
         Standing::Known(Knows::Committing) => Wire::Committing,

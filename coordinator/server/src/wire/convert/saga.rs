@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::{Checked, decision, name, reason, request_id, resource, xid};
 use crate::wire::refusal;
 
-/// Reads a plan; `callback` looks whether the coordinator may call a URL, and says why not.
+/// Converts a saga plan. `callback` checks whether the coordinator may call a URL.
 pub(crate) fn start(
     wire: v1::StartSagaRequest,
     callback: impl Fn(&str) -> Result<(), String>,
@@ -89,12 +89,12 @@ fn step(
     })
 }
 
-/// What an agent says that a step returned.
+/// Converts the result of a step that an agent has run.
 pub(super) fn ran(wire: &v1::StepRan) -> core::Outcome {
     core::Outcome::Ran(Payload::from(&wire.result[..]))
 }
 
-/// A problem of one sentence.
+/// Builds a problem that has only a reason.
 pub(crate) fn problem(reason: String) -> core::Problem {
     core::Problem {
         reason: super::truncate(reason, core_limits::MAX_PROBLEM_BYTES),
@@ -119,7 +119,8 @@ pub(crate) fn outputs(results: &[core::StepResult]) -> Vec<v1::StepOutput> {
     results.iter().map(output).collect()
 }
 
-/// The end of a plan, as the answer to who started it; the reply itself if it is another one.
+/// Builds the response to a saga request. Returns the reply as the error if it is not a saga's
+/// outcome.
 pub(crate) fn ended(xid: Xid, reply: core::Reply) -> Result<v1::SagaOutcome, core::Reply> {
     match reply {
         core::Reply::SagaDone(results, decided) => Ok(v1::SagaOutcome {
@@ -138,7 +139,7 @@ pub(crate) fn ended(xid: Xid, reply: core::Reply) -> Result<v1::SagaOutcome, cor
     }
 }
 
-/// What is being done with a branch that is a step.
+/// The state of a saga step's branch, as operators see it.
 pub(crate) fn direction(branch: &core::Branch) -> &'static str {
     use core::BranchStatus;
     match (branch.status(), branch.action()) {

@@ -68,7 +68,7 @@ pub(crate) fn take_numbers(wire: v1::TakeNumbers) -> Checked<Command> {
     }))
 }
 
-/// What a session hears of its request for a lock, a key or numbers.
+/// Converts the reply to a request for a lock, a key or sequence numbers into a session event.
 pub(crate) fn event(xid: Option<Xid>, answer: Answer) -> Checked<Body> {
     let claim = |state: State, result: &[u8]| {
         Body::Claim(v1::Claim {
@@ -90,7 +90,8 @@ pub(crate) fn event(xid: Option<Xid>, answer: Answer) -> Checked<Body> {
     })
 }
 
-/// The usual texts speak of rows and local transactions, which these callers do not have.
+/// Builds a refusal with wording for named locks. The usual texts mention rows and local
+/// transactions, which these callers do not have.
 pub(crate) fn refused(xid: Option<Xid>, answer: Answer) -> Box<Refusal> {
     let own = match &answer {
         Ok(Reply::Refused(Rejection::LockWaitTimedOut { holder })) => Some(format!(

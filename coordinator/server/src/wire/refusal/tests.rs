@@ -142,8 +142,8 @@ fn every_rejection_has_its_code_and_says_why() {
         let named = status.metadata().get(REFUSAL_KEY).expect("named");
         assert_eq!(named, code.as_str_name());
         let whole = status.metadata().get_bin(REFUSAL_KEY_BIN).expect("whole");
-        let whole = whole.to_bytes().expect("sound");
-        assert_eq!(Refusal::decode(whole).expect("sound"), refusal);
+        let whole = whole.to_bytes().expect("valid");
+        assert_eq!(Refusal::decode(whole).expect("valid"), refusal);
     }
 }
 
