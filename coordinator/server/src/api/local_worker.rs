@@ -153,7 +153,7 @@ impl LocalWorker {
     }
 
     /// Renews the lease while this daemon leads, because its expiry would roll back the open
-    /// transactions. Also ends the leases of worker ids that are no longer usable.
+    /// transactions. Also ends the leases of used-up worker ids.
     async fn keep_alive(self: Arc<Self>) {
         let mut epoch = self.context.leadership_changes();
         loop {
@@ -161,7 +161,7 @@ impl LocalWorker {
                 && self.context.state.read().has_lease(PROCESS);
             if self.context.leader_epoch().is_some() {
                 // This must precede the renewal, which replaces this worker's own id if that is
-                // unusable.
+                // used up.
                 let commands = self.context.state.read().set_spoilt_workers_aside();
                 let job = |command| Job::Command(command, ReplyTo::Nobody);
                 self.context.queue.submit(commands.into_iter().map(job));

@@ -50,7 +50,7 @@ impl Driver {
         commands.push(accede_core::Command::LimitBranches(
             self.context.config.max_branches,
         ));
-        // End these leases in the same entry, so that no client can renew one first.
+        // End the leases of used-up worker ids in this entry, before a client can renew one.
         commands.extend(self.context.state.read().set_spoilt_workers_aside());
         self.propose(&commands, Vec::new(), Vec::new(), Kind::FirstEntry)
             .await;
