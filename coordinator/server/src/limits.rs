@@ -108,9 +108,9 @@ pub const SEATA_END_WAIT: Duration = Duration::from_secs(25);
 pub const SEATA_GO_END_WAIT: Duration = Duration::from_secs(15);
 /// How much earlier than the coordinator a Seata client may have started counting a timeout.
 pub const SEATA_CLOCK_LEAD: Duration = Duration::from_secs(30);
-/// The same for `seata-go`, which counts from the whole second before the begin. A begin that may have
-/// waited for a connection or a leader adds that wait.
-pub const SEATA_GO_CLOCK_LEAD: Duration = Duration::from_millis(1_300);
+/// The same for `seata-go`, which counts from the whole second before the begin. The time for which
+/// the begin may have been delayed is added.
+pub const SEATA_GO_CLOCK_LEAD: Duration = Duration::from_millis(1_200);
 /// How long the response to a rollback waits for an XA branch of `seata-go`, which stays silent if the
 /// branch was never prepared.
 pub const SEATA_GO_XA_WAIT: Duration = Duration::from_secs(1);

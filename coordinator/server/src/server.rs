@@ -114,6 +114,8 @@ impl Server {
         let ports = Port::bind_all(&config).await?;
         let calls = cluster::Calls::default();
         let member = cluster::start(&config, &access, addr, &calls).await?;
+        // While a member catches up, refused connections send Seata and DTM clients to the others.
+        let ports = member.is_none().then_some(ports);
         let state = Arc::new(RwLock::new(State::new()));
         let broken = Arc::new(OnceLock::new());
         let mut machine = Machine::new(Arc::clone(&state), Arc::clone(&broken));
@@ -136,6 +138,10 @@ impl Server {
             None => Log::open(config.log(), machine).await,
         };
         let log = log.map_err(|error| open_error(error, &broken))?;
+        let ports = match ports {
+            Some(ports) => ports,
+            None => Port::bind_all(&config).await?,
+        };
         let context = Arc::new(ServerContext::new(
             config,
             log,

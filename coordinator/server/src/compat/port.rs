@@ -1,7 +1,7 @@
 //! Accepts Seata and DTM connections. These clients cannot be redirected to the leader, so a
 //! follower proxies their connections.
 
-use std::{convert::Infallible, net::SocketAddr, sync::Arc};
+use std::{convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
 
 use accede_log::cluster::{Member, limits::CONNECT};
 use futures_util::FutureExt as _;
@@ -30,6 +30,9 @@ use crate::{
         resolve,
     },
 };
+
+/// `seata-go` reconnects without a pause, so a connection that cannot be served stays open this long.
+const BEFORE_REFUSING: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy)]
 pub(crate) enum Protocol {
@@ -126,7 +129,14 @@ async fn serve_seata(
     bound_at: Instant,
 ) -> Result<(), BoxError> {
     let mut socket = seata::Socket::new(stream)?;
-    match route(&context, socket.stream(), signals).await? {
+    let route = route(&context, socket.stream(), signals).await;
+    if route.is_err() {
+        signals
+            .graceful
+            .run_until_cancelled(sleep(BEFORE_REFUSING))
+            .await;
+    }
+    match route? {
         Route::Here => seata::serve(context, worker, socket, peer, bound_at).await,
         Route::Leader(name, mut leader, _permit) => {
             relay(&context, &name, signals, socket.relay(&mut leader)).await;

@@ -386,6 +386,13 @@ impl Orders {
         }
     }
 
+    /// The resources with this prefix that have orders waiting for an agent.
+    pub(crate) fn resources_with_unsent(&self, prefix: &str) -> Vec<Resource> {
+        let table = self.table.lock();
+        let resources = table.unsent.keys().filter(|name| name.starts_with(prefix));
+        resources.cloned().collect()
+    }
+
     /// Whether an order is waiting because no agent that qualifies is attached.
     pub(crate) fn lacks_agent(&self, xid: Xid, branch: BranchId) -> bool {
         let table = self.table.lock();

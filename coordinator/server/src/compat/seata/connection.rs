@@ -68,6 +68,7 @@ impl Peer {
             worker,
             from: from.ip(),
             accept_info: AcceptInfo::now(context, listening_since),
+            gap: Default::default(),
             registered: SetOnce::new(),
             unknown: Identity::unknown(from.ip()),
             is_go: Default::default(),
@@ -96,6 +97,7 @@ impl Peer {
         // The time since the last write, counted in ticks to avoid reading the clock for each
         // frame.
         let mut quiet = Duration::ZERO;
+        let mut last_used = last_received;
         loop {
             let has_unsent = !wire.write_buffer().is_empty();
             let next = tokio::select! {
@@ -105,6 +107,11 @@ impl Peer {
                         return Err(format!("it sent nothing for {SEATA_SILENCE:?}").into());
                     }
                     in_flight.give_up_silent();
+                    let is_idle = clock::now() - last_used > ticks.period() / 2;
+                    if answers.is_empty() && !has_unsent && in_flight.is_empty() && self.should_register(is_idle) {
+                        tracing::info!(client = self.name(), "asking a client to reconnect and register");
+                        return Ok(());
+                    }
                     // Send a heartbeat, because a Java client postpones its own with each frame
                     // that it writes.
                     quiet += ticks.period();
@@ -123,7 +130,12 @@ impl Peer {
                         in_flight.give_up_all();
                     }
                     let Some((id, incoming)) = frame.transpose()? else { return Ok(()) };
-                    last_received = clock::now();
+                    let previous = std::mem::replace(&mut last_received, clock::now());
+                    let is_heartbeat = matches!(incoming, Incoming::Heartbeat);
+                    self.note_gap(previous..last_received, is_heartbeat);
+                    if !is_heartbeat {
+                        last_used = last_received;
+                    }
                     answers.extend(self.take(id, incoming, &mut in_flight));
                     None
                 }

@@ -7,11 +7,14 @@ use std::{
 };
 
 use accede_core::{ProcessId, Timestamp};
-use accede_seata::Client;
+use accede_seata::{Client, names::PREFIX};
 use parking_lot::Mutex;
 
 use super::Peer;
-use crate::limits::SEATA_RESOURCES;
+use crate::{
+    clock,
+    limits::{SEATA_HELLO, SEATA_RESOURCES},
+};
 
 /// What is known about `seata-go` clients. It is not logged, so a new leader learns it again.
 #[derive(Default)]
@@ -77,6 +80,22 @@ impl GoClients {
 }
 
 impl Peer {
+    /// Whether to close this connection so that the client sends a new RegisterTM. All its earlier ones
+    /// may have gone over dying connections, and then orders wait for an application that is connected.
+    ///
+    /// A request that crosses the close is lost. So a busy connection is closed only if it uses a
+    /// resource whose orders are waiting.
+    pub(super) fn should_register(&self, is_idle: bool) -> bool {
+        if self.registered.get().is_some() || clock::now() - self.accept_info.at < SEATA_HELLO {
+            return false;
+        }
+        let waiting = self.context.orders.resources_with_unsent(PREFIX);
+        let used = self.resources.lock();
+        waiting
+            .iter()
+            .any(|name| used.contains_key(name) || is_idle && used.is_empty())
+    }
+
     /// Called when this connection carries the response to an order that was sent only to `sender`.
     /// Both connections then belong to the same process.
     pub(super) fn share_identity_with(&self, sender: ProcessId) {

@@ -46,6 +46,7 @@ struct Peer {
     worker: Arc<LocalWorker>,
     from: IpAddr,
     accept_info: AcceptInfo,
+    gap: Mutex<timeout::Gap>,
     registered: SetOnce<Identity>,
     /// The identity that applies until the client registers.
     unknown: Identity,

@@ -52,6 +52,10 @@ impl<'a> InFlightOrders<'a> {
         }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.sent.is_empty()
+    }
+
     pub(super) fn has_room(&self) -> bool {
         self.sent.len() < SEATA_ORDERS
     }

@@ -4,7 +4,7 @@
 //! unless that rollback fails. They start counting before the coordinator sees the begin. An error
 //! takes `seata-go` 100 s, so its lead is estimated for each transaction.
 
-use std::{collections::HashMap, sync::atomic::Ordering::Relaxed, time::Duration};
+use std::{collections::HashMap, ops::Range, sync::atomic::Ordering::Relaxed, time::Duration};
 
 use accede_core::{State, Xid};
 use accede_seata::Client;
@@ -24,6 +24,25 @@ const CONNECTION_WAIT: Duration = Duration::from_secs(60);
 const RECONNECT: Duration = Duration::from_secs(2);
 /// [`SEATA_GO_CLOCK_LEAD`] covers delays up to this.
 const USUAL_DELAY: Duration = Duration::from_millis(100);
+/// The frames that piled up during a stall are read within this time.
+const CATCH_UP: Duration = Duration::from_millis(250);
+
+/// The latest gap between the frames of a connection. A frame that follows it may have been sent at
+/// its start, and then have waited in a socket, a follower or a paused daemon.
+#[derive(Default)]
+pub(super) struct Gap {
+    /// Without the heartbeats that `seata-go` sends every second, a gap only shows an idle client.
+    has_heartbeats: bool,
+    latest: Option<Range<Instant>>,
+}
+
+impl Gap {
+    /// The earliest time at which a frame that is read at `now` may have been sent.
+    fn earliest(&self, now: Instant) -> Instant {
+        let recent = self.latest.as_ref().filter(|gap| now - gap.end < CATCH_UP);
+        recent.map_or(now, |gap| gap.start)
+    }
+}
 
 /// The circumstances in which a connection was accepted.
 #[derive(Clone, Copy)]
@@ -67,9 +86,27 @@ impl BeginDelays {
 }
 
 impl Peer {
-    /// Estimates how long a `seata-go` begin was delayed. `id` is the frame id of the request,
-    /// which was read at `received`.
-    pub(super) fn note_begin(&self, xid: Xid, id: u32, received: Instant) {
+    /// Records the time between two frames. `is_heartbeat` is about the second.
+    pub(super) fn note_gap(&self, between: Range<Instant>, is_heartbeat: bool) {
+        let is_long = between.end - between.start > USUAL_DELAY;
+        if is_long || is_heartbeat {
+            let mut gap = self.gap.lock();
+            gap.has_heartbeats |= is_heartbeat;
+            // Keep an earlier gap while its frames may still be arriving.
+            if is_long && gap.has_heartbeats && gap.earliest(between.end) >= between.start {
+                gap.latest = Some(between);
+            }
+        }
+    }
+
+    /// When a request that is being read now may have been sent, up to now.
+    pub(super) fn transit(&self) -> Range<Instant> {
+        let now = clock::now();
+        self.gap.lock().earliest(now)..now
+    }
+
+    /// Estimates how long a `seata-go` begin was delayed. `id` is the frame id of the request.
+    pub(super) fn note_begin(&self, xid: Xid, id: u32, transit: &Range<Instant>) {
         if self.client() != Client::Go {
             return;
         }
@@ -77,11 +114,11 @@ impl Peer {
         // A request gets its id before it waits for a connection, and a RegisterTM gets its id when the
         // connection opens. The very first request of a process waits long only during an outage.
         let was_queued = id < self.last_register_tm.load(Relaxed) && (id > 1 || held.is_some());
-        let mut delay = clock::now() - received;
+        let mut delay = clock::now() - transit.start;
         if was_queued {
             delay += CONNECTION_WAIT;
         }
-        if received - at < SEATA_HELLO {
+        if transit.end - at < SEATA_HELLO {
             delay += held.unwrap_or_default();
         }
         if delay > USUAL_DELAY {

@@ -25,7 +25,7 @@ const DEFAULT_TIMEOUT_MS: u32 = 60_000;
 
 impl Peer {
     pub(super) async fn begin(&self, id: u32, timeout_ms: i32, name: String) -> Checked<String> {
-        let received = clock::now();
+        let transit = self.transit();
         let timeout_ms = u32::try_from(timeout_ms).ok().filter(|ms| *ms > 0);
         let timeout_ms = timeout_ms.unwrap_or(DEFAULT_TIMEOUT_MS);
         // By default the name is a method signature, which can be long.
@@ -41,7 +41,7 @@ impl Peer {
             };
             self.worker.begin(request).await?
         };
-        self.note_begin(xid, id, received);
+        self.note_begin(xid, id, &transit);
         Ok(xid_text(xid.get(), is_plain))
     }
 
