@@ -10,7 +10,8 @@ fn git(arguments: &[&str]) -> Option<String> {
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
-    // It has a line more after each commit. A packed crate has no history.
+    // Git's reflog grows with each commit, which triggers a rebuild. A packaged crate has no Git
+    // history.
     if let Some(log) = git(&["rev-parse", "--git-path", "logs/HEAD"]) {
         println!("cargo::rerun-if-changed={log}");
     }

@@ -54,7 +54,7 @@ pub(crate) fn create_certificates(given: &NewCertificates, output: Output) -> Re
         params.distinguished_name.push(DnType::CommonName, name);
         params.not_after = date_time_ymd(1970, 1, 1) + until;
         params.use_authority_key_identifier_extension = true;
-        // A member is the client of the others.
+        // Members need client authentication too, because they connect to each other.
         params.extended_key_usages.push(ClientAuth);
         params
             .extended_key_usages
@@ -75,7 +75,7 @@ pub(crate) fn create_certificates(given: &NewCertificates, output: Output) -> Re
     output.write(&json!({ "names": names, "valid_until": until }), &text)
 }
 
-/// That of the folder, or a new one.
+/// Loads the CA from `folder`, or creates one if there is none.
 fn authority(folder: &Path) -> Result<Issuer<'static, KeyPair>, Failure> {
     let mut params = CertificateParams::default();
     params

@@ -33,7 +33,7 @@ use crate::{client::Target, console, text, tx::Named, view};
 
 pub(crate) use settings::Settings;
 
-/// Where the coordinator is unless told otherwise.
+/// The coordinator's default address.
 pub(crate) const DEFAULT_COORDINATOR: &str = "http://127.0.0.1:7700";
 
 const EXAMPLES: &str = "\
@@ -261,7 +261,7 @@ Example:
     Forget(Forget),
 }
 
-/// Who runs this program, as far as the shell tells.
+/// Returns the operator's name from `$USER`, or a placeholder.
 fn user() -> String {
     let user = std::env::var("USER").ok();
     let user = user.filter(|user| !user.trim().is_empty());
@@ -296,10 +296,10 @@ pub(crate) struct List {
     pub(crate) limit: u32,
 }
 
-/// What the coordinator answers at most.
+/// Maximum number of items that the coordinator returns in one list.
 const MOST_LISTED: i64 = accede_server::limits::LIST_MOST as i64;
 
-/// A status by its word.
+/// A transaction status, parsed from its name.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StatusArg(pub(crate) Status);
 
@@ -423,7 +423,7 @@ mod tests {
             "--config",
             "/c",
         ])
-        .expect("sound");
+        .expect("valid arguments");
         let Verb::Serve(settings) = cli.command else {
             panic!("another command");
         };
@@ -463,8 +463,8 @@ mod tests {
             (vec!["tx", "repair", "000c1f40a2e00001", "undo"], "accept"),
             (vec!["serve", "--lisen", "x"], "--listen"),
         ] {
-            let error =
-                Cli::try_parse_from(std::iter::once("accede").chain(args)).expect_err("wrong use");
+            let error = Cli::try_parse_from(std::iter::once("accede").chain(args))
+                .expect_err("a usage error");
             assert_eq!(error.exit_code(), 2);
             assert!(error.to_string().contains(expected), "{error}");
         }
@@ -481,7 +481,7 @@ mod tests {
             "--status",
             "stuck",
         ])
-        .expect("sound");
+        .expect("valid arguments");
         let Verb::Tx(Tx::List(list)) = cli.command else {
             panic!("another command");
         };

@@ -132,7 +132,8 @@ pub(crate) async fn recover(given: &Recover, output: Output) -> Result<(), Failu
     finish(&data_dir, index, output).await
 }
 
-/// Never the default: that depends on the working directory, and a service's is another one.
+/// Returns the data directory, which must be given explicitly. The default depends on the working
+/// directory, which is different for a service.
 fn data_dir(given: &DataDir) -> Result<PathBuf, Failure> {
     if let Some(data_dir) = &given.data_dir {
         return Ok(data_dir.clone());
@@ -150,8 +151,9 @@ fn data_dir(given: &DataDir) -> Result<PathBuf, Failure> {
     }
 }
 
-/// What root writes goes to the owner of the directory, or of its parent if it is new: the packaged
-/// service has a dynamic user, as which nobody can run a command.
+/// Runs `work`, then gives the files that root wrote to the owner of the directory, or of its
+/// parent if the directory is new. The packaged service has a dynamic user, so an operator cannot
+/// run commands as that user.
 fn keeping_owner<T>(
     data_dir: &Path,
     work: impl FnOnce() -> Result<T, Failure>,
@@ -168,7 +170,7 @@ fn keeping_owner<T>(
         0 => lchown(&path, Some(owner.uid()), Some(owner.gid())),
         _ => Ok(()),
     };
-    // Files only: lost+found stays root's.
+    // Change only files, so that root keeps lost+found.
     let handed = fs::read_dir(data_dir).and_then(|entries| {
         let mut files = entries
             .flatten()
@@ -181,7 +183,8 @@ fn keeping_owner<T>(
         .map_err(cannot("change the owner of", data_dir))
 }
 
-/// The pause comes last, so that an interrupted command leaves a complete data directory.
+/// Waits for the lost leases to expire and prints the result. The pause comes last, so that an
+/// interrupted command leaves a complete data directory.
 async fn finish(data_dir: &Path, index: u64, output: Output) -> Result<(), Failure> {
     let notice = format!(
         "Waiting {} s for the lost leases to expire. Do not start the coordinator yet …",

@@ -38,10 +38,10 @@ impl Calls for Coordinator {
     }
 }
 
-/// Counts the stuck branches, asks, and repairs them.
+/// Counts the stuck branches, asks for confirmation, and repairs them.
 ///
 /// # Errors
-/// When the operator does not confirm, or the coordinator cannot be asked or refuses.
+/// When the operator does not confirm, or the coordinator cannot be reached or refuses.
 pub(crate) async fn run(
     what: &Repair,
     verb: RepairVerb,
@@ -80,7 +80,7 @@ pub(crate) async fn run(
     output.write(&result, &text)
 }
 
-/// Shows what is about to be done, and asks unless the operator has already said `yes`.
+/// Shows the planned action and asks for confirmation, unless `yes` is set.
 ///
 /// # Errors
 /// If the operator does not confirm.
@@ -91,7 +91,7 @@ pub(crate) fn confirm(description: &str, yes: bool) -> Result<(), Failure> {
     }
     write!(io::stderr(), "Continue? [y/N] ").map_err(Failure::failed)?;
     let mut answer = String::new();
-    // What cannot be read is no consent.
+    // A read error leaves the answer empty, which counts as no.
     let _ = io::stdin().read_line(&mut answer);
     if !answer.ends_with('\n') {
         write_line(&mut io::stderr(), "")?;

@@ -14,7 +14,7 @@ use tonic::{Response, Status};
 
 use crate::{args::Begin, client::Coordinator, failure::Failure, output::Output, view};
 
-/// How often `--wait` asks whether the undo has finished.
+/// How often `--wait` checks whether the rollback has finished.
 const POLL: Duration = Duration::from_millis(20);
 
 /// What `accede tx begin --json` prints.
@@ -33,7 +33,7 @@ struct Decided {
 /// Begins a transaction.
 ///
 /// # Errors
-/// When the coordinator cannot be asked, or refuses.
+/// When the coordinator cannot be reached, or refuses.
 pub(crate) async fn begin(what: Begin, mut at: Coordinator, output: Output) -> Result<(), Failure> {
     let request = BeginRequest {
         name: what.name,
@@ -54,7 +54,7 @@ pub(crate) async fn begin(what: Begin, mut at: Coordinator, output: Output) -> R
 /// Commits a transaction.
 ///
 /// # Errors
-/// When the coordinator cannot be asked, or the transaction does not commit.
+/// When the coordinator cannot be reached, or the transaction does not commit.
 pub(crate) async fn commit(xid: Xid, mut at: Coordinator, output: Output) -> Result<(), Failure> {
     let request = CommitRequest { xid: xid.as_u64() };
     let answer = at.transactions.commit(request).await;
@@ -64,8 +64,8 @@ pub(crate) async fn commit(xid: Xid, mut at: Coordinator, output: Output) -> Res
 /// Rolls a transaction back.
 ///
 /// # Errors
-/// When the coordinator cannot be asked, or the transaction has committed. With `wait`, also
-/// when the undo is stuck or takes longer.
+/// When the coordinator cannot be reached, or the transaction has committed. With `wait`, also when
+/// the undo is stuck or takes longer.
 pub(crate) async fn roll_back(
     xid: Xid,
     reason: String,
@@ -85,7 +85,8 @@ pub(crate) async fn roll_back(
     decided(xid, answer, Decision::RollBack, &at, output)
 }
 
-/// Outlasts a restart of the coordinator, or a change of leader.
+/// Polls until the rollback has finished. Errors are retried, so the wait survives a restart of the
+/// coordinator or a leader change.
 async fn undone(
     xid: Xid,
     limit: Duration,
@@ -110,7 +111,8 @@ async fn undone(
     )))
 }
 
-/// The decision counts: what follows from it is under way, or done.
+/// Reports success if the transaction has the wanted decision, whether or not phase two has
+/// finished.
 fn decided(
     xid: Xid,
     answer: Result<Response<Outcome>, Status>,

@@ -25,10 +25,10 @@ struct Effective<'a> {
     from: String,
 }
 
-/// The settings in effect.
+/// Loads the effective settings from the file, the environment and the flags.
 ///
 /// # Errors
-/// A setting that is wrong is wrong use, wherever it stands.
+/// An invalid setting is a usage error, regardless of its source.
 pub(crate) fn load(given: &args::Settings) -> Result<Settings, Failure> {
     let inputs = Inputs {
         file: given.file.clone(),
@@ -41,7 +41,8 @@ pub(crate) fn load(given: &args::Settings) -> Result<Settings, Failure> {
     })
 }
 
-/// Variables with our prefix. What is no text cannot be a value and is refused as such.
+/// Returns the environment variables with Accede's prefix. Invalid UTF-8 is converted lossily, and
+/// then rejected as an invalid value.
 fn ours(all: impl Iterator<Item = (OsString, OsString)>) -> Vec<(String, String)> {
     let text = |os: OsString| os.to_string_lossy().into_owned();
     let mut ours: Vec<(String, String)> = all
@@ -53,7 +54,7 @@ fn ours(all: impl Iterator<Item = (OsString, OsString)>) -> Vec<(String, String)
     ours
 }
 
-/// `accede check-config`.
+/// Runs `accede check-config`.
 ///
 /// # Errors
 /// As [`load`].

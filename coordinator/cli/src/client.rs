@@ -22,11 +22,11 @@ use tonic::{
 
 use crate::{args::DEFAULT_COORDINATOR, failure::Failure, output::write_line, text};
 
-/// How long one attempt to connect may take.
+/// Timeout for one connection attempt.
 const CONNECT: Duration = Duration::from_secs(5);
-/// How long the coordinator may take to answer.
+/// Timeout for the coordinator's response.
 const ANSWER: Duration = Duration::from_secs(30);
-/// Largest answer, in bytes. It has room for a full list of transactions.
+/// Maximum size of a response, in bytes. It has room for a full list of transactions.
 pub(crate) const MAX_ANSWER_BYTES: usize = 64 * 1024 * 1024;
 
 /// Whom a command asks, and how.
@@ -55,7 +55,7 @@ impl Target {
     }
 }
 
-/// What every request carries.
+/// The headers that are added to every request.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Headers {
     authorization: Option<AsciiMetadataValue>,
@@ -82,26 +82,26 @@ type Connection = InterceptedService<Channel, Headers>;
 #[derive(Clone, Debug)]
 pub(crate) struct Coordinator {
     address: String,
-    /// For the console.
+    /// The underlying connection, for the console and for building other clients.
     pub(crate) connection: Connection,
-    /// For what operators ask and do.
+    /// The client for operator queries and repairs.
     pub(crate) operator: OperatorClient<Connection>,
-    /// For transactions that are begun and ended by hand.
+    /// The client for beginning and ending transactions manually.
     pub(crate) transactions: TransactionsClient<Connection>,
-    /// For members and backups.
+    /// The client for membership changes and backups.
     pub(crate) cluster: ClusterClient<Connection>,
 }
 
 impl Coordinator {
-    /// Connects to the first member that knows a leader, else to the first that answers.
+    /// Connects to the first member that knows a leader, or else to the first member that responds.
     ///
     /// # Errors
-    /// When an address is not valid, or nothing answers.
+    /// An address is invalid, or no member responds.
     pub(crate) async fn connect(target: &Target) -> Result<Self, Failure> {
         Self::connect_for(target, ANSWER).await
     }
 
-    /// The same for a call that may take this long.
+    /// Like [`Self::connect`], with a custom timeout for each call.
     pub(crate) async fn connect_for(target: &Target, patience: Duration) -> Result<Self, Failure> {
         let addresses = normalize_addresses(&target.addresses).map_err(Failure::usage)?;
         let mut best = Err(Failure::usage("--coordinator is empty"));
@@ -154,10 +154,10 @@ impl Coordinator {
         }
     }
 
-    /// Whether the coordinator shows these credentials what the console needs.
+    /// Checks that these credentials may view the data that the console needs.
     ///
     /// # Errors
-    /// Its refusal.
+    /// The coordinator refuses the call or cannot be reached.
     pub(crate) async fn may_view(&self) -> Result<(), Failure> {
         let answer = InsightClient::new(self.connection.clone())
             .get_viewer(Empty {})
@@ -185,7 +185,7 @@ impl Coordinator {
         )
     }
 
-    /// What a failed call means.
+    /// Converts a failed call into an error message for the user.
     pub(crate) fn failure(&self, status: &Status) -> Failure {
         let address = &self.address;
         let message = status.message().trim();
@@ -230,14 +230,14 @@ fn unreachable(address: &str, reason: &str) -> Failure {
     ))
 }
 
-/// The error at the bottom, which says what happened.
+/// Returns the message of an error's root cause.
 fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
     let mut last = error;
     while let Some(source) = last.source() {
         last = source;
     }
     let text = last.to_string();
-    // The operating system's number helps nobody.
+    // Drop the OS error number, which does not help the user.
     match text.split_once(" (os error") {
         Some((words, _)) => words.to_lowercase(),
         None => text,
@@ -255,7 +255,7 @@ mod tests {
         drop(free);
         let failure = Coordinator::connect(&Target::at(&address))
             .await
-            .expect_err("nobody listens");
+            .expect_err("the port is closed");
         let text = failure.to_string();
         assert!(
             text.contains("connection refused; start one with"),

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "the one clock reader of this crate"
+    reason = "this is the crate's only access to the clock"
 )]
 pub(crate) fn since_1970() -> Duration {
     SystemTime::now()

@@ -16,9 +16,11 @@ use crate::{
     view::MembersView,
 };
 
-/// Longer than the leader waits for a new member.
+/// Timeout for a membership change. It is longer than the leader waits for a new member to catch
+/// up.
 const CHANGE: Duration = Duration::from_secs(660);
-/// Together, they give all members the time to hear of a new leader.
+/// Number of retries after a leader change. With the delay below, they give all members time to
+/// learn of the new leader.
 const REPEATS: usize = 3;
 const REPEAT_AFTER: Duration = Duration::from_millis(200);
 
@@ -84,7 +86,8 @@ pub(crate) async fn run(what: Cluster, target: &Target, output: Output) -> Resul
     }
 }
 
-/// Asks again if the leader has changed: one that is to go hands over first.
+/// Makes a call, retrying if the leader has changed. A leader that is being removed transfers its
+/// leadership first.
 async fn change<T>(
     target: &Target,
     call: impl AsyncFn(&mut Coordinator) -> Result<Response<T>, Status>,

@@ -37,7 +37,7 @@ struct Serving {
     url: String,
 }
 
-/// The pages of a daemon, on its own routes.
+/// Builds the console that runs inside the daemon and calls the daemon's own routes.
 pub(crate) fn inside(routes: Router, has_tls: bool) -> Router {
     let name_row = accede_rm_agent::describe_row_lock;
     accede_console::routes(
@@ -50,7 +50,7 @@ pub(crate) fn inside(routes: Router, has_tls: bool) -> Router {
     )
 }
 
-/// Serves until a signal ends it.
+/// Serves the console until a signal arrives.
 ///
 /// # Errors
 /// When the coordinator does not answer at the start, or the port is taken.
@@ -62,7 +62,8 @@ pub(crate) async fn run(given: &Args, target: Target, output: Output) -> Result<
         let shared = Arc::clone(&shared);
         async move {
             let (target, last) = &*shared;
-            // After a failure another member may answer, and files of credentials may be new.
+            // Reconnect after a failure: another member may respond, and the credential files may
+            // have changed.
             let known = last.lock().await.clone();
             let coordinator = match known {
                 Some(coordinator) => coordinator,

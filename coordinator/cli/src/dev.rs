@@ -19,10 +19,10 @@ use crate::{
     serve, text,
 };
 
-/// Serves from a temporary directory until a signal ends it.
+/// Runs a coordinator in a temporary directory until a signal arrives.
 ///
 /// # Errors
-/// As [`serve::until_ended`]; a directory of the user's is wrong use.
+/// See [`serve::until_ended`]. Passing `--data-dir` is a usage error.
 pub(crate) async fn run(given: &args::Settings, output: Output) -> Result<(), Failure> {
     if given.flags.iter().any(|(flag, _)| flag == "data-dir") {
         return Err(Failure::usage(
@@ -40,7 +40,8 @@ pub(crate) async fn run(given: &args::Settings, output: Output) -> Result<(), Fa
     if quiet {
         set("log-filter", "warn")?;
     }
-    // One level down, so that `restore` does not take what a kill leaves behind for real data.
+    // Use a subdirectory, so that `restore` does not mistake the leftovers of a killed process for
+    // real data.
     set("data-dir", &home.path().join("data").to_string_lossy())?;
     settings.server.for_trials();
     let has_console = settings.server.has_console();
@@ -48,7 +49,8 @@ pub(crate) async fn run(given: &args::Settings, output: Output) -> Result<(), Fa
     serve::tell(&left, &farewell(&left), output)
 }
 
-/// The container image has no `/tmp`. Only its configured data directory is writable.
+/// Creates the temporary directory, falling back to the configured data directory. The container
+/// image has no `/tmp`, and only its data directory is writable.
 fn temporary_directory(settings: &Settings) -> Result<TempDir, Failure> {
     const PREFIX: &str = "accede-dev-";
     let created =
@@ -65,7 +67,8 @@ fn temporary_directory(settings: &Settings) -> Result<TempDir, Failure> {
     })
 }
 
-/// Says where it serves and what to do next. If nobody reads that there is nobody to tell.
+/// Prints the listen address and the next steps. Write errors are ignored, because there is nowhere
+/// to report them.
 fn greet(listen: SocketAddr, has_console: bool) {
     // Browsers refuse to connect to 0.0.0.0.
     let address = if listen.ip().is_unspecified() {

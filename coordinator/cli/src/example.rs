@@ -24,7 +24,7 @@ use crate::{
 struct Project {
     /// The relative path and the content of each file.
     files: Vec<(&'static str, String)>,
-    /// Tells the user how to run it.
+    /// Instructions for running the project.
     next_steps: String,
 }
 
@@ -38,8 +38,8 @@ struct Written<'a> {
 /// Writes the project.
 ///
 /// # Errors
-/// When the folder holds something already or cannot be written, `--from` does not lead to the
-/// libraries, or the language cannot use the database.
+/// The directory is not empty or not writable, `--from` does not lead to the libraries, or the
+/// language cannot use the database.
 pub(crate) fn run(given: &Example, output: Output) -> Result<(), Failure> {
     let Project { files, next_steps } = project(given)?;
     let folder = given.folder.as_path();

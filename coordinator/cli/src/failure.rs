@@ -2,31 +2,31 @@
 
 use std::{fmt, process::ExitCode};
 
-/// A failure as one sentence for people.
+/// A command's failure, with a one-sentence message for the user.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Failure {
-    /// The command was used wrongly: exit code 2.
+    /// A usage error, with exit code 2.
     Usage(String),
-    /// The command was right and did not succeed: exit code 1.
+    /// A valid command that failed, with exit code 1.
     Failed(String),
-    /// The same with another exit code.
+    /// A valid command that failed, with a custom exit code.
     Exit(u8, String),
-    /// The result is on stdout, and is bad news: exit code 1.
+    /// The result was already printed to stdout and reports a problem. The exit code is 1.
     Shown(String),
 }
 
 impl Failure {
-    /// The command was right and did not succeed.
+    /// Creates the error for a valid command that failed.
     pub(crate) fn failed(reason: impl fmt::Display) -> Self {
         Self::Failed(reason.to_string())
     }
 
-    /// The command was used wrongly.
+    /// Creates a usage error.
     pub(crate) fn usage(reason: impl fmt::Display) -> Self {
         Self::Usage(reason.to_string())
     }
 
-    /// Never 0.
+    /// Returns the exit code, which is never 0.
     pub(crate) fn code(&self) -> u8 {
         match self {
             Self::Failed(_) | Self::Shown(_) => 1,

@@ -18,7 +18,7 @@ pub(crate) enum Readers {
     All = 0o644,
 }
 
-/// Replaces a file in one step, so that no reader and no crash finds half of it.
+/// Replaces a file atomically, so that it is never seen half written, even after a crash.
 pub(crate) fn write(path: &Path, content: &[u8], readers: Readers) -> Result<(), Failure> {
     let write = || {
         if path.exists() && !path.is_file() {

@@ -7,10 +7,10 @@ use crate::{
     args::RowLocks, client::Coordinator, failure::Failure, output::Output, view::RowLocksView,
 };
 
-/// `accede lock list`.
+/// Runs `accede lock list`.
 ///
 /// # Errors
-/// When the coordinator cannot be asked.
+/// When the coordinator cannot be reached.
 pub(crate) async fn list(
     what: RowLocks,
     mut from: Coordinator,

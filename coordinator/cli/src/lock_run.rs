@@ -23,16 +23,18 @@ use crate::{args::Run, client::Target, failure::Failure, output::Output};
 const NOT_GOT: u8 = 75;
 const LOST: u8 = 76;
 const NOT_ALLOWED: u8 = 77;
-/// From SIGTERM to SIGKILL. A lock counts as lost 5 s before its lease can end.
+/// The grace period between SIGTERM and SIGKILL. A lock counts as lost 5 s before its lease can
+/// expire.
 const TIME_TO_STOP: Duration = Duration::from_secs(3);
 
 /// Takes the lock, runs the command, and releases the lock.
 ///
 /// # Errors
-/// With the exit code of a command that has failed, or one that tells what became of the lock.
+/// The command failed, or the lock was not acquired or was lost. The error has the command's exit
+/// code or that for the lock's outcome.
 pub(crate) async fn run(what: Run, at: &Target, output: Output) -> Result<(), Failure> {
     let addresses = normalize_addresses(&at.addresses).map_err(Failure::usage)?;
-    // The session would take unusable credential files for an outage.
+    // Check the credential files first, because the session would treat unusable ones as an outage.
     for address in &addresses {
         Dialer::new(address, &Credentials::from_env()).map_err(Failure::usage)?;
     }
@@ -44,7 +46,7 @@ pub(crate) async fn run(what: Run, at: &Target, output: Output) -> Result<(), Fa
         .fold(builder, |builder, address| builder.member(address));
     let client = client.build().map_err(Failure::usage)?;
     let ran = hold(&client, &what).await;
-    // This also gives up a place in the queue, and a lock that was not released.
+    // Shutting down also leaves the lock's queue, and releases the lock if it is still held.
     client.shutdown().await;
     let token = ran?;
     match output.json {
@@ -70,7 +72,7 @@ async fn hold(client: &TransactionClient, what: &Run) -> Result<u64, Failure> {
     };
     let (token, program) = (lock.token(), what.command[0].display());
     let ended = supervise(what, &lock, signals).await;
-    // If this gets no answer, the end of the lease releases it.
+    // If the release gets no response, the lock is released when its lease expires.
     let released = match ended {
         Ok(None) => Ok(()),
         _ => lock.release().await,
@@ -93,7 +95,8 @@ async fn hold(client: &TransactionClient, what: &Run) -> Result<u64, Failure> {
     }
 }
 
-/// Scripts take [`NOT_GOT`] for "try again later", so it is only for errors that a retry can fix.
+/// Maps a failure to acquire the lock to an exit code. Scripts read [`NOT_GOT`] as "try again
+/// later", so it is only for errors that a retry can fix.
 fn not_got(error: Error) -> Failure {
     let code = match &error {
         Error::InvalidOption { .. } => return Failure::usage(error),
@@ -117,7 +120,8 @@ fn not_got(error: Error) -> Failure {
     Failure::Exit(code, error.to_string())
 }
 
-/// `None`: the lock was lost. Nothing of the command runs afterwards.
+/// Runs the command and returns its exit status, or `None` if the lock was lost. None of the
+/// command's processes survive this call.
 async fn supervise(
     what: &Run,
     lock: &Lock,
@@ -155,7 +159,8 @@ async fn supervise(
     Ok(status)
 }
 
-/// A process that leads a new group, and kills it when this program ends, even by SIGKILL.
+/// Starts a process that leads a new process group, and kills that group when this program exits,
+/// even by SIGKILL.
 async fn guard() -> io::Result<(Child, Pid)> {
     let mut command = Command::new("/bin/sh");
     command.args([
@@ -167,7 +172,7 @@ async fn guard() -> io::Result<(Child, Pid)> {
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()?;
-    // From its first line on it outlives the signals that are passed on.
+    // Wait for the guard's first line, after which it ignores the forwarded signals.
     if let Some(said) = &mut guard.stdout {
         tokio::io::AsyncReadExt::read_u8(said).await?;
     }

@@ -1,4 +1,5 @@
-//! Escapes other people's text in the log, so that an event is one line and cannot steer a terminal.
+//! Escapes untrusted text in the log, so that each event stays on one line and cannot control a
+//! terminal.
 
 use std::{fmt, io};
 
@@ -23,7 +24,7 @@ impl<'writer> FormatFields<'writer> for EscapedFields {
     }
 }
 
-/// Stderr for the JSON log, which writes each event at once.
+/// An escaping stderr writer for the JSON log, which passes each event in a single write.
 pub(crate) struct EscapedJson;
 
 impl io::Write for EscapedJson {

@@ -45,7 +45,8 @@ use crate::{
     output::Output,
 };
 
-/// Millions of small records come and go: the system's allocator takes several times as long.
+/// The daemon allocates and frees millions of small records, for which the system allocator takes
+/// several times as long.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 
@@ -60,7 +61,8 @@ fn main() -> ExitCode {
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
         Err(error) => {
-            // Help and version are no errors; if nobody reads them there is nobody to tell.
+            // clap returns help and version output as errors too. Write failures are ignored,
+            // because there is nowhere to report them.
             let text = error.to_string();
             let redacted = redact_arguments(&text);
             if redacted == text || !error.use_stderr() {
@@ -92,7 +94,7 @@ fn run(cli: Cli, output: Output) -> Result<(), Failure> {
             .map_err(|error| Failure::failed(format!("cannot start: {error}")))
     };
     if let Verb::Serve(given) = &cli.command {
-        // Once: the file may be a pipe.
+        // Load the settings only once, because the file may be a pipe.
         let settings = check_config::load(given)?;
         return start(settings.worker_threads)?.block_on(serve::run(settings, output));
     }
@@ -139,13 +141,15 @@ fn run(cli: Cli, output: Output) -> Result<(), Failure> {
     })
 }
 
-/// The sentence goes to stderr; with `--json` stdout ends with it as well, or stderr if stdout
-/// carries data. If neither can be written, the exit code still tells.
+/// Prints an error to stderr. With `--json`, also prints it as the last line of stdout, or of
+/// stderr if stdout carries data. If neither can be written, the exit code still reports the
+/// failure.
 fn report(failure: &Failure, output: Output, has_data_on_stdout: bool) {
     let error = redact_arguments(&failure.to_string());
     let sentence = format!("accede: {error}");
     let sentence = match failure {
-        // It quotes only the user's own input, and may point at a place in a file.
+        // Keep the line breaks of a usage error: it quotes only the user's own input, and may point
+        // at a position in a file.
         Failure::Usage(_) => escape::lines(&sentence),
         _ => escape::line(&sentence),
     };

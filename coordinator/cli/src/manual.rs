@@ -20,7 +20,7 @@ struct Manual<'a> {
     folder: &'a Path,
 }
 
-/// `accede completions`.
+/// Runs `accede completions`.
 ///
 /// # Errors
 /// When stdout cannot be written.
@@ -31,7 +31,7 @@ pub(crate) fn completions(shell: Shell, output: Output) -> Result<(), Failure> {
     output.write(&Completions { script: &script }, &script)
 }
 
-/// `accede manual`.
+/// Runs `accede manual`.
 ///
 /// # Errors
 /// When the folder cannot be written.

@@ -18,13 +18,13 @@ use crate::{
     view::WaitingMessagesView,
 };
 
-/// More deliveries than one message has, its repeats included.
+/// A listing limit that exceeds the number of deliveries of one message, including duplicates.
 const DELIVERIES: u32 = 100;
 
-/// `accede message …`.
+/// Runs `accede message …`.
 ///
 /// # Errors
-/// When the coordinator or the database cannot be asked, or has no such message.
+/// When the coordinator or the database cannot be reached, or has no such message.
 pub(crate) async fn run(
     what: Message,
     coordinator: &Target,
@@ -109,7 +109,7 @@ pub(crate) async fn run(
     }
 }
 
-/// Counts the stuck messages of a filter, asks, and repairs them.
+/// Counts the stuck messages that match a filter, asks for confirmation, and repairs them.
 async fn repair_matching(
     filter: Repaired,
     url: Option<String>,
@@ -194,7 +194,8 @@ async fn find(which: &Which, coordinator: &Target) -> Result<ListMessagesRespons
     Ok(found)
 }
 
-/// The one delivery of a message that is stuck or failing in the coordinator, or that is `or_unsent`.
+/// Finds the single delivery of a message that is stuck, or is failing in the coordinator. With
+/// `or_unsent`, an unsent message also qualifies.
 async fn to_repair(
     which: &Which,
     coordinator: &Target,
@@ -257,7 +258,8 @@ async fn give_up(
     by: String,
     reason: String,
 ) -> Result<(), Failure> {
-    // One that is not stuck may be on its way, so its sender must not take its work back.
+    // An unsent message that is not stuck may be in transit, so its sender must not be told to
+    // compensate.
     let found = to_repair(which, coordinator, !compensate).await?;
     if let Some(url) = &which.url {
         let how = Repair::Drop {

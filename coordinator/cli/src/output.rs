@@ -1,7 +1,7 @@
 //! Prints results as a table, or as JSON on the last line of stdout.
 //!
-//! Other people's text is escaped here: each cell of a table stays one line, and no result contains
-//! control characters but line feeds, tabs and the colours of a status.
+//! Untrusted text is escaped here: each table cell stays on one line, and results contain no
+//! control characters except line feeds, tabs and status colours.
 
 use std::{
     borrow::Cow,
@@ -13,17 +13,17 @@ use serde::Serialize;
 
 use crate::{escape, failure::Failure};
 
-/// How results are written.
+/// The output format for results.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Output {
-    /// JSON instead of tables.
+    /// Whether to print JSON instead of tables.
     pub(crate) json: bool,
-    /// Colours in tables.
+    /// Whether tables use colours.
     pub(crate) colour: bool,
 }
 
 impl Output {
-    /// Colours only on a terminal, and only when `NO_COLOR` is empty or not set.
+    /// Enables colours only on a terminal, and only if `NO_COLOR` is empty or unset.
     pub(crate) fn new(json: bool) -> Self {
         Self {
             json,
@@ -34,7 +34,7 @@ impl Output {
     /// Writes a result: `value` as one line of JSON, or `text`.
     ///
     /// # Errors
-    /// When stdout cannot be written; a reader that went away is no error.
+    /// Stdout cannot be written. A closed pipe is not an error.
     pub(crate) fn write(self, value: &impl Serialize, text: &str) -> Result<(), Failure> {
         self.write_to(&mut io::stdout(), value, text)
     }
@@ -56,7 +56,7 @@ impl Output {
         write_line(to, &line)
     }
 
-    /// An empty table with these column titles.
+    /// Returns an empty table with the given column titles.
     pub(crate) fn table(self, titles: &[&str]) -> Table {
         let mut table = bare_table(self.colour);
         table.set_header(titles);
@@ -75,7 +75,7 @@ fn bare_table(colour: bool) -> Table {
     table
 }
 
-/// Escapes all but the sequences that [`status_cell`] produces.
+/// Escapes control characters, except for the colour sequences that [`status_cell`] produces.
 fn keeping_colours(text: &str) -> String {
     let colours = ["[38;5;9m", "[38;5;10m", "[38;5;11m", "[39m"];
     let mut parts = text.split('\u{1b}');
@@ -93,7 +93,7 @@ pub(crate) fn no_colour() -> bool {
     std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty())
 }
 
-/// Writes a line; a reader that went away (`accede tx list | head -1`) is no error.
+/// Writes a line. A closed pipe, as in `accede tx list | head -1`, is not an error.
 ///
 /// # Errors
 /// When the stream cannot be written for another reason.
@@ -106,7 +106,8 @@ pub(crate) fn write_line(to: &mut impl Write, line: &str) -> Result<(), Failure>
     }
 }
 
-/// A status as a cell: red needs manual repair, green ended well.
+/// Returns a table cell for a status: red if it needs manual repair, green if it succeeded, and
+/// yellow if it is in progress.
 pub(crate) fn status_cell(status: &str) -> Cell {
     let cell = Cell::new(status);
     match status {
@@ -119,7 +120,7 @@ pub(crate) fn status_cell(status: &str) -> Cell {
     }
 }
 
-/// A table with its cells escaped, and without the spaces that pad its last column.
+/// Renders a table with its cells escaped, and without the padding after its last column.
 pub(crate) fn trimmed(table: &Table) -> String {
     let escaped = |cell: &Cell| match escape::line(&cell.content()) {
         Cow::Borrowed(_) => cell.clone(),

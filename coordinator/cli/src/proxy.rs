@@ -10,7 +10,7 @@ use crate::{
     serve::Signals,
 };
 
-/// Relays connections until a signal ends it.
+/// Runs the proxy until a signal arrives.
 ///
 /// # Errors
 /// When a setting is invalid, an address is in use, or the database is not set up.
@@ -22,7 +22,7 @@ pub(crate) async fn run(
     check_scheme(&given.url)?;
     let (agent, name) = agent_of(&given.agent, &given.url, "proxy", coordinator, output)?;
     let mut signals = Signals::new()?;
-    // Each client takes two descriptors.
+    // Each client connection needs two file descriptors.
     accede_server::raise_file_limit();
     let start = async {
         let agent = agent.pool(name, pool(given)).start().await?;

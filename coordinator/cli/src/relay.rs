@@ -21,20 +21,21 @@ use crate::{
     serve::{Signals, log_to_stderr},
 };
 
-/// How often the command looks whether its relay has stopped.
+/// How often the command checks whether its relay has stopped.
 const LOOK: Duration = Duration::from_millis(250);
-/// How many looks in a row must find it stopped. During a switchover, a database is briefly read-only.
+/// Number of consecutive checks that must find the relay stopped before the command exits. A
+/// database is briefly read-only during a switchover.
 const LOOKS_BEFORE_EXIT: u32 = 20;
 
-/// Sends messages until a signal ends it.
+/// Sends messages until a signal arrives.
 ///
 /// # Errors
-/// When the database is not prepared, its name is another's, or the broker would lose messages. Also
-/// when the database does not let it delete what it has sent.
+/// The database is not set up, its name belongs to another database, the broker would lose
+/// messages, or the relay may not delete the messages that it has sent.
 pub(crate) async fn run(given: &Relay, coordinator: &str, output: Output) -> Result<(), Failure> {
     let url = &given.url;
     let (agent, name) = agent_of(&given.agent, url, "relay", coordinator, output)?;
-    // An agent would wait in silence for a table that is missing.
+    // Query the outbox first, because an agent would wait silently for a missing table.
     let outbox = waiting(url, &ListMessagesRequest::default()).await;
     outbox.map_err(|error| failure(&error))?;
     let agent = with_database(agent.expect_messages(), name, given)?
@@ -62,7 +63,7 @@ pub(crate) async fn run(given: &Relay, coordinator: &str, output: Output) -> Res
     output.write(&serde_json::json!({"stopped": name}), "Stopped cleanly.")
 }
 
-/// Waits until the relay has been stopped for a while, and returns why.
+/// Waits until the relay has stayed stopped for a while, and returns the reason.
 async fn stopped(agent: &RmAgent, database: &str) -> String {
     let mut looks = 0;
     loop {
@@ -82,7 +83,8 @@ fn with_database(
 ) -> Result<RmAgentBuilder, Failure> {
     let (url, connections) = (&given.url, given.agent.phase_two_connections);
     match url.split(':').next() {
-        // Its statements on the outbox cost the same either way, so it works behind a pooler unasked.
+        // Always assume a pooler: the outbox statements cost the same either way, so the relay
+        // works behind one without a flag.
         Some("postgres" | "postgresql") => {
             Ok(agent.pool(name, postgres_pool(&given.agent, url).behind_pooler()))
         }
@@ -111,7 +113,8 @@ pub(crate) fn postgres_pool(given: &AgentOf, url: &str) -> AtPoolBuilder {
     }
 }
 
-/// Starts the log, and returns an agent that has no database yet, with the name for the one at `url`.
+/// Sets up logging, and returns an agent builder without a database, along with the name for the
+/// database at `url`.
 ///
 /// # Errors
 /// When a URL is invalid, or the database has no name.
@@ -131,7 +134,8 @@ pub(crate) fn agent_of<'a>(
     if let Some(broker) = &given.to {
         agent = agent.broker(Broker::new(broker).map_err(Failure::usage)?);
     }
-    // Before the name is taken from it, which could be a part of the password.
+    // Validate the URL before deriving a name from it. In a malformed URL, that name could be part
+    // of the password.
     if !url.starts_with("sqlite:") {
         check_url(url).map_err(Failure::usage)?;
     }
@@ -142,7 +146,7 @@ pub(crate) fn agent_of<'a>(
     Ok((agent, name))
 }
 
-/// Of the path, never of the password.
+/// Returns the last segment of a URL's path, and never a part of its password.
 fn last_word(url: &str) -> Option<&str> {
     let (scheme, place) = url.split('?').next()?.split_once("://")?;
     let word = match place.rsplit_once('/') {

@@ -19,10 +19,10 @@ struct Forgotten {
     database_id: String,
 }
 
-/// `accede resource …`.
+/// Runs `accede resource …`.
 ///
 /// # Errors
-/// When the coordinator cannot be asked, or refuses.
+/// When the coordinator cannot be reached, or refuses.
 pub(crate) async fn run(what: Resource, from: Coordinator, output: Output) -> Result<(), Failure> {
     match what {
         Resource::List => list(from, output).await,

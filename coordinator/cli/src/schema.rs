@@ -29,12 +29,12 @@ struct Answer {
     sql: Option<&'static str>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     other_roles: Vec<OtherRole>,
-    /// Why they are not known.
+    /// Why the other roles could not be determined.
     #[serde(skip_serializing_if = "Option::is_none")]
     other_roles_unknown: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     tables: Option<Vec<TableSupport>>,
-    /// Why they are not known.
+    /// Why the supported statements of the tables could not be determined.
     #[serde(skip_serializing_if = "Option::is_none")]
     tables_unknown: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -43,10 +43,10 @@ struct Answer {
     kept_keys: Vec<KeptKey>,
 }
 
-/// `accede schema …`.
+/// Runs `accede schema …`.
 ///
 /// # Errors
-/// When the URL is none, the database cannot be reached, or is not as it should be.
+/// The URL is invalid, or the database is unreachable or not set up correctly.
 pub(crate) async fn run(
     what: &Schema,
     coordinator: &Target,
@@ -144,14 +144,14 @@ async fn remove_capture(url: &str, output: Output) -> Result<(), Failure> {
 struct Adopted {
     done: &'static str,
     cluster_id: String,
-    /// Absent: it belonged to none.
+    /// Absent if the database did not belong to any cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     former_cluster_id: Option<String>,
 }
 
-/// Ties a database to the coordinator's cluster.
+/// Binds a database to the coordinator's cluster.
 async fn adopt(url: &str, coordinator: &Target, output: Output) -> Result<(), Failure> {
-    // A URL that is none is told before anybody is asked.
+    // Report an invalid URL before contacting the coordinator.
     schema::print(url).map_err(|error| failure(&error))?;
     let mut to = Coordinator::connect(coordinator).await?;
     let status = to.operator.get_status(GetStatusRequest {}).await;
@@ -181,7 +181,7 @@ async fn adopt(url: &str, coordinator: &Target, output: Output) -> Result<(), Fa
     output.write(&adopted, &text)
 }
 
-/// A URL that cannot be used is wrong use; all else is a failure.
+/// Classifies an agent error: an unusable URL is a usage error, and anything else is a failure.
 pub(crate) fn failure(error: &Error) -> Failure {
     let text = sentence(error);
     match error {
@@ -190,7 +190,7 @@ pub(crate) fn failure(error: &Error) -> Failure {
     }
 }
 
-/// sqlx's errors end in the operating system's number, which helps nobody.
+/// Formats an error without the OS error number that sqlx appends, which does not help the user.
 fn sentence(error: &impl Display) -> String {
     let text = error.to_string();
     match text.find(" (os error") {
@@ -208,7 +208,7 @@ mod tests {
         colour: false,
     };
 
-    /// Is never asked.
+    /// A coordinator address that these tests never connect to.
     const NOBODY: &str = "no address";
 
     fn check(url: String) -> Schema {
@@ -240,7 +240,7 @@ mod tests {
         let url = format!("postgres://a@127.0.0.1:{port}/b");
         let failure = run(&check(url), &Target::at(NOBODY), PLAIN)
             .await
-            .expect_err("nobody listens");
+            .expect_err("the port is closed");
         assert_eq!(failure.code(), 1);
         let text = failure.to_string();
         assert!(

@@ -25,16 +25,17 @@ use crate::{
     text,
 };
 
-/// openraft tells of every election and vote; only its warnings concern an operator. Some parts
-/// warn of each heartbeat to a member that is down, which the daemon itself reports once. A filter
-/// that names the same part wins.
+/// The default log filter for openraft, which logs every election and vote although only its
+/// warnings concern an operator. Some of its modules warn about each heartbeat to a member that is
+/// down, which the daemon itself reports once. A user's filter for the same module takes
+/// precedence.
 const QUIET: &str = "openraft=warn,openraft::replication=off,openraft::core=off,\
                      openraft::engine::handler::replication_handler=off";
 
-/// Signals within this time of each other are one.
+/// Signals that arrive within this time of each other count as one.
 const SAME_SIGNAL: Duration = Duration::from_millis(500);
 
-/// What `accede serve --json` prints at its end.
+/// What `accede serve --json` prints when it exits.
 #[derive(Serialize)]
 struct Ended {
     undecided: u64,
@@ -42,7 +43,7 @@ struct Ended {
     stuck: u64,
 }
 
-/// Serves until a signal or a failure ends it.
+/// Runs the daemon until a signal arrives or it fails.
 ///
 /// # Errors
 /// As [`until_ended`].
@@ -57,11 +58,11 @@ pub(crate) async fn run(settings: Settings, output: Output) -> Result<(), Failur
     tell(&left, &text, output)
 }
 
-/// Serves until a signal or a failure ends it; `serving` hears where, as soon as it does.
+/// Runs the daemon until a signal arrives or it fails. Calls `serving` with the listen address once
+/// the daemon is serving.
 ///
 /// # Errors
-/// A log filter that cannot be read is wrong use; a start that is refused and a log that fails are
-/// failures.
+/// An invalid log filter is a usage error. A refused start or a failed log is a failure.
 pub(crate) async fn until_ended(
     settings: Settings,
     serving: impl FnOnce(SocketAddr),
@@ -105,7 +106,7 @@ pub(crate) async fn until_ended(
     }
 }
 
-/// Prints how the daemon ended.
+/// Prints the transactions that were still open at shutdown.
 ///
 /// # Errors
 /// When stdout cannot be written.
@@ -118,7 +119,8 @@ pub(crate) fn tell(left: &Left, text: &str, output: Output) -> Result<(), Failur
     output.write(&ended, text)
 }
 
-/// Settings are checked before the start; the server's own checks of them are wrong use, too.
+/// Classifies a server error. Settings that the server rejects are usage errors, like those
+/// rejected before it starts.
 fn failure(error: Error) -> Failure {
     match error {
         Error::OffLoopback { .. } | Error::Setting { .. } => Failure::usage(error),
@@ -142,7 +144,7 @@ pub(crate) fn log_to_stderr(filter: &str, format: LogFormat) -> Result<(), Failu
     set.map_err(Failure::failed)
 }
 
-/// The signals that end the daemon.
+/// Listeners for the signals that stop the daemon.
 pub(crate) struct Signals {
     terminate: Signal,
     interrupt: Signal,
@@ -160,8 +162,9 @@ impl Signals {
         })
     }
 
-    /// The name of the next one that is not the last one once more: `timeout`, for example, sends
-    /// each signal to the process and to its group, and the daemon gets both.
+    /// Waits for a further signal that is not a duplicate of the last one, and returns its name.
+    /// `timeout`, for example, sends each signal to both the process and its group, so the daemon
+    /// receives it twice.
     pub(crate) async fn again(&mut self) -> &'static str {
         sleep(SAME_SIGNAL).await;
         // A new listener only receives signals that arrive from now on.
@@ -171,7 +174,7 @@ impl Signals {
         self.next().await
     }
 
-    /// The name of the next one.
+    /// Waits for the next signal and returns its name.
     pub(crate) async fn next(&mut self) -> &'static str {
         tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",

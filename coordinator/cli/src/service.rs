@@ -10,10 +10,10 @@ use crate::{
     output::{Output, trimmed},
 };
 
-/// `accede service list`.
+/// Runs `accede service list`.
 ///
 /// # Errors
-/// When the coordinator cannot be asked.
+/// When the coordinator cannot be reached.
 pub(crate) async fn run(
     Service::List { name }: Service,
     from: Coordinator,

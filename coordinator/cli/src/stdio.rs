@@ -11,7 +11,8 @@ pub(crate) fn is_stdin(path: &Path) -> bool {
     path.as_os_str() == "-"
 }
 
-/// Also `/dev/stdout`, which must not be replaced like a file.
+/// Returns whether a path means stdout. This includes `/dev/stdout`, which must not be replaced
+/// like a regular file.
 pub(crate) fn is_stdout(path: &Path) -> bool {
     path.as_os_str() == "-" || path == Path::new("/dev/stdout")
 }
@@ -26,7 +27,7 @@ pub(crate) fn read() -> io::Result<Option<Vec<u8>>> {
     Ok(Some(content))
 }
 
-/// Writes to stdout, and fsyncs it if it is a file. A reader that has gone away is an error.
+/// Writes to stdout, and fsyncs it if it is a file. A closed pipe is an error.
 pub(crate) fn write(content: &[u8]) -> io::Result<()> {
     let mut stdout = File::from(io::stdout().as_fd().try_clone_to_owned()?);
     stdout.write_all(content)?;

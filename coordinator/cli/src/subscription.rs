@@ -23,10 +23,10 @@ struct Removed {
     dropped: u64,
 }
 
-/// `accede subscription …`.
+/// Runs `accede subscription …`.
 ///
 /// # Errors
-/// When the coordinator cannot be asked, or refuses.
+/// When the coordinator cannot be reached, or refuses.
 pub(crate) async fn run(
     what: Subscription,
     mut from: Coordinator,

@@ -21,11 +21,11 @@ use crate::{
     why::why,
 };
 
-/// How an operator names a transaction.
+/// A transaction as an operator identifies it.
 #[derive(Clone, Debug)]
 pub(crate) enum Named {
     Xid(Xid),
-    /// With `dtm:` before it.
+    /// A DTM gid, including its `dtm:` prefix.
     Gid(String),
 }
 
@@ -48,10 +48,10 @@ struct Repaired {
     branches: Vec<u32>,
 }
 
-/// `accede status`.
+/// Runs `accede status`.
 ///
 /// # Errors
-/// When the coordinator cannot be asked.
+/// When the coordinator cannot be reached.
 pub(crate) async fn status(mut from: Coordinator, output: Output) -> Result<(), Failure> {
     let answer = from.operator.get_status(GetStatusRequest {}).await;
     let status = answer.map_err(|status| from.failure(&status))?.into_inner();
@@ -59,10 +59,10 @@ pub(crate) async fn status(mut from: Coordinator, output: Output) -> Result<(), 
     output.write(&view, &view.to_text(output))
 }
 
-/// `accede tx …`.
+/// Runs `accede tx …`.
 ///
 /// # Errors
-/// When the coordinator cannot be asked, or refuses.
+/// When the coordinator cannot be reached, or refuses.
 pub(crate) async fn run(tx: Tx, mut from: Coordinator, output: Output) -> Result<(), Failure> {
     match tx {
         Tx::List(what) => list(&what, from, output).await,

@@ -62,7 +62,8 @@ impl Calls for Visit {
 struct Sent {
     resource: String,
     verb: String,
-    /// The highest XID and the fingerprint of what the operator saw. A form has no room for all.
+    /// The highest XID and a fingerprint of the selection that the operator saw. The full list
+    /// would not fit in a form.
     through: u64,
     fingerprint: u64,
     by: String,
@@ -91,13 +92,13 @@ fn fingerprint(branches: &[(u64, u32)]) -> u64 {
     hasher.finish()
 }
 
-/// Leads here from a list of stuck transactions.
+/// Renders the link from a list of stuck transactions to this page.
 pub(crate) fn link(resource: &str) -> Markup {
     let query = serde_urlencoded::to_string([("resource", resource)]).unwrap_or_default();
     html! { a href={ (ADDRESS) "?" (query) } { (TITLE) } }
 }
 
-/// Which page, and with the form that confirms it, if any.
+/// The kind of bulk repair, with the body of the confirmation form if one was submitted.
 enum Step<'a> {
     Branches(Option<&'a str>),
     Messages(Option<&'a str>),
@@ -126,7 +127,7 @@ async fn answer(visit: &Visit, step: Step<'_>) -> Response {
         Step::Messages(None) => messages::question(visit, &viewer).await,
     };
     let page = page.unwrap_or_else(|refusal| Page::refused(visit, &refusal));
-    // A selection reads every stuck transaction, which is too much for live updates.
+    // A selection reads every stuck transaction, which is too expensive for live updates.
     Page {
         is_live: false,
         ..page

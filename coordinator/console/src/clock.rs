@@ -4,7 +4,7 @@ use std::time::Instant;
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "the one clock reader of this crate"
+    reason = "this is the crate's only access to the clock"
 )]
 pub(crate) fn now() -> Instant {
     Instant::now()

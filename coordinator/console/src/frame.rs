@@ -27,7 +27,8 @@ const MENU: [(&str, &str); 8] = [
 
 pub(crate) struct Page {
     pub(crate) title: String,
-    /// If the page is live, each of its outermost elements has an id, by which the script replaces it.
+    /// The page's content. On a live page, each top-level element has an id that the script uses to
+    /// replace it.
     pub(crate) body: Markup,
     pub(crate) status: StatusCode,
     pub(crate) is_live: bool,
@@ -50,7 +51,7 @@ impl Page {
         }
     }
 
-    /// Says why there is no page.
+    /// Builds the error page for a failed call.
     pub(crate) fn refused(visit: &Visit, refusal: &Status) -> Self {
         let (status, title) = match refusal.code() {
             Code::Unauthenticated if visit.console.options.has_login => {

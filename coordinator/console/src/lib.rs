@@ -113,7 +113,8 @@ where
         .with_state(Arc::new(console))
 }
 
-/// Nothing runs or is loaded but the console's own files, and no other page can frame it.
+/// The content security policy: only the console's own files may be loaded or run, and no other
+/// page may frame the console.
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self' data:; \
                       connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
@@ -122,7 +123,7 @@ async fn protect(response: Response) -> impl IntoResponse {
         (header::CONTENT_SECURITY_POLICY, POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::REFERRER_POLICY, "same-origin"),
-        // The rows of a stuck branch may be personal data.
+        // Disable caching, because the rows of a stuck branch may contain personal data.
         (header::CACHE_CONTROL, "no-store"),
     ];
     (headers, response)

@@ -26,11 +26,12 @@ use crate::{
     visit::Visit,
 };
 
-/// The header of the script's requests. A page that a user opens is always rendered fresh.
+/// The header that marks the script's polling requests. A page that a user opens is always rendered
+/// fresh.
 const UPDATE: &str = "accede-update";
 
 pub(crate) async fn show(visit: Visit) -> Response {
-    // Before anything that is shared.
+    // Authenticate the viewer before serving any shared rendering.
     let viewer = match visit.viewer().await {
         Ok(viewer) => viewer,
         Err(refusal) => return Page::refused(&visit, &refusal).framed(&visit, None),
@@ -77,7 +78,8 @@ async fn update(visit: &Visit, viewer: &Viewer) -> Response {
 struct Made {
     page: Page,
     at: Instant,
-    /// Of the last two renderings. The lower one counts: the system may have interrupted the other.
+    /// The costs of the last two renderings. The lower one is used, because the other may have been
+    /// preempted.
     costs: [Duration; 2],
 }
 
@@ -89,12 +91,13 @@ impl Made {
 
 type Slot = Arc<tokio::sync::Mutex<Option<Made>>>;
 
-/// The pages that are looked at, and when each was last asked for.
+/// The shared renderings of the pages being viewed, with the time that each was last requested.
 #[derive(Default)]
 pub(crate) struct Shown(Mutex<HashMap<(String, Rights), (Instant, Slot)>>);
 
 impl Shown {
-    /// With the number of all pages. `None`: there is no room.
+    /// Returns a page's cache slot and the total number of live pages, or `None` if the cache is
+    /// full.
     fn slot(&self, key: (String, Rights)) -> Option<(Slot, usize)> {
         let (now, mut all) = (clock::now(), self.0.lock());
         all.retain(|_, (asked, _)| now - *asked < LOOKED_AT);
@@ -104,13 +107,14 @@ impl Shown {
         Some((slot, all.len()))
     }
 
-    /// After a repair, no update may bring back what was before it.
+    /// Clears the cache after a repair, so that no live update shows the earlier state.
     pub(crate) fn forget(&self) {
         self.0.lock().clear();
     }
 }
 
-/// With the time that the work has run, not waited. Inside the daemon that includes its answers.
+/// Runs a future and measures the time spent polling it, excluding waits. Inside the daemon, this
+/// includes the time to produce the coordinator's responses.
 async fn timed<T>(work: impl Future<Output = T>) -> (T, Duration) {
     let (mut work, mut cost) = (pin!(work), Duration::ZERO);
     poll_fn(|context| {

@@ -63,7 +63,8 @@ impl Sessions {
     }
 }
 
-/// Cookies of other programs on the host may be any bytes.
+/// Returns the session ids in a request's cookies. Cookies set by other programs on the host may
+/// contain arbitrary bytes.
 fn ids(headers: &HeaderMap) -> impl Iterator<Item = Uuid> {
     let cookies = headers
         .get_all(COOKIE)
@@ -82,7 +83,7 @@ struct Login {
     next: String,
 }
 
-/// `next`: the address that the visitor wanted.
+/// Builds the login page. `next` is the address to open after logging in.
 pub(crate) fn page(next: &str, refusal: Option<&str>) -> Page {
     let body = html! {
         h1 { "Log in" }
@@ -127,7 +128,8 @@ pub(crate) async fn log_out(visit: Visit) -> Response {
     with_cookie(&visit, Uuid::nil(), 0, "/console")
 }
 
-/// `Lax`, so that a link in an alert opens its page. No GET changes anything.
+/// Redirects to `next` and sets the session cookie. `SameSite=Lax` lets a link in an alert open its
+/// page, and is safe because no GET request changes anything.
 fn with_cookie(visit: &Visit, id: Uuid, seconds: u64, next: &str) -> Response {
     let mut cookie =
         format!("{COOKIE_NAME}={id}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Lax");

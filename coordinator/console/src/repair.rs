@@ -23,10 +23,10 @@ use crate::{
     visit::{self, Visit},
 };
 
-/// The choice that drops a message, and tells its sender.
+/// The form value for dropping a message and notifying its sender.
 const COMPENSATE: &str = "compensate";
 
-/// Nothing for a branch that goes on by itself.
+/// Renders the repair section for a branch, or nothing if no repair applies.
 pub(crate) fn section(
     summary: &TransactionSummary,
     branch: &BranchDetail,
@@ -36,7 +36,8 @@ pub(crate) fn section(
     let problem = branch.problem.clone().unwrap_or_default();
     html! {
         @if !offers.is_empty() {
-            // A new attempt may have found other rows: then what was filled in must not stay.
+            // The id includes the attempt, so that a new attempt resets the form. That attempt may
+            // have found different rows.
             section id={ "repair-" (number) "-" (branch.attempt) } {
                 h2 { "Branch " (number) " on " (user(&branch.resource)) ": what you can do" }
                 (difference::rows(&problem.difference))
@@ -90,7 +91,7 @@ fn form(
     }
 }
 
-/// Who repairs, and why.
+/// Renders the form fields for the operator's name and the reason.
 pub(crate) fn record_fields(rights: Rights) -> Markup {
     html! {
         @if !rights.has_name { label { "Your name (recorded)" input name="by" required maxlength="40"; } }
@@ -98,7 +99,7 @@ pub(crate) fn record_fields(rights: Rights) -> Markup {
     }
 }
 
-/// Whoever is logged in cannot sign as somebody else.
+/// Returns the operator name to record. A logged-in user cannot enter a different name.
 pub(crate) fn signer(viewer: &Viewer, typed: &str) -> String {
     match viewer.name.as_str() {
         "" => typed.trim().to_owned(),
@@ -106,7 +107,7 @@ pub(crate) fn signer(viewer: &Viewer, typed: &str) -> String {
     }
 }
 
-/// `Unspecified` for a word that is no verb.
+/// Parses a repair verb, returning `Unspecified` for an unknown word.
 pub(crate) fn verb_of(word: &str) -> RepairVerb {
     RepairVerb::from_str_name(&format!("REPAIR_VERB_{}", word.to_uppercase())).unwrap_or_default()
 }
@@ -131,7 +132,7 @@ pub(crate) async fn repair(visit: Visit, body: String) -> Response {
     }
 }
 
-/// Returns the address that shows the result.
+/// Performs the submitted repair, and returns the address of the page that shows the result.
 async fn carry_out(visit: &Visit, body: &str) -> Result<String, Status> {
     let Sent {
         xid,

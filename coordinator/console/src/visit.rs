@@ -16,7 +16,7 @@ use crate::{Console, Door};
 pub(crate) struct Visit {
     pub(crate) console: Arc<Console>,
     pub(crate) request: Parts,
-    /// That of its login.
+    /// The token from the visitor's login session, if any.
     pub(crate) token: Option<String>,
 }
 
@@ -36,9 +36,10 @@ impl FromRequestParts<Arc<Console>> for Visit {
 }
 
 impl Visit {
-    /// A call with the visitor's credentials. The extensions hold the certificate of its connection.
+    /// Builds a gRPC request with the visitor's credentials. The extensions carry the client
+    /// certificate of the visitor's connection.
     pub(crate) fn call<T>(&self, message: T) -> Request<T> {
-        // Other schemes are for a proxy in front.
+        // Only bearer tokens are forwarded. Other schemes are meant for a reverse proxy.
         let sent = self
             .request
             .headers
@@ -56,7 +57,7 @@ impl Visit {
         Request::from_parts(metadata, self.request.extensions.clone(), message)
     }
 
-    /// The path and the query.
+    /// Returns the request's path and query.
     pub(crate) fn address(&self) -> &str {
         self.request
             .uri
@@ -64,7 +65,8 @@ impl Visit {
             .map_or("", |both| both.as_str())
     }
 
-    /// The coordinator's own limits bound its answers.
+    /// Returns a client without a response size limit, because the coordinator limits its own
+    /// responses.
     pub(crate) fn insight(&self) -> InsightClient<Door> {
         InsightClient::new(self.console.door.clone()).max_decoding_message_size(usize::MAX)
     }
@@ -102,7 +104,7 @@ impl Visit {
     }
 }
 
-/// Reads a query or the body of a form.
+/// Parses a query string or a form body.
 pub(crate) fn form<T: DeserializeOwned>(text: &str) -> Result<T, Status> {
     serde_urlencoded::from_str(text)
         .map_err(|error| Status::invalid_argument(format!("the form cannot be read: {error}")))

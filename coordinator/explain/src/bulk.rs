@@ -1,6 +1,7 @@
-//! Repairs many stuck branches: selects them, describes the selection, and repairs one by one.
+//! Repairs stuck branches in bulk: selects them, describes the selection, and repairs each one.
 //!
-//! Only the branches that were selected, and so confirmed, are repaired. Each gets its own record.
+//! Only the branches that the operator saw and confirmed are repaired. Each gets its own repair
+//! record.
 
 pub mod messages;
 
@@ -14,11 +15,11 @@ use tonic::Code;
 
 use crate::{escape, text, why::repairs, words};
 
-/// Transactions in one page of the search.
+/// Number of transactions per page of the search.
 const PAGE: u32 = 1_000;
-/// Calls that are in flight together, so that they share log entries.
+/// Number of concurrent calls. Concurrent repairs can share log entries.
 const AT_ONCE: usize = 32;
-/// Resources that a description names. The others are counted.
+/// Maximum number of resources that a description lists by name. The rest are only counted.
 const NAMED: usize = 10;
 
 /// The calls that a bulk repair makes.
@@ -51,7 +52,7 @@ pub struct Selection {
 /// The result of a bulk repair.
 #[derive(Debug, Default)]
 pub struct Repaired {
-    /// XIDs and branch numbers.
+    /// The XID and branch number of each repaired branch.
     pub branches: Vec<(u64, u32)>,
     /// The number of branches that were no longer stuck.
     pub no_longer_stuck: u64,
@@ -59,12 +60,13 @@ pub struct Repaired {
     pub stopped: Option<tonic::Status>,
 }
 
-/// The branch or its transaction has moved on since it was listed.
+/// Returns whether a refusal means that the branch or its transaction has changed state since it
+/// was listed.
 fn has_moved_on(refusal: &tonic::Status) -> bool {
     matches!(refusal.code(), Code::NotFound | Code::FailedPrecondition)
 }
 
-/// Counts the transactions of branches that are in ascending order.
+/// Counts the distinct transactions in a sorted list of branches.
 pub fn transactions(branches: &[(u64, u32)]) -> u64 {
     branches.chunk_by(|a, b| a.0 == b.0).count() as u64
 }
@@ -82,7 +84,7 @@ impl Selection {
     /// transactions up to the XID `through`.
     ///
     /// # Errors
-    /// The error of a call.
+    /// A call to the coordinator failed.
     pub async fn find(
         calls: &impl Calls,
         verb: RepairVerb,
@@ -193,7 +195,8 @@ async fn repair_each<F: Future<Output = Answer<()>>>(
     repaired
 }
 
-/// One line for each of the most frequent names, and one for the rest.
+/// Formats one line with a count for each of the most frequent names, and one line for all the
+/// rest.
 fn count_by_name(counts: &BTreeMap<String, u64>, preposition: &str, others: &str) -> Vec<String> {
     let mut counts: Vec<_> = counts.iter().collect();
     counts.sort_by(|a, b| b.1.cmp(a.1));
@@ -212,7 +215,7 @@ fn count_by_name(counts: &BTreeMap<String, u64>, preposition: &str, others: &str
 }
 
 impl Repaired {
-    /// Says what was done, without a full stop.
+    /// Describes the result of the repair, without a final period.
     pub fn describe(&self, verb: RepairVerb) -> String {
         let done = format!(
             "`{}` was applied to {}",

@@ -1,4 +1,4 @@
-//! Keeps other people's text from steering a terminal, or from forging a line of output.
+//! Escapes untrusted text, so that it cannot control a terminal or forge a line of output.
 
 use std::borrow::Cow;
 
@@ -8,7 +8,8 @@ pub fn steers(one: char) -> bool {
     one.is_control() || matches!(one, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Returns the text as one line, with escapes such as `\n` and `\u{1b}` for what [`steers`].
+/// Returns the text as one line, replacing each character that [`steers`] the display with an
+/// escape such as `\n` or `\u{1b}`.
 pub fn line(text: &str) -> Cow<'_, str> {
     replace(text, steers, |one| one.escape_default().to_string())
 }
@@ -19,7 +20,8 @@ pub fn lines(text: &str) -> Cow<'_, str> {
     replace(text, is_escaped, |one| one.escape_default().to_string())
 }
 
-/// Escapes what JSON allows in a string although it [`steers`]. The value stays the same.
+/// Escapes the characters that are legal in a JSON string but for which [`steers`] is true. The
+/// decoded value is unchanged.
 pub fn json(text: &str) -> Cow<'_, str> {
     let is_escaped = |one| steers(one) && one > ' ';
     replace(text, is_escaped, |one| format!("\\u{:04x}", u32::from(one)))

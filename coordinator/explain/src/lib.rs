@@ -1,5 +1,5 @@
-//! Formats the coordinator's responses as readable text for the CLI and the console, and holds
-//! what else the two share.
+//! Formats the coordinator's responses as readable text for the CLI and the console, and contains
+//! the other logic that they share.
 
 pub mod bulk;
 pub mod escape;

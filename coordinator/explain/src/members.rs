@@ -5,8 +5,9 @@ use serde::Serialize;
 
 use crate::{escape, text};
 
-/// Starts the `problem` of a member that an election waits for. The daemon decides this by the rule of
-/// its elections. It is part of the text so that older clients show it too, and must not be reworded.
+/// The prefix of the `problem` of a member that is needed for an election, as determined by the
+/// daemon's election rule. The flag is part of the text so that older clients show it too. It must
+/// not be reworded.
 const NEEDED: &str = "it is needed to elect a leader";
 
 /// Returns the `problem` to report for a member that an election waits for.
@@ -25,7 +26,7 @@ pub struct Majority {
     voters: usize,
     voters_present: usize,
     needs_recovery: bool,
-    /// The members that an election waits for.
+    /// The stopped members that are needed for an election.
     needs_start: Vec<String>,
     needs_upgrade: Vec<String>,
 }
@@ -75,7 +76,7 @@ impl Majority {
             || !self.needs_upgrade.is_empty()
     }
 
-    /// Says how to unblock the election.
+    /// Returns advice on how to unblock the election.
     fn remedy(&self) -> String {
         let first = match (&self.needs_start[..], &self.needs_upgrade[..]) {
             ([], []) => "Start the missing members with their data".to_owned(),

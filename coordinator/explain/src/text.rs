@@ -9,7 +9,7 @@ use std::time::Duration;
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let wrong =
         || format!("{text:?} is not a duration: use a value such as 500ms, 30s, 5min, 2h or 1d");
-    // To some, `5M` is five months, and to others five minutes.
+    // Reject `5M` as ambiguous: it could mean five months or five minutes.
     let mut units = text.split(|c: char| !c.is_alphabetic());
     if units.any(|unit| unit == "M") {
         return Err(wrong());
@@ -61,8 +61,8 @@ pub fn wall_time(wall_ms: u64) -> String {
     format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} UTC")
 }
 
-/// The Gregorian date of a day counted from 1970-01-01. Years begin in March
-/// here, so that the leap day is a year's last one.
+/// Converts days since 1970-01-01 to a Gregorian year, month and day. The calculation starts years
+/// in March, so that the leap day is the last day of a year.
 fn civil(day: u64) -> (u64, u64, u64) {
     let day = day + 719_468;
     let (era, of_era) = (day / 146_097, day % 146_097);

@@ -17,7 +17,8 @@ use crate::wal::tail::Copies;
 use crate::wal::{Mark, Vote};
 use crate::{ClusterId, LogConfig, OpenError, StateMachine};
 
-/// The log goes on this many entries later, so that no index of a lost entry comes again.
+/// After a restore or recovery, the log skips this many indexes, so that the index of a lost entry
+/// is never reused.
 const LEAP: u64 = 1 << 40;
 
 /// A validated backup.
@@ -77,7 +78,8 @@ pub fn restore<S: StateMachine>(
     machine.restore(&backup.content).map_err(unreadable)?;
     let mut config = config.clone();
     config.cluster_id = Some(backup.cluster);
-    // With a seat, a directory that a crash leaves half made cannot start as an empty cluster.
+    // An explicit node identity keeps the directory from bootstrapping an empty cluster if a crash
+    // interrupts the restore.
     config.seat = Some(Seat {
         node: identity::new_number()?,
         lineage: identity::new_number()?,
@@ -118,7 +120,8 @@ pub fn recover<S: StateMachine>(
     go_on_alone(config, opened, last, adjust).map(|()| last.index)
 }
 
-/// The directory above a data directory is an easy mistake, and no daemon would look there.
+/// Refuses the parent of a data directory. That is an easy mistake, and no daemon would look for
+/// data there.
 fn refuse_parent(config: &LogConfig) -> Result<(), OpenError> {
     let (fs, dir) = (config.fs.as_ref(), &config.data_dir);
     let names = fs.list(dir).unwrap_or_default();
@@ -141,7 +144,8 @@ fn open<S: StateMachine>(config: &LogConfig, machine: S) -> Result<Recovered<S>,
     Ok(opened)
 }
 
-/// The snapshot comes last: until it is there, the node leads nothing, and this can be repeated.
+/// Makes the node the only voter of a new lineage. The snapshot is written last: the node cannot
+/// lead until it exists, so the operation can be repeated after a crash.
 fn go_on_alone<S: StateMachine>(
     config: &LogConfig,
     mut opened: Recovered<S>,
@@ -170,7 +174,7 @@ fn go_on_alone<S: StateMachine>(
     });
     let saved = tokio::task::coop::unconstrained(saved).now_or_never();
     saved
-        .expect("an inline writer answers at once")
+        .expect("an inline writer completes immediately")
         .map_err(OpenError::io("write the log in", dir))?;
     let mark = Some(Mark {
         term,

@@ -9,16 +9,16 @@ use tokio::time::Instant;
 pub(crate) struct Stopwatch(Instant);
 
 impl Stopwatch {
-    /// Starts now, on the monotonic clock.
+    /// Starts a stopwatch on the monotonic clock.
     #[expect(
         clippy::disallowed_methods,
-        reason = "the one clock reader of this crate"
+        reason = "this is the crate's only access to the clock"
     )]
     pub(crate) fn start() -> Self {
         Self(Instant::now())
     }
 
-    /// Time since the start.
+    /// Returns the time since the stopwatch was started.
     pub(crate) fn elapsed(self) -> Duration {
         self.0.elapsed()
     }

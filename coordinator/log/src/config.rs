@@ -98,7 +98,7 @@ pub struct LogConfig {
     /// Write on the caller's thread. Needed in simulated time, which does not wait for other
     /// threads.
     pub writes_inline: bool,
-    /// What an empty directory becomes. `None`: the first node of a cluster.
+    /// The identity to give an empty directory. `None` makes it the first node of a new cluster.
     pub(crate) seat: Option<Seat>,
 }
 
@@ -138,7 +138,7 @@ impl LogConfig {
         by_default.mul_f64(self.election_timeout.div_duration_f64(ELECTION_MOST))
     }
 
-    /// Refuses values that cannot work.
+    /// Rejects invalid settings.
     pub(crate) fn check(&self) -> Result<(), OpenError> {
         let refuse = |what: String| Err(OpenError::Config { what });
         if !(MIN_SEGMENT_BYTES..=MAX_SEGMENT_BYTES).contains(&self.segment_bytes) {

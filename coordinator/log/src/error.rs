@@ -289,7 +289,7 @@ pub enum LogFailure {
 }
 
 impl LogFailure {
-    /// Sorts an I/O error: a full disk is told apart, because its owner can do something.
+    /// Classifies an I/O error. A full disk gets its own variant, because the operator can fix it.
     pub(crate) fn of_io(fs: &dyn Fs, dir: PathBuf, action: &str, error: &io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
@@ -331,7 +331,7 @@ impl std::error::Error for LogFailure {}
 mod tests {
     use super::*;
 
-    /// Every refusal names the thing and says what to do.
+    /// Each error message includes the affected path and the remedy.
     #[test]
     fn refusals_name_the_thing_and_the_way_out() {
         let file = PathBuf::from("/data/log-1.seg");

@@ -100,8 +100,8 @@ pub(crate) fn read_file(fs: &dyn Fs, path: &Path) -> io::Result<Vec<u8>> {
     Ok(content)
 }
 
-/// Writes a file so that after a crash it is there whole or not at all: a temporary name, content
-/// fsynced, renamed, directory fsynced.
+/// Writes a file atomically with respect to crashes: writes a temporary file, fsyncs it, renames
+/// it, and fsyncs the directory.
 pub(crate) fn write_file(fs: &dyn Fs, dir: &Path, name: &str, parts: &[&[u8]]) -> io::Result<()> {
     let temporary = dir.join(format!("{name}.tmp"));
     match fs.remove(&temporary) {
@@ -110,7 +110,7 @@ pub(crate) fn write_file(fs: &dyn Fs, dir: &Path, name: &str, parts: &[&[u8]]) -
     }
     let file = fs.open(&temporary, Mode::CreateNew)?;
     if let Err(e) = write_parts(file.as_ref(), parts) {
-        // Best effort: the space is wanted back, the error is what counts.
+        // Try to free the space, but report the original error.
         let _ = fs.remove(&temporary);
         return Err(e);
     }
@@ -163,7 +163,7 @@ impl Fs for RealFs {
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in fs::read_dir(dir)? {
-            // A name that is not UTF-8 is none of ours.
+            // The log never creates file names that are not UTF-8.
             if let Ok(name) = entry?.file_name().into_string() {
                 names.push(name);
             }

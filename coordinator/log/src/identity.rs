@@ -13,27 +13,28 @@ use crate::wal::format::{NUMBER_LIMIT, u32_at, u64_at};
 /// Name of the file.
 pub(crate) const NAME: &str = "IDENTITY";
 const MAGIC: &[u8; 8] = b"ACCDIDN\n";
-/// Version 1 names the cluster. It is still written for the first node of a cluster.
+/// Size of version 1, which holds only the cluster id. It is still written for the first node of a
+/// cluster.
 const BYTES: usize = 32;
 /// Version 2 adds a [`Seat`].
 const WITH_SEAT: u32 = 2;
 const BYTES_WITH_SEAT: usize = 48;
 
-/// What the file says.
+/// The contents of the `IDENTITY` file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Identity {
     pub(crate) cluster: ClusterId,
-    /// `None`: this node founded the cluster.
+    /// `None` if this node bootstrapped the cluster.
     pub(crate) seat: Option<Seat>,
 }
 
-/// A node's place in its cluster. It is kept on the same disk as the node's log and vote: a node
-/// that has lost those is a new one, and cannot vote a second time.
+/// A node's id and lineage. They are stored on the same disk as the node's log and vote, so a node
+/// that loses those becomes a new node and cannot vote twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Seat {
     pub(crate) node: u64,
-    /// Changes when a cluster goes on from a backup, or without its majority. Logs of different
-    /// lineages do not fit together.
+    /// Changes when a cluster is restored from a backup or recovered without its quorum. Logs of
+    /// different lineages are incompatible.
     pub(crate) lineage: u64,
 }
 
@@ -46,7 +47,7 @@ impl Identity {
     }
 }
 
-/// Whose directory it is; `None` if it was never used.
+/// Reads a directory's identity, or returns `None` if the directory was never used.
 pub(crate) fn read(fs: &dyn Fs, dir: &Path) -> Result<Option<Identity>, OpenError> {
     let path = dir.join(NAME);
     let content = match fs::read_file(fs, &path) {
@@ -89,12 +90,12 @@ pub(crate) fn read(fs: &dyn Fs, dir: &Path) -> Result<Option<Identity>, OpenErro
     }))
 }
 
-/// Whether this is a data directory.
+/// Returns whether `dir` is a data directory with a valid identity.
 pub(crate) fn is_in(fs: &dyn Fs, dir: &Path) -> bool {
     matches!(read(fs, dir), Ok(Some(_)))
 }
 
-/// Writes the file, durable.
+/// Writes the identity file durably.
 pub(crate) fn write(fs: &dyn Fs, dir: &Path, identity: Identity) -> Result<(), OpenError> {
     let mut ids = identity.cluster.0.to_le_bytes().to_vec();
     if let Some(seat) = identity.seat {
@@ -109,7 +110,7 @@ pub(crate) fn write(fs: &dyn Fs, dir: &Path, identity: Identity) -> Result<(), O
     fs::write_file(fs, dir, NAME, &[&content]).map_err(OpenError::io("write", &dir.join(NAME)))
 }
 
-/// Refuses a file of another cluster.
+/// Rejects a file that belongs to another cluster.
 pub(crate) fn same(file: &Path, expected: ClusterId, found: ClusterId) -> Result<(), OpenError> {
     if expected == found {
         return Ok(());
@@ -125,7 +126,7 @@ pub(crate) fn new_cluster() -> Result<ClusterId, OpenError> {
     random().map(|id| ClusterId(u128::from_le_bytes(id)))
 }
 
-/// A number that nobody else has. It fits the field of a vote that holds the node.
+/// Returns a random id that is small enough for the node field of a vote record.
 pub(crate) fn new_number() -> Result<u64, OpenError> {
     random().map(|bytes| u64::from_le_bytes(bytes) % NUMBER_LIMIT)
 }

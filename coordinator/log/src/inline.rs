@@ -87,7 +87,8 @@ impl<S: StateMachine> InlineLog<S> {
         Ok(log)
     }
 
-    /// What a new leader writes: the members if there are none yet, its vote, a blank entry.
+    /// Writes the records of a new leader: the initial membership if the log is new, its vote, and
+    /// a blank entry.
     fn lead(&mut self, fresh: bool) -> io::Result<()> {
         let node = self.config.node_id;
         if fresh {
@@ -214,7 +215,7 @@ impl<S: StateMachine> Drop for InlineLog<S> {
     }
 }
 
-/// The result of an operation that ends inside its call.
+/// Returns the result of an operation that must complete on its first poll.
 fn at_once(operation: impl Future<Output = io::Result<()>>) -> io::Result<()> {
     operation.now_or_never().unwrap_or_else(unfinished)
 }
@@ -230,7 +231,7 @@ mod tests {
     use super::*;
     use crate::sim::{Faults, SimFs};
 
-    /// Counts bytes.
+    /// A state machine that sums the bytes of all entries.
     struct Sum(u64);
 
     impl StateMachine for Sum {
@@ -259,7 +260,7 @@ mod tests {
     }
 
     fn open(fs: &SimFs) -> InlineLog<Sum> {
-        InlineLog::open(&config(fs), Sum(0)).expect("the directory is sound")
+        InlineLog::open(&config(fs), Sum(0)).expect("the directory is valid")
     }
 
     fn bytes(value: u8) -> Bytes {
@@ -283,7 +284,7 @@ mod tests {
                 }
             }
             let stats = log.stats();
-            // Entries that were read at the start count too.
+            // Entries replayed at startup also count toward the next snapshot.
             assert!((2..=3).contains(&stats.snapshots), "{stats:?}");
             assert!(stats.segments < 6, "{stats:?}");
             if life % 2 == 0 {
@@ -309,7 +310,8 @@ mod tests {
         let header = crate::wal::format::HEADER_BYTES as usize;
         let lost = fs.damage(&segment, |content| content[header..].fill(0));
         lost.expect("the segment is there");
-        // With this file the start would know that the entries were on disk, and refuse.
+        // With an intact `SYNCED` file, recovery would know that the entries were durable and
+        // refuse to start.
         let lost = fs.damage(&config(&fs).data_dir.join("SYNCED"), Vec::clear);
         lost.expect("the file is there");
         for more in 1..3 {
@@ -342,7 +344,11 @@ mod tests {
             assert_eq!(log.machine().0, sum);
             found.insert(entries.len());
         }
-        assert_eq!(found, BTreeSet::from([1, 2]), "both happen");
+        assert_eq!(
+            found,
+            BTreeSet::from([1, 2]),
+            "the failed entry must survive for some seeds only"
+        );
     }
 
     #[test]

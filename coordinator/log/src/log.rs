@@ -158,7 +158,7 @@ impl<S: StateMachine> Log<S> {
         let raft = match core::start(&config, recovered, member.as_ref()).await {
             Ok(raft) => raft,
             Err(error) => {
-                // The directory is free again when the caller hears of it.
+                // Release the directory before the caller sees the error.
                 aside(move || wal.end()).await;
                 return Err(error);
             }

@@ -59,7 +59,7 @@ pub fn plant(bug: Option<Bug>) {
     PLANTED.store(bug.map_or(0, |bug| bug as u8), Relaxed);
 }
 
-/// Whether this bug is on.
+/// Returns whether `bug` is enabled.
 pub(crate) fn is(bug: Bug) -> bool {
     PLANTED.load(Relaxed) == bug as u8
 }

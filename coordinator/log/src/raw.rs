@@ -61,7 +61,7 @@ impl Appender {
                 payload,
             };
             *next += 1;
-            // A caller that went away does not need the answer.
+            // The caller may have dropped the receiver.
             let done = Box::new(move |result| drop(tx.send(result)));
             self.wal.append(vec![entry], done)
         };

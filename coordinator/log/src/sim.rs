@@ -41,17 +41,17 @@ pub struct SimFs {
 
 #[derive(Debug, Default)]
 struct Disk {
-    /// Content by file number.
+    /// File contents by file number.
     files: BTreeMap<u64, Content>,
-    /// Names as a process sees them.
+    /// The directory entries that a process sees.
     names: BTreeMap<PathBuf, u64>,
-    /// Names as they are on the medium.
+    /// The directory entries that are on disk.
     durable: BTreeMap<PathBuf, u64>,
-    /// Changes of names that are not on the medium, in order.
+    /// Directory changes that are not yet on disk, in order.
     pending: Vec<NameChange>,
     locks: BTreeMap<PathBuf, u64>,
     next_file: u64,
-    /// Handles of an earlier life are dead.
+    /// Counts restarts. Handles from before the last restart are invalid.
     life: u64,
     operations: u64,
     syncs: u64,
@@ -121,20 +121,20 @@ impl SimFs {
 
     /// Simulates a power failure and reboot. Unsynced data is lost or torn sector by sector, only a
     /// prefix of the unsynced directory changes survives, and all locks and faults are cleared.
-    #[must_use = "this life's handle is dead"]
+    #[must_use = "the old handle is invalid after the restart"]
     pub fn crash(&self) -> Self {
         self.next_life(|disk| disk.crash(false))
     }
 
     /// Like [`SimFs::crash`], but loses all unsynced data.
-    #[must_use = "this life's handle is dead"]
+    #[must_use = "the old handle is invalid after the restart"]
     pub fn crash_losing_all(&self) -> Self {
         self.next_life(|disk| disk.crash(true))
     }
 
     /// Simulates killing the process while the machine stays up. The next process sees the unsynced
     /// data.
-    #[must_use = "this life's handle is dead"]
+    #[must_use = "the old handle is invalid after the restart"]
     pub fn kill(&self) -> Self {
         self.next_life(|_| {})
     }
@@ -180,7 +180,7 @@ impl Disk {
         }
     }
 
-    /// Counts an operation of a handle or of the file system itself.
+    /// Counts an operation, and fails it if the handle is stale or the power is off.
     fn operation(&mut self, life: u64) -> io::Result<()> {
         self.operations += 1;
         if life != self.life
@@ -220,7 +220,7 @@ impl Disk {
             .sum()
     }
 
-    /// Refuses growth beyond the capacity.
+    /// Fails if growing by `growth` bytes would exceed the disk's capacity.
     fn room(&self, growth: u64) -> io::Result<()> {
         match self.faults.capacity {
             Some(capacity) if growth > 0 && self.used() + growth > capacity => {
@@ -410,7 +410,7 @@ impl FsFile for SimFile {
         let growth = to.saturating_sub(disk.content(self.number)?.seen.len());
         disk.room(growth as u64)?;
         let content = &mut disk.content(self.number)?.seen;
-        // Most writes append: copied at once, not zeroed first.
+        // Most writes append, so copy the bytes without zeroing the space first.
         if from == content.len() {
             content.extend_from_slice(&buf[..length]);
         } else {

@@ -16,17 +16,17 @@ use crate::wal::format::{NUMBER_LIMIT, VERSION, u32_at, u64_at};
 
 const MAGIC: &[u8; 8] = b"ACCDSNP\n";
 const HEADER: usize = 96;
-/// In the name of a snapshot that covers no entry.
+/// The position in the file name of a snapshot that covers no entries.
 const NOTHING: Mark = Mark { term: 0, index: 0 };
 
-/// What a snapshot covers.
+/// A snapshot's metadata: its last entry and the membership at that point.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub(crate) struct Covers {
-    /// The last entry in it.
+    /// The last entry that the snapshot includes.
     pub(crate) last: Option<Mark>,
-    /// The entry that set the members.
+    /// The entry that set the membership.
     pub(crate) members_at: Option<Mark>,
-    /// The members, encoded.
+    /// The encoded membership.
     pub(crate) members: Vec<u8>,
 }
 
@@ -65,13 +65,13 @@ pub(crate) struct Snapshots {
     pub(crate) dir: PathBuf,
     pub(crate) cluster: ClusterId,
     pub(crate) counters: Arc<Counters>,
-    /// The newest, and what it covers.
+    /// The newest snapshot and its metadata.
     latest: Mutex<Option<(Covers, SnapshotFile)>>,
-    /// One writer at a time.
+    /// Ensures that only one snapshot is written at a time.
     writing: Mutex<()>,
 }
 
-/// Marks of a snapshot's last entry, from its file name.
+/// Parses the position of a snapshot's last entry from its file name.
 pub(crate) fn mark_of(name: &str) -> Option<Mark> {
     let (index, term) = name
         .strip_prefix("snapshot-")?
@@ -105,7 +105,7 @@ impl Snapshots {
         }
     }
 
-    /// Names and marks, newest first.
+    /// Lists the snapshot files with their last entries, newest first.
     pub(crate) fn list(&self) -> io::Result<Vec<(Mark, SnapshotFile)>> {
         let names = self.fs.list(&self.dir)?;
         let mut found: Vec<_> = names
@@ -125,13 +125,13 @@ impl Snapshots {
         }
     }
 
-    /// The newest snapshot.
+    /// Returns the newest snapshot and its metadata.
     pub(crate) fn latest(&self) -> Option<(Covers, SnapshotFile)> {
         self.latest.lock().clone()
     }
 
-    /// Takes note of a snapshot. One that was built here may be finished after a newer one from the
-    /// leader was installed; it does not count then.
+    /// Records a snapshot as the newest, unless a newer one exists. A local snapshot may finish
+    /// after a newer one from the leader was installed.
     pub(crate) fn set_latest(&self, covers: Covers, file: SnapshotFile, bytes: u64) {
         let mut latest = self.latest.lock();
         if latest
@@ -146,14 +146,14 @@ impl Snapshots {
         *latest = Some((covers, file));
     }
 
-    /// The last entry of the oldest snapshot kept, once there are as many as are kept. The log
-    /// must reach back to it.
+    /// Returns the last entry of the oldest retained snapshot, or `None` until the full number of
+    /// snapshots exists. The log must reach back to that entry.
     pub(crate) fn log_needed_from(&self) -> io::Result<Option<Mark>> {
         let kept = self.list()?;
         Ok(kept.get(SNAPSHOTS_KEPT - 1).map(|(mark, _)| *mark))
     }
 
-    /// Writes a snapshot, durable, and removes those beyond the ones kept. Blocks.
+    /// Writes a snapshot durably, and deletes the snapshots that are no longer retained. Blocks.
     pub(crate) fn write(&self, covers: &Covers, content: &[u8]) -> io::Result<SnapshotFile> {
         let _one_at_a_time = self.writing.lock();
         let name = name_of(covers.last.unwrap_or(NOTHING));
@@ -177,11 +177,12 @@ impl Snapshots {
 }
 
 impl SnapshotFile {
-    /// Reads and checks the whole file. Blocks.
+    /// Reads and validates the whole file. Blocks.
     pub(crate) fn read(&self) -> Result<(Covers, Vec<u8>), Unusable> {
         let bytes = self.bytes().map_err(Unusable::Io)?;
         let (covers, content) = decode(self.cluster, bytes)?;
-        // How far the log must reach back is told by the names.
+        // The file names determine how much of the log is retained, so the name must match the
+        // header.
         let name = self.path.file_name().and_then(|name| name.to_str());
         if name != Some(&name_of(covers.last.unwrap_or(NOTHING))) {
             return Err(Unusable::Damaged(
@@ -191,7 +192,7 @@ impl SnapshotFile {
         Ok((covers, content))
     }
 
-    /// The file as it is. Blocks.
+    /// Reads the file without validating it. Blocks.
     pub(crate) fn bytes(&self) -> io::Result<Vec<u8>> {
         fs::read_file(self.fs.as_ref(), &self.path)
     }
@@ -223,13 +224,13 @@ fn encode_header(cluster: ClusterId, covers: &Covers, content: &[u8]) -> Vec<u8>
     header
 }
 
-/// The cluster that the header of a snapshot names; nothing is checked.
+/// Returns the cluster id in a snapshot's header, without validating anything.
 pub(crate) fn cluster_of(bytes: &[u8]) -> ClusterId {
     let id = bytes.get(16..).and_then(<[u8]>::first_chunk);
     ClusterId(id.map_or(0, |id| u128::from_le_bytes(*id)))
 }
 
-/// Checks the bytes of a snapshot file, and takes them apart.
+/// Validates a snapshot file, and splits it into metadata and content.
 pub(crate) fn decode(
     cluster: ClusterId,
     mut bytes: Vec<u8>,

@@ -21,22 +21,23 @@ use crate::wal::queue::Wal;
 use crate::wal::recover::{self, Drive};
 use crate::wal::tail::{Copies, Tail};
 
-/// Entries read and applied at a time.
+/// Number of entries that are read at a time during replay.
 const CHUNK: u64 = 1024;
 
-/// A log whose state machine has caught up.
+/// An open log whose committed entries have been applied to the state machine.
 pub(crate) struct Recovered<S> {
     pub(crate) wal: Arc<Wal>,
     pub(crate) machine: Machine<S>,
     pub(crate) around: Around,
     pub(crate) identity: Identity,
-    /// Nothing was ever decided here.
+    /// Whether the log is new: it has no entries and no snapshot.
     pub(crate) fresh: bool,
 }
 
 impl<S: StateMachine> Recovered<S> {
-    /// A snapshot may lie beyond the end of the log: one from the leader, or from a backup. The log
-    /// then goes on behind it, because an entry that it covers would not be applied.
+    /// Advances the log to the snapshot if the snapshot is ahead of it, as after an install or a
+    /// restore. Otherwise new entries would get indexes that the snapshot covers, and would not be
+    /// applied.
     pub(crate) async fn close_gap(&self) -> std::io::Result<()> {
         let last = self.wal.shared.memory.lock().last().map(|mark| mark.index);
         match self.machine.applied().filter(|id| Some(id.index) > last) {
@@ -46,8 +47,8 @@ impl<S: StateMachine> Recovered<S> {
     }
 }
 
-/// Opens the directory and applies everything that is decided. `if_alone` counts if this node is the
-/// only voter. Blocks.
+/// Opens the directory and applies all committed entries. `if_alone` says how to treat a damaged
+/// last write if this node is the only voter. Blocks.
 pub(crate) fn recover<S: StateMachine>(
     config: &LogConfig,
     machine: S,
@@ -88,7 +89,7 @@ pub(crate) fn recover<S: StateMachine>(
         .and_then(|()| start.replay(&mut machine, tail, if_alone));
     if let Err(error) = caught_up {
         around.stopping.store(true, Relaxed);
-        // The directory is free again when the caller hears of it.
+        // Release the directory before the caller sees the error.
         wal.end();
         return Err(error);
     }
@@ -143,7 +144,7 @@ impl Start<'_> {
         }
     }
 
-    /// Restores one snapshot, or says how it is damaged.
+    /// Restores one snapshot. Returns a description of the damage if the file is damaged.
     fn load<S: StateMachine>(
         &self,
         machine: &mut Machine<S>,
@@ -179,8 +180,8 @@ impl Start<'_> {
         Ok(None)
     }
 
-    /// Applies the decided part of the log. With one voter that is all of it: what this replica
-    /// has on disk, a majority has on disk.
+    /// Applies the committed entries. With one voter, every entry on disk is committed, because
+    /// this replica alone is a majority.
     fn replay<S: StateMachine>(
         &self,
         machine: &mut Machine<S>,
@@ -211,7 +212,8 @@ impl Start<'_> {
         })
     }
 
-    /// Whether this replica is the only voter, by the last membership in snapshot and log.
+    /// Returns whether this replica is the only voter, according to the last membership in the
+    /// snapshot and the log.
     fn is_alone<S: StateMachine>(
         &self,
         machine: &Machine<S>,
@@ -226,7 +228,8 @@ impl Start<'_> {
         })?;
         let me = self.identity.seat(self.config).node;
         let voters: Vec<u64> = members.voter_ids().collect();
-        // A node that has joined is not in the memberships before its time.
+        // Only the bootstrapping node is checked, because a node that joined later is absent from
+        // earlier memberships.
         let is_unnamed = members.nodes().any(|(_, node)| node.addr.is_empty());
         if self.identity.seat.is_none() && is_unnamed && members.get_node(&me).is_none() {
             return Err(OpenError::Config {

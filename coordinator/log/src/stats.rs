@@ -63,7 +63,7 @@ pub(crate) struct Counters {
 }
 
 impl Counters {
-    /// One write with its force is done.
+    /// Records a completed write and its fsync.
     pub(crate) fn flushed(&self, bytes: usize, took: Duration) {
         let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
         *self.flushing.lock() = None;
@@ -73,7 +73,7 @@ impl Counters {
         self.flush_nanos_max.fetch_max(nanos, Relaxed);
     }
 
-    /// A reading; the fields are each right, but not of one instant.
+    /// Reads all counters. Each value is accurate, but they are not read atomically together.
     pub(crate) fn read(&self) -> LogStats {
         LogStats {
             forced_writes: self.forced_writes.load(Relaxed),

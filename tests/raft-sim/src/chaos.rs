@@ -15,7 +15,7 @@ async fn run(seed: u64) {
     let mut random = StdRng::seed_from_u64(seed);
     let names = if seed % 4 == 3 { FIVE } else { THREE };
     let mut world = World::new(names);
-    // Only these may end by themselves.
+    // Only members with an injected disk fault may stop on their own.
     let mut bad_disks = BTreeSet::new();
     world.start_all();
     for _ in 0..FAULTS {
@@ -81,7 +81,7 @@ fn first_failure(mut seeds: Range<u64>) -> Option<u64> {
     })
 }
 
-/// `ACCEDE_TEST_RAFT_SEEDS=17..18` runs other seeds.
+/// Set `ACCEDE_TEST_RAFT_SEEDS`, for example to `17..18`, to run other seeds.
 #[test]
 fn nothing_is_lost_and_the_cluster_heals() {
     let seeds = std::env::var("ACCEDE_TEST_RAFT_SEEDS").unwrap_or_else(|_| "0..6".to_owned());

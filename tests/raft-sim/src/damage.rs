@@ -8,7 +8,7 @@ use crate::world::{FIVE, Name, THREE, World, has_cut, pass};
 
 const COMMIT: &[u8; 8] = b"a commit";
 
-/// Without clients, so that the test's entry is the last one.
+/// Starts a cluster without clients, so that the test's entry is the last one in the log.
 async fn quiet(names: &[Name]) -> World {
     let mut world = World::new(names);
     world.has_clients = false;
@@ -40,7 +40,8 @@ impl World {
     }
 }
 
-/// `a` leads. It and those that are `damaged` are a bare majority, and only they have the commit.
+/// Commits an entry on a bare majority, made up of the leader `a` and the members in `damaged`,
+/// then corrupts the copies of the latter. No leader may be elected until `a` returns.
 async fn only_the_former_leader_has_a_sound_copy(
     names: &[Name],
     damaged: &[Name],
@@ -56,7 +57,7 @@ async fn only_the_former_leader_has_a_sound_copy(
         world.end(name, end).await;
         world.flip_a_bit_of_the_commit(name);
     }
-    // The second start finds nothing more to cut.
+    // The restriction must survive a second start, which finds nothing more to truncate.
     for _ in 0..2 {
         for name in &names[1..] {
             world.end(name, end).await;
@@ -76,10 +77,12 @@ async fn only_the_former_leader_has_a_sound_copy(
     }
     world.start("a");
     world.until_whole().await;
-    // They vote as usual again.
+    // The members that truncated their logs vote normally again.
     world.crash(world.leader().unwrap()).await;
     world
-        .until("another one leads", 20, |world| world.leader().is_some())
+        .until("another member is the leader", 20, |world| {
+            world.leader().is_some()
+        })
         .await;
 }
 
@@ -101,7 +104,9 @@ async fn a_leader_gives_a_follower_back_what_it_has_cut() {
     world.start("b");
     let has_caught_up =
         |world: &World| world.log("b").is_some() && !world.member("b").status().iter().any(has_cut);
-    world.until("it has caught up", 20, has_caught_up).await;
+    world
+        .until("the follower has caught up", 20, has_caught_up)
+        .await;
     world.start("c");
     world.until_whole().await;
 }
@@ -115,7 +120,8 @@ async fn members_that_have_all_cut_their_logs_start_by_themselves() {
             world.end(name, SimFs::crash_losing_all).await;
             world.flip_a_bit_of_the_commit(name);
         }
-        // It stands for a write that the power cut has torn everywhere.
+        // The damage simulates a write that the power failure tore on every member, so its entry
+        // may be lost.
         world.history.lock().numbers.clear();
         world.has_clients = true;
         world.start_all();

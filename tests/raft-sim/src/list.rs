@@ -6,15 +6,15 @@ use std::{sync::Arc, time::Duration};
 use accede_log::StateMachine;
 use parking_lot::{Condvar, Mutex};
 
-/// What has happened anywhere.
+/// The observations of all replicas and clients, used to check consistency.
 #[derive(Default)]
 pub(crate) struct History {
-    /// The longest list that a replica has had.
+    /// The longest list that any replica has had.
     pub(crate) numbers: Vec<u64>,
-    /// The longest list that a client was told of.
+    /// The greatest list length that was acknowledged to a client.
     pub(crate) acknowledged: usize,
     pub(crate) violations: Vec<String>,
-    /// How long a snapshot keeps its thread, in real time.
+    /// How long taking a snapshot blocks its thread, in real time.
     pub(crate) snapshot_takes: Duration,
 }
 
@@ -34,7 +34,7 @@ impl List {
 }
 
 impl StateMachine for List {
-    /// The length of the list.
+    /// The length of the list after the entry is applied.
     type Response = usize;
 
     fn apply(&mut self, index: u64, entry: &[u8]) -> usize {

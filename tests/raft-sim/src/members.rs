@@ -15,7 +15,7 @@ use crate::{
     world::{FIVE, Name, THREE, World, pass},
 };
 
-/// Runs a node without members for 60 entries.
+/// Runs a single node without a members setting, and writes 60 entries.
 async fn run_alone(world: &mut World, name: Name) {
     let mut config = world.config(name);
     config.cluster_id = Some(ClusterId(7));
@@ -49,7 +49,8 @@ async fn nothing_is_founded_until_all_answer_with_the_same_list() {
     world.until_whole().await;
 }
 
-/// While the voters change, the founder alone is the old quorum, and nothing works without it.
+/// During the change of voters, the bootstrapping member alone is the old quorum, so the cluster
+/// still depends on it. The status must not show three voters until that change is committed.
 #[tokio::test(start_paused = true)]
 async fn a_new_cluster_survives_its_founder_as_soon_as_it_shows_three_voters() {
     for seen_by in THREE {

@@ -18,7 +18,7 @@ use tokio::{
 
 const BUFFER_BYTES: usize = 16 * 1024;
 
-/// From one name to another.
+/// One direction of a connection, as the names of the sender and the receiver.
 type Way = (String, String);
 
 #[derive(Default)]
@@ -28,7 +28,7 @@ pub(crate) struct Net {
 }
 
 impl Net {
-    /// Nothing gets from one to the other any more.
+    /// Blocks all traffic from `from` to `to`, in that direction only.
     pub(crate) fn cut(&self, from: &str, to: &str) {
         self.cut
             .send_if_modified(|cut| cut.insert((from.to_owned(), to.to_owned())));
@@ -70,7 +70,7 @@ impl Net {
     }
 }
 
-/// The network as the member of this name sees it.
+/// The named member's access to the simulated network.
 pub(crate) struct Plug(pub(crate) Arc<Net>, pub(crate) String);
 
 impl Network for Plug {

@@ -11,7 +11,9 @@ async fn a_leader_without_a_majority_says_so_and_another_one_goes_on() {
     let world = World::founded(THREE).await;
     world.isolate("a");
     world
-        .until("it gives up", 2, |world| world.term_led_by("a").is_none())
+        .until("the leader steps down", 2, |world| {
+            world.term_led_by("a").is_none()
+        })
         .await;
     world.until_written(10).await;
     pass(10).await;
@@ -69,7 +71,7 @@ async fn a_hand_over_needs_no_election_time_out() {
     }
 }
 
-/// In real time, on the one thread that all three members share.
+/// Runs in real time, with all three members sharing one thread.
 #[tokio::test]
 async fn a_slow_snapshot_delays_no_heartbeat() {
     let mut world = World::new(THREE);

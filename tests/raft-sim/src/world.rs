@@ -37,14 +37,14 @@ pub(crate) struct World {
     pub(crate) history: Arc<Mutex<History>>,
     pub(crate) disks: BTreeMap<Name, SimFs>,
     processes: BTreeMap<Name, Process>,
-    /// What members are started with from now on.
+    /// The members setting for every member that is started from now on.
     pub(crate) listed: Vec<Name>,
     pub(crate) level: u32,
-    /// Each member has clients of its own, whether it leads or not.
+    /// Whether each member runs its own clients, even if it is not the leader.
     pub(crate) has_clients: bool,
 }
 
-/// Lets simulated time pass.
+/// Sleeps in simulated time.
 pub(crate) async fn pass(seconds: u64) {
     sleep(Duration::from_secs(seconds)).await;
 }
@@ -79,7 +79,7 @@ impl World {
         config
     }
 
-    /// Starts it, unless it runs.
+    /// Starts a member, unless it is already running.
     pub(crate) fn start(&mut self, name: Name) {
         if self.processes.contains_key(name) {
             return;
@@ -122,12 +122,12 @@ impl World {
         }
     }
 
-    /// The power goes: what was not fsynced may be lost.
+    /// Simulates a power failure on a member, which may lose unsynced data.
     pub(crate) async fn crash(&mut self, name: Name) {
         self.end(name, SimFs::crash).await;
     }
 
-    /// Ends a member, and its disk in this way.
+    /// Stops a member, and applies the kind of crash given by `how` to its disk.
     pub(crate) async fn end(&mut self, name: Name, how: fn(&SimFs) -> SimFs) {
         self.disks.entry(name).and_modify(|disk| *disk = how(disk));
         self.net.listening.lock().remove(name);
@@ -136,7 +136,7 @@ impl World {
             process.member.stop();
         }
         if let Some(log) = log {
-            // It fails, as its disk is gone.
+            // The shutdown fails, because the crash has invalidated the disk handle.
             let _ = log.shutdown().await;
         }
     }
@@ -154,7 +154,7 @@ impl World {
         self.processes.get(name)?.log.get()?.as_ref().ok()
     }
 
-    /// Why it did not start, or has ended.
+    /// Returns why a member failed to start or has stopped, if it did.
     pub(crate) fn failure(&self, name: Name) -> Option<String> {
         match self.processes.get(name)?.log.get()? {
             Ok(log) => log.failure().map(|failure| failure.to_string()),
@@ -191,7 +191,8 @@ impl World {
         }
     }
 
-    /// By what each listed member knows, they all run and vote, and no other does.
+    /// Returns whether there is a leader and every listed member sees exactly the listed members as
+    /// running voters.
     pub(crate) fn is_whole(&self) -> bool {
         self.leader().is_some()
             && self.listed.iter().all(|name| {
@@ -207,7 +208,7 @@ impl World {
             })
     }
 
-    /// Waits for a condition, and checks the history.
+    /// Waits for a condition, then checks that the history has no violations.
     pub(crate) async fn until(&self, what: &str, seconds: u64, holds: impl Fn(&Self) -> bool) {
         let held = timeout(Duration::from_secs(seconds), async {
             while !holds(self) {
@@ -238,15 +239,17 @@ impl World {
         .await;
     }
 
-    /// Waits until the cluster is whole, and every member has all that was ever applied anywhere.
+    /// Waits until the cluster is healthy and every member has every entry that any replica ever
+    /// applied.
     pub(crate) async fn until_whole(&self) {
-        self.until("the cluster is whole", 20, Self::is_whole).await;
+        self.until("the cluster is healthy", 20, Self::is_whole)
+            .await;
         if self.has_clients {
             self.until_written(10).await;
         }
         let all = self.history.lock().numbers.clone();
         let has_all = |name: &Name| self.processes[name].list.numbers.lock().starts_with(&all);
-        self.until("all have the list", 10, |world| {
+        self.until("all members have every entry", 10, |world| {
             world.listed.iter().all(has_all)
         })
         .await;

@@ -129,16 +129,16 @@ pub(crate) struct Repaired {
     pub(crate) yes: bool,
 }
 
-/// What the arguments of a repair select.
+/// The messages that the arguments of a repair select.
 pub(crate) enum Selected {
     One(Which),
-    /// In this database, or in the coordinator.
+    /// All matching messages in the database at this URL, or in the coordinator if there is no URL.
     Matching(Option<String>),
 }
 
 impl Repaired {
     /// # Errors
-    /// Unless there is either an id or a filter.
+    /// The arguments contain neither an id nor a filter, or both.
     pub(crate) fn selected(&self) -> Result<Selected, Failure> {
         let (url, given) = match &self.words[..] {
             [] => (None, None),

@@ -52,7 +52,7 @@ pub(crate) struct AgentOf {
     pub(crate) phase_two_connections: u32,
 }
 
-/// Names only what this build can do.
+/// Builds the help text for `--to`, listing only the brokers that this build supports.
 fn brokers() -> String {
     let schemes: Vec<_> = Broker::schemes()
         .map(|scheme| format!("{scheme}://…"))

@@ -61,7 +61,7 @@ pub(crate) enum Scope {
 
 impl Repair {
     /// # Errors
-    /// Unless there is either an XID or `--status`.
+    /// The arguments contain neither an XID nor `--status`, or both.
     pub(crate) fn scope_and_verb(&self) -> Result<(Scope, RepairVerb), Failure> {
         match (self.first.clone(), self.verb, &self.status) {
             (FirstWord::Xid(xid), Some(verb), None) => Ok((Scope::One(xid), verb.into())),
@@ -72,10 +72,10 @@ impl Repair {
         }
     }
 
-    /// Who repairs, and why.
+    /// Returns the operator name and the reason to record.
     ///
     /// # Errors
-    /// If a verb that cannot be taken back has no reason.
+    /// The verb is irreversible and no reason was given.
     pub(crate) fn record(&self, verb: RepairVerb) -> Result<(String, String), Failure> {
         let default = (verb == RepairVerb::Retry).then(|| "retried in bulk".to_owned());
         let reason = self.reason.clone().or(default);
@@ -87,7 +87,8 @@ impl Repair {
     }
 }
 
-/// clap can skip a positional argument only if no flag stands between it and the next one.
+/// The first positional argument, which is either an XID or a verb. clap can skip a positional
+/// argument only if no flag comes between it and the next one.
 #[derive(Clone, Debug)]
 enum FirstWord {
     Xid(Named),

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use accede_server::config::SETTINGS;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 
-/// The flags of all settings, from the one table that says what can be set.
+/// The flags for all settings, generated from the settings table.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Settings {
     /// The configuration file.

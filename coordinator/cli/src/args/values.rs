@@ -5,7 +5,7 @@ use std::{cmp::Reverse, net::SocketAddr, str::FromStr};
 use accede_proto::secret::redact;
 use accede_server::MemberName;
 
-/// An address to listen on.
+/// Parses an address to listen on.
 pub(crate) fn listen_address(text: &str) -> Result<SocketAddr, &'static str> {
     text.parse()
         .map_err(|_| "expected an IP address and a port, such as 127.0.0.1:6580 or [::]:6580")
@@ -19,7 +19,7 @@ impl FromStr for Names {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        // Before the list is split, because a password may have a comma.
+        // Check before splitting the list, because a password may contain a comma.
         if text.contains('@') {
             return Err("a name must not contain an @".to_owned());
         }
@@ -32,8 +32,8 @@ impl FromStr for Names {
     }
 }
 
-/// Redacts each URL of the command line that an error quotes. A URL in the wrong place is quoted as
-/// an unexpected argument, or as the name of something that does not exist.
+/// Redacts every URL from the command line that appears in an error message. A misplaced URL is
+/// quoted as an unexpected argument, or as the name of something that does not exist.
 pub(crate) fn redact_arguments(error: &str) -> String {
     let mut values: Vec<String> = Vec::new();
     for argument in std::env::args_os().skip(1) {
@@ -42,7 +42,7 @@ pub(crate) fn redact_arguments(error: &str) -> String {
             Some((flag, value)) if flag.starts_with("--") => value,
             _ => &*argument,
         };
-        // Names may have an @ or a # too.
+        // Only redact values that may be URLs. A plain name may contain an @ or a # too.
         if value.contains([':', '=']) {
             values.extend([value.to_owned(), value.escape_debug().to_string()]);
         }

@@ -18,18 +18,18 @@ macro_rules! embedded {
 type Files = &'static [(&'static str, &'static str)];
 
 const TABLES: Files = embedded!(".": "wallet.sql", "booking.sql");
-/// Stands for the place of Accede's package in a manifest.
+/// The placeholder for the location of Accede's package in a manifest.
 const PLACEHOLDER: &str = "{{accede}}";
 /// Where a project keeps its own clone of the repository, if it needs one.
 const OWN_CLONE: &str = "accede-source";
 /// The server that the services expect behind their proxies.
 const SERVER: &str = "postgres://postgres@127.0.0.1:5432";
 
-/// What differs between the languages.
+/// The language-specific parts of a starter project.
 #[derive(Debug)]
 pub(super) struct Starter {
     files: Files,
-    /// Replaces [`PLACEHOLDER`].
+    /// The location of Accede's package, which replaces [`PLACEHOLDER`].
     package: String,
     /// The content of `.gitignore`.
     ignored: String,
@@ -76,7 +76,7 @@ pub(super) fn go(source: &Source<'_>) -> Result<Starter, Failure> {
     install.push("go build ./wallet ./booking".to_owned());
     Ok(Starter {
         files: embedded!("go": "go.mod", "go.sum", "wallet/main.go", "booking/main.go"),
-        // go.mod takes a relative path without the dot for the name of a module.
+        // In go.mod, a relative path without a leading dot would be read as a module name.
         package: escaped(&Path::new(".").join(path).to_string_lossy()),
         ignored: format!("/{OWN_CLONE}\n"),
         install,
@@ -94,7 +94,8 @@ pub(super) fn java(source: &Source<'_>) -> Result<Starter, Failure> {
     Ok(Starter {
         files: embedded!("java": "pom.xml", "src/main/java/Wallet.java", "src/main/java/Booking.java",
             "src/main/java/Database.java"),
-        // It is in a command in an XML comment, which must not contain two hyphens in a row.
+        // The path appears in an XML comment, which must not contain two consecutive hyphens. Empty
+        // shell quotes separate them.
         package: path.replace("--", "-''-").replace("--", "-''-"),
         ignored: format!("/{OWN_CLONE}\n/target\n"),
         install,
@@ -105,8 +106,8 @@ pub(super) fn java(source: &Source<'_>) -> Result<Starter, Failure> {
     })
 }
 
-/// The path of a package, and the commands that put it there. npm, Go and Maven cannot install from
-/// a subdirectory of just any Git repository, so they need a clone.
+/// Returns the local path of a package, and the commands that put it there. npm, Go and Maven
+/// cannot install from a subdirectory of an arbitrary Git repository, so they need a clone.
 fn on_disk(source: &Source<'_>, package: &str) -> Result<(String, Vec<String>), Failure> {
     Ok(match source {
         Source::Clone(clone) => (clone.path_of(package)?, Vec::new()),

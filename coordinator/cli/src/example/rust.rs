@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{args::ExampleDatabase, failure::Failure};
 
-/// The services, as they are in `examples/` of this package.
+/// The source files of the two services, embedded from this package's `examples/`.
 const SERVICES: [(&str, &str); 2] = [
     (
         "src/bin/booking.rs",
@@ -20,7 +20,7 @@ const SERVICES: [(&str, &str); 2] = [
     ),
 ];
 
-/// What differs between the services on SQLite, as they are written, and on PostgreSQL.
+/// The replacements that convert the services from SQLite to PostgreSQL.
 const ON_POSTGRES: [(&str, &str); 5] = [
     ("sqlite::AtPool", "AtPool"),
     (".sqlite(", ".postgres("),

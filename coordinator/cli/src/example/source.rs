@@ -1,4 +1,5 @@
-//! Where a starter project gets Accede's libraries, and how that place is spelled in its files.
+//! Determines where a starter project gets Accede's libraries, and escapes that location for the
+//! project's files.
 
 use std::{fs, path::Path};
 
@@ -32,7 +33,7 @@ impl<'a> Source<'a> {
 }
 
 impl LocalClone<'_> {
-    /// The absolute path of one of its directories.
+    /// Returns the absolute path of a directory in the clone.
     pub(super) fn path_of(&self, library: &str) -> Result<String, Failure> {
         let path = Path::new(self.0).join(library);
         let path = fs::canonicalize(&path).map_err(|error| {
@@ -51,12 +52,13 @@ fn printable(text: &str) -> Result<&str, Failure> {
     Ok(text)
 }
 
-/// For use between double quotes in TOML, JSON or go.mod. The text has no control characters.
+/// Escapes text for use between double quotes in TOML, JSON or go.mod. The text must have no
+/// control characters.
 pub(super) fn escaped(text: &str) -> String {
     text.replace('\\', "\\\\").replace('"', "\\\"")
 }
 
-/// For use as the path of a URL.
+/// Percent-encodes a path for use in a URL.
 pub(super) fn percent_encoded(path: &str) -> String {
     let encode = |byte: u8| {
         if byte.is_ascii_alphanumeric() || b"/-._~".contains(&byte) {
@@ -68,7 +70,7 @@ pub(super) fn percent_encoded(path: &str) -> String {
     path.bytes().map(encode).collect()
 }
 
-/// For use as one argument of a command that the user pastes into a shell.
+/// Quotes text as one argument of a command that the user pastes into a shell.
 pub(super) fn shell_word(text: &str) -> String {
     let is_plain = |c: char| c.is_alphanumeric() || "/-._:@%+".contains(c);
     if text.chars().all(is_plain) {

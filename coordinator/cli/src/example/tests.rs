@@ -15,7 +15,7 @@ fn example(language: Language, from: &str) -> Example {
     }
 }
 
-/// All files and the next steps, as one text.
+/// Returns the contents of all generated files and the next steps as one string.
 fn everything(language: Language, from: &str) -> String {
     let project = project(&example(language, from)).expect("a project");
     let files = project.files.into_iter().map(|(_, content)| content);

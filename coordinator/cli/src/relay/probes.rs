@@ -8,7 +8,8 @@ use tokio::net::TcpListener;
 
 use crate::failure::Failure;
 
-/// Returns the address that it has bound. A relay that sends to a broker needs no coordinator.
+/// Starts the health endpoints and returns the bound address. A relay that sends to a broker is
+/// ready without a coordinator.
 pub(super) async fn serve(
     address: SocketAddr,
     agent: &RmAgent,

@@ -62,7 +62,8 @@ pub(super) async fn check(url: &str, given: &ForProxy, output: Output) -> Result
 
 fn pool(url: &str, given: &ForProxy) -> AtPoolBuilder {
     let mut pool = AtPool::builder(url);
-    // clap would take the variable for the flag, and refuse it in a check without --proxy.
+    // Read the variable here, because clap would treat it as the flag and reject it in a check
+    // without --proxy.
     let from_environment = || std::env::var("UNDO_DATABASE_URL").ok();
     if let Some(url) = given.undo_url.clone().or_else(from_environment) {
         pool = pool.undo_url(&url);

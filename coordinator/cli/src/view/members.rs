@@ -53,7 +53,7 @@ impl From<ClusterMember> for MemberView {
 }
 
 impl MembersView {
-    /// Why the cluster cannot decide anything until an operator acts, if that is so.
+    /// Returns why the cluster cannot decide anything until an operator acts, or `None` if it can.
     pub(crate) fn failure(&self) -> Option<&'static str> {
         let is_blocked = !self.members.is_empty() && self.majority.is_blocked();
         is_blocked.then(|| match self.majority.has_quorum() {

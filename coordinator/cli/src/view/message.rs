@@ -9,9 +9,9 @@ use super::hex;
 pub(super) struct MessageView {
     topic: String,
     key: Option<String>,
-    /// Those that it has not reached.
+    /// The subscriptions that have not received the message yet.
     subscriptions: Vec<String>,
-    /// Empty once every delivery is over.
+    /// Empty once all deliveries have finished.
     message_id: String,
 }
 
@@ -27,7 +27,7 @@ impl From<MessageSummary> for MessageView {
 }
 
 impl MessageView {
-    /// `order.placed, key 17, for stock.reserve`.
+    /// Formats the message as in `order.placed, key 17, for stock.reserve`.
     pub(super) fn to_text(&self) -> String {
         let key = self.key.as_ref();
         let key = key.map_or_else(String::new, |key| format!(", key {key}"));

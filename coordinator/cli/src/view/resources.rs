@@ -49,7 +49,7 @@ impl From<ListResourcesResponse> for ResourcesView {
 }
 
 impl ResourcesView {
-    /// The same for people.
+    /// Formats the resources as a table.
     pub(crate) fn to_text(&self, output: Output) -> String {
         if self.resources.is_empty() {
             return "There are no resources: no agent has attached yet.".to_owned();
@@ -113,7 +113,7 @@ mod tests {
         for part in ["stock-db", "abababab", "stock@host-3", "action", "none"] {
             assert!(text.contains(part), "{part} in {text}");
         }
-        let json = serde_json::to_value(&view).expect("plain data");
+        let json = serde_json::to_value(&view).expect("serializable");
         assert_eq!(json["resources"][0]["open_branches"], 3);
         assert_eq!(json["resources"][1]["kind"], "action");
         assert_eq!(json["resources"][1]["database_id"], "");

@@ -4,7 +4,8 @@ use accede_rm_agent::schema::OtherRole;
 
 use crate::escape;
 
-/// What follows the result of `schema create` and `schema check`; empty if there is nothing to say.
+/// Formats the warning that follows the result of `schema create` and `schema check`. It is empty
+/// if no other role has access.
 pub(crate) fn other_roles(found: &Result<Vec<OtherRole>, String>) -> String {
     let roles = match found {
         Ok(roles) if roles.is_empty() => return String::new(),

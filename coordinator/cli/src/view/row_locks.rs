@@ -12,7 +12,7 @@ use crate::{
     text,
 };
 
-/// Holders and waiters of one row that the table names; more are counted.
+/// Maximum number of holders or waiters that the table lists per row. The rest are only counted.
 const NAMED: usize = 3;
 
 /// What `accede lock list --json` prints.
@@ -84,7 +84,8 @@ impl ModeView {
         }
     }
 
-    /// What is to be said beside the XID: nothing of the exclusive mode, which is the usual one.
+    /// Returns the note on the lock mode that follows an XID. It is empty for the usual, exclusive
+    /// mode.
     fn note(&self) -> String {
         let columns = self.columns.iter();
         let columns = columns.map(|change| format!(" {} {:+}", change.column, change.delta));
@@ -138,7 +139,7 @@ impl From<ListRowLocksResponse> for RowLocksView {
 }
 
 impl RowLocksView {
-    /// The same for people.
+    /// Formats the row locks as a table.
     pub(crate) fn to_text(&self, output: Output) -> String {
         if self.row_locks.is_empty() {
             return "No row lock matches.".to_owned();

@@ -108,7 +108,7 @@ impl From<ResourceStatus> for ResourceView {
 }
 
 impl StatusView {
-    /// The same for people.
+    /// Formats the status as readable text.
     pub(crate) fn to_text(&self, output: Output) -> String {
         let mut parts = vec![self.facts(output)];
         if self.agents.is_empty() {
@@ -257,7 +257,7 @@ mod tests {
         ] {
             assert!(text.contains(part), "{part} in {text}");
         }
-        let json = serde_json::to_value(&view).expect("plain data");
+        let json = serde_json::to_value(&view).expect("serializable");
         assert_eq!(json["agents"][0]["agent"], "0000000000000007");
         assert_eq!(json["resources"][0]["waiting_orders"], 9);
         assert_eq!(json["resources"][0]["kind"], "database");

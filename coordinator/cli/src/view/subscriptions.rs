@@ -22,11 +22,11 @@ struct SubscriptionView {
     name: String,
     topic: String,
     agents: Vec<String>,
-    /// Where its messages go, unless agents serve it.
+    /// The URL to which messages are delivered, unless agents serve the subscription.
     url: Option<String>,
     waiting: u64,
     waiting_bytes: u64,
-    /// How long the first of them has waited.
+    /// How long the oldest waiting message has waited.
     oldest_ms: u64,
     stuck: u64,
     delivered: u64,
@@ -35,7 +35,7 @@ struct SubscriptionView {
     settings: DeliveryView,
 }
 
-/// What an operator has set. `None`: the default.
+/// The delivery settings that an operator has set. `None` means the default.
 #[derive(Debug, Serialize)]
 pub(crate) struct DeliveryView {
     concurrency: Option<u32>,
@@ -98,7 +98,7 @@ impl From<ListSubscriptionsResponse> for SubscriptionsView {
 }
 
 impl SubscriptionsView {
-    /// The same for people.
+    /// Formats the subscriptions as a table.
     pub(crate) fn to_text(&self, output: Output) -> String {
         if self.subscriptions.is_empty() {
             return "There are no subscriptions: no service with a subscriber has attached yet."
@@ -187,7 +187,7 @@ mod tests {
         ] {
             assert!(text.contains(part), "{part} in {text}");
         }
-        let json = serde_json::to_value(&view).expect("plain data");
+        let json = serde_json::to_value(&view).expect("serializable");
         assert_eq!(json["subscriptions"][0]["oldest_ms"], 61_000);
     }
 }

@@ -15,7 +15,7 @@ pub(crate) fn refusals(table: &TableSupport) -> [Option<&Refusal>; 3] {
     [&table.insert, &table.update, &table.delete].map(Option::as_ref)
 }
 
-/// The tables that refuse a statement, and the reasons grouped by their remedy.
+/// Formats the tables that refuse a statement, with the reasons grouped by their remedy.
 pub(crate) fn table_support(found: &Result<Vec<TableSupport>, String>, output: Output) -> String {
     match found {
         Ok(tables) => by_remedy(tables, false, output),
@@ -26,7 +26,7 @@ pub(crate) fn table_support(found: &Result<Vec<TableSupport>, String>, output: O
     }
 }
 
-/// What follows the verdict of `schema check --proxy`.
+/// Formats the details that follow the verdict of `schema check --proxy`.
 pub(crate) fn proxy_support(found: &ProxySupport, output: Output) -> String {
     let kept = match found.kept.join(", ") {
         kept if kept.is_empty() => kept,

@@ -38,7 +38,7 @@ struct SummaryView {
     unfinished_branches: u32,
     modes: Vec<&'static str>,
     began_wall_ms: u64,
-    /// Of a message only.
+    /// Set only if the transaction delivers a message.
     message: Option<MessageView>,
     #[serde(skip)]
     sentence: Option<String>,
@@ -81,7 +81,7 @@ impl From<ListTransactionsResponse> for ListView {
 }
 
 impl ListView {
-    /// The same for people.
+    /// Formats the transactions as a table.
     pub(crate) fn to_text(&self, output: Output) -> String {
         if self.transactions.is_empty() {
             return "No transaction matches.".to_owned();
@@ -114,7 +114,8 @@ impl ListView {
     }
 }
 
-/// A message is called by its topic, its key and those whom it has not reached.
+/// Returns a transaction's display name. For a message, that is its topic, its key and the
+/// subscriptions that have not received it.
 fn name(summary: &SummaryView) -> String {
     let message = summary.message.as_ref();
     message.map_or_else(|| summary.name.clone(), MessageView::to_text)
@@ -216,7 +217,7 @@ mod tests {
         ] {
             assert!(text.contains(part), "{part} in {text}");
         }
-        let json = serde_json::to_value(&view).expect("plain data");
+        let json = serde_json::to_value(&view).expect("serializable");
         assert_eq!(json["xid"], "000000000000001f");
         assert_eq!(json["roll_back_reason"], "timed-out");
         assert_eq!(json["branches"][0]["mode"], "AT");
@@ -246,7 +247,7 @@ mod tests {
         for part in ["order.placed, key 17, for stock.reserve", "abababab"] {
             assert!(text.contains(part), "{part} in {text}");
         }
-        let json = serde_json::to_value(&view).expect("plain data");
+        let json = serde_json::to_value(&view).expect("serializable");
         assert_eq!(json["message"]["key"], "17");
     }
 

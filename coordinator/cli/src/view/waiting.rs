@@ -10,7 +10,7 @@ use crate::{
     text,
 };
 
-/// What they print with `--json`.
+/// What `accede message list`, `show` and `why` print with `--json`.
 #[derive(Debug, Serialize)]
 pub(crate) struct WaitingMessagesView {
     messages: Vec<WaitingView>,
@@ -35,7 +35,7 @@ struct WaitingView {
     headers: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     body: Option<String>,
-    /// In place of a body that is not text.
+    /// The body in hexadecimal, set instead of `body` if it is not valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     body_hex: Option<String>,
 }
@@ -136,7 +136,7 @@ impl From<ListMessagesResponse> for WaitingMessagesView {
 }
 
 impl WaitingMessagesView {
-    /// For `list`.
+    /// Formats the table for `accede message list`.
     pub(crate) fn table(&self, output: Output) -> String {
         if self.messages.is_empty() {
             return "No matching message is waiting here.".to_owned();
@@ -173,7 +173,7 @@ impl WaitingMessagesView {
         )
     }
 
-    /// For `why`: a line for each subscription.
+    /// Formats the output of `accede message why`, with one line per subscription.
     pub(crate) fn reasons(&self) -> String {
         let all: Vec<String> = self
             .messages
@@ -183,7 +183,7 @@ impl WaitingMessagesView {
         all.join("\n")
     }
 
-    /// For `show`.
+    /// Formats the output of `accede message show`.
     pub(crate) fn contents(&self) -> String {
         let parts = self.messages.iter().take(1).flat_map(|message| {
             [

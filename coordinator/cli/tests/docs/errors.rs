@@ -6,7 +6,7 @@ use accede_test_servers::assert_generated;
 
 use crate::{THIS, limits::plain, read};
 
-/// The block of the page, the source file, and the enum in it.
+/// For each error enum: its generated block in the page, its source file, and its name.
 const ENUMS: [(&str, &str, &str); 8] = [
     ("refusals", "proto/proto/accede/v1/common.proto", "Code"),
     ("agent", "rm-agent/src/error.rs", "Error"),
@@ -18,10 +18,10 @@ const ENUMS: [(&str, &str, &str); 8] = [
     ("log", "coordinator/log/src/error.rs", "OpenError"),
 ];
 
-/// The name and the comment of each variant, in Rust or in Protocol Buffers.
+/// Returns the name and comment of each variant of an enum in Rust or Protocol Buffers.
 fn variants(source: &str, name: &str) -> Vec<(String, String)> {
     let indent = |line: &str| line.len() - line.trim_start().len();
-    // The last one, because common.proto also has a `Code` for the causes of a rollback.
+    // Take the last match, because common.proto has an earlier `Code` enum for rollback reasons.
     let opening = source.rfind(&format!("enum {name} {{\n"));
     let start = source[..opening.expect("the enum exists")].rfind('\n');
     let mut lines = source[start.map_or(0, |at| at + 1)..].lines();
@@ -53,7 +53,8 @@ fn every_error_is_documented_with_a_remedy() {
             });
             let (first, rest) = remedy.split_at(remedy.ceil_char_boundary(1));
             let (cause, first) = (cause.trim(), first.to_uppercase());
-            writeln!(table, "| `{variant}` | {cause} | {first}{rest} |").expect("a string");
+            writeln!(table, "| `{variant}` | {cause} | {first}{rest} |")
+                .expect("writing to a string cannot fail");
         }
         assert_generated("docs/reference/errors.md", block, &table, THIS);
     }

@@ -10,7 +10,8 @@ const SERVER: &str = "coordinator/server/src/limits.rs";
 const AGENT: &str = "rm-agent/src/limits.rs";
 const CLIENT: &str = "tm-client/src/limits.rs";
 
-/// A section of the page, a source file, and the limits in it. The others are internal.
+/// The documented limits, as a page section, a source file, and the names of constants in that
+/// file. Unlisted limits are internal.
 const LISTED: &[(&str, &str, &str)] = &[
     (
         "Transactions",
@@ -95,7 +96,7 @@ const LISTED: &[(&str, &str, &str)] = &[
     ),
 ];
 
-/// One table for each section.
+/// Generates one Markdown table per section.
 pub(crate) fn table() -> String {
     let mut text = String::new();
     for section in LISTED.chunk_by(|a, b| a.0 == b.0) {
@@ -104,14 +105,14 @@ pub(crate) fn table() -> String {
             text,
             "## {title}\n\n| name | value | meaning |\n|---|---|---|\n"
         )
-        .expect("a string");
+        .expect("writing to a string cannot fail");
         for (_, file, names) in section {
             let rows = rows(&read(file));
             for name in names.split(' ') {
                 let row = rows.iter().find(|row| row.0 == name);
                 let (_, value, meaning) = row.unwrap_or_else(|| panic!("{file} has no {name}"));
                 writeln!(text, "| [`{name}`](../../{file}) | {value} | {meaning} |")
-                    .expect("a string");
+                    .expect("writing to a string cannot fail");
             }
         }
         text.push('\n');
@@ -119,14 +120,14 @@ pub(crate) fn table() -> String {
     text
 }
 
-/// Name, default and meaning of each constant, and of each field that has a default.
+/// Returns the name, value and description of each constant, and of each field that has a default.
 fn rows(source: &str) -> Vec<(String, String, String)> {
     let (mut rows, mut fields) = (Vec::new(), Vec::new());
     let (mut docs, mut ended) = (String::new(), false);
     let mut lines = source.lines().map(str::trim);
     while let Some(line) = lines.next() {
         if let Some(doc) = line.strip_prefix("///") {
-            // Only the first paragraph.
+            // Use only the first paragraph of the doc comment.
             ended |= doc.trim().is_empty();
             if !ended {
                 docs.push(' ');
@@ -168,7 +169,7 @@ fn constant<'a>(line: &str, more: &mut impl Iterator<Item = &'a str>) -> Option<
     Some((name.to_owned(), value.to_owned()))
 }
 
-/// Documentation without its links.
+/// Replaces the links in a doc comment with their labels, and escapes it for a table cell.
 pub(crate) fn plain(docs: &str) -> String {
     let mut text = String::new();
     let mut rest = docs;
@@ -187,7 +188,7 @@ pub(crate) fn plain(docs: &str) -> String {
     text.replace('|', "\\|")
 }
 
-/// A value with its unit.
+/// Formats a constant's value with its unit.
 fn shown(name: &str, value: &str) -> String {
     let inside = |function: &str| {
         value
@@ -210,7 +211,7 @@ fn shown(name: &str, value: &str) -> String {
     }
 }
 
-/// Sums, differences, products and shifts of whole numbers.
+/// Evaluates an integer expression made of differences, products and shifts.
 fn number(text: &str) -> Option<u64> {
     if let Some((left, right)) = text.rsplit_once(" - ") {
         return number(left)?.checked_sub(number(right)?);

@@ -10,7 +10,7 @@ use std::{fmt::Write as _, fs, path::PathBuf};
 use accede_server::{HISTOGRAMS, METRICS, MetricKind, config};
 use accede_test_servers::assert_generated;
 
-/// What `cargo test` needs to run these tests.
+/// The `cargo test` arguments that run these tests.
 const THIS: &str = "-p accede-cli --test docs";
 
 fn root() -> PathBuf {
@@ -27,7 +27,7 @@ fn read(path: &str) -> String {
 
 #[test]
 fn settings_are_documented() {
-    let defaults = config::load(&config::Inputs::default()).expect("defaults are sound");
+    let defaults = config::load(&config::Inputs::default()).expect("the defaults are valid");
     let mut table = String::from("| key | default | allowed | meaning |\n|---|---|---|---|\n");
     for (setting, (_, default, _)) in config::SETTINGS.iter().zip(&defaults.effective) {
         let default = match default.as_str() {
@@ -39,7 +39,7 @@ fn settings_are_documented() {
             "| `{}` | {default} | {} | {} |",
             setting.key, setting.allowed, setting.about
         )
-        .expect("a string takes all");
+        .expect("writing to a string cannot fail");
     }
     assert_generated("docs/reference/settings.md", "settings", &table, THIS);
 }
@@ -70,7 +70,7 @@ fn limits_are_documented() {
     assert_generated("docs/reference/limits.md", "limits", &limits::table(), THIS);
 }
 
-/// What the table "To change …, open …" names is there.
+/// Every path in the "To change …, open …" table of ARCHITECTURE.md must exist.
 #[test]
 fn rooms_exist() {
     let text = read("ARCHITECTURE.md");
@@ -89,7 +89,8 @@ fn rooms_exist() {
     assert!(rooms > 10);
 }
 
-/// The parts of a file that begin and end with these lines.
+/// Extracts the excerpts of a file between each pair of first and last lines, as a Markdown code
+/// block.
 fn parts(file: &str, bounds: &[(&str, &str)]) -> String {
     let text = read(file);
     let cut = |(first, last): &(&str, &str)| {

@@ -1,4 +1,4 @@
-//! The alert rules and the dashboard, from the daemon's tables of metrics and alerts.
+//! Generates the alert rules and the dashboard from the daemon's tables of metrics and alerts.
 
 use accede_server::{ALERTS, HISTOGRAMS, Histogram, METRICS, Metric, MetricKind};
 use serde_json::{Value, json};
@@ -7,8 +7,8 @@ use crate::{THIS, read, root};
 
 const CHOSEN: &str = r#"job="$job", instance=~"$instance""#;
 
-/// The rows below the histograms: a title, the page of the console, and words in the names of its
-/// metrics. A metric is in the first row that has a word of it.
+/// The dashboard rows below the histograms, each with a title, a console page, and keywords. A
+/// metric goes in the first row with a keyword that its name contains.
 const ROWS: [(&str, &str, &[&str]); 5] = [
     (
         "Transactions",
@@ -39,7 +39,7 @@ fn assert_file(path: &str, text: &str) {
     }
     assert!(
         read(path) == text,
-        "{path} is not that of the code; run\nBLESS=1 cargo test {THIS}"
+        "{path} is out of date; run\nBLESS=1 cargo test {THIS}"
     );
 }
 
@@ -49,7 +49,8 @@ fn alert_rules_are_those_of_the_console() {
         "# Prometheus alert rules for Accede's coordinator and proxy, written by ./dev bless.\n\
                      groups:\n  - name: accede\n    rules:\n"
             .to_owned();
-    // A JSON string is a YAML string. Unquoted, one colon makes Prometheus refuse the whole file.
+    // JSON strings are valid YAML. Without quotes, a single colon makes Prometheus reject the whole
+    // file.
     let quoted = |text: &str| serde_json::Value::from(text);
     for alert in ALERTS {
         let lines = [
@@ -97,7 +98,7 @@ fn the_dashboard_has_every_metric() {
             HISTOGRAMS.iter().map(percentiles).collect(),
         ),
     ];
-    // That gauge is the older name of a counter.
+    // Skip the `_sum` gauge, which is the older name of a counter.
     let mut left: Vec<&Metric> = METRICS
         .iter()
         .filter(|metric| !metric.name.ends_with("_sum"))
@@ -133,7 +134,7 @@ fn the_dashboard_has_every_metric() {
         ]},
         "panels": ["PANELS"],
     });
-    // A line for each panel keeps the file short.
+    // Write one line per panel to keep the file short.
     assert_file(
         "docs/operations/grafana.json",
         &format!("{frame:#}\n").replace("\"PANELS\"", &panels.join(",\n    ")),
@@ -144,7 +145,7 @@ fn source() -> Value {
     json!({"type": "prometheus", "uid": "${datasource}"})
 }
 
-/// Each query has the legend of its lines.
+/// Builds a time series panel. Each query is paired with its legend.
 fn panel(name: &str, meaning: &str, unit: &str, queries: &[(String, String)]) -> Value {
     let title = name
         .trim_start_matches("accede_")
@@ -211,7 +212,8 @@ fn percentiles(
     panel(name, meaning, "s", &queries)
 }
 
-/// The maximum, not the sum: all members of a cluster count the same transactions and messages.
+/// Builds the panel for a metric. It shows the maximum and not the sum, because all members of a
+/// cluster count the same transactions and messages.
 fn graph(metric: &Metric) -> Value {
     let by = if metric.label.is_empty() {
         "instance"

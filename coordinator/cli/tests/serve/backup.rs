@@ -23,7 +23,8 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// An open, a rolled-back and a committing transaction; the last one waits for its agent.
+/// Creates an open, a rolled-back and a committing transaction, and returns their XIDs. The last
+/// one is waiting for its agent.
 async fn transactions(url: String) -> [String; 3] {
     let mut client = TransactionsClient::connect(url.clone())
         .await
@@ -43,7 +44,7 @@ async fn transactions(url: String) -> [String; 3] {
     };
     client.roll_back(back).await.expect("rolled back");
     let mut branches = BranchesClient::connect(url).await.expect("it listens");
-    // A session names the database; when it ends, no agent is attached.
+    // Open a session to announce the database. Once the session ends, no agent is attached.
     let open = BranchRequest {
         tag: 1,
         body: Some(Body::Open(OpenBranchSession {
@@ -57,7 +58,7 @@ async fn transactions(url: String) -> [String; 3] {
         })),
     };
     let (send, receive) = tokio::sync::mpsc::channel(1);
-    send.send(open).await.expect("room");
+    send.send(open).await.expect("the channel is open");
     let requests = tokio_stream::wrappers::ReceiverStream::new(receive);
     let mut events = branches
         .session(requests)
@@ -151,7 +152,7 @@ fn a_copy_of_a_stopped_coordinator_has_everything() {
         "{stdout}"
     );
     copy(&first, &second);
-    // The old directory is gone; the copy must not need it.
+    // Delete the original directory to show that the copy does not need it.
     fs::remove_dir_all(&first).expect("removed");
     let daemon = Daemon::start(&second);
     look(&daemon, &xids);
@@ -161,7 +162,7 @@ fn a_copy_of_a_stopped_coordinator_has_everything() {
 }
 
 fn text(path: &Path) -> &str {
-    path.to_str().expect("a plain path")
+    path.to_str().expect("a UTF-8 path")
 }
 
 #[test]
@@ -198,7 +199,7 @@ fn a_restore_lands_where_the_daemon_looks() {
     look(&daemon, &xids);
     daemon.end(Signal::TERM);
 
-    // In an empty directory, nothing tells the mistake until the daemon starts.
+    // If the parent directory is empty, the mistake can only be detected when the daemon starts.
     fs::remove_dir_all(&state).expect("removed");
     assert_eq!(restore(&["--data-dir", text(&state)]).0, Some(0));
     let log = &Daemon::start(&data).start_log;

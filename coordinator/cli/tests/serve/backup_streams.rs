@@ -45,7 +45,7 @@ fn stdout_has_only_the_backup_and_no_part_of_it_can_be_restored() {
     assert_eq!(result["bytes"], content.len());
 
     let new = dir.path().join("new");
-    let place = ["--data-dir", new.to_str().expect("a plain path")];
+    let place = ["--data-dir", new.to_str().expect("a UTF-8 path")];
     let check = [&place[..], &["--check"]].concat();
     assert_eq!(last_line(&restore(&content, &check).stdout), result);
     for length in [0, 7, 100, content.len() / 2, content.len() - 1] {

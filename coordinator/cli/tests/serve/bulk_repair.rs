@@ -1,4 +1,4 @@
-//! Tests the repair of many stuck transactions, by the command and in the console.
+//! Tests bulk repair of stuck transactions, with the CLI and in the console.
 
 use anyhow::{Context as _, Result};
 
@@ -6,7 +6,8 @@ use crate::site::{Site, assert_has};
 
 const BULK: [&str; 4] = ["tx", "repair", "--status", "stuck"];
 
-/// Transactions that are stuck at the hotel, and two that have passed it and are stuck at the car.
+/// Creates `at_hotel` sagas that are stuck at the hotel step, and two that are stuck at the later
+/// car step.
 async fn stuck(at_hotel: usize) -> Result<Site> {
     let site = Site::open(&[]).await?;
     for _ in 0..at_hotel {

@@ -1,4 +1,4 @@
-//! Tests token files, and how `lock run` ends without the right credentials.
+//! Tests token files, and the exit codes of `lock run` without valid credentials.
 
 use std::fs;
 

@@ -12,10 +12,10 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_accede");
-/// A start or an end that takes longer than this is a failure.
+/// Timeout for reading an HTTP response from the daemon.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The program with these arguments and none of the caller's settings.
+/// Builds an `accede` command with these arguments and without the caller's `ACCEDE_` variables.
 pub(crate) fn accede(args: &[&str]) -> Command {
     let mut command = Command::new(PROGRAM);
     let ours = std::env::vars_os().map(|(name, _)| name);
@@ -26,7 +26,7 @@ pub(crate) fn accede(args: &[&str]) -> Command {
     command
 }
 
-/// Runs it to its end.
+/// Runs `accede` to completion, and returns its exit code, stdout and stderr.
 pub(crate) fn run(args: &[&str]) -> (Option<i32>, String, String) {
     let Output {
         status,
@@ -42,14 +42,14 @@ pub(crate) struct Daemon {
     child: Child,
     stderr: BufReader<ChildStderr>,
     pub(crate) addr: String,
-    /// What it has logged before it served.
+    /// The daemon's log output from before it started serving.
     pub(crate) start_log: String,
 }
 
 impl Daemon {
-    /// Starts it on a free port and waits until it says that it serves.
+    /// Starts a daemon on a free port, and waits until it logs that it is serving.
     pub(crate) fn start(data_dir: &Path) -> Self {
-        let data_dir = data_dir.to_str().expect("a plain path");
+        let data_dir = data_dir.to_str().expect("a UTF-8 path");
         let mut child = accede(&[
             "--json",
             "serve",
@@ -90,7 +90,8 @@ impl Daemon {
         format!("http://{}", self.addr)
     }
 
-    /// `accede --coordinator … --json ARGS`: exit code and the last line of stdout.
+    /// Runs `accede --coordinator … --json ARGS`, and returns the exit code and the last line of
+    /// stdout.
     pub(crate) fn ask(&self, args: &[&str]) -> (Option<i32>, Value) {
         let url = self.url();
         let (code, stdout, stderr) = run(&[&["--coordinator", &url, "--json"], args].concat());
@@ -101,7 +102,7 @@ impl Daemon {
         (code, serde_json::from_str(last).expect("JSON"))
     }
 
-    /// GET over plain HTTP/1.1: status line and body.
+    /// Sends a GET request over plain HTTP/1.1, and returns the status line and the body.
     pub(crate) fn get(&self, path: &str) -> (String, String) {
         let mut stream = TcpStream::connect(&self.addr).expect("it listens");
         stream.set_read_timeout(Some(PATIENCE)).expect("set");
@@ -123,7 +124,8 @@ impl Daemon {
         kill_process(Pid::from_child(&self.child), signal).expect("it runs");
     }
 
-    /// Sends a signal and waits for the end: exit code, stdout, rest of stderr.
+    /// Sends a signal and waits for the daemon to exit. Returns the exit code, stdout and the rest
+    /// of stderr.
     pub(crate) fn end(mut self, signal: Signal) -> (Option<i32>, String, String) {
         self.signal(signal);
         let (mut stdout, mut stderr) = (String::new(), String::new());
@@ -136,7 +138,7 @@ impl Daemon {
 
 impl Drop for Daemon {
     fn drop(&mut self) {
-        // Nothing to kill when it has ended already.
+        // The daemon may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

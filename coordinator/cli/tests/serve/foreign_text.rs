@@ -1,4 +1,4 @@
-//! Tests that other people's text cannot steer a terminal or forge a line.
+//! Tests that untrusted text cannot control a terminal or forge a line of output.
 
 use anyhow::Result;
 
@@ -36,7 +36,7 @@ async fn everything_is_inert(log_format: &str) -> Result<()> {
         &["tx", "why", &xid],
         &["resource", "list"],
         &["subscription", "list"],
-        // An error.
+        // This command fails, which tests the escaping of error messages.
         &["tx", "show", &format!("dtm:{HOSTILE}")],
     ] {
         assert_inert(&site.says(command)?);

@@ -72,7 +72,7 @@ fn a_daemon_serves_and_ends_in_order() {
     assert_eq!(last, r#"{"undecided":0,"unfinished":0,"stuck":0}"#);
 }
 
-/// A file of settings may be a pipe, such as a shell's `<(…)`, which can be read once.
+/// The settings file may be a pipe, such as a shell's `<(…)`, which can be read only once.
 #[test]
 fn settings_may_come_from_a_pipe() {
     let dir = directory();
@@ -99,7 +99,7 @@ fn settings_may_come_from_a_pipe() {
 fn a_signal_that_comes_twice_ends_it_in_order() {
     let dir = directory();
     let daemon = Daemon::start(&dir.path().join("data"));
-    // Something to close, so that the second one comes amid the end.
+    // An open connection slows the shutdown, so that the second signal arrives during it.
     let _open = std::net::TcpStream::connect(&daemon.addr).expect("it listens");
     daemon.signal(Signal::INT);
     let (code, _, stderr) = daemon.end(Signal::TERM);
@@ -125,7 +125,7 @@ fn a_second_daemon_on_the_same_directory_is_refused() {
     let dir = directory();
     let data_dir = dir.path().join("data");
     let first = Daemon::start(&data_dir);
-    let path = data_dir.to_str().expect("a plain path");
+    let path = data_dir.to_str().expect("a UTF-8 path");
     let (code, stdout, stderr) = run(&[
         "--json",
         "serve",
@@ -146,9 +146,9 @@ fn a_second_daemon_on_the_same_directory_is_refused() {
             .is_some_and(|l| l.contains(r#""exit_code":1"#)),
         "{stdout}"
     );
-    // The port is a clear sentence, too.
+    // A port that is in use also gives a clear error.
     let other = dir.path().join("other");
-    let other = other.to_str().expect("a plain path");
+    let other = other.to_str().expect("a UTF-8 path");
     let (code, _, stderr) = run(&["serve", "--listen", &first.addr, "--data-dir", other]);
     assert_eq!(code, Some(1), "{stderr}");
     assert!(
@@ -162,7 +162,7 @@ fn directories_that_are_not_ours_are_refused() {
     let dir = directory();
     let data_dir = dir.path().join("data");
     Daemon::start(&data_dir).end(Signal::TERM);
-    let path = data_dir.to_str().expect("a plain path").to_owned();
+    let path = data_dir.to_str().expect("a UTF-8 path").to_owned();
     let start = |more: &[&str]| {
         let common = ["serve", "--listen", "127.0.0.1:0", "--data-dir", &path];
         run(&[&common[..], more].concat())
@@ -171,7 +171,7 @@ fn directories_that_are_not_ours_are_refused() {
     assert_eq!(code, Some(1), "{stderr}");
     assert!(stderr.contains("belongs to cluster"), "{stderr}");
     let identity = data_dir.join("IDENTITY");
-    let good = fs::read(&identity).expect("there");
+    let good = fs::read(&identity).expect("the file exists");
     let mut newer = good.clone();
     newer[8] = 99;
     fs::write(&identity, &newer).expect("written");
@@ -194,7 +194,7 @@ fn wrong_settings_are_wrong_use() {
     let dir = directory();
     let file = dir.path().join("accede.toml");
     fs::write(&file, "lisen = '127.0.0.1:1'").expect("written");
-    let file = file.to_str().expect("a plain path");
+    let file = file.to_str().expect("a UTF-8 path");
     for (args, expected) in [
         (vec!["serve", "--listen", "0.0.0.0:0"], "--insecure"),
         (vec!["serve", "--config", file], "did you mean listen?"),
@@ -254,7 +254,7 @@ fn check_config_tells_where_each_setting_comes_from() {
     let dir = directory();
     let file = dir.path().join("accede.toml");
     fs::write(&file, "name = 'here'\nsegment_bytes = '16MiB'\n").expect("written");
-    let file = file.to_str().expect("a plain path");
+    let file = file.to_str().expect("a UTF-8 path");
     let out = accede(&[
         "--json",
         "check-config",

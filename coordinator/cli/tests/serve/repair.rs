@@ -15,7 +15,7 @@ use crate::{
     directory,
 };
 
-/// An agent of "stock-db" that does what the test says.
+/// A scripted agent for "stock-db".
 struct Agent {
     requests: mpsc::Sender<BranchRequest>,
     events: Streaming<BranchEvent>,
@@ -37,7 +37,7 @@ impl Agent {
             tag: 1,
             body: Some(open),
         };
-        requests.send(opening).await.expect("room");
+        requests.send(opening).await.expect("the channel is open");
         let mut client = BranchesClient::connect(url.to_owned())
             .await
             .expect("it listens");
@@ -71,7 +71,10 @@ impl Agent {
             tag: 9,
             body: Some(Body::Finished(finished)),
         };
-        self.requests.send(request).await.expect("room");
+        self.requests
+            .send(request)
+            .await
+            .expect("the channel is open");
         while self
             .events
             .message()
@@ -84,7 +87,7 @@ impl Agent {
     }
 }
 
-/// A transaction with one branch that rolls back; its XID.
+/// Begins a transaction with one branch, rolls it back, and returns its XID.
 async fn roll_back(url: &str) -> u64 {
     let mut client = TransactionsClient::connect(url.to_owned())
         .await
@@ -168,7 +171,7 @@ fn a_stuck_branch_is_shown_and_repaired() {
             &serde_json::json!([{ "xid": xid, "mode": "exclusive" }])
         )
     );
-    assert!(row(&["--waited-for"]).is_null(), "nobody waits");
+    assert!(row(&["--waited-for"]).is_null(), "no row has waiters");
     let text = run(&["--coordinator", &daemon.url(), "lock", "list"]).1;
     assert!(
         text.contains("held by") && text.contains("product 7"),

@@ -1,4 +1,4 @@
-//! Tests what `tx why` and the console say about sagas by URL, and about named locks.
+//! Tests how `tx why` and the console describe named locks and sagas whose steps are URLs.
 
 use accede_proto::v1::{TakeLockRequest, locks_client::LocksClient};
 use accede_tests::eventually;
@@ -67,7 +67,7 @@ async fn a_named_lock_waits_for_its_holder() -> Result<()> {
     };
     locks.take(take.clone()).await?;
     tokio::spawn(async move { locks.take(take).await });
-    let page = eventually("a second one waits", SOON, async || {
+    let page = eventually("a second request waits", SOON, async || {
         let page = site.page("").await.ok()?;
         page.contains("the named lock, behind").then_some(page)
     })

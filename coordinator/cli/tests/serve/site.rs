@@ -29,19 +29,20 @@ use tokio::net::TcpListener;
 use crate::daemon::accede;
 
 pub(crate) const SOON: Duration = Duration::from_secs(60);
-/// What the service says when it refuses.
+/// Text with terminal escapes and a forged line, which the service returns when it refuses a call.
 pub(crate) const HOSTILE: &str =
     "a\u{1b}[31mRED\u{1b}]0;title\u{7}\nFAKE line\r\u{9b}2J\u{202e}\u{2028}z";
 
 pub(crate) struct Site {
     pub(crate) daemon: Daemon,
-    /// The start of the steps' URLs.
+    /// The common prefix of the steps' URLs.
     pub(crate) steps: String,
     is_mended: Arc<AtomicBool>,
     _folder: TempDir,
 }
 
-/// `card` is declined. Compensations fail at `hotel` and `car`, and never end at `slow`.
+/// Handles a saga call. The `card` step is declined. Compensations of `hotel` and `car` fail until
+/// they are fixed, and that of `slow` never returns.
 async fn step(what: &str, call: &str, is_mended: bool) -> (StatusCode, &'static str) {
     match (what, call.contains("\"compensate\"")) {
         ("card", false) => (StatusCode::GONE, HOSTILE),
@@ -85,12 +86,13 @@ impl Site {
         })
     }
 
-    /// From now on, compensations succeed.
+    /// Makes the failing compensations succeed from now on.
     pub(crate) fn mend(&self) {
         self.is_mended.store(true, Ordering::Relaxed);
     }
 
-    /// Runs these steps one after the other, and then one that is declined. Returns the XID.
+    /// Starts a saga that runs `steps` in order, followed by a step that is declined. Returns the
+    /// XID.
     pub(crate) async fn saga(&self, name: &str, steps: &[&str]) -> Result<String> {
         let mut client = TransactionsClient::connect(self.daemon.url()).await?;
         let begin = BeginRequest {
@@ -120,7 +122,7 @@ impl Site {
         Ok(format!("{xid:016x}"))
     }
 
-    /// Runs a command with this input: exit code, stdout and stderr.
+    /// Runs a command with `input` on stdin, and returns its exit code, stdout and stderr.
     pub(crate) fn typing(
         &self,
         input: &str,
@@ -145,7 +147,7 @@ impl Site {
         Ok((output.status.code(), stdout, stderr))
     }
 
-    /// All that a command prints.
+    /// Runs a command, and returns its stdout followed by its stderr.
     pub(crate) fn says(&self, args: &[&str]) -> Result<String> {
         let (_, stdout, stderr) = self.typing("", args)?;
         Ok(stdout + &stderr)

@@ -12,13 +12,13 @@ use crate::{
     directory,
 };
 
-/// An agent that subscribes, publishes two messages of one key, and goes away.
+/// Acts as an agent that subscribes, publishes two messages with the same key, and disconnects.
 async fn publish_and_leave(url: String) {
     let (requests, stream) = mpsc::channel(8);
     let send = async |tag, body| {
         let body = Some(body);
         let sent = requests.send(BranchRequest { tag, body }).await;
-        sent.expect("room");
+        sent.expect("the channel is open");
     };
     let open = OpenBranchSession {
         agent_name: "stock@test".to_owned(),
@@ -86,7 +86,7 @@ fn a_subscription_is_listed_explained_and_removed() {
     assert!(stderr.contains("--by") && stderr.contains("--reason"));
     let remove = [&remove[..], &["--by", "ann", "--reason", "it is gone"]].concat();
     let removed = loop {
-        // The daemon hears a moment later that the agent is gone.
+        // Retry, because the daemon takes a moment to notice that the agent has disconnected.
         match daemon.ask(&remove) {
             (Some(0), removed) => break removed,
             (_, refused) => assert!(refused["error"].to_string().contains("is served by")),

@@ -1,4 +1,4 @@
-//! The page that retries or drops the stuck messages of a filter.
+//! The page that retries or drops the stuck messages matching a filter.
 
 use accede_explain::{
     bulk::{
@@ -31,7 +31,7 @@ struct Sent {
     subscription: String,
     topic: String,
     key: String,
-    /// The highest XID and the fingerprint of what the operator saw.
+    /// The highest XID and a fingerprint of the selection that the operator saw.
     through: u64,
     fingerprint: u64,
     by: String,
@@ -64,7 +64,7 @@ impl Sent {
     }
 }
 
-/// Leads here from a subscription's count of stuck messages.
+/// Renders the link from a subscription's count of stuck messages to this page.
 pub(crate) fn link(subscription: &str, label: &Markup) -> Markup {
     let query = serde_urlencoded::to_string([("subscription", subscription)]).unwrap_or_default();
     html! { a href={ (ADDRESS) "?" (query) } title=(TITLE) { (label) } }

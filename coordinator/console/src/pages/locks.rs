@@ -37,8 +37,8 @@ pub(super) async fn page(visit: &Visit) -> Made {
 }
 
 struct Tree<'a> {
-    /// The rows that each transaction keeps others from, with the number of waiters that are not named.
-    /// They are taken out when they are drawn, so that nothing is drawn twice.
+    /// The rows on which each transaction blocks others, each with the number of unlisted waiters.
+    /// Entries are removed as they are drawn, so that nothing is drawn twice.
     held: BTreeMap<u64, Vec<(&'a RowLockStatus, u64)>>,
     waiters: BTreeSet<u64>,
     known: BTreeMap<u64, &'a Situation>,
@@ -56,7 +56,7 @@ impl<'a> Tree<'a> {
             let mut queue = row.waiting.iter().map(|waiter| waiter.xid);
             let mut ahead: BTreeSet<u64> = row.holders.iter().map(|holder| holder.xid).collect();
             if ahead.is_empty() {
-                // The row is free, but the first in its queue waits for another one.
+                // The row is free, but the first request in its queue is waiting for another row.
                 ahead.extend(queue.next());
             }
             for xid in ahead

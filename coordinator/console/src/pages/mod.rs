@@ -16,7 +16,8 @@ use crate::{frame::Page, visit::Visit};
 
 type Made = Result<Page, Status>;
 
-/// All that a page knows of its viewer, so that viewers can share it.
+/// The only properties of a viewer that a page depends on, so that viewers with equal rights can
+/// share a rendering.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Rights {
     pub(crate) may_operate: bool,

@@ -47,7 +47,8 @@ pub(super) async fn page(visit: &Visit, xid: &str, rights: Rights) -> Made {
     })
 }
 
-/// Those of `accede tx why`, without the rows: they stand beside the repair.
+/// Returns the sentences of `accede tx why`, without the changed rows, which are shown next to the
+/// repair form.
 fn sentences(mut detail: TransactionDetail) -> Vec<String> {
     for problem in detail
         .branches

@@ -26,7 +26,7 @@ pub(super) const OPEN: [Status; 6] = [
     Status::Stuck,
 ];
 
-/// The words of a filter with their meanings. The first counts if none is given.
+/// A filter's URL values and their meanings. The first is the default.
 type Choices<T> = [(&'static str, T)];
 
 const ORDERS: &Choices<bool> = &[("newest", true), ("oldest", false)];
@@ -90,7 +90,7 @@ impl Filters {
 }
 
 fn chosen<T: Clone>(filter: &str, given: &str, choices: &Choices<T>) -> Result<T, String> {
-    // Metrics write statuses with underscores, and dashboards link with those.
+    // Accept underscores too, because dashboards build links from the status labels of metrics.
     let found = choices
         .iter()
         .find(|(word, _)| given.is_empty() || *word == given.replace('_', "-"));
@@ -124,7 +124,7 @@ fn select<T>(name: &str, given: &str, choices: &Choices<T>) -> Markup {
 
 pub(super) async fn page(visit: &Visit, rights: Rights) -> Made {
     let filters: Filters = form(visit.request.uri.query().unwrap_or_default())?;
-    // As it is copied out of a log.
+    // Accept an XID in the form in which it is copied from a log line.
     let pasted = filters
         .name
         .trim()

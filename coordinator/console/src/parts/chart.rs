@@ -4,15 +4,15 @@ use accede_explain::text;
 use accede_proto::v1::Figures;
 use maud::{Markup, html};
 
-/// In the units of the picture.
+/// The chart's height, in SVG user units.
 const HEIGHT: u64 = 200;
 
 pub(crate) struct Chart {
-    /// Also chooses its colour.
+    /// The element id, which also selects the chart's colour.
     pub(crate) id: &'static str,
     pub(crate) title: &'static str,
     pub(crate) unit: &'static str,
-    /// In thousandths of the unit.
+    /// Extracts the plotted value, in thousandths of `unit`.
     pub(crate) value: fn(&Figures) -> u64,
 }
 

@@ -4,7 +4,8 @@ use maud::{Markup, html};
 
 use super::{table, user};
 
-/// A table, if the agent's text can be read in one way only. Otherwise the text as it is.
+/// Renders the agent's description of the changed rows as a table if it parses unambiguously, and
+/// as plain text otherwise.
 pub(crate) fn rows(difference: &str) -> Markup {
     html! {
         @if let Some(rows) = read(difference) {
@@ -16,7 +17,7 @@ pub(crate) fn rows(difference: &str) -> Markup {
 
 fn read(difference: &str) -> Option<Vec<[&str; 5]>> {
     let (mut rows, mut row) = (Vec::new(), None);
-    // Without its line break, the last value was cut off.
+    // A missing final line break means that the last value was truncated.
     for line in difference.strip_suffix('\n')?.lines() {
         let Some(line) = line.strip_prefix("  ") else {
             row = Some(line.strip_suffix(':')?);

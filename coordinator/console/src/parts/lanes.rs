@@ -10,12 +10,13 @@ use maud::{Markup, html};
 
 use super::{duration, resource, user};
 
-/// Two labels of the axis are at least so many percent apart.
+/// Minimum distance between two axis labels, as a percentage of the width.
 const LABEL_ROOM: f64 = 12.0;
 
-/// From milliseconds since the begin to percent of the width.
+/// Maps milliseconds since the transaction began to a percentage of the width.
 struct Scale {
-    /// The decision, or the end if there is none.
+    /// The time at which the axis turns logarithmic: the decision, or the end if there is no
+    /// decision.
     bend: u64,
     bend_at: f64,
     last: u64,
@@ -42,7 +43,8 @@ impl Scale {
         self.bend_at * straight + (100.0 - self.bend_at) * beyond
     }
 
-    /// Round times that leave room for each other, the decision and the end.
+    /// Returns axis ticks at round times, spaced so that their labels do not overlap each other,
+    /// the decision or the end.
     fn marks(&self) -> Vec<(f64, String)> {
         let round = [
             1,
@@ -76,7 +78,7 @@ impl Scale {
         marks
     }
 
-    /// Also an instant can be seen.
+    /// Draws a bar for a time span. It has a minimum width, so that even an instant is visible.
     fn bar(&self, class: &str, from: Option<u64>, to: Option<u64>) -> Markup {
         html! {
             @if let Some(from) = from.map(|ms| self.at(ms)) {
@@ -156,7 +158,7 @@ fn lane(
     }
 }
 
-/// The lane in words.
+/// Describes a branch's lane in words.
 fn result(
     decision: Decision,
     decided: Option<u64>,

@@ -10,7 +10,7 @@ use accede_explain::{escape, text, words};
 use accede_proto::v1::Status;
 use maud::{Markup, html};
 
-/// Text that others have written. It cannot turn the line around it, nor hide a part of itself.
+/// Renders untrusted text, so that it cannot reorder the surrounding line or hide part of itself.
 pub(crate) fn user(text: &str) -> Markup {
     html! { bdi { (visible(text)) } }
 }
@@ -20,7 +20,7 @@ pub(crate) fn visible(text: &str) -> String {
     text.replace(steers, "\u{fffd}")
 }
 
-/// `1,048,576`.
+/// Renders a number with thousands separators, such as `1,048,576`.
 pub(crate) fn number(value: impl Into<u64>) -> Markup {
     match value.into() {
         small @ ..1_000 => html! { (small) },
@@ -37,25 +37,25 @@ pub(crate) fn xid(bits: u64) -> Markup {
     html! { @if bits == 0 { (name) } @else { a.xid href={ "/console/tx/" (name) } { (name) } } }
 }
 
-/// A word and a sign, never a colour alone.
+/// Renders a status as a word and a symbol, so that it never relies on colour alone.
 pub(crate) fn status(status: Status) -> Markup {
     let word = words::status_word(status);
     html! { span.st.(word) { (word.replace("-back", " back")) } }
 }
 
-/// A number of agents.
+/// Renders a count of agents, highlighting zero.
 pub(crate) fn agents(count: usize) -> Markup {
     html! { @if count == 0 { span.st.stuck { "none" } } @else { (count) } }
 }
 
-/// A name that leads to the transactions with a branch there.
+/// Renders a resource name as a link to the transactions that have a branch on it.
 pub(crate) fn resource(name: &str) -> Markup {
     let query = serde_urlencoded::to_string([("resource", name)]).unwrap_or_default();
     html! { a href={ "/console/tx?" (query) } { (user(name)) } }
 }
 
-/// A head that begins with `#` is that of numbers. On a phone each row becomes a card, whose cells show
-/// their heads.
+/// Renders a table. A heading that starts with `#` marks a numeric column. On a phone, each row
+/// becomes a card whose cells show their headings.
 pub(crate) fn table<const N: usize>(
     heads: [&str; N],
     rows: impl IntoIterator<Item = [Markup; N]>,

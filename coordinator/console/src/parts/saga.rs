@@ -8,12 +8,12 @@ use maud::{Markup, html};
 
 use super::{table, user, visible};
 
-/// Of a step's box, and from one box to the next, in pixels.
+/// The size of a step's box, followed by the column and row spacing, all in pixels.
 const WIDTH: usize = 160;
 const HEIGHT: usize = 48;
 const COLUMN: usize = 210;
 const ROW: usize = 68;
-/// Letters of a name that fit into a box.
+/// Number of characters of a step's name that fit in its box.
 const LETTERS: usize = 16;
 
 pub(crate) fn section(
@@ -72,7 +72,7 @@ fn earlier<'a, T>(step: &'a PlannedStep, all: &'a [T]) -> impl Iterator<Item = &
         .filter_map(|place| all.get(*place as usize))
 }
 
-/// The upper left corners of the boxes.
+/// Returns the top left corner of each step's box.
 fn places(steps: &[PlannedStep]) -> Vec<(usize, usize)> {
     let mut places: Vec<(usize, usize)> = Vec::new();
     for step in steps {
@@ -85,7 +85,8 @@ fn places(steps: &[PlannedStep]) -> Vec<(usize, usize)> {
     places
 }
 
-/// One that passes columns runs between their boxes.
+/// Returns the SVG path of an arrow between two boxes. An arrow that skips columns is routed
+/// between their boxes.
 fn arrow(from: (usize, usize), to: (usize, usize)) -> String {
     let gap = COLUMN - WIDTH;
     let curve = |x, y, to| format!("L{x},{y} C{0},{y} {0},{to} {1},{to}", x + gap / 2, x + gap);
@@ -98,7 +99,8 @@ fn arrow(from: (usize, usize), to: (usize, usize)) -> String {
     format!("M{x},{start} {way} m-6,-4 6,4 -6,4")
 }
 
-/// The step whose failure caused the rollback. The reason begins with its name.
+/// Returns the branch of the step whose failure caused the rollback. The rollback reason starts
+/// with that step's name.
 fn failed_branch(steps: &[PlannedStep], summary: &TransactionSummary) -> Option<u32> {
     let reason = summary
         .reason
@@ -110,7 +112,7 @@ fn failed_branch(steps: &[PlannedStep], summary: &TransactionSummary) -> Option<
     Some(named.max_by_key(|step| step.name.len())?.branch)
 }
 
-/// The class of its colour, and its words.
+/// Returns the CSS class and the label for a step's state.
 fn state(
     branch: &BranchDetail,
     decision: Decision,

@@ -10,17 +10,17 @@ use accede_proto::v1::{
 use super::{Calls, Repaired, count_by_name, repair_each};
 use crate::text;
 
-/// The most that one listing returns.
+/// Maximum number of messages that one listing returns.
 const MOST: u32 = 10_000;
 
-/// What is done with the messages.
+/// The action to apply to the selected messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verb {
-    /// They are delivered again, with a fresh retry budget.
+    /// Deliver the messages again, with a fresh retry budget.
     #[default]
     Retry,
-    /// They are discarded.
+    /// Discard the messages.
     Drop,
 }
 
@@ -33,7 +33,7 @@ impl Verb {
         }
     }
 
-    /// Says what was done to so many messages, without a full stop.
+    /// Reports that the verb was applied to `count` messages, without a final period.
     pub fn done(self, count: usize) -> String {
         let messages = text::count(count as u64, "stuck message");
         match self {
@@ -43,7 +43,7 @@ impl Verb {
     }
 }
 
-/// The request that lists the stuck messages of a filter.
+/// Builds the request that lists the stuck messages matching a filter.
 pub fn request(
     topic: Option<String>,
     key: Option<String>,
@@ -63,17 +63,17 @@ pub fn request(
 #[derive(Debug)]
 pub struct Selection {
     verb: Verb,
-    /// Oldest first.
+    /// The selected messages, oldest first.
     pub messages: Vec<WaitingMessage>,
-    /// Whether more match than one run can repair.
+    /// Whether more messages match than one run can repair.
     pub more: bool,
 }
 
 impl Selection {
-    /// Selects from the response to a [`request`].
+    /// Builds a selection from the response to a [`request`].
     pub fn new(verb: Verb, listed: ListMessagesResponse) -> Self {
         let ListMessagesResponse { mut messages, more } = listed;
-        // The listing also has half messages that only wait for their service to start.
+        // The listing also includes half messages that are only waiting for their service to start.
         messages.retain(|message| message.waits_for() == For::Person);
         Self {
             verb,
@@ -82,7 +82,8 @@ impl Selection {
         }
     }
 
-    /// Their XIDs and branch numbers, if the coordinator holds them.
+    /// Returns each message's XID and branch number, which are set if the coordinator holds the
+    /// message.
     pub fn branches(&self) -> Vec<(u64, u32)> {
         self.messages
             .iter()

@@ -5,7 +5,7 @@ use accede_proto::v1::{BranchDetail, Decision, Mode, PhaseTwoProblem, Transactio
 use super::{Why, repair_command, repairs};
 use crate::{escape, text, words};
 
-/// Phase two is still owed.
+/// Returns whether the branch has yet to complete phase two.
 pub(super) fn is_open(branch: &BranchDetail) -> bool {
     !matches!(
         branch.status.as_str(),
@@ -13,7 +13,8 @@ pub(super) fn is_open(branch: &BranchDetail) -> bool {
     )
 }
 
-/// `branch 2 on stock-db`, `branch 2 (TCC, 17 B of arguments) on account.freeze`.
+/// Names a branch, as in `branch 2 on stock-db` or
+/// `branch 2 (TCC, 17 B of arguments) on account.freeze`.
 pub(super) fn name(branch: &BranchDetail) -> String {
     let arguments = match branch.payload_bytes {
         0 => String::new(),
@@ -34,7 +35,8 @@ pub(super) fn is_of_seata(branch: &BranchDetail) -> bool {
     branch.resource.starts_with("seata:")
 }
 
-/// The coordinator calls it itself, so it has no agent. DTM's branches end in `#` and their id.
+/// Returns whether the coordinator calls the branch's URL directly, without an agent. The resource
+/// of a DTM branch ends in `#` and the branch id.
 pub(super) fn is_called(branch: &BranchDetail) -> bool {
     let is_url = |name: &str| {
         let scheme = name
@@ -51,7 +53,8 @@ pub(super) fn is_called(branch: &BranchDetail) -> bool {
     }
 }
 
-/// An attempt is under way. Those that ran a step or prepared a branch count too, but are over.
+/// Returns whether an attempt is in progress. The attempt counter alone is not enough, because it
+/// includes completed attempts that ran a step or prepared a branch.
 fn has_order(branch: &BranchDetail) -> bool {
     branch.attempt > 0
         && (matches!(&*branch.status, "finishing" | "kept open") || branch.direction == "run")
@@ -72,7 +75,8 @@ fn attempt(branch: &BranchDetail) -> String {
     format!("{doing}: attempt {} {how}", branch.attempt)
 }
 
-/// Steps are compensated one at a time, the last one first.
+/// Describes a saga step that is waiting for its compensation. Steps are compensated one at a time,
+/// in reverse order.
 fn step_in_line(step: &BranchDetail, all: &[BranchDetail]) -> String {
     let so_far = match step.direction.as_str() {
         "done" => "is done",
@@ -90,7 +94,7 @@ fn step_in_line(step: &BranchDetail, all: &[BranchDetail]) -> String {
 }
 
 impl Why {
-    /// An XA branch of an undecided transaction that is not prepared yet.
+    /// Explains an XA branch that is not yet prepared, in an undecided transaction.
     pub(super) fn kept_open(
         &mut self,
         summary: &TransactionSummary,
@@ -123,7 +127,7 @@ impl Why {
         }
     }
 
-    /// One unfinished branch of a decided transaction, or a step that runs.
+    /// Explains an unfinished branch of a decided transaction, or a running saga step.
     pub(super) fn branch(
         &mut self,
         summary: &TransactionSummary,

@@ -15,7 +15,7 @@ use serde::Serialize;
 pub use self::repair::{repair_command, repairs};
 use crate::{escape, text, words};
 
-/// Fifty years. A DTM transaction without a timeout has more than this left.
+/// Fifty years. A DTM transaction without a timeout reports more remaining time than this.
 const NO_TIME_OUT_MS: u64 = 50 * 365 * 86_400_000;
 
 /// The explanation of a transaction's state.
@@ -31,12 +31,12 @@ pub struct Why {
     actions: Vec<Action>,
 }
 
-/// Something that an operator can do.
+/// A command that an operator can run, with its effect.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 struct Action {
-    /// The exact command; placeholders are in `"$USER"` and `"…"`.
+    /// The exact command line, with `"$USER"` and `"…"` as placeholders.
     command: String,
-    /// What it does.
+    /// A description of the command's effect.
     effect: String,
 }
 
@@ -81,13 +81,15 @@ pub fn why(detail: &TransactionDetail) -> Why {
 }
 
 impl Why {
-    /// Names and reasons come from others, so a sentence is escaped as a whole.
+    /// Adds a sentence. The whole sentence is escaped, because the names and reasons in it are
+    /// untrusted.
     fn say(&mut self, sentence: impl AsRef<str>) {
         self.sentences
             .push(escape::line(sentence.as_ref()).into_owned());
     }
 
-    /// Indents every line of the block, so that none can pass for a sentence or a command.
+    /// Adds a quoted block. Every line is indented, so that none can be mistaken for a sentence or
+    /// a command.
     fn quote(&mut self, introduction: &str, block: &str) {
         let block = escape::lines(block);
         let lines: Vec<String> = block.lines().map(|line| format!("    {line}")).collect();
@@ -181,7 +183,7 @@ impl Why {
         }
     }
 
-    /// Its branch decides; nobody else can.
+    /// Explains a delegated transaction, which only its branch's one-phase commit can decide.
     fn delegated(&mut self, summary: &TransactionSummary, detail: &TransactionDetail) {
         self.say(format!(
             "{} is delegated: a commit was requested, and its only branch was ordered to \
@@ -276,7 +278,7 @@ impl Why {
         self.exceptions(detail);
     }
 
-    /// Branches that a person ended differently stay on the record.
+    /// Reports the branches that an operator accepted, skipped or dropped.
     fn exceptions(&mut self, detail: &TransactionDetail) {
         for branch in of_status(detail, "accepted") {
             let rest = match branch.mode() {
@@ -337,7 +339,7 @@ fn named(summary: &TransactionSummary) -> String {
     }
 }
 
-/// The decision as a sentence; nothing reverses it.
+/// Describes the transaction's decision, which is irreversible, in one sentence.
 fn decision(summary: &TransactionSummary) -> String {
     match (summary.decision(), &summary.reason) {
         (Decision::Commit, _) => "The decision is to commit.".to_owned(),
@@ -357,7 +359,7 @@ fn of_status<'a>(
     detail.branches.iter().filter(move |b| b.status == status)
 }
 
-/// `branch 1 … has`, `branch 1 … and branch 2 … have`, as the start of a sentence.
+/// Builds the start of a sentence: `Branch 1 … has`, or `Branch 1 … and branch 2 … have`.
 fn has(branches: &[String]) -> String {
     let verb = if branches.len() == 1 { "has" } else { "have" };
     let list = text::list(branches);

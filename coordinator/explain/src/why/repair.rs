@@ -1,4 +1,4 @@
-//! Says which repairs apply to a branch, and what each of them does.
+//! Determines which repairs apply to a branch, and describes their effects.
 
 use accede_proto::v1::{BranchDetail, Decision, Mode, RepairVerb, TransactionSummary};
 
@@ -29,7 +29,8 @@ pub fn repairs(summary: &TransactionSummary, branch: &BranchDetail) -> Vec<(Repa
         RepairVerb::Retry,
         "Retries the branch with a fresh retry budget. Use this after you have fixed the cause.",
     );
-    // Only AT compares rows with what it left, and so has something to do in spite of it.
+    // Only AT checks that the rows are unchanged before undoing them, so only AT has a check to
+    // override.
     if summary.decision() == Decision::RollBack && has_rows(branch) && !is_of_seata(branch) {
         offer(
             RepairVerb::Apply,

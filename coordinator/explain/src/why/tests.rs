@@ -28,7 +28,7 @@ fn transaction(status: Status, branches: Vec<BranchDetail>) -> TransactionDetail
             }),
             age_ms: 4_000,
             remaining_ms: if status == Status::Active { 26_000 } else { 0 },
-            branches: u32::try_from(branches.len()).expect("few"),
+            branches: u32::try_from(branches.len()).expect("the count fits"),
             ..Default::default()
         }),
         branches,
@@ -46,7 +46,7 @@ fn branch(branch: u32, resource: &str, status: &str) -> BranchDetail {
     }
 }
 
-/// The text has these parts in this order.
+/// Asserts that the explanation contains `parts` in the given order.
 fn assert_parts(why: &Why, parts: &[&str]) {
     let text = why.to_text();
     let mut rest = text.as_str();
@@ -196,7 +196,7 @@ fn a_wait_names_who_is_ahead() {
         ],
     );
     assert!(!answer.to_text().contains("up to the application"));
-    // Of a local transaction nothing can be asked.
+    // A local transaction has no XID, so no `tx why` command is suggested for it.
     detail.waiting[0].blocked_by.push(0);
     assert!(
         why(&detail)
@@ -339,7 +339,7 @@ fn a_stuck_one_says_why_and_what_helps() {
             &command("skip"),
         ],
     );
-    // There is nothing to undo in a commit.
+    // A commit has nothing to undo, so `apply` and `accept` are not offered.
     detail.summary.as_mut().expect("set").decision = Decision::Commit.into();
     let verbs: Vec<bool> = ["retry", "apply", "accept", "skip"]
         .map(|verb| why(&detail).to_text().contains(&command(verb)))
@@ -397,7 +397,7 @@ fn what_is_not_known_is_said() {
 #[test]
 fn the_answer_is_plain_json() {
     let json =
-        serde_json::to_value(why(&transaction(Status::Active, Vec::new()))).expect("plain data");
+        serde_json::to_value(why(&transaction(Status::Active, Vec::new()))).expect("serializable");
     assert_eq!(json["xid"], "000c1f40a2e00001");
     assert_eq!(json["status"], "active");
     assert_eq!(json["actions"], serde_json::json!([]));

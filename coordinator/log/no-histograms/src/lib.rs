@@ -12,7 +12,7 @@ use std::{fmt, marker::PhantomData};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Histogram<T = ()>(PhantomData<T>);
 
-#[expect(missing_docs, reason = "none of them does anything")]
+#[expect(missing_docs, reason = "these methods are no-ops")]
 impl Histogram {
     pub fn new() -> Self {
         Self::default()
@@ -29,7 +29,7 @@ impl Histogram {
 
 /// Percentiles that are always zero.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[expect(missing_docs, reason = "none of them says anything")]
+#[expect(missing_docs, reason = "these fields are always zero")]
 pub struct PercentileStats {
     pub samples: u64,
     pub p0_1: u64,
@@ -52,7 +52,7 @@ impl fmt::Display for PercentileStats {
 #[derive(Debug, Default)]
 pub struct AsciiChart;
 
-#[expect(missing_docs, reason = "none of them does anything")]
+#[expect(missing_docs, reason = "these methods are no-ops")]
 impl AsciiChart {
     pub fn new() -> Self {
         Self

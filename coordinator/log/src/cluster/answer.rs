@@ -67,7 +67,8 @@ impl Member {
             .chain(further)
             .map_ok(move |request: Request| {
                 let snapshot = admitted.map(|()| collect(&mut pieces, &request));
-                // The first poll hands a request to the log. Unless none is put off, they change their order.
+                // The first poll passes a request to the log. Tokio's cooperative budget could
+                // postpone that poll and so reorder the requests.
                 unconstrained(async move {
                     let answer = self.handle(request, snapshot).await;
                     Ok(wire::frame(&answer.unwrap_or_else(|why| refusal(&why))))
@@ -76,7 +77,8 @@ impl Member {
         Box::pin(handled.try_buffered(REQUESTS_AT_ONCE).forward(answers))
     }
 
-    /// Anybody may ask who this is. Only members may touch the log.
+    /// Checks whether the caller may access the log. Any peer may probe this member's identity, but
+    /// only members may send other requests.
     fn admits(&self, caller: &Hello) -> Result<(), &'static str> {
         let is_another = |heard: &Hello| heard.name == caller.name && heard.life != caller.life;
         if !caller.is_with(&self.hello()) {
@@ -92,7 +94,8 @@ impl Member {
         }
     }
 
-    /// `admitted` holds the snapshot that the request installs, if it does.
+    /// Handles one request. `admitted` is the reason for refusing the peer, or else the snapshot
+    /// that the request installs, which is empty for other requests.
     async fn handle(
         &self,
         mut request: Request,
@@ -109,7 +112,8 @@ impl Member {
             return Err(io::Error::other(ABSTAINS));
         }
         if let Some(Ask::Elect(elect)) = &mut request.ask {
-            // The core would wait for the last leader's lease, which is long because of slow disks.
+            // Otherwise the replication core would wait for the last leader's lease to expire, and
+            // that lease is long to allow for slow disks.
             elect.is_handed_over |= self.outlook().is_leaderless;
         }
         let decided = match &request.ask {
@@ -125,7 +129,7 @@ impl Member {
     }
 }
 
-/// Keeps the pieces of a snapshot, and returns them when they are to be installed.
+/// Buffers the chunks of a snapshot, and returns the whole snapshot on the request to install it.
 fn collect(pieces: &mut Vec<u8>, request: &Request) -> Vec<u8> {
     match &request.ask {
         Some(Ask::Piece(piece)) if piece.is_empty() => pieces.clear(),

@@ -17,12 +17,12 @@ use super::Member;
 use super::limits::LOOK;
 use super::wire::{Ask, Hello, Request};
 
-/// What operators and other members are told.
+/// The explanation of the restriction that operators and other members see.
 pub(super) const ABSTAINS: &str = "it truncated the end of its log; until it has caught up with a leader, it votes only while \
  all voters are reachable";
 
 impl Member {
-    /// Whether this is a request for a vote that this member must neither send nor grant.
+    /// Returns whether `request` is a vote request that this member must neither send nor grant.
     pub(super) fn abstains_from(&self, request: &Request) -> bool {
         if !matches!(request.ask, Some(Ask::Elect(_))) || !self.hello().is_cut {
             return false;
@@ -36,7 +36,8 @@ impl Member {
         !self.view().voters.iter().flatten().all(is_covered)
     }
 
-    /// Waits until this member has what a leader had after the cut, which is all that it can have lost.
+    /// Lifts the voting restriction once this member has every entry that a leader had after the
+    /// truncation. That includes all entries that it may have lost.
     pub(super) async fn catch_up_after_cut(self) {
         if !self.hello().is_cut {
             return;
@@ -53,7 +54,7 @@ impl Member {
             }
             sleep(LOOK).await;
         }
-        // If this fails, the log has ended and says why.
+        // If this fails, the log has stopped and reports the cause itself.
         if let Ok(replica) = self.replica()
             && replica.caught_up().await.is_ok()
         {

@@ -18,24 +18,24 @@ use super::view::View;
 use super::wire::Hello;
 use crate::clock::Stopwatch;
 
-/// What the latest probes mean for this member.
+/// The state of the quorum according to the latest probes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Outlook {
-    /// A quorum responds, and nobody is in a later term.
+    /// A quorum responds, and no member is in a later term.
     pub(super) is_supported: bool,
     pub(super) is_leaderless: bool,
     pub(super) needs_recovery: bool,
 }
 
-/// A time during which a quorum has no leader.
+/// A period during which a quorum has no leader, with the elections held so far.
 struct Vacancy {
-    /// The highest term of any member, and when it was first seen.
+    /// The highest term of any member. `since` is when that term was first seen.
     term: u64,
     since: Stopwatch,
     elections: u32,
 }
 
-/// The member that says it leads, unless its term is over.
+/// Returns the member that reports being the leader, unless its term is outdated.
 pub(super) fn leader_in<'a>(view: &View, present: &'a Present) -> Option<&'a Hello> {
     let leaders = present.values().filter(|hello| !hello.leads.is_empty());
     leaders
@@ -43,9 +43,9 @@ pub(super) fn leader_in<'a>(view: &View, present: &'a Present) -> Option<&'a Hel
         .filter(|hello| hello.term >= view.term)
 }
 
-/// Whether a quorum would vote for this member now.
+/// Returns whether a quorum would vote for `candidate` now.
 pub(super) fn can_win(candidate: &Hello, view: &View, present: &Present) -> bool {
-    // The condition under which a member that has truncated its log votes.
+    // A member that has truncated its log votes only if this holds.
     let has_everything = view.voters.iter().flatten().all(|id| {
         present
             .get(id)
@@ -75,13 +75,15 @@ impl Vacancy {
         }
     }
 
-    /// This member's place among those that can win. They take turns, so that votes are not split.
+    /// Returns this member's position among the candidates that can win. Candidates start their
+    /// elections one after another to avoid split votes.
     fn turn(&self, view: &View, present: &Present) -> Option<u32> {
         let candidates = present.values().filter(|one| can_win(one, view, present));
         let mut candidates: Vec<&Hello> = candidates.collect();
         candidates.sort_by_key(|one| one.disk_hangs);
         let place = candidates.iter().position(|one| one.node == view.node)? as u64;
-        // One that keeps failing must not always come first.
+        // Rotate the order after repeated failures, so that a candidate that keeps losing is not
+        // always first.
         let shift = if self.elections < 2 { 0 } else { self.term };
         u32::try_from((place + shift) % candidates.len() as u64).ok()
     }
@@ -128,15 +130,16 @@ impl Member {
                     term = view.term + 1,
                     "there is no leader; starting an election"
                 );
-                // Its new term shows only after an fsync, and it must not start again before that.
+                // The new term becomes visible only after an fsync. Count the election now, so that
+                // this member does not start another one meanwhile.
                 vacancy.count_election(view.term + 1, &self);
-                // If the core has stopped, the log says why.
+                // If the replication core has stopped, the log reports the cause.
                 let _ = timeout(LOOK, replica.start_election()).await;
             }
         }
     }
 
-    /// How long to wait for a leader after so many elections.
+    /// Returns how long to wait for a leader after the given number of elections.
     fn backoff(&self, elections: u32) -> Duration {
         match elections.checked_sub(1) {
             None => self.0.log.scaled(BEFORE_ELECTION),
@@ -159,7 +162,8 @@ impl Member {
         pending.is_ok_and(|time| time >= self.0.log.scaled(DISK_HANGS))
     }
 
-    /// A leader can commit with its followers' disks alone, but then survives no further failure.
+    /// Reports a hung disk and transfers leadership away from it. A leader can still commit with
+    /// its followers' disks alone, but then tolerates no further failure.
     pub(super) async fn watch_disk(self) {
         let mut hung = false;
         loop {

@@ -16,7 +16,7 @@ use crate::planted::{self, Bug};
 use crate::wal::Failure;
 use crate::{ClusterId, LogConfig, LogFailure, OpenError};
 
-/// What an empty member does next.
+/// The next step for a member with an empty data directory.
 enum Next {
     Found,
     Join { cluster: ClusterId, lineage: u64 },
@@ -24,7 +24,8 @@ enum Next {
 }
 
 impl Member {
-    /// Waits until it is clear how the directory is to be opened.
+    /// Waits until this member knows whether to bootstrap, join or resume a cluster, and returns
+    /// the configuration for opening its directory.
     pub(crate) async fn find_cluster(&self) -> Result<LogConfig, OpenError> {
         let mut config = self.0.log.clone();
         while self.0.roll.borrow().len() + 1 < self.0.config.members.len() {
@@ -126,7 +127,7 @@ impl Member {
         }
     }
 
-    /// Ends the log when this node has no place in the cluster any more.
+    /// Stops the log when this node no longer belongs to the cluster.
     pub(super) async fn watch_membership(self, failure: Failure) {
         let mut roll = self.0.roll.subscribe();
         roll.mark_changed();
@@ -143,12 +144,14 @@ impl Member {
                         own.name, other.name
                     ));
                 }
-                // It was once started without members. Clients must not find a second leader here.
+                // This node was once started without the members setting and bootstrapped its own
+                // cluster. It must stop, so that clients do not find a second leader.
                 let is_larger = other.leads.len() > 1 || other.applied > own.applied;
                 if is_alone && other.is_running && other.cluster != own.cluster && is_larger {
                     return Some(two_clusters(&own, other));
                 }
-                // Of two that have not met at their start, the one that has come further stays.
+                // If two conflicting nodes did not see each other at startup, the node that has
+                // applied more entries keeps running.
                 rivalry(&own, other).filter(|_| other.is_running && other.applied >= own.applied)
             });
             if let Some(what) = why {
@@ -174,7 +177,8 @@ fn two_clusters(one: &Hello, other: &Hello) -> String {
     )
 }
 
-/// Why the two must not both run: each could decide transactions of the same databases.
+/// Returns why two nodes must not both run, if they conflict. Each of them could decide
+/// transactions on the same databases.
 fn rivalry(own: &Hello, other: &Hello) -> Option<String> {
     let (this, that) = (&own.name, &other.name);
     if own.cluster != other.cluster {

@@ -62,7 +62,7 @@ fn next_change(
     let mut strangers = present
         .values()
         .filter(|hello| !view.nodes.contains_key(&hello.node));
-    // One that has entries was a member before, and was removed.
+    // An unknown node that has log entries is a removed member, and is not added again.
     if let Some(new) = strangers.find(|hello| !hello.has_log) {
         return Some(match view.called(&new.name).find(|id| !view.votes(*id)) {
             Some(former) => Change::RemoveLearner(former),
@@ -92,7 +92,8 @@ fn next_change(
             next.insert(learner.node);
         }
     }
-    // An even number survives no more failures than the odd one below it, and needs more answers.
+    // An even number of voters tolerates no more failures than one voter fewer, but needs a larger
+    // quorum.
     if (next.len() + additional.len()).is_multiple_of(2) {
         additional.pop();
     }

@@ -1,9 +1,9 @@
 //! Replicates one log across several nodes.
 //!
-//! Each [`Member`] periodically probes all others for their identity (the "roll call"). An empty
-//! member uses the responses to find its cluster or to bootstrap one. The leader uses them to
-//! discover new members, replicates the log to those, and promotes them to voters once they have
-//! caught up. The settings only say where to look; the membership itself is stored in the log.
+//! Each [`Member`] periodically probes all others for their identity. An empty member uses the
+//! responses to find its cluster or to bootstrap one. The leader uses them to discover new members,
+//! replicates the log to those, and promotes them to voters once they have caught up. The settings
+//! only say where to look; the membership itself is stored in the log.
 
 mod answer;
 mod cut;
@@ -90,9 +90,9 @@ struct Shared {
     /// The last term in which this member began to transfer its leadership.
     resigned: AtomicU64,
     notice: Mutex<Option<String>>,
-    /// The voter that an operator replaces, and the name of its successor.
+    /// The voter that an operator is replacing, and the name of its successor.
     replacing: Mutex<Option<(u64, String)>>,
-    /// Held from the look at the members until their change is decided.
+    /// Held from reading the membership until the resulting change is committed.
     changing: tokio::sync::Mutex<()>,
     stop: CancellationToken,
 }
@@ -186,7 +186,8 @@ impl Member {
     pub(crate) fn view(&self) -> View {
         let view = self.replica().map(|replica| replica.view());
         let (mut view, log) = (view.unwrap_or_default(), &self.0.log);
-        // A quorum that still responds to probes is only slow, and elects nobody else meanwhile.
+        // A quorum that still responds to probes is merely slow and will not elect another leader,
+        // so the leader waits longer for its acknowledgments.
         let patience = match self.outlook().is_supported {
             true => log.scaled(SLOW_QUORUM),
             false => log.election_timeout,

@@ -143,7 +143,7 @@ fn voter(view: &View, name: &str) -> Result<u64, String> {
     })
 }
 
-/// A replacement is wanted as long as its operator waits.
+/// Registers a pending replacement, and cancels it on drop, when the operator stops waiting.
 struct Replacing<'a>(&'a Member);
 
 impl<'a> Replacing<'a> {

@@ -13,7 +13,8 @@ use super::wire::{self, Answer, Ask, Request};
 
 type Call = (Request, oneshot::Sender<Answer>);
 
-/// Connects when it is used. A task owns the connection, so that callers can give up at any moment.
+/// A connection to a peer that is opened on first use. A background task owns the stream, so
+/// callers can be cancelled at any point.
 pub(crate) struct PeerConnection {
     member: Member,
     node: u64,
@@ -31,13 +32,13 @@ impl PeerConnection {
         }
     }
 
-    /// Sends at once; the future is for the answer.
+    /// Queues the request immediately, and returns a future for the response.
     pub(crate) fn ask(
         &mut self,
         request: Request,
     ) -> impl Future<Output = io::Result<Answer>> + use<> {
         let (caller, answer) = oneshot::channel();
-        // If it is not sent, or there is no room, the caller hears that the node does not answer.
+        // If the request is withheld or the queue is full, the caller sees the node as unreachable.
         if !self.member.abstains_from(&request) {
             let calls = self.calls.take().filter(|calls| !calls.is_closed());
             let calls = calls.unwrap_or_else(|| self.open());
@@ -68,12 +69,13 @@ impl PeerConnection {
 }
 
 impl Member {
-    /// A leader that hears no majority falls silent. Otherwise its heartbeats would keep those that
-    /// they still reach from electing another leader, for ever.
+    /// Returns whether the log may send requests to `node`. A leader that gets no responses from a
+    /// majority stops sending. Otherwise its heartbeats could forever keep the members that still
+    /// receive them from electing another leader.
     fn may_send_to(&self, node: u64) -> bool {
         let (view, present) = (self.view(), self.present());
-        // A learner whose admission is lost with its leader must not have entries: it would look
-        // like a member that was removed.
+        // A learner gets entries only once its addition is committed. If a leader change lost the
+        // addition, a learner with entries would look like a removed member.
         let is_member = view.votes(node) || view.decided.contains(&node);
         let has_majority = view.leads() || view.is_majority(|id| present.contains_key(&id));
         is_member && present.contains_key(&node) && has_majority
@@ -105,8 +107,8 @@ impl Member {
                 sent.send((caller, limit)).await.map_err(io::Error::other)?;
                 self.0.requests.fetch_add(1, Relaxed);
                 requests.feed(wire::frame(&request)).await?;
-                // Entries are followed by the news that they are decided. Nobody waits for that, so
-                // it shares a write with the next ones.
+                // Entries are followed by a commit notification. No caller waits for it, so it is
+                // delayed to share a write with the next entries.
                 let has_entries =
                     matches!(&request.ask, Some(Ask::Append(append)) if !append.entries.is_empty());
                 let can_wait = std::mem::replace(&mut follows_entries, has_entries) && !has_entries;
@@ -124,7 +126,7 @@ impl Member {
         let read = async {
             while let Some((caller, limit)) = waiting.recv().await {
                 let answer: Answer = wire::read(&mut answers, limit).await?;
-                // The caller may have given up.
+                // The caller may have been cancelled.
                 let _ = caller.send(answer.accepted()?);
             }
             Ok(())

@@ -1,4 +1,4 @@
-//! Probes each member name to find out which node responds (the "roll call").
+//! Probes each member name to find out which node responds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -11,21 +11,22 @@ use super::Member;
 use super::limits::{CAUGHT_UP, CONNECT, GREETING, LOOK, ROLL_CALL};
 use super::wire::{self, Answer, Ask, Frames, Hello, Request};
 
-/// The last answer under each other name, or why there was none.
+/// The latest probe result or error for each peer, by name.
 pub(super) type Roll = BTreeMap<String, Result<Heard, String>>;
 
 #[derive(Clone, Debug)]
 pub(super) struct Heard {
     pub(super) hello: Hello,
-    /// It leads, and this node is no longer among its members.
+    /// The peer is the leader, and its membership no longer includes this node.
     pub(super) has_removed_us: bool,
 }
 
-/// The running nodes of this cluster that answer, this one included, by their ids.
+/// The running, reachable nodes of this cluster by id, including this node.
 pub(super) type Present = BTreeMap<u64, Hello>;
 
 impl Hello {
-    /// Whether the logs of the two fit together.
+    /// Returns whether both nodes have the same cluster and lineage, so that their logs are
+    /// compatible.
     pub(super) fn is_with(&self, other: &Self) -> bool {
         self.cluster == other.cluster && self.lineage == other.lineage
     }
@@ -81,7 +82,7 @@ impl Member {
         }
     }
 
-    /// What all others that answer have said.
+    /// Returns the latest probe response of every reachable peer.
     pub(super) fn heard(&self) -> Vec<Hello> {
         let roll = self.0.roll.borrow();
         roll.values()
@@ -97,7 +98,7 @@ impl Member {
         ours.map(|hello| (hello.node, hello)).collect()
     }
 
-    /// Keeps one task for each other name.
+    /// Runs one probing task per peer, and starts or stops tasks as the set of names changes.
     pub(super) async fn call_the_roll(self) {
         let mut callers = BTreeMap::new();
         loop {
@@ -130,8 +131,8 @@ impl Member {
         loop {
             let own = self.hello();
             let hello = self.greet(&mut frames, &own, name).await?;
-            // Only decided members get entries, and a leader of this term or a later one has all
-            // that is decided. So it knows this node, unless the node was removed.
+            // Only committed members receive entries, and a leader of this term or a later one has
+            // all committed entries. So that leader knows this node, unless the node was removed.
             let knows = own.has_log && hello.is_with(&own) && hello.term >= own.term;
             let has_removed_us =
                 knows && !hello.leads.is_empty() && !hello.leads.contains(&own.node);
@@ -142,7 +143,8 @@ impl Member {
                     has_removed_us,
                 }),
             );
-            // Nothing comes unasked, so the end of a process is noticed at once.
+            // The peer never sends unsolicited messages, so this read only serves to detect
+            // immediately that its process has exited.
             if timeout(ROLL_CALL, frames.next()).await.is_ok() {
                 return Err(io::Error::other("it closed the connection"));
             }
@@ -171,7 +173,7 @@ impl Member {
         });
     }
 
-    /// Says hello, and checks that the one who answers has the name that was called.
+    /// Exchanges hellos, and checks that the responding peer has the expected name.
     pub(super) async fn greet(
         &self,
         frames: &mut Frames,

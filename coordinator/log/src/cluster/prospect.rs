@@ -1,4 +1,5 @@
-//! Explains why a cluster has no leader, by applying the election's own rule to what could be.
+//! Explains why a cluster has no leader, by applying the election rule to hypothetical states in
+//! which voters are restarted or upgraded.
 
 use std::collections::BTreeSet;
 
@@ -8,14 +9,14 @@ use super::probe::Present;
 use super::view::View;
 use super::wire::Hello;
 
-/// Whether a cluster will have a leader.
+/// Whether a cluster can get a leader.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Prospect {
-    /// It has one, or a reachable member can be elected.
+    /// The cluster has a leader, or a reachable member can be elected.
     Leader,
-    /// Not before some of these voters are started, or upgraded if they are running.
+    /// An election needs some of these voters to be started, or upgraded if they are running.
     Needs(BTreeSet<u64>),
-    /// Not even if every voter that still has its data returns.
+    /// No election can succeed, even if every voter that still has its data returns.
     Recovery,
 }
 
@@ -25,7 +26,7 @@ impl Member {
             return Prospect::Leader;
         }
         let (own, heard) = (self.hello(), self.heard());
-        // The new node that responds under a voter's name.
+        // Finds a new node that responds under the name of the voter `id`.
         let successor = |id: u64| {
             let name = &view.nodes.get(&id)?.name;
             heard.iter().chain([&own]).find(|hello| {
@@ -33,7 +34,8 @@ impl Member {
                 hello.name == *name && is_new
             })
         };
-        // A successor with a longer log may have become a voter since. It tells for itself.
+        // A successor with a longer log may have become a voter since, so the old voter does not
+        // count as lost. That successor reports its own assessment.
         let is_lost = |id| successor(id).is_some_and(|new| new.last <= own.last);
         let mut prospect = judge(view, present, is_lost);
         if let Prospect::Needs(voters) = &mut prospect {
@@ -49,9 +51,9 @@ fn judge(view: &View, present: &Present, is_lost: impl Fn(u64) -> bool) -> Prosp
     let newest = present.values().map(|hello| hello.level).max().unwrap_or(0);
     let mut assumed = present.clone();
     for hello in assumed.values_mut() {
-        // Each notices soon that the leader is gone.
+        // Every member will soon notice that the leader is gone.
         hello.is_leaderless = true;
-        // Versions of level 5 do not report the end of their log.
+        // Versions at format level 5 do not report their last entry.
         hello.last = hello.last.or(longest.filter(|_| hello.has_log));
     }
     if elects(&assumed) {
@@ -90,7 +92,8 @@ mod tests {
     use super::*;
     use crate::cluster::wire::Mark;
 
-    /// One letter a voter: intact, truncated, down, lost, older and behind, or of level 5.
+    /// Assesses a cluster with one letter per voter: `i` intact, `t` truncated, `d` down, `l` lost,
+    /// `o` older version and lagging, `5` format level 5.
     fn prospect_of(voters: &str) -> Prospect {
         let states = || (0_u64..).zip(voters.chars());
         let view = View {

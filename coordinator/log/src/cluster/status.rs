@@ -45,27 +45,28 @@ pub struct MemberStatus {
     pub behind: Option<Duration>,
     /// A problem that needs an operator's attention.
     pub problem: Option<String>,
-    /// No member can be elected, and the election waits for this one: to be started, or to be upgraded
-    /// if it is present.
+    /// Whether no leader can be elected until this member is started, or upgraded if it is already
+    /// running.
     pub is_needed: bool,
 }
 
-/// Another member, which leads.
+/// The current leader, when it is another member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Leader {
-    /// Its name, under which members reach it.
+    /// The leader's name, which other members use to connect to it.
     pub name: String,
     /// The address that clients connect to.
     pub address: String,
-    /// Whether its peer port takes forwarded calls. That of an older version does not.
+    /// Whether the leader's peer port accepts forwarded client calls. Older versions do not.
     pub takes_calls: bool,
 }
 
-/// When this member last had everything that was decided.
+/// Tracks when this member last had all committed entries.
 #[derive(Default)]
 pub(super) struct Freshness {
-    /// The leader had decided this entry at that time. It may not be applied here yet.
+    /// An index that the leader had committed, and when this member learned of it. The entry may
+    /// not be applied here yet.
     awaited: Option<(u64, Stopwatch)>,
     current: Option<Stopwatch>,
 }
@@ -151,7 +152,8 @@ impl Member {
         own.needs_recovery || self.heard().iter().any(says_so)
     }
 
-    /// Sets what the status of every member shows about this one, besides the log's own problems.
+    /// Sets a notice about this member that every member shows in the cluster status, in addition
+    /// to the log's own problems.
     pub fn set_notice(&self, notice: Option<String>) {
         *self.0.notice.lock() = notice;
     }
@@ -162,7 +164,8 @@ impl Member {
         let (view, own, roll) = (self.view(), self.hello(), self.0.roll.borrow().clone());
         let (present, can_replace) = (self.present(), !self.needs_recovery());
         let leader = leader_in(&view, &present).map(|hello| hello.node);
-        // The probes may not have shown a new leader yet. One that has given up says so itself.
+        // The probes may not show a new leader yet, so fall back to Raft's view. A probe from the
+        // current term takes precedence, because it shows whether the leader has stepped down.
         let is_unprobed = |id: &u64| present.get(id).is_none_or(|hello| hello.term < view.term);
         let leader = leader.or(view.leader.filter(is_unprobed));
         let prospect = self.prospect(&view, &present);

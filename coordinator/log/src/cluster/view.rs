@@ -8,35 +8,37 @@ use futures_util::future::BoxFuture;
 
 use super::wire::{Answer, Mark, Request};
 
-/// The open log of a member.
+/// The operations that a member performs on its open log.
 pub(crate) trait Replica: Send + Sync {
     fn view(&self) -> View;
-    /// The last entry of the log.
+    /// Returns the position of the log's last entry.
     fn last(&self) -> Option<Mark>;
-    /// Whether a start has cut the log, and it has not caught up with a leader since.
+    /// Returns whether the log was truncated at startup and has not caught up with a leader since.
     fn is_cut(&self) -> bool;
-    /// Ends that, durably.
+    /// Durably clears the flag that marks the log as truncated.
     fn caught_up(&self) -> BoxFuture<'_, io::Result<()>>;
     /// How long the log write in progress has taken so far.
     fn flush_time_pending(&self) -> Duration;
     fn send_heartbeat(&self) -> BoxFuture<'_, io::Result<()>>;
     /// Raises the term immediately, without asking whether the election can be won.
     fn start_election(&self) -> BoxFuture<'_, io::Result<()>>;
-    /// `snapshot` holds the pieces that came before a request to install them.
+    /// Handles a peer's request. For an install request, `snapshot` holds the chunks received
+    /// before it.
     fn answer(&self, request: Request, snapshot: Vec<u8>) -> BoxFuture<'_, io::Result<Answer>>;
-    /// Returns when the change is decided.
+    /// Changes the membership, and returns once the change is committed.
     fn change(&self, change: Change) -> BoxFuture<'_, io::Result<()>>;
     fn transfer(&self, to: u64) -> BoxFuture<'_, io::Result<()>>;
 }
 
-/// A change of the members.
+/// A membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
     Name(u64, String),
-    /// A learner gets the log, and has no vote.
+    /// Adds a learner, which replicates the log but does not vote.
     AddLearner(u64, String),
     RemoveLearner(u64),
-    /// In one step, during which both the old and the new voters must agree.
+    /// Replaces the voters by joint consensus, which needs a quorum of both the old and the new
+    /// set.
     Voters(BTreeSet<u64>),
 }
 
@@ -44,19 +46,19 @@ pub(crate) enum Change {
 pub(crate) struct View {
     pub(crate) node: u64,
     pub(crate) term: u64,
-    /// This node only as long as a majority answers it.
+    /// The current leader. This is the node itself only while a majority responds to it.
     pub(crate) leader: Option<u64>,
-    /// Voters and learners by the newest membership in the log.
+    /// The voters and learners in the log's newest membership.
     pub(crate) nodes: BTreeMap<u64, Node>,
-    /// One set; while the voters change, the old and the new one.
+    /// The set of voters, or the old and the new set during a change.
     pub(crate) voters: Vec<BTreeSet<u64>>,
-    /// The nodes of the newest membership that is known to be decided.
+    /// The nodes in the newest membership that is known to be committed.
     pub(crate) decided: BTreeSet<u64>,
-    /// The voters of that membership.
+    /// The voter sets in the newest membership that is known to be committed.
     pub(crate) decided_voters: Vec<BTreeSet<u64>>,
-    /// This node has won its term, whether or not a majority still answers it.
+    /// This node won the election for its term, whether or not a majority still responds to it.
     pub(crate) is_elected: bool,
-    /// How long ago it sent the last request that a majority has confirmed.
+    /// How long ago this leader sent the last request that a majority acknowledged.
     pub(crate) unconfirmed: Option<Duration>,
     pub(crate) has_log: bool,
     pub(crate) applied: u64,
@@ -66,7 +68,7 @@ pub(crate) struct View {
 pub(crate) struct Node {
     /// Empty for a node that has always run alone.
     pub(crate) name: String,
-    /// How long ago it last answered this leader; `None`: never.
+    /// How long ago the node last responded to this leader, or `None` if it never has.
     pub(crate) silent: Option<Duration>,
 }
 
@@ -104,7 +106,7 @@ impl View {
         self.called(name).find(|id| self.votes(*id))
     }
 
-    /// Whether this log can run under that name, or alone without one.
+    /// Checks that this log may run as the named member, or as a single node if `name` is `None`.
     pub(crate) fn fits(&self, name: Option<&str>) -> Result<(), String> {
         match (name, self.nodes.get(&self.node)) {
             _ if self.is_alone() => Ok(()),

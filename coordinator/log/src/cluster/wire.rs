@@ -14,67 +14,67 @@ use tokio_util::codec::{Framed, LengthDelimitedCodec};
 use super::Connection;
 use super::limits::HELLO_BYTES;
 
-/// Who a member is, and how far it has come.
+/// A member's identity and progress, exchanged in every probe.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Hello {
     #[prost(string, tag = "1")]
     pub(crate) name: String,
-    /// A new number with each start of its process.
+    /// A random number that changes with each start of the process.
     #[prost(uint64, tag = "2")]
     pub(crate) life: u64,
-    /// Empty while its directory is.
+    /// The cluster id. Empty while the member's data directory is empty.
     #[prost(string, tag = "3")]
     pub(crate) cluster: String,
     #[prost(uint64, tag = "4")]
     pub(crate) lineage: u64,
     #[prost(uint64, tag = "5")]
     pub(crate) node: u64,
-    /// The members in its settings, sorted.
+    /// The member names in the sender's settings, sorted.
     #[prost(string, repeated, tag = "6")]
     pub(crate) listed: Vec<String>,
-    /// Where its clients connect.
+    /// The address that the member's clients connect to.
     #[prost(string, tag = "7")]
     pub(crate) address: String,
     #[prost(string, tag = "8")]
     pub(crate) version: String,
     #[prost(uint32, tag = "9")]
     pub(crate) level: u32,
-    /// Its log is open, so that the fields below count.
+    /// Whether the member's log is open. The fields below are meaningful only if it is.
     #[prost(bool, tag = "10")]
     pub(crate) is_running: bool,
     #[prost(bool, tag = "11")]
     pub(crate) has_log: bool,
     #[prost(uint64, tag = "12")]
     pub(crate) applied: u64,
-    /// How long ago it had all that the leader had decided.
+    /// How long ago the member last had all entries that the leader had committed.
     #[prost(uint64, optional, tag = "13")]
     pub(crate) behind_ms: Option<u64>,
     #[prost(uint64, tag = "14")]
     pub(crate) term: u64,
-    /// The nodes that it leads, itself among them. Empty unless it leads.
+    /// If the member is the leader, all nodes of its cluster, including itself. Otherwise empty.
     #[prost(uint64, repeated, tag = "15")]
     pub(crate) leads: Vec<u64>,
     /// A digest of the settings that all members should share.
     #[prost(uint64, tag = "16")]
     pub(crate) settings: u64,
-    /// The last entry of its log. Versions of level 5 do not tell.
+    /// The last entry of the member's log. Versions at format level 5 do not report it.
     #[prost(message, optional, tag = "17")]
     pub(crate) last: Option<Mark>,
-    /// Its log may lack entries that it has acknowledged.
+    /// The member's log was truncated and may lack entries that it has acknowledged.
     #[prost(bool, tag = "18")]
     pub(crate) is_cut: bool,
-    /// It reaches no leader, and would vote for one immediately.
+    /// The member cannot reach a leader, and would vote in an election immediately.
     #[prost(bool, tag = "19")]
     pub(crate) is_leaderless: bool,
-    /// Too many voters have lost all or part of their log for any election.
+    /// So many voters have lost all or part of their log that no election can succeed.
     #[prost(bool, tag = "20")]
     pub(crate) needs_recovery: bool,
     #[prost(bool, tag = "21")]
     pub(crate) disk_hangs: bool,
-    /// Its peer port takes the calls of clients that other members forward.
+    /// The member's peer port accepts client calls that other members forward.
     #[prost(bool, tag = "22")]
     pub(crate) takes_calls: bool,
-    /// What its daemon wants operators to know.
+    /// A message from the member's daemon for operators.
     #[prost(string, optional, tag = "23")]
     pub(crate) notice: Option<String>,
 }
@@ -83,7 +83,7 @@ pub(crate) struct Hello {
 pub(crate) struct Request {
     #[prost(message, required, tag = "1")]
     pub(crate) vote: Vote,
-    /// The last entry of the sender; with entries, the one before them.
+    /// The sender's last entry or, in an append request, the entry before the new ones.
     #[prost(message, optional, tag = "2")]
     pub(crate) last: Option<Mark>,
     #[prost(oneof = "Ask", tags = "3, 4, 5, 6, 7, 8")]
@@ -98,13 +98,13 @@ pub(crate) enum Ask {
     Append(Append),
     #[prost(message, tag = "5")]
     Elect(Elect),
-    /// This node is to lead next.
+    /// Transfers leadership to the node with this id.
     #[prost(uint64, tag = "6")]
     Transfer(u64),
-    /// The next bytes of a snapshot file; an empty piece begins one.
+    /// The next chunk of a snapshot file. An empty chunk starts a new snapshot.
     #[prost(bytes = "bytes", tag = "7")]
     Piece(Bytes),
-    /// The snapshot is complete.
+    /// Installs the snapshot whose chunks were sent before.
     #[prost(message, tag = "8")]
     Install(()),
 }
@@ -119,27 +119,28 @@ pub(crate) struct Append {
 
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct Elect {
-    /// Only asks whether the vote would be given.
+    /// Only asks whether the vote would be granted, without changing any state.
     #[prost(bool, tag = "1")]
     pub(crate) is_trial: bool,
-    /// The leader has asked for this election.
+    /// The leader requested this election to transfer its leadership.
     #[prost(bool, tag = "2")]
     pub(crate) is_handed_over: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Answer {
-    /// The entries fit, or the vote is given.
+    /// The entries were accepted, or the vote was granted.
     #[prost(bool, tag = "1")]
     pub(crate) agrees: bool,
-    /// The receiver's own; in the answer to entries only if it is the higher one.
+    /// The receiver's own vote. A response to an append includes it only if it is higher than the
+    /// sender's.
     #[prost(message, optional, tag = "2")]
     pub(crate) vote: Option<Vote>,
     #[prost(message, optional, tag = "3")]
     pub(crate) last: Option<Mark>,
     #[prost(message, optional, tag = "4")]
     pub(crate) hello: Option<Hello>,
-    /// Why the request was not looked at, and what to do.
+    /// Why the request was refused without being processed, and the remedy.
     #[prost(string, optional, tag = "5")]
     pub(crate) refusal: Option<String>,
 }
@@ -148,14 +149,14 @@ pub(crate) struct Answer {
 pub(crate) struct Entry {
     #[prost(message, required, tag = "1")]
     pub(crate) at: Mark,
-    /// As in a segment.
+    /// The record kind, encoded as in a segment.
     #[prost(uint32, tag = "2")]
     pub(crate) kind: u32,
     #[prost(bytes = "vec", tag = "3")]
     pub(crate) payload: Vec<u8>,
 }
 
-/// Ordered as Raft compares logs.
+/// An entry's position, ordered by term and then by index, as Raft compares logs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
 pub(crate) struct Mark {
     #[prost(uint64, tag = "1")]
@@ -182,7 +183,7 @@ impl Answer {
         }
     }
 
-    /// Makes an error of a refusal.
+    /// Converts a refusal into an error.
     pub(super) fn accepted(mut self) -> io::Result<Self> {
         match self.refusal.take() {
             Some(why) => Err(io::Error::other(why)),
@@ -203,7 +204,7 @@ pub(super) fn frame(message: &impl Message) -> Bytes {
     message.encode_to_vec().into()
 }
 
-/// The next message, if it comes in time.
+/// Reads the next message, or fails after the timeout `limit`.
 pub(super) async fn read<M: Message + Default>(
     frames: &mut (impl Stream<Item = io::Result<BytesMut>> + Unpin),
     limit: Duration,

@@ -32,7 +32,7 @@ pub(crate) fn not_started(config: &LogConfig, reason: &dyn ToString) -> OpenErro
     }
 }
 
-/// Starts the core on a log that has caught up.
+/// Starts the replication core on a log whose committed entries are applied.
 pub(crate) async fn start<S: StateMachine>(
     config: &LogConfig,
     recovered: Recovered<S>,
@@ -64,16 +64,16 @@ pub(crate) async fn start<S: StateMachine>(
         if fresh && identity.seat.is_none() {
             announce_founding(config, identity.cluster);
             let members = BTreeMap::from([(node, BasicNode::new(""))]);
-            // Stands for election by itself.
+            // `initialize` also starts an election.
             return raft.initialize(members).await.map_err(|e| failed(&e));
         }
-        // Its metrics are there once it has answered.
+        // The core's metrics are valid only after it has answered a request.
         raft.is_initialized().await.map_err(|e| failed(&e))?;
         let view = view(&raft);
         let fits = view.fits(member.map(Member::name));
         fits.map_err(|what| OpenError::unfit(&config.data_dir, what))?;
-        // The only voter need not wait for an election to time out. One of several must: it would
-        // topple a healthy leader.
+        // The only voter starts an election immediately. One of several voters must wait, or it
+        // would depose a healthy leader.
         if view.is_alone() {
             raft.trigger().elect(false).await.map_err(|e| failed(&e))?;
         }
@@ -81,7 +81,7 @@ pub(crate) async fn start<S: StateMachine>(
     };
     if let Err(error) = stand.await {
         around.stopping.store(true, Relaxed);
-        // The first error says more than one of this.
+        // The original error is more useful than an error from the shutdown.
         let _ = raft.shutdown().await;
         return Err(error);
     }
@@ -96,7 +96,8 @@ pub(crate) async fn start<S: StateMachine>(
     Ok(raft)
 }
 
-/// An operator who expected restored data, or a mounted volume, must be able to see this.
+/// Logs that a new cluster is being bootstrapped, to alert an operator who expected restored data
+/// or a mounted volume.
 fn announce_founding(config: &LogConfig, cluster: ClusterId) {
     let data_dir = config.data_dir.display();
     tracing::info!(%data_dir, %cluster, "the data directory contains no log; bootstrapping a new, empty cluster");
@@ -112,31 +113,31 @@ fn announce_founding(config: &LogConfig, cluster: ClusterId) {
 }
 
 fn settings(config: &LogConfig, cluster: ClusterId) -> openraft::Config {
-    // The core also uses these three as the timeouts of a heartbeat, a vote and the leader's lease,
-    // each of which waits for fsyncs. So they are long, and its timers are only a fallback:
-    // `cluster::election` sends the heartbeats and starts the elections.
+    // The core also uses these three values as the timeouts for heartbeats, votes and the leader's
+    // lease, all of which wait for fsyncs. The values are therefore long, and the core's timers are
+    // only a fallback: `cluster::election` sends the heartbeats and starts the elections.
     let slow_ms = config.scaled(SLOW_QUORUM).as_millis() as u64;
     openraft::Config {
         cluster_name: cluster.to_string(),
         heartbeat_interval: slow_ms / 2,
         election_timeout_min: slow_ms * 4 / 5,
         election_timeout_max: slow_ms,
-        // Snapshots and purges are asked for by `keep_snapshots`: two snapshots are kept, and the
-        // log back to the older one.
+        // `keep_snapshots` triggers snapshots and purges. It keeps two snapshots, and the log back
+        // to the older one.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         state_machine_channel_size: Some(WAITING_TO_APPLY),
         enable_pre_vote: Some(true),
-        // A new term with every start: what an earlier life left in flight can never be mistaken
-        // for something of this one.
+        // Use a new term after every start, so that operations left in flight by an earlier process
+        // are never mistaken for current ones.
         enable_leader_restore: Some(false),
-        // A follower whose disk was put back to an earlier state must not end the leader.
+        // A follower whose disk was reverted to an earlier state must not crash the leader.
         allow_log_reversion: Some(true),
         ..openraft::Config::default()
     }
 }
 
-/// Tells the receivers who leads, and notices the end of the core.
+/// Publishes leadership changes, and records a failure if the core exits unexpectedly.
 pub(crate) async fn watch_leadership<S: StateMachine>(
     raft: Core<S>,
     member: Option<Member>,
@@ -151,10 +152,12 @@ pub(crate) async fn watch_leadership<S: StateMachine>(
             .nodes()
             .count()
             > 1;
-        // The core publishes what the view is made of after it has told of the change.
+        // The core announces a change before it publishes the metrics that the view is built from,
+        // so wait for a round trip through the core.
         tokio::select! {
             alive = raft.is_initialized() => if alive.is_err() { break },
-            // A core that waits for a hung disk does not respond, and must not stay the leader.
+            // A core that is blocked on a hung disk does not respond, and must not be reported as
+            // the leader indefinitely.
             () = tokio::time::sleep(LOOK), if has_peers => {}
         }
         let view = member.as_ref().map_or_else(|| view(&raft), Member::view);
@@ -167,7 +170,7 @@ pub(crate) async fn watch_leadership<S: StateMachine>(
         leadership.send_if_modified(|seen| std::mem::replace(seen, now) != now);
         tokio::select! {
             changed = metrics.changed() => if changed.is_err() { break },
-            // Nobody tells when a majority falls silent.
+            // Poll as well, because no event signals that a majority has stopped responding.
             () = tokio::time::sleep(LOOK), if has_peers => {}
         }
     }
@@ -179,7 +182,8 @@ pub(crate) async fn watch_leadership<S: StateMachine>(
     }
 }
 
-/// Takes snapshots when they are wanted, and gives up the log before the older of the two.
+/// Takes a snapshot whenever one is due, and purges the log up to the older of the two retained
+/// snapshots.
 pub(crate) async fn keep_snapshots<S: StateMachine>(raft: Core<S>, around: Around) {
     let mut written = around.written.subscribe();
     loop {
@@ -193,7 +197,7 @@ pub(crate) async fn keep_snapshots<S: StateMachine>(raft: Core<S>, around: Aroun
     }
 }
 
-/// Gives up the log that both snapshots cover. `false` once the core has ended.
+/// Purges the entries that both snapshots cover. Returns `false` if the core has stopped.
 async fn purge<S: StateMachine>(raft: &Core<S>, around: &Around) -> bool {
     let snapshots = Arc::clone(&around.snapshots);
     let needed = tokio::task::spawn_blocking(move || snapshots.log_needed_from())

@@ -21,23 +21,24 @@ use crate::snapshot::{Covers, SnapshotFile, Snapshots, Unusable};
 use crate::stats::Counters;
 use crate::wal::Failure;
 
-/// What the state machine's side shares with the handles on the log.
+/// State shared between the task that applies entries and the log's handles.
 #[derive(Clone)]
 pub(crate) struct Around {
     pub(crate) snapshots: Arc<Snapshots>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) failure: Failure,
-    /// Asks for a snapshot.
+    /// Notified when a snapshot is due.
     pub(crate) wanted: Arc<Notify>,
-    /// Bumped when a snapshot is on disk.
+    /// Incremented whenever a snapshot has been written to disk.
     pub(crate) written: watch::Sender<u64>,
-    /// Set when the log is shut down on purpose.
+    /// Set when the log is shut down deliberately.
     pub(crate) stopping: Arc<AtomicBool>,
 }
 
-/// The state machine, and how far it has come.
+/// The caller's state machine, with its last applied entry and membership.
 pub(crate) struct Machine<S> {
-    // The lock is never contended: another thread has the state machine only while this one waits.
+    // The lock is never contended: a blocking thread uses the state machine only while the owning
+    // task waits for it.
     machine: Arc<Mutex<S>>,
     around: Around,
     every: SnapshotEvery,
@@ -69,7 +70,7 @@ impl<S: StateMachine> Machine<S> {
         &self.members
     }
 
-    /// Applies one decided entry.
+    /// Applies one committed entry.
     pub(crate) fn apply_entry(&mut self, entry: Entry) -> Option<S::Response> {
         let log_id = entry.log_id;
         let response = match entry.payload {
@@ -99,7 +100,7 @@ impl<S: StateMachine> Machine<S> {
         response
     }
 
-    /// Replaces the state by that of a snapshot.
+    /// Replaces the state with the contents of a snapshot.
     pub(crate) fn restore(&mut self, covers: &Covers, content: &[u8]) -> Result<(), String> {
         self.state_machine().restore(content)?;
         self.restored(covers).map_err(|e| e.to_string())
@@ -114,13 +115,15 @@ impl<S: StateMachine> Machine<S> {
         Ok(())
     }
 
-    /// The user's state machine, between two entries.
+    /// Returns the caller's state machine, for use between entries.
     pub(crate) fn state_machine(&mut self) -> &mut S {
         let machine = Arc::get_mut(&mut self.machine);
-        machine.expect("whoever had it aside has let go").get_mut()
+        machine
+            .expect("the blocking task has released the state machine")
+            .get_mut()
     }
 
-    /// Writes a snapshot of everything applied, on the caller's thread.
+    /// Writes a snapshot of the applied state on the caller's thread.
     pub(crate) fn write_snapshot(&self) -> io::Result<()> {
         let content = self.machine.lock().snapshot();
         let snapshots = &self.around.snapshots;
@@ -146,8 +149,8 @@ impl<S: StateMachine> Machine<S> {
 }
 
 impl<S> Drop for Machine<S> {
-    /// The core lets go of the state machine when it ends. If nobody asked for that, the process
-    /// must not go on as if it had a log.
+    /// The core drops the state machine when it exits. Unless a shutdown was requested, this
+    /// records a failure, so that the process does not keep running without a log.
     fn drop(&mut self) {
         if !self.around.stopping.load(Relaxed) {
             let what = "the task that applies entries exited".to_owned();
@@ -156,26 +159,26 @@ impl<S> Drop for Machine<S> {
     }
 }
 
-/// Where the bytes of a snapshot are.
+/// The location of a snapshot's bytes.
 #[derive(Debug)]
 pub(crate) enum Content {
     OnDisk(SnapshotFile),
-    /// They came from the leader, and are checked.
+    /// Bytes that were received from the leader and have been validated.
     Received(Vec<u8>),
 }
 
-/// Does long work on another thread, so that heartbeats go on meanwhile.
+/// Runs slow work on a blocking thread, so that heartbeats continue meanwhile.
 pub(crate) async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match tokio::task::spawn_blocking(work).await {
         Ok(done) => done,
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        // The runtime is ending, and will drop this task.
+        // The runtime is shutting down and will drop this task.
         Err(_) => std::future::pending().await,
     }
 }
 
 impl Around {
-    /// Writes a snapshot. If that fails, the log ends.
+    /// Writes a snapshot. An error stops the log.
     async fn write(&self, covers: &Covers, content: &Arc<Vec<u8>>) -> io::Result<SnapshotFile> {
         let snapshots = Arc::clone(&self.snapshots);
         let (covers, content) = (covers.clone(), Arc::clone(content));
@@ -192,7 +195,7 @@ impl Around {
     }
 }
 
-/// A state on its way to disk.
+/// A serialized state that is waiting to be written as a snapshot.
 pub(crate) struct Builder {
     covers: Covers,
     content: Arc<Vec<u8>>,
@@ -240,7 +243,8 @@ impl<S: StateMachine> RaftStateMachine<Types<S::Response>> for Machine<S> {
             let response = self.apply_entry(entry);
             match responder {
                 Some(responder) => responder.send(response),
-                // A follower that catches up has many entries, and must answer heartbeats, too.
+                // A follower that is catching up applies many entries, so yield to let it answer
+                // heartbeats.
                 None => tokio::task::coop::consume_budget().await,
             }
         }
@@ -279,7 +283,8 @@ impl<S: StateMachine> RaftStateMachine<Types<S::Response>> for Machine<S> {
             members_at: meta.last_membership.log_id().as_ref().map(types::mark),
             members: members::encode(meta.last_membership.membership()),
         };
-        // The core gives up the log only when this has returned, so a crash in between loses nothing.
+        // The core purges the log only after this function returns, so a crash in between loses
+        // nothing.
         self.around.write(&covers, &content).await?;
         let machine = Arc::clone(&self.machine);
         let restored = aside(move || machine.lock().restore(&content)).await;

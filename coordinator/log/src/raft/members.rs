@@ -10,10 +10,10 @@ use openraft::impls::BasicNode;
 
 use super::types::Members;
 
-/// The membership of a node that is alone.
+/// Returns the membership of a single-node cluster.
 pub(crate) fn alone(node: u64) -> Members {
     let nodes = BTreeMap::from([(node, BasicNode::new(""))]);
-    Members::new(vec![BTreeSet::from([node])], nodes).expect("its one voter is a node")
+    Members::new(vec![BTreeSet::from([node])], nodes).expect("the only voter is among the nodes")
 }
 
 pub(crate) fn encode(members: &Members) -> Vec<u8> {

@@ -23,14 +23,15 @@ use crate::cluster::limits::{PIECE_BYTES, REQUESTS_AT_ONCE};
 use crate::cluster::peer_connection::PeerConnection;
 use crate::cluster::wire::{Answer, Append, Ask, Elect, Request};
 
-/// Makes a [`Link`] to each other node. `None`: this node runs alone, and reaches nobody.
+/// Creates a [`Link`] to each peer. Holds `None` on a single node, which has no peers.
 pub(crate) struct Links(pub(crate) Option<Member>);
 
 pub(crate) struct Link(Option<PeerConnection>);
 
 type Sent<T, R> = Result<T, RPCError<Types<R>>>;
 
-/// The core pauses after this kind of error. After the others it would try again at once.
+/// Wraps an error as `Unreachable`, after which the core backs off. It would retry other kinds of
+/// errors immediately.
 fn unreachable<C: RaftTypeConfig>(error: impl Into<io::Error>) -> Unreachable<C> {
     Unreachable::new(&error.into())
 }
@@ -48,7 +49,7 @@ impl<R: Send + Sync + 'static> RaftNetworkFactory<Types<R>> for Links {
 }
 
 impl Link {
-    /// Sends at once; the future is for the answer.
+    /// Queues the request immediately, and returns a future for the response.
     fn ask(
         &mut self,
         vote: RaftVote,
@@ -103,7 +104,8 @@ impl Link {
     }
 
     async fn send_snapshot(&mut self, vote: RaftVote, content: Content) -> io::Result<RaftVote> {
-        // The receiver starts over at an empty piece. No file is read for a member that is away.
+        // An empty chunk resets the receiver. Sending it first also avoids reading the file for an
+        // unreachable member.
         self.ask(vote, None, Ask::Piece(Bytes::new())).await?;
         let Content::OnDisk(file) = content else {
             return Err(io::ErrorKind::NotFound.into());
@@ -132,7 +134,7 @@ impl<R: Send + Sync + 'static> RaftNetworkV2<Types<R>> for Link {
         self.append(rpc).await
     }
 
-    /// Sends further entries while earlier ones are on their way.
+    /// Pipelines appends: sends more entries while earlier ones are still in flight.
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,

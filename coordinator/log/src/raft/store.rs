@@ -12,7 +12,7 @@ use super::types::{self, Entry, LogId, RaftVote, Types};
 use crate::cluster::limits::PIECE_BYTES;
 use crate::wal::queue::Wal;
 
-/// A cheap handle; all clones are the same log.
+/// A cheap handle to the log. All clones refer to the same log.
 #[derive(Clone)]
 pub(crate) struct LogStore(pub(crate) Arc<Wal>);
 

@@ -15,7 +15,7 @@ use crate::snapshot::Snapshots;
 use crate::wal::queue::Wal;
 use crate::wal::recover::{self, Drive};
 
-/// Counts bytes.
+/// A state machine that counts the bytes of all entries.
 struct Bytes(u64);
 
 impl crate::StateMachine for Bytes {

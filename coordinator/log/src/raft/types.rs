@@ -26,7 +26,7 @@ pub(crate) type Members = openraft::Membership<u64, BasicNode>;
 pub(crate) type StoredMembers = openraft::StoredMembership<Committed, u64, BasicNode>;
 pub(crate) type SnapshotMeta = openraft::SnapshotMeta<Committed, u64, BasicNode>;
 
-/// One command of the state machine, as bytes.
+/// A serialized command for the state machine.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Command(pub(crate) Bytes);
 
@@ -42,10 +42,11 @@ impl fmt::Display for Command {
     }
 }
 
-/// The replication core's type parameters for a state machine that answers with `R`.
+/// The replication core's type parameters for a state machine whose response type is `R`.
 pub(crate) struct Types<R>(PhantomData<fn() -> R>);
 
-// By hand: derives would ask the same of `R`, which is never stored.
+// These traits are implemented by hand, because derives would require them of `R`, which is never
+// stored.
 impl<R> Clone for Types<R> {
     fn clone(&self) -> Self {
         *self
@@ -102,14 +103,14 @@ impl<R: Send + Sync + 'static> RaftTypeConfig for Types<R> {
     type ErrorSource = BoxedErrorSource;
 }
 
-/// Entries and bytes that are proposed and not yet answered.
+/// Counts the entries and bytes that are proposed but not yet answered.
 #[derive(Debug, Default)]
 pub(crate) struct InFlight {
     entries: AtomicUsize,
     bytes: AtomicUsize,
 }
 
-/// A share of what may be in flight, given back on drop.
+/// One entry's share of the in-flight limits, released on drop.
 #[derive(Debug)]
 pub(crate) struct Permit {
     in_flight: Arc<InFlight>,
@@ -117,21 +118,22 @@ pub(crate) struct Permit {
 }
 
 impl InFlight {
-    /// Admits one entry, or says how many are in flight.
+    /// Admits one entry, or returns the number of entries in flight if a limit is reached.
     pub(crate) fn admit(
         self: &Arc<Self>,
         bytes: usize,
         max_entries: usize,
         max_bytes: usize,
     ) -> Result<Permit, usize> {
-        // Taken first and given back by the permit: two callers cannot both take the last place.
+        // Increment before checking, so that two callers cannot both take the last slot. Dropping
+        // the permit undoes the increment.
         let permit = Permit {
             in_flight: Arc::clone(self),
             bytes,
         };
         let entries = self.entries.fetch_add(1, Relaxed);
         let in_flight = self.bytes.fetch_add(bytes, Relaxed);
-        // A lone entry is always admitted, whatever its size.
+        // An entry of any size is admitted if nothing else is in flight.
         if entries >= max_entries || (entries > 0 && in_flight + bytes > max_bytes) {
             return Err(entries);
         }
@@ -146,7 +148,7 @@ impl Drop for Permit {
     }
 }
 
-/// Carries the answer of one proposal back to its caller.
+/// Returns the result of one proposal to its caller.
 #[derive(Debug)]
 pub(crate) struct Waiter<T> {
     pub(crate) answer: oneshot::Sender<T>,
@@ -160,7 +162,7 @@ where
 {
     fn on_complete(self, result: T) {
         drop(self.permit);
-        // A caller that went away does not need the answer.
+        // The caller may have dropped the receiver.
         let _ = self.answer.send(result);
     }
 }
@@ -196,7 +198,7 @@ pub(crate) fn raft_vote(vote: Vote) -> RaftVote {
     }
 }
 
-/// An entry as the segments hold it.
+/// Converts an entry of the replication core to its stored form.
 pub(crate) fn to_log(entry: Entry) -> LogEntry {
     let Mark { term, index } = mark(&entry.log_id);
     let (kind, payload) = match entry.payload {
@@ -214,12 +216,12 @@ pub(crate) fn to_log(entry: Entry) -> LogEntry {
     }
 }
 
-/// An entry as the replication core knows it.
+/// Converts a stored entry to the replication core's form.
 pub(crate) fn from_log(entry: LogEntry) -> std::io::Result<Entry> {
     let payload = match entry.kind {
         Kind::Command => EntryPayload::Normal(Command(entry.payload)),
         Kind::Membership => EntryPayload::Membership(members::decode(&entry.payload)?),
-        // `LogEntry` holds entry kinds only, so this is a blank one.
+        // A `LogEntry` only ever has an entry kind, so the remaining case is a blank entry.
         _ => EntryPayload::Blank,
     };
     let log_id = log_id(Mark {

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 
 use crate::fs::{self, Fs};
 
-/// Number of saved writes that are kept. Most power failures under load leave one.
+/// Number of saved writes that are kept. Most power failures under load produce one.
 pub(super) const KEPT: usize = 8;
 
-/// The running number in the name of a saved write.
+/// Parses the sequence number from the file name of a saved write.
 fn number_of(name: &str) -> Option<u32> {
     let fields = name.strip_prefix("damaged-")?.strip_suffix(".bin")?;
     fields.split_once('-')?.0.parse().ok()
@@ -16,7 +16,8 @@ fn number_of(name: &str) -> Option<u32> {
 
 /// Writes the bytes that were found at an offset of a segment, durably, and returns the file's path.
 ///
-/// No copy is overwritten: after a crash during the erasure, the earlier copy is the complete one.
+/// An existing copy is never overwritten: if a crash interrupts the erasure of the write, the
+/// earlier copy is the complete one.
 pub(super) fn save(
     fs: &dyn Fs,
     dir: &Path,
@@ -29,7 +30,7 @@ pub(super) fn save(
         .collect();
     saved.sort_unstable();
     let name_of = |number: u32| format!("damaged-{number:06}-{generation:016x}-{offset}.bin");
-    // A start that keeps failing must not displace the older copies with the same bytes.
+    // Reuse an identical copy, so that repeated failed starts do not evict the older copies.
     let repeated = saved.pop_if(|(number, name)| {
         *name == name_of(*number)
             && fs::read_file(fs, &dir.join(name)).is_ok_and(|content| content == bytes)

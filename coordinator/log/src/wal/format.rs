@@ -10,47 +10,50 @@ use crate::planted::{self, Bug};
 
 /// Format version of segments, records and snapshots written by this build.
 pub(crate) const VERSION: u8 = 1;
-/// The header has a page of its own, so that no later write can tear it.
+/// Size of a segment header. It fills a whole page, so that no later write can tear it.
 pub(crate) const HEADER_BYTES: u64 = 4096;
-/// Header of one record.
+/// Size of a record header, in bytes.
 pub(crate) const RECORD_HEADER: usize = 32;
-/// Where a record has its version.
+/// Offset of the version byte in a record.
 const VERSION_AT: usize = 8;
-/// Indexes and terms are below this: no log gets there, and counting on from one stays possible.
+/// Exclusive upper bound for indexes and terms. No real log reaches it, and it leaves room to
+/// increment without overflow.
 pub(crate) const NUMBER_LIMIT: u64 = 1 << 62;
 /// Records start at multiples of this.
 pub(crate) const ALIGN: usize = 8;
-/// Most a record adds to its payload, and the seal that must still fit behind it.
+/// The most space that a segment needs besides an entry's payload: the record header, padding, and
+/// the reserved records.
 pub(crate) const RECORD_OVERHEAD: u64 = (RECORD_HEADER + ALIGN) as u64 + RESERVED_BYTES as u64;
-/// Kept free at the end of a segment for its seal.
+/// Bytes kept free at the end of a segment for its seal record.
 pub(crate) const SEAL_BYTES: usize = RECORD_HEADER;
-/// Zeros that follow the last record. Anything else there is what is left of a write.
+/// The zeros that follow the last record. Any other bytes there are the remains of a write.
 pub(crate) const END_MARK: [u8; RECORD_HEADER] = [0; RECORD_HEADER];
-/// Room for the vote, committed and purged records that open a segment, and its seal.
+/// Space for the vote, committed and purged records that start a segment, and for its seal.
 const RESERVED_BYTES: usize = 3 * (RECORD_HEADER + ALIGN) + SEAL_BYTES;
 
 const MAGIC: &[u8; 8] = b"ACCDLOG\n";
 const HEADER_USED: usize = 48;
 
-/// What a record says.
+/// The type of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Kind {
-    /// An entry with a command of the state machine.
+    /// An entry with a command for the state machine.
     Command = 1,
-    /// An entry without content: a new leader's first.
+    /// An empty entry, which a new leader writes first.
     Blank = 2,
-    /// An entry with the members of the cluster.
+    /// An entry with the cluster's membership.
     Membership = 3,
-    /// This replica's vote: term, candidate in the index field, one byte "committed".
+    /// This replica's vote. The index field holds the candidate, and a one-byte payload says
+    /// whether the candidate won.
     Vote = 4,
-    /// Entries up to (term, index) are decided.
+    /// Entries up to (term, index) are committed.
     Committed = 5,
     /// Entries up to (term, index) are in a snapshot and gone from the log.
     Purged = 6,
-    /// Entries above the index are void; one byte: 0 = all entries are.
+    /// Entries after the index are discarded. If the one-byte payload is 0, all entries are.
     Truncate = 7,
-    /// The segment ends here; the next generation goes on.
+    /// Ends the segment. The log continues in the next generation.
     Seal = 8,
 }
 
@@ -69,13 +72,13 @@ impl Kind {
         })
     }
 
-    /// Whether the record is an entry of the log.
+    /// Returns whether records of this kind are log entries.
     pub(crate) fn is_entry(self) -> bool {
         matches!(self, Self::Command | Self::Blank | Self::Membership)
     }
 }
 
-/// One record, before it is written or after it was read.
+/// A record in decoded form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Record<'a> {
     pub(crate) kind: Kind,
@@ -88,25 +91,25 @@ pub(crate) struct Record<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Found<'a> {
     pub(crate) record: Record<'a>,
-    /// Offset at which the write began that carried this record. Everything before it had been
-    /// fsynced by then, so a bad byte before it is damage, not a torn write.
+    /// Offset of the start of the write that contained this record. All earlier bytes had been
+    /// fsynced by then, so an invalid byte among them is damage and not a torn write.
     pub(crate) batch: u32,
     /// Offset of the next record.
     pub(crate) next: usize,
 }
 
-/// What stands at an offset.
+/// The result of parsing the bytes at an offset.
 #[derive(Debug)]
 pub(crate) enum Parsed<'a> {
-    /// A whole record.
+    /// A valid record.
     Record(Found<'a>),
-    /// A record of a later format version, with a right checksum.
+    /// A record with a valid checksum but a newer format version.
     Newer(u32),
-    /// Nothing that can be trusted.
+    /// No valid record, with the reason.
     Bad(&'static str),
 }
 
-/// A segment's position in the log, and how its checksums are salted.
+/// The seed of a segment's checksums, derived from the cluster id and the segment's generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Salt(u32);
 
@@ -132,16 +135,19 @@ impl Salt {
     }
 }
 
-/// Checksums of a segment's beginnings. With them a long record is checked at the price of a short
-/// one: bytes that claim a long record at every place would take hours otherwise.
+/// Checksums of a segment's prefixes, which make checking a long record as cheap as checking a
+/// short one. Without them, scanning bytes that look like the header of a long record at every
+/// offset would take hours.
 #[derive(Debug)]
 pub(crate) struct Sums<'a> {
     segment: &'a [u8],
-    /// Of the first n * [`SUM_STEP`] bytes; made when the first long record asks.
+    /// Element n is the checksum of the first n * [`SUM_STEP`] bytes. Computed when the first long
+    /// record is checked.
     beginnings: OnceCell<Vec<u32>>,
 }
 
-/// Records of less than two such steps are read as they are.
+/// Distance between prefix checksums, in bytes. Records shorter than two steps are checksummed
+/// directly.
 const SUM_STEP: usize = 4096;
 
 impl<'a> Sums<'a> {
@@ -164,7 +170,7 @@ impl<'a> Sums<'a> {
         })
     }
 
-    /// As [`Salt::crc`] of the bytes from `offset` to `end`.
+    /// Returns the same value as [`Salt::crc`] for the bytes from `offset` to `end`.
     fn crc(&self, salt: Salt, offset: usize, end: usize) -> u32 {
         let (first, last) = ((offset + 4).div_ceil(SUM_STEP), end / SUM_STEP);
         if end - offset < 2 * SUM_STEP {
@@ -183,7 +189,7 @@ impl<'a> Sums<'a> {
         hasher.finalize()
     }
 
-    /// Whether a whole record with a right checksum stands at `offset`.
+    /// Returns whether a complete record with a valid checksum starts at `offset`.
     pub(crate) fn is_record(&self, offset: usize, salt: Salt) -> bool {
         let Some(header) = self.segment.get(offset..offset + RECORD_HEADER) else {
             return false;
@@ -195,13 +201,13 @@ impl<'a> Sums<'a> {
     }
 }
 
-/// Bytes a record with this payload takes.
+/// Returns the size of a record with a payload of this length, including padding.
 pub(crate) fn record_bytes(payload: usize) -> usize {
     (RECORD_HEADER + payload).next_multiple_of(ALIGN)
 }
 
-/// Appends a record to `buf`, whose first byte stands at `batch` in the segment. Returns the
-/// offset of the record in the segment.
+/// Appends a record to `buf`, which will be written at offset `batch` of the segment. Returns the
+/// record's offset in the segment.
 pub(crate) fn put_record(buf: &mut Vec<u8>, batch: u32, salt: Salt, record: Record<'_>) -> u32 {
     let start = buf.len();
     let offset = batch as usize + start;
@@ -223,7 +229,7 @@ pub(crate) fn parse(segment: &[u8], offset: usize, salt: Salt) -> Parsed<'_> {
     parse_alone(segment.get(offset..).unwrap_or_default(), offset, salt)
 }
 
-/// Reads the record that `bytes` begin with and that stands at `offset` of its segment.
+/// Parses the record at the start of `bytes`, which were read from `offset` of a segment.
 pub(crate) fn parse_alone(bytes: &[u8], offset: usize, salt: Salt) -> Parsed<'_> {
     let Some(header) = bytes.get(..RECORD_HEADER) else {
         return Parsed::Bad("the segment ends inside a record header");
@@ -241,7 +247,8 @@ pub(crate) fn parse_alone(bytes: &[u8], offset: usize, salt: Salt) -> Parsed<'_>
     }
     let kind = Kind::from_byte(header[9]);
     let (VERSION, Some(kind)) = (version, kind) else {
-        // A right checksum: someone meant this. An unknown kind is as new as a new version.
+        // The checksum is valid, so this is not corruption. An unknown kind is treated as a newer
+        // version.
         return Parsed::Newer(u32::from(version).max(u32::from(VERSION) + 1));
     };
     let batch = u32_at(header, 12);
@@ -276,7 +283,7 @@ pub(crate) enum BadHeader {
 }
 
 impl SegmentHeader {
-    /// The header page.
+    /// Encodes the header as a full page.
     pub(crate) fn encode(self) -> Vec<u8> {
         let mut page = Vec::with_capacity(HEADER_BYTES as usize);
         page.extend_from_slice(MAGIC);
@@ -318,14 +325,14 @@ impl SegmentHeader {
     }
 }
 
-/// Little-endian number at an offset; the caller has checked the length.
+/// Reads a little-endian `u32` at an offset. The caller must have checked the length.
 pub(crate) fn u32_at(bytes: &[u8], at: usize) -> u32 {
     let mut word = [0; 4];
     word.copy_from_slice(&bytes[at..at + 4]);
     u32::from_le_bytes(word)
 }
 
-/// Little-endian number at an offset; the caller has checked the length.
+/// Reads a little-endian `u64` at an offset. The caller must have checked the length.
 pub(crate) fn u64_at(bytes: &[u8], at: usize) -> u64 {
     let mut word = [0; 8];
     word.copy_from_slice(&bytes[at..at + 8]);

@@ -10,8 +10,8 @@ use super::{LogEntry, Mark, Vote};
 use crate::config::ClusterId;
 use crate::fs::FsFile;
 
-/// Index and cache. Always true: `places` has the start of the live entries, `cache` has their
-/// end, and each live entry is in one of them at least.
+/// The log's index and cache. Invariant: `places` holds a prefix of the live entries, `cache` holds
+/// a suffix, and every live entry is in at least one of them.
 #[derive(Debug)]
 pub(crate) struct Memory {
     cluster: ClusterId,
@@ -26,7 +26,7 @@ pub(crate) struct Memory {
     pub(crate) purged: Option<Mark>,
 }
 
-/// A read that has to go to the segment files; done without holding the lock.
+/// A prepared read, which accesses the segment files without holding the lock on [`Memory`].
 #[derive(Debug)]
 pub(crate) struct Fetch {
     cluster: ClusterId,
@@ -34,7 +34,7 @@ pub(crate) struct Fetch {
     from_cache: Vec<LogEntry>,
 }
 
-/// What an entry takes in the cache. For small ones the payload is the lesser part.
+/// Returns an entry's size in the cache. For small entries, the struct outweighs the payload.
 fn room(entry: &LogEntry) -> usize {
     size_of::<LogEntry>() + entry.payload.len()
 }
@@ -85,8 +85,8 @@ impl Memory {
         last.map_or(self.live.start, |stretch| stretch.indexes.end)
     }
 
-    /// Adds an entry behind the last one. An empty log takes any index: it may continue a
-    /// snapshot.
+    /// Appends an entry after the last one. An empty log accepts any index, because it may continue
+    /// from a snapshot.
     pub(crate) fn append(&mut self, entry: LogEntry) -> Result<(), String> {
         if self.live.is_empty() {
             self.live.start = entry.index;
@@ -103,7 +103,7 @@ impl Memory {
         Ok(())
     }
 
-    /// Voids entries above `after`.
+    /// Discards the entries after index `after`, or all entries if it is `None`.
     pub(crate) fn truncate(&mut self, after: Option<u64>) {
         let end = after.map_or(0, |index| index.saturating_add(1));
         self.live.end = end.clamp(self.live.start, self.live.end);
@@ -114,7 +114,7 @@ impl Memory {
         self.places.keep(self.live.clone());
     }
 
-    /// Forgets entries up to `upto`.
+    /// Discards the entries up to and including `upto`.
     pub(crate) fn purge(&mut self, upto: Mark) {
         if self.purged.is_some_and(|purged| purged >= upto) {
             return;
@@ -133,7 +133,8 @@ impl Memory {
         }
     }
 
-    /// Entries are in a segment now. What was truncated or purged meanwhile is skipped.
+    /// Records where entries were written, and trims the cache. Entries that were truncated or
+    /// purged meanwhile are skipped.
     pub(crate) fn written(&mut self, generation: u64, entries: &[Written]) {
         for entry in entries {
             let next = self.cached(self.first_unwritten()..self.live.end).next();
@@ -168,8 +169,8 @@ impl Memory {
             .within(range.start..range.end.min(self.first_cached()))
     }
 
-    /// The start of `range` with about so many bytes: at least one entry, and after the limit no
-    /// more than the rest of a stretch.
+    /// Returns a prefix of `range` with about `limit` bytes. It has at least one entry, and exceeds
+    /// the limit by no more than the rest of an extent.
     pub(crate) fn limited(&self, range: Range<u64>, limit: usize) -> Range<u64> {
         let in_files = self.uncached(range.clone());
         let in_files = in_files.map(|stretch| (stretch.indexes.end, stretch.offsets.len()));
@@ -200,7 +201,7 @@ impl Memory {
         })
     }
 
-    /// How many stretches and how many entries it keeps.
+    /// Returns the number of extents and the number of cached entries.
     #[cfg(test)]
     pub(super) fn kept(&self) -> (usize, usize) {
         (self.places.len(), self.cache.len())

@@ -29,7 +29,7 @@ use self::memory::Memory;
 use crate::error::LogFailure;
 use crate::stats::Counters;
 
-/// A place in the log.
+/// The position of an entry in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Mark {
     pub(crate) term: u64,
@@ -41,7 +41,7 @@ pub(crate) struct Mark {
 pub(crate) struct LogEntry {
     pub(crate) term: u64,
     pub(crate) index: u64,
-    /// Always an entry kind.
+    /// Always a kind for which [`Kind::is_entry`] is true.
     pub(crate) kind: Kind,
     pub(crate) payload: Bytes,
 }
@@ -57,7 +57,7 @@ impl From<format::Record<'_>> for LogEntry {
     }
 }
 
-/// A vote: the highest term seen, for whom, and whether that candidate won.
+/// A vote: the highest term seen, the candidate voted for, and whether that candidate won.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Vote {
     pub(crate) term: u64,
@@ -68,7 +68,7 @@ pub(crate) struct Vote {
 /// Called once, when an operation is durable or has failed.
 pub(crate) type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// What the writer is asked to make durable, in order.
+/// An operation for the writer, which makes operations durable in order.
 pub(crate) enum Op {
     Append {
         entries: Vec<LogEntry>,
@@ -86,12 +86,12 @@ pub(crate) enum Op {
         upto: Mark,
         done: Done,
     },
-    /// The log has everything again that a cut may have taken.
+    /// Records that the log again has every entry that a truncation at startup may have removed.
     CaughtUp {
         done: Done,
     },
-    /// Writes down what is decided, as the last act of an orderly shutdown: its own write proves
-    /// that all before it was fsynced.
+    /// Writes the committed mark as the last step of a clean shutdown. Because the mark gets a
+    /// separate write, it proves that all earlier writes were fsynced.
     Close {
         done: Done,
     },
@@ -110,13 +110,13 @@ impl Op {
     }
 }
 
-/// What the writer and everyone else share.
+/// State shared between the writer and the rest of the log.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) memory: Mutex<Memory>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) failure: Failure,
-    /// A start has cut the log, and it has not caught up with a leader since.
+    /// Whether the log was truncated at startup and has not caught up with a leader since.
     pub(crate) is_cut: AtomicBool,
 }
 
@@ -129,7 +129,7 @@ impl Failure {
         Self(watch::Sender::new(None))
     }
 
-    /// Records a failure; later ones are consequences and dropped.
+    /// Records the first failure. Later failures are its consequences and are ignored.
     pub(crate) fn set(&self, failure: LogFailure) {
         self.0.send_if_modified(|slot| {
             let first = slot.is_none();
@@ -145,7 +145,7 @@ impl Failure {
         self.0.borrow().clone()
     }
 
-    /// Waits for a failure, for ever if there is none.
+    /// Waits until the log fails, which may be never.
     pub(crate) async fn wait(&self) -> LogFailure {
         let mut watch = self.0.subscribe();
         let seen = match watch.wait_for(Option::is_some).await {

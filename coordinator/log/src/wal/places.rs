@@ -9,7 +9,8 @@ use super::format::{self, Parsed, Salt};
 use crate::config::ClusterId;
 use crate::fs::{FsFile, read_exact_at};
 
-/// The most bytes of a stretch with several entries. A read of one entry reads them all.
+/// Maximum size of an extent with several entries, in bytes. Reading one entry reads its whole
+/// extent.
 const STRETCH_BYTES: u32 = 32 * 1024;
 
 /// An entry that has just been written.
@@ -18,12 +19,12 @@ pub(crate) struct Written {
     pub(crate) index: u64,
     pub(crate) term: u64,
     pub(crate) offset: u32,
-    /// Bytes of the whole record.
+    /// Size of the whole record, in bytes.
     pub(crate) bytes: u32,
 }
 
-/// Consecutive entries of one term in one segment. Other records may stand between them, also
-/// entries that are void or purged by now.
+/// Consecutive entries of one term in one segment. Other records may lie between them, including
+/// entries that have since been truncated or purged.
 #[derive(Clone, Debug)]
 pub(super) struct Stretch {
     pub(super) indexes: Range<u64>,
@@ -32,11 +33,11 @@ pub(super) struct Stretch {
     pub(super) offsets: Range<u32>,
 }
 
-/// The places of consecutive entries. They are noted by the stretch, because a log has millions of
-/// small entries, and the old ones are seldom read.
+/// The disk locations of consecutive entries. They are tracked per extent, because a log has
+/// millions of small entries and old ones are rarely read.
 #[derive(Debug, Default)]
 pub(super) struct Places {
-    /// None is empty.
+    /// The extents in index order. Each has at least one entry.
     stretches: VecDeque<Stretch>,
 }
 
@@ -45,7 +46,7 @@ impl Places {
         self.stretches.back()
     }
 
-    /// Notes the entry that follows the last one.
+    /// Records the location of the next entry.
     pub(super) fn push(&mut self, generation: u64, entry: &Written) {
         let end = entry.offset + entry.bytes;
         match self.stretches.back_mut() {
@@ -65,12 +66,12 @@ impl Places {
         }
     }
 
-    /// Forgets all entries but these.
+    /// Forgets all entries outside `live`.
     pub(super) fn keep(&mut self, live: Range<u64>) {
         self.stretches = self.within(live).collect();
     }
 
-    /// The stretches that hold entries of `range`, each with only these as its indexes.
+    /// Returns the extents that overlap `range`, with their indexes clamped to it.
     pub(super) fn within(&self, range: Range<u64>) -> impl Iterator<Item = Stretch> {
         let before = |stretch: &Stretch| stretch.indexes.end <= range.start;
         let from = self.stretches.partition_point(before);
@@ -91,7 +92,7 @@ impl Places {
 }
 
 impl Stretch {
-    /// Reads its entries from its segment.
+    /// Reads this extent's entries from its segment file.
     pub(super) fn read(&self, file: &dyn FsFile, cluster: ClusterId) -> io::Result<Vec<LogEntry>> {
         let start = self.offsets.start as usize;
         let mut bytes = vec![0; self.offsets.len()];
@@ -106,7 +107,8 @@ impl Stretch {
             };
             let record = found.record;
             if record.kind.is_entry() && self.indexes.contains(&record.index) {
-                // An index that comes again has replaced its entry and all behind it.
+                // A repeated index replaces the earlier entry with that index and all entries after
+                // it.
                 entries.truncate((record.index - self.indexes.start) as usize);
                 entries.push(LogEntry::from(record));
             }

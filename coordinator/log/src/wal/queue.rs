@@ -25,7 +25,7 @@ struct State {
 }
 
 enum Driver {
-    /// The caller's thread writes, in a repeatable order.
+    /// The caller's thread writes, so the order is deterministic.
     Inline(Mutex<Option<Box<Writer>>>),
     Thread {
         queue: Arc<Queue>,
@@ -33,7 +33,8 @@ enum Driver {
     },
 }
 
-/// A handle on the segments and their writer. Calls that write must come from one task at a time.
+/// A handle to the segments and their writer. Only one task at a time may call the methods that
+/// write.
 ///
 /// The queue is bounded by its callers: a proposal is admitted only below a limit of entries and
 /// bytes in flight.
@@ -43,7 +44,7 @@ pub(crate) struct Wal {
 }
 
 impl Wal {
-    /// The writer is driven by whoever calls; operations are durable when a call returns.
+    /// Runs the writer on the caller's thread, so each operation is durable when its call returns.
     pub(crate) fn inline(writer: Writer) -> Self {
         let shared = Arc::clone(&writer.shared);
         Self {
@@ -52,7 +53,7 @@ impl Wal {
         }
     }
 
-    /// The writer is driven by a thread.
+    /// Runs the writer on a dedicated thread.
     pub(crate) fn threaded(mut writer: Writer) -> io::Result<Self> {
         let shared = Arc::clone(&writer.shared);
         let queue = Arc::new(Queue::default());
@@ -94,7 +95,7 @@ impl Wal {
         self.submit_and_wait(|done| Op::Vote { vote, done }).await
     }
 
-    /// Voids entries above `after`; returns when that is durable.
+    /// Discards the entries after `after`, and returns once that is durable.
     pub(crate) async fn truncate(&self, after: Option<Mark>) -> io::Result<()> {
         self.shared
             .memory
@@ -104,24 +105,25 @@ impl Wal {
             .await
     }
 
-    /// Forgets entries up to `upto`; returns when that is durable. Segments without live entries
-    /// are recycled afterwards.
+    /// Discards the entries up to `upto`, and returns once that is durable. Segments without live
+    /// entries are then recycled.
     pub(crate) async fn purge(&self, upto: Mark) -> io::Result<()> {
         self.shared.memory.lock().purge(upto);
         self.submit_and_wait(|done| Op::Purge { upto, done }).await
     }
 
-    /// Notes that a log which was cut has caught up, once all that is queued is durable.
+    /// Records that a truncated log has caught up, once all queued operations are durable.
     pub(crate) async fn caught_up(&self) -> io::Result<()> {
         self.submit_and_wait(|done| Op::CaughtUp { done }).await
     }
 
-    /// Notes what is decided. It is written along with the next entries.
+    /// Sets the committed mark, which is written together with the next entries.
     pub(crate) fn save_committed(&self, committed: Option<Mark>) {
         self.shared.memory.lock().committed = committed;
     }
 
-    /// Live entries in a range; reads files for those that are not in memory any more.
+    /// Returns the live entries in a range, reading from the segment files those that are no longer
+    /// cached.
     pub(crate) fn read(&self, range: Range<u64>) -> io::Result<Vec<LogEntry>> {
         let fetch = self.shared.memory.lock().fetch(range)?;
         fetch.read()
@@ -149,7 +151,7 @@ impl Wal {
     async fn submit_and_wait(&self, op: impl FnOnce(Done) -> Op) -> io::Result<()> {
         let (tx, rx) = oneshot::channel();
         self.submit(op(Box::new(move |result| {
-            // A caller that went away does not need the answer.
+            // The caller may have dropped the receiver.
             let _ = tx.send(result);
         })));
         rx.await.unwrap_or_else(|_| {
@@ -160,7 +162,7 @@ impl Wal {
         })
     }
 
-    /// Writes what is queued, notes the orderly end, and gives up the directory. Blocks.
+    /// Flushes the queue, records a clean shutdown, and releases the directory. Blocks.
     pub(crate) fn close(&self) {
         self.submit(Op::Close {
             done: Box::new(|_| {}),
@@ -168,7 +170,7 @@ impl Wal {
         self.end();
     }
 
-    /// Writes what is queued and gives up the directory. Blocks.
+    /// Flushes the queue and releases the directory. Blocks.
     pub(crate) fn end(&self) {
         self.stop();
         match &self.driver {
@@ -176,7 +178,7 @@ impl Wal {
             Driver::Thread { handle, .. } => {
                 let handle = handle.lock().take();
                 if let Some(handle) = handle {
-                    // A panic there has been reported by the thread itself.
+                    // If the thread panicked, it has already reported the panic.
                     let _ = handle.join();
                 }
             }
@@ -206,7 +208,8 @@ impl Drop for Wal {
     }
 }
 
-/// Tells everyone when the writer panics, which is a bug: nobody would be answered any more.
+/// Fails the log if the writer thread panics. Otherwise callers would wait forever after such a
+/// bug.
 struct PanicGuard(Failure);
 
 impl Drop for PanicGuard {
@@ -219,7 +222,7 @@ impl Drop for PanicGuard {
 }
 
 impl Queue {
-    /// Queues an operation, or gives it back if the queue is closed.
+    /// Queues an operation, or returns it if the queue is closed.
     fn push(&self, op: Op) -> Option<Op> {
         let mut state = self.state.lock();
         if state.closed {
@@ -231,7 +234,8 @@ impl Queue {
         None
     }
 
-    /// Swaps everything queued into `ops`, which is empty. `false`: closed and drained.
+    /// Waits for operations and swaps them all into `ops`, which must be empty. Returns `false`
+    /// once the queue is closed and drained.
     fn wait(&self, ops: &mut Vec<Op>) -> bool {
         let mut state = self.state.lock();
         while state.ops.is_empty() {

@@ -25,16 +25,16 @@ use crate::fs::{self, Fs, FsFile, Mode};
 use crate::identity::{self, Identity};
 use crate::snapshot::mark_of;
 
-/// How the writer and the preparing of segments are driven.
+/// Where the writer and the segment preallocator run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Drive {
-    /// By threads.
+    /// On dedicated threads.
     Threads,
-    /// By the caller, in a repeatable order.
+    /// On the caller's thread, in a deterministic order.
     Inline,
 }
 
-/// A directory that has been read.
+/// A data directory that has been locked and read.
 pub(crate) struct Opened {
     pub(crate) identity: Identity,
     pub(crate) writer: Writer,
@@ -42,14 +42,14 @@ pub(crate) struct Opened {
 
 const LOCK_NAME: &str = "LOCK";
 
-/// Opens the directory of a log that has no other copy, and cuts a torn tail.
+/// Opens the directory of an unreplicated log, and truncates a torn last write.
 pub(crate) fn open(config: &LogConfig, drive: Drive) -> Result<Opened, OpenError> {
     let (opened, tail) = read(config, drive)?;
     tail.settle(&opened.writer.shared, Copies::None)?;
     Ok(opened)
 }
 
-/// Takes the lock of a directory, checks whose it is, and reads all segments. Everything found is
+/// Locks a directory, checks its identity, and reads all segments. Everything that was read is
 /// durable when this returns.
 pub(crate) fn read(config: &LogConfig, drive: Drive) -> Result<(Opened, Tail), OpenError> {
     config.check()?;
@@ -58,7 +58,7 @@ pub(crate) fn read(config: &LogConfig, drive: Drive) -> Result<(Opened, Tail), O
     fs.create_dir_all(dir)
         .map_err(OpenError::io("create", dir))?;
     let lock = take_lock(fs, dir)?;
-    // A killed process may have left names that are not on the medium yet.
+    // A killed process may have left directory entries that are not yet on disk.
     fs.sync_dir(dir).map_err(OpenError::io("sync", dir))?;
     let names = fs.list(dir).map_err(OpenError::io("list", dir))?;
     for name in names.iter().filter(|name| name.ends_with(".tmp")) {
@@ -125,8 +125,8 @@ fn take_lock(fs: &dyn Fs, dir: &Path) -> Result<Arc<dyn Any + Send + Sync>, Open
     }
 }
 
-/// Makes the first segment, then says whose directory this is. Without that last step the
-/// directory counts as never used, so what an earlier attempt left behind is removed.
+/// Creates the first segment and then writes the identity. A directory without an identity counts
+/// as unused, so the leftovers of an earlier attempt are removed.
 fn first_start(maker: &Maker, identity: Identity, leftovers: &[u64]) -> Result<(), OpenError> {
     let fs = maker.fs.as_ref();
     for &generation in leftovers {
@@ -163,7 +163,7 @@ fn make(maker: &Maker, generation: u64) -> Result<Prepared, OpenError> {
     })
 }
 
-/// The pass over all segments, oldest first.
+/// The state of the recovery pass, which reads all segments, oldest first.
 struct Reading<'a> {
     maker: &'a Maker,
     memory: Memory,
@@ -178,8 +178,8 @@ struct OpenSegment {
     content: MmapMut,
 }
 
-/// Into memory that goes back to the system when it is dropped. An allocator would keep it for a
-/// daemon that never needs so much again.
+/// Reads a file into an anonymous mapping, which returns its memory to the system on drop. An
+/// allocator would retain that memory, although the daemon never needs as much again.
 fn read_whole(file: &dyn FsFile) -> std::io::Result<MmapMut> {
     let size = usize::try_from(file.size()?).map_err(std::io::Error::other)?;
     let mut content = MmapMut::map_anon(size)?;
@@ -187,7 +187,7 @@ fn read_whole(file: &dyn FsFile) -> std::io::Result<MmapMut> {
     Ok(content)
 }
 
-/// Where writing goes on.
+/// The result of the recovery pass, from which the writer is built.
 struct Done<'a> {
     maker: &'a Maker,
     memory: Memory,
@@ -275,7 +275,8 @@ impl<'a> Reading<'a> {
         })
     }
 
-    /// Behind the segment that is written there may be one that was made ready, without records.
+    /// Checks that the current segment is followed by at most one preallocated segment without
+    /// records, and returns that segment.
     fn only_empty(
         &self,
         rest: impl Iterator<Item = u64>,
@@ -304,7 +305,7 @@ impl<'a> Reading<'a> {
         Ok(next)
     }
 
-    /// Decides what the bytes behind the last good record are: nothing, a torn write, or damage.
+    /// Classifies the bytes after the last valid record as a clean end, a torn write, or damage.
     fn finish(
         mut self,
         tail: OpenSegment,
@@ -324,7 +325,8 @@ impl<'a> Reading<'a> {
         let (synced, known) = SyncedFile::open(self.maker.fs.as_ref(), &self.maker.dir)?;
         let mark = scan.end..tail.content.len().min(scan.end + END_MARK.len());
         let is_marked = END_MARK.starts_with(&tail.content[mark.clone()]);
-        // Older versions wrote no mark, so a recycled segment goes on with its former records.
+        // Older versions wrote no end mark, so in a recycled segment stale records follow the last
+        // one directly.
         let may_lack_mark = known.is_none() && self.memory.purged.is_some();
         let finding = match known {
             Some(known) if known.end > (tail.generation, scan.end as u32) => Finding::Damaged,
@@ -370,7 +372,8 @@ impl<'a> Reading<'a> {
             highest: scan.highest,
         };
         if let Some(mark) = self.memory.committed {
-            // Can only be true of a log that lost its tail below what was decided.
+            // The committed mark is past the last entry only if the log has lost committed entries
+            // at its end.
             let last = self.memory.last();
             if last.is_none_or(|last| last.index < mark.index) {
                 self.memory.committed = last;
@@ -387,7 +390,7 @@ impl<'a> Reading<'a> {
         Ok((done, end))
     }
 
-    /// The oldest entry must follow what was purged.
+    /// Checks that no entries are missing between the purge mark and the oldest entry.
     fn check_start(&self) -> Result<(), OpenError> {
         let expected = self.memory.purged.map_or(0, |mark| mark.index + 1);
         match self.memory.first() {
@@ -400,8 +403,9 @@ impl<'a> Reading<'a> {
     }
 }
 
-/// The bytes of a write that covers at least `known`, without the zeros behind it. A record whose header
-/// is unreadable may be of any length, so the largest one is assumed to follow.
+/// Returns the bytes of an unreadable write that covers at least `known`, without trailing zeros. A
+/// record with an unreadable header may have any length, so the largest possible record is assumed
+/// to follow.
 fn remains(content: &[u8], known: Range<usize>) -> &[u8] {
     let end = content.len().min(known.end + MAX_ENTRY_BYTES);
     let bytes = content.get(known.start..end).unwrap_or_default();
@@ -409,8 +413,8 @@ fn remains(content: &[u8], known: Range<usize>) -> &[u8] {
     &bytes[..last.map_or(0, |last| last + 1)]
 }
 
-/// Fsyncs what was read. A killed process may have left records that no fsync covers yet;
-/// they count as decided from now on.
+/// Fsyncs a segment that was read. A killed process may have left unsynced records, which from now
+/// on count as committed.
 fn force(maker: &Maker, segment: &OpenSegment) -> Result<(), OpenError> {
     maker.counters.forced_writes_aside.fetch_add(1, Relaxed);
     segment

@@ -10,16 +10,16 @@ use super::places::Written;
 use super::{LogEntry, Mark, Vote};
 use crate::error::OpenError;
 
-/// What a segment held.
+/// The result of scanning a segment.
 #[derive(Debug)]
 pub(crate) struct Scan {
-    /// Offset behind the last good record.
+    /// Offset just past the last valid record.
     pub(crate) end: usize,
-    /// Whether a seal ended it.
+    /// Whether the segment ends with a seal record.
     pub(crate) sealed: bool,
-    /// Highest entry in it, also of those void by now.
+    /// The highest entry index in the segment, including truncated entries.
     pub(crate) highest: Option<u64>,
-    /// What stands at `end`.
+    /// Why no record could be read at `end`.
     pub(crate) why: &'static str,
 }
 
@@ -118,8 +118,8 @@ fn apply(
     Ok(())
 }
 
-/// Looks for whole records of this generation at or behind `from`, where no record could be
-/// read. Returns the latest write that any of them belongs to, and where the last one ends.
+/// Searches for valid records of this generation at or after `from`, where parsing failed. Returns
+/// the offset of the latest write that any of them belongs to, and the end of the last record.
 pub(crate) fn last_batch(content: &[u8], from: usize, salt: Salt) -> Option<(u32, usize)> {
     let sums = Sums::new(content);
     let mut found = None;
@@ -141,7 +141,7 @@ pub(crate) fn last_batch(content: &[u8], from: usize, salt: Salt) -> Option<(u32
     found
 }
 
-/// Whether there is anything behind the header.
+/// Returns whether any nonzero byte follows the header.
 pub(crate) fn has_records(content: &[u8]) -> bool {
     content
         .get(HEADER_BYTES as usize..)
@@ -153,7 +153,8 @@ mod tests {
     use super::*;
     use crate::config::ClusterId;
 
-    /// Left behind by entries with such a content: takes hours if each claim is looked into.
+    /// Entry payloads can leave such bytes in a segment. Checksumming each apparent record in full
+    /// would take hours.
     #[test]
     fn bytes_that_claim_a_long_record_at_every_place_take_no_time() {
         let mut content = vec![0; HEADER_BYTES as usize];

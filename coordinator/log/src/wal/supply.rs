@@ -15,8 +15,8 @@ use crate::fs::{Fs, FsFile, Mode, write_all_at};
 use crate::planted::{self, Bug};
 use crate::stats::Counters;
 
-/// Zeros are written in pieces of this size. Linux caches a file in pieces as large as they were
-/// written, and each later fsync walks through all blocks of its piece.
+/// Size of each write that fills a segment with zeros. Linux caches a file in units as large as the
+/// writes that created them, and each later fsync walks all blocks of its unit.
 const ZERO_CHUNK: usize = 16 * 1024;
 const NEW_SEGMENT: &str = "segment.tmp";
 
@@ -30,7 +30,7 @@ fn spare_name(generation: u64) -> String {
     format!("spare-{generation:016x}.seg")
 }
 
-/// The generation in a segment's file name.
+/// Parses the generation from a segment's file name.
 pub(crate) fn generation_of(name: &str) -> Option<u64> {
     let digits = name.strip_prefix("log-")?.strip_suffix(".seg")?;
     (digits.len() == 16).then(|| u64::from_str_radix(digits, 16).ok())?
@@ -48,7 +48,7 @@ pub(crate) struct Prepared {
     pub(crate) bytes: u64,
 }
 
-/// Makes and recycles segment files.
+/// Creates and recycles segment files.
 #[derive(Clone, Debug)]
 pub(crate) struct Maker {
     pub(crate) fs: Arc<dyn Fs>,
@@ -56,17 +56,17 @@ pub(crate) struct Maker {
     pub(crate) cluster: ClusterId,
     pub(crate) segment_bytes: u64,
     pub(crate) counters: Arc<Counters>,
-    /// Set when a segment could not be recycled: which names are on the medium is unknown then.
+    /// Set when recycling a segment failed, after which it is unknown which file names are on disk.
     pub(crate) recycling_failed: Arc<AtomicBool>,
 }
 
 impl Maker {
-    /// Salt of the checksums in a segment.
+    /// Returns the checksum salt for a segment.
     pub(crate) fn salt(&self, generation: u64) -> Salt {
         Salt::new(self.cluster, generation)
     }
 
-    /// Puts an empty segment in place under its final name, durable.
+    /// Durably creates an empty segment under its final name.
     pub(crate) fn prepare(&self, generation: u64) -> io::Result<Prepared> {
         let (path, file) = match self.spare()? {
             Some(spare) => spare,
@@ -83,7 +83,7 @@ impl Maker {
             0,
         )?;
         file.sync_data()?;
-        // The name comes last: a file that bears it always has a good header.
+        // Rename last, so that a file with a segment's name always has a valid header.
         self.fs
             .rename(&path, &self.dir.join(segment_name(generation)))?;
         #[cfg(not(feature = "planted-bugs"))]
@@ -100,7 +100,8 @@ impl Maker {
         })
     }
 
-    /// A recycled file of the right size; others are removed.
+    /// Returns a spare file of the configured size, if there is one. Spares of other sizes are
+    /// deleted along the way.
     fn spare(&self) -> io::Result<Option<(PathBuf, Box<dyn FsFile>)>> {
         if self.recycling_failed.load(Relaxed) {
             return Ok(None);
@@ -121,15 +122,15 @@ impl Maker {
         Ok(None)
     }
 
-    /// A new file filled with zeros: blocks that were never written would cost a metadata flush
-    /// at their first fsync.
+    /// Creates a file filled with zeros. Blocks that were never written would need a metadata flush
+    /// on their first fsync.
     fn zeroed(&self) -> io::Result<(PathBuf, Box<dyn FsFile>)> {
         let path = self.dir.join(NEW_SEGMENT);
         remove_if_there(self.fs.as_ref(), &path)?;
         let file = self.fs.open(&path, Mode::CreateNew)?;
         let filled = self.fill(file.as_ref());
         if let Err(e) = filled {
-            // Best effort: the space is wanted back, the error is what counts.
+            // Try to free the space, but report the original error.
             let _ = self.fs.remove(&path);
             return Err(e);
         }
@@ -149,10 +150,11 @@ impl Maker {
         file.sync_data()
     }
 
-    /// Takes a segment out of the log. Its records stay in the file and are void by their salt.
+    /// Removes a segment from the log. Its records stay in the file, but the next generation's salt
+    /// invalidates their checksums.
     ///
-    /// After a failure nothing is recycled until the next start: a younger segment must not go
-    /// before an older one, or the generations have a hole.
+    /// After a failure, nothing is recycled until the next start. Removing a newer segment before
+    /// an older one would leave a gap in the generations.
     fn recycle(&self, generation: u64) {
         if self.recycling_failed.load(Relaxed) {
             return;
@@ -180,7 +182,8 @@ impl Maker {
         } else {
             self.fs.remove(&path)?;
         }
-        // One by one, oldest first: a crash must not leave a hole in the generations.
+        // Fsync after each segment, oldest first, so that a crash cannot leave a gap in the
+        // generations.
         self.fs.sync_dir(&self.dir)
     }
 }
@@ -197,7 +200,7 @@ enum Job {
     Recycle(u64),
 }
 
-/// Where the preparing thread leaves its result.
+/// The slot through which the preallocator passes a segment to the writer.
 #[derive(Default)]
 struct Ready {
     slot: Mutex<Option<io::Result<Prepared>>>,
@@ -221,7 +224,7 @@ impl Ready {
     }
 }
 
-/// Does the jobs of the writer that may take long: on a thread of its own, or at once.
+/// Prepares and recycles segments for the writer, either on a dedicated thread or inline.
 pub(crate) struct Supply {
     maker: Maker,
     ready: Arc<Ready>,
@@ -230,7 +233,7 @@ pub(crate) struct Supply {
 }
 
 impl Supply {
-    /// Jobs are done at once, by the caller; everything happens in a repeatable order.
+    /// Runs jobs immediately on the caller's thread, in a deterministic order.
     pub(crate) fn inline(maker: Maker) -> Self {
         Self {
             maker,
@@ -240,7 +243,7 @@ impl Supply {
         }
     }
 
-    /// Jobs are done by a thread.
+    /// Runs jobs on a dedicated thread.
     pub(crate) fn threaded(maker: Maker) -> io::Result<Self> {
         let mut supply = Self::inline(maker);
         let (jobs, queue) = mpsc::channel();
@@ -259,17 +262,18 @@ impl Supply {
         Ok(supply)
     }
 
-    /// Hands in a segment that is ready already.
+    /// Supplies a segment that is already prepared.
     pub(crate) fn have(&self, prepared: Prepared) {
         self.ready.put(Ok(prepared));
     }
 
-    /// Asks for the segment `generation`. Every request must be followed by a [`Supply::take`].
+    /// Starts preparing the segment `generation`. Every request must be followed by a
+    /// [`Supply::take`].
     pub(crate) fn request(&self, generation: u64) {
         self.do_job(Job::Prepare(generation));
     }
 
-    /// Takes a segment out of use.
+    /// Recycles a segment that the log no longer needs.
     pub(crate) fn recycle(&self, generation: u64) {
         self.do_job(Job::Recycle(generation));
     }
@@ -284,7 +288,7 @@ impl Supply {
         }
     }
 
-    /// The segment asked for last. If it could not be made then, this is the last try.
+    /// Waits for the most recently requested segment. If preparing it failed, tries one more time.
     pub(crate) fn take(&self, generation: u64) -> io::Result<Prepared> {
         match self.ready.take() {
             Ok(prepared) => Ok(prepared),
@@ -319,7 +323,7 @@ impl Drop for Supply {
     fn drop(&mut self) {
         drop(self.jobs.take());
         if let Some(thread) = self.thread.take() {
-            // A panic there has been reported by the thread itself.
+            // If the thread panicked, it has already reported the panic.
             let _ = thread.join();
         }
     }

@@ -20,14 +20,15 @@ const BYTES: usize = 48;
 const HAS_VOTE: u32 = 1;
 const IS_CUT: u32 = 2;
 
-/// What the file says.
+/// The contents of the `SYNCED` file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Synced {
-    /// The generation of a segment, and the offset in it.
+    /// The end of the fsynced log, as a segment generation and an offset.
     pub(super) end: (u64, u32),
-    /// Term and node. A copy, so that no cut of the log lets this node vote twice.
+    /// A copy of the vote's term and node, so that truncating the log cannot let this node vote
+    /// twice.
     pub(super) vote: Option<(u64, u64)>,
-    /// The log was cut, and has not caught up with a leader since.
+    /// Whether the log was truncated at startup and has not caught up with a leader since.
     pub(super) is_cut: bool,
 }
 
@@ -53,7 +54,8 @@ impl Synced {
         bytes
     }
 
-    /// A file that cannot be read proves nothing, and may have said that the log was cut.
+    /// Decodes the file. An unreadable file proves nothing durable, and counts as marking the log
+    /// truncated, because it may have had that flag.
     fn decode(bytes: &[u8]) -> Self {
         let read = |bytes: &[u8]| Self {
             end: (u64_at(bytes, 16), u32_at(bytes, 24)),
@@ -67,12 +69,13 @@ impl Synced {
     }
 }
 
-/// The open file.
+/// An open `SYNCED` file.
 #[derive(Clone, Debug)]
 pub(crate) struct SyncedFile(Arc<dyn FsFile>);
 
 impl SyncedFile {
-    /// With what it says; nothing if it had to be created, as in the directory of an older version.
+    /// Opens the file and returns its contents, or `None` if it had to be created, as in a
+    /// directory from an older version.
     pub(super) fn open(fs: &dyn Fs, dir: &Path) -> Result<(Self, Option<Synced>), OpenError> {
         let path = dir.join(NAME);
         let found = match fs::read_file(fs, &path) {
@@ -90,7 +93,7 @@ impl SyncedFile {
         ))
     }
 
-    /// For a log of which nothing is known to be on disk.
+    /// Creates the file for a log in which nothing is known to be durable.
     pub(super) fn create(fs: &dyn Fs, dir: &Path) -> Result<(), OpenError> {
         fs::write_file(fs, dir, NAME, &[&Synced::default().encode()])
             .map_err(OpenError::io("write", &dir.join(NAME)))

@@ -11,29 +11,30 @@ use super::{Shared, damaged};
 use crate::error::OpenError;
 use crate::fs::{self, Fs, FsFile};
 
-/// What they are.
+/// The state of the bytes after the last valid record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Finding {
-    /// Nothing was written there.
+    /// Nothing was written after the last valid record.
     Clean,
-    /// A write that is not known to have been completed: torn, or damaged after a power cut.
+    /// A write that is not known to have completed. It was torn, or damaged after a power failure.
     Incomplete,
-    /// They were on disk, and may have been acknowledged.
+    /// A write that was durable and may have been acknowledged, but is now unreadable.
     Damaged,
 }
 
-/// Who else has the log.
+/// Whether other copies of the log exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Copies {
-    /// Nobody: this node is the only voter.
+    /// There are no other copies, because this node is the only voter.
     None,
-    /// The same, and an operator accepts what is lost.
+    /// There are no other copies, but an operator has accepted the loss of data.
     NoneNeeded,
-    /// Other members, from which this one gets back what it cuts.
+    /// Other members have the log, and will replicate the truncated entries again.
     Elsewhere,
 }
 
-/// The end of a log that has been read. Nothing may be written before it is [settled](Self::settle).
+/// The end of a log after recovery has read it. Nothing may be written before [`Self::settle`] is
+/// called.
 #[must_use]
 pub(crate) struct Tail {
     pub(super) finding: Finding,
@@ -42,15 +43,17 @@ pub(crate) struct Tail {
     pub(super) path: PathBuf,
     pub(super) file: Arc<dyn FsFile>,
     pub(super) generation: u64,
-    /// What has to become zeros: whole records of a cut write must not come back behind a new one.
+    /// The range to overwrite with zeros, so that intact records of a truncated write cannot
+    /// reappear after a new record.
     pub(super) stale: Range<usize>,
-    /// What is left of the unreadable write, from the start of `stale`.
+    /// The remaining bytes of the unreadable write, from the start of `stale`.
     pub(super) remains: Vec<u8>,
     pub(super) synced: SyncedFile,
 }
 
 impl Tail {
-    /// Cuts what cannot be read, unless that would lose what was acknowledged.
+    /// Truncates the unreadable bytes, unless that would lose the only copy of an acknowledged
+    /// write.
     pub(crate) fn settle(self, shared: &Shared, copies: Copies) -> Result<(), OpenError> {
         let (file, offset) = (self.path.display(), self.stale.start);
         if (self.finding, copies) == (Finding::Damaged, Copies::None) {
@@ -79,7 +82,8 @@ impl Tail {
         let is_cut = copies == Copies::Elsewhere
             && (self.finding != Finding::Clean || shared.is_cut.load(Relaxed));
         shared.is_cut.store(is_cut, Relaxed);
-        // First, so that no crash leaves a log that looks whole.
+        // Record the truncation before erasing, so that a crash cannot leave a truncated log that
+        // looks intact.
         let synced = Synced::new(
             (self.generation, offset as u32),
             shared.memory.lock().vote,
@@ -102,7 +106,8 @@ impl Tail {
         Ok(())
     }
 
-    /// Copies the remains of the write to a file, if there are any. After an error the log is as it was.
+    /// Copies the remains of the write to a file, if there are any. An error leaves the log
+    /// unchanged.
     fn save(&self) -> Result<Option<PathBuf>, OpenError> {
         if self.remains.is_empty() {
             return Ok(None);
@@ -110,7 +115,8 @@ impl Tail {
         let place = (self.generation, self.stale.start);
         match damaged::save(self.fs.as_ref(), &self.dir, place, &self.remains) {
             Ok(path) => Ok(Some(path)),
-            // An ordinary power failure must not keep a node down whose segments are preallocated.
+            // Segments are preallocated, so the node can run on a full disk. An ordinary power
+            // failure must not keep it from starting.
             Err(error)
                 if self.finding == Finding::Incomplete
                     && matches!(error.kind(), StorageFull | QuotaExceeded) =>

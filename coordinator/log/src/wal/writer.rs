@@ -21,29 +21,29 @@ use crate::fs::{FsFile, write_all_at};
 #[cfg(feature = "planted-bugs")]
 use crate::planted::{self, Bug};
 
-/// A write buffer above this is given back after use.
+/// After each write, the buffer is shrunk to at most this many bytes.
 const BUFFER_KEPT: usize = 4 * 1024 * 1024;
 
-/// The segment that is written.
+/// The segment that the writer appends to.
 #[derive(Debug)]
 pub(crate) struct Current {
     pub(crate) generation: u64,
     pub(crate) file: Arc<dyn FsFile>,
-    /// Where the next record goes.
+    /// Offset of the next record.
     pub(crate) offset: u32,
     pub(crate) bytes: u64,
-    /// Highest entry in it.
+    /// The highest entry index in the segment.
     pub(crate) highest: Option<u64>,
 }
 
-/// A full segment, still part of the log.
+/// A sealed segment that is still part of the log.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Older {
     pub(crate) generation: u64,
     pub(crate) highest: Option<u64>,
 }
 
-/// What must be repeated at the head of every segment, so that older ones can go.
+/// The state that is repeated at the start of every segment, so that older segments can be deleted.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Marks {
     pub(crate) vote: Option<Vote>,
@@ -60,12 +60,12 @@ pub(crate) struct Writer {
     pub(crate) older: VecDeque<Older>,
     pub(crate) marks: Marks,
     synced: SyncedFile,
-    /// The term and node of the vote that is durable in that file.
+    /// The term and node of the vote that is durable in the `SYNCED` file.
     synced_vote: Option<(u64, u64)>,
     salt: Salt,
     buffer: Vec<u8>,
     written: Vec<Written>,
-    /// Held until the last write is done.
+    /// The directory lock, held until the last write is done.
     _lock: Arc<dyn Any + Send + Sync>,
 }
 
@@ -99,8 +99,8 @@ impl Writer {
         writer
     }
 
-    /// Makes all operations durable and answers them, in order. After a failure nothing is
-    /// written any more and everything is answered with an error.
+    /// Makes all operations durable and completes them in order. After a failure, nothing more is
+    /// written and every operation fails.
     pub(crate) fn drain(&mut self, ops: &mut Vec<Op>) {
         let result = match self.shared.failure.get() {
             Some(failure) => Err(io::Error::other(failure)),
@@ -200,7 +200,8 @@ impl Writer {
         .map(drop)
     }
 
-    /// What is decided rides along with the next write; it never causes one.
+    /// Adds the committed mark to the pending write if it has advanced. The mark never causes a
+    /// write of its own.
     fn put_committed(&mut self) -> io::Result<()> {
         let committed = self.shared.memory.lock().committed;
         match committed {
@@ -212,7 +213,8 @@ impl Writer {
         }
     }
 
-    /// A record in a write of its own, which proves that everything before it was fsynced.
+    /// Puts the committed mark in a separate write, which proves that all earlier writes were
+    /// fsynced.
     fn put_close(&mut self) -> io::Result<()> {
         if !self.buffer.is_empty() {
             self.flush()?;
@@ -238,13 +240,13 @@ impl Writer {
         Synced::new(end, self.marks.vote, self.shared.is_cut.load(Relaxed))
     }
 
-    /// Adds a record to the buffer; goes on in the next segment if this one is full.
+    /// Adds a record to the buffer, rolling over to the next segment if the current one is full.
     fn put(&mut self, record: Record<'_>) -> io::Result<u32> {
         let needed = format::record_bytes(record.payload.len()) + SEAL_BYTES;
         let mut rolls = 0;
         while !self.fits(needed) {
-            // Segments made under an older configuration may be smaller than entries may be now.
-            // There are at most two of them: the current one and the one made ready.
+            // Segments created under an older configuration may be too small for this entry. There
+            // are at most two of them: the current segment and the preallocated one.
             if rolls > 2 {
                 return Err(io::Error::new(
                     io::ErrorKind::InvalidInput,
@@ -267,8 +269,8 @@ impl Writer {
         used + needed as u64 <= self.current.bytes
     }
 
-    /// Seals the segment and turns to the next one, which must not hold a record before the seal
-    /// is durable.
+    /// Seals the current segment and switches to the next, which must not get a record before the
+    /// seal is durable.
     fn roll(&mut self) -> io::Result<()> {
         let seal = Record {
             kind: Kind::Seal,
@@ -323,11 +325,11 @@ impl Writer {
         self.count_segments();
     }
 
-    /// One write, one fsync.
+    /// Writes the buffer with one write and one fsync, then updates `SYNCED`.
     fn flush(&mut self) -> io::Result<()> {
         let (watch, bytes) = (Stopwatch::start(), self.buffer.len());
         *self.shared.counters.flushing.lock() = Some(watch);
-        // Only a seal can leave no room for it.
+        // The end mark always fits, except after a seal.
         if self.fits(END_MARK.len()) {
             self.buffer.extend_from_slice(&END_MARK);
         }
@@ -355,7 +357,8 @@ impl Writer {
                 .written(self.current.generation, &self.written);
             self.written.clear();
         }
-        // Segments are at most 1 GiB, and `put` keeps the buffer inside.
+        // The cast is safe: segments are at most 1 GiB, and `put` keeps the buffer within the
+        // segment.
         self.current.offset += bytes as u32;
         self.buffer.clear();
         self.buffer.shrink_to(BUFFER_KEPT);
@@ -370,7 +373,7 @@ impl Writer {
         self.synced.write_durably(synced)
     }
 
-    /// Gives up segments whose entries are all purged, oldest first.
+    /// Recycles the segments whose entries are all purged, oldest first.
     fn recycle(&mut self) {
         let Some(purged) = self.marks.purged else {
             return;
@@ -393,7 +396,7 @@ impl Writer {
             .store(self.older.len() as u64 + 1, Relaxed);
     }
 
-    /// Turns an error into the state that ends the log.
+    /// Records an I/O error as the log's fatal failure, and returns it.
     fn fail(&mut self, error: io::Error) -> io::Error {
         let maker = self.supply.maker();
         let action = format!("writing segment {:016x}", self.current.generation);

@@ -21,7 +21,7 @@ fn config(fs: &SimFs) -> LogConfig {
     config
 }
 
-/// What the test asked for and what it was told.
+/// The entries that the test proposed, and those that were acknowledged.
 #[derive(Default)]
 struct Ledger {
     seed: u64,
@@ -30,8 +30,8 @@ struct Ledger {
 }
 
 impl Ledger {
-    /// Everything answered is there, nothing is there twice or was never proposed, and the order
-    /// is that of the proposals.
+    /// Checks that every acknowledged entry is present, that no entry is duplicated or invented,
+    /// and that entries are in proposal order.
     fn check(&self, found: &[Vec<u8>]) {
         let seed = self.seed;
         let set: BTreeSet<_> = found.iter().cloned().collect();
@@ -43,20 +43,21 @@ impl Ledger {
         let lost: Vec<_> = self.answered.difference(&set).collect();
         assert!(
             lost.is_empty(),
-            "seed {seed}: {} answered entries are lost",
+            "seed {seed}: {} acknowledged entries are lost",
             lost.len()
         );
         let mut asked = self.proposed.iter();
         for entry in found {
             assert!(
                 asked.any(|one| one == entry),
-                "seed {seed}: an entry was invented or changed its place"
+                "seed {seed}: an entry was never proposed or is out of order"
             );
         }
     }
 }
 
-/// One life: proposes in bursts until the power goes or all is said. Returns what was applied.
+/// Opens the log, checks its contents, and proposes entries in bursts until the power fails or all
+/// bursts are done.
 async fn life(config: LogConfig, ledger: &mut Ledger, bursts: u32) {
     let recorder = Recorder::default();
     let Ok(log) = Log::open(config, recorder.clone()).await else {
@@ -89,8 +90,8 @@ async fn life(config: LogConfig, ledger: &mut Ledger, bursts: u32) {
     }
 }
 
-/// Seeds of the crash test: `ACCEDE_TEST_LOG_SEEDS=from..to` for a longer run. A seed fixes the faults,
-/// not how threads interleave.
+/// Returns the seeds for the crash test. Set `ACCEDE_TEST_LOG_SEEDS=from..to` for a longer run. A
+/// seed determines the faults, but not the thread interleaving.
 fn seeds() -> std::ops::Range<u64> {
     let Ok(range) = std::env::var("ACCEDE_TEST_LOG_SEEDS") else {
         return 0..12;
@@ -143,7 +144,7 @@ fn answered_entries_survive_any_number_of_crashes() {
     }
     assert!(
         answered > 1000,
-        "only {answered} entries were answered: the test tests little"
+        "only {answered} entries were acknowledged, too few for a meaningful test"
     );
     assert!(snapshots > 6, "only {snapshots} snapshots were taken");
 }
@@ -209,7 +210,8 @@ async fn an_idle_log_forces_nothing() {
     let fs = SimFs::new(3);
     let (log, _) = open(config(&fs)).await;
     put(&log, "one").await;
-    // The identity, the segment in use, and the next one, which is made ready beside.
+    // Wait for the startup fsyncs: the identity, the current segment, and the next one, which is
+    // preallocated in the background.
     while log.stats().forced_writes_aside < 7 {
         tokio::task::yield_now().await;
     }

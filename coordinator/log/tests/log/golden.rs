@@ -12,7 +12,8 @@ fn golden() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/v1")
 }
 
-/// The entries in it: some in a snapshot, some behind it, over more than one segment.
+/// Returns the entries in the golden directory. They span several segments, and a snapshot covers
+/// some of them.
 fn entries() -> Vec<Vec<u8>> {
     (0..60_usize)
         .map(|n| vec![n as u8; 10 + (n * 61) % 700])

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use accede_log::{Leadership, Log, LogConfig, StateMachine};
 
-/// Entries in the order they were applied; shared with the test.
+/// The applied entries in order, shared with the test.
 #[derive(Clone, Default)]
 pub(crate) struct Recorder(pub(crate) Arc<Mutex<Vec<Vec<u8>>>>);
 
@@ -48,14 +48,14 @@ impl StateMachine for Recorder {
     }
 }
 
-/// Small segments, so that tests turn many of them over.
+/// Returns a configuration with small segments, so that tests roll over many of them.
 pub(crate) fn config(dir: &std::path::Path) -> LogConfig {
     let mut config = LogConfig::new(dir);
     config.segment_bytes = 64 * 1024;
     config
 }
 
-/// Opens and waits until this replica leads.
+/// Opens a log and waits until this replica is the leader.
 pub(crate) async fn open(config: LogConfig) -> (Log<Recorder>, Recorder) {
     let recorder = Recorder::default();
     let log = Log::open(config, recorder.clone()).await.unwrap();

@@ -26,7 +26,8 @@ fn often(dir: &Path) -> LogConfig {
     config
 }
 
-/// A directory with two snapshots and entries behind them, and what was applied.
+/// Creates a directory with two snapshots followed by more entries, and returns it with all applied
+/// entries.
 async fn two_snapshots() -> (tempfile::TempDir, Vec<Vec<u8>>) {
     let dir = tempfile::tempdir().unwrap();
     let (log, recorder) = open(config(dir.path())).await;
@@ -98,7 +99,8 @@ async fn a_damaged_snapshot_falls_back_to_the_one_before() {
     assert!(matches!(error, OpenError::Missing { .. }), "{error}");
 }
 
-/// Under a newer one's name an old snapshot would seem to need less of the log than it does.
+/// If an old snapshot were accepted under a newer one's name, log entries that it still needs would
+/// be purged.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_under_the_name_of_another_does_not_count() {
     let (dir, entries) = two_snapshots().await;
@@ -119,7 +121,7 @@ async fn a_snapshot_under_the_name_of_another_does_not_count() {
     assert!(error.to_string().contains("renamed"), "{error}");
 }
 
-/// The identity tells a first start from a directory that was copied in part.
+/// The identity file distinguishes a first start from a partially copied directory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshots_without_an_identity_are_no_first_start() {
     let (dir, entries) = two_snapshots().await;
@@ -138,7 +140,7 @@ async fn snapshots_without_an_identity_are_no_first_start() {
         .unwrap_err();
     assert!(matches!(error, OpenError::Missing { .. }), "{error}");
     assert!(error.to_string().contains("IDENTITY"), "{error}");
-    // Nothing was changed: with what was missing it opens.
+    // The failed start changed nothing, so the log opens once the missing files are back.
     for (path, content) in segments {
         std::fs::write(path, content).unwrap();
     }
@@ -164,7 +166,7 @@ async fn a_snapshot_of_a_newer_version_is_refused() {
     );
 }
 
-/// Refuses every snapshot, as an old build refuses a new build's.
+/// A state machine that rejects every snapshot, as an old version rejects those of a newer one.
 struct Old;
 
 impl accede_log::StateMachine for Old {

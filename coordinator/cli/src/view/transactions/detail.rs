@@ -143,7 +143,7 @@ impl From<TransactionDetail> for DetailView {
 }
 
 impl DetailView {
-    /// The same for people.
+    /// Formats the transaction as readable text.
     pub(crate) fn to_text(&self, output: Output) -> String {
         let mut parts = vec![self.facts(output)];
         if !self.branches.is_empty() {
@@ -249,7 +249,7 @@ impl DetailView {
     }
 }
 
-/// `flight: compensate`; nothing for a branch that is not a step of a saga.
+/// Formats a saga step, as in `flight: compensate`. Returns an empty string for other branches.
 fn step(branch: &BranchView) -> String {
     match branch.step.as_str() {
         "" => String::new(),
@@ -257,7 +257,7 @@ fn step(branch: &BranchView) -> String {
     }
 }
 
-/// Nothing where there are none: most modes have none.
+/// Formats the size of a branch's arguments. Most modes have none, so zero is left blank.
 fn arguments(bytes: u32) -> String {
     match bytes {
         0 => String::new(),

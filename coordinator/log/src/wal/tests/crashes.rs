@@ -7,7 +7,7 @@ use crate::sim::{Faults, SimFs};
 use crate::wal::queue::Wal;
 use crate::wal::{LogEntry, Mark};
 
-/// One step of a random life.
+/// One step of a randomly generated test run.
 #[derive(Clone, Debug)]
 enum Step {
     Append { entries: usize, bytes: usize },
@@ -28,7 +28,8 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// What must be found again (`sure`) and what may be (`tail`: asked for, never acknowledged).
+/// A model of the log. Recovery must find the entries in `sure`, and may find those in `tail`,
+/// which were appended but never acknowledged.
 #[derive(Default)]
 struct Expected {
     first: u64,
@@ -44,7 +45,7 @@ impl Expected {
         self.first + self.sure.len() as u64
     }
 
-    /// Compares with what a reopened log holds, and takes that as the truth from now on.
+    /// Checks a reopened log against the model, then resets the model to the log's contents.
     fn check(&mut self, wal: &Wal) {
         let found = all(wal);
         let found_first = found.first().map_or(self.next(), |entry| entry.index);
@@ -62,7 +63,7 @@ impl Expected {
         let could_be = &could_be[skipped..];
         assert!(
             found.len() <= could_be.len(),
-            "{} found, {} asked",
+            "{} found, {} appended",
             found.len(),
             could_be.len()
         );
@@ -116,7 +117,7 @@ fn live(seed: u64, steps: &[Step]) {
                     expected.sure.extend(batch);
                 } else {
                     expected.tail = batch;
-                    // Killed before its fsync, or the whole machine went.
+                    // Either the process is killed before its fsync, or the whole machine crashes.
                     let kill = from.is_multiple_of(2);
                     (fs, wal) = reopen(&fs, wal, kill, &mut expected);
                 }
@@ -193,8 +194,8 @@ fn reopen(fs: &SimFs, wal: Wal, kill: bool, expected: &mut Expected) -> (SimFs, 
     (fs, wal)
 }
 
-/// The power goes at every single operation of a first start, and of a start that repairs a torn
-/// tail. The next start must succeed and find the same.
+/// Cuts the power at every operation of a first start, and of a start that repairs a torn write.
+/// The next start must succeed and find the same entries.
 #[test]
 fn a_crash_at_any_moment_of_a_start_is_harmless() {
     for torn in [false, true] {

@@ -45,7 +45,7 @@ fn entry(term: u64, index: u64, bytes: usize) -> LogEntry {
     }
 }
 
-/// Appends one batch; `true` if it was acknowledged.
+/// Appends one batch, and returns whether it was acknowledged.
 fn append(wal: &Wal, entries: Vec<LogEntry>) -> bool {
     let answer = Arc::new(Mutex::new(None));
     let slot = Arc::clone(&answer);
@@ -53,7 +53,7 @@ fn append(wal: &Wal, entries: Vec<LogEntry>) -> bool {
     wal.append(entries, done).is_ok() && *answer.lock() == Some(true)
 }
 
-/// Runs a future that is ready at once, as all are with the inline drive.
+/// Runs a future to completion. With the inline writer, every future is ready immediately.
 fn now<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread()
         .build()
@@ -69,7 +69,7 @@ fn segment(generation: u64) -> PathBuf {
     Path::new("/data").join(segment_name(generation))
 }
 
-/// Entries 0..count in batches of three, on a fresh disk.
+/// Writes the entries `0..count` to a new disk in batches of three, then kills the process.
 fn filled(seed: u64, count: u64, bytes: usize) -> (SimFs, Vec<LogEntry>) {
     let fs = SimFs::new(seed);
     let wal = open(&fs).unwrap();
@@ -82,13 +82,13 @@ fn filled(seed: u64, count: u64, bytes: usize) -> (SimFs, Vec<LogEntry>) {
     (fs.kill(), entries)
 }
 
-/// The same after a power cut that has kept nothing of the file `SYNCED` but its first state.
+/// Like `filled`, followed by a power failure that reverts `SYNCED` to its initial contents.
 fn filled_and_cut_off(seed: u64, count: u64, bytes: usize) -> (SimFs, Vec<LogEntry>) {
     let (fs, entries) = filled(seed, count, bytes);
     (fs.crash_losing_all(), entries)
 }
 
-/// Offsets of all records in the first segment, with the batch each belongs to.
+/// Returns the start, end and batch offset of every record in the first segment.
 fn records(fs: &SimFs) -> Vec<(usize, usize, u32)> {
     let content = fs::read_file(fs, &segment(1)).unwrap();
     let mut found = Vec::new();
@@ -164,7 +164,7 @@ fn a_cut_tail_loses_only_the_cut_records() {
         let (fs, _) = filled_and_cut_off(2, 7, 40);
         fs.damage(&segment(1), |content| content[cut..].fill(0))
             .unwrap();
-        // A record whose padding alone was cut is whole.
+        // A record that lost only its padding is still valid.
         let kept = match open(&fs) {
             Ok(wal) => all(&wal),
             Err(e) => panic!("cut at {cut}: {e}"),
@@ -193,7 +193,7 @@ fn after_a_power_cut_a_flipped_byte_is_cut_in_the_last_write_and_refused_before(
             Ok(wal) => {
                 let kept = all(&wal);
                 assert_eq!(kept, entries[..kept.len()], "byte {at}");
-                // Padding is not covered by a checksum and changes nothing.
+                // Padding is not checksummed, so a flip there has no effect.
                 assert!(at >= last_batch || kept.len() == entries.len(), "byte {at}");
             }
             Err(OpenError::DamagedMiddle { file, offset, .. }) => {
@@ -273,7 +273,7 @@ fn another_cluster_and_newer_versions_are_refused() {
         "{error}"
     );
 
-    // A record of a newer version, with the checksum its writer would have given it.
+    // Write a record of a newer version with a valid checksum.
     let (fs, _) = filled(7, 5, 10);
     let last = records(&fs)[4].0;
     fs.damage(&segment(1), |content| {
@@ -299,13 +299,13 @@ fn another_cluster_and_newer_versions_are_refused() {
 #[test]
 fn whole_records_of_a_torn_write_do_not_come_back() {
     let (fs, entries) = filled_and_cut_off(8, 6, 40);
-    // The first record of the last write is torn, its second and third are whole.
+    // The first record of the last write is torn, but the second and third are intact.
     let found = records(&fs);
     fs.damage(&segment(1), |content| content[found[3].0 + 5] ^= 0xff)
         .unwrap();
     let wal = open(&fs).unwrap();
     assert_eq!(all(&wal), entries[..3]);
-    // A record of the same length takes the place of the torn one.
+    // A new record of the same length replaces the torn one.
     let fresh = LogEntry {
         payload: Bytes::from(vec![9; 40]),
         ..entry(2, 3, 40)
@@ -343,7 +343,7 @@ fn recycled_segments_never_give_back_old_records() {
         wal = open(&fs).unwrap();
         assert_eq!(all(&wal), expected, "round {round} after a crash");
     }
-    // In use, prepared, spare: bounded for ever.
+    // The number of active, preallocated and spare segments stays bounded.
     let files = fs.list(Path::new("/data")).unwrap();
     assert!(files.len() <= 9, "{files:?}");
 }
@@ -380,7 +380,7 @@ fn a_full_disk_is_told_by_name_and_found_early() {
         index += 1;
         assert!(index < 1000, "the disk never filled up");
     }
-    // The segment after the prepared one could not be made; that was seen a segment earlier.
+    // Preallocation failed a whole segment before the writer ran out of space.
     assert!(
         index > 12 && wal.shared.counters.read().prepare_failures == 1,
         "{index}"

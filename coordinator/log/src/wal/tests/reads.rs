@@ -6,7 +6,7 @@ use proptest::test_runner::RngSeed;
 use super::*;
 use crate::wal::places::Written;
 
-/// Segments with room for several stretches.
+/// Opens a log whose segments are large enough for several extents.
 fn roomy(fs: &SimFs) -> Wal {
     let mut config = config(fs);
     config.segment_bytes = 128 * 1024;
@@ -22,11 +22,12 @@ fn mark(entry: &LogEntry) -> Mark {
 
 #[derive(Clone, Debug)]
 enum Change {
-    /// Entries of these sizes. Terms also fall and come again, with other payloads.
+    /// Appends entries with this term and these sizes. Terms may decrease and recur with different
+    /// payloads.
     Append(u64, Vec<usize>),
-    /// Voids so many entries at the end.
+    /// Truncates this many entries from the end.
     Truncate(usize),
-    /// Forgets so many at the start, which may be more than there are.
+    /// Purges this many entries from the start, possibly more than exist.
     Purge(usize),
     Restart,
 }
@@ -69,7 +70,8 @@ proptest! {
                     now(wal.truncate(live.last().map(mark).or(purged))).unwrap();
                 }
                 Change::Purge(count) => {
-                    // A purge mark never falls, so it has the highest term here.
+                    // The purge mark never decreases, so always give it the highest term in this
+                    // test.
                     let upto = Mark { term: 2, index: first + count as u64 - 1 };
                     live.retain(|entry| entry.index > upto.index);
                     purged = Some(upto);

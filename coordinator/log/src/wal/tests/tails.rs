@@ -16,7 +16,7 @@ fn is_cut(wal: &Wal) -> bool {
     wal.shared.is_cut.load(Relaxed)
 }
 
-/// The bytes of the last write. Its records have no padding.
+/// Returns the byte range of the last write, whose records have no padding.
 fn last_write(count: u64) -> std::ops::Range<usize> {
     let found = records(&filled(1, count, 24).0);
     let (_, end, start) = found[found.len() - 1];
@@ -92,7 +92,8 @@ fn a_vote_outlasts_the_damage_of_its_write() {
     }
 }
 
-/// Otherwise each power cut would keep members from voting.
+/// If stale records counted as a torn write, every power failure would restrict the members'
+/// voting.
 #[test]
 fn the_former_records_of_a_recycled_segment_are_no_cut_write() {
     let mut fs = SimFs::new(4);
@@ -107,7 +108,7 @@ fn the_former_records_of_a_recycled_segment_are_no_cut_write() {
     }
 }
 
-/// The contents of the saved writes, the oldest first.
+/// Returns the contents of the saved writes, oldest first.
 fn saved(fs: &SimFs) -> Vec<Vec<u8>> {
     let dir = Path::new("/data");
     let names = fs.list(dir).unwrap().into_iter();
