@@ -23,13 +23,13 @@ pub(crate) use self::{
     cluster::{Cluster, DataDir, Recover, Restore},
     example::{Example, ExampleDatabase, Language},
     lock::{Lock, RowLocks, Run, Service},
-    message::{Message, Repaired, Selected, Which},
-    proxy::{ForProxy, Proxy},
-    relay::{AgentOf, Relay},
+    message::{Message, MessageFilter, MessageRef, Selected},
+    proxy::{Proxy, ProxyCheckOptions},
+    relay::{AgentOptions, Relay},
     repair::{Repair, Scope},
     subscription::{Delivery, Remove, Subscription},
 };
-use crate::{client::Target, console, text, tx::Named, view};
+use crate::{client::Target, console, text, tx::TransactionRef, view};
 
 pub(crate) use settings::Settings;
 
@@ -188,13 +188,13 @@ Examples:
     #[command(after_help = "Example:\n  accede tx show 000c1f40a2e00001")]
     Show {
         /// The transaction id: 16 hex digits, or dtm: followed by its gid.
-        xid: Named,
+        xid: TransactionRef,
     },
     /// Explain what a transaction is waiting for, and what you can do.
     #[command(after_help = "Example:\n  accede tx why 000c1f40a2e00001")]
     Why {
         /// The transaction id: 16 hex digits, or dtm: followed by its gid.
-        xid: Named,
+        xid: TransactionRef,
     },
     /// Repair the stuck branches of one transaction or of many. The operator and the reason are
     /// recorded.
@@ -292,12 +292,12 @@ pub(crate) struct List {
     pub(crate) older_than: Option<Duration>,
     /// The maximum number of transactions to list.
     #[arg(long, value_name = "N", default_value_t = 100,
-          value_parser = clap::value_parser!(u32).range(1..=MOST_LISTED))]
+          value_parser = clap::value_parser!(u32).range(1..=MAX_LISTED))]
     pub(crate) limit: u32,
 }
 
 /// Maximum number of items that the coordinator returns in one list.
-const MOST_LISTED: i64 = accede_server::limits::LIST_MOST as i64;
+const MAX_LISTED: i64 = accede_server::limits::LIST_MOST as i64;
 
 /// A transaction status, parsed from its name.
 #[derive(Clone, Copy, Debug)]
@@ -355,7 +355,7 @@ Examples:
         /// and MySQL, or sqlite:///path/to/file.db.
         url: String,
         #[command(flatten)]
-        proxy: ForProxy,
+        proxy: ProxyCheckOptions,
     },
     /// Install the capture on PostgreSQL, so that AT can undo triggers, functions, views and MERGE.
     #[command(after_help = "\
@@ -408,12 +408,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_sound() {
+    fn clap_definition_is_valid() {
         Cli::command().debug_assert();
     }
 
     #[test]
-    fn flags_of_settings_are_collected() {
+    fn serve_collects_setting_flags() {
         let cli = Cli::try_parse_from([
             "accede",
             "serve",
@@ -437,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_use_is_told() {
+    fn invalid_arguments_give_a_helpful_usage_error() {
         for (args, expected) in [
             (vec!["tx", "show", "17"], "16 hex digits"),
             (vec!["tx", "list", "--older-than", "30"], "such as 500ms"),
@@ -471,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn every_status_has_its_word() {
+    fn status_flag_accepts_every_status() {
         let cli = Cli::try_parse_from([
             "accede",
             "tx",

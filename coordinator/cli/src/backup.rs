@@ -39,16 +39,16 @@ pub(crate) async fn take(path: &Path, target: &Target, output: Output) -> Result
              or docker without -t",
         ));
     }
-    let mut from = Coordinator::connect(target).await?;
+    let mut client = Coordinator::connect(target).await?;
     let mut bytes = Vec::new();
     let received = async {
-        let mut pieces = from.cluster.backup(Empty {}).await?.into_inner();
+        let mut pieces = client.cluster.backup(Empty {}).await?.into_inner();
         while let Some(piece) = pieces.message().await? {
             bytes.extend_from_slice(&piece.content);
         }
         Ok(())
     };
-    received.await.map_err(|status| from.failure(&status))?;
+    received.await.map_err(|status| client.failure(&status))?;
     let damaged = |error| {
         Failure::failed(format!(
             "the backup was damaged in transit ({error}); retry"

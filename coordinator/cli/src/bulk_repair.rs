@@ -11,7 +11,7 @@ use serde_json::json;
 
 use crate::{
     args::Repair,
-    client::{Coordinator, MAX_ANSWER_BYTES},
+    client::{Coordinator, MAX_RESPONSE_BYTES},
     failure::Failure,
     output::{Output, write_line},
     view,
@@ -19,8 +19,8 @@ use crate::{
 
 impl Calls for Coordinator {
     async fn search(&self, search: Search) -> Answer<Matches> {
-        let mut insight =
-            InsightClient::new(self.connection.clone()).max_decoding_message_size(MAX_ANSWER_BYTES);
+        let mut insight = InsightClient::new(self.connection.clone())
+            .max_decoding_message_size(MAX_RESPONSE_BYTES);
         Ok(insight.list_matches(search).await?.into_inner())
     }
 
@@ -43,25 +43,25 @@ impl Calls for Coordinator {
 /// # Errors
 /// When the operator does not confirm, or the coordinator cannot be reached or refuses.
 pub(crate) async fn run(
-    what: &Repair,
+    args: &Repair,
     verb: RepairVerb,
-    at: &Coordinator,
+    client: &Coordinator,
     output: Output,
 ) -> Result<(), Failure> {
-    let (by, reason) = what.record(verb)?;
-    let resource = what.resource.as_deref().unwrap_or_default();
-    let selection = Selection::find(at, verb, resource, u64::MAX).await;
-    let selection = selection.map_err(|status| at.failure(&status))?;
+    let (by, reason) = args.record(verb)?;
+    let resource = args.resource.as_deref().unwrap_or_default();
+    let selection = Selection::find(client, verb, resource, u64::MAX).await;
+    let selection = selection.map_err(|status| client.failure(&status))?;
     let description = selection.describe().join("\n");
     if !selection.branches.is_empty() {
-        confirm(&description, what.yes)?;
+        confirm(&description, args.yes)?;
     }
-    let repaired = selection.repair(at, &by, &reason).await;
+    let repaired = selection.repair(client, &by, &reason).await;
     let done = repaired.describe(verb);
     if let Some(status) = &repaired.stopped {
         return Err(Failure::failed(format!(
             "{}; until then, {done}; run the command again for the rest",
-            at.failure(status)
+            client.failure(status)
         )));
     }
     let text = match selection.branches.is_empty() {

@@ -32,7 +32,7 @@ struct Effective<'a> {
 pub(crate) fn load(given: &args::Settings) -> Result<Settings, Failure> {
     let inputs = Inputs {
         file: given.file.clone(),
-        variables: ours(std::env::vars_os()),
+        variables: accede_variables(std::env::vars_os()),
         flags: given.flags.clone(),
     };
     config::load(&inputs).map_err(|error| match error {
@@ -43,15 +43,15 @@ pub(crate) fn load(given: &args::Settings) -> Result<Settings, Failure> {
 
 /// Returns the environment variables with Accede's prefix. Invalid UTF-8 is converted lossily, and
 /// then rejected as an invalid value.
-fn ours(all: impl Iterator<Item = (OsString, OsString)>) -> Vec<(String, String)> {
+fn accede_variables(all: impl Iterator<Item = (OsString, OsString)>) -> Vec<(String, String)> {
     let text = |os: OsString| os.to_string_lossy().into_owned();
-    let mut ours: Vec<(String, String)> = all
+    let mut accede_variables: Vec<(String, String)> = all
         .map(|(name, value)| (text(name), value))
         .filter(|(name, _)| name.starts_with(VARIABLE_PREFIX))
         .map(|(name, value)| (name, text(value)))
         .collect();
-    ours.sort();
-    ours
+    accede_variables.sort();
+    accede_variables
 }
 
 /// Runs `accede check-config`.

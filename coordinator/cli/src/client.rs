@@ -23,11 +23,11 @@ use tonic::{
 use crate::{args::DEFAULT_COORDINATOR, failure::Failure, output::write_line, text};
 
 /// Timeout for one connection attempt.
-const CONNECT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the coordinator's response.
-const ANSWER: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum size of a response, in bytes. It has room for a full list of transactions.
-pub(crate) const MAX_ANSWER_BYTES: usize = 64 * 1024 * 1024;
+pub(crate) const MAX_RESPONSE_BYTES: usize = 64 * 1024 * 1024;
 
 /// Whom a command asks, and how.
 #[derive(Debug, Args)]
@@ -98,17 +98,20 @@ impl Coordinator {
     /// # Errors
     /// An address is invalid, or no member responds.
     pub(crate) async fn connect(target: &Target) -> Result<Self, Failure> {
-        Self::connect_for(target, ANSWER).await
+        Self::connect_for(target, RESPONSE_TIMEOUT).await
     }
 
     /// Like [`Self::connect`], with a custom timeout for each call.
-    pub(crate) async fn connect_for(target: &Target, patience: Duration) -> Result<Self, Failure> {
+    pub(crate) async fn connect_for(
+        target: &Target,
+        call_timeout: Duration,
+    ) -> Result<Self, Failure> {
         let addresses = normalize_addresses(&target.addresses).map_err(Failure::usage)?;
         let mut best = Err(Failure::usage("--coordinator is empty"));
         for address in &addresses {
-            let mut found = Self::open(address, target, patience).await;
+            let mut found = Self::open(address, target, call_timeout).await;
             if let (Ok(member), true) = (&mut found, addresses.len() > 1) {
-                match timeout(CONNECT, member.knows_leader()).await {
+                match timeout(CONNECT_TIMEOUT, member.knows_leader()).await {
                     Ok(true) => {
                         best = found;
                         break;
@@ -121,20 +124,20 @@ impl Coordinator {
         }
         let mut chosen = best?;
         if target.read == header::LOCAL {
-            chosen.tell_age().await?;
+            chosen.print_state_age().await?;
         }
         Ok(chosen)
     }
 
-    async fn open(address: &str, target: &Target, patience: Duration) -> Result<Self, Failure> {
+    async fn open(address: &str, target: &Target, call_timeout: Duration) -> Result<Self, Failure> {
         let dialer = Dialer::new(address, &Credentials::from_env()).map_err(Failure::usage)?;
         let channel = timeout(
-            CONNECT,
-            dialer.connect(|endpoint| endpoint.timeout(patience)),
+            CONNECT_TIMEOUT,
+            dialer.connect(|endpoint| endpoint.timeout(call_timeout)),
         )
         .await
         .map_err(|_| unreachable(address, "it does not respond"))?
-        .map_err(|error| unreachable(address, &innermost(&error)))?;
+        .map_err(|error| unreachable(address, &root_cause(&error)))?;
         let headers = Headers {
             authorization: dialer.authorization,
             read: target.read.parse().ok(),
@@ -147,7 +150,7 @@ impl Coordinator {
         let operator = OperatorClient::new(connection.clone());
         Self {
             address,
-            operator: operator.max_decoding_message_size(MAX_ANSWER_BYTES),
+            operator: operator.max_decoding_message_size(MAX_RESPONSE_BYTES),
             transactions: TransactionsClient::new(connection.clone()),
             cluster: ClusterClient::new(connection.clone()),
             connection,
@@ -171,7 +174,7 @@ impl Coordinator {
         members.any(|member| member.present && member.role() == Role::Leader)
     }
 
-    async fn tell_age(&mut self) -> Result<(), Failure> {
+    async fn print_state_age(&mut self) -> Result<(), Failure> {
         let answer = self.operator.get_status(GetStatusRequest {}).await;
         let answer = answer.map_err(|status| self.failure(&status))?;
         let age = answer.metadata().get(header::AGE_MS);
@@ -196,17 +199,17 @@ impl Coordinator {
             )),
             Code::Unavailable if status.source().is_some() => unreachable(
                 address,
-                &status.source().map_or_else(String::new, innermost),
+                &status.source().map_or_else(String::new, root_cause),
             ),
             Code::Cancelled | Code::DeadlineExceeded => Failure::failed(format!(
                 "{address} did not respond within {} s",
-                ANSWER.as_secs()
+                RESPONSE_TIMEOUT.as_secs()
             )),
             _ if status.source().is_some() => Failure::failed(format!(
                 "the connection to {address} failed: {}; if the coordinator uses TLS, check \
                  that the address begins with https:// and that its CA signed \
                  ACCEDE_CLIENT_CERTIFICATE",
-                innermost(status)
+                root_cause(status)
             )),
             _ if message.is_empty() => Failure::failed(format!(
                 "{address} refused without a reason ({:?})",
@@ -231,7 +234,7 @@ fn unreachable(address: &str, reason: &str) -> Failure {
 }
 
 /// Returns the message of an error's root cause.
-fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
+fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let mut last = error;
     while let Some(source) = last.source() {
         last = source;
@@ -249,7 +252,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_address_without_a_listener_is_one_sentence() {
+    async fn refused_connection_suggests_starting_a_coordinator() {
         let free = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = free.local_addr().expect("bound").to_string();
         drop(free);
@@ -265,7 +268,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_address_that_is_none_is_wrong_use() {
+    async fn invalid_address_is_a_usage_error() {
         for bad in [
             "grpc://127.0.0.1:7700",
             "http://127.0.0.1",
@@ -282,7 +285,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn refusals_are_told_as_they_are() {
+    async fn grpc_errors_become_readable_messages() {
         let channel = Channel::from_static("http://127.0.0.1:1").connect_lazy();
         let coordinator =
             Coordinator::over(channel, Headers::default(), "http://127.0.0.1:1".to_owned());

@@ -18,21 +18,24 @@ use crate::{
 
 /// Timeout for a membership change. It is longer than the leader waits for a new member to catch
 /// up.
-const CHANGE: Duration = Duration::from_secs(660);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(660);
 /// Number of retries after a leader change. With the delay below, they give all members time to
 /// learn of the new leader.
-const REPEATS: usize = 3;
-const REPEAT_AFTER: Duration = Duration::from_millis(200);
+const RETRIES: usize = 3;
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-pub(crate) async fn run(what: Cluster, target: &Target, output: Output) -> Result<(), Failure> {
+pub(crate) async fn run(args: Cluster, target: &Target, output: Output) -> Result<(), Failure> {
     let update = "Update the members setting on all members.";
-    match what {
+    match args {
         Cluster::Recover(given) => backup::recover(&given, output).await,
         Cluster::Status => {
-            let mut at = Coordinator::connect(target).await?;
-            let answer = at.cluster.list_members(Empty {}).await;
-            let view =
-                MembersView::from(answer.map_err(|status| at.failure(&status))?.into_inner());
+            let mut client = Coordinator::connect(target).await?;
+            let answer = client.cluster.list_members(Empty {}).await;
+            let view = MembersView::from(
+                answer
+                    .map_err(|status| client.failure(&status))?
+                    .into_inner(),
+            );
             output.write(&view, &view.to_text(output))?;
             match view.failure() {
                 Some(why) => Err(Failure::Shown(why.to_owned())),
@@ -43,9 +46,11 @@ pub(crate) async fn run(what: Cluster, target: &Target, output: Output) -> Resul
             let to = MemberName {
                 name: name.map(|name| name.to_string()).unwrap_or_default(),
             };
-            let leader = change(target, async |at| at.cluster.transfer(to.clone()).await)
-                .await?
-                .name;
+            let leader = change(target, async |client| {
+                client.cluster.transfer(to.clone()).await
+            })
+            .await?
+            .name;
             output.write(
                 &json!({ "leader": leader }),
                 &format!("{leader} is the leader."),
@@ -55,8 +60,8 @@ pub(crate) async fn run(what: Cluster, target: &Target, output: Output) -> Resul
             let member = MemberName {
                 name: name.to_string(),
             };
-            change(target, async |at| {
-                at.cluster.remove_member(member.clone()).await
+            change(target, async |client| {
+                client.cluster.remove_member(member.clone()).await
             })
             .await?;
             output.write(
@@ -73,8 +78,8 @@ pub(crate) async fn run(what: Cluster, target: &Target, output: Output) -> Resul
                 &mut io::stderr(),
                 &format!("Waiting until {successor} has caught up …"),
             )?;
-            change(target, async |at| {
-                at.cluster.replace_member(both.clone()).await
+            change(target, async |client| {
+                client.cluster.replace_member(both.clone()).await
             })
             .await?;
             let text = format!("{successor} has replaced {name}. {update}");
@@ -92,21 +97,21 @@ async fn change<T>(
     target: &Target,
     call: impl AsyncFn(&mut Coordinator) -> Result<Response<T>, Status>,
 ) -> Result<T, Failure> {
-    let mut at = Coordinator::connect_for(target, CHANGE).await?;
+    let mut client = Coordinator::connect_for(target, CHANGE_TIMEOUT).await?;
     let has_moved = |status: &Status| {
         status
             .metadata()
             .get(REFUSAL_KEY)
             .is_some_and(|code| code == Code::NotLeader.as_str_name())
     };
-    let mut answer = call(&mut at).await;
-    for _ in 0..REPEATS {
+    let mut answer = call(&mut client).await;
+    for _ in 0..RETRIES {
         if answer.as_ref().is_err_and(has_moved) {
-            tokio::time::sleep(REPEAT_AFTER).await;
-            answer = call(&mut at).await;
+            tokio::time::sleep(RETRY_DELAY).await;
+            answer = call(&mut client).await;
         }
     }
     answer
         .map(Response::into_inner)
-        .map_err(|status| at.failure(&status))
+        .map_err(|status| client.failure(&status))
 }

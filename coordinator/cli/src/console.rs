@@ -58,7 +58,7 @@ pub(crate) async fn run(given: &Args, target: Target, output: Output) -> Result<
     let (mut signals, first) = (Signals::new()?, Coordinator::connect(&target).await?);
     first.may_view().await?;
     let shared = Arc::new((target, Mutex::new(Some(first))));
-    let door = service_fn(move |request: Request<Body>| {
+    let service = service_fn(move |request: Request<Body>| {
         let shared = Arc::clone(&shared);
         async move {
             let (target, last) = &*shared;
@@ -72,7 +72,7 @@ pub(crate) async fn run(given: &Args, target: Target, output: Output) -> Result<
                     .map_err(|why| Status::unavailable(why.to_string()))?,
             };
             let answer = coordinator.connection.clone().oneshot(request).await;
-            let is_sound = answer
+            let succeeded = answer
                 .as_ref()
                 .is_ok_and(|answer| Status::from_header_map(answer.headers()).is_none());
             let answer = answer.map_err(|error| {
@@ -82,7 +82,7 @@ pub(crate) async fn run(given: &Args, target: Target, output: Output) -> Result<
                         .to_string(),
                 )
             });
-            *last.lock().await = is_sound.then_some(coordinator);
+            *last.lock().await = succeeded.then_some(coordinator);
             answer
         }
     });
@@ -100,7 +100,7 @@ pub(crate) async fn run(given: &Args, target: Target, output: Output) -> Result<
     )?;
     let name_row = accede_rm_agent::describe_row_lock;
     let pages = accede_console::routes(
-        door,
+        service,
         Options {
             name_row,
             has_login: false,

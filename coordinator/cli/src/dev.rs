@@ -22,7 +22,7 @@ use crate::{
 /// Runs a coordinator in a temporary directory until a signal arrives.
 ///
 /// # Errors
-/// See [`serve::until_ended`]. Passing `--data-dir` is a usage error.
+/// See [`serve::until_stopped`]. Passing `--data-dir` is a usage error.
 pub(crate) async fn run(given: &args::Settings, output: Output) -> Result<(), Failure> {
     if given.flags.iter().any(|(flag, _)| flag == "data-dir") {
         return Err(Failure::usage(
@@ -45,8 +45,8 @@ pub(crate) async fn run(given: &args::Settings, output: Output) -> Result<(), Fa
     set("data-dir", &home.path().join("data").to_string_lossy())?;
     settings.server.for_trials();
     let has_console = settings.server.has_console();
-    let left = serve::until_ended(settings, |address| greet(address, has_console)).await?;
-    serve::tell(&left, &farewell(&left), output)
+    let left = serve::until_stopped(settings, |address| print_banner(address, has_console)).await?;
+    serve::print_summary(&left, &shutdown_message(&left), output)
 }
 
 /// Creates the temporary directory, falling back to the configured data directory. The container
@@ -69,7 +69,7 @@ fn temporary_directory(settings: &Settings) -> Result<TempDir, Failure> {
 
 /// Prints the listen address and the next steps. Write errors are ignored, because there is nowhere
 /// to report them.
-fn greet(listen: SocketAddr, has_console: bool) {
+fn print_banner(listen: SocketAddr, has_console: bool) {
     // Browsers refuse to connect to 0.0.0.0.
     let address = if listen.ip().is_unspecified() {
         SocketAddr::from((Ipv4Addr::LOCALHOST, listen.port()))
@@ -96,7 +96,7 @@ fn greet(listen: SocketAddr, has_console: bool) {
     let _ = output::write_line(&mut io::stderr().lock(), &text);
 }
 
-fn farewell(left: &Left) -> String {
+fn shutdown_message(left: &Left) -> String {
     match left.undecided + left.unfinished + left.stuck {
         0 => "Stopped. No transactions were open, and no data was kept.".to_owned(),
         open => format!(

@@ -12,22 +12,24 @@ use crate::{
 /// # Errors
 /// When the coordinator cannot be reached.
 pub(crate) async fn list(
-    what: RowLocks,
-    mut from: Coordinator,
+    args: RowLocks,
+    mut client: Coordinator,
     output: Output,
 ) -> Result<(), Failure> {
     let request = ListRowLocksRequest {
-        resource: what
+        resource: args
             .names
             .then(|| LOCKS.to_owned())
-            .or(what.resource)
+            .or(args.resource)
             .unwrap_or_default(),
-        xid: what.xid.map_or(0, |xid| xid.as_u64()),
-        waited_for: what.waited_for,
-        limit: what.limit,
+        xid: args.xid.map_or(0, |xid| xid.as_u64()),
+        waited_for: args.waited_for,
+        limit: args.limit,
     };
-    let answer = from.operator.list_row_locks(request).await;
-    let list = answer.map_err(|status| from.failure(&status))?.into_inner();
+    let answer = client.operator.list_row_locks(request).await;
+    let list = answer
+        .map_err(|status| client.failure(&status))?
+        .into_inner();
     let view = RowLocksView::from(list);
     output.write(&view, &view.to_text(output))
 }

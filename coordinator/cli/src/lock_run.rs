@@ -20,20 +20,20 @@ use tokio::{
 
 use crate::{args::Run, client::Target, failure::Failure, output::Output};
 
-const NOT_GOT: u8 = 75;
+const NOT_ACQUIRED: u8 = 75;
 const LOST: u8 = 76;
 const NOT_ALLOWED: u8 = 77;
 /// The grace period between SIGTERM and SIGKILL. A lock counts as lost 5 s before its lease can
 /// expire.
-const TIME_TO_STOP: Duration = Duration::from_secs(3);
+const KILL_GRACE_PERIOD: Duration = Duration::from_secs(3);
 
 /// Takes the lock, runs the command, and releases the lock.
 ///
 /// # Errors
 /// The command failed, or the lock was not acquired or was lost. The error has the command's exit
 /// code or that for the lock's outcome.
-pub(crate) async fn run(what: Run, at: &Target, output: Output) -> Result<(), Failure> {
-    let addresses = normalize_addresses(&at.addresses).map_err(Failure::usage)?;
+pub(crate) async fn run(args: Run, target: &Target, output: Output) -> Result<(), Failure> {
+    let addresses = normalize_addresses(&target.addresses).map_err(Failure::usage)?;
     // Check the credential files first, because the session would treat unusable ones as an outage.
     for address in &addresses {
         Dialer::new(address, &Credentials::from_env()).map_err(Failure::usage)?;
@@ -45,33 +45,33 @@ pub(crate) async fn run(what: Run, at: &Target, output: Output) -> Result<(), Fa
         .skip(1)
         .fold(builder, |builder, address| builder.member(address));
     let client = client.build().map_err(Failure::usage)?;
-    let ran = hold(&client, &what).await;
+    let ran = hold(&client, &args).await;
     // Shutting down also leaves the lock's queue, and releases the lock if it is still held.
     client.shutdown().await;
     let token = ran?;
     match output.json {
         true => output.write(
-            &serde_json::json!({"name": what.name, "token": token, "exit_code": 0}),
+            &serde_json::json!({"name": args.name, "token": token, "exit_code": 0}),
             "",
         ),
         false => Ok(()),
     }
 }
 
-async fn hold(client: &TransactionClient, what: &Run) -> Result<u64, Failure> {
+async fn hold(client: &TransactionClient, args: &Run) -> Result<u64, Failure> {
     let mut signals = signals().map_err(Failure::failed)?;
-    let request = client.lock(&what.name).wait(what.wait);
-    let request = match what.permits {
+    let request = client.lock(&args.name).wait(args.wait);
+    let request = match args.permits {
         Some(permits) => request.permits(permits),
-        None if what.shared => request.shared(),
+        None if args.shared => request.shared(),
         None => request,
     };
     let lock = tokio::select! {
-        lock = request.into_future() => lock.map_err(not_got)?,
-        _ = signals.recv() => return Err(Failure::Exit(NOT_GOT, "a signal interrupted the wait for the lock".to_owned())),
+        lock = request.into_future() => lock.map_err(acquire_failure)?,
+        _ = signals.recv() => return Err(Failure::Exit(NOT_ACQUIRED, "a signal interrupted the wait for the lock".to_owned())),
     };
-    let (token, program) = (lock.token(), what.command[0].display());
-    let ended = supervise(what, &lock, signals).await;
+    let (token, program) = (lock.token(), args.command[0].display());
+    let ended = supervise(args, &lock, signals).await;
     // If the release gets no response, the lock is released when its lease expires.
     let released = match ended {
         Ok(None) => Ok(()),
@@ -80,7 +80,7 @@ async fn hold(client: &TransactionClient, what: &Run) -> Result<u64, Failure> {
     let status =
         ended.map_err(|error| Failure::failed(format!("cannot run {program}: {error}")))?;
     let Some(status) = status.filter(|_| !matches!(released, Err(Error::LockLost { .. }))) else {
-        let name = what.name.clone();
+        let name = args.name.clone();
         return Err(Failure::Exit(LOST, Error::LockLost { name }.to_string()));
     };
     match status
@@ -95,9 +95,9 @@ async fn hold(client: &TransactionClient, what: &Run) -> Result<u64, Failure> {
     }
 }
 
-/// Maps a failure to acquire the lock to an exit code. Scripts read [`NOT_GOT`] as "try again
+/// Maps a failure to acquire the lock to an exit code. Scripts read [`NOT_ACQUIRED`] as "try again
 /// later", so it is only for errors that a retry can fix.
-fn not_got(error: Error) -> Failure {
+fn acquire_failure(error: Error) -> Failure {
     let code = match &error {
         Error::InvalidOption { .. } => return Failure::usage(error),
         Error::Refused { refusal, .. }
@@ -113,9 +113,9 @@ fn not_got(error: Error) -> Failure {
             ConnectProblem::Unreachable { reason, .. } if reason.contains("certificate") => {
                 NOT_ALLOWED
             }
-            _ => NOT_GOT,
+            _ => NOT_ACQUIRED,
         },
-        _ => NOT_GOT,
+        _ => NOT_ACQUIRED,
     };
     Failure::Exit(code, error.to_string())
 }
@@ -123,14 +123,14 @@ fn not_got(error: Error) -> Failure {
 /// Runs the command and returns its exit status, or `None` if the lock was lost. None of the
 /// command's processes survive this call.
 async fn supervise(
-    what: &Run,
+    args: &Run,
     lock: &Lock,
     mut signals: mpsc::Receiver<Signal>,
 ) -> io::Result<Option<ExitStatus>> {
     let (mut guard, group) = guard().await?;
-    let mut command = Command::new(&what.command[0]);
+    let mut command = Command::new(&args.command[0]);
     command
-        .args(&what.command[1..])
+        .args(&args.command[1..])
         .process_group(group.as_raw_nonzero().get());
     command
         .env("ACCEDE_LOCK_TOKEN", lock.token().to_string())
@@ -146,7 +146,7 @@ async fn supervise(
             biased;
             () = &mut lost => {
                 kill_process_group(group, Signal::TERM)?;
-                let _ = timeout(TIME_TO_STOP, child.wait()).await;
+                let _ = timeout(KILL_GRACE_PERIOD, child.wait()).await;
                 break None;
             }
             status = child.wait() => break Some(status?),
@@ -173,8 +173,8 @@ async fn guard() -> io::Result<(Child, Pid)> {
         .stdout(Stdio::piped())
         .spawn()?;
     // Wait for the guard's first line, after which it ignores the forwarded signals.
-    if let Some(said) = &mut guard.stdout {
-        tokio::io::AsyncReadExt::read_u8(said).await?;
+    if let Some(stdout_pipe) = &mut guard.stdout {
+        tokio::io::AsyncReadExt::read_u8(stdout_pipe).await?;
     }
     let group = guard.id().and_then(|id| Pid::from_raw(id as i32));
     Ok((
@@ -184,12 +184,15 @@ async fn guard() -> io::Result<(Child, Pid)> {
 }
 
 fn signals() -> io::Result<mpsc::Receiver<Signal>> {
-    let (tell, heard) = mpsc::channel(4);
-    for one in [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT] {
-        let (mut comes, tell) = (signal(SignalKind::from_raw(one.as_raw()))?, tell.clone());
+    let (sender, receiver) = mpsc::channel(4);
+    for forwarded in [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT] {
+        let (mut listener, sender) = (
+            signal(SignalKind::from_raw(forwarded.as_raw()))?,
+            sender.clone(),
+        );
         tokio::spawn(async move {
-            while comes.recv().await.is_some() && tell.send(one).await.is_ok() {}
+            while listener.recv().await.is_some() && sender.send(forwarded).await.is_ok() {}
         });
     }
-    Ok(heard)
+    Ok(receiver)
 }

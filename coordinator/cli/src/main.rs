@@ -4,7 +4,6 @@ mod access;
 mod args;
 mod backup;
 mod bulk_repair;
-mod by_hand;
 mod check_config;
 mod client;
 mod clock;
@@ -29,6 +28,7 @@ mod service;
 mod stdio;
 mod subscription;
 mod tx;
+mod tx_control;
 mod view;
 
 use std::{io, process::ExitCode};
@@ -110,27 +110,27 @@ fn run(cli: Cli, output: Output) -> Result<(), Failure> {
             Verb::Example(given) => example::run(&given, output),
             Verb::CheckConfig(settings) => check_config::run(&settings, output),
             Verb::Status => tx::status(Coordinator::connect(&cli.coordinator).await?, output).await,
-            Verb::Tx(what) => {
-                tx::run(what, Coordinator::connect(&cli.coordinator).await?, output).await
+            Verb::Tx(args) => {
+                tx::run(args, Coordinator::connect(&cli.coordinator).await?, output).await
             }
-            Verb::Lock(Lock::Run(what)) => lock_run::run(what, &cli.coordinator, output).await,
-            Verb::Lock(Lock::List(what)) => {
-                lock::list(what, Coordinator::connect(&cli.coordinator).await?, output).await
+            Verb::Lock(Lock::Run(args)) => lock_run::run(args, &cli.coordinator, output).await,
+            Verb::Lock(Lock::List(args)) => {
+                lock::list(args, Coordinator::connect(&cli.coordinator).await?, output).await
             }
-            Verb::Service(what) => {
-                service::run(what, Coordinator::connect(&cli.coordinator).await?, output).await
+            Verb::Service(args) => {
+                service::run(args, Coordinator::connect(&cli.coordinator).await?, output).await
             }
-            Verb::Resource(what) => {
-                resource::run(what, Coordinator::connect(&cli.coordinator).await?, output).await
+            Verb::Resource(args) => {
+                resource::run(args, Coordinator::connect(&cli.coordinator).await?, output).await
             }
-            Verb::Subscription(what) => {
-                subscription::run(what, Coordinator::connect(&cli.coordinator).await?, output).await
+            Verb::Subscription(args) => {
+                subscription::run(args, Coordinator::connect(&cli.coordinator).await?, output).await
             }
-            Verb::Message(what) => message::run(what, &cli.coordinator, output).await,
+            Verb::Message(args) => message::run(args, &cli.coordinator, output).await,
             Verb::Proxy(given) => proxy::run(&given, &cli.coordinator.addresses, output).await,
             Verb::Relay(given) => relay::run(&given, &cli.coordinator.addresses, output).await,
-            Verb::Schema(what) => schema::run(&what, &cli.coordinator, output).await,
-            Verb::Cluster(what) => cluster::run(what, &cli.coordinator, output).await,
+            Verb::Schema(args) => schema::run(&args, &cli.coordinator, output).await,
+            Verb::Cluster(args) => cluster::run(args, &cli.coordinator, output).await,
             Verb::Backup { file } => backup::take(&file, &cli.coordinator, output).await,
             Verb::Restore(given) => backup::restore(&given, output).await,
             Verb::Tls(Tls::Create(given)) => access::create_certificates(&given, output),

@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_command_has_its_page() {
+    fn man_pages_are_generated_for_subcommands() {
         let home = tempfile::tempdir().expect("a temporary directory");
         write(home.path(), Output::new(true)).expect("it can be written");
         for page in ["accede.1", "accede-serve.1", "accede-tx-why.1"] {

@@ -9,7 +9,7 @@ use accede_rm_agent::message::{Repair, repair, repair_all, waiting};
 use serde_json::json;
 
 use crate::{
-    args::{Message, Repaired, Selected, Which},
+    args::{Message, MessageFilter, MessageRef, Selected},
     bulk_repair::confirm,
     client::{Coordinator, Target},
     failure::Failure,
@@ -26,11 +26,11 @@ const DELIVERIES: u32 = 100;
 /// # Errors
 /// When the coordinator or the database cannot be reached, or has no such message.
 pub(crate) async fn run(
-    what: Message,
+    args: Message,
     coordinator: &Target,
     output: Output,
 ) -> Result<(), Failure> {
-    match what {
+    match args {
         Message::List {
             url,
             topic,
@@ -85,7 +85,7 @@ pub(crate) async fn run(
             reason,
         } => match which.selected()? {
             Selected::One(which) => {
-                give_up(&which, coordinator, compensate, by, reason).await?;
+                drop_message(&which, coordinator, compensate, by, reason).await?;
                 output.write(
                     &json!({"done": "drop", "id": which.id}),
                     &format!("Message {} was dropped.", which.id),
@@ -111,7 +111,7 @@ pub(crate) async fn run(
 
 /// Counts the stuck messages that match a filter, asks for confirmation, and repairs them.
 async fn repair_matching(
-    filter: Repaired,
+    filter: MessageFilter,
     url: Option<String>,
     verb: Verb,
     (by, reason): (String, String),
@@ -140,11 +140,11 @@ async fn repair_matching(
             (count, ended.err().map(|error| failure(&error)))
         }
         None => {
-            let at = Coordinator::connect(coordinator).await?;
-            let repaired = selection.repair(&at, &by, &reason).await;
+            let client = Coordinator::connect(coordinator).await?;
+            let repaired = selection.repair(&client, &by, &reason).await;
             (
                 repaired.branches.len(),
-                repaired.stopped.map(|status| at.failure(&status)),
+                repaired.stopped.map(|status| client.failure(&status)),
             )
         }
     };
@@ -165,12 +165,14 @@ async fn list(
     if let Some(url) = url {
         return waiting(url, &wanted).await.map_err(|error| failure(&error));
     }
-    let mut from = Coordinator::connect(coordinator).await?;
-    let answer = from.operator.list_messages(wanted).await;
-    Ok(answer.map_err(|status| from.failure(&status))?.into_inner())
+    let mut client = Coordinator::connect(coordinator).await?;
+    let answer = client.operator.list_messages(wanted).await;
+    Ok(answer
+        .map_err(|status| client.failure(&status))?
+        .into_inner())
 }
 
-async fn find(which: &Which, coordinator: &Target) -> Result<ListMessagesResponse, Failure> {
+async fn find(which: &MessageRef, coordinator: &Target) -> Result<ListMessagesResponse, Failure> {
     let wanted = ListMessagesRequest {
         message_id: Some(which.id.clone()),
         subscription: which.subscription.clone(),
@@ -197,7 +199,7 @@ async fn find(which: &Which, coordinator: &Target) -> Result<ListMessagesRespons
 /// Finds the single delivery of a message that is stuck, or is failing in the coordinator. With
 /// `or_unsent`, an unsent message also qualifies.
 async fn to_repair(
-    which: &Which,
+    which: &MessageRef,
     coordinator: &Target,
     or_unsent: bool,
 ) -> Result<WaitingMessage, Failure> {
@@ -228,7 +230,7 @@ async fn to_repair(
 }
 
 async fn retry(
-    which: &Which,
+    which: &MessageRef,
     coordinator: &Target,
     by: String,
     reason: String,
@@ -246,13 +248,13 @@ async fn retry(
         by,
         reason,
     };
-    let mut at = Coordinator::connect(coordinator).await?;
-    let answer = at.operator.repair(request).await;
-    answer.map(drop).map_err(|status| at.failure(&status))
+    let mut client = Coordinator::connect(coordinator).await?;
+    let answer = client.operator.repair(request).await;
+    answer.map(drop).map_err(|status| client.failure(&status))
 }
 
-async fn give_up(
-    which: &Which,
+async fn drop_message(
+    which: &MessageRef,
     coordinator: &Target,
     compensate: bool,
     by: String,
@@ -288,7 +290,7 @@ async fn give_up(
         reason,
         compensate,
     };
-    let mut at = Coordinator::connect(coordinator).await?;
-    let answer = at.operator.drop_message(request).await;
-    answer.map(drop).map_err(|status| at.failure(&status))
+    let mut client = Coordinator::connect(coordinator).await?;
+    let answer = client.operator.drop_message(request).await;
+    answer.map(drop).map_err(|status| client.failure(&status))
 }

@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_went_away_is_no_error() {
+    fn broken_pipe_is_not_an_error() {
         assert_eq!(
             write_line(&mut Closed(io::ErrorKind::BrokenPipe), "x"),
             Ok(())
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn colours_only_when_wanted() {
+    fn tables_have_colours_only_when_enabled() {
         let render = |colour| {
             let mut table = Output {
                 json: false,

@@ -6,7 +6,7 @@ use crate::{
     args,
     failure::Failure,
     output::Output,
-    relay::{agent_of, postgres_pool},
+    relay::{agent_builder, postgres_pool},
     serve::Signals,
 };
 
@@ -20,7 +20,7 @@ pub(crate) async fn run(
     output: Output,
 ) -> Result<(), Failure> {
     check_scheme(&given.url)?;
-    let (agent, name) = agent_of(&given.agent, &given.url, "proxy", coordinator, output)?;
+    let (agent, name) = agent_builder(&given.agent, &given.url, "proxy", coordinator, output)?;
     let mut signals = Signals::new()?;
     // Each client connection needs two file descriptors.
     accede_server::raise_file_limit();

@@ -14,7 +14,7 @@ use accede_rm_agent::{
 use accede_server::config::LogFormat;
 
 use crate::{
-    args::{AgentOf, Relay},
+    args::{AgentOptions, Relay},
     failure::Failure,
     output::Output,
     schema::failure,
@@ -22,10 +22,10 @@ use crate::{
 };
 
 /// How often the command checks whether its relay has stopped.
-const LOOK: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Number of consecutive checks that must find the relay stopped before the command exits. A
 /// database is briefly read-only during a switchover.
-const LOOKS_BEFORE_EXIT: u32 = 20;
+const CHECKS_BEFORE_EXIT: u32 = 20;
 
 /// Sends messages until a signal arrives.
 ///
@@ -34,7 +34,7 @@ const LOOKS_BEFORE_EXIT: u32 = 20;
 /// messages, or the relay may not delete the messages that it has sent.
 pub(crate) async fn run(given: &Relay, coordinator: &str, output: Output) -> Result<(), Failure> {
     let url = &given.url;
-    let (agent, name) = agent_of(&given.agent, url, "relay", coordinator, output)?;
+    let (agent, name) = agent_builder(&given.agent, url, "relay", coordinator, output)?;
     // Query the outbox first, because an agent would wait silently for a missing table.
     let outbox = waiting(url, &ListMessagesRequest::default()).await;
     outbox.map_err(|error| failure(&error))?;
@@ -65,13 +65,13 @@ pub(crate) async fn run(given: &Relay, coordinator: &str, output: Output) -> Res
 
 /// Waits until the relay has stayed stopped for a while, and returns the reason.
 async fn stopped(agent: &RmAgent, database: &str) -> String {
-    let mut looks = 0;
+    let mut checks = 0;
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
         match agent.relay_stopped(database) {
-            Some(reason) if looks == LOOKS_BEFORE_EXIT => return reason,
-            Some(_) => looks += 1,
-            None => looks = 0,
+            Some(reason) if checks == CHECKS_BEFORE_EXIT => return reason,
+            Some(_) => checks += 1,
+            None => checks = 0,
         }
     }
 }
@@ -102,7 +102,7 @@ fn with_database(
     }
 }
 
-pub(crate) fn postgres_pool(given: &AgentOf, url: &str) -> AtPoolBuilder {
+pub(crate) fn postgres_pool(given: &AgentOptions, url: &str) -> AtPoolBuilder {
     let mut pool = AtPool::builder(url).phase_two_connections(given.phase_two_connections);
     if let Some(url) = &given.undo_url {
         pool = pool.undo_url(url);
@@ -118,8 +118,8 @@ pub(crate) fn postgres_pool(given: &AgentOf, url: &str) -> AtPoolBuilder {
 ///
 /// # Errors
 /// When a URL is invalid, or the database has no name.
-pub(crate) fn agent_of<'a>(
-    given: &'a AgentOf,
+pub(crate) fn agent_builder<'a>(
+    given: &'a AgentOptions,
     url: &'a str,
     service: &str,
     coordinator: &str,
@@ -139,7 +139,7 @@ pub(crate) fn agent_of<'a>(
     if !url.starts_with("sqlite:") {
         check_url(url).map_err(Failure::usage)?;
     }
-    let name = given.name.as_deref().or_else(|| last_word(url));
+    let name = given.name.as_deref().or_else(|| last_path_segment(url));
     let name = name.ok_or_else(|| {
         Failure::usage("the URL does not end with a database name; specify one with --name")
     })?;
@@ -147,7 +147,7 @@ pub(crate) fn agent_of<'a>(
 }
 
 /// Returns the last segment of a URL's path, and never a part of its password.
-fn last_word(url: &str) -> Option<&str> {
+fn last_path_segment(url: &str) -> Option<&str> {
     let (scheme, place) = url.split('?').next()?.split_once("://")?;
     let word = match place.rsplit_once('/') {
         Some((_, word)) => word,
@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_database_is_named_by_the_end_of_its_url() {
+    fn database_name_is_the_last_segment_of_its_url() {
         for (url, name) in [
             ("sqlite://orders.db", Some("orders.db")),
             (
@@ -172,7 +172,7 @@ mod tests {
             ("postgres://app:sec/ret@host", None),
             ("mysql://host:3306", None),
         ] {
-            assert_eq!(last_word(url), name, "{url}");
+            assert_eq!(last_path_segment(url), name, "{url}");
         }
     }
 }

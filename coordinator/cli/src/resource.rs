@@ -23,33 +23,42 @@ struct Forgotten {
 ///
 /// # Errors
 /// When the coordinator cannot be reached, or refuses.
-pub(crate) async fn run(what: Resource, from: Coordinator, output: Output) -> Result<(), Failure> {
-    match what {
-        Resource::List => list(from, output).await,
-        Resource::Forget(what) => forget(what, from, output).await,
+pub(crate) async fn run(
+    args: Resource,
+    client: Coordinator,
+    output: Output,
+) -> Result<(), Failure> {
+    match args {
+        Resource::List => list(client, output).await,
+        Resource::Forget(args) => forget(args, client, output).await,
     }
 }
 
-async fn list(mut from: Coordinator, output: Output) -> Result<(), Failure> {
-    let answer = from.operator.list_resources(ListResourcesRequest {}).await;
-    let list = answer.map_err(|status| from.failure(&status))?.into_inner();
+async fn list(mut client: Coordinator, output: Output) -> Result<(), Failure> {
+    let answer = client
+        .operator
+        .list_resources(ListResourcesRequest {})
+        .await;
+    let list = answer
+        .map_err(|status| client.failure(&status))?
+        .into_inner();
     let view = ResourcesView::from(list);
     output.write(&view, &view.to_text(output))
 }
 
-async fn forget(what: Forget, mut from: Coordinator, output: Output) -> Result<(), Failure> {
+async fn forget(args: Forget, mut client: Coordinator, output: Output) -> Result<(), Failure> {
     let request = ForgetResourceRequest {
-        name: what.name.clone(),
-        by: what.by,
-        reason: what.reason,
+        name: args.name.clone(),
+        by: args.by,
+        reason: args.reason,
     };
-    let answer = from.operator.forget_resource(request).await;
+    let answer = client.operator.forget_resource(request).await;
     let id = answer
-        .map_err(|status| from.failure(&status))?
+        .map_err(|status| client.failure(&status))?
         .into_inner()
         .database_id;
     let forgotten = Forgotten {
-        name: what.name,
+        name: args.name,
         kind: view::kind_word(&id),
         database_id: view::hex(&id),
     };

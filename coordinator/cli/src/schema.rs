@@ -48,11 +48,11 @@ struct Answer {
 /// # Errors
 /// The URL is invalid, or the database is unreachable or not set up correctly.
 pub(crate) async fn run(
-    what: &Schema,
+    args: &Schema,
     coordinator: &Target,
     output: Output,
 ) -> Result<(), Failure> {
-    let (done, sql, text) = match what {
+    let (done, sql, text) = match args {
         Schema::Create { url } => {
             schema::create(url).await.map_err(|error| failure(&error))?;
             (
@@ -80,18 +80,18 @@ pub(crate) async fn run(
             ("print", Some(sql), sql)
         }
     };
-    let others = match what {
+    let others = match args {
         Schema::Create { url } | Schema::Check { url, .. } => schema::other_roles(url).await,
         _ => Ok(Vec::new()),
     };
     let others = others.map_err(|error| sentence(&error));
-    let tables = match what {
+    let tables = match args {
         Schema::Check { url, .. } => Some(schema::tables(url).await.map_err(|e| sentence(&e))),
         _ => None,
     };
     let support = tables.as_ref().map(|t| view::table_support(t, output));
     let support = support.unwrap_or_default();
-    let status = match what {
+    let status = match args {
         Schema::Check { url, .. } => schema::capture_status(url).await,
         _ => Ok(CaptureStatus::default()),
     };
@@ -209,23 +209,25 @@ mod tests {
     };
 
     /// A coordinator address that these tests never connect to.
-    const NOBODY: &str = "no address";
+    const UNUSED_ADDRESS: &str = "no address";
 
     fn check(url: String) -> Schema {
-        let proxy = crate::args::ForProxy::default();
+        let proxy = crate::args::ProxyCheckOptions::default();
         Schema::Check { url, proxy }
     }
 
     #[tokio::test]
-    async fn an_unknown_scheme_is_wrong_use() {
+    async fn unknown_url_scheme_is_a_usage_error() {
         for url in ["oracle://a/b", "stock", "", "POSTGRES"] {
-            for what in [
+            for args in [
                 Schema::Create { url: url.into() },
                 check(url.into()),
                 Schema::Adopt { url: url.into() },
                 Schema::Print { url: url.into() },
             ] {
-                let failure = run(&what, &Target::at(NOBODY), PLAIN).await.expect_err(url);
+                let failure = run(&args, &Target::at(UNUSED_ADDRESS), PLAIN)
+                    .await
+                    .expect_err(url);
                 assert_eq!(failure.code(), 2);
                 assert!(failure.to_string().contains("postgres://user"), "{failure}");
             }
@@ -233,12 +235,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_database_that_is_down_is_a_failure() {
+    async fn unreachable_database_fails_with_exit_code_1() {
         let free = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
         let port = free.local_addr().expect("bound").port();
         drop(free);
         let url = format!("postgres://a@127.0.0.1:{port}/b");
-        let failure = run(&check(url), &Target::at(NOBODY), PLAIN)
+        let failure = run(&check(url), &Target::at(UNUSED_ADDRESS), PLAIN)
             .await
             .expect_err("the port is closed");
         assert_eq!(failure.code(), 1);

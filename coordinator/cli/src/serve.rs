@@ -46,16 +46,16 @@ struct Ended {
 /// Runs the daemon until a signal arrives or it fails.
 ///
 /// # Errors
-/// As [`until_ended`].
+/// As [`until_stopped`].
 pub(crate) async fn run(settings: Settings, output: Output) -> Result<(), Failure> {
-    let left = until_ended(settings, |_| ()).await?;
+    let left = until_stopped(settings, |_| ()).await?;
     let text = format!(
         "Stopped cleanly. Left for the next start: {} undecided, {} unfinished, {} stuck.",
         text::count(left.undecided, "transaction"),
         left.unfinished,
         left.stuck
     );
-    tell(&left, &text, output)
+    print_summary(&left, &text, output)
 }
 
 /// Runs the daemon until a signal arrives or it fails. Calls `serving` with the listen address once
@@ -63,7 +63,7 @@ pub(crate) async fn run(settings: Settings, output: Output) -> Result<(), Failur
 ///
 /// # Errors
 /// An invalid log filter is a usage error. A refused start or a failed log is a failure.
-pub(crate) async fn until_ended(
+pub(crate) async fn until_stopped(
     settings: Settings,
     serving: impl FnOnce(SocketAddr),
 ) -> Result<Left, Failure> {
@@ -110,7 +110,7 @@ pub(crate) async fn until_ended(
 ///
 /// # Errors
 /// When stdout cannot be written.
-pub(crate) fn tell(left: &Left, text: &str, output: Output) -> Result<(), Failure> {
+pub(crate) fn print_summary(left: &Left, text: &str, output: Output) -> Result<(), Failure> {
     let ended = Ended {
         undecided: left.undecided,
         unfinished: left.unfinished,

@@ -16,25 +16,26 @@ use crate::{
 /// When the coordinator cannot be reached.
 pub(crate) async fn run(
     Service::List { name }: Service,
-    from: Coordinator,
+    client: Coordinator,
     output: Output,
 ) -> Result<(), Failure> {
     let request = ListServicesRequest {
         service: name.unwrap_or_default(),
     };
-    let answer = RegistryClient::new(from.connection.clone())
+    let answer = RegistryClient::new(client.connection.clone())
         .list_services(request)
         .await;
     let services = answer
-        .map_err(|status| from.failure(&status))?
+        .map_err(|status| client.failure(&status))?
         .into_inner()
         .services;
     let mut table = output.table(&["service", "endpoint"]);
-    for one in &services {
+    for entry in &services {
         table.add_rows(
-            one.endpoints
+            entry
+                .endpoints
                 .iter()
-                .map(|endpoint| [&one.service, endpoint]),
+                .map(|endpoint| [&entry.service, endpoint]),
         );
     }
     let text = match services.first() {
@@ -46,7 +47,7 @@ pub(crate) async fn run(
         Some(_) => trimmed(&table),
     };
     let all = services.iter().map(
-        |one| json!({"service": one.service, "endpoints": one.endpoints, "complete": one.complete}),
+        |entry| json!({"service": entry.service, "endpoints": entry.endpoints, "complete": entry.complete}),
     );
     output.write(&json!({"services": all.collect::<Vec<_>>()}), &text)
 }

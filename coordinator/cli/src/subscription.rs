@@ -28,12 +28,12 @@ struct Removed {
 /// # Errors
 /// When the coordinator cannot be reached, or refuses.
 pub(crate) async fn run(
-    what: Subscription,
-    mut from: Coordinator,
+    args: Subscription,
+    mut client: Coordinator,
     output: Output,
 ) -> Result<(), Failure> {
-    match what {
-        Subscription::List => list(from, output).await,
+    match args {
+        Subscription::List => list(client, output).await,
         Subscription::Add {
             topic,
             name,
@@ -50,31 +50,31 @@ pub(crate) async fn run(
                 topic,
                 name: name.clone(),
             });
-            let answer = from
+            let answer = client
                 .operator
                 .add_subscription(AddSubscriptionRequest { subscription, url })
                 .await;
-            answer.map_err(|status| from.failure(&status))?;
+            answer.map_err(|status| client.failure(&status))?;
             if delivery.concurrency.is_some()
                 || delivery.timeout.is_some()
                 || delivery.attempts.is_some()
             {
-                configure(name, &delivery, &mut from).await?;
+                configure(name, &delivery, &mut client).await?;
             }
             output.write(&added, &text)
         }
         Subscription::Set { name, delivery } => {
-            let settings = configure(name.clone(), &delivery, &mut from).await?;
+            let settings = configure(name.clone(), &delivery, &mut client).await?;
             output.write(&settings, &format!("Subscription {name:?} has {settings}."))
         }
-        Subscription::Remove(what) => remove(what, from, output).await,
+        Subscription::Remove(args) => remove(args, client, output).await,
     }
 }
 
 async fn configure(
     name: String,
     given: &Delivery,
-    from: &mut Coordinator,
+    client: &mut Coordinator,
 ) -> Result<DeliveryView, Failure> {
     let request = ConfigureSubscriptionRequest {
         name,
@@ -82,31 +82,31 @@ async fn configure(
         timeout_ms: given.timeout.map(|timeout| timeout.as_millis() as u32),
         attempts: given.attempts,
     };
-    let answer = from.operator.configure_subscription(request).await;
+    let answer = client.operator.configure_subscription(request).await;
     Ok(answer
-        .map_err(|status| from.failure(&status))?
+        .map_err(|status| client.failure(&status))?
         .into_inner()
         .into())
 }
 
-async fn list(mut from: Coordinator, output: Output) -> Result<(), Failure> {
-    let answer = from
+async fn list(mut client: Coordinator, output: Output) -> Result<(), Failure> {
+    let answer = client
         .operator
         .list_subscriptions(ListSubscriptionsRequest {});
-    let answer = answer.await.map_err(|status| from.failure(&status))?;
+    let answer = answer.await.map_err(|status| client.failure(&status))?;
     let view = SubscriptionsView::from(answer.into_inner());
     output.write(&view, &view.to_text(output))
 }
 
-async fn remove(what: Remove, mut from: Coordinator, output: Output) -> Result<(), Failure> {
+async fn remove(args: Remove, mut client: Coordinator, output: Output) -> Result<(), Failure> {
     let request = RemoveSubscriptionRequest {
-        name: what.name.clone(),
-        by: what.by,
-        reason: what.reason,
+        name: args.name.clone(),
+        by: args.by,
+        reason: args.reason,
     };
-    let answer = from.operator.remove_subscription(request).await;
+    let answer = client.operator.remove_subscription(request).await;
     let dropped = answer
-        .map_err(|status| from.failure(&status))?
+        .map_err(|status| client.failure(&status))?
         .into_inner()
         .dropped;
     let what_waited = match dropped {
@@ -116,7 +116,7 @@ async fn remove(what: Remove, mut from: Coordinator, output: Output) -> Result<(
             text::count(dropped, "message")
         ),
     };
-    let name = what.name;
+    let name = args.name;
     let text = format!("Subscription {name:?} was removed. {what_waited}");
     output.write(&Removed { name, dropped }, &text)
 }

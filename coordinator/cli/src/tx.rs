@@ -12,24 +12,24 @@ use tonic::Status;
 
 use crate::{
     args::{List, Repair, Scope, Tx},
-    bulk_repair, by_hand,
+    bulk_repair,
     client::Coordinator,
     failure::Failure,
     output::Output,
-    text,
+    text, tx_control,
     view::{self, DetailView, ListView, StatusView},
     why::why,
 };
 
 /// A transaction as an operator identifies it.
 #[derive(Clone, Debug)]
-pub(crate) enum Named {
+pub(crate) enum TransactionRef {
     Xid(Xid),
     /// A DTM gid, including its `dtm:` prefix.
     Gid(String),
 }
 
-impl std::str::FromStr for Named {
+impl std::str::FromStr for TransactionRef {
     type Err = accede_proto::ParseXidError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -52,9 +52,11 @@ struct Repaired {
 ///
 /// # Errors
 /// When the coordinator cannot be reached.
-pub(crate) async fn status(mut from: Coordinator, output: Output) -> Result<(), Failure> {
-    let answer = from.operator.get_status(GetStatusRequest {}).await;
-    let status = answer.map_err(|status| from.failure(&status))?.into_inner();
+pub(crate) async fn status(mut client: Coordinator, output: Output) -> Result<(), Failure> {
+    let answer = client.operator.get_status(GetStatusRequest {}).await;
+    let status = answer
+        .map_err(|status| client.failure(&status))?
+        .into_inner();
     let view = StatusView::from(status);
     output.write(&view, &view.to_text(output))
 }
@@ -63,47 +65,51 @@ pub(crate) async fn status(mut from: Coordinator, output: Output) -> Result<(), 
 ///
 /// # Errors
 /// When the coordinator cannot be reached, or refuses.
-pub(crate) async fn run(tx: Tx, mut from: Coordinator, output: Output) -> Result<(), Failure> {
+pub(crate) async fn run(tx: Tx, mut client: Coordinator, output: Output) -> Result<(), Failure> {
     match tx {
-        Tx::List(what) => list(&what, from, output).await,
+        Tx::List(args) => list(&args, client, output).await,
         Tx::Show { xid } => {
-            let view = DetailView::from(detail(xid, &mut from).await?);
+            let view = DetailView::from(detail(xid, &mut client).await?);
             output.write(&view, &view.to_text(output))
         }
         Tx::Why { xid } => {
-            let answer = why(&detail(xid, &mut from).await?);
+            let answer = why(&detail(xid, &mut client).await?);
             output.write(&answer, &answer.to_text())
         }
-        Tx::Repair(what) => repair(what, from, output).await,
-        Tx::Begin(what) => by_hand::begin(what, from, output).await,
-        Tx::Commit { xid } => by_hand::commit(xid, from, output).await,
+        Tx::Repair(args) => repair(args, client, output).await,
+        Tx::Begin(args) => tx_control::begin(args, client, output).await,
+        Tx::Commit { xid } => tx_control::commit(xid, client, output).await,
         Tx::Rollback { xid, reason, wait } => {
-            by_hand::roll_back(xid, reason, wait, from, output).await
+            tx_control::roll_back(xid, reason, wait, client, output).await
         }
     }
 }
 
-async fn list(what: &List, mut from: Coordinator, output: Output) -> Result<(), Failure> {
-    let older_than = what.older_than.unwrap_or_default();
+async fn list(args: &List, mut client: Coordinator, output: Output) -> Result<(), Failure> {
+    let older_than = args.older_than.unwrap_or_default();
     let request = ListTransactionsRequest {
-        statuses: what.status.iter().map(|status| status.0.into()).collect(),
+        statuses: args.status.iter().map(|status| status.0.into()).collect(),
         older_than_ms: u64::try_from(older_than.as_millis()).unwrap_or(u64::MAX),
-        limit: what.limit,
+        limit: args.limit,
         after: 0,
     };
-    let answer = from.operator.list_transactions(request).await;
-    let view = ListView::from(answer.map_err(|status| from.failure(&status))?.into_inner());
+    let answer = client.operator.list_transactions(request).await;
+    let view = ListView::from(
+        answer
+            .map_err(|status| client.failure(&status))?
+            .into_inner(),
+    );
     output.write(&view, &view.to_text(output))
 }
 
-async fn with_gid(name: String, from: &Coordinator) -> Result<Xid, Status> {
+async fn with_gid(name: String, client: &Coordinator) -> Result<Xid, Status> {
     let unknown = format!("{name} is not known; it may have ended and been forgotten");
     let search = Search {
         name,
         limit: 1,
         ..Search::default()
     };
-    let mut found = InsightClient::new(from.connection.clone())
+    let mut found = InsightClient::new(client.connection.clone())
         .list_matches(search)
         .await?
         .into_inner();
@@ -112,41 +118,46 @@ async fn with_gid(name: String, from: &Coordinator) -> Result<Xid, Status> {
     xid.ok_or_else(|| Status::not_found(unknown))
 }
 
-impl Named {
-    async fn xid(self, from: &Coordinator) -> Result<Xid, Failure> {
+impl TransactionRef {
+    async fn xid(self, client: &Coordinator) -> Result<Xid, Failure> {
         match self {
             Self::Xid(xid) => Ok(xid),
-            Self::Gid(name) => with_gid(name, from)
+            Self::Gid(name) => with_gid(name, client)
                 .await
-                .map_err(|status| from.failure(&status)),
+                .map_err(|status| client.failure(&status)),
         }
     }
 }
 
-async fn detail(named: Named, from: &mut Coordinator) -> Result<TransactionDetail, Failure> {
-    let xid = named.xid(from).await?.as_u64();
+async fn detail(
+    named: TransactionRef,
+    client: &mut Coordinator,
+) -> Result<TransactionDetail, Failure> {
+    let xid = named.xid(client).await?.as_u64();
     let request = GetTransactionRequest { xid };
-    let answer = from.operator.get_transaction(request).await;
-    Ok(answer.map_err(|status| from.failure(&status))?.into_inner())
+    let answer = client.operator.get_transaction(request).await;
+    Ok(answer
+        .map_err(|status| client.failure(&status))?
+        .into_inner())
 }
 
-async fn repair(what: Repair, mut from: Coordinator, output: Output) -> Result<(), Failure> {
-    let (scope, verb) = what.scope_and_verb()?;
+async fn repair(args: Repair, mut client: Coordinator, output: Output) -> Result<(), Failure> {
+    let (scope, verb) = args.scope_and_verb()?;
     let Scope::One(named) = scope else {
-        return bulk_repair::run(&what, verb, &from, output).await;
+        return bulk_repair::run(&args, verb, &client, output).await;
     };
-    let (by, reason) = what.record(verb)?;
-    let xid = named.xid(&from).await?;
+    let (by, reason) = args.record(verb)?;
+    let xid = named.xid(&client).await?;
     let request = RepairRequest {
         xid: xid.as_u64(),
-        branch: what.branch.unwrap_or(0),
+        branch: args.branch.unwrap_or(0),
         verb: verb.into(),
         by,
         reason,
     };
-    let answer = from.operator.repair(request).await;
+    let answer = client.operator.repair(request).await;
     let branches = answer
-        .map_err(|status| from.failure(&status))?
+        .map_err(|status| client.failure(&status))?
         .into_inner()
         .branches;
     let names: Vec<String> = branches.iter().map(|n| format!("branch {n}")).collect();

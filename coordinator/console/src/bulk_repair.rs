@@ -22,7 +22,7 @@ use crate::{
     frame::{Page, STUCK},
     pages::Rights,
     parts::user,
-    repair::{record_fields, signer, verb_of},
+    repair::{operator_name, record_fields, verb_of},
     visit::{self, Visit},
 };
 
@@ -59,7 +59,7 @@ impl Calls for Visit {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Sent {
+struct RepairForm {
     resource: String,
     verb: String,
     /// The highest XID and a fingerprint of the selection that the operator saw. The full list
@@ -70,7 +70,7 @@ struct Sent {
     reason: String,
 }
 
-impl Sent {
+impl RepairForm {
     fn verb(&self) -> Answer<RepairVerb> {
         match verb_of(&self.verb) {
             _ if self.verb.is_empty() => Ok(RepairVerb::Retry),
@@ -104,7 +104,7 @@ enum Step<'a> {
     Messages(Option<&'a str>),
 }
 
-pub(crate) async fn ask(visit: Visit) -> Response {
+pub(crate) async fn preview(visit: Visit) -> Response {
     answer(&visit, Step::Branches(None)).await
 }
 
@@ -115,16 +115,16 @@ pub(crate) async fn repair(visit: Visit, body: String) -> Response {
 async fn answer(visit: &Visit, step: Step<'_>) -> Response {
     let viewer = match visit.viewer().await {
         Ok(viewer) => viewer,
-        Err(refusal) => return Page::refused(visit, &refusal).framed(visit, None),
+        Err(refusal) => return Page::refused(visit, &refusal).render(visit, None),
     };
     let page = match step {
         _ if !viewer.may_operate => Err(Status::permission_denied(
             "Repairs require the operate role.",
         )),
-        Step::Branches(Some(body)) => carry_out(visit, &viewer, body).await,
-        Step::Branches(None) => question(visit, &viewer).await,
-        Step::Messages(Some(body)) => messages::carry_out(visit, &viewer, body).await,
-        Step::Messages(None) => messages::question(visit, &viewer).await,
+        Step::Branches(Some(body)) => execute(visit, &viewer, body).await,
+        Step::Branches(None) => confirmation_page(visit, &viewer).await,
+        Step::Messages(Some(body)) => messages::execute(visit, &viewer, body).await,
+        Step::Messages(None) => messages::confirmation_page(visit, &viewer).await,
     };
     let page = page.unwrap_or_else(|refusal| Page::refused(visit, &refusal));
     // A selection reads every stuck transaction, which is too expensive for live updates.
@@ -132,19 +132,19 @@ async fn answer(visit: &Visit, step: Step<'_>) -> Response {
         is_live: false,
         ..page
     }
-    .framed(visit, Some(&viewer))
+    .render(visit, Some(&viewer))
 }
 
-async fn question(visit: &Visit, viewer: &Viewer) -> Answer<Page> {
-    let sent: Sent = visit::form(visit.request.uri.query().unwrap_or_default())?;
-    let (selection, verb) = (sent.select(visit, u64::MAX).await?, sent.verb()?);
+async fn confirmation_page(visit: &Visit, viewer: &Viewer) -> Answer<Page> {
+    let submitted: RepairForm = visit::form(visit.request.uri.query().unwrap_or_default())?;
+    let (selection, verb) = (submitted.select(visit, u64::MAX).await?, submitted.verb()?);
     let body = html! {
         h1 #title { (TITLE) }
         section #filters { form.fields action=(ADDRESS) {
             label { "Repair" select name="verb" { @for one in VERBS {
                 option selected[one == verb] { (words::verb_word(one)) }
             } } }
-            label.wide { "Only on this resource" input name="resource" value=(sent.resource); }
+            label.wide { "Only on this resource" input name="resource" value=(submitted.resource); }
             button { "Count" }
         } }
         section #selection {
@@ -152,7 +152,7 @@ async fn question(visit: &Visit, viewer: &Viewer) -> Answer<Page> {
             @if let Some((through, _)) = selection.branches.last() {
                 form.fields method="post" action=(ADDRESS) {
                     input type="hidden" name="verb" value=(words::verb_word(verb));
-                    input type="hidden" name="resource" value=(sent.resource);
+                    input type="hidden" name="resource" value=(submitted.resource);
                     input type="hidden" name="through" value=(through);
                     input type="hidden" name="fingerprint" value=(fingerprint(&selection.branches));
                     (record_fields(Rights::of(viewer)))
@@ -164,18 +164,18 @@ async fn question(visit: &Visit, viewer: &Viewer) -> Answer<Page> {
             }
         }
     };
-    Ok(Page::still(TITLE, body))
+    Ok(Page::without_updates(TITLE, body))
 }
 
-async fn carry_out(visit: &Visit, viewer: &Viewer, body: &str) -> Answer<Page> {
-    let sent: Sent = visit::form(body)?;
-    let selection = sent.select(visit, sent.through).await?;
-    is_confirmed(&selection.branches, sent.fingerprint)?;
-    let by = signer(viewer, &sent.by);
-    let repaired = selection.repair(visit, &by, sent.reason.trim()).await;
+async fn execute(visit: &Visit, viewer: &Viewer, body: &str) -> Answer<Page> {
+    let submitted: RepairForm = visit::form(body)?;
+    let selection = submitted.select(visit, submitted.through).await?;
+    is_confirmed(&selection.branches, submitted.fingerprint)?;
+    let by = operator_name(viewer, &submitted.by);
+    let repaired = selection.repair(visit, &by, submitted.reason.trim()).await;
     Ok(result(
         visit,
-        &repaired.describe(sent.verb()?),
+        &repaired.describe(submitted.verb()?),
         repaired.stopped.as_ref(),
     ))
 }
@@ -190,7 +190,7 @@ fn is_confirmed(branches: &[(u64, u32)], confirmed: u64) -> Answer<()> {
 }
 
 fn result(visit: &Visit, done: &str, stopped: Option<&Status>) -> Page {
-    visit.console.shown.forget();
+    visit.console.render_cache.forget();
     let body = html! {
         h1 #title { (TITLE) }
         section #result.alarm[stopped.is_some()] {
@@ -205,6 +205,6 @@ fn result(visit: &Visit, done: &str, stopped: Option<&Status>) -> Page {
         status: stopped.map_or(StatusCode::OK, |refusal| {
             Page::refused(visit, refusal).status
         }),
-        ..Page::still(TITLE, body)
+        ..Page::without_updates(TITLE, body)
     }
 }

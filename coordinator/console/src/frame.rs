@@ -44,7 +44,7 @@ impl Page {
         }
     }
 
-    pub(crate) fn still(title: &str, body: Markup) -> Self {
+    pub(crate) fn without_updates(title: &str, body: Markup) -> Self {
         Self {
             is_live: false,
             ..Self::live(title, body)
@@ -76,7 +76,7 @@ impl Page {
         }
     }
 
-    pub(crate) fn framed(&self, visit: &Visit, viewer: Option<&Viewer>) -> Response {
+    pub(crate) fn render(&self, visit: &Visit, viewer: Option<&Viewer>) -> Response {
         let document = html! {
             (DOCTYPE)
             html lang="en" {

@@ -41,13 +41,13 @@ pub struct Options {
     pub has_tls: bool,
 }
 
-type Door = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, Status>;
+type GrpcService = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, Status>;
 
 struct Console {
-    door: Door,
+    service: GrpcService,
     options: Options,
     sessions: login::Sessions,
-    shown: live::Shown,
+    render_cache: live::RenderCache,
 }
 
 /// Builds the routes under `/console`. `coordinator` is the gRPC service that they call.
@@ -64,12 +64,14 @@ where
     S: Clone + Send + Sync + 'static,
     B: HttpBody<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
 {
-    let door = coordinator.map_response(|answer| answer.map(Body::new));
+    let service = coordinator.map_response(|answer| answer.map(Body::new));
     let console = Console {
-        door: Door::new(door.map_err(|error: S::Error| Status::from_error(error.into()))),
+        service: GrpcService::new(
+            service.map_err(|error: S::Error| Status::from_error(error.into())),
+        ),
         options,
         sessions: login::Sessions::default(),
-        shown: live::Shown::default(),
+        render_cache: live::RenderCache::default(),
     };
     let asset =
         |kind: &'static str, text: &'static str| get(([(header::CONTENT_TYPE, kind)], text));
@@ -83,11 +85,11 @@ where
         )
         .route(
             "/console/repairs",
-            get(bulk_repair::ask).post(bulk_repair::repair),
+            get(bulk_repair::preview).post(bulk_repair::repair),
         )
         .route(
             bulk_repair::messages::ADDRESS,
-            get(bulk_repair::messages::ask).post(bulk_repair::messages::repair),
+            get(bulk_repair::messages::preview).post(bulk_repair::messages::repair),
         )
         .route(
             "/console/login",

@@ -16,9 +16,9 @@ pub(crate) const OVERVIEW_ROWS: u32 = 8;
 /// is free.
 pub(crate) const LIVE_PAGES: usize = 256;
 /// How long a page counts as being viewed after a browser has requested an update.
-pub(crate) const LOOKED_AT: Duration = Duration::from_secs(5);
+pub(crate) const VIEWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Minimum time for which all viewers of a page share the same update.
-pub(crate) const FRESH: Duration = Duration::from_secs(1);
+pub(crate) const MIN_SHARE_TIME: Duration = Duration::from_secs(1);
 /// Live updates use at most 1/N of a core in total, where N is this value. Beyond that, they become
 /// less frequent.
 pub(crate) const LIVE_SHARE: u32 = 200;

@@ -21,7 +21,7 @@ use tonic::Status;
 use crate::{
     clock,
     frame::Page,
-    limits::{FRESH, LIVE_PAGES, LIVE_SHARE, LOOKED_AT},
+    limits::{LIVE_PAGES, LIVE_SHARE, MIN_SHARE_TIME, VIEWER_TIMEOUT},
     pages::{self, Rights},
     visit::Visit,
 };
@@ -34,48 +34,48 @@ pub(crate) async fn show(visit: Visit) -> Response {
     // Authenticate the viewer before serving any shared rendering.
     let viewer = match visit.viewer().await {
         Ok(viewer) => viewer,
-        Err(refusal) => return Page::refused(&visit, &refusal).framed(&visit, None),
+        Err(refusal) => return Page::refused(&visit, &refusal).render(&visit, None),
     };
     if visit.request.headers.contains_key(UPDATE) {
         return update(&visit, &viewer).await;
     }
     pages::make(&visit, Rights::of(&viewer))
         .await
-        .framed(&visit, Some(&viewer))
+        .render(&visit, Some(&viewer))
 }
 
 async fn update(visit: &Visit, viewer: &Viewer) -> Response {
     let rights = Rights::of(viewer);
     let Some((slot, pages)) = visit
         .console
-        .shown
+        .render_cache
         .slot((visit.address().to_owned(), rights))
     else {
         return Page::refused(visit, &Status::unavailable("too many pages are open"))
-            .framed(visit, None);
+            .render(visit, None);
     };
     let mut slot = slot.lock().await;
-    let made = match slot.take() {
-        Some(made) if clock::now() - made.at < made.shared_for(pages) => made,
+    let rendering = match slot.take() {
+        Some(rendering) if clock::now() - rendering.at < rendering.shared_for(pages) => rendering,
         former => {
             let (page, cost) = timed(pages::make(visit, rights)).await;
-            let before = former.map_or(Duration::ZERO, |made| made.costs[1]);
-            Made {
+            let before = former.map_or(Duration::ZERO, |rendering| rendering.costs[1]);
+            Rendering {
                 page,
                 at: clock::now(),
                 costs: [before, cost],
             }
         }
     };
-    let age = (clock::now() - made.at).as_secs();
+    let age = (clock::now() - rendering.at).as_secs();
     (
         [(AGE, age)],
-        slot.insert(made).page.framed(visit, Some(viewer)),
+        slot.insert(rendering).page.render(visit, Some(viewer)),
     )
         .into_response()
 }
 
-struct Made {
+struct Rendering {
     page: Page,
     at: Instant,
     /// The costs of the last two renderings. The lower one is used, because the other may have been
@@ -83,24 +83,24 @@ struct Made {
     costs: [Duration; 2],
 }
 
-impl Made {
+impl Rendering {
     fn shared_for(&self, pages: usize) -> Duration {
-        FRESH.max(self.costs[0].min(self.costs[1]) * LIVE_SHARE * pages as u32)
+        MIN_SHARE_TIME.max(self.costs[0].min(self.costs[1]) * LIVE_SHARE * pages as u32)
     }
 }
 
-type Slot = Arc<tokio::sync::Mutex<Option<Made>>>;
+type Slot = Arc<tokio::sync::Mutex<Option<Rendering>>>;
 
 /// The shared renderings of the pages being viewed, with the time that each was last requested.
 #[derive(Default)]
-pub(crate) struct Shown(Mutex<HashMap<(String, Rights), (Instant, Slot)>>);
+pub(crate) struct RenderCache(Mutex<HashMap<(String, Rights), (Instant, Slot)>>);
 
-impl Shown {
+impl RenderCache {
     /// Returns a page's cache slot and the total number of live pages, or `None` if the cache is
     /// full.
     fn slot(&self, key: (String, Rights)) -> Option<(Slot, usize)> {
         let (now, mut all) = (clock::now(), self.0.lock());
-        all.retain(|_, (asked, _)| now - *asked < LOOKED_AT);
+        all.retain(|_, (asked, _)| now - *asked < VIEWER_TIMEOUT);
         let known = all.remove(&key).map(|(_, slot)| slot);
         let slot = known.or_else(|| (all.len() < LIVE_PAGES).then(Slot::default))?;
         all.insert(key, (now, Arc::clone(&slot)));

@@ -100,7 +100,7 @@ pub(crate) fn page(next: &str, refusal: Option<&str>) -> Page {
     };
     Page {
         status: StatusCode::UNAUTHORIZED,
-        ..Page::still("Log in", body)
+        ..Page::without_updates("Log in", body)
     }
 }
 
@@ -117,7 +117,7 @@ pub(crate) async fn log_in(mut visit: Visit, body: String) -> Response {
             SESSION.as_secs(),
             next,
         ),
-        Err(refusal) => page(next, Some(refusal.message())).framed(&visit, None),
+        Err(refusal) => page(next, Some(refusal.message())).render(&visit, None),
     }
 }
 

@@ -100,7 +100,7 @@ pub(crate) fn record_fields(rights: Rights) -> Markup {
 }
 
 /// Returns the operator name to record. A logged-in user cannot enter a different name.
-pub(crate) fn signer(viewer: &Viewer, typed: &str) -> String {
+pub(crate) fn operator_name(viewer: &Viewer, typed: &str) -> String {
     match viewer.name.as_str() {
         "" => typed.trim().to_owned(),
         login => login.to_owned(),
@@ -113,7 +113,7 @@ pub(crate) fn verb_of(word: &str) -> RepairVerb {
 }
 
 #[derive(Deserialize)]
-struct Sent {
+struct RepairForm {
     xid: String,
     branch: u32,
     verb: String,
@@ -123,18 +123,18 @@ struct Sent {
 }
 
 pub(crate) async fn repair(visit: Visit, body: String) -> Response {
-    match carry_out(&visit, &body).await {
+    match execute(&visit, &body).await {
         Ok(next) => {
-            visit.console.shown.forget();
+            visit.console.render_cache.forget();
             Redirect::to(&next).into_response()
         }
-        Err(refusal) => Page::refused(&visit, &refusal).framed(&visit, None),
+        Err(refusal) => Page::refused(&visit, &refusal).render(&visit, None),
     }
 }
 
 /// Performs the submitted repair, and returns the address of the page that shows the result.
-async fn carry_out(visit: &Visit, body: &str) -> Result<String, Status> {
-    let Sent {
+async fn execute(visit: &Visit, body: &str) -> Result<String, Status> {
+    let RepairForm {
         xid,
         branch,
         verb,
@@ -146,7 +146,7 @@ async fn carry_out(visit: &Visit, body: &str) -> Result<String, Status> {
         .map_err(|error| Status::invalid_argument(error.to_string()))?
         .as_u64();
     let (by, reason) = (
-        signer(&visit.viewer().await?, &by),
+        operator_name(&visit.viewer().await?, &by),
         reason.trim().to_owned(),
     );
     if verb == COMPENSATE {

@@ -11,7 +11,7 @@ use http::{header::AUTHORIZATION, request::Parts};
 use serde::de::DeserializeOwned;
 use tonic::{Request, Status, metadata::MetadataMap};
 
-use crate::{Console, Door};
+use crate::{Console, GrpcService};
 
 pub(crate) struct Visit {
     pub(crate) console: Arc<Console>,
@@ -40,7 +40,7 @@ impl Visit {
     /// certificate of the visitor's connection.
     pub(crate) fn call<T>(&self, message: T) -> Request<T> {
         // Only bearer tokens are forwarded. Other schemes are meant for a reverse proxy.
-        let sent = self
+        let bearer = self
             .request
             .headers
             .get(AUTHORIZATION)
@@ -49,7 +49,7 @@ impl Visit {
         if let Some(Ok(value)) = self
             .token
             .as_deref()
-            .or(sent)
+            .or(bearer)
             .map(|token| format!("Bearer {token}").parse())
         {
             metadata.insert(AUTHORIZATION.as_str(), value);
@@ -67,16 +67,16 @@ impl Visit {
 
     /// Returns a client without a response size limit, because the coordinator limits its own
     /// responses.
-    pub(crate) fn insight(&self) -> InsightClient<Door> {
-        InsightClient::new(self.console.door.clone()).max_decoding_message_size(usize::MAX)
+    pub(crate) fn insight(&self) -> InsightClient<GrpcService> {
+        InsightClient::new(self.console.service.clone()).max_decoding_message_size(usize::MAX)
     }
 
-    pub(crate) fn operator(&self) -> OperatorClient<Door> {
-        OperatorClient::new(self.console.door.clone()).max_decoding_message_size(usize::MAX)
+    pub(crate) fn operator(&self) -> OperatorClient<GrpcService> {
+        OperatorClient::new(self.console.service.clone()).max_decoding_message_size(usize::MAX)
     }
 
-    pub(crate) fn cluster(&self) -> ClusterClient<Door> {
-        ClusterClient::new(self.console.door.clone())
+    pub(crate) fn cluster(&self) -> ClusterClient<GrpcService> {
+        ClusterClient::new(self.console.service.clone())
     }
 
     pub(crate) async fn viewer(&self) -> Result<Viewer, Status> {

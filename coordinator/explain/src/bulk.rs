@@ -16,11 +16,11 @@ use tonic::Code;
 use crate::{escape, text, why::repairs, words};
 
 /// Number of transactions per page of the search.
-const PAGE: u32 = 1_000;
+const PAGE_SIZE: u32 = 1_000;
 /// Number of concurrent calls. Concurrent repairs can share log entries.
-const AT_ONCE: usize = 32;
+const CONCURRENT_CALLS: usize = 32;
 /// Maximum number of resources that a description lists by name. The rest are only counted.
-const NAMED: usize = 10;
+const MAX_NAMES_LISTED: usize = 10;
 
 /// The calls that a bulk repair makes.
 pub trait Calls: Sync {
@@ -98,7 +98,7 @@ impl Selection {
         let mut search = Search {
             statuses: vec![Status::Stuck.into()],
             resource: resource.to_owned(),
-            limit: PAGE,
+            limit: PAGE_SIZE,
             ..Search::default()
         };
         loop {
@@ -108,8 +108,8 @@ impl Selection {
                 .map(|one| one.xid)
                 .filter(|xid| *xid <= through)
                 .collect();
-            for some in xids.chunks(AT_ONCE) {
-                for answer in join_all(some.iter().map(|xid| calls.detail(*xid))).await {
+            for batch in xids.chunks(CONCURRENT_CALLS) {
+                for answer in join_all(batch.iter().map(|xid| calls.detail(*xid))).await {
                     match answer {
                         Ok(detail) => selection.add(detail, resource),
                         Err(refusal) if has_moved_on(&refusal) => {}
@@ -179,9 +179,9 @@ async fn repair_each<F: Future<Output = Answer<()>>>(
     call: impl Fn((u64, u32)) -> F,
 ) -> Repaired {
     let mut repaired = Repaired::default();
-    for some in branches.chunks(AT_ONCE) {
-        let calls: Vec<F> = some.iter().copied().map(&call).collect();
-        for (branch, answer) in some.iter().zip(join_all(calls).await) {
+    for batch in branches.chunks(CONCURRENT_CALLS) {
+        let calls: Vec<F> = batch.iter().copied().map(&call).collect();
+        for (branch, answer) in batch.iter().zip(join_all(calls).await) {
             match answer {
                 Ok(()) => repaired.branches.push(*branch),
                 Err(refusal) if has_moved_on(&refusal) => repaired.no_longer_stuck += 1,
@@ -200,7 +200,7 @@ async fn repair_each<F: Future<Output = Answer<()>>>(
 fn count_by_name(counts: &BTreeMap<String, u64>, preposition: &str, others: &str) -> Vec<String> {
     let mut counts: Vec<_> = counts.iter().collect();
     counts.sort_by(|a, b| b.1.cmp(a.1));
-    let (named, rest) = counts.split_at(counts.len().min(NAMED));
+    let (named, rest) = counts.split_at(counts.len().min(MAX_NAMES_LISTED));
     let named = named
         .iter()
         .map(|(name, count)| format!("  {count} {preposition} {}", escape::line(name)));

@@ -43,20 +43,20 @@ impl Majority {
     ) -> Self {
         let voters = members
             .iter()
-            .filter(|one| matches!(one.role(), Role::Leader | Role::Follower));
-        let present = voters.clone().filter(|one| one.present);
-        let leader = present.clone().find(|one| one.role() == Role::Leader);
+            .filter(|member| matches!(member.role(), Role::Leader | Role::Follower));
+        let present = voters.clone().filter(|member| member.present);
+        let leader = present.clone().find(|member| member.role() == Role::Leader);
         let needed = |is_present: bool| -> Vec<String> {
-            let needed = members
-                .iter()
-                .filter(|one| one.present == is_present && one.problem().starts_with(NEEDED));
-            needed.map(|one| one.name.clone()).collect()
+            let needed = members.iter().filter(|member| {
+                member.present == is_present && member.problem().starts_with(NEEDED)
+            });
+            needed.map(|member| member.name.clone()).collect()
         };
         Self {
             needs_start: needed(false),
             needs_upgrade: needed(true),
             seen_by: seen_by.clone(),
-            leader: leader.map(|one| one.name.clone()),
+            leader: leader.map(|member| member.name.clone()),
             voters: voters.count(),
             voters_present: present.count(),
             needs_recovery: *needs_recovery,

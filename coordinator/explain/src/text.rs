@@ -35,13 +35,13 @@ pub fn duration(ms: u64) -> String {
             }
         }
         10_000..60_000 => format!("{} s", ms / 1_000),
-        60_000..3_600_000 => two(ms, (60_000, "min"), (1_000, "s")),
-        3_600_000..86_400_000 => two(ms, (3_600_000, "h"), (60_000, "min")),
-        _ => two(ms, (86_400_000, "d"), (3_600_000, "h")),
+        60_000..3_600_000 => two_units(ms, (60_000, "min"), (1_000, "s")),
+        3_600_000..86_400_000 => two_units(ms, (3_600_000, "h"), (60_000, "min")),
+        _ => two_units(ms, (86_400_000, "d"), (3_600_000, "h")),
     }
 }
 
-fn two(ms: u64, large: (u64, &str), small: (u64, &str)) -> String {
+fn two_units(ms: u64, large: (u64, &str), small: (u64, &str)) -> String {
     let (whole, rest) = (ms / large.0, ms % large.0 / small.0);
     match rest {
         0 => format!("{whole} {}", large.1),
@@ -55,7 +55,7 @@ pub fn wall_time(wall_ms: u64) -> String {
         return "-".to_owned();
     }
     let seconds = wall_ms / 1_000;
-    let (year, month, day) = civil(seconds / 86_400);
+    let (year, month, day) = civil_date(seconds / 86_400);
     let of_day = seconds % 86_400;
     let (hour, minute, second) = (of_day / 3_600, of_day % 3_600 / 60, of_day % 60);
     format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} UTC")
@@ -63,7 +63,7 @@ pub fn wall_time(wall_ms: u64) -> String {
 
 /// Converts days since 1970-01-01 to a Gregorian year, month and day. The calculation starts years
 /// in March, so that the leap day is the last day of a year.
-fn civil(day: u64) -> (u64, u64, u64) {
+fn civil_date(day: u64) -> (u64, u64, u64) {
     let day = day + 719_468;
     let (era, of_era) = (day / 146_097, day % 146_097);
     let year = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;
@@ -114,7 +114,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn durations_are_read() {
+    fn durations_are_parsed() {
         for (text, ms) in [
             ("0s", 0),
             ("500ms", 500),
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_written() {
+    fn durations_are_formatted() {
         for (ms, text) in [
             (0, "0 ms"),
             (870, "870 ms"),
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn wall_times_are_written() {
+    fn wall_times_are_formatted() {
         for (ms, text) in [
             (0, "-"),
             (1, "1970-01-01 00:00:00 UTC"),
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn small_words() {
+    fn counts_lists_and_sizes_are_formatted() {
         assert_eq!(count(1, "branch"), "1 branch");
         assert_eq!(count(2, "branch"), "2 branches");
         assert_eq!(count(0, "row lock"), "0 row locks");
@@ -186,7 +186,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_text_and_no_number_panics(text in ".{0,20}", ms: u64) {
+        fn parsing_and_formatting_never_panic(text in ".{0,20}", ms: u64) {
             let _ = parse_duration(&text);
             let _ = (duration(ms), wall_time(ms), bytes(ms));
         }

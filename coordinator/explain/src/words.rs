@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_reason_to_roll_back_has_a_sentence_and_a_word() {
+    fn every_rollback_reason_has_a_sentence_and_a_unique_name() {
         use roll_back_reason::Code;
         let mut seen = std::collections::BTreeSet::new();
         for code in [

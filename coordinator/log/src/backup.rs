@@ -8,18 +8,18 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::FutureExt as _;
 
-use crate::identity::{self, Identity, Seat};
+use crate::identity::{self, Identity, NodeIdentity};
 use crate::raft::{members, types};
-use crate::snapshot::{self, Covers};
+use crate::snapshot::{self, Coverage};
 use crate::start::{self, Recovered};
-use crate::wal::recover::Drive;
+use crate::wal::recover::RunMode;
 use crate::wal::tail::Copies;
 use crate::wal::{Mark, Vote};
 use crate::{ClusterId, LogConfig, OpenError, StateMachine};
 
 /// After a restore or recovery, the log skips this many indexes, so that the index of a lost entry
 /// is never reused.
-const LEAP: u64 = 1 << 40;
+const INDEX_GAP: u64 = 1 << 40;
 
 /// A validated backup.
 #[derive(Debug)]
@@ -37,9 +37,9 @@ impl Backup {
     /// The bytes are damaged or are not a backup.
     pub fn read(bytes: Vec<u8>) -> io::Result<Self> {
         let cluster = snapshot::cluster_of(&bytes);
-        let (covers, content) =
+        let (coverage, content) =
             snapshot::decode(cluster, bytes).map_err(snapshot::Unusable::into_io)?;
-        let last = covers
+        let last = coverage
             .last
             .ok_or_else(|| io::Error::other("it contains no log entries"))?;
         Ok(Self {
@@ -80,11 +80,11 @@ pub fn restore<S: StateMachine>(
     config.cluster_id = Some(backup.cluster);
     // An explicit node identity keeps the directory from bootstrapping an empty cluster if a crash
     // interrupts the restore.
-    config.seat = Some(Seat {
-        node: identity::new_number()?,
-        lineage: identity::new_number()?,
+    config.node_identity = Some(NodeIdentity {
+        node: identity::random_id()?,
+        lineage: identity::random_id()?,
     });
-    go_on_alone(&config, open(&config, machine)?, backup.last, adjust)
+    continue_as_single_node(&config, open(&config, machine)?, backup.last, adjust)
 }
 
 /// Converts a stopped member's directory into that of a single node, and returns its last entry.
@@ -117,7 +117,7 @@ pub fn recover<S: StateMachine>(
             .apply_entry(types::from_log(entry).map_err(unreadable())?);
     }
     let last = types::mark(&opened.machine.applied().ok_or_else(empty)?);
-    go_on_alone(config, opened, last, adjust).map(|()| last.index)
+    continue_as_single_node(config, opened, last, adjust).map(|()| last.index)
 }
 
 /// Refuses the parent of a data directory. That is an easy mistake, and no daemon would look for
@@ -139,29 +139,29 @@ fn refuse_parent(config: &LogConfig) -> Result<(), OpenError> {
 }
 
 fn open<S: StateMachine>(config: &LogConfig, machine: S) -> Result<Recovered<S>, OpenError> {
-    let opened = start::recover(config, machine, Drive::Inline, Copies::NoneNeeded)?;
-    opened.around.stopping.store(true, Relaxed);
+    let opened = start::recover(config, machine, RunMode::Inline, Copies::NoneNeeded)?;
+    opened.shared.stopping.store(true, Relaxed);
     Ok(opened)
 }
 
 /// Makes the node the only voter of a new lineage. The snapshot is written last: the node cannot
 /// lead until it exists, so the operation can be repeated after a crash.
-fn go_on_alone<S: StateMachine>(
+fn continue_as_single_node<S: StateMachine>(
     config: &LogConfig,
     mut opened: Recovered<S>,
     last: Mark,
     adjust: impl FnOnce(&mut S),
 ) -> Result<(), OpenError> {
-    let (dir, node) = (&config.data_dir, opened.identity.seat(config).node);
-    let seat = Some(Seat {
+    let (dir, node) = (&config.data_dir, opened.identity.node_identity(config).node);
+    let node_identity = Some(NodeIdentity {
         node,
-        lineage: identity::new_number()?,
+        lineage: identity::random_id()?,
     });
     identity::write(
         config.fs.as_ref(),
         dir,
         Identity {
-            seat,
+            node_identity,
             ..opened.identity
         },
     )?;
@@ -178,16 +178,19 @@ fn go_on_alone<S: StateMachine>(
         .map_err(OpenError::io("write the log in", dir))?;
     let mark = Some(Mark {
         term,
-        index: last.index + LEAP,
+        index: last.index + INDEX_GAP,
     });
-    let covers = Covers {
+    let coverage = Coverage {
         last: mark,
-        members_at: mark,
+        membership_entry: mark,
         members: members::encode(&members::alone(node)),
     };
     let machine = opened.machine.state_machine();
     adjust(machine);
-    let written = opened.around.snapshots.write(&covers, &machine.snapshot());
+    let written = opened
+        .shared
+        .snapshots
+        .write(&coverage, &machine.snapshot());
     written
         .map(drop)
         .map_err(OpenError::io("write a snapshot to", dir))

@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::cluster::limits::{ELECTION_LEAST, ELECTION_MOST};
 use crate::error::OpenError;
 use crate::fs::{Fs, RealFs};
-use crate::identity::Seat;
+use crate::identity::NodeIdentity;
 use crate::wal::format::{HEADER_BYTES, RECORD_OVERHEAD};
 
 /// Default size of one segment file, in bytes.
@@ -99,7 +99,7 @@ pub struct LogConfig {
     /// threads.
     pub writes_inline: bool,
     /// The identity to give an empty directory. `None` makes it the first node of a new cluster.
-    pub(crate) seat: Option<Seat>,
+    pub(crate) node_identity: Option<NodeIdentity>,
 }
 
 impl LogConfig {
@@ -120,7 +120,7 @@ impl LogConfig {
             election_timeout: ELECTION_MOST,
             fs: Arc::new(RealFs),
             writes_inline: false,
-            seat: None,
+            node_identity: None,
         }
     }
 
@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_id_survives_its_text() {
+    fn cluster_id_round_trips_through_text() {
         let id = ClusterId(0x00ab_0000_0000_0000_0000_0000_0000_00cd);
         assert_eq!(id.to_string().parse(), Ok(id));
         for bad in [
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn values_that_cannot_work_are_refused() {
+    fn invalid_settings_are_rejected() {
         let mut small = LogConfig::new("/d");
         small.segment_bytes = 1;
         let mut none = LogConfig::new("/d");

@@ -333,7 +333,7 @@ mod tests {
 
     /// Each error message includes the affected path and the remedy.
     #[test]
-    fn refusals_name_the_thing_and_the_way_out() {
+    fn open_errors_name_the_path_and_the_remedy() {
         let file = PathBuf::from("/data/log-1.seg");
         let dir = PathBuf::from("/data");
         let id = ClusterId(1);
@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_proposal_says_whether_a_retry_helps() {
+    fn propose_errors_say_whether_to_retry() {
         let cases = [
             (
                 ProposeError::NotLeader { leader: Some(3) },

@@ -16,22 +16,22 @@ const MAGIC: &[u8; 8] = b"ACCDIDN\n";
 /// Size of version 1, which holds only the cluster id. It is still written for the first node of a
 /// cluster.
 const BYTES: usize = 32;
-/// Version 2 adds a [`Seat`].
-const WITH_SEAT: u32 = 2;
-const BYTES_WITH_SEAT: usize = 48;
+/// Version 2 adds a [`NodeIdentity`].
+const VERSION_WITH_NODE: u32 = 2;
+const BYTES_WITH_NODE: usize = 48;
 
 /// The contents of the `IDENTITY` file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Identity {
     pub(crate) cluster: ClusterId,
     /// `None` if this node bootstrapped the cluster.
-    pub(crate) seat: Option<Seat>,
+    pub(crate) node_identity: Option<NodeIdentity>,
 }
 
 /// A node's id and lineage. They are stored on the same disk as the node's log and vote, so a node
 /// that loses those becomes a new node and cannot vote twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Seat {
+pub(crate) struct NodeIdentity {
     pub(crate) node: u64,
     /// Changes when a cluster is restored from a backup or recovered without its quorum. Logs of
     /// different lineages are incompatible.
@@ -39,8 +39,8 @@ pub(crate) struct Seat {
 }
 
 impl Identity {
-    pub(crate) fn seat(&self, config: &LogConfig) -> Seat {
-        self.seat.unwrap_or(Seat {
+    pub(crate) fn node_identity(&self, config: &LogConfig) -> NodeIdentity {
+        self.node_identity.unwrap_or(NodeIdentity {
             node: config.node_id,
             lineage: 0,
         })
@@ -64,15 +64,15 @@ pub(crate) fn read(fs: &dyn Fs, dir: &Path) -> Result<Option<Identity>, OpenErro
         return Err(damaged("this is not an identity file"));
     }
     let version = u32_at(&content, 8);
-    if version > WITH_SEAT {
+    if version > VERSION_WITH_NODE {
         return Err(OpenError::NewerVersion {
             file: path,
             found: version,
-            supported: WITH_SEAT,
+            supported: VERSION_WITH_NODE,
         });
     }
-    let end = if version == WITH_SEAT {
-        BYTES_WITH_SEAT
+    let end = if version == VERSION_WITH_NODE {
+        BYTES_WITH_NODE
     } else {
         BYTES
     };
@@ -83,7 +83,7 @@ pub(crate) fn read(fs: &dyn Fs, dir: &Path) -> Result<Option<Identity>, OpenErro
     id.copy_from_slice(&content[16..BYTES]);
     Ok(Some(Identity {
         cluster: ClusterId(u128::from_le_bytes(id)),
-        seat: (version == WITH_SEAT).then(|| Seat {
+        node_identity: (version == VERSION_WITH_NODE).then(|| NodeIdentity {
             node: u64_at(&content, 32),
             lineage: u64_at(&content, 40),
         }),
@@ -98,11 +98,11 @@ pub(crate) fn is_in(fs: &dyn Fs, dir: &Path) -> bool {
 /// Writes the identity file durably.
 pub(crate) fn write(fs: &dyn Fs, dir: &Path, identity: Identity) -> Result<(), OpenError> {
     let mut ids = identity.cluster.0.to_le_bytes().to_vec();
-    if let Some(seat) = identity.seat {
-        ids.extend_from_slice(&seat.node.to_le_bytes());
-        ids.extend_from_slice(&seat.lineage.to_le_bytes());
+    if let Some(node_identity) = identity.node_identity {
+        ids.extend_from_slice(&node_identity.node.to_le_bytes());
+        ids.extend_from_slice(&node_identity.lineage.to_le_bytes());
     }
-    let version = identity.seat.map_or(1, |_| WITH_SEAT);
+    let version = identity.node_identity.map_or(1, |_| VERSION_WITH_NODE);
     let mut content = MAGIC.to_vec();
     content.extend_from_slice(&version.to_le_bytes());
     content.extend_from_slice(&crc32fast::hash(&ids).to_le_bytes());
@@ -127,7 +127,7 @@ pub(crate) fn new_cluster() -> Result<ClusterId, OpenError> {
 }
 
 /// Returns a random id that is small enough for the node field of a vote record.
-pub(crate) fn new_number() -> Result<u64, OpenError> {
+pub(crate) fn random_id() -> Result<u64, OpenError> {
     random().map(|bytes| u64::from_le_bytes(bytes) % NUMBER_LIMIT)
 }
 
@@ -143,12 +143,12 @@ mod tests {
     use crate::fs::RealFs;
 
     #[test]
-    fn both_versions_are_read_and_written_as_ever() {
-        for (folder, seat) in [
+    fn identity_versions_1_and_2_match_golden_files() {
+        for (folder, node_identity) in [
             ("v1", None),
             (
                 "identity-v2",
-                Some(Seat {
+                Some(NodeIdentity {
                     node: 7,
                     lineage: 9,
                 }),
@@ -158,7 +158,10 @@ mod tests {
                 .join("tests/golden")
                 .join(folder);
             let cluster = ClusterId(0x0011_2233_4455_6677_8899_aabb_ccdd_eeff);
-            let identity = Identity { cluster, seat };
+            let identity = Identity {
+                cluster,
+                node_identity,
+            };
             assert_eq!(read(&RealFs, &golden).unwrap(), Some(identity));
             let dir = tempfile::tempdir().unwrap();
             write(&RealFs, dir.path(), identity).unwrap();

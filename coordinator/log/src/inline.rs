@@ -20,14 +20,14 @@ use parking_lot::Mutex;
 use crate::StateMachine;
 use crate::config::{ClusterId, LogConfig};
 use crate::error::{LogFailure, OpenError};
-use crate::raft::machine::{Around, Machine};
+use crate::raft::machine::{LogShared, Machine};
 use crate::raft::members;
 use crate::raft::types::{self, Command, Entry};
 use crate::start::{self, Recovered};
 use crate::stats::LogStats;
 use crate::wal::format::Kind;
 use crate::wal::queue::Wal;
-use crate::wal::recover::Drive;
+use crate::wal::recover::RunMode;
 use crate::wal::tail::Copies;
 use crate::wal::{LogEntry, Mark, Vote};
 
@@ -37,7 +37,7 @@ pub struct InlineLog<S: StateMachine> {
     cluster: ClusterId,
     wal: Arc<Wal>,
     machine: Machine<S>,
-    around: Around,
+    shared: LogShared,
     term: u64,
     next: u64,
     found: Option<u64>,
@@ -58,12 +58,12 @@ impl<S: StateMachine> InlineLog<S> {
     /// # Errors
     /// See [`crate::Log::open`].
     pub fn open(config: &LogConfig, machine: S) -> Result<Self, OpenError> {
-        let recovered = start::recover(config, machine, Drive::Inline, Copies::None)?;
-        at_once(recovered.close_gap()).map_err(OpenError::io("write", &config.data_dir))?;
+        let recovered = start::recover(config, machine, RunMode::Inline, Copies::None)?;
+        poll_once(recovered.close_gap()).map_err(OpenError::io("write", &config.data_dir))?;
         let Recovered {
             wal,
             machine,
-            around,
+            shared,
             identity,
             fresh,
         } = recovered;
@@ -77,7 +77,7 @@ impl<S: StateMachine> InlineLog<S> {
             cluster: identity.cluster,
             wal,
             machine,
-            around,
+            shared,
             term: terms.into_iter().flatten().max().unwrap_or(0) + 1,
             next: last.map_or(0, |mark| mark.index + 1),
             found: last.map(|mark| mark.index),
@@ -92,15 +92,15 @@ impl<S: StateMachine> InlineLog<S> {
     fn lead(&mut self, fresh: bool) -> io::Result<()> {
         let node = self.config.node_id;
         if fresh {
-            self.decide(0, EntryPayload::Membership(members::alone(node)))?;
+            self.commit(0, EntryPayload::Membership(members::alone(node)))?;
         }
         let vote = Vote {
             term: self.term,
             node,
             committed: true,
         };
-        at_once(self.wal.save_vote(vote))?;
-        self.decide(self.term, EntryPayload::Blank).map(drop)
+        poll_once(self.wal.save_vote(vote))?;
+        self.commit(self.term, EntryPayload::Blank).map(drop)
     }
 
     /// Writes, fsyncs and applies an entry. Returns its index and the state machine's response.
@@ -110,7 +110,7 @@ impl<S: StateMachine> InlineLog<S> {
     pub fn propose(&mut self, entry: Bytes) -> Result<(u64, S::Response), LogFailure> {
         let index = self.next;
         let payload = EntryPayload::Normal(Command(entry));
-        match self.decide(self.term, payload) {
+        match self.commit(self.term, payload) {
             Ok(Some(response)) => Ok((index, response)),
             Ok(None) => Err(LogFailure::Core {
                 what: "an entry was applied without a response".to_owned(),
@@ -119,7 +119,7 @@ impl<S: StateMachine> InlineLog<S> {
         }
     }
 
-    fn decide(&mut self, term: u64, payload: types::Payload) -> io::Result<Option<S::Response>> {
+    fn commit(&mut self, term: u64, payload: types::Payload) -> io::Result<Option<S::Response>> {
         let mark = Mark {
             term,
             index: self.next,
@@ -145,7 +145,7 @@ impl<S: StateMachine> InlineLog<S> {
     /// Returns whether a snapshot is due according to [`LogConfig::snapshot_every`]. Returns `true`
     /// only once each time.
     pub fn snapshot_wanted(&self) -> bool {
-        self.around.wanted.notified().now_or_never().is_some()
+        self.shared.snapshot_due.notified().now_or_never().is_some()
     }
 
     /// Writes a snapshot of the applied state, then purges the log up to the older of the two
@@ -156,9 +156,9 @@ impl<S: StateMachine> InlineLog<S> {
     pub fn snapshot(&mut self) -> Result<(), LogFailure> {
         let written = self.machine.write_snapshot();
         written.map_err(|error| self.failed("writing a snapshot", &error))?;
-        let needed = self.around.snapshots.log_needed_from();
+        let needed = self.shared.snapshots.log_needed_from();
         if let Some(mark) = needed.map_err(|error| self.failed("listing snapshots", &error))? {
-            let purged = at_once(self.wal.purge(mark));
+            let purged = poll_once(self.wal.purge(mark));
             purged.map_err(|error| self.failed("purging the log", &error))?;
         }
         Ok(())
@@ -192,7 +192,7 @@ impl<S: StateMachine> InlineLog<S> {
 
     /// Returns the statistics collected since the log was opened.
     pub fn stats(&self) -> LogStats {
-        self.around.counters.read()
+        self.shared.counters.read()
     }
 
     /// Records a clean shutdown and releases the directory.
@@ -201,7 +201,7 @@ impl<S: StateMachine> InlineLog<S> {
     }
 
     fn failed(&self, action: &str, error: &io::Error) -> LogFailure {
-        let first = self.around.failure.get();
+        let first = self.shared.failure.get();
         first.unwrap_or_else(|| {
             let dir = self.config.data_dir.clone();
             LogFailure::of_io(self.config.fs.as_ref(), dir, action, error)
@@ -211,12 +211,12 @@ impl<S: StateMachine> InlineLog<S> {
 
 impl<S: StateMachine> Drop for InlineLog<S> {
     fn drop(&mut self) {
-        self.around.stopping.store(true, Relaxed);
+        self.shared.stopping.store(true, Relaxed);
     }
 }
 
 /// Returns the result of an operation that must complete on its first poll.
-fn at_once(operation: impl Future<Output = io::Result<()>>) -> io::Result<()> {
+fn poll_once(operation: impl Future<Output = io::Result<()>>) -> io::Result<()> {
     operation.now_or_never().unwrap_or_else(unfinished)
 }
 
@@ -268,12 +268,12 @@ mod tests {
     }
 
     #[test]
-    fn lives_through_power_losses_with_snapshots() {
+    fn state_survives_power_failures_with_snapshots() {
         let mut fs = SimFs::new(1);
         let mut sum = 0;
-        for life in 0..8_u64 {
+        for round in 0..8_u64 {
             let mut log = open(&fs);
-            assert_eq!((log.term, log.machine().0), (life + 1, sum));
+            assert_eq!((log.term, log.machine().0), (round + 1, sum));
             for _ in 0..25 {
                 let (_, answer) = log.propose(bytes(1)).expect("the disk works");
                 sum += 500;
@@ -287,7 +287,7 @@ mod tests {
             // Entries replayed at startup also count toward the next snapshot.
             assert!((2..=3).contains(&stats.snapshots), "{stats:?}");
             assert!(stats.segments < 6, "{stats:?}");
-            if life % 2 == 0 {
+            if round % 2 == 0 {
                 drop(log);
                 fs = fs.crash();
             } else {
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_ends_below_its_snapshot_goes_on_behind_it() {
+    fn log_shorter_than_its_snapshot_continues_after_the_snapshot() {
         let fs = SimFs::new(4);
         let mut log = open(&fs);
         for _ in 0..12 {
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_that_failed_is_found_again_or_not() {
+    fn failed_entry_may_or_may_not_survive_a_crash() {
         let mut found = BTreeSet::new();
         for seed in 0..40 {
             let fs = SimFs::new(seed);
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_user_of_the_directory_is_refused() {
+    fn opening_a_locked_directory_is_refused() {
         let fs = SimFs::new(3);
         let log = open(&fs);
         let error = InlineLog::open(&config(&fs), Sum(0)).expect_err("it is in use");

@@ -22,14 +22,14 @@ use crate::config::{ClusterId, LogConfig};
 use crate::error::{LogFailure, OpenError, ProposeError};
 #[cfg(feature = "planted-bugs")]
 use crate::planted::{self, Bug};
-use crate::raft::core::{self, Core, keep_snapshots, watch_leadership};
-use crate::raft::machine::{Around, aside};
+use crate::raft::core::{self, Core, manage_snapshots, watch_leadership};
+use crate::raft::machine::{LogShared, run_blocking};
 use crate::raft::types::{Command, InFlight, Types, Waiter};
 use crate::start;
 use crate::stats::LogStats;
 use crate::wal::Failure;
 use crate::wal::queue::Wal;
-use crate::wal::recover::Drive;
+use crate::wal::recover::RunMode;
 use crate::wal::tail::Copies;
 
 /// Whether this replica is currently the leader.
@@ -51,7 +51,7 @@ pub enum Leadership {
 struct Inner<S: StateMachine> {
     raft: Core<S>,
     wal: Arc<Wal>,
-    around: Around,
+    shared: LogShared,
     cluster: ClusterId,
     member: Option<Member>,
     in_flight: Arc<InFlight>,
@@ -141,25 +141,25 @@ impl<S: StateMachine> Log<S> {
     }
 
     async fn run(config: LogConfig, machine: S, member: Option<Member>) -> Result<Self, OpenError> {
-        let drive = if config.writes_inline {
-            Drive::Inline
+        let run_mode = if config.writes_inline {
+            RunMode::Inline
         } else {
-            Drive::Threads
+            RunMode::Threads
         };
         let for_recovery = config.clone();
         let recovered = tokio::task::spawn_blocking(move || {
-            start::recover(&for_recovery, machine, drive, Copies::None)
+            start::recover(&for_recovery, machine, run_mode, Copies::None)
         });
         let recovered = recovered
             .await
             .map_err(|panic| core::not_started(&config, &panic))??;
-        let (wal, around) = (Arc::clone(&recovered.wal), recovered.around.clone());
+        let (wal, shared) = (Arc::clone(&recovered.wal), recovered.shared.clone());
         let cluster = recovered.identity.cluster;
         let raft = match core::start(&config, recovered, member.as_ref()).await {
             Ok(raft) => raft,
             Err(error) => {
                 // Release the directory before the caller sees the error.
-                aside(move || wal.end()).await;
+                run_blocking(move || wal.end()).await;
                 return Err(error);
             }
         };
@@ -168,13 +168,13 @@ impl<S: StateMachine> Log<S> {
             raft.clone(),
             member.clone(),
             leadership_tx,
-            around.clone(),
+            shared.clone(),
         ));
-        let keeper = tokio::spawn(keep_snapshots(raft.clone(), around.clone()));
+        let keeper = tokio::spawn(manage_snapshots(raft.clone(), shared.clone()));
         let inner = Inner {
             raft,
             wal,
-            around,
+            shared,
             cluster,
             member,
             in_flight: Arc::default(),
@@ -210,8 +210,8 @@ impl<S: StateMachine> Log<S> {
         if bytes > limit {
             return Err(ProposeError::TooLarge { bytes, limit });
         }
-        let failure = &inner.around.failure;
-        if inner.around.stopping.load(Relaxed) || failure.get().is_some() {
+        let failure = &inner.shared.failure;
+        if inner.shared.stopping.load(Relaxed) || failure.get().is_some() {
             return Err(ProposeError::Stopped {
                 reason: stop_reason(failure),
             });
@@ -271,25 +271,25 @@ impl<S: StateMachine> Log<S> {
                 reason: other.to_string(),
             }),
             Err(RaftError::Fatal(_)) => Err(ProposeError::Stopped {
-                reason: stop_reason(&self.inner.around.failure),
+                reason: stop_reason(&self.inner.shared.failure),
             }),
         }
     }
 
     /// Returns the log's statistics. This is cheap.
     pub fn stats(&self) -> LogStats {
-        self.inner.around.counters.read()
+        self.inner.shared.counters.read()
     }
 
     /// Waits until the log fails, which may be never. The caller should print the failure and exit.
     /// No proposal succeeds after a failure.
     pub async fn failed(&self) -> LogFailure {
-        self.inner.around.failure.wait().await
+        self.inner.shared.failure.wait().await
     }
 
     /// Returns the failure that stopped the log, if any.
     pub fn failure(&self) -> Option<LogFailure> {
-        self.inner.around.failure.get()
+        self.inner.shared.failure.get()
     }
 
     /// Takes a snapshot of the applied state and waits until it is on disk. Returns immediately if
@@ -300,9 +300,9 @@ impl<S: StateMachine> Log<S> {
     pub async fn snapshot_now(&self) -> Result<(), ProposeError> {
         let inner = &*self.inner;
         let stopped = || ProposeError::Stopped {
-            reason: stop_reason(&inner.around.failure),
+            reason: stop_reason(&inner.shared.failure),
         };
-        let target = inner.around.counters.applied_index.load(Relaxed);
+        let target = inner.shared.counters.applied_index.load(Relaxed);
         let mut metrics = inner.raft.data_metrics();
         loop {
             let done = metrics
@@ -328,9 +328,9 @@ impl<S: StateMachine> Log<S> {
     /// The log has stopped, or its snapshot cannot be read.
     pub async fn backup(&self) -> io::Result<Vec<u8>> {
         self.snapshot_now().await.map_err(io::Error::other)?;
-        let latest = self.inner.around.snapshots.latest();
+        let latest = self.inner.shared.snapshots.latest();
         let (_, file) = latest.ok_or(io::ErrorKind::NotFound)?;
-        aside(move || file.bytes()).await
+        run_blocking(move || file.bytes()).await
     }
 
     /// Flushes pending writes, stops all tasks and threads, and releases the directory so that it
@@ -340,7 +340,7 @@ impl<S: StateMachine> Log<S> {
     /// Returns the failure that had already stopped the log, if any.
     pub async fn shutdown(&self) -> Result<(), LogFailure> {
         let inner = &*self.inner;
-        inner.around.stopping.store(true, Relaxed);
+        inner.shared.stopping.store(true, Relaxed);
         if let Some(member) = &inner.member {
             member.stop();
         }
@@ -351,7 +351,7 @@ impl<S: StateMachine> Log<S> {
         let joined = inner.raft.shutdown().await.map_err(|e| e.to_string());
         let wal = Arc::clone(&inner.wal);
         let closed = tokio::task::spawn_blocking(move || wal.close()).await;
-        if let Some(failure) = inner.around.failure.get() {
+        if let Some(failure) = inner.shared.failure.get() {
             return Err(failure);
         }
         joined

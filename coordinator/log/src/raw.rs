@@ -14,7 +14,7 @@ use crate::error::OpenError;
 use crate::stats::LogStats;
 use crate::wal::format::Kind;
 use crate::wal::queue::Wal;
-use crate::wal::recover::{self, Drive};
+use crate::wal::recover::{self, RunMode};
 use crate::wal::{LogEntry, Mark};
 
 /// Term of all entries written here.
@@ -33,7 +33,7 @@ impl Appender {
     /// # Errors
     /// See [`crate::Log::open`].
     pub fn open(config: &LogConfig) -> Result<Self, OpenError> {
-        let opened = recover::open(config, Drive::Threads)?;
+        let opened = recover::open(config, RunMode::Threads)?;
         let wal = Wal::threaded(opened.writer)
             .map_err(OpenError::io("start a thread for", &config.data_dir))?;
         let next = wal

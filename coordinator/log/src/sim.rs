@@ -36,7 +36,7 @@ pub struct Faults {
 #[derive(Clone, Debug)]
 pub struct SimFs {
     disk: Arc<Mutex<Disk>>,
-    life: u64,
+    incarnation: u64,
 }
 
 #[derive(Debug, Default)]
@@ -52,7 +52,7 @@ struct Disk {
     locks: BTreeMap<PathBuf, u64>,
     next_file: u64,
     /// Counts restarts. Handles from before the last restart are invalid.
-    life: u64,
+    incarnation: u64,
     operations: u64,
     syncs: u64,
     writes: u64,
@@ -62,8 +62,8 @@ struct Disk {
 
 #[derive(Clone, Debug, Default)]
 struct Content {
-    seen: Vec<u8>,
-    forced: Vec<u8>,
+    visible: Vec<u8>,
+    synced: Vec<u8>,
 }
 
 #[derive(Clone, Debug)]
@@ -100,7 +100,7 @@ impl SimFs {
         };
         Self {
             disk: Arc::new(Mutex::new(disk)),
-            life: 0,
+            incarnation: 0,
         }
     }
 
@@ -123,31 +123,31 @@ impl SimFs {
     /// prefix of the unsynced directory changes survives, and all locks and faults are cleared.
     #[must_use = "the old handle is invalid after the restart"]
     pub fn crash(&self) -> Self {
-        self.next_life(|disk| disk.crash(false))
+        self.restart(|disk| disk.crash(false))
     }
 
     /// Like [`SimFs::crash`], but loses all unsynced data.
     #[must_use = "the old handle is invalid after the restart"]
     pub fn crash_losing_all(&self) -> Self {
-        self.next_life(|disk| disk.crash(true))
+        self.restart(|disk| disk.crash(true))
     }
 
     /// Simulates killing the process while the machine stays up. The next process sees the unsynced
     /// data.
     #[must_use = "the old handle is invalid after the restart"]
     pub fn kill(&self) -> Self {
-        self.next_life(|_| {})
+        self.restart(|_| {})
     }
 
-    fn next_life(&self, end: impl FnOnce(&mut Disk)) -> Self {
+    fn restart(&self, end: impl FnOnce(&mut Disk)) -> Self {
         let mut disk = self.disk.lock();
-        disk.life += 1;
+        disk.incarnation += 1;
         disk.locks.clear();
         disk.faults = Faults::default();
         end(&mut disk);
         Self {
             disk: Arc::clone(&self.disk),
-            life: disk.life,
+            incarnation: disk.incarnation,
         }
     }
 
@@ -159,8 +159,8 @@ impl SimFs {
         let mut disk = self.disk.lock();
         let number = disk.number(path)?;
         let content = disk.content(number)?;
-        change(&mut content.seen);
-        content.forced = content.seen.clone();
+        change(&mut content.visible);
+        content.synced = content.visible.clone();
         Ok(())
     }
 }
@@ -181,9 +181,9 @@ impl Disk {
     }
 
     /// Counts an operation, and fails it if the handle is stale or the power is off.
-    fn operation(&mut self, life: u64) -> io::Result<()> {
+    fn operation(&mut self, incarnation: u64) -> io::Result<()> {
         self.operations += 1;
-        if life != self.life
+        if incarnation != self.incarnation
             || self
                 .faults
                 .power_off_at
@@ -216,12 +216,12 @@ impl Disk {
         self.names
             .values()
             .filter_map(|n| self.files.get(n))
-            .map(|c| c.seen.len() as u64)
+            .map(|c| c.visible.len() as u64)
             .sum()
     }
 
     /// Fails if growing by `growth` bytes would exceed the disk's capacity.
-    fn room(&self, growth: u64) -> io::Result<()> {
+    fn check_capacity(&self, growth: u64) -> io::Result<()> {
         match self.faults.capacity {
             Some(capacity) if growth > 0 && self.used() + growth > capacity => {
                 Err(io::ErrorKind::StorageFull.into())
@@ -251,23 +251,23 @@ impl NameChange {
 
 impl Content {
     fn tear(&mut self, random: &mut Random, lose_all: bool) {
-        if self.seen == self.forced {
+        if self.visible == self.synced {
             return;
         }
-        let mut torn = self.forced.clone();
+        let mut torn = self.synced.clone();
         if !lose_all {
-            let grown = self.seen.len().saturating_sub(torn.len());
+            let grown = self.visible.len().saturating_sub(torn.len());
             let kept = random.below(grown as u64 + 1) as usize;
             torn.resize(torn.len() + kept, 0);
-            for (old, new) in torn.chunks_mut(SECTOR).zip(self.seen.chunks(SECTOR)) {
+            for (old, new) in torn.chunks_mut(SECTOR).zip(self.visible.chunks(SECTOR)) {
                 if random.next() & 1 == 1 {
                     let length = old.len().min(new.len());
                     old[..length].copy_from_slice(&new[..length]);
                 }
             }
         }
-        self.seen.clone_from(&torn);
-        self.forced = torn;
+        self.visible.clone_from(&torn);
+        self.synced = torn;
     }
 }
 
@@ -278,7 +278,7 @@ impl Fs for SimFs {
 
     fn open(&self, path: &Path, mode: Mode) -> io::Result<Box<dyn FsFile>> {
         let mut disk = self.disk.lock();
-        disk.operation(self.life)?;
+        disk.operation(self.incarnation)?;
         let number = match mode {
             Mode::Read | Mode::Write => disk.number(path)?,
             Mode::CreateNew if disk.names.contains_key(path) => {
@@ -295,13 +295,13 @@ impl Fs for SimFs {
         Ok(Box::new(SimFile {
             disk: Arc::clone(&self.disk),
             number,
-            life: self.life,
+            incarnation: self.incarnation,
         }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut disk = self.disk.lock();
-        disk.operation(self.life)?;
+        disk.operation(self.incarnation)?;
         disk.number(from)?;
         disk.change(NameChange::Rename(from.to_path_buf(), to.to_path_buf()));
         Ok(())
@@ -309,7 +309,7 @@ impl Fs for SimFs {
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         let mut disk = self.disk.lock();
-        disk.operation(self.life)?;
+        disk.operation(self.incarnation)?;
         disk.number(path)?;
         disk.change(NameChange::Remove(path.to_path_buf()));
         Ok(())
@@ -317,7 +317,7 @@ impl Fs for SimFs {
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let mut disk = self.disk.lock();
-        disk.operation(self.life)?;
+        disk.operation(self.incarnation)?;
         let inside = disk.names.keys().filter(|path| path.parent() == Some(dir));
         let names = inside.filter_map(|path| path.file_name()?.to_str());
         Ok(names.map(str::to_owned).collect())
@@ -325,7 +325,7 @@ impl Fs for SimFs {
 
     fn sync_dir(&self, _dir: &Path) -> io::Result<()> {
         let mut disk = self.disk.lock();
-        disk.operation(self.life)?;
+        disk.operation(self.incarnation)?;
         disk.pending.clear();
         disk.durable = disk.names.clone();
         Ok(())
@@ -333,16 +333,16 @@ impl Fs for SimFs {
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Any + Send + Sync>> {
         let mut disk = self.disk.lock();
-        disk.operation(self.life)?;
+        disk.operation(self.incarnation)?;
         if disk.locks.contains_key(path) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        let life = self.life;
-        disk.locks.insert(path.to_path_buf(), life);
+        let incarnation = self.incarnation;
+        disk.locks.insert(path.to_path_buf(), incarnation);
         Ok(Box::new(SimLock {
             disk: Arc::clone(&self.disk),
             path: path.to_path_buf(),
-            life: self.life,
+            incarnation: self.incarnation,
         }))
     }
 
@@ -359,13 +359,13 @@ impl Fs for SimFs {
 struct SimLock {
     disk: Arc<Mutex<Disk>>,
     path: PathBuf,
-    life: u64,
+    incarnation: u64,
 }
 
 impl Drop for SimLock {
     fn drop(&mut self) {
         let mut disk = self.disk.lock();
-        if disk.locks.get(&self.path) == Some(&self.life) {
+        if disk.locks.get(&self.path) == Some(&self.incarnation) {
             disk.locks.remove(&self.path);
         }
     }
@@ -375,18 +375,18 @@ impl Drop for SimLock {
 struct SimFile {
     disk: Arc<Mutex<Disk>>,
     number: u64,
-    life: u64,
+    incarnation: u64,
 }
 
 impl FsFile for SimFile {
     fn size(&self) -> io::Result<u64> {
-        Ok(self.disk.lock().content(self.number)?.seen.len() as u64)
+        Ok(self.disk.lock().content(self.number)?.visible.len() as u64)
     }
 
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         let mut disk = self.disk.lock();
-        disk.operation(self.life)?;
-        let content = &disk.content(self.number)?.seen;
+        disk.operation(self.incarnation)?;
+        let content = &disk.content(self.number)?.visible;
         let from = content.len().min(offset as usize);
         let length = buf.len().min(content.len() - from);
         buf[..length].copy_from_slice(&content[from..from + length]);
@@ -395,7 +395,7 @@ impl FsFile for SimFile {
 
     fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<usize> {
         let mut disk = self.disk.lock();
-        disk.operation(self.life)?;
+        disk.operation(self.incarnation)?;
         disk.writes += 1;
         let short = disk
             .faults
@@ -407,9 +407,9 @@ impl FsFile for SimFile {
             buf.len()
         };
         let (from, to) = (offset as usize, offset as usize + length);
-        let growth = to.saturating_sub(disk.content(self.number)?.seen.len());
-        disk.room(growth as u64)?;
-        let content = &mut disk.content(self.number)?.seen;
+        let growth = to.saturating_sub(disk.content(self.number)?.visible.len());
+        disk.check_capacity(growth as u64)?;
+        let content = &mut disk.content(self.number)?.visible;
         // Most writes append, so copy the bytes without zeroing the space first.
         if from == content.len() {
             content.extend_from_slice(&buf[..length]);
@@ -422,20 +422,20 @@ impl FsFile for SimFile {
 
     fn reserve(&self, bytes: u64) -> io::Result<()> {
         let mut disk = self.disk.lock();
-        let size = disk.content(self.number)?.seen.len() as u64;
-        disk.room(bytes.saturating_sub(size))
+        let size = disk.content(self.number)?.visible.len() as u64;
+        disk.check_capacity(bytes.saturating_sub(size))
     }
 
     fn sync_data(&self) -> io::Result<()> {
         let mut disk = self.disk.lock();
-        disk.operation(self.life)?;
+        disk.operation(self.incarnation)?;
         let count = disk.syncs;
         disk.syncs += 1;
         if disk.faults.fail_sync == Some(count) {
             return Err(io::Error::other("simulated I/O error (EIO)"));
         }
         let content = disk.content(self.number)?;
-        content.forced = content.seen.clone();
+        content.synced = content.visible.clone();
         Ok(())
     }
 }

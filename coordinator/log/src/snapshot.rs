@@ -17,15 +17,15 @@ use crate::wal::format::{NUMBER_LIMIT, VERSION, u32_at, u64_at};
 const MAGIC: &[u8; 8] = b"ACCDSNP\n";
 const HEADER: usize = 96;
 /// The position in the file name of a snapshot that covers no entries.
-const NOTHING: Mark = Mark { term: 0, index: 0 };
+const NO_ENTRY: Mark = Mark { term: 0, index: 0 };
 
 /// A snapshot's metadata: its last entry and the membership at that point.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
-pub(crate) struct Covers {
+pub(crate) struct Coverage {
     /// The last entry that the snapshot includes.
     pub(crate) last: Option<Mark>,
     /// The entry that set the membership.
-    pub(crate) members_at: Option<Mark>,
+    pub(crate) membership_entry: Option<Mark>,
     /// The encoded membership.
     pub(crate) members: Vec<u8>,
 }
@@ -66,7 +66,7 @@ pub(crate) struct Snapshots {
     pub(crate) cluster: ClusterId,
     pub(crate) counters: Arc<Counters>,
     /// The newest snapshot and its metadata.
-    latest: Mutex<Option<(Covers, SnapshotFile)>>,
+    latest: Mutex<Option<(Coverage, SnapshotFile)>>,
     /// Ensures that only one snapshot is written at a time.
     writing: Mutex<()>,
 }
@@ -126,24 +126,24 @@ impl Snapshots {
     }
 
     /// Returns the newest snapshot and its metadata.
-    pub(crate) fn latest(&self) -> Option<(Covers, SnapshotFile)> {
+    pub(crate) fn latest(&self) -> Option<(Coverage, SnapshotFile)> {
         self.latest.lock().clone()
     }
 
     /// Records a snapshot as the newest, unless a newer one exists. A local snapshot may finish
     /// after a newer one from the leader was installed.
-    pub(crate) fn set_latest(&self, covers: Covers, file: SnapshotFile, bytes: u64) {
+    pub(crate) fn set_latest(&self, coverage: Coverage, file: SnapshotFile, bytes: u64) {
         let mut latest = self.latest.lock();
         if latest
             .as_ref()
-            .is_some_and(|(newest, _)| newest.last > covers.last)
+            .is_some_and(|(newest, _)| newest.last > coverage.last)
         {
             return;
         }
-        let index = covers.last.map_or(0, |mark| mark.index);
+        let index = coverage.last.map_or(0, |mark| mark.index);
         self.counters.snapshot_index.store(index, Relaxed);
         self.counters.snapshot_bytes.store(bytes, Relaxed);
-        *latest = Some((covers, file));
+        *latest = Some((coverage, file));
     }
 
     /// Returns the last entry of the oldest retained snapshot, or `None` until the full number of
@@ -154,16 +154,16 @@ impl Snapshots {
     }
 
     /// Writes a snapshot durably, and deletes the snapshots that are no longer retained. Blocks.
-    pub(crate) fn write(&self, covers: &Covers, content: &[u8]) -> io::Result<SnapshotFile> {
+    pub(crate) fn write(&self, coverage: &Coverage, content: &[u8]) -> io::Result<SnapshotFile> {
         let _one_at_a_time = self.writing.lock();
-        let name = name_of(covers.last.unwrap_or(NOTHING));
-        let header = encode_header(self.cluster, covers, content);
+        let name = name_of(coverage.last.unwrap_or(NO_ENTRY));
+        let header = encode_header(self.cluster, coverage, content);
         fs::write_file(self.fs.as_ref(), &self.dir, &name, &[&header, content])?;
-        self.counters.forced_writes_aside.fetch_add(2, Relaxed);
+        self.counters.background_fsyncs.fetch_add(2, Relaxed);
         self.counters.snapshots.fetch_add(1, Relaxed);
         let file = self.file(&name);
         self.set_latest(
-            covers.clone(),
+            coverage.clone(),
             file.clone(),
             (header.len() + content.len()) as u64,
         );
@@ -178,18 +178,18 @@ impl Snapshots {
 
 impl SnapshotFile {
     /// Reads and validates the whole file. Blocks.
-    pub(crate) fn read(&self) -> Result<(Covers, Vec<u8>), Unusable> {
+    pub(crate) fn read(&self) -> Result<(Coverage, Vec<u8>), Unusable> {
         let bytes = self.bytes().map_err(Unusable::Io)?;
-        let (covers, content) = decode(self.cluster, bytes)?;
+        let (coverage, content) = decode(self.cluster, bytes)?;
         // The file names determine how much of the log is retained, so the name must match the
         // header.
         let name = self.path.file_name().and_then(|name| name.to_str());
-        if name != Some(&name_of(covers.last.unwrap_or(NOTHING))) {
+        if name != Some(&name_of(coverage.last.unwrap_or(NO_ENTRY))) {
             return Err(Unusable::Damaged(
                 "the file was renamed: its header specifies a different last entry".to_owned(),
             ));
         }
-        Ok((covers, content))
+        Ok((coverage, content))
     }
 
     /// Reads the file without validating it. Blocks.
@@ -202,23 +202,23 @@ impl SnapshotFile {
     }
 }
 
-fn encode_header(cluster: ClusterId, covers: &Covers, content: &[u8]) -> Vec<u8> {
-    let mut header = Vec::with_capacity(HEADER + covers.members.len());
+fn encode_header(cluster: ClusterId, coverage: &Coverage, content: &[u8]) -> Vec<u8> {
+    let mut header = Vec::with_capacity(HEADER + coverage.members.len());
     header.extend_from_slice(MAGIC);
     header.extend_from_slice(&u32::from(VERSION).to_le_bytes());
     header.extend_from_slice(&[0; 4]);
     header.extend_from_slice(&cluster.0.to_le_bytes());
-    for mark in [covers.last, covers.members_at] {
-        let there = u64::from(mark.is_some());
+    for mark in [coverage.last, coverage.membership_entry] {
+        let is_present = u64::from(mark.is_some());
         let Mark { term, index } = mark.unwrap_or(Mark { term: 0, index: 0 });
-        for number in [there, term, index] {
+        for number in [is_present, term, index] {
             header.extend_from_slice(&number.to_le_bytes());
         }
     }
     header.extend_from_slice(&(content.len() as u64).to_le_bytes());
     header.extend_from_slice(&crc32fast::hash(content).to_le_bytes());
-    header.extend_from_slice(&(covers.members.len() as u32).to_le_bytes());
-    header.extend_from_slice(&covers.members);
+    header.extend_from_slice(&(coverage.members.len() as u32).to_le_bytes());
+    header.extend_from_slice(&coverage.members);
     let crc = crc32fast::hash(&header);
     header[12..16].copy_from_slice(&crc.to_le_bytes());
     header
@@ -234,7 +234,7 @@ pub(crate) fn cluster_of(bytes: &[u8]) -> ClusterId {
 pub(crate) fn decode(
     cluster: ClusterId,
     mut bytes: Vec<u8>,
-) -> Result<(Covers, Vec<u8>), Unusable> {
+) -> Result<(Coverage, Vec<u8>), Unusable> {
     let damaged = |what: &str| Unusable::Damaged(what.to_owned());
     if bytes.len() < HEADER || &bytes[..8] != MAGIC {
         return Err(damaged("this is not a snapshot"));
@@ -263,12 +263,14 @@ pub(crate) fn decode(
         };
         (u64_at(header, at) == 1).then_some(mark)
     };
-    let covers = Covers {
+    let coverage = Coverage {
         last: mark(32),
-        members_at: mark(56),
+        membership_entry: mark(56),
         members: header[HEADER..].to_vec(),
     };
-    let marks = [covers.last, covers.members_at].into_iter().flatten();
+    let marks = [coverage.last, coverage.membership_entry]
+        .into_iter()
+        .flatten();
     if marks
         .into_iter()
         .any(|mark| mark.term.max(mark.index) >= NUMBER_LIMIT)
@@ -283,7 +285,7 @@ pub(crate) fn decode(
     if crc32fast::hash(&content) != crc {
         return Err(damaged("the content checksum does not match"));
     }
-    Ok((covers, content))
+    Ok((coverage, content))
 }
 
 #[cfg(test)]
@@ -292,16 +294,16 @@ mod tests {
     use crate::sim::SimFs;
 
     #[test]
-    fn an_older_snapshot_that_is_finished_later_is_not_the_latest() {
+    fn older_snapshot_finished_later_does_not_become_the_latest() {
         let (fs, dir) = (Arc::new(SimFs::new(1)), PathBuf::from("/data"));
         fs.create_dir_all(&dir).unwrap();
         let snapshots = Snapshots::new(fs, dir, ClusterId(1), Arc::default());
         for (index, content) in [(500, "from the leader"), (100, "built here")] {
-            let covers = Covers {
+            let coverage = Coverage {
                 last: Some(Mark { term: 1, index }),
-                ..Covers::default()
+                ..Coverage::default()
             };
-            snapshots.write(&covers, content.as_bytes()).unwrap();
+            snapshots.write(&coverage, content.as_bytes()).unwrap();
         }
         let (_, latest) = snapshots.latest().unwrap();
         assert_eq!(latest.read().unwrap().1, b"from the leader");

@@ -12,13 +12,13 @@ use crate::error::OpenError;
 use crate::identity::Identity;
 #[cfg(feature = "planted-bugs")]
 use crate::planted::{self, Bug};
-use crate::raft::machine::{Around, Machine};
+use crate::raft::machine::{LogShared, Machine};
 use crate::raft::types::{self, Members};
 use crate::snapshot::{SnapshotFile, Snapshots, Unusable};
 use crate::wal::Mark;
 use crate::wal::format::VERSION;
 use crate::wal::queue::Wal;
-use crate::wal::recover::{self, Drive};
+use crate::wal::recover::{self, RunMode};
 use crate::wal::tail::{Copies, Tail};
 
 /// Number of entries that are read at a time during replay.
@@ -28,7 +28,7 @@ const CHUNK: u64 = 1024;
 pub(crate) struct Recovered<S> {
     pub(crate) wal: Arc<Wal>,
     pub(crate) machine: Machine<S>,
-    pub(crate) around: Around,
+    pub(crate) shared: LogShared,
     pub(crate) identity: Identity,
     /// Whether the log is new: it has no entries and no snapshot.
     pub(crate) fresh: bool,
@@ -52,15 +52,15 @@ impl<S: StateMachine> Recovered<S> {
 pub(crate) fn recover<S: StateMachine>(
     config: &LogConfig,
     machine: S,
-    drive: Drive,
+    run_mode: RunMode,
     if_alone: Copies,
 ) -> Result<Recovered<S>, OpenError> {
-    let (opened, tail) = recover::read(config, drive)?;
+    let (opened, tail) = recover::read(config, run_mode)?;
     let identity = opened.identity;
-    let wal = match drive {
-        Drive::Threads => Wal::threaded(opened.writer)
+    let wal = match run_mode {
+        RunMode::Threads => Wal::threaded(opened.writer)
             .map_err(OpenError::io("start a thread for", &config.data_dir))?,
-        Drive::Inline => Wal::inline(opened.writer),
+        RunMode::Inline => Wal::inline(opened.writer),
     };
     let counters = Arc::clone(&wal.shared.counters);
     let snapshots = Snapshots::new(
@@ -69,26 +69,26 @@ pub(crate) fn recover<S: StateMachine>(
         identity.cluster,
         Arc::clone(&counters),
     );
-    let around = Around {
+    let shared = LogShared {
         snapshots: Arc::new(snapshots),
         counters,
         failure: wal.shared.failure.clone(),
-        wanted: Arc::new(Notify::new()),
+        snapshot_due: Arc::new(Notify::new()),
         written: watch::Sender::new(0),
         stopping: Arc::default(),
     };
-    let mut machine = Machine::new(machine, around.clone(), config.snapshot_every);
+    let mut machine = Machine::new(machine, shared.clone(), config.snapshot_every);
     let start = Start {
         config,
         identity,
         wal: &wal,
-        snapshots: &around.snapshots,
+        snapshots: &shared.snapshots,
     };
     let caught_up = start
         .load_snapshot(&mut machine)
         .and_then(|()| start.replay(&mut machine, tail, if_alone));
     if let Err(error) = caught_up {
-        around.stopping.store(true, Relaxed);
+        shared.stopping.store(true, Relaxed);
         // Release the directory before the caller sees the error.
         wal.end();
         return Err(error);
@@ -97,7 +97,7 @@ pub(crate) fn recover<S: StateMachine>(
     Ok(Recovered {
         wal: Arc::new(wal),
         machine,
-        around,
+        shared,
         identity,
         fresh,
     })
@@ -151,7 +151,7 @@ impl Start<'_> {
         file: &SnapshotFile,
     ) -> Result<Option<String>, OpenError> {
         let path = file.path().to_path_buf();
-        let (covers, content) = match file.read() {
+        let (coverage, content) = match file.read() {
             Ok(read) => read,
             Err(Unusable::Damaged(what)) => return Ok(Some(what)),
             Err(Unusable::Newer(found)) => {
@@ -173,10 +173,10 @@ impl Start<'_> {
             Err(Unusable::Io(e)) => return Err(OpenError::io("read", &path)(e)),
         };
         machine
-            .restore(&covers, &content)
+            .restore(&coverage, &content)
             .map_err(|reason| OpenError::Restore { file: path, reason })?;
         self.snapshots
-            .set_latest(covers, file.clone(), content.len() as u64);
+            .set_latest(coverage, file.clone(), content.len() as u64);
         Ok(None)
     }
 
@@ -190,7 +190,7 @@ impl Start<'_> {
     ) -> Result<(), OpenError> {
         let last = self.wal.shared.memory.lock().last();
         let is_alone = self.is_alone(machine, last)?;
-        tail.settle(
+        tail.repair(
             &self.wal.shared,
             if is_alone {
                 if_alone
@@ -198,16 +198,16 @@ impl Start<'_> {
                 Copies::Elsewhere
             },
         )?;
-        let decided = if is_alone {
+        let committed = if is_alone {
             last
         } else {
             self.wal.shared.memory.lock().committed
         };
-        self.wal.shared.memory.lock().committed = decided;
-        let (Some(decided), from) = (decided, next_index(machine)) else {
+        self.wal.shared.memory.lock().committed = committed;
+        let (Some(committed), from) = (committed, next_index(machine)) else {
             return Ok(());
         };
-        self.each(from..decided.index + 1, |entry| {
+        self.for_each_entry(from..committed.index + 1, |entry| {
             machine.apply_entry(entry);
         })
     }
@@ -221,17 +221,17 @@ impl Start<'_> {
     ) -> Result<bool, OpenError> {
         let mut members: Members = machine.members().membership().clone();
         let end = last.map_or(0, |mark| mark.index + 1);
-        self.each(next_index(machine)..end, |entry| {
+        self.for_each_entry(next_index(machine)..end, |entry| {
             if let EntryPayload::Membership(set) = entry.payload {
                 members = set;
             }
         })?;
-        let me = self.identity.seat(self.config).node;
+        let me = self.identity.node_identity(self.config).node;
         let voters: Vec<u64> = members.voter_ids().collect();
         // Only the bootstrapping node is checked, because a node that joined later is absent from
         // earlier memberships.
         let is_unnamed = members.nodes().any(|(_, node)| node.addr.is_empty());
-        if self.identity.seat.is_none() && is_unnamed && members.get_node(&me).is_none() {
+        if self.identity.node_identity.is_none() && is_unnamed && members.get_node(&me).is_none() {
             return Err(OpenError::Config {
                 what: format!("this is node {me}, but the log's members are {voters:?}"),
             });
@@ -243,7 +243,7 @@ impl Start<'_> {
         Ok(voters == [me])
     }
 
-    fn each(
+    fn for_each_entry(
         &self,
         range: std::ops::Range<u64>,
         mut visit: impl FnMut(types::Entry),

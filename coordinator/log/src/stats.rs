@@ -46,8 +46,8 @@ pub struct LogStats {
 /// The counters behind [`LogStats`].
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
-    pub(crate) forced_writes: AtomicU64,
-    pub(crate) forced_writes_aside: AtomicU64,
+    pub(crate) fsyncs: AtomicU64,
+    pub(crate) background_fsyncs: AtomicU64,
     pub(crate) entries: AtomicU64,
     pub(crate) bytes: AtomicU64,
     pub(crate) flush_nanos: AtomicU64,
@@ -67,7 +67,7 @@ impl Counters {
     pub(crate) fn flushed(&self, bytes: usize, took: Duration) {
         let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
         *self.flushing.lock() = None;
-        self.forced_writes.fetch_add(1, Relaxed);
+        self.fsyncs.fetch_add(1, Relaxed);
         self.bytes.fetch_add(bytes as u64, Relaxed);
         self.flush_nanos.fetch_add(nanos, Relaxed);
         self.flush_nanos_max.fetch_max(nanos, Relaxed);
@@ -76,8 +76,8 @@ impl Counters {
     /// Reads all counters. Each value is accurate, but they are not read atomically together.
     pub(crate) fn read(&self) -> LogStats {
         LogStats {
-            forced_writes: self.forced_writes.load(Relaxed),
-            forced_writes_aside: self.forced_writes_aside.load(Relaxed),
+            forced_writes: self.fsyncs.load(Relaxed),
+            forced_writes_aside: self.background_fsyncs.load(Relaxed),
             entries: self.entries.load(Relaxed),
             bytes: self.bytes.load(Relaxed),
             flush_time: Duration::from_nanos(self.flush_nanos.load(Relaxed)),

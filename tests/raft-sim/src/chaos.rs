@@ -51,7 +51,7 @@ async fn run(seed: u64) {
                 });
                 bad_disks.insert(victim);
             }
-            6 | 7 if world.is_whole() => {
+            6 | 7 if world.is_healthy() => {
                 world.wipe(victim).await;
                 if soon < 20 {
                     world.isolate(victim);
@@ -70,7 +70,7 @@ async fn run(seed: u64) {
     }
     world.net.heal();
     world.start_all();
-    world.until_whole().await;
+    world.until_healthy().await;
 }
 
 fn first_failure(mut seeds: Range<u64>) -> Option<u64> {
@@ -83,7 +83,7 @@ fn first_failure(mut seeds: Range<u64>) -> Option<u64> {
 
 /// Set `ACCEDE_TEST_RAFT_SEEDS`, for example to `17..18`, to run other seeds.
 #[test]
-fn nothing_is_lost_and_the_cluster_heals() {
+fn cluster_recovers_from_random_faults_without_data_loss() {
     let seeds = std::env::var("ACCEDE_TEST_RAFT_SEEDS").unwrap_or_else(|_| "0..6".to_owned());
     let (from, to) = seeds.split_once("..").expect("a range such as 0..100");
     assert_eq!(

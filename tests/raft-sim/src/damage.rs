@@ -4,17 +4,17 @@ use std::path::Path;
 
 use accede_log::{fs::Fs as _, sim::SimFs};
 
-use crate::world::{FIVE, Name, THREE, World, has_cut, pass};
+use crate::world::{FIVE, Name, THREE, World, has_truncated_log, sleep_secs};
 
 const COMMIT: &[u8; 8] = b"a commit";
 
 /// Starts a cluster without clients, so that the test's entry is the last one in the log.
-async fn quiet(names: &[Name]) -> World {
+async fn cluster_without_clients(names: &[Name]) -> World {
     let mut world = World::new(names);
     world.has_clients = false;
     world.start_all();
-    world.until_whole().await;
-    pass(1).await;
+    world.until_healthy().await;
+    sleep_secs(1).await;
     world
 }
 
@@ -22,10 +22,10 @@ impl World {
     async fn commit(&self) {
         let log = self.log(self.leader().unwrap()).unwrap();
         log.propose(COMMIT[..].into()).await.unwrap().await.unwrap();
-        pass(1).await;
+        sleep_secs(1).await;
     }
 
-    fn flip_a_bit_of_the_commit(&self, name: Name) {
+    fn corrupt_commit(&self, name: Name) {
         let (disk, mut flipped) = (&self.disks[name], 0);
         for file in disk.list(Path::new("/data")).unwrap() {
             let flip = |content: &mut Vec<u8>| {
@@ -42,41 +42,41 @@ impl World {
 
 /// Commits an entry on a bare majority, made up of the leader `a` and the members in `damaged`,
 /// then corrupts the copies of the latter. No leader may be elected until `a` returns.
-async fn only_the_former_leader_has_a_sound_copy(
+async fn check_no_election_without_former_leader(
     names: &[Name],
     damaged: &[Name],
-    end: fn(&SimFs) -> SimFs,
+    crash_kind: fn(&SimFs) -> SimFs,
 ) {
-    let mut world = quiet(names).await;
+    let mut world = cluster_without_clients(names).await;
     for name in &names[1 + damaged.len()..] {
         world.crash(name).await;
     }
     world.commit().await;
-    world.end("a", end).await;
+    world.stop("a", crash_kind).await;
     for name in damaged {
-        world.end(name, end).await;
-        world.flip_a_bit_of_the_commit(name);
+        world.stop(name, crash_kind).await;
+        world.corrupt_commit(name);
     }
     // The restriction must survive a second start, which finds nothing more to truncate.
     for _ in 0..2 {
         for name in &names[1..] {
-            world.end(name, end).await;
+            world.stop(name, crash_kind).await;
             world.start(name);
         }
-        pass(20).await;
+        sleep_secs(20).await;
         assert_eq!(world.leader(), None);
         assert_eq!(
             world
                 .member("c")
                 .status()
                 .iter()
-                .filter(|one| has_cut(one))
+                .filter(|status| has_truncated_log(status))
                 .count(),
             damaged.len()
         );
     }
     world.start("a");
-    world.until_whole().await;
+    world.until_healthy().await;
     // The members that truncated their logs vote normally again.
     world.crash(world.leader().unwrap()).await;
     world
@@ -87,44 +87,45 @@ async fn only_the_former_leader_has_a_sound_copy(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_has_cut_its_log_elects_no_leader_that_lacks_the_entry() {
-    for end in [SimFs::kill, SimFs::crash_losing_all] {
-        only_the_former_leader_has_a_sound_copy(THREE, &["b"], end).await;
-        only_the_former_leader_has_a_sound_copy(FIVE, &["b", "c"], end).await;
+async fn truncated_member_does_not_elect_a_leader_that_lacks_its_lost_entry() {
+    for crash_kind in [SimFs::kill, SimFs::crash_losing_all] {
+        check_no_election_without_former_leader(THREE, &["b"], crash_kind).await;
+        check_no_election_without_former_leader(FIVE, &["b", "c"], crash_kind).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_gives_a_follower_back_what_it_has_cut() {
-    let mut world = quiet(THREE).await;
+async fn leader_replicates_truncated_entries_again() {
+    let mut world = cluster_without_clients(THREE).await;
     world.commit().await;
     world.crash("c").await;
-    world.end("b", SimFs::kill).await;
-    world.flip_a_bit_of_the_commit("b");
+    world.stop("b", SimFs::kill).await;
+    world.corrupt_commit("b");
     world.start("b");
-    let has_caught_up =
-        |world: &World| world.log("b").is_some() && !world.member("b").status().iter().any(has_cut);
+    let has_caught_up = |world: &World| {
+        world.log("b").is_some() && !world.member("b").status().iter().any(has_truncated_log)
+    };
     world
         .until("the follower has caught up", 20, has_caught_up)
         .await;
     world.start("c");
-    world.until_whole().await;
+    world.until_healthy().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_that_have_all_cut_their_logs_start_by_themselves() {
+async fn cluster_recovers_unaided_when_all_members_truncated_their_logs() {
     for names in [THREE, FIVE] {
-        let mut world = quiet(names).await;
+        let mut world = cluster_without_clients(names).await;
         world.commit().await;
         for name in names {
-            world.end(name, SimFs::crash_losing_all).await;
-            world.flip_a_bit_of_the_commit(name);
+            world.stop(name, SimFs::crash_losing_all).await;
+            world.corrupt_commit(name);
         }
         // The damage simulates a write that the power failure tore on every member, so its entry
         // may be lost.
         world.history.lock().numbers.clear();
         world.has_clients = true;
         world.start_all();
-        world.until_whole().await;
+        world.until_healthy().await;
     }
 }

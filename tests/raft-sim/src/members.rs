@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::{
     list::List,
-    world::{FIVE, Name, THREE, World, pass},
+    world::{FIVE, Name, THREE, World, sleep_secs},
 };
 
 /// Runs a single node without a members setting, and writes 60 entries.
@@ -21,7 +21,7 @@ async fn run_alone(world: &mut World, name: Name) {
     config.cluster_id = Some(ClusterId(7));
     let log = Log::open(config, List::new(&world.history)).await.unwrap();
     while log.read_barrier().await.is_err() {
-        pass(1).await;
+        sleep_secs(1).await;
     }
     for number in 0..60 {
         log.propose(vec![number; 8].into())
@@ -34,31 +34,31 @@ async fn run_alone(world: &mut World, name: Name) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_is_founded_until_all_answer_with_the_same_list() {
+async fn bootstrap_waits_until_all_members_respond_with_the_same_member_list() {
     let mut world = World::new(THREE);
     world.start("a");
     world.start("b");
-    pass(20).await;
+    sleep_secs(20).await;
     world.listed = vec!["a", "c", "x"];
     world.start("c");
-    pass(20).await;
+    sleep_secs(20).await;
     assert!(THREE.iter().all(|name| world.log(name).is_none()));
     world.crash("c").await;
     world.listed = THREE.to_vec();
     world.start("c");
-    world.until_whole().await;
+    world.until_healthy().await;
 }
 
 /// During the change of voters, the bootstrapping member alone is the old quorum, so the cluster
 /// still depends on it. The status must not show three voters until that change is committed.
 #[tokio::test(start_paused = true)]
-async fn a_new_cluster_survives_its_founder_as_soon_as_it_shows_three_voters() {
+async fn new_cluster_survives_losing_its_first_member_once_it_shows_three_voters() {
     for seen_by in THREE {
         let mut world = World::new(THREE);
         world.start_all();
         let voters = || {
             let all = world.member(seen_by).status().into_iter();
-            all.filter(|one| matches!(one.role, Role::Leader | Role::Follower))
+            all.filter(|status| matches!(status.role, Role::Leader | Role::Follower))
                 .count()
         };
         let grown = async {
@@ -74,32 +74,32 @@ async fn a_new_cluster_survives_its_founder_as_soon_as_it_shows_three_voters() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_empty_members_neither_found_a_second_cluster_nor_outvote_the_third() {
-    let mut world = World::founded(THREE).await;
+async fn two_wiped_members_neither_bootstrap_a_second_cluster_nor_outvote_the_third() {
+    let mut world = World::bootstrapped(THREE).await;
     world.wipe("a").await;
     world.wipe("b").await;
     world.isolate("c");
     world.start_all();
-    pass(20).await;
+    sleep_secs(20).await;
     assert!(world.log("a").is_none());
     world.net.heal();
-    pass(20).await;
+    sleep_secs(20).await;
     assert_eq!(world.leader(), None);
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_node_with_data_grows_to_three_and_to_five() {
+async fn single_node_with_data_grows_to_three_and_then_five_members() {
     let mut world = World::new(THREE);
     run_alone(&mut world, "c").await;
     world.start("c");
     world.start("a");
-    pass(20).await;
+    sleep_secs(20).await;
     assert!(
         !world.member("c").has_grown(),
         "two voters are worse than one"
     );
     world.start("b");
-    world.until_whole().await;
+    world.until_healthy().await;
     world.listed = FIVE.to_vec();
     for name in THREE {
         world.crash(name).await;
@@ -107,39 +107,39 @@ async fn one_node_with_data_grows_to_three_and_to_five() {
         world.until_written(10).await;
     }
     world.start_all();
-    world.until_whole().await;
+    world.until_healthy().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_disk_can_be_lost_in_turn() {
-    let mut world = World::founded(THREE).await;
+async fn cluster_survives_losing_each_disk_in_turn() {
+    let mut world = World::bootstrapped(THREE).await;
     for name in THREE {
         world.wipe(name).await;
         world.start(name);
-        world.until_whole().await;
+        world.until_healthy().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_was_replaced_or_removed_ends_and_stays_out() {
-    let mut world = World::founded(THREE).await;
+async fn replaced_or_removed_member_stops_and_cannot_rejoin_with_its_old_data() {
+    let mut world = World::bootstrapped(THREE).await;
     let refused = world.member("a").replace("c", "d").await.unwrap_err();
     assert!(refused.contains("d is unavailable"), "{refused}");
     world.listed = vec!["a", "b", "d"];
     world.start("d");
     world.member("a").replace("c", "d").await.unwrap();
-    world.until_ended("c", "was removed").await;
-    world.until_whole().await;
+    world.until_stopped("c", "was removed").await;
+    world.until_healthy().await;
     world.crash("b").await;
-    pass(1).await;
+    sleep_secs(1).await;
     let refused = world.member("a").remove("d").await.unwrap_err();
     assert!(refused.contains("too few"), "{refused}");
     world.member("a").remove("b").await.unwrap();
     world.start("b");
-    world.until_ended("b", "was removed").await;
+    world.until_stopped("b", "was removed").await;
     world.wipe("b").await;
     world.start("b");
-    world.until_whole().await;
+    world.until_healthy().await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -151,11 +151,11 @@ async fn copied_and_mixed_up_directories_are_refused() {
     world.until_written(10).await;
     world.start("b");
     world
-        .until_ended("b", "copies of the same data directory")
+        .until_stopped("b", "copies of the same data directory")
         .await;
     world.wipe("b").await;
     world.start_all();
-    world.until_whole().await;
+    world.until_healthy().await;
     world.crash("b").await;
     let alone = Log::open(world.config("b"), List::new(&world.history)).await;
     assert!(
@@ -167,47 +167,47 @@ async fn copied_and_mixed_up_directories_are_refused() {
     world.crash("c").await;
     world.disks.insert("c", world.disks["b"].clone());
     world.start("c");
-    world.until_ended("c", "belongs to the member b").await;
+    world.until_stopped("c", "belongs to the member b").await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_was_tried_alone_does_not_serve_beside_the_cluster() {
-    let mut world = World::founded(THREE).await;
+async fn member_that_once_ran_standalone_stops_when_it_finds_the_cluster() {
+    let mut world = World::bootstrapped(THREE).await;
     let mut trial = World::new(THREE);
     run_alone(&mut trial, "c").await;
     world.crash("c").await;
     trial.net = world.net.clone();
     trial.start("c");
-    trial.until_ended("c", "different clusters").await;
+    trial.until_stopped("c", "different clusters").await;
     world.until_written(10).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_version_with_new_formats_leads_only_those_that_can_read_them() {
-    let mut world = World::founded(THREE).await;
+async fn member_with_newer_format_level_leads_only_upgraded_members() {
+    let mut world = World::bootstrapped(THREE).await;
     world.level = 2;
     world.crash("b").await;
     world.start("b");
-    world.until_whole().await;
+    world.until_healthy().await;
     assert!(world.member("a").hand_over(Some("b")).await.is_err());
     world.crash("c").await;
     world.start("c");
-    world.until_whole().await;
+    world.until_healthy().await;
     world.isolate("a");
     world.until_written(10).await;
     let applied = |world: &World| world.log("a").unwrap().stats().applied_index;
     let before = applied(&world);
     world.net.heal();
-    pass(10).await;
+    sleep_secs(10).await;
     assert_eq!((applied(&world), world.failure("a")), (before, None));
     world.crash("a").await;
     world.start("a");
-    world.until_whole().await;
+    world.until_healthy().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_last_member_goes_on_alone_and_keeps_its_former_peers_out() {
-    let mut world = World::founded(THREE).await;
+async fn recovered_member_runs_alone_and_refuses_its_former_peers() {
+    let mut world = World::bootstrapped(THREE).await;
     for name in THREE {
         world.crash(name).await;
     }
@@ -215,16 +215,16 @@ async fn the_last_member_goes_on_alone_and_keeps_its_former_peers_out() {
     world.start("a");
     world.until_written(10).await;
     world.start("b");
-    world.until_ended("b", "have diverged").await;
+    world.until_stopped("b", "have diverged").await;
     world.wipe("b").await;
     world.wipe("c").await;
     world.start_all();
-    world.until_whole().await;
+    world.until_healthy().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cluster_grows_again_from_the_backup_of_a_follower() {
-    let mut world = World::founded(THREE).await;
+async fn cluster_is_rebuilt_from_a_follower_backup() {
+    let mut world = World::bootstrapped(THREE).await;
     let cluster = world.log("b").unwrap().cluster_id();
     let bytes = world.log("b").unwrap().backup().await.unwrap();
     assert!(Backup::read(bytes[..bytes.len() - 1].to_vec()).is_err());
@@ -239,6 +239,6 @@ async fn a_cluster_grows_again_from_the_backup_of_a_follower() {
     world.history.lock().numbers.truncate(kept);
     world.history.lock().acknowledged = kept;
     world.start_all();
-    world.until_whole().await;
+    world.until_healthy().await;
     assert_eq!(world.log("a").unwrap().cluster_id(), cluster);
 }

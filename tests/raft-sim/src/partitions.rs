@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use accede_log::cluster::limits::ELECTION_MOST;
 
-use crate::world::{FIVE, THREE, World, pass};
+use crate::world::{FIVE, THREE, World, sleep_secs};
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_without_a_majority_says_so_and_another_one_goes_on() {
-    let world = World::founded(THREE).await;
+async fn isolated_leader_steps_down_and_another_member_takes_over() {
+    let world = World::bootstrapped(THREE).await;
     world.isolate("a");
     world
         .until("the leader steps down", 2, |world| {
@@ -16,15 +16,15 @@ async fn a_leader_without_a_majority_says_so_and_another_one_goes_on() {
         })
         .await;
     world.until_written(10).await;
-    pass(10).await;
+    sleep_secs(10).await;
     assert!(world.member("a").behind().unwrap() > Duration::from_secs(9));
     world.net.heal();
-    world.until_whole().await;
+    world.until_healthy().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_hears_nothing_lets_the_others_elect() {
-    let world = World::founded(THREE).await;
+async fn leader_that_can_send_but_not_receive_is_replaced() {
+    let world = World::bootstrapped(THREE).await;
     world.net.cut("b", "a");
     world.net.cut("c", "a");
     world.until_written(12).await;
@@ -32,36 +32,36 @@ async fn a_leader_that_hears_nothing_lets_the_others_elect() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_reaches_one_of_five_lets_go_of_it() {
-    let mut world = World::founded(FIVE).await;
+async fn leader_that_reaches_only_one_follower_does_not_block_an_election() {
+    let mut world = World::bootstrapped(FIVE).await;
     world.crash("e").await;
-    world.net.part("a", "c");
-    world.net.part("a", "d");
+    world.net.partition("a", "c");
+    world.net.partition("a", "d");
     world.until_written(15).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_that_comes_back_topples_no_leader() {
-    let mut world = World::founded(THREE).await;
+async fn returning_follower_does_not_depose_the_leader() {
+    let mut world = World::bootstrapped(THREE).await;
     let term = world.term_led_by("a").unwrap();
     world.crash("b").await;
     world.start("b");
-    world.until_whole().await;
+    world.until_healthy().await;
     world.isolate("c");
-    pass(20).await;
+    sleep_secs(20).await;
     world.net.heal();
-    world.until_whole().await;
+    world.until_healthy().await;
     assert_eq!(world.term_led_by("a"), Some(term));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hand_over_needs_no_election_time_out() {
-    let mut world = World::founded(THREE).await;
-    pass(1).await;
+async fn leadership_transfer_does_not_wait_for_an_election_timeout() {
+    let mut world = World::bootstrapped(THREE).await;
+    sleep_secs(1).await;
     assert_eq!(world.member("a").hand_over(Some("c")).await.unwrap(), "c");
     world.until_written(1).await;
     world.crash("b").await;
-    pass(1).await;
+    sleep_secs(1).await;
     for (to, why) in [
         ("b", "cannot become leader now"),
         ("x", "is not a voting member"),
@@ -77,7 +77,7 @@ async fn a_slow_snapshot_delays_no_heartbeat() {
     let mut world = World::new(THREE);
     world.has_clients = false;
     world.start_all();
-    world.until_whole().await;
+    world.until_healthy().await;
     world.history.lock().snapshot_takes = 2 * ELECTION_MOST;
     let log = world.log(world.leader().unwrap()).unwrap();
     let mut leadership = log.leadership();

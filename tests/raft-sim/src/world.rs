@@ -17,7 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
     list::{History, List},
-    network::{Net, Plug},
+    network::{Endpoint, Net},
 };
 
 pub(crate) type Name = &'static str;
@@ -45,7 +45,7 @@ pub(crate) struct World {
 }
 
 /// Sleeps in simulated time.
-pub(crate) async fn pass(seconds: u64) {
+pub(crate) async fn sleep_secs(seconds: u64) {
     sleep(Duration::from_secs(seconds)).await;
 }
 
@@ -58,10 +58,10 @@ impl World {
         }
     }
 
-    pub(crate) async fn founded(names: &[Name]) -> Self {
+    pub(crate) async fn bootstrapped(names: &[Name]) -> Self {
         let mut world = Self::new(names);
         world.start_all();
-        world.until_whole().await;
+        world.until_healthy().await;
         world
     }
 
@@ -90,8 +90,8 @@ impl World {
             level: self.level,
             ..MemberConfig::default()
         };
-        let plug = Plug(Arc::clone(&self.net), name.to_owned());
-        let member = Member::start(config, self.config(name), plug).unwrap();
+        let endpoint = Endpoint(Arc::clone(&self.net), name.to_owned());
+        let member = Member::start(config, self.config(name), endpoint).unwrap();
         self.net
             .listening
             .lock()
@@ -124,11 +124,11 @@ impl World {
 
     /// Simulates a power failure on a member, which may lose unsynced data.
     pub(crate) async fn crash(&mut self, name: Name) {
-        self.end(name, SimFs::crash).await;
+        self.stop(name, SimFs::crash).await;
     }
 
     /// Stops a member, and applies the kind of crash given by `how` to its disk.
-    pub(crate) async fn end(&mut self, name: Name, how: fn(&SimFs) -> SimFs) {
+    pub(crate) async fn stop(&mut self, name: Name, how: fn(&SimFs) -> SimFs) {
         self.disks.entry(name).and_modify(|disk| *disk = how(disk));
         self.net.listening.lock().remove(name);
         let log = self.log(name).cloned();
@@ -187,13 +187,13 @@ impl World {
 
     pub(crate) fn isolate(&self, name: Name) {
         for other in self.others(name) {
-            self.net.part(name, other);
+            self.net.partition(name, other);
         }
     }
 
     /// Returns whether there is a leader and every listed member sees exactly the listed members as
     /// running voters.
-    pub(crate) fn is_whole(&self) -> bool {
+    pub(crate) fn is_healthy(&self) -> bool {
         self.leader().is_some()
             && self.listed.iter().all(|name| {
                 let mut all = self
@@ -202,9 +202,9 @@ impl World {
                     .map_or_else(Vec::new, |one| one.member.status());
                 all.retain(|member| member.role != Role::Outside);
                 all.len() == self.listed.len()
-                    && all
-                        .iter()
-                        .all(|one| one.is_present && one.role != Role::Learner && !has_cut(one))
+                    && all.iter().all(|one| {
+                        one.is_present && one.role != Role::Learner && !has_truncated_log(one)
+                    })
             })
     }
 
@@ -241,8 +241,8 @@ impl World {
 
     /// Waits until the cluster is healthy and every member has every entry that any replica ever
     /// applied.
-    pub(crate) async fn until_whole(&self) {
-        self.until("the cluster is healthy", 20, Self::is_whole)
+    pub(crate) async fn until_healthy(&self) {
+        self.until("the cluster is healthy", 20, Self::is_healthy)
             .await;
         if self.has_clients {
             self.until_written(10).await;
@@ -255,7 +255,7 @@ impl World {
         .await;
     }
 
-    pub(crate) async fn until_ended(&self, name: Name, words: &str) {
+    pub(crate) async fn until_stopped(&self, name: Name, words: &str) {
         self.until(words, 10, |world| {
             world.failure(name).is_some_and(|why| why.contains(words))
         })
@@ -263,7 +263,7 @@ impl World {
     }
 }
 
-pub(crate) fn has_cut(member: &MemberStatus) -> bool {
+pub(crate) fn has_truncated_log(member: &MemberStatus) -> bool {
     member
         .problem
         .as_ref()

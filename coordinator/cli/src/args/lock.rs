@@ -5,7 +5,7 @@ use std::{ffi::OsString, time::Duration};
 use accede_proto::Xid;
 use clap::{Args, Subcommand};
 
-use super::MOST_LISTED;
+use super::MAX_LISTED;
 use crate::text;
 
 /// What to do with locks.
@@ -81,6 +81,6 @@ pub(crate) struct RowLocks {
     pub(crate) waited_for: bool,
     /// The maximum number of locks to list.
     #[arg(long, value_name = "N", default_value_t = 100,
-          value_parser = clap::value_parser!(u32).range(1..=MOST_LISTED))]
+          value_parser = clap::value_parser!(u32).range(1..=MAX_LISTED))]
     pub(crate) limit: u32,
 }

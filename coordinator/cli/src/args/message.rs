@@ -40,12 +40,12 @@ Examples:
     #[command(after_help = "\
 Example:
   accede message show 7c9e6679-7425-40de-944b-e07fc1f90ae7 --json")]
-    Show(Which),
+    Show(MessageRef),
     /// Explain why a message is waiting, and what to do.
     #[command(after_help = "\
 Example:
   accede message why sqlite:///var/lib/shop/orders.db 7c9e6679-7425-40de-944b-e07fc1f90ae7")]
-    Why(Which),
+    Why(MessageRef),
     /// Retry a stuck message, or all that match a filter, after you have fixed the cause.
     #[command(
         override_usage = "\
@@ -58,7 +58,7 @@ Examples:
     )]
     Retry {
         #[command(flatten)]
-        which: Repaired,
+        which: MessageFilter,
         /// The operator name for the coordinator to record.
         #[arg(long, value_name = "WHO", value_parser = not_blank, default_value_t = super::user(), hide_default_value = true)]
         by: String,
@@ -79,7 +79,7 @@ Examples:
     )]
     Drop {
         #[command(flatten)]
-        which: Repaired,
+        which: MessageFilter,
         /// Publish the message to TOPIC.undeliverable, so that its sender can compensate. Needs an id.
         #[arg(long)]
         compensate: bool,
@@ -95,7 +95,7 @@ Examples:
 /// One message.
 #[derive(Debug, Args)]
 #[command(allow_missing_positional = true)]
-pub(crate) struct Which {
+pub(crate) struct MessageRef {
     /// The database that holds the message. Omit it if the coordinator holds the message.
     pub(crate) url: Option<String>,
     /// The message id, as shown by `accede message list`.
@@ -108,7 +108,7 @@ pub(crate) struct Which {
 
 /// One message, or the stuck ones that match a filter.
 #[derive(Debug, Args)]
-pub(crate) struct Repaired {
+pub(crate) struct MessageFilter {
     /// The database that holds the messages, unless the coordinator does, and then the message id.
     #[arg(value_name = "URL|ID", num_args = 0..=2)]
     words: Vec<String>,
@@ -131,12 +131,12 @@ pub(crate) struct Repaired {
 
 /// The messages that the arguments of a repair select.
 pub(crate) enum Selected {
-    One(Which),
+    One(MessageRef),
     /// All matching messages in the database at this URL, or in the coordinator if there is no URL.
     Matching(Option<String>),
 }
 
-impl Repaired {
+impl MessageFilter {
     /// # Errors
     /// The arguments contain neither an id nor a filter, or both.
     pub(crate) fn selected(&self) -> Result<Selected, Failure> {
@@ -148,7 +148,7 @@ impl Repaired {
         };
         let filters = self.stuck || self.topic.is_some() || self.key.is_some();
         match given {
-            Some(text) if !filters && self.words.len() <= 2 => Ok(Selected::One(Which {
+            Some(text) if !filters && self.words.len() <= 2 => Ok(Selected::One(MessageRef {
                 url,
                 id: id(text).map_err(|why| {
                     Failure::usage(format!("cannot use the last argument: {why}"))

@@ -5,7 +5,7 @@ use std::{net::SocketAddr, num::NonZeroUsize, path::PathBuf, time::Duration};
 use accede_proxy::{Address, Mode};
 use clap::{Args, ValueEnum};
 
-use super::{AgentOf, values::listen_address};
+use super::{AgentOptions, values::listen_address};
 
 /// `proxy`.
 #[derive(Debug, Args)]
@@ -33,7 +33,7 @@ pub(crate) struct Proxy {
     #[arg(long, value_enum, default_value_t = ProxyMode::At)]
     pub(crate) mode: ProxyMode,
     #[command(flatten)]
-    pub(crate) agent: AgentOf,
+    pub(crate) agent: AgentOptions,
     /// The certificate that clients are shown, in PEM format.
     #[arg(long, value_name = "FILE", requires = "tls_key")]
     pub(crate) tls_certificate: Option<PathBuf>,
@@ -59,7 +59,7 @@ pub(crate) struct Proxy {
 
 /// The flags of `schema check` that describe a proxy.
 #[derive(Debug, Default, Args)]
-pub(crate) struct ForProxy {
+pub(crate) struct ProxyCheckOptions {
     /// Answer for `accede proxy`, and fail if it would refuse a write to a table that is not kept.
     #[arg(long)]
     pub(crate) proxy: bool,

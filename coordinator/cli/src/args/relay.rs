@@ -24,12 +24,12 @@ pub(crate) struct Relay {
     #[arg(long, value_name = "ADDRESS", value_parser = listen_address)]
     pub(crate) http_listen: Option<SocketAddr>,
     #[command(flatten)]
-    pub(crate) agent: AgentOf,
+    pub(crate) agent: AgentOptions,
 }
 
 /// The options of a command that is a database's agent.
 #[derive(Debug, Args)]
-pub(crate) struct AgentOf {
+pub(crate) struct AgentOptions {
     /// The name that operators see for the database. Defaults to the last segment of its URL.
     #[arg(long)]
     pub(crate) name: Option<String>,

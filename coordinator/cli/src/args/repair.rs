@@ -4,7 +4,7 @@ use accede_proto::v1::RepairVerb;
 use clap::{Args, ValueEnum, builder::NonEmptyStringValueParser};
 
 use super::{not_blank, user};
-use crate::{failure::Failure, tx::Named};
+use crate::{failure::Failure, tx::TransactionRef};
 
 /// `tx repair`.
 #[derive(Debug, Args)]
@@ -55,7 +55,7 @@ pub(crate) struct Repair {
 /// Which transactions are repaired.
 #[derive(Clone, Debug)]
 pub(crate) enum Scope {
-    One(Named),
+    One(TransactionRef),
     AllStuck,
 }
 
@@ -91,13 +91,13 @@ impl Repair {
 /// argument only if no flag comes between it and the next one.
 #[derive(Clone, Debug)]
 enum FirstWord {
-    Xid(Named),
+    Xid(TransactionRef),
     Verb(VerbArg),
 }
 
 fn first_word(text: &str) -> Result<FirstWord, String> {
     let verb = VerbArg::from_str(text, false).map(FirstWord::Verb);
-    verb.or_else(|_| text.parse::<Named>().map(FirstWord::Xid))
+    verb.or_else(|_| text.parse::<TransactionRef>().map(FirstWord::Xid))
         .map_err(|error| format!("{error}; with --status, give retry, apply, accept or skip"))
 }
 

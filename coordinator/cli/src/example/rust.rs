@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_of_sqlite_is_left_on_postgres() {
+    fn postgres_example_does_not_mention_sqlite() {
         for (name, code) in SERVICES {
             for (sqlite, _) in ON_POSTGRES {
                 assert!(code.contains(sqlite), "{name} has no {sqlite}");

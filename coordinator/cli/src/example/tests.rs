@@ -27,7 +27,7 @@ fn refusal(given: &Example) -> String {
 }
 
 #[test]
-fn libraries_come_from_a_url() {
+fn repository_url_appears_in_each_generated_project() {
     for (language, expected) in [
         (
             Language::Rust,
@@ -94,7 +94,7 @@ fn the_path_of_a_clone_is_escaped_for_each_manifest() {
 }
 
 #[test]
-fn other_sources_are_refused() {
+fn invalid_from_values_are_refused() {
     for &language in Language::value_variants() {
         for (from, expected) in [
             ("git@example.org:accede.git", "ssh://git@host/path"),
@@ -118,7 +118,7 @@ fn only_rust_runs_on_sqlite() {
 }
 
 #[test]
-fn a_folder_in_use_is_left_alone() {
+fn non_empty_directory_is_refused() {
     let home = tempfile::tempdir().expect("a temporary directory");
     let mut given = example(Language::Rust, URL);
     given.folder = home.path().join("a/b");

@@ -8,7 +8,7 @@ use accede_rm_agent::{
 use serde::Serialize;
 
 use super::sentence;
-use crate::{args::ForProxy, failure::Failure, output::Output, view};
+use crate::{args::ProxyCheckOptions, failure::Failure, output::Output, view};
 
 /// What `--json` prints.
 #[derive(Serialize)]
@@ -26,7 +26,11 @@ struct Answer<'a> {
 
 /// # Errors
 /// When the proxy would not start, or would refuse a write to a table that is not kept.
-pub(super) async fn check(url: &str, given: &ForProxy, output: Output) -> Result<(), Failure> {
+pub(super) async fn check(
+    url: &str,
+    given: &ProxyCheckOptions,
+    output: Output,
+) -> Result<(), Failure> {
     crate::proxy::check_scheme(url)?;
     let mode = given.mode.map_or(Mode::At, Mode::from);
     let support = schema::check_proxy(pool(url, given), mode).await;
@@ -60,7 +64,7 @@ pub(super) async fn check(url: &str, given: &ForProxy, output: Output) -> Result
     }
 }
 
-fn pool(url: &str, given: &ForProxy) -> AtPoolBuilder {
+fn pool(url: &str, given: &ProxyCheckOptions) -> AtPoolBuilder {
     let mut pool = AtPool::builder(url);
     // Read the variable here, because clap would treat it as the flag and reject it in a check
     // without --proxy.

@@ -91,7 +91,7 @@ mod tests {
     };
 
     #[test]
-    fn names_are_shown_with_what_is_open_there() {
+    fn resources_are_listed_with_their_open_work() {
         let empty = ResourcesView::from(ListResourcesResponse::default());
         assert!(empty.to_text(PLAIN).contains("no agent has attached yet"));
         let stock = ResourceUse {

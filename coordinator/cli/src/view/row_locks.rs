@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// Maximum number of holders or waiters that the table lists per row. The rest are only counted.
-const NAMED: usize = 3;
+const MAX_NAMES_LISTED: usize = 3;
 
 /// What `accede lock list --json` prints.
 #[derive(Debug, Serialize)]
@@ -169,19 +169,19 @@ fn holders(holders: &[HolderView]) -> String {
         return "–".to_owned();
     }
     let named = holders.iter();
-    some(named.map(|holder| format!("{}{}", holder.xid, holder.mode.note())))
+    abbreviate(named.map(|holder| format!("{}{}", holder.xid, holder.mode.note())))
 }
 
 fn waiting(waiters: &[WaiterView]) -> String {
-    some(waiters.iter().map(|waiter| {
+    abbreviate(waiters.iter().map(|waiter| {
         let WaiterView { xid, mode, .. } = waiter;
         let since = text::duration(waiter.waiting_for_ms);
         format!("{xid}{} for {since}", mode.note())
     }))
 }
 
-fn some(mut all: impl ExactSizeIterator<Item = String>) -> String {
-    let mut named: Vec<String> = all.by_ref().take(NAMED).collect();
+fn abbreviate(mut all: impl ExactSizeIterator<Item = String>) -> String {
+    let mut named: Vec<String> = all.by_ref().take(MAX_NAMES_LISTED).collect();
     if all.len() > 0 {
         named.push(format!("{} more", all.len()));
     }

@@ -204,7 +204,7 @@ mod tests {
     };
 
     #[test]
-    fn a_fresh_coordinator_reads_well() {
+    fn status_of_an_empty_coordinator_shows_no_transactions_or_agents() {
         let view = StatusView::from(CoordinatorStatus {
             version: "0.1.0".to_owned(),
             leader: true,

@@ -161,7 +161,7 @@ mod tests {
     };
 
     #[test]
-    fn subscriptions_are_shown_with_what_waits() {
+    fn subscriptions_are_listed_with_their_backlog() {
         let empty = SubscriptionsView::from(ListSubscriptionsResponse::default());
         assert!(empty.to_text(PLAIN).contains("There are no subscriptions"));
         let stock = SubscriptionUse {

@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_is_shown_whole() {
+    fn transaction_detail_includes_branches_waits_and_repairs() {
         let view = DetailView::from(detail());
         let text = view.to_text(PLAIN);
         for part in [
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_called_by_what_it_is() {
+    fn message_is_named_by_topic_key_and_subscriptions() {
         let summary = TransactionSummary {
             name: "order.placed".to_owned(),
             message: Some(MessageSummary {
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_says_when_there_is_more() {
+    fn truncated_list_suggests_raising_the_limit() {
         let empty = ListView::from(ListTransactionsResponse::default());
         assert_eq!(empty.to_text(PLAIN), "No transaction matches.");
         let list = ListView::from(ListTransactionsResponse {

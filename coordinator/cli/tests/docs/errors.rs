@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use accede_test_servers::assert_generated;
 
-use crate::{THIS, limits::plain, read};
+use crate::{TEST_ARGS, limits::plain, read};
 
 /// For each error enum: its generated block in the page, its source file, and its name.
 const ENUMS: [(&str, &str, &str); 8] = [
@@ -56,6 +56,6 @@ fn every_error_is_documented_with_a_remedy() {
             writeln!(table, "| `{variant}` | {cause} | {first}{rest} |")
                 .expect("writing to a string cannot fail");
         }
-        assert_generated("docs/reference/errors.md", block, &table, THIS);
+        assert_generated("docs/reference/errors.md", block, &table, TEST_ARGS);
     }
 }

@@ -11,7 +11,7 @@ use accede_server::{HISTOGRAMS, METRICS, MetricKind, config};
 use accede_test_servers::assert_generated;
 
 /// The `cargo test` arguments that run these tests.
-const THIS: &str = "-p accede-cli --test docs";
+const TEST_ARGS: &str = "-p accede-cli --test docs";
 
 fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
@@ -41,52 +41,63 @@ fn settings_are_documented() {
         )
         .expect("writing to a string cannot fail");
     }
-    assert_generated("docs/reference/settings.md", "settings", &table, THIS);
+    assert_generated("docs/reference/settings.md", "settings", &table, TEST_ARGS);
 }
 
 #[test]
 fn metrics_are_documented() {
     let mut table =
         String::from("| metric | kind | label | unit | meaning |\n|---|---|---|---|---|\n");
-    let plain = METRICS.iter().map(|one| {
-        let kind = match one.kind {
+    let plain = METRICS.iter().map(|metric| {
+        let kind = match metric.kind {
             MetricKind::Counter => "counter",
             MetricKind::Gauge => "gauge",
         };
-        [one.name, kind, one.label, one.unit, one.meaning]
+        [metric.name, kind, metric.label, metric.unit, metric.meaning]
     });
-    let times = HISTOGRAMS
-        .iter()
-        .map(|one| [one.name, "histogram", one.label, "seconds", one.meaning]);
+    let times = HISTOGRAMS.iter().map(|metric| {
+        [
+            metric.name,
+            "histogram",
+            metric.label,
+            "seconds",
+            metric.meaning,
+        ]
+    });
     for [name, kind, label, unit, meaning] in times.chain(plain) {
         let label = if label.is_empty() { "–" } else { label };
         table += &format!("| `{name}` | {kind} | {label} | {unit} | {meaning} |\n");
     }
-    assert_generated("docs/reference/metrics.md", "metrics", &table, THIS);
+    assert_generated("docs/reference/metrics.md", "metrics", &table, TEST_ARGS);
 }
 
 #[test]
 fn limits_are_documented() {
-    assert_generated("docs/reference/limits.md", "limits", &limits::table(), THIS);
+    assert_generated(
+        "docs/reference/limits.md",
+        "limits",
+        &limits::table(),
+        TEST_ARGS,
+    );
 }
 
 /// Every path in the "To change …, open …" table of ARCHITECTURE.md must exist.
 #[test]
-fn rooms_exist() {
+fn paths_in_architecture_table_exist() {
     let text = read("ARCHITECTURE.md");
     let table = text
         .split("## To change")
         .nth(1)
         .expect("the section is there");
-    let mut rooms = 0;
+    let mut paths = 0;
     for word in table.split('`').skip(1).step_by(2) {
         let is_path = word.contains('/') && !word.contains(['<', ' ', '*', '{']);
         if is_path {
-            rooms += 1;
+            paths += 1;
             assert!(root().join(word).exists(), "{word} does not exist");
         }
     }
-    assert!(rooms > 10);
+    assert!(paths > 10);
 }
 
 /// Extracts the excerpts of a file between each pair of first and last lines, as a Markdown code
@@ -125,9 +136,9 @@ fn the_tutorial_and_the_readme_show_the_services() {
         ("pay", parts(wallet, &[("/// Joins the caller", "}")])),
         ("agent", parts(wallet, &[agent, layer])),
     ] {
-        assert_generated("docs/getting-started.md", name, &code, THIS);
+        assert_generated("docs/getting-started.md", name, &code, TEST_ARGS);
         if name != "pay" {
-            assert_generated("README.md", name, &code, THIS);
+            assert_generated("README.md", name, &code, TEST_ARGS);
         }
     }
 }

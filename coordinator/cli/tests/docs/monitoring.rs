@@ -3,9 +3,9 @@
 use accede_server::{ALERTS, HISTOGRAMS, Histogram, METRICS, Metric, MetricKind};
 use serde_json::{Value, json};
 
-use crate::{THIS, read, root};
+use crate::{TEST_ARGS, read, root};
 
-const CHOSEN: &str = r#"job="$job", instance=~"$instance""#;
+const SELECTOR: &str = r#"job="$job", instance=~"$instance""#;
 
 /// The dashboard rows below the histograms, each with a title, a console page, and keywords. A
 /// metric goes in the first row with a keyword that its name contains.
@@ -39,12 +39,12 @@ fn assert_file(path: &str, text: &str) {
     }
     assert!(
         read(path) == text,
-        "{path} is out of date; run\nBLESS=1 cargo test {THIS}"
+        "{path} is out of date; run\nBLESS=1 cargo test {TEST_ARGS}"
     );
 }
 
 #[test]
-fn alert_rules_are_those_of_the_console() {
+fn alert_rules_file_matches_the_console_alerts() {
     let mut rules =
         "# Prometheus alert rules for Accede's coordinator and proxy, written by ./dev bless.\n\
                      groups:\n  - name: accede\n    rules:\n"
@@ -174,7 +174,7 @@ fn alarms() -> Vec<Value> {
         (
             "stuck",
             "Transactions that need manual repair.",
-            format!(r#"max(accede_transactions{{status="stuck", {CHOSEN}}})"#),
+            format!(r#"max(accede_transactions{{status="stuck", {SELECTOR}}})"#),
             "transactions",
         ),
         (
@@ -202,7 +202,7 @@ fn percentiles(
         "" => Default::default(),
         _ => (format!(", {label}"), format!(" {{{{{label}}}}}")),
     };
-    let buckets = format!("sum by (le{by}) (rate({name}_bucket{{{CHOSEN}}}[$__rate_interval]))");
+    let buckets = format!("sum by (le{by}) (rate({name}_bucket{{{SELECTOR}}}[$__rate_interval]))");
     let queries = [50, 95, 99].map(|p| {
         (
             format!("histogram_quantile(0.{p}, {buckets})"),
@@ -220,7 +220,7 @@ fn graph(metric: &Metric) -> Value {
     } else {
         metric.label
     };
-    let series = format!("{}{{{CHOSEN}}}", metric.name);
+    let series = format!("{}{{{SELECTOR}}}", metric.name);
     let series = match metric.kind {
         MetricKind::Counter => format!("rate({series}[$__rate_interval])"),
         MetricKind::Gauge => series,

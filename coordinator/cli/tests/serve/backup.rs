@@ -97,9 +97,9 @@ async fn transactions(url: String) -> [String; 3] {
     [0, 1, 2].map(|at| format!("{:016x}", xids[at]))
 }
 
-fn look(daemon: &Daemon, xids: &[String; 3]) {
+fn assert_transactions(daemon: &Daemon, xids: &[String; 3]) {
     let show = |xid: &str| {
-        let (code, detail) = daemon.ask(&["tx", "show", xid]);
+        let (code, detail) = daemon.run_json(&["tx", "show", xid]);
         assert_eq!(code, Some(0), "{detail}");
         detail
     };
@@ -111,41 +111,44 @@ fn look(daemon: &Daemon, xids: &[String; 3]) {
     let back = show(&xids[1]);
     assert_eq!(back["status"], "rolled-back");
     assert_eq!(back["roll_back_detail"], "the customer left");
-    let forth = show(&xids[2]);
+    let committing = show(&xids[2]);
     assert_eq!(
-        (&forth["status"], &forth["decision"]),
+        (&committing["status"], &committing["decision"]),
         (&"committing".into(), &"commit".into())
     );
-    assert_eq!(forth["branches"][0]["resource"], "stock-db");
-    assert_eq!(forth["branches"][0]["waiting_for_agent"], true, "{forth}");
-    let (_, why) = daemon.ask(&["tx", "why", &xids[2]]);
+    assert_eq!(committing["branches"][0]["resource"], "stock-db");
+    assert_eq!(
+        committing["branches"][0]["waiting_for_agent"], true,
+        "{committing}"
+    );
+    let (_, why) = daemon.run_json(&["tx", "why", &xids[2]]);
     assert!(
         why.to_string()
             .contains("no process that serves stock-db is attached"),
         "{why}"
     );
-    let (_, list) = daemon.ask(&["tx", "list", "--status", "active,committing"]);
+    let (_, list) = daemon.run_json(&["tx", "list", "--status", "active,committing"]);
     assert_eq!(
         list["transactions"].as_array().map(Vec::len),
         Some(2),
         "{list}"
     );
-    let (code, refused) = daemon.ask(&[
+    let (code, refused) = daemon.run_json(&[
         "tx", "repair", &xids[2], "retry", "--by", "ann", "--reason", "a test",
     ]);
     assert_eq!(code, Some(1), "{refused}");
 }
 
 #[test]
-fn a_copy_of_a_stopped_coordinator_has_everything() {
+fn copied_data_directory_keeps_all_transactions() {
     let dir = directory();
     let (first, second) = (dir.path().join("first"), dir.path().join("second"));
     let daemon = Daemon::start(&first);
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let xids = runtime.block_on(transactions(daemon.url()));
-    look(&daemon, &xids);
-    let (_, status) = daemon.ask(&["status"]);
-    let (code, stdout, stderr) = daemon.end(Signal::TERM);
+    assert_transactions(&daemon, &xids);
+    let (_, status) = daemon.run_json(&["status"]);
+    let (code, stdout, stderr) = daemon.stop(Signal::TERM);
     assert_eq!(code, Some(0), "{stderr}");
     assert!(
         stdout.contains(r#""undecided":1,"unfinished":1"#),
@@ -155,8 +158,8 @@ fn a_copy_of_a_stopped_coordinator_has_everything() {
     // Delete the original directory to show that the copy does not need it.
     fs::remove_dir_all(&first).expect("removed");
     let daemon = Daemon::start(&second);
-    look(&daemon, &xids);
-    let (_, again) = daemon.ask(&["status"]);
+    assert_transactions(&daemon, &xids);
+    let (_, again) = daemon.run_json(&["status"]);
     assert_eq!(status["cluster_id"], again["cluster_id"]);
     assert_eq!(again["resources"][0]["name"], "stock-db");
 }
@@ -166,18 +169,22 @@ fn text(path: &Path) -> &str {
 }
 
 #[test]
-fn a_restore_lands_where_the_daemon_looks() {
-    const FOUNDING: &str = "bootstrapping a new, empty cluster";
+fn restore_uses_the_configured_data_directory_and_detects_its_parent() {
+    const BOOTSTRAPPING: &str = "bootstrapping a new, empty cluster";
     let dir = directory();
     let [state, backup, config] =
         ["state", "backup", "accede.toml"].map(|name| dir.path().join(name));
     let data = state.join("data");
     let daemon = Daemon::start(&data);
-    assert!(daemon.start_log.contains(FOUNDING), "{}", daemon.start_log);
+    assert!(
+        daemon.start_log.contains(BOOTSTRAPPING),
+        "{}",
+        daemon.start_log
+    );
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let xids = runtime.block_on(transactions(daemon.url()));
-    assert_eq!(daemon.ask(&["backup", text(&backup)]).0, Some(0));
-    daemon.end(Signal::TERM);
+    assert_eq!(daemon.run_json(&["backup", text(&backup)]).0, Some(0));
+    daemon.stop(Signal::TERM);
 
     let restore = |place: &[&str]| run(&[&["restore", text(&backup)], place].concat());
     for (place, reason) in [
@@ -195,9 +202,9 @@ fn a_restore_lands_where_the_daemon_looks() {
     let restored = from_stdin.stdin(stdin).output().expect("it runs");
     assert!(restored.status.success(), "{restored:?}");
     let daemon = Daemon::start(&data);
-    assert!(!daemon.start_log.contains(FOUNDING));
-    look(&daemon, &xids);
-    daemon.end(Signal::TERM);
+    assert!(!daemon.start_log.contains(BOOTSTRAPPING));
+    assert_transactions(&daemon, &xids);
+    daemon.stop(Signal::TERM);
 
     // If the parent directory is empty, the mistake can only be detected when the daemon starts.
     fs::remove_dir_all(&state).expect("removed");
@@ -215,7 +222,7 @@ fn a_single_node_with_a_damaged_last_write_starts_only_after_an_operator_accepts
     let daemon = Daemon::start(dir.path());
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let xids = runtime.block_on(transactions(daemon.url()));
-    daemon.end(Signal::KILL);
+    daemon.stop(Signal::KILL);
     let files = fs::read_dir(dir.path()).expect("readable");
     let mut files = files.map(|file| file.expect("readable").path());
     let has_damaged = files.any(|path| {
@@ -238,6 +245,6 @@ fn a_single_node_with_a_damaged_last_write_starts_only_after_an_operator_accepts
     let recover = ["cluster", "recover", "--by", "ann", "--reason", "no backup"];
     let (code, _, stderr) = run(&[&recover[..], &place].concat());
     assert_eq!(code, Some(0), "{stderr}");
-    let (_, back) = Daemon::start(dir.path()).ask(&["tx", "show", &xids[1]]);
+    let (_, back) = Daemon::start(dir.path()).run_json(&["tx", "show", &xids[1]]);
     assert_eq!(back["status"], "rolled-back");
 }

@@ -36,7 +36,7 @@ fn last_line(output: &[u8]) -> Value {
 }
 
 #[test]
-fn stdout_has_only_the_backup_and_no_part_of_it_can_be_restored() {
+fn stdout_has_only_the_backup_and_truncated_copies_are_refused() {
     let dir = directory();
     let daemon = Daemon::start(&dir.path().join("old"));
     let taken = backup(&daemon).output().expect("it runs");
@@ -74,7 +74,7 @@ fn a_backup_that_cannot_be_taken_or_written_fails_on_stderr() {
     }
 
     let mut command = backup(&daemon);
-    daemon.end(Signal::TERM);
+    daemon.stop(Signal::TERM);
     let failed = command.output().expect("it runs");
     assert_eq!(last_line(&failed.stderr)["exit_code"], 1);
     assert!(failed.stdout.is_empty(), "{failed:?}");

@@ -2,29 +2,29 @@
 
 use anyhow::{Context as _, Result};
 
-use crate::site::{Site, assert_has};
+use crate::fixture::{Fixture, assert_has};
 
 const BULK: [&str; 4] = ["tx", "repair", "--status", "stuck"];
 
 /// Creates `at_hotel` sagas that are stuck at the hotel step, and two that are stuck at the later
 /// car step.
-async fn stuck(at_hotel: usize) -> Result<Site> {
-    let site = Site::open(&[]).await?;
+async fn stuck(at_hotel: usize) -> Result<Fixture> {
+    let fixture = Fixture::open(&[]).await?;
     for _ in 0..at_hotel {
-        site.saga("trip", &["hotel"]).await?;
+        fixture.saga("trip", &["hotel"]).await?;
     }
     for _ in 0..2 {
-        site.saga("trip", &["hotel", "car"]).await?;
+        fixture.saga("trip", &["hotel", "car"]).await?;
     }
-    site.until("stuck", at_hotel + 2).await?;
-    Ok(site)
+    fixture.until("stuck", at_hotel + 2).await?;
+    Ok(fixture)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_command_counts_asks_and_repairs() -> Result<()> {
-    let site = stuck(40).await?;
-    site.mend();
-    let bulk = |input, more: &[&str]| site.typing(input, &[&BULK, more].concat());
+async fn cli_counts_stuck_branches_and_repairs_them_after_confirmation() -> Result<()> {
+    let fixture = stuck(40).await?;
+    fixture.fix_compensations();
+    let bulk = |input, more: &[&str]| fixture.run_with_input(input, &[&BULK, more].concat());
     for answer in ["", "\n", "no\n"] {
         let (code, _, stderr) = bulk(answer, &["retry"])?;
         assert_eq!(code, Some(1));
@@ -47,24 +47,24 @@ async fn the_command_counts_asks_and_repairs() -> Result<()> {
     }
     let (_, stdout, _) = bulk("", &["apply", "--reason", "steps have no rows"])?;
     assert_has(&stdout, &["Left out: 42 stuck branches"]);
-    site.until("stuck", 42).await?;
+    fixture.until("stuck", 42).await?;
 
-    let hotel = format!("{}hotel", site.steps);
+    let hotel = format!("{}hotel", fixture.steps);
     let (code, stdout, _) = bulk("y\n", &["--resource", &hotel, "retry", "--by", "ann"])?;
     assert_eq!(code, Some(0));
     assert_has(
         &stdout,
         &["applied to 40 stuck branches of 40 transactions"],
     );
-    site.until("rolled-back", 40).await?;
-    site.until("stuck", 2).await?;
+    fixture.until("rolled-back", 40).await?;
+    fixture.until("stuck", 2).await?;
 
-    let rest = site.json(&[&BULK[..], &["retry", "--yes"]].concat())?;
+    let rest = fixture.json(&[&BULK[..], &["retry", "--yes"]].concat())?;
     assert_eq!(rest["transactions"], 2, "{rest}");
-    site.until("rolled-back", 42).await?;
+    fixture.until("rolled-back", 42).await?;
     let xid = rest["repaired"][0]["xid"].as_str().context("an XID")?;
     assert_has(
-        &site.says(&["tx", "why", xid])?,
+        &fixture.output_of(&["tx", "why", xid])?,
         &["on branch 2: retried in bulk"],
     );
     let (code, stdout, _) = bulk("", &["retry"])?;
@@ -73,7 +73,7 @@ async fn the_command_counts_asks_and_repairs() -> Result<()> {
 }
 
 /// Submits the confirmation on a page, and returns the next page.
-async fn confirm(site: &Site, page: &str) -> Result<String> {
+async fn confirm(fixture: &Fixture, page: &str) -> Result<String> {
     let hidden = page
         .split("type=\"hidden\" name=\"")
         .skip(1)
@@ -82,29 +82,32 @@ async fn confirm(site: &Site, page: &str) -> Result<String> {
             Some(format!("{name}={}&", rest.split_once('"')?.0))
         });
     let form = hidden.collect::<String>() + "by=ann&reason=mended";
-    let post = reqwest::Client::new().post(format!("{}/console/repairs", site.daemon.url()));
+    let post = reqwest::Client::new().post(format!("{}/console/repairs", fixture.daemon.url()));
     Ok(post.body(form).send().await?.text().await?)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_console_repairs_only_what_was_confirmed() -> Result<()> {
-    let site = stuck(3).await?;
-    assert_has(&site.page("/tx?status=stuck").await?, &["/console/repairs"]);
-    let all = site.page("/repairs").await?;
+    let fixture = stuck(3).await?;
+    assert_has(
+        &fixture.page("/tx?status=stuck").await?,
+        &["/console/repairs"],
+    );
+    let all = fixture.page("/repairs").await?;
     assert_has(&all, &["5 stuck branches of 5 transactions"]);
-    let at_hotel = site
-        .page(&format!("/repairs?resource={}hotel", site.steps))
+    let at_hotel = fixture
+        .page(&format!("/repairs?resource={}hotel", fixture.steps))
         .await?;
     assert_has(&at_hotel, &["Confirm: retry 3 branches"]);
-    site.saga("later", &["hotel"]).await?;
-    site.until("stuck", 6).await?;
-    site.mend();
+    fixture.saga("later", &["hotel"]).await?;
+    fixture.until("stuck", 6).await?;
+    fixture.fix_compensations();
 
     assert_has(
-        &confirm(&site, &at_hotel).await?,
+        &confirm(&fixture, &at_hotel).await?,
         &["applied to 3 stuck branches"],
     );
-    site.until("rolled-back", 3).await?;
-    assert_has(&confirm(&site, &all).await?, &["Nothing was changed"]);
-    site.until("stuck", 3).await
+    fixture.until("rolled-back", 3).await?;
+    assert_has(&confirm(&fixture, &all).await?, &["Nothing was changed"]);
+    fixture.until("stuck", 3).await
 }

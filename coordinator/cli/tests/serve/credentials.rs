@@ -7,11 +7,11 @@ use anyhow::Result;
 
 use crate::{
     daemon::accede,
-    site::{SOON, spawn},
+    fixture::{TIMEOUT, spawn},
 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tokens_may_be_utf_16_and_a_refusal_is_no_busy_lock() -> Result<()> {
+async fn lock_run_accepts_utf_16_tokens_and_distinguishes_refusal_from_a_busy_lock() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let path = |name: &str| folder.path().join(name).display().to_string();
     let mut clients = Vec::new();
@@ -48,7 +48,7 @@ async fn tokens_may_be_utf_16_and_a_refusal_is_no_busy_lock() -> Result<()> {
             .status
             .code()
     };
-    eventually("the daemon serves", SOON, async || {
+    eventually("the daemon serves", TIMEOUT, async || {
         lock_run("decide").filter(|code| *code == 0)
     })
     .await?;

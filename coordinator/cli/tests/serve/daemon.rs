@@ -13,7 +13,7 @@ use serde_json::Value;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_accede");
 /// Timeout for reading an HTTP response from the daemon.
-const PATIENCE: Duration = Duration::from_secs(60);
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Builds an `accede` command with these arguments and without the caller's `ACCEDE_` variables.
 pub(crate) fn accede(args: &[&str]) -> Command {
@@ -92,7 +92,7 @@ impl Daemon {
 
     /// Runs `accede --coordinator … --json ARGS`, and returns the exit code and the last line of
     /// stdout.
-    pub(crate) fn ask(&self, args: &[&str]) -> (Option<i32>, Value) {
+    pub(crate) fn run_json(&self, args: &[&str]) -> (Option<i32>, Value) {
         let url = self.url();
         let (code, stdout, stderr) = run(&[&["--coordinator", &url, "--json"], args].concat());
         let last = stdout
@@ -105,7 +105,7 @@ impl Daemon {
     /// Sends a GET request over plain HTTP/1.1, and returns the status line and the body.
     pub(crate) fn get(&self, path: &str) -> (String, String) {
         let mut stream = TcpStream::connect(&self.addr).expect("it listens");
-        stream.set_read_timeout(Some(PATIENCE)).expect("set");
+        stream.set_read_timeout(Some(READ_TIMEOUT)).expect("set");
         write!(
             stream,
             "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
@@ -126,7 +126,7 @@ impl Daemon {
 
     /// Sends a signal and waits for the daemon to exit. Returns the exit code, stdout and the rest
     /// of stderr.
-    pub(crate) fn end(mut self, signal: Signal) -> (Option<i32>, String, String) {
+    pub(crate) fn stop(mut self, signal: Signal) -> (Option<i32>, String, String) {
         self.signal(signal);
         let (mut stdout, mut stderr) = (String::new(), String::new());
         self.stderr.read_to_string(&mut stderr).expect("text");

@@ -6,11 +6,11 @@ mod backup_streams;
 mod bulk_repair;
 mod credentials;
 mod daemon;
-mod foreign_text;
+mod fixture;
 mod repair;
 mod sagas;
-mod site;
 mod subscription;
+mod untrusted_text;
 
 use std::{
     fs,
@@ -27,7 +27,7 @@ fn directory() -> tempfile::TempDir {
 }
 
 #[test]
-fn a_daemon_serves_and_ends_in_order() {
+fn daemon_serves_and_shuts_down_cleanly() {
     let dir = directory();
     let daemon = Daemon::start(&dir.path().join("data"));
     for path in ["/readyz", "/healthz"] {
@@ -42,17 +42,17 @@ fn a_daemon_serves_and_ends_in_order() {
             metric.name
         );
     }
-    let (code, status) = daemon.ask(&["status"]);
+    let (code, status) = daemon.run_json(&["status"]);
     assert_eq!(code, Some(0), "{status}");
     assert_eq!(status["leader"], true);
     assert_eq!(status["row_locks"], 0);
-    let (code, list) = daemon.ask(&["tx", "list", "--older-than", "1s", "--status", "stuck"]);
+    let (code, list) = daemon.run_json(&["tx", "list", "--older-than", "1s", "--status", "stuck"]);
     assert_eq!(
         (code, list["transactions"].as_array().map(Vec::len)),
         (Some(0), Some(0))
     );
     for verb in [vec!["tx", "show"], vec!["tx", "why"]] {
-        let (code, answer) = daemon.ask(&[&verb[..], &["000c1f40a2e00001"]].concat());
+        let (code, answer) = daemon.run_json(&[&verb[..], &["000c1f40a2e00001"]].concat());
         assert_eq!(
             (code, answer["exit_code"].as_u64()),
             (Some(1), Some(1)),
@@ -65,7 +65,7 @@ fn a_daemon_serves_and_ends_in_order() {
             "{answer}"
         );
     }
-    let (code, stdout, stderr) = daemon.end(Signal::TERM);
+    let (code, stdout, stderr) = daemon.stop(Signal::TERM);
     assert_eq!(code, Some(0), "{stderr}");
     assert!(stderr.contains("SIGTERM received"), "{stderr}");
     let last = stdout.lines().last().expect("JSON");
@@ -96,18 +96,18 @@ fn settings_may_come_from_a_pipe() {
 }
 
 #[test]
-fn a_signal_that_comes_twice_ends_it_in_order() {
+fn two_signals_in_quick_succession_still_shut_down_cleanly() {
     let dir = directory();
     let daemon = Daemon::start(&dir.path().join("data"));
     // An open connection slows the shutdown, so that the second signal arrives during it.
     let _open = std::net::TcpStream::connect(&daemon.addr).expect("it listens");
     daemon.signal(Signal::INT);
-    let (code, _, stderr) = daemon.end(Signal::TERM);
+    let (code, _, stderr) = daemon.stop(Signal::TERM);
     assert_eq!(code, Some(0), "{stderr}");
 }
 
 #[test]
-fn tables_are_for_people_and_interrupt_ends_as_well() {
+fn commands_print_plain_text_and_sigint_stops_the_daemon() {
     let dir = directory();
     let daemon = Daemon::start(&dir.path().join("data"));
     let url = daemon.url();
@@ -117,7 +117,7 @@ fn tables_are_for_people_and_interrupt_ends_as_well() {
     assert!(!stdout.contains('\u{1b}'), "no colours in a pipe");
     let (_, stdout, _) = run(&["tx", "list", "--coordinator", &url]);
     assert_eq!(stdout, "No transaction matches.\n");
-    assert_eq!(daemon.end(Signal::INT).0, Some(0));
+    assert_eq!(daemon.stop(Signal::INT).0, Some(0));
 }
 
 #[test]
@@ -158,10 +158,10 @@ fn a_second_daemon_on_the_same_directory_is_refused() {
 }
 
 #[test]
-fn directories_that_are_not_ours_are_refused() {
+fn foreign_newer_or_damaged_data_directories_are_refused() {
     let dir = directory();
     let data_dir = dir.path().join("data");
-    Daemon::start(&data_dir).end(Signal::TERM);
+    Daemon::start(&data_dir).stop(Signal::TERM);
     let path = data_dir.to_str().expect("a UTF-8 path").to_owned();
     let start = |more: &[&str]| {
         let common = ["serve", "--listen", "127.0.0.1:0", "--data-dir", &path];
@@ -190,7 +190,7 @@ fn directories_that_are_not_ours_are_refused() {
 }
 
 #[test]
-fn wrong_settings_are_wrong_use() {
+fn invalid_settings_are_usage_errors() {
     let dir = directory();
     let file = dir.path().join("accede.toml");
     fs::write(&file, "lisen = '127.0.0.1:1'").expect("written");
@@ -227,7 +227,7 @@ fn wrong_settings_are_wrong_use() {
 }
 
 #[test]
-fn consent_for_the_compat_ports_opens_no_other_port() {
+fn insecure_compat_ports_flag_does_not_apply_to_other_ports() {
     const CONSENT: &str = "--insecure-compat-ports";
     let check = |flags: &[&str]| run(&[&["check-config"], flags].concat());
     for port in ["--seata-listen", "--dtm-listen", "--dtm-grpc-listen"] {
@@ -250,7 +250,7 @@ fn consent_for_the_compat_ports_opens_no_other_port() {
 }
 
 #[test]
-fn check_config_tells_where_each_setting_comes_from() {
+fn check_config_shows_the_source_of_each_setting() {
     let dir = directory();
     let file = dir.path().join("accede.toml");
     fs::write(&file, "name = 'here'\nsegment_bytes = '16MiB'\n").expect("written");
@@ -284,7 +284,7 @@ fn check_config_tells_where_each_setting_comes_from() {
 }
 
 #[test]
-fn nobody_at_the_address_is_one_sentence() {
+fn unreachable_coordinator_gives_a_one_line_error() {
     let free = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let url = format!("http://{}", free.local_addr().expect("bound"));
     drop(free);

@@ -146,9 +146,9 @@ fn a_stuck_branch_is_shown_and_repaired() {
         (agent, format!("{xid:016x}"))
     });
 
-    let (_, list) = daemon.ask(&["tx", "list", "--status", "stuck"]);
+    let (_, list) = daemon.run_json(&["tx", "list", "--status", "stuck"]);
     assert_eq!(list["transactions"][0]["xid"], xid.as_str(), "{list}");
-    let (_, why) = daemon.ask(&["tx", "why", &xid]);
+    let (_, why) = daemon.run_json(&["tx", "why", &xid]);
     for part in [
         "changed by somebody else",
         "4 found",
@@ -159,7 +159,7 @@ fn a_stuck_branch_is_shown_and_repaired() {
     }
 
     let row = |args: &[&str]| {
-        let (code, list) = daemon.ask(&[&["lock", "list"], args].concat());
+        let (code, list) = daemon.run_json(&[&["lock", "list"], args].concat());
         assert_eq!(code, Some(0), "{list}");
         list["row_locks"][0].clone()
     };
@@ -180,7 +180,7 @@ fn a_stuck_branch_is_shown_and_repaired() {
 
     let repair = |verb: &str| {
         let about = ["--by", "ann", "--reason", "counted by hand"];
-        daemon.ask(&[&["tx", "repair", &xid, verb][..], &about].concat())
+        daemon.run_json(&[&["tx", "repair", &xid, verb][..], &about].concat())
     };
     let (code, accepted) = repair("accept");
     assert_eq!(code, Some(0), "{accepted}");
@@ -191,7 +191,7 @@ fn a_stuck_branch_is_shown_and_repaired() {
         agent.answer(&order, finished).await;
     });
 
-    let (_, detail) = daemon.ask(&["tx", "show", &xid]);
+    let (_, detail) = daemon.run_json(&["tx", "show", &xid]);
     assert_eq!(detail["status"], "rolled-back", "{detail}");
     assert_eq!(detail["branches"][0]["status"], "accepted", "{detail}");
     assert!(row(&[]).is_null(), "an accepted branch holds nothing");
@@ -203,6 +203,6 @@ fn a_stuck_branch_is_shown_and_repaired() {
     let (code, refused) = repair("retry");
     assert_eq!(code, Some(1), "nothing is stuck any more: {refused}");
     drop(agent);
-    let (code, _, stderr) = daemon.end(Signal::TERM);
+    let (code, _, stderr) = daemon.stop(Signal::TERM);
     assert_eq!(code, Some(0), "{stderr}");
 }

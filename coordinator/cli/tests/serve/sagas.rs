@@ -4,16 +4,16 @@ use accede_proto::v1::{TakeLockRequest, locks_client::LocksClient};
 use accede_tests::eventually;
 use anyhow::Result;
 
-use crate::site::{SOON, Site, assert_has};
+use crate::fixture::{Fixture, TIMEOUT, assert_has};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stuck_compensation_holds_back_earlier_steps() -> Result<()> {
-    let site = Site::open(&[]).await?;
-    let xid = site.saga("trip", &["flight", "hotel"]).await?;
-    site.until("stuck", 1).await?;
+    let fixture = Fixture::open(&[]).await?;
+    let xid = fixture.saga("trip", &["flight", "hotel"]).await?;
+    fixture.until("stuck", 1).await?;
     let (why, page) = (
-        site.says(&["tx", "why", &xid])?,
-        site.page(&format!("/tx/{xid}")).await?,
+        fixture.output_of(&["tx", "why", &xid])?,
+        fixture.page(&format!("/tx/{xid}")).await?,
     );
     for text in [&why, &page] {
         assert_has(
@@ -29,25 +29,28 @@ async fn a_stuck_compensation_holds_back_earlier_steps() -> Result<()> {
     }
     assert_has(&page, &["done, to compensate", "failed, compensated"]);
 
-    site.says(&[
+    fixture.output_of(&[
         "tx", "repair", &xid, "accept", "--by", "ann", "--reason", "it stays",
     ])?;
-    site.until("rolled-back", 1).await?;
-    assert_has(&site.says(&["tx", "why", &xid])?, &["it was not undone"]);
+    fixture.until("rolled-back", 1).await?;
+    assert_has(
+        &fixture.output_of(&["tx", "why", &xid])?,
+        &["it was not undone"],
+    );
     assert!(
-        !site
-            .says(&["tx", "show", &xid])?
+        !fixture
+            .output_of(&["tx", "show", &xid])?
             .contains("hotel: compensated")
     );
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_call_that_is_under_way_has_no_agent() -> Result<()> {
-    let site = Site::open(&[]).await?;
-    let xid = site.saga("trip", &["slow"]).await?;
-    eventually("the compensation is called", SOON, async || {
-        let why = site.says(&["tx", "why", &xid]).ok()?;
+async fn running_url_step_is_described_as_a_call_from_the_coordinator() -> Result<()> {
+    let fixture = Fixture::open(&[]).await?;
+    let xid = fixture.saga("trip", &["slow"]).await?;
+    eventually("the compensation is called", TIMEOUT, async || {
+        let why = fixture.output_of(&["tx", "why", &xid]).ok()?;
         why.contains("/slow is being compensated: attempt 2 is a call from the coordinator")
             .then_some(())
     })
@@ -57,8 +60,8 @@ async fn a_call_that_is_under_way_has_no_agent() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_named_lock_waits_for_its_holder() -> Result<()> {
     assert_eq!(accede_explain::words::LOCKS, accede_core::LOCKS);
-    let site = Site::open(&[]).await?;
-    let mut locks = LocksClient::connect(site.daemon.url()).await?;
+    let fixture = Fixture::open(&[]).await?;
+    let mut locks = LocksClient::connect(fixture.daemon.url()).await?;
     let take = TakeLockRequest {
         name: "month-end".to_owned(),
         term_ms: 600_000,
@@ -67,8 +70,8 @@ async fn a_named_lock_waits_for_its_holder() -> Result<()> {
     };
     locks.take(take.clone()).await?;
     tokio::spawn(async move { locks.take(take).await });
-    let page = eventually("a second request waits", SOON, async || {
-        let page = site.page("").await.ok()?;
+    let page = eventually("a second request waits", TIMEOUT, async || {
+        let page = fixture.page("").await.ok()?;
         page.contains("the named lock, behind").then_some(page)
     })
     .await?;

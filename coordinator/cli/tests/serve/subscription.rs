@@ -62,18 +62,18 @@ fn a_subscription_is_listed_explained_and_removed() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     runtime.block_on(publish_and_leave(daemon.url()));
 
-    let (code, list) = daemon.ask(&["subscription", "list"]);
+    let (code, list) = daemon.run_json(&["subscription", "list"]);
     assert_eq!(code, Some(0), "{list}");
     let stock = &list["subscriptions"][0];
     assert_eq!(stock["name"], "stock.reserve");
     assert_eq!(stock["topic"], "order.placed");
     assert_eq!(stock["waiting"], 2);
 
-    let (_, list) = daemon.ask(&["tx", "list"]);
+    let (_, list) = daemon.run_json(&["tx", "list"]);
     let second = &list["transactions"][1];
     assert_eq!(second["message"]["key"], "17");
     assert_eq!(second["message"]["subscriptions"][0], "stock.reserve");
-    let (_, why) = daemon.ask(&["tx", "why", second["xid"].as_str().expect("an id")]);
+    let (_, why) = daemon.run_json(&["tx", "why", second["xid"].as_str().expect("an id")]);
     let why = why["sentences"].to_string();
     assert!(
         why.contains("an earlier message with the same key"),
@@ -87,16 +87,16 @@ fn a_subscription_is_listed_explained_and_removed() {
     let remove = [&remove[..], &["--by", "ann", "--reason", "it is gone"]].concat();
     let removed = loop {
         // Retry, because the daemon takes a moment to notice that the agent has disconnected.
-        match daemon.ask(&remove) {
+        match daemon.run_json(&remove) {
             (Some(0), removed) => break removed,
             (_, refused) => assert!(refused["error"].to_string().contains("is served by")),
         }
     };
     assert_eq!(removed["dropped"], 2);
-    let (code, refused) = daemon.ask(&remove);
+    let (code, refused) = daemon.run_json(&remove);
     assert_eq!(code, Some(1));
     let error = refused["error"].to_string();
     assert!(error.contains("there is no subscription"), "{error}");
-    let (code, _, stderr) = daemon.end(Signal::TERM);
+    let (code, _, stderr) = daemon.stop(Signal::TERM);
     assert_eq!(code, Some(0), "{stderr}");
 }

@@ -17,7 +17,7 @@ use crate::{
     frame::Page,
     pages::Rights,
     parts::user,
-    repair::{record_fields, signer},
+    repair::{operator_name, record_fields},
     visit::{self, Visit},
 };
 
@@ -26,7 +26,7 @@ pub(crate) const ADDRESS: &str = "/console/message-repairs";
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Sent {
+struct RepairForm {
     verb: Verb,
     subscription: String,
     topic: String,
@@ -38,7 +38,7 @@ struct Sent {
     reason: String,
 }
 
-impl Sent {
+impl RepairForm {
     fn filters(&self) -> [(&str, &str, &str); 3] {
         [
             ("Subscription", "subscription", &self.subscription),
@@ -70,7 +70,7 @@ pub(crate) fn link(subscription: &str, label: &Markup) -> Markup {
     html! { a href={ (ADDRESS) "?" (query) } title=(TITLE) { (label) } }
 }
 
-pub(crate) async fn ask(visit: Visit) -> Response {
+pub(crate) async fn preview(visit: Visit) -> Response {
     answer(&visit, Step::Messages(None)).await
 }
 
@@ -78,45 +78,45 @@ pub(crate) async fn repair(visit: Visit, body: String) -> Response {
     answer(&visit, Step::Messages(Some(&body))).await
 }
 
-pub(super) async fn question(visit: &Visit, viewer: &Viewer) -> Answer<Page> {
-    let sent: Sent = visit::form(visit.request.uri.query().unwrap_or_default())?;
-    let selection = sent.select(visit, u64::MAX).await?;
+pub(super) async fn confirmation_page(visit: &Visit, viewer: &Viewer) -> Answer<Page> {
+    let submitted: RepairForm = visit::form(visit.request.uri.query().unwrap_or_default())?;
+    let selection = submitted.select(visit, u64::MAX).await?;
     let branches = selection.branches();
     let body = html! {
         h1 #title { (TITLE) }
         section #filters { form.fields action=(ADDRESS) {
             label { "Action" select name="verb" { @for verb in [Verb::Retry, Verb::Drop] {
-                option selected[verb == sent.verb] { (verb.word()) }
+                option selected[verb == submitted.verb] { (verb.word()) }
             } } }
-            @for (label, name, value) in sent.filters() { label { (label) input name=(name) value=(value); } }
+            @for (label, name, value) in submitted.filters() { label { (label) input name=(name) value=(value); } }
             button { "Count" }
         } }
         section #selection {
             @for line in selection.describe() { p.why { (user(&line)) } }
             @if let Some((through, _)) = branches.iter().max() {
                 form.fields method="post" action=(ADDRESS) {
-                    input type="hidden" name="verb" value=(sent.verb.word());
-                    @for (_, name, value) in sent.filters() { input type="hidden" name=(name) value=(value); }
+                    input type="hidden" name="verb" value=(submitted.verb.word());
+                    @for (_, name, value) in submitted.filters() { input type="hidden" name=(name) value=(value); }
                     input type="hidden" name="through" value=(through);
                     input type="hidden" name="fingerprint" value=(fingerprint(&branches));
                     (record_fields(Rights::of(viewer)))
-                    button { "Confirm: " (sent.verb.word()) " " (text::count(branches.len() as u64, "message")) }
+                    button { "Confirm: " (submitted.verb.word()) " " (text::count(branches.len() as u64, "message")) }
                 }
             }
         }
     };
-    Ok(Page::still(TITLE, body))
+    Ok(Page::without_updates(TITLE, body))
 }
 
-pub(super) async fn carry_out(visit: &Visit, viewer: &Viewer, body: &str) -> Answer<Page> {
-    let sent: Sent = visit::form(body)?;
-    let selection = sent.select(visit, sent.through).await?;
-    is_confirmed(&selection.branches(), sent.fingerprint)?;
-    let by = signer(viewer, &sent.by);
-    let repaired = selection.repair(visit, &by, sent.reason.trim()).await;
+pub(super) async fn execute(visit: &Visit, viewer: &Viewer, body: &str) -> Answer<Page> {
+    let submitted: RepairForm = visit::form(body)?;
+    let selection = submitted.select(visit, submitted.through).await?;
+    is_confirmed(&selection.branches(), submitted.fingerprint)?;
+    let by = operator_name(viewer, &submitted.by);
+    let repaired = selection.repair(visit, &by, submitted.reason.trim()).await;
     Ok(result(
         visit,
-        &sent.verb.done(repaired.branches.len()),
+        &submitted.verb.done(repaired.branches.len()),
         repaired.stopped.as_ref(),
     ))
 }

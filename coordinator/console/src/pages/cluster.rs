@@ -4,14 +4,14 @@ use accede_explain::members::Majority;
 use accede_proto::v1::Empty;
 use maud::html;
 
-use super::Made;
+use super::PageResult;
 use crate::{
     frame::Page,
     parts::{duration, number, table, user},
     visit::Visit,
 };
 
-pub(super) async fn page(visit: &Visit) -> Made {
+pub(super) async fn page(visit: &Visit) -> PageResult {
     let all = visit
         .cluster()
         .list_members(visit.call(Empty {}))

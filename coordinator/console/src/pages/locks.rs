@@ -7,14 +7,14 @@ use accede_explain::text;
 use accede_proto::v1::{Empty, RowLockStatus, Situation, Waits};
 use maud::{Markup, html};
 
-use super::Made;
+use super::PageResult;
 use crate::{
     frame::Page,
     parts::{self, duration, number, situation, user},
     visit::Visit,
 };
 
-pub(super) async fn page(visit: &Visit) -> Made {
+pub(super) async fn page(visit: &Visit) -> PageResult {
     let waits = visit
         .insight()
         .list_waits(visit.call(Empty {}))

@@ -3,7 +3,7 @@
 use accede_proto::v1::{Empty, ListSubscriptionsRequest, Search, Status};
 use maud::html;
 
-use super::Made;
+use super::PageResult;
 use crate::{
     bulk_repair::messages as repairs,
     frame::Page,
@@ -12,7 +12,7 @@ use crate::{
     visit::Visit,
 };
 
-pub(super) async fn page(visit: &Visit) -> Made {
+pub(super) async fn page(visit: &Visit) -> PageResult {
     let all = visit
         .operator()
         .list_subscriptions(visit.call(ListSubscriptionsRequest {}))

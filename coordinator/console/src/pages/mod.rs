@@ -14,7 +14,7 @@ use tonic::Status;
 
 use crate::{frame::Page, visit::Visit};
 
-type Made = Result<Page, Status>;
+type PageResult = Result<Page, Status>;
 
 /// The only properties of a viewer that a page depends on, so that viewers with equal rights can
 /// share a rendering.

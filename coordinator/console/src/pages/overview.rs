@@ -4,7 +4,7 @@ use accede_explain::{text, words};
 use accede_proto::v1::{Alarm, CoordinatorStatus, Empty, Figures, Search, Situation, Status};
 use maud::{Markup, html};
 
-use super::{Made, participants, transactions::OPEN};
+use super::{PageResult, participants, transactions::OPEN};
 use crate::{
     frame::{Page, STUCK},
     limits::OVERVIEW_ROWS,
@@ -43,7 +43,7 @@ fn rate(count: u64, step: &Figures) -> u64 {
     count * 1_000_000 / u64::from(step.duration_ms.max(1))
 }
 
-pub(super) async fn page(visit: &Visit) -> Made {
+pub(super) async fn page(visit: &Visit) -> PageResult {
     let oldest = |stuck: bool| {
         let statuses = OPEN
             .into_iter()
@@ -58,10 +58,10 @@ pub(super) async fn page(visit: &Visit) -> Made {
     let (overview, mut status, stuck, open) =
         tokio::try_join!(overview, visit.status(), oldest(true), oldest(false))?;
     let overview = overview.into_inner();
-    participants::troubled_first(&mut status.resources);
+    participants::sort_problems_first(&mut status.resources);
     let body = html! {
         h1 #title { "Overview" }
-        @if !stuck.transactions.is_empty() { (needs_person(&stuck.transactions, &status)) }
+        @if !stuck.transactions.is_empty() { (stuck_section(&stuck.transactions, &status)) }
         @else if overview.alarms.is_empty() { p #calm.st.committed { "Nothing needs attention." } }
         @for one in &overview.alarms { (alarm(one)) }
         @for chart in &CHARTS { (chart.draw(&overview.history)) }
@@ -93,7 +93,7 @@ fn count(all: &CoordinatorStatus, status: Status) -> u64 {
         .unwrap_or(0)
 }
 
-fn needs_person(stuck: &[Situation], status: &CoordinatorStatus) -> Markup {
+fn stuck_section(stuck: &[Situation], status: &CoordinatorStatus) -> Markup {
     let all = count(status, Status::Stuck).max(stuck.len() as u64);
     html! {
         section #needs.alarm {

@@ -5,16 +5,16 @@ use std::cmp::Reverse;
 use accede_proto::v1::ResourceStatus;
 use maud::{Markup, html};
 
-use super::Made;
+use super::PageResult;
 use crate::{
     frame::Page,
     parts::{agents, duration, number, resource, table, user},
     visit::Visit,
 };
 
-pub(super) async fn page(visit: &Visit) -> Made {
+pub(super) async fn page(visit: &Visit) -> PageResult {
     let mut status = visit.status().await?;
-    troubled_first(&mut status.resources);
+    sort_problems_first(&mut status.resources);
     let agents = status.agents.iter().map(|agent| {
         [
             user(&agent.name),
@@ -34,7 +34,7 @@ pub(super) async fn page(visit: &Visit) -> Made {
     Ok(Page::live("Participants", body))
 }
 
-pub(super) fn troubled_first(all: &mut [ResourceStatus]) {
+pub(super) fn sort_problems_first(all: &mut [ResourceStatus]) {
     all.sort_by_key(|one| (one.attached_agents > 0, Reverse(one.waiting_orders > 0)));
 }
 

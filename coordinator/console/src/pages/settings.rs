@@ -3,31 +3,31 @@
 use accede_proto::v1::Empty;
 use maud::html;
 
-use super::Made;
+use super::PageResult;
 use crate::{
     frame::Page,
     parts::{table, user},
     visit::Visit,
 };
 
-pub(super) async fn page(visit: &Visit) -> Made {
+pub(super) async fn page(visit: &Visit) -> PageResult {
     let mut all = visit
         .insight()
         .get_settings(visit.call(Empty {}))
         .await?
         .into_inner()
         .settings;
-    all.sort_by_key(|one| one.source.is_empty());
-    let rows = all.iter().map(|one| {
+    all.sort_by_key(|setting| setting.source.is_empty());
+    let rows = all.iter().map(|setting| {
         [
-            html! { code { (one.key) } },
-            html! { b { (user(&one.value)) } },
-            user(if one.source.is_empty() {
+            html! { code { (setting.key) } },
+            html! { b { (user(&setting.value)) } },
+            user(if setting.source.is_empty() {
                 "default"
             } else {
-                &one.source
+                &setting.source
             }),
-            html! { span.soft { (one.about) } },
+            html! { span.soft { (setting.about) } },
         ]
     });
     let if_empty = "This coordinator is embedded in another program, which configures it.";
@@ -35,5 +35,5 @@ pub(super) async fn page(visit: &Visit) -> Made {
         h1 { "Settings" }
         section #settings { (table(["Setting", "Value", "Source", "Description"], rows, if_empty)) }
     };
-    Ok(Page::still("Settings", body))
+    Ok(Page::without_updates("Settings", body))
 }

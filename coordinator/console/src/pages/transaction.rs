@@ -7,7 +7,7 @@ use accede_proto::{
 };
 use maud::{Markup, html};
 
-use super::{Made, Rights};
+use super::{PageResult, Rights};
 use crate::{
     frame::Page,
     limits::OVERVIEW_ROWS,
@@ -16,7 +16,7 @@ use crate::{
     visit::Visit,
 };
 
-pub(super) async fn page(visit: &Visit, xid: &str, rights: Rights) -> Made {
+pub(super) async fn page(visit: &Visit, xid: &str, rights: Rights) -> PageResult {
     let xid = xid
         .parse::<Xid>()
         .map_err(|error| tonic::Status::invalid_argument(error.to_string()))?;

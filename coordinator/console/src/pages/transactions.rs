@@ -8,7 +8,7 @@ use accede_proto::{
 use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
 
-use super::{Made, Rights, transaction};
+use super::{PageResult, Rights, transaction};
 use crate::{
     bulk_repair,
     frame::Page,
@@ -122,7 +122,7 @@ fn select<T>(name: &str, given: &str, choices: &Choices<T>) -> Markup {
     }
 }
 
-pub(super) async fn page(visit: &Visit, rights: Rights) -> Made {
+pub(super) async fn page(visit: &Visit, rights: Rights) -> PageResult {
     let filters: Filters = form(visit.request.uri.query().unwrap_or_default())?;
     // Accept an XID in the form in which it is copied from a log line.
     let pasted = filters

@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_value_gets_into_a_wrong_column() {
+    fn ambiguous_row_difference_is_not_parsed_into_columns() {
         let start = "t id=1:\n  v: before 1, after the branch ";
         assert_eq!(
             read(&format!("{start}2, now 3\n")),

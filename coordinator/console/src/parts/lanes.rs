@@ -11,36 +11,36 @@ use maud::{Markup, html};
 use super::{duration, resource, user};
 
 /// Minimum distance between two axis labels, as a percentage of the width.
-const LABEL_ROOM: f64 = 12.0;
+const LABEL_SPACING: f64 = 12.0;
 
 /// Maps milliseconds since the transaction began to a percentage of the width.
 struct Scale {
     /// The time at which the axis turns logarithmic: the decision, or the end if there is no
     /// decision.
-    bend: u64,
-    bend_at: f64,
+    log_from: u64,
+    log_from_x: f64,
     last: u64,
 }
 
 impl Scale {
     fn of(timeline: &Timeline) -> Self {
-        let bend_at = match timeline.decided {
+        let log_from_x = match timeline.decided {
             None => 100.0,
             Some(0) => 0.0,
             Some(_) => 56.0,
         };
         Self {
-            bend: timeline.decided.unwrap_or(timeline.last),
-            bend_at,
+            log_from: timeline.decided.unwrap_or(timeline.last),
+            log_from_x,
             last: timeline.last,
         }
     }
 
     fn at(&self, ms: u64) -> f64 {
-        let power = |ms: u64| (ms.saturating_sub(self.bend) as f64).ln_1p();
-        let straight = ms.min(self.bend) as f64 / self.bend.max(1) as f64;
-        let beyond = power(ms.min(self.last)) / power(self.last.max(self.bend + 1));
-        self.bend_at * straight + (100.0 - self.bend_at) * beyond
+        let power = |ms: u64| (ms.saturating_sub(self.log_from) as f64).ln_1p();
+        let straight = ms.min(self.log_from) as f64 / self.log_from.max(1) as f64;
+        let beyond = power(ms.min(self.last)) / power(self.last.max(self.log_from + 1));
+        self.log_from_x * straight + (100.0 - self.log_from_x) * beyond
     }
 
     /// Returns axis ticks at round times, spaced so that their labels do not overlap each other,
@@ -62,16 +62,21 @@ impl Scale {
         let step = round
             .clone()
             .flat_map(|ms| [ms, 2 * ms, 5 * ms])
-            .find(|ms| 4 * ms >= self.bend);
+            .find(|ms| 4 * ms >= self.log_from);
         let before = (0..4)
             .filter_map(|n| Some(n * step?))
-            .filter(|ms| *ms < self.bend);
+            .filter(|ms| *ms < self.log_from);
         let before = before.map(|ms| (self.at(ms), text::duration(ms)));
-        let after = round.map(|ms| (self.at(self.bend + ms), format!("+{}", text::duration(ms))));
+        let after = round.map(|ms| {
+            (
+                self.at(self.log_from + ms),
+                format!("+{}", text::duration(ms)),
+            )
+        });
         let mut marks: Vec<(f64, String)> = Vec::new();
         for (x, label) in before.chain(after) {
-            let mut taken = marks.iter().map(|(x, _)| *x).chain([self.bend_at, 94.0]);
-            if taken.all(|other| (other - x).abs() >= LABEL_ROOM) {
+            let mut taken = marks.iter().map(|(x, _)| *x).chain([self.log_from_x, 94.0]);
+            if taken.all(|other| (other - x).abs() >= LABEL_SPACING) {
                 marks.push((x, label));
             }
         }
@@ -103,7 +108,7 @@ pub(crate) fn section(
     let line = |class: &str, x| html! { line class=(class) x1=(percent(x)) x2=(percent(x)) y1="0" y2="100%" {} };
     let grid = html! {
         @for (x, _) in &marks { (line("grid", *x)) }
-        @if timeline.decided.is_some() { (line("decided", scale.bend_at)) }
+        @if timeline.decided.is_some() { (line("decided", scale.log_from_x)) }
     };
     html! {
         section #course class=[decision] {
@@ -112,7 +117,7 @@ pub(crate) fn section(
                 tr.scale aria-hidden="true" { td {} td { svg {
                     @for (x, label) in &marks { text x=(percent(*x)) y="16" { (label) } }
                     @if let Some((at, word)) = timeline.decided.zip(decision) {
-                        text.label x=(percent(scale.bend_at)) y="16" { (word.replace('-', " ")) }
+                        text.label x=(percent(scale.log_from_x)) y="16" { (word.replace('-', " ")) }
                         text.label.last x="100%" y="16" { "+" (duration(scale.last.saturating_sub(at))) }
                     } @else { text.label.last x="100%" y="16" { (duration(scale.last)) } }
                 } } td {} }
@@ -207,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_time_lies_in_the_picture_and_in_its_order() {
+    fn time_scale_is_monotonic_and_stays_within_the_width() {
         let times = [0, 1, 7, 1_840, 86_400_000, u32::MAX.into()];
         for decided in times.map(Some).into_iter().chain([None]) {
             for last in times {
@@ -221,7 +226,11 @@ mod tests {
                     places.is_sorted() && places.iter().all(|x| (0.0..=100.0).contains(x)),
                     "{places:?}"
                 );
-                assert!(scale.marks().is_sorted_by(|a, b| b.0 - a.0 >= LABEL_ROOM));
+                assert!(
+                    scale
+                        .marks()
+                        .is_sorted_by(|a, b| b.0 - a.0 >= LABEL_SPACING)
+                );
             }
         }
     }

@@ -28,8 +28,8 @@ pub(crate) fn section(
             state(branch, summary.decision(), failed == Some(branch.branch))
         })
     };
-    let places = places(steps);
-    let (right, bottom) = places
+    let positions = positions(steps);
+    let (right, bottom) = positions
         .iter()
         .fold((0, 0), |(x, y), place| (place.0.max(x), place.1.max(y)));
     let rows = steps.iter().map(|step| {
@@ -47,10 +47,10 @@ pub(crate) fn section(
             h2 { "Saga steps" }
             .scroll tabindex="0" role="img" aria-label="A graph of the steps, which the table below lists" {
                 svg.saga width=(right + WIDTH + 2) height=(bottom + ROW) {
-                    @for (step, to) in steps.iter().zip(&places) {
-                        @for from in earlier(step, &places) { path d=(arrow(*from, *to)) {} }
+                    @for (step, to) in steps.iter().zip(&positions) {
+                        @for from in earlier(step, &positions) { path d=(arrow(*from, *to)) {} }
                     }
-                    @for (step, (x, y)) in steps.iter().zip(&places) {
+                    @for (step, (x, y)) in steps.iter().zip(&positions) {
                         @let (class, word) = state(step);
                         @let name: String = visible(&step.name).chars().take(LETTERS).collect();
                         svg class=(class) x=(x) y=(y) width=(WIDTH + 2) height=(HEIGHT + 2) {
@@ -73,16 +73,19 @@ fn earlier<'a, T>(step: &'a PlannedStep, all: &'a [T]) -> impl Iterator<Item = &
 }
 
 /// Returns the top left corner of each step's box.
-fn places(steps: &[PlannedStep]) -> Vec<(usize, usize)> {
-    let mut places: Vec<(usize, usize)> = Vec::new();
+fn positions(steps: &[PlannedStep]) -> Vec<(usize, usize)> {
+    let mut positions: Vec<(usize, usize)> = Vec::new();
     for step in steps {
-        let x = earlier(step, &places)
+        let x = earlier(step, &positions)
             .map(|(x, _)| x + COLUMN)
             .max()
             .unwrap_or(0);
-        places.push((x, ROW * places.iter().filter(|place| place.0 == x).count()));
+        positions.push((
+            x,
+            ROW * positions.iter().filter(|place| place.0 == x).count(),
+        ));
     }
-    places
+    positions
 }
 
 /// Returns the SVG path of an arrow between two boxes. An arrow that skips columns is routed
@@ -92,11 +95,11 @@ fn arrow(from: (usize, usize), to: (usize, usize)) -> String {
     let curve = |x, y, to| format!("L{x},{y} C{0},{y} {0},{to} {1},{to}", x + gap / 2, x + gap);
     let (x, start, end) = (from.0 + WIDTH, from.1 + HEIGHT / 2, to.1 + HEIGHT / 2);
     let between = start.min(end) + ROW / 2;
-    let way = match x + gap == to.0 {
+    let route = match x + gap == to.0 {
         true => curve(x, start, end),
         false => curve(x, start, between) + &curve(to.0 - gap, between, end),
     };
-    format!("M{x},{start} {way} m-6,-4 6,4 -6,4")
+    format!("M{x},{start} {route} m-6,-4 6,4 -6,4")
 }
 
 /// Returns the branch of the step whose failure caused the rollback. The rollback reason starts

@@ -7,13 +7,13 @@ use maud::{Markup, html};
 use super::{duration, status, user, xid};
 
 pub(crate) fn table(all: &[Situation], if_empty: &str) -> Markup {
-    let rows = all.iter().filter_map(|one| {
-        let summary = one.summary.as_ref()?;
+    let rows = all.iter().filter_map(|situation| {
+        let summary = situation.summary.as_ref()?;
         Some([
             xid(summary.xid),
             user(&summary.name),
             status(summary.status()),
-            waits_for(one),
+            waits_for(situation),
             duration(summary.age_ms),
         ])
     });
@@ -24,24 +24,24 @@ pub(crate) fn table(all: &[Situation], if_empty: &str) -> Markup {
     )
 }
 
-pub(crate) fn waits_for(one: &Situation) -> Markup {
-    let resource = user(&one.resource);
-    let lock = one
+pub(crate) fn waits_for(situation: &Situation) -> Markup {
+    let resource = user(&situation.resource);
+    let lock = situation
         .summary
         .as_ref()
         .filter(|summary| summary.modes().any(|mode| mode == Mode::Lock));
     html! {
-        @match one.waits_for() {
+        @match situation.waits_for() {
             WaitsFor::Person => { "manual repair at " (resource) }
             WaitsFor::Agent => { "an agent of " (resource) ": none is attached" }
             WaitsFor::NextAttempt => {
-                "attempt " (one.attempts + 1) " at " (resource) ", in " (duration(one.next_attempt_in_ms))
+                "attempt " (situation.attempts + 1) " at " (resource) ", in " (duration(situation.next_attempt_in_ms))
             }
             WaitsFor::RowLock => {
-                @if one.resource == words::LOCKS { "the named lock" } @else { "a row of " (resource) }
-                ", behind " (xid(one.behind))
+                @if situation.resource == words::LOCKS { "the named lock" } @else { "a row of " (resource) }
+                ", behind " (xid(situation.behind))
             }
-            WaitsFor::EarlierMessage => { "an earlier message, " (xid(one.behind)) }
+            WaitsFor::EarlierMessage => { "an earlier message, " (xid(situation.behind)) }
             WaitsFor::Answer => { "a response from " (resource) }
             WaitsFor::LocalCommit => { "the local commit at " (resource) }
             WaitsFor::Application => @match lock.map(|lock| lock.decision()) {
@@ -49,10 +49,10 @@ pub(crate) fn waits_for(one: &Situation) -> Markup {
                 Some(Decision::Unspecified) => "its holder to release this named lock",
                 Some(_) => "the transactions under this named lock",
             },
-            WaitsFor::Unspecified => @if let Some(reason) = one.summary.as_ref().and_then(|summary| summary.reason.as_ref()) {
+            WaitsFor::Unspecified => @if let Some(reason) = situation.summary.as_ref().and_then(|summary| summary.reason.as_ref()) {
                 span.soft { "nothing; " (user(&words::roll_back_sentence(reason))) }
             },
         }
-        @if !one.problem.is_empty() { span.soft { " – " (user(&one.problem)) } }
+        @if !situation.problem.is_empty() { span.soft { " – " (user(&situation.problem)) } }
     }
 }

@@ -11,7 +11,7 @@ use super::{Calls, Repaired, count_by_name, repair_each};
 use crate::text;
 
 /// Maximum number of messages that one listing returns.
-const MOST: u32 = 10_000;
+const MAX_LISTED: u32 = 10_000;
 
 /// The action to apply to the selected messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
@@ -55,7 +55,7 @@ pub fn request(
         key,
         subscription,
         stuck: true,
-        limit: MOST,
+        limit: MAX_LISTED,
     }
 }
 
@@ -97,9 +97,12 @@ impl Selection {
             return vec!["No stuck message matches.".to_owned()];
         }
         let mut counts = BTreeMap::new();
-        for one in &self.messages {
-            let topic = one.message.as_ref().map_or("", |message| &message.topic);
-            let name = match &*one.subscription {
+        for waiting in &self.messages {
+            let topic = waiting
+                .message
+                .as_ref()
+                .map_or("", |message| &message.topic);
+            let name = match &*waiting.subscription {
                 "" => format!("{topic}, unsent"),
                 subscription => format!("{topic}, for {subscription}"),
             };

@@ -31,13 +31,13 @@ pub(super) fn name(branch: &BranchDetail) -> String {
     format!("branch {}{mode} on {}", branch.branch, branch.resource)
 }
 
-pub(super) fn is_of_seata(branch: &BranchDetail) -> bool {
+pub(super) fn is_seata_branch(branch: &BranchDetail) -> bool {
     branch.resource.starts_with("seata:")
 }
 
 /// Returns whether the coordinator calls the branch's URL directly, without an agent. The resource
 /// of a DTM branch ends in `#` and the branch id.
-pub(super) fn is_called(branch: &BranchDetail) -> bool {
+pub(super) fn is_called_by_url(branch: &BranchDetail) -> bool {
     let is_url = |name: &str| {
         let scheme = name
             .split_once("://")
@@ -46,7 +46,7 @@ pub(super) fn is_called(branch: &BranchDetail) -> bool {
     };
     match branch.mode() {
         Mode::Saga | Mode::Tcc | Mode::Xa => {
-            is_url(&branch.resource) || branch.resource.contains('#') && !is_of_seata(branch)
+            is_url(&branch.resource) || branch.resource.contains('#') && !is_seata_branch(branch)
         }
         Mode::Message => is_url(&branch.agent),
         _ => false,
@@ -55,7 +55,7 @@ pub(super) fn is_called(branch: &BranchDetail) -> bool {
 
 /// Returns whether an attempt is in progress. The attempt counter alone is not enough, because it
 /// includes completed attempts that ran a step or prepared a branch.
-fn has_order(branch: &BranchDetail) -> bool {
+fn has_attempt_in_progress(branch: &BranchDetail) -> bool {
     branch.attempt > 0
         && (matches!(&*branch.status, "finishing" | "kept open") || branch.direction == "run")
 }
@@ -68,7 +68,7 @@ fn attempt(branch: &BranchDetail) -> String {
         _ => "is being finished",
     };
     let how = match branch.agent.as_str() {
-        _ if is_called(branch) => "is a call from the coordinator to its URL".to_owned(),
+        _ if is_called_by_url(branch) => "is a call from the coordinator to its URL".to_owned(),
         "" => "was sent to an agent".to_owned(),
         agent => format!("was sent to {agent}"),
     };
@@ -77,7 +77,7 @@ fn attempt(branch: &BranchDetail) -> String {
 
 /// Describes a saga step that is waiting for its compensation. Steps are compensated one at a time,
 /// in reverse order.
-fn step_in_line(step: &BranchDetail, all: &[BranchDetail]) -> String {
+fn queued_compensation(step: &BranchDetail, all: &[BranchDetail]) -> String {
     let so_far = match step.direction.as_str() {
         "done" => "is done",
         _ => "did not complete",
@@ -103,19 +103,19 @@ impl Why {
     ) {
         let name = name(branch);
         if branch.attempt > 0 {
-            self.say(format!(
+            self.add_sentence(format!(
                 "It is waiting for the database to prepare {name}, which was kept open until \
                  another branch joined."
             ));
             self.branch(summary, branch, all);
         } else {
-            self.say(format!(
+            self.add_sentence(format!(
                 "Its {name} is kept open: it is not prepared, and holds a database connection \
                  and its locks until the transaction ends."
             ));
         }
         if branch.waiting_for_agent {
-            self.say(format!(
+            self.add_sentence(format!(
                 "The agent that kept branch {} open is not attached. If its process has ended, \
                  the database has discarded the branch's work, and the transaction cannot commit.",
                 branch.branch
@@ -165,14 +165,17 @@ impl Why {
                 _ if compensates => format!("will have its compensation retried in {next}"),
                 _ => format!("will be retried in {next}"),
             }
-        } else if branch.mode() == Mode::Message && has_order(branch) && branch.agent.is_empty() {
+        } else if branch.mode() == Mode::Message
+            && has_attempt_in_progress(branch)
+            && branch.agent.is_empty()
+        {
             "is waiting for its subscriber to finish earlier messages".to_owned()
-        } else if is_of_seata(branch) && branch.direction == "run" && branch.agent.is_empty() {
+        } else if is_seata_branch(branch) && branch.direction == "run" && branch.agent.is_empty() {
             "is running in the application, whose engine will report the outcome".to_owned()
-        } else if has_order(branch) {
+        } else if has_attempt_in_progress(branch) {
             attempt(branch)
         } else if !branch.step.is_empty() && summary.decision() == Decision::RollBack {
-            step_in_line(branch, all)
+            queued_compensation(branch, all)
         } else if branch.mode() == Mode::Lock {
             let work = words::xid(branch.held_back_by);
             self.offer(
@@ -201,7 +204,7 @@ impl Why {
         };
         let name = name(branch);
         let name = name.strip_prefix('b').unwrap_or(&name);
-        self.say(format!("B{name} {state}{failures}."));
+        self.add_sentence(format!("B{name} {state}{failures}."));
         if let Some(problem) = &branch.problem {
             self.problem(problem);
         }
@@ -222,7 +225,7 @@ impl Why {
 
     fn problem(&mut self, problem: &PhaseTwoProblem) {
         if !problem.reason.is_empty() {
-            self.say(format!("Last error: {}", full_stop(&problem.reason)));
+            self.add_sentence(format!("Last error: {}", full_stop(&problem.reason)));
         }
         if !problem.difference.is_empty() {
             let introduction = "The rows have changed since the branch wrote them:";
@@ -234,7 +237,7 @@ impl Why {
             self.quote(introduction, statement);
         }
         if escape::lines(statement) != statement.as_str() {
-            self.say(
+            self.add_sentence(
                 "Its control characters are shown as escapes. `accede tx show --json` has the \
                  exact statement.",
             );

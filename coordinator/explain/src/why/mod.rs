@@ -16,7 +16,7 @@ pub use self::repair::{repair_command, repairs};
 use crate::{escape, text, words};
 
 /// Fifty years. A DTM transaction without a timeout reports more remaining time than this.
-const NO_TIME_OUT_MS: u64 = 50 * 365 * 86_400_000;
+const NO_TIMEOUT_MS: u64 = 50 * 365 * 86_400_000;
 
 /// The explanation of a transaction's state.
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -70,7 +70,7 @@ pub fn why(detail: &TransactionDetail) -> Why {
             why.decided(&summary, detail);
         }
         Status::Committed | Status::RolledBack => why.ended(&summary, detail),
-        Status::Unspecified => why.say(format!(
+        Status::Unspecified => why.add_sentence(format!(
             "{} has a status that this version of the CLI does not recognize. Use the same \
              version as the coordinator.",
             named(&summary)
@@ -83,7 +83,7 @@ pub fn why(detail: &TransactionDetail) -> Why {
 impl Why {
     /// Adds a sentence. The whole sentence is escaped, because the names and reasons in it are
     /// untrusted.
-    fn say(&mut self, sentence: impl AsRef<str>) {
+    fn add_sentence(&mut self, sentence: impl AsRef<str>) {
         self.sentences
             .push(escape::line(sentence.as_ref()).into_owned());
     }
@@ -109,19 +109,19 @@ impl Why {
         let age = text::duration(summary.age_ms);
         let end = match summary.remaining_ms {
             0 => "has timed out, so it is about to be rolled back".to_owned(),
-            NO_TIME_OUT_MS.. => "has no timeout".to_owned(),
+            NO_TIMEOUT_MS.. => "has no timeout".to_owned(),
             left => format!(
                 "will be rolled back in {} unless it is decided first",
                 text::duration(left)
             ),
         };
-        self.say(format!(
+        self.add_sentence(format!(
             "{} is active and undecided. It began {age} ago and {end}.",
             named(summary)
         ));
         if detail.parent != 0 {
             let parent = words::xid(detail.parent);
-            self.say(format!(
+            self.add_sentence(format!(
                 "It is nested in transaction {parent}, which is waiting for it."
             ));
         }
@@ -133,7 +133,7 @@ impl Why {
             .iter()
             .any(|branch| branch.mode() == Mode::Lock)
         {
-            self.say("It is a named lock that is currently held.");
+            self.add_sentence("It is a named lock that is currently held.");
             let effect = "Revokes the lock and rolls back the holder's undecided work under it.";
             return self.offer(format!("accede tx rollback {}", self.xid), effect);
         }
@@ -162,12 +162,12 @@ impl Why {
             } else {
                 "a durable local commit"
             };
-            self.say(format!(
+            self.add_sentence(format!(
                 "A commit was requested. The coordinator is waiting for {who} to report {what}, \
                  and will roll the transaction back if no report arrives in time."
             ));
         } else if detail.waiting.is_empty() && (votes.is_empty() || !open.is_empty()) {
-            self.say(match open.as_slice() {
+            self.add_sentence(match open.as_slice() {
                 [] if of_status(detail, "kept open").next().is_some() => {
                     "It is up to the application to continue, commit or roll back.".to_owned()
                 }
@@ -177,7 +177,7 @@ impl Why {
                 open => format!(
                     "{} registered but not yet reported a local commit. Apart from that, it \
                      is up to the application to continue, commit or roll back.",
-                    has(open)
+                    subject_with_verb(open)
                 ),
             });
         }
@@ -185,7 +185,7 @@ impl Why {
 
     /// Explains a delegated transaction, which only its branch's one-phase commit can decide.
     fn delegated(&mut self, summary: &TransactionSummary, detail: &TransactionDetail) {
-        self.say(format!(
+        self.add_sentence(format!(
             "{} is delegated: a commit was requested, and its only branch was ordered to \
              commit in one phase. The result of that commit decides the transaction. It began \
              {} ago and can no longer be ended by a timeout or a rollback request.",
@@ -221,7 +221,7 @@ impl Why {
             words::LOCKS => format!("It has been waiting {since} for the named lock"),
             resource => format!("A request on {resource} has been waiting {since} for {locks}"),
         };
-        self.say(format!(
+        self.add_sentence(format!(
             "{request}: {ahead} (holding a lock or queued earlier). The request will time out \
              in {until}."
         ));
@@ -250,7 +250,7 @@ impl Why {
             Status::Committing => "is committing",
             _ => "is rolling back",
         };
-        self.say(format!(
+        self.add_sentence(format!(
             "{} {word}. {} It began {} ago and has {left} of {} left to finish.",
             named(summary),
             decision(summary),
@@ -271,7 +271,7 @@ impl Why {
         let because = summary.reason.as_ref().map_or_else(String::new, |reason| {
             format!(" because {}", words::roll_back_sentence(reason))
         });
-        self.say(format!(
+        self.add_sentence(format!(
             "{} has {how}{because}. It has ended and is not waiting for anything.",
             named(summary)
         ));
@@ -288,7 +288,7 @@ impl Why {
                 _ => "it was not undone, and its effect stays",
             };
             let name = branch::name(branch);
-            self.say(format!("An operator accepted {name} as is: {rest}."));
+            self.add_sentence(format!("An operator accepted {name} as is: {rest}."));
         }
         for branch in of_status(detail, "skipped") {
             let rest = match branch.mode() {
@@ -302,10 +302,10 @@ impl Why {
                 }
             };
             let name = branch::name(branch);
-            self.say(format!("An operator skipped {name}: {rest}."));
+            self.add_sentence(format!("An operator skipped {name}: {rest}."));
         }
         for branch in of_status(detail, "dropped") {
-            self.say(format!(
+            self.add_sentence(format!(
                 "An operator removed subscription {} before it received the message.",
                 branch.resource
             ));
@@ -314,7 +314,7 @@ impl Why {
 
     fn repaired(&mut self, detail: &TransactionDetail) {
         for record in &detail.repairs {
-            self.say(format!(
+            self.add_sentence(format!(
                 "{}: {} ran `{}` on branch {}: {}",
                 text::wall_time(record.wall_ms),
                 record.by,
@@ -360,7 +360,7 @@ fn of_status<'a>(
 }
 
 /// Builds the start of a sentence: `Branch 1 … has`, or `Branch 1 … and branch 2 … have`.
-fn has(branches: &[String]) -> String {
+fn subject_with_verb(branches: &[String]) -> String {
     let verb = if branches.len() == 1 { "has" } else { "have" };
     let list = text::list(branches);
     format!("B{} {verb}", list.strip_prefix('b').unwrap_or(&list))

@@ -2,7 +2,7 @@
 
 use accede_proto::v1::{BranchDetail, Decision, Mode, RepairVerb, TransactionSummary};
 
-use super::branch::{is_called, is_of_seata};
+use super::branch::{is_called_by_url, is_seata_branch};
 use crate::words;
 
 /// Returns the repairs that an operator can apply to a branch, each with a description of its
@@ -20,7 +20,10 @@ pub fn repairs(summary: &TransactionSummary, branch: &BranchDetail) -> Vec<(Repa
                     branch.resource
                 ),
             );
-        } else if is_of_seata(branch) && branch.status == "finishing" && branch.problem.is_some() {
+        } else if is_seata_branch(branch)
+            && branch.status == "finishing"
+            && branch.problem.is_some()
+        {
             offer(RepairVerb::Skip, skipping(branch));
         }
         return all;
@@ -31,7 +34,7 @@ pub fn repairs(summary: &TransactionSummary, branch: &BranchDetail) -> Vec<(Repa
     );
     // Only AT checks that the rows are unchanged before undoing them, so only AT has a check to
     // override.
-    if summary.decision() == Decision::RollBack && has_rows(branch) && !is_of_seata(branch) {
+    if summary.decision() == Decision::RollBack && has_rows(branch) && !is_seata_branch(branch) {
         offer(
             RepairVerb::Apply,
             "Undoes the branch regardless of what its rows contain now. Later changes to \
@@ -52,7 +55,7 @@ fn has_rows(branch: &BranchDetail) -> bool {
 fn accepting(branch: &BranchDetail) -> &'static str {
     if has_rows(branch) {
         "Keeps the rows as they are now and deletes the undo record."
-    } else if is_called(branch) {
+    } else if is_called_by_url(branch) {
         "Goes on without calling the URL again, and records the branch as accepted: its effect \
          is meant to stay."
     } else {
@@ -65,7 +68,7 @@ fn skipping(branch: &BranchDetail) -> &'static str {
         "Ends the transaction without this branch and leaves its database as it is."
     } else if branch.mode() == Mode::Message {
         "Drops the message for this subscription, which does not receive it."
-    } else if is_called(branch) {
+    } else if is_called_by_url(branch) {
         "Goes on without calling the URL again, and records the branch as skipped: you take \
          care of its effect manually."
     } else {

@@ -59,7 +59,7 @@ fn assert_parts(why: &Why, parts: &[&str]) {
 }
 
 #[test]
-fn an_active_one_waits_for_its_application() {
+fn active_transaction_waits_for_its_application() {
     let why = why(&transaction(Status::Active, Vec::new()));
     assert_parts(
         &why,
@@ -73,7 +73,7 @@ fn an_active_one_waits_for_its_application() {
 }
 
 #[test]
-fn an_active_one_names_open_branches_and_its_parent() {
+fn active_transaction_names_its_open_branches_and_parent() {
     let mut detail = transaction(
         Status::Active,
         vec![
@@ -101,14 +101,14 @@ fn an_active_one_names_open_branches_and_its_parent() {
 }
 
 #[test]
-fn a_pre_committed_one_says_who_has_heard() {
+fn pre_committed_transaction_shows_which_branches_acknowledged() {
     let mut away = branch(2, "parcel.send", "finishing");
     away.mode = Mode::ThreePhase.into();
     away.waiting_for_agent = true;
-    let mut heard = branch(1, "account.pay", "pre-committed");
-    heard.mode = Mode::ThreePhase.into();
+    let mut acknowledged = branch(1, "account.pay", "pre-committed");
+    acknowledged.mode = Mode::ThreePhase.into();
     assert_parts(
-        &why(&transaction(Status::PreCommitted, vec![heard, away])),
+        &why(&transaction(Status::PreCommitted, vec![acknowledged, away])),
         &[
             "is pre-committed: its 3PC branches are being notified of the commit decision",
             "Branch 1 (3PC) on account.pay has acknowledged the commit decision",
@@ -118,7 +118,7 @@ fn a_pre_committed_one_says_who_has_heard() {
 }
 
 #[test]
-fn a_delegated_one_says_who_decides() {
+fn delegated_transaction_names_the_deciding_branch() {
     let mut decides = branch(1, "stock-db", "finishing");
     decides.mode = Mode::Xa.into();
     decides.attempt = 3;
@@ -137,7 +137,7 @@ fn a_delegated_one_says_who_decides() {
 }
 
 #[test]
-fn a_vote_that_is_waited_for_is_named() {
+fn commit_waiting_for_a_prepare_names_the_branch() {
     let mut votes = branch(1, "stock-db", "kept open");
     votes.mode = Mode::Xa.into();
     votes.attempt = 1;
@@ -174,7 +174,7 @@ fn a_kept_open_branch_is_named_with_its_missing_agent() {
 }
 
 #[test]
-fn a_wait_names_who_is_ahead() {
+fn row_lock_wait_names_the_blocking_transactions() {
     let mut detail = transaction(Status::Active, Vec::new());
     detail.waiting = vec![WaitingRequest {
         resource: "stock-db".to_owned(),
@@ -216,7 +216,7 @@ fn a_wait_names_who_is_ahead() {
 }
 
 #[test]
-fn a_commit_waits_for_done() {
+fn requested_commit_names_branches_without_a_local_commit() {
     let mut detail = transaction(
         Status::Active,
         vec![
@@ -255,7 +255,7 @@ fn a_saga_waits_for_its_step_and_not_for_its_application() {
 }
 
 #[test]
-fn a_decided_one_waits_for_an_agent() {
+fn decided_transaction_reports_a_missing_agent() {
     let mut open = branch(1, "stock-db", "finishing");
     open.waiting_for_agent = true;
     let detail = transaction(
@@ -274,7 +274,7 @@ fn a_decided_one_waits_for_an_agent() {
 }
 
 #[test]
-fn a_decided_one_is_tried_again() {
+fn decided_transaction_reports_retries_and_the_last_error() {
     let mut waits = branch(1, "stock-db", "finishing");
     waits.failures = 3;
     waits.next_attempt_in_ms = 2_500;
@@ -309,7 +309,7 @@ fn a_decided_one_is_tried_again() {
 }
 
 #[test]
-fn a_stuck_one_says_why_and_what_helps() {
+fn stuck_transaction_shows_the_cause_and_the_repairs() {
     let mut stuck = branch(1, "stock-db", "stuck");
     stuck.failures = 1;
     stuck.problem = Some(PhaseTwoProblem {
@@ -348,7 +348,7 @@ fn a_stuck_one_says_why_and_what_helps() {
 }
 
 #[test]
-fn an_ended_one_waits_for_nothing() {
+fn ended_transaction_shows_its_outcome_and_past_repairs() {
     assert_parts(
         &why(&transaction(Status::Committed, Vec::new())),
         &["has committed. It has ended and is not waiting for anything."],
@@ -382,7 +382,7 @@ fn an_ended_one_waits_for_nothing() {
 }
 
 #[test]
-fn what_is_not_known_is_said() {
+fn unknown_status_reason_or_decision_is_still_explained() {
     assert_parts(
         &why(&TransactionDetail::default()),
         &["Transaction 0000000000000000 has a status that this version"],
@@ -395,7 +395,7 @@ fn what_is_not_known_is_said() {
 }
 
 #[test]
-fn the_answer_is_plain_json() {
+fn explanation_serializes_to_json() {
     let json =
         serde_json::to_value(why(&transaction(Status::Active, Vec::new()))).expect("serializable");
     assert_eq!(json["xid"], "000c1f40a2e00001");
@@ -405,7 +405,7 @@ fn the_answer_is_plain_json() {
 }
 
 #[test]
-fn a_stuck_confirm_names_its_mode_and_has_no_rows_to_undo() {
+fn stuck_tcc_branch_shows_its_mode_and_is_not_offered_apply() {
     let confirm = BranchDetail {
         mode: Mode::Tcc.into(),
         payload_bytes: 27,
@@ -433,7 +433,7 @@ fn a_stuck_confirm_names_its_mode_and_has_no_rows_to_undo() {
 }
 
 #[test]
-fn a_message_names_what_holds_it_back() {
+fn waiting_message_names_what_blocks_each_delivery() {
     let delivery = |number, subscription, status| BranchDetail {
         mode: Mode::Message.into(),
         ..branch(number, subscription, status)

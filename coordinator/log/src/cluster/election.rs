@@ -11,16 +11,16 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::Member;
+use super::electability::Electability;
 use super::limits::{BEFORE_ELECTION, DISK_HANGS, ELECTION_DOUBLINGS, HEARTBEAT, LOOK, ROLL_CALL};
-use super::probe::Present;
-use super::prospect::Prospect;
+use super::probe::Reachable;
 use super::view::View;
 use super::wire::Hello;
 use crate::clock::Stopwatch;
 
 /// The state of the quorum according to the latest probes.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Outlook {
+pub(super) struct QuorumState {
     /// A quorum responds, and no member is in a later term.
     pub(super) is_supported: bool,
     pub(super) is_leaderless: bool,
@@ -28,7 +28,7 @@ pub(super) struct Outlook {
 }
 
 /// A period during which a quorum has no leader, with the elections held so far.
-struct Vacancy {
+struct ElectionRound {
     /// The highest term of any member. `since` is when that term was first seen.
     term: u64,
     since: Stopwatch,
@@ -36,31 +36,31 @@ struct Vacancy {
 }
 
 /// Returns the member that reports being the leader, unless its term is outdated.
-pub(super) fn leader_in<'a>(view: &View, present: &'a Present) -> Option<&'a Hello> {
-    let leaders = present.values().filter(|hello| !hello.leads.is_empty());
+pub(super) fn leader_in<'a>(view: &View, reachable: &'a Reachable) -> Option<&'a Hello> {
+    let leaders = reachable.values().filter(|hello| !hello.leads.is_empty());
     leaders
         .max_by_key(|hello| hello.term)
         .filter(|hello| hello.term >= view.term)
 }
 
 /// Returns whether a quorum would vote for `candidate` now.
-pub(super) fn can_win(candidate: &Hello, view: &View, present: &Present) -> bool {
+pub(super) fn can_win(candidate: &Hello, view: &View, reachable: &Reachable) -> bool {
     // A member that has truncated its log votes only if this holds.
     let has_everything = view.voters.iter().flatten().all(|id| {
-        present
+        reachable
             .get(id)
             .is_some_and(|voter| voter.last <= candidate.last)
     });
-    let is_free = |voter: &Hello| voter.is_leaderless && (has_everything || !voter.is_cut);
+    let is_free = |voter: &Hello| voter.is_leaderless && (has_everything || !voter.is_truncated);
     let accepts = |voter: &Hello| {
         is_free(voter) && voter.last <= candidate.last && voter.level >= candidate.level
     };
     view.votes(candidate.node)
         && is_free(candidate)
-        && view.is_majority(|id| present.get(&id).is_some_and(accepts))
+        && view.is_majority(|id| reachable.get(&id).is_some_and(accepts))
 }
 
-impl Vacancy {
+impl ElectionRound {
     fn count_election(&mut self, term: u64, member: &Member) {
         (self.term, self.since) = (self.term.max(term), Stopwatch::start());
         self.elections += 1;
@@ -77,53 +77,61 @@ impl Vacancy {
 
     /// Returns this member's position among the candidates that can win. Candidates start their
     /// elections one after another to avoid split votes.
-    fn turn(&self, view: &View, present: &Present) -> Option<u32> {
-        let candidates = present.values().filter(|one| can_win(one, view, present));
+    fn turn(&self, view: &View, reachable: &Reachable) -> Option<u32> {
+        let candidates = reachable
+            .values()
+            .filter(|hello| can_win(hello, view, reachable));
         let mut candidates: Vec<&Hello> = candidates.collect();
-        candidates.sort_by_key(|one| one.disk_hangs);
-        let place = candidates.iter().position(|one| one.node == view.node)? as u64;
+        candidates.sort_by_key(|hello| hello.disk_hangs);
+        let position = candidates
+            .iter()
+            .position(|hello| hello.node == view.node)? as u64;
         // Rotate the order after repeated failures, so that a candidate that keeps losing is not
         // always first.
         let shift = if self.elections < 2 { 0 } else { self.term };
-        u32::try_from((place + shift) % candidates.len() as u64).ok()
+        u32::try_from((position + shift) % candidates.len() as u64).ok()
     }
 }
 
 impl Member {
-    pub(super) fn outlook(&self) -> Outlook {
-        *self.0.outlook.lock()
+    pub(super) fn quorum_state(&self) -> QuorumState {
+        *self.0.quorum_state.lock()
     }
 
-    pub(super) async fn keep_a_leader(self) {
-        let mut vacancy: Option<Vacancy> = None;
+    pub(super) async fn run_elections(self) {
+        let mut round: Option<ElectionRound> = None;
         loop {
             sleep(LOOK).await;
-            let (view, present) = (self.view(), self.present());
-            let term = present.values().map(|hello| hello.term).max().unwrap_or(0);
-            let outlook = Outlook {
+            let (view, reachable) = (self.view(), self.reachable());
+            let term = reachable
+                .values()
+                .map(|hello| hello.term)
+                .max()
+                .unwrap_or(0);
+            let quorum_state = QuorumState {
                 is_supported: term <= view.term
-                    && self.0.resigned.load(Relaxed) < view.term
-                    && view.is_majority(|id| present.contains_key(&id)),
-                is_leaderless: leader_in(&view, &present).is_none(),
-                needs_recovery: self.prospect(&view, &present) == Prospect::Recovery,
+                    && self.0.resigned_term.load(Relaxed) < view.term
+                    && view.is_majority(|id| reachable.contains_key(&id)),
+                is_leaderless: leader_in(&view, &reachable).is_none(),
+                needs_recovery: self.electability(&view, &reachable) == Electability::Recovery,
             };
-            *self.0.outlook.lock() = outlook;
-            let has_none = |id| present.get(&id).is_some_and(|hello| hello.is_leaderless);
-            if !(outlook.is_leaderless && view.is_majority(has_none)) {
-                vacancy = None;
+            *self.0.quorum_state.lock() = quorum_state;
+            let has_none = |id| reachable.get(&id).is_some_and(|hello| hello.is_leaderless);
+            if !(quorum_state.is_leaderless && view.is_majority(has_none)) {
+                round = None;
                 continue;
             }
-            let vacancy = vacancy.get_or_insert_with(|| Vacancy {
+            let round = round.get_or_insert_with(|| ElectionRound {
                 term,
                 since: Stopwatch::start(),
                 elections: 0,
             });
-            if term > vacancy.term {
-                vacancy.count_election(term, &self);
+            if term > round.term {
+                round.count_election(term, &self);
             }
-            let turn = vacancy.turn(&view, &present).filter(|_| !view.is_elected);
-            let wait = |turn| self.backoff(vacancy.elections) + self.0.log.election_timeout * turn;
-            if turn.is_some_and(|turn| vacancy.since.elapsed() >= wait(turn))
+            let turn = round.turn(&view, &reachable).filter(|_| !view.is_elected);
+            let wait = |turn| self.backoff(round.elections) + self.0.log.election_timeout * turn;
+            if turn.is_some_and(|turn| round.since.elapsed() >= wait(turn))
                 && let Ok(replica) = self.replica()
             {
                 tracing::info!(
@@ -132,7 +140,7 @@ impl Member {
                 );
                 // The new term becomes visible only after an fsync. Count the election now, so that
                 // this member does not start another one meanwhile.
-                vacancy.count_election(view.term + 1, &self);
+                round.count_election(view.term + 1, &self);
                 // If the replication core has stopped, the log reports the cause.
                 let _ = timeout(LOOK, replica.start_election()).await;
             }

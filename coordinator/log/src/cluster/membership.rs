@@ -8,19 +8,19 @@ use std::io;
 
 use super::Member;
 use super::limits::{ANSWER, LOOK, REPLACE_AFTER};
-use super::probe::Present;
+use super::probe::Reachable;
 use super::view::{Change, View, is_majority};
 use super::wire;
 
 impl Member {
-    pub(super) async fn keep_members(self) {
+    pub(super) async fn reconcile_membership(self) {
         loop {
             tokio::time::sleep(LOOK).await;
             let _one_at_a_time = self.0.changing.lock().await;
-            let (view, present) = (self.view(), self.present());
+            let (view, reachable) = (self.view(), self.reachable());
             let replacing = self.0.replacing.lock().clone();
             if view.leads()
-                && let Some(change) = next_change(&view, &present, replacing.as_ref())
+                && let Some(change) = next_change(&view, &reachable, replacing.as_ref())
                 && let Err(error) = self.change(&view, change).await
             {
                 tracing::debug!(%error, "could not change the membership; will retry");
@@ -48,39 +48,41 @@ impl Member {
 
 fn next_change(
     view: &View,
-    present: &Present,
+    reachable: &Reachable,
     replacing: Option<&(u64, String)>,
 ) -> Option<Change> {
     let voters = view.voters.last()?;
     if view.voters.len() > 1 {
         return Some(Change::Voters(voters.clone()));
     }
-    let own = present.get(&view.node)?;
+    let own = reachable.get(&view.node)?;
     if view.nodes.get(&view.node)?.name != own.name {
         return Some(Change::Name(view.node, own.name.clone()));
     }
-    let mut strangers = present
+    let mut unknown_nodes = reachable
         .values()
         .filter(|hello| !view.nodes.contains_key(&hello.node));
     // An unknown node that has log entries is a removed member, and is not added again.
-    if let Some(new) = strangers.find(|hello| !hello.has_log) {
-        return Some(match view.called(&new.name).find(|id| !view.votes(*id)) {
-            Some(former) => Change::RemoveLearner(former),
-            None => Change::AddLearner(new.node, new.name.clone()),
-        });
+    if let Some(new) = unknown_nodes.find(|hello| !hello.has_log) {
+        return Some(
+            match view.nodes_named(&new.name).find(|id| !view.votes(*id)) {
+                Some(former) => Change::RemoveLearner(former),
+                None => Change::AddLearner(new.node, new.name.clone()),
+            },
+        );
     }
     let learners = view.nodes.keys().filter(|id| !view.votes(**id));
     let ready = learners
-        .filter_map(|id| present.get(id))
+        .filter_map(|id| reachable.get(id))
         .filter(|hello| hello.has_caught_up());
     let (mut next, mut additional) = (voters.clone(), Vec::new());
     for learner in ready {
         let is_gone = |id: &u64| {
             view.nodes[id]
-                .silent
+                .since_last_ack
                 .is_none_or(|time| time >= REPLACE_AFTER)
         };
-        let predecessor = match (replacing, view.voter_called(&learner.name)) {
+        let predecessor = match (replacing, view.voter_named(&learner.name)) {
             (_, Some(namesake)) => Some(namesake).filter(is_gone),
             (Some((old, new)), None) if *new == learner.name => Some(*old),
             (_, None) => {
@@ -98,6 +100,6 @@ fn next_change(
         additional.pop();
     }
     next.extend(additional);
-    let can_decide = is_majority(&next, |id| present.contains_key(&id));
-    (next != *voters && can_decide).then_some(Change::Voters(next))
+    let has_quorum = is_majority(&next, |id| reachable.contains_key(&id));
+    (next != *voters && has_quorum).then_some(Change::Voters(next))
 }

@@ -5,17 +5,17 @@
 //! replicates the log to those, and promotes them to voters once they have caught up. The settings
 //! only say where to look; the membership itself is stored in the log.
 
-mod answer;
-mod cut;
+mod bootstrap;
+mod electability;
 mod election;
-mod founding;
+mod handler;
 pub mod limits;
 mod membership;
 mod operator;
 pub(crate) mod peer_connection;
 mod probe;
-mod prospect;
 mod status;
+mod truncation;
 pub(crate) mod view;
 pub(crate) mod wire;
 
@@ -29,9 +29,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use self::election::Outlook;
+use self::election::QuorumState;
 use self::limits::SLOW_QUORUM;
-use self::probe::Roll;
+use self::probe::Probes;
 use self::status::Freshness;
 use self::view::{Replica, View};
 use crate::identity::{self, Identity};
@@ -79,16 +79,16 @@ struct Shared {
     config: MemberConfig,
     log: LogConfig,
     network: Box<dyn Network>,
-    life: u64,
+    incarnation: u64,
     requests: AtomicU64,
     /// `None` while the directory is empty.
     identity: Mutex<Option<Identity>>,
     replica: Mutex<Option<Arc<dyn Replica>>>,
-    roll: watch::Sender<Roll>,
+    probes: watch::Sender<Probes>,
     freshness: Mutex<Freshness>,
-    outlook: Mutex<Outlook>,
+    quorum_state: Mutex<QuorumState>,
     /// The last term in which this member began to transfer its leadership.
-    resigned: AtomicU64,
+    resigned_term: AtomicU64,
     notice: Mutex<Option<String>>,
     /// The voter that an operator is replacing, and the name of its successor.
     replacing: Mutex<Option<(u64, String)>>,
@@ -118,19 +118,19 @@ impl Member {
             config,
             log,
             network: Box::new(network),
-            life: identity::new_number()?,
+            incarnation: identity::random_id()?,
             replica: Mutex::default(),
             requests: AtomicU64::new(0),
-            roll: watch::Sender::default(),
+            probes: watch::Sender::default(),
             freshness: Mutex::default(),
-            outlook: Mutex::default(),
-            resigned: AtomicU64::new(0),
+            quorum_state: Mutex::default(),
+            resigned_term: AtomicU64::new(0),
             notice: Mutex::default(),
             replacing: Mutex::default(),
             changing: tokio::sync::Mutex::default(),
             stop: CancellationToken::new(),
         }));
-        member.spawn(member.clone().call_the_roll());
+        member.spawn(member.clone().probe_peers());
         Ok(member)
     }
 
@@ -166,11 +166,11 @@ impl Member {
     pub(crate) fn opened(&self, identity: Identity, replica: Arc<dyn Replica>, failure: Failure) {
         *self.0.identity.lock() = Some(identity);
         *self.0.replica.lock() = Some(replica);
-        self.spawn(self.clone().keep_members());
-        self.spawn(self.clone().keep_a_leader());
+        self.spawn(self.clone().reconcile_membership());
+        self.spawn(self.clone().run_elections());
         self.spawn(self.clone().send_heartbeats());
         self.spawn(self.clone().watch_disk());
-        self.spawn(self.clone().catch_up_after_cut());
+        self.spawn(self.clone().catch_up_after_truncation());
         self.spawn(self.clone().watch_membership(failure));
     }
 
@@ -188,11 +188,15 @@ impl Member {
         let (mut view, log) = (view.unwrap_or_default(), &self.0.log);
         // A quorum that still responds to probes is merely slow and will not elect another leader,
         // so the leader waits longer for its acknowledgments.
-        let patience = match self.outlook().is_supported {
+        let quorum_timeout = match self.quorum_state().is_supported {
             true => log.scaled(SLOW_QUORUM),
             false => log.election_timeout,
         };
-        if view.is_elected && view.unconfirmed.is_some_and(|time| time < patience) {
+        if view.is_elected
+            && view
+                .since_quorum_ack
+                .is_some_and(|time| time < quorum_timeout)
+        {
             view.leader = Some(view.node);
         }
         view

@@ -18,14 +18,14 @@ impl Member {
     /// # Errors
     /// No such member can become leader now, or it did not take over in time.
     pub async fn hand_over(&self, to: Option<&str>) -> Result<String, String> {
-        let (view, present) = (self.leading()?, self.present());
+        let (view, reachable) = (self.leading()?, self.reachable());
         if to == Some(self.name()) {
             return Ok(self.name().to_owned());
         }
         let wanted = to.map(|name| voter(&view, name)).transpose()?;
         let can_lead = |hello: &&Hello| {
             let elects = |id| {
-                present
+                reachable
                     .get(&id)
                     .is_some_and(|voter| voter.level >= hello.level)
             };
@@ -33,7 +33,7 @@ impl Member {
             let is_fit = view.votes(hello.node) && hello.has_caught_up() && !hello.disk_hangs;
             is_meant && is_fit && view.is_majority(elects)
         };
-        let Some(next) = present
+        let Some(next) = reachable
             .values()
             .filter(can_lead)
             .max_by_key(|hello| hello.applied)
@@ -44,7 +44,7 @@ impl Member {
                 to.unwrap_or("another member")
             ));
         };
-        self.0.resigned.store(view.term, Relaxed);
+        self.0.resigned_term.store(view.term, Relaxed);
         let handed = timeout(self.0.log.scaled(HAND_OVER), async {
             self.replica()?.transfer(next.node).await?;
             while self.leader().is_none_or(|leader| leader.name != next.name) {
@@ -67,13 +67,13 @@ impl Member {
     /// There is no such member, or the remaining members would have no quorum.
     pub async fn remove(&self, name: &str) -> Result<(), String> {
         let _one_at_a_time = self.0.changing.lock().await;
-        let (view, present) = (self.leading()?, self.present());
-        let learners = view.called(name).filter(|id| !view.votes(*id));
+        let (view, reachable) = (self.leading()?, self.reachable());
+        let learners = view.nodes_named(name).filter(|id| !view.votes(*id));
         let mut changes: Vec<_> = learners.map(Change::RemoveLearner).collect();
-        if changes.is_empty() || view.voter_called(name).is_some() {
+        if changes.is_empty() || view.voter_named(name).is_some() {
             let mut others = view.voters.last().cloned().unwrap_or_default();
             others.remove(&voter(&view, name)?);
-            if !is_majority(&others, |id| present.contains_key(&id)) {
+            if !is_majority(&others, |id| reachable.contains_key(&id)) {
                 return Err(format!(
                     "removing {name} would leave too few reachable members for a quorum; \
                      start or remove the unreachable members first"
@@ -97,21 +97,21 @@ impl Member {
     pub async fn replace(&self, old: &str, new: &str) -> Result<(), String> {
         let view = self.leading()?;
         let former = voter(&view, old)?;
-        if view.voter_called(new).is_some() {
+        if view.voter_named(new).is_some() {
             return Err(format!(
                 "{new} is already a member. To replace a member under the same name, start it \
                  with an empty data directory"
             ));
         }
-        let _wish = Replacing::new(self, former, new)?;
+        let _replacement = Replacing::new(self, former, new)?;
         let (began, mut seen) = (Stopwatch::start(), Stopwatch::start());
         while began.elapsed() < CATCH_UP {
             sleep(LOOK).await;
-            if !self.view().decided.contains(&former) {
+            if !self.view().committed_nodes.contains(&former) {
                 return Ok(());
             }
             self.leading()?;
-            if self.present().values().any(|hello| hello.name == new) {
+            if self.reachable().values().any(|hello| hello.name == new) {
                 seen = Stopwatch::start();
             } else if seen.elapsed() > ANSWER {
                 let status = self.status().into_iter().find(|member| member.name == new);
@@ -133,7 +133,7 @@ impl Member {
 }
 
 fn voter(view: &View, name: &str) -> Result<u64, String> {
-    view.voter_called(name).ok_or_else(|| {
+    view.voter_named(name).ok_or_else(|| {
         let voters = view.nodes.iter().filter(|(id, _)| view.votes(**id));
         let names: Vec<_> = voters.map(|(_, node)| node.name.as_str()).collect();
         format!(

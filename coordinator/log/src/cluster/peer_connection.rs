@@ -9,9 +9,9 @@ use tokio::time::{sleep, timeout};
 
 use super::Member;
 use super::limits::{ANSWER, DECISION_WAIT, HEARTBEAT, INSTALL, MESSAGE_BYTES, REQUESTS_AT_ONCE};
-use super::wire::{self, Answer, Ask, Request};
+use super::wire::{self, Request, RequestBody, Response};
 
-type Call = (Request, oneshot::Sender<Answer>);
+type Call = (Request, oneshot::Sender<Response>);
 
 /// A connection to a peer that is opened on first use. A background task owns the stream, so
 /// callers can be cancelled at any point.
@@ -33,18 +33,22 @@ impl PeerConnection {
     }
 
     /// Queues the request immediately, and returns a future for the response.
-    pub(crate) fn ask(
+    pub(crate) fn send(
         &mut self,
         request: Request,
-    ) -> impl Future<Output = io::Result<Answer>> + use<> {
-        let (caller, answer) = oneshot::channel();
+    ) -> impl Future<Output = io::Result<Response>> + use<> {
+        let (caller, response) = oneshot::channel();
         // If the request is withheld or the queue is full, the caller sees the node as unreachable.
         if !self.member.abstains_from(&request) {
             let calls = self.calls.take().filter(|calls| !calls.is_closed());
             let calls = calls.unwrap_or_else(|| self.open());
             let _ = self.calls.insert(calls).try_send((request, caller));
         }
-        async move { answer.await.map_err(|_| io::ErrorKind::NotConnected.into()) }
+        async move {
+            response
+                .await
+                .map_err(|_| io::ErrorKind::NotConnected.into())
+        }
     }
 
     fn open(&self) -> mpsc::Sender<Call> {
@@ -59,7 +63,7 @@ impl PeerConnection {
             tokio::select! {
                 biased;
                 () = ends => {}
-                carried = member.carry(node, &name, queue) => if let Err(error) = carried {
+                result = member.run_connection(node, &name, queue) => if let Err(error) = result {
                     tracing::debug!(member = name, %error, "a connection to a member was closed");
                 },
             }
@@ -73,32 +77,32 @@ impl Member {
     /// majority stops sending. Otherwise its heartbeats could forever keep the members that still
     /// receive them from electing another leader.
     fn may_send_to(&self, node: u64) -> bool {
-        let (view, present) = (self.view(), self.present());
+        let (view, reachable) = (self.view(), self.reachable());
         // A learner gets entries only once its addition is committed. If a leader change lost the
         // addition, a learner with entries would look like a removed member.
-        let is_member = view.votes(node) || view.decided.contains(&node);
-        let has_majority = view.leads() || view.is_majority(|id| present.contains_key(&id));
-        is_member && present.contains_key(&node) && has_majority
+        let is_member = view.votes(node) || view.committed_nodes.contains(&node);
+        let has_majority = view.leads() || view.is_majority(|id| reachable.contains_key(&id));
+        is_member && reachable.contains_key(&node) && has_majority
     }
 
-    async fn carry(
+    async fn run_connection(
         &self,
         node: u64,
         name: &str,
         mut queue: mpsc::Receiver<Call>,
     ) -> io::Result<()> {
         let (mut frames, own) = (self.connect(name).await?, self.hello());
-        let hello = self.greet(&mut frames, &own, name).await?;
-        if hello.node != node || !hello.is_with(&own) {
+        let hello = self.exchange_hellos(&mut frames, &own, name).await?;
+        if hello.node != node || !hello.has_same_lineage(&own) {
             return Err(io::Error::other("a different node now has its name"));
         }
         frames.codec_mut().set_max_frame_length(MESSAGE_BYTES);
-        let (mut requests, mut answers) = frames.split();
+        let (mut requests, mut responses) = frames.split();
         let (sent, mut waiting) = mpsc::channel(REQUESTS_AT_ONCE);
         let write = async {
             let (mut next, mut follows_entries) = (queue.recv().await, false);
             while let Some((request, caller)) = next {
-                let installs = matches!(request.ask, Some(Ask::Install(())));
+                let installs = matches!(request.body, Some(RequestBody::Install(())));
                 let limit = if installs {
                     INSTALL
                 } else {
@@ -109,8 +113,7 @@ impl Member {
                 requests.feed(wire::frame(&request)).await?;
                 // Entries are followed by a commit notification. No caller waits for it, so it is
                 // delayed to share a write with the next entries.
-                let has_entries =
-                    matches!(&request.ask, Some(Ask::Append(append)) if !append.entries.is_empty());
+                let has_entries = matches!(&request.body, Some(RequestBody::Append(append)) if !append.entries.is_empty());
                 let can_wait = std::mem::replace(&mut follows_entries, has_entries) && !has_entries;
                 next = match can_wait && sent.capacity() > 0 {
                     true => timeout(DECISION_WAIT, queue.recv()).await.ok().flatten(),
@@ -125,9 +128,9 @@ impl Member {
         };
         let read = async {
             while let Some((caller, limit)) = waiting.recv().await {
-                let answer: Answer = wire::read(&mut answers, limit).await?;
+                let response: Response = wire::read(&mut responses, limit).await?;
                 // The caller may have been cancelled.
-                let _ = caller.send(answer.accepted()?);
+                let _ = caller.send(response.accepted()?);
             }
             Ok(())
         };

@@ -9,25 +9,25 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::Member;
 use super::limits::{CAUGHT_UP, CONNECT, GREETING, LOOK, ROLL_CALL};
-use super::wire::{self, Answer, Ask, Frames, Hello, Request};
+use super::wire::{self, Frames, Hello, Request, RequestBody, Response};
 
 /// The latest probe result or error for each peer, by name.
-pub(super) type Roll = BTreeMap<String, Result<Heard, String>>;
+pub(super) type Probes = BTreeMap<String, Result<ProbeResult, String>>;
 
 #[derive(Clone, Debug)]
-pub(super) struct Heard {
+pub(super) struct ProbeResult {
     pub(super) hello: Hello,
     /// The peer is the leader, and its membership no longer includes this node.
     pub(super) has_removed_us: bool,
 }
 
 /// The running, reachable nodes of this cluster by id, including this node.
-pub(super) type Present = BTreeMap<u64, Hello>;
+pub(super) type Reachable = BTreeMap<u64, Hello>;
 
 impl Hello {
     /// Returns whether both nodes have the same cluster and lineage, so that their logs are
     /// compatible.
-    pub(super) fn is_with(&self, other: &Self) -> bool {
+    pub(super) fn has_same_lineage(&self, other: &Self) -> bool {
         self.cluster == other.cluster && self.lineage == other.lineage
     }
 
@@ -49,18 +49,18 @@ impl Member {
 
     pub(super) fn hello(&self) -> Hello {
         let (config, identity) = (&self.0.config, *self.0.identity.lock());
-        let seat = identity.map(|identity| identity.seat(&self.0.log));
+        let node_identity = identity.map(|identity| identity.node_identity(&self.0.log));
         let replica = self.replica().ok();
-        let (view, outlook) = (self.view(), self.outlook());
-        let nodes = view.nodes.keys().chain(&view.decided).copied();
+        let (view, quorum_state) = (self.view(), self.quorum_state());
+        let nodes = view.nodes.keys().chain(&view.committed_nodes).copied();
         Hello {
             name: config.name.clone(),
-            life: self.0.life,
+            incarnation: self.0.incarnation,
             cluster: identity
                 .map(|identity| identity.cluster.to_string())
                 .unwrap_or_default(),
-            lineage: seat.map_or(0, |seat| seat.lineage),
-            node: seat.map_or(0, |seat| seat.node),
+            lineage: node_identity.map_or(0, |node_identity| node_identity.lineage),
+            node: node_identity.map_or(0, |node_identity| node_identity.node),
             listed: config.members.clone(),
             address: config.address.clone(),
             version: config.version.clone(),
@@ -73,9 +73,9 @@ impl Member {
             leads: nodes.filter(|_| view.leads()).collect(),
             settings: config.settings,
             last: replica.as_ref().and_then(|replica| replica.last()),
-            is_cut: replica.is_some_and(|replica| replica.is_cut()),
-            is_leaderless: outlook.is_leaderless,
-            needs_recovery: outlook.needs_recovery,
+            is_truncated: replica.is_some_and(|replica| replica.is_truncated()),
+            is_leaderless: quorum_state.is_leaderless,
+            needs_recovery: quorum_state.needs_recovery,
             disk_hangs: self.disk_hangs(),
             takes_calls: true,
             notice: self.0.notice.lock().clone(),
@@ -83,62 +83,63 @@ impl Member {
     }
 
     /// Returns the latest probe response of every reachable peer.
-    pub(super) fn heard(&self) -> Vec<Hello> {
-        let roll = self.0.roll.borrow();
-        roll.values()
+    pub(super) fn reachable_peers(&self) -> Vec<Hello> {
+        let probes = self.0.probes.borrow();
+        probes
+            .values()
             .flatten()
-            .map(|heard| heard.hello.clone())
+            .map(|probed| probed.hello.clone())
             .collect()
     }
 
-    pub(super) fn present(&self) -> Present {
+    pub(super) fn reachable(&self) -> Reachable {
         let own = self.hello();
-        let all = self.heard().into_iter().chain([own.clone()]);
-        let ours = all.filter(|hello| hello.is_running && hello.is_with(&own));
+        let all = self.reachable_peers().into_iter().chain([own.clone()]);
+        let ours = all.filter(|hello| hello.is_running && hello.has_same_lineage(&own));
         ours.map(|hello| (hello.node, hello)).collect()
     }
 
     /// Runs one probing task per peer, and starts or stops tasks as the set of names changes.
-    pub(super) async fn call_the_roll(self) {
-        let mut callers = BTreeMap::new();
+    pub(super) async fn probe_peers(self) {
+        let mut tasks = BTreeMap::new();
         loop {
             let mut names = self.names();
             names.remove(self.name());
-            callers.retain(|name, _| names.contains(name));
-            self.0.roll.send_if_modified(|roll| {
-                roll.retain(|name, _| names.contains(name));
+            tasks.retain(|name, _| names.contains(name));
+            self.0.probes.send_if_modified(|probes| {
+                probes.retain(|name, _| names.contains(name));
                 false
             });
             for name in names {
-                callers.entry(name).or_insert_with_key(|name| {
-                    AbortOnDropHandle::new(tokio::spawn(self.clone().keep_calling(name.clone())))
+                tasks.entry(name).or_insert_with_key(|name| {
+                    AbortOnDropHandle::new(tokio::spawn(self.clone().keep_probing(name.clone())))
                 });
             }
             sleep(LOOK).await;
         }
     }
 
-    async fn keep_calling(self, name: String) {
+    async fn keep_probing(self, name: String) {
         loop {
-            let Err(error) = self.call(&name).await;
-            self.note(&name, Err(error.to_string()));
+            let Err(error) = self.probe(&name).await;
+            self.record_probe(&name, Err(error.to_string()));
             sleep(ROLL_CALL).await;
         }
     }
 
-    async fn call(&self, name: &str) -> io::Result<std::convert::Infallible> {
+    async fn probe(&self, name: &str) -> io::Result<std::convert::Infallible> {
         let mut frames = self.connect(name).await?;
         loop {
             let own = self.hello();
-            let hello = self.greet(&mut frames, &own, name).await?;
+            let hello = self.exchange_hellos(&mut frames, &own, name).await?;
             // Only committed members receive entries, and a leader of this term or a later one has
             // all committed entries. So that leader knows this node, unless the node was removed.
-            let knows = own.has_log && hello.is_with(&own) && hello.term >= own.term;
+            let knows = own.has_log && hello.has_same_lineage(&own) && hello.term >= own.term;
             let has_removed_us =
                 knows && !hello.leads.is_empty() && !hello.leads.contains(&own.node);
-            self.note(
+            self.record_probe(
                 name,
-                Ok(Heard {
+                Ok(ProbeResult {
                     hello,
                     has_removed_us,
                 }),
@@ -157,10 +158,10 @@ impl Member {
             .map(wire::frames)
     }
 
-    fn note(&self, member: &str, now: Result<Heard, String>) {
-        self.0.roll.send_modify(|roll| {
+    fn record_probe(&self, member: &str, now: Result<ProbeResult, String>) {
+        self.0.probes.send_modify(|probes| {
             let problem = now.as_ref().err();
-            if roll
+            if probes
                 .get(member)
                 .is_none_or(|before| before.as_ref().err() != problem)
             {
@@ -169,12 +170,12 @@ impl Member {
                     None => tracing::info!(member, "a member is reachable"),
                 }
             }
-            roll.insert(member.to_owned(), now);
+            probes.insert(member.to_owned(), now);
         });
     }
 
     /// Exchanges hellos, and checks that the responding peer has the expected name.
-    pub(super) async fn greet(
+    pub(super) async fn exchange_hellos(
         &self,
         frames: &mut Frames,
         own: &Hello,
@@ -182,11 +183,11 @@ impl Member {
     ) -> io::Result<Hello> {
         let limit = self.0.log.scaled(GREETING);
         let request = Request {
-            ask: Some(Ask::Hello(Box::new(own.clone()))),
+            body: Some(RequestBody::Hello(Box::new(own.clone()))),
             ..Request::default()
         };
         wire::within(limit, frames.send(wire::frame(&request))).await?;
-        let hello = match wire::read::<Answer>(frames, limit).await {
+        let hello = match wire::read::<Response>(frames, limit).await {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 return Err(io::Error::other(format!(
                     "its response cannot be read ({error}); check that the name includes its \

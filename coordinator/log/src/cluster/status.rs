@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use super::Member;
-use super::cut::ABSTAINS;
+use super::electability::Electability;
 use super::election::leader_in;
-use super::prospect::Prospect;
+use super::truncation::VOTING_RESTRICTED;
 use super::view::View;
 use super::wire::Hello;
 use crate::clock::Stopwatch;
 
-const HANGS: &str = "a write to its log does not finish; check its disk";
+const DISK_HANG_PROBLEM: &str = "a write to its log does not finish; check its disk";
 
 /// A member's role in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,7 +72,7 @@ pub(super) struct Freshness {
 }
 
 impl Freshness {
-    pub(super) fn leader_has_decided(&mut self, index: u64) {
+    pub(super) fn record_leader_commit(&mut self, index: u64) {
         self.awaited
             .get_or_insert_with(|| (index, Stopwatch::start()));
     }
@@ -105,18 +105,18 @@ impl Member {
     /// Returns whether enough voters are reachable to elect a leader.
     #[must_use]
     pub fn sees_majority(&self) -> bool {
-        let present = self.present();
-        self.view().is_majority(|id| present.contains_key(&id))
+        let reachable = self.reachable();
+        self.view().is_majority(|id| reachable.contains_key(&id))
     }
 
     /// Returns the leader, if it is another member and is reachable.
     #[must_use]
     pub fn leader(&self) -> Option<Leader> {
-        let (view, mut present) = (self.view(), self.present());
+        let (view, mut reachable) = (self.view(), self.reachable());
         // A member whose disk hangs cannot record the new term.
-        let newer = leader_in(&view, &present).filter(|hello| hello.term > view.term);
+        let newer = leader_in(&view, &reachable).filter(|hello| hello.term > view.term);
         let leader = newer.map(|hello| hello.node).or(view.leader);
-        let hello = present.remove(&leader.filter(|id| *id != view.node)?)?;
+        let hello = reachable.remove(&leader.filter(|id| *id != view.node)?)?;
         Some(Leader {
             name: hello.name,
             address: hello.address,
@@ -138,9 +138,9 @@ impl Member {
         if !view.has_committed_vote(view.node) {
             Some("it is not a voter yet")
         } else if own.disk_hangs {
-            Some(HANGS)
+            Some(DISK_HANG_PROBLEM)
         } else {
-            own.is_cut.then_some(ABSTAINS)
+            own.is_truncated.then_some(VOTING_RESTRICTED)
         }
     }
 
@@ -148,8 +148,9 @@ impl Member {
     #[must_use]
     pub fn needs_recovery(&self) -> bool {
         let own = self.hello();
-        let says_so = |hello: &Hello| hello.needs_recovery && (!own.has_log || hello.is_with(&own));
-        own.needs_recovery || self.heard().iter().any(says_so)
+        let says_so =
+            |hello: &Hello| hello.needs_recovery && (!own.has_log || hello.has_same_lineage(&own));
+        own.needs_recovery || self.reachable_peers().iter().any(says_so)
     }
 
     /// Sets a notice about this member that every member shows in the cluster status, in addition
@@ -161,31 +162,32 @@ impl Member {
     /// Returns all members, sorted by name. A name appears twice while its node is being replaced.
     #[must_use]
     pub fn status(&self) -> Vec<MemberStatus> {
-        let (view, own, roll) = (self.view(), self.hello(), self.0.roll.borrow().clone());
-        let (present, can_replace) = (self.present(), !self.needs_recovery());
-        let leader = leader_in(&view, &present).map(|hello| hello.node);
+        let (view, own, probes) = (self.view(), self.hello(), self.0.probes.borrow().clone());
+        let (reachable, can_replace) = (self.reachable(), !self.needs_recovery());
+        let leader = leader_in(&view, &reachable).map(|hello| hello.node);
         // The probes may not show a new leader yet, so fall back to Raft's view. A probe from the
         // current term takes precedence, because it shows whether the leader has stepped down.
-        let is_unprobed = |id: &u64| present.get(id).is_none_or(|hello| hello.term < view.term);
+        let is_unprobed = |id: &u64| reachable.get(id).is_none_or(|hello| hello.term < view.term);
         let leader = leader.or(view.leader.filter(is_unprobed));
-        let prospect = self.prospect(&view, &present);
-        let is_needed = |id| matches!(&prospect, Prospect::Needs(voters) if voters.contains(&id));
+        let electability = self.electability(&view, &reachable);
+        let is_needed =
+            |id| matches!(&electability, Electability::Needs(voters) if voters.contains(&id));
         let mut all = Vec::new();
         for name in self.names() {
-            let heard = match roll.get(&name) {
+            let probed = match probes.get(&name) {
                 _ if name == own.name => Ok(&own),
-                Some(Ok(heard)) => Ok(&heard.hello),
+                Some(Ok(probed)) => Ok(&probed.hello),
                 Some(Err(problem)) => Err(problem.as_str()),
                 None => Err("it has not been probed yet"),
             };
-            let mut nodes: Vec<_> = view.called(&name).map(Some).collect();
+            let mut nodes: Vec<_> = view.nodes_named(&name).map(Some).collect();
             if nodes.is_empty() {
                 nodes.push(None);
             }
             for node in nodes {
-                let found = heard.and_then(|hello| is_there(hello, node, &own, can_replace));
+                let found = probed.and_then(|hello| check_presence(hello, node, &own, can_replace));
                 let hello = found.cloned().unwrap_or_default();
-                let problem = found.map_or_else(Some, |hello| difference(hello, &own));
+                let problem = found.map_or_else(Some, |hello| find_problem(hello, &own));
                 all.push(MemberStatus {
                     name: name.clone(),
                     role: role(&view, node, leader),
@@ -212,7 +214,7 @@ fn role(view: &View, node: Option<u64>, leader: Option<u64>) -> Role {
     }
 }
 
-fn is_there<'a>(
+fn check_presence<'a>(
     hello: &'a Hello,
     node: Option<u64>,
     own: &Hello,
@@ -220,7 +222,7 @@ fn is_there<'a>(
 ) -> Result<&'a Hello, &'static str> {
     if !hello.is_running {
         Err("it is starting")
-    } else if !hello.is_with(own) {
+    } else if !hello.has_same_lineage(own) {
         Err("its data directory belongs to another cluster; start it with an empty one")
     } else if node.is_some_and(|id| id != hello.node) {
         Err(match can_replace {
@@ -234,13 +236,13 @@ fn is_there<'a>(
     }
 }
 
-fn difference<'a>(hello: &'a Hello, own: &Hello) -> Option<&'a str> {
+fn find_problem<'a>(hello: &'a Hello, own: &Hello) -> Option<&'a str> {
     if hello.disk_hangs {
-        Some(HANGS)
+        Some(DISK_HANG_PROBLEM)
     } else if hello.notice.is_some() {
         hello.notice.as_deref()
-    } else if hello.is_cut {
-        Some(ABSTAINS)
+    } else if hello.is_truncated {
+        Some(VOTING_RESTRICTED)
     } else if hello.level != own.level {
         Some("its version uses different data formats; upgrade all members")
     } else if hello.listed != own.listed {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
-use super::wire::{Answer, Mark, Request};
+use super::wire::{Mark, Request, Response};
 
 /// The operations that a member performs on its open log.
 pub(crate) trait Replica: Send + Sync {
@@ -14,7 +14,7 @@ pub(crate) trait Replica: Send + Sync {
     /// Returns the position of the log's last entry.
     fn last(&self) -> Option<Mark>;
     /// Returns whether the log was truncated at startup and has not caught up with a leader since.
-    fn is_cut(&self) -> bool;
+    fn is_truncated(&self) -> bool;
     /// Durably clears the flag that marks the log as truncated.
     fn caught_up(&self) -> BoxFuture<'_, io::Result<()>>;
     /// How long the log write in progress has taken so far.
@@ -24,7 +24,11 @@ pub(crate) trait Replica: Send + Sync {
     fn start_election(&self) -> BoxFuture<'_, io::Result<()>>;
     /// Handles a peer's request. For an install request, `snapshot` holds the chunks received
     /// before it.
-    fn answer(&self, request: Request, snapshot: Vec<u8>) -> BoxFuture<'_, io::Result<Answer>>;
+    fn handle_request(
+        &self,
+        request: Request,
+        snapshot: Vec<u8>,
+    ) -> BoxFuture<'_, io::Result<Response>>;
     /// Changes the membership, and returns once the change is committed.
     fn change(&self, change: Change) -> BoxFuture<'_, io::Result<()>>;
     fn transfer(&self, to: u64) -> BoxFuture<'_, io::Result<()>>;
@@ -53,13 +57,13 @@ pub(crate) struct View {
     /// The set of voters, or the old and the new set during a change.
     pub(crate) voters: Vec<BTreeSet<u64>>,
     /// The nodes in the newest membership that is known to be committed.
-    pub(crate) decided: BTreeSet<u64>,
+    pub(crate) committed_nodes: BTreeSet<u64>,
     /// The voter sets in the newest membership that is known to be committed.
-    pub(crate) decided_voters: Vec<BTreeSet<u64>>,
+    pub(crate) committed_voters: Vec<BTreeSet<u64>>,
     /// This node won the election for its term, whether or not a majority still responds to it.
     pub(crate) is_elected: bool,
     /// How long ago this leader sent the last request that a majority acknowledged.
-    pub(crate) unconfirmed: Option<Duration>,
+    pub(crate) since_quorum_ack: Option<Duration>,
     pub(crate) has_log: bool,
     pub(crate) applied: u64,
 }
@@ -69,7 +73,7 @@ pub(crate) struct Node {
     /// Empty for a node that has always run alone.
     pub(crate) name: String,
     /// How long ago the node last responded to this leader, or `None` if it never has.
-    pub(crate) silent: Option<Duration>,
+    pub(crate) since_last_ack: Option<Duration>,
 }
 
 impl View {
@@ -84,8 +88,8 @@ impl View {
     /// Whether a node votes in every set of voters that may still be in effect. Until a change is
     /// committed, an election also needs a quorum of the old set, so a new voter adds no safety.
     pub(crate) fn has_committed_vote(&self, node: u64) -> bool {
-        let mut sets = self.voters.iter().chain(&self.decided_voters);
-        !self.decided_voters.is_empty() && sets.all(|set| set.contains(&node))
+        let mut sets = self.voters.iter().chain(&self.committed_voters);
+        !self.committed_voters.is_empty() && sets.all(|set| set.contains(&node))
     }
 
     /// Whether this node is the only voter.
@@ -97,13 +101,13 @@ impl View {
         !self.voters.is_empty() && self.voters.iter().all(|set| is_majority(set, &counts))
     }
 
-    pub(crate) fn called(&self, name: &str) -> impl Iterator<Item = u64> {
-        let called = self.nodes.iter().filter(move |(_, node)| node.name == name);
-        called.map(|(id, _)| *id)
+    pub(crate) fn nodes_named(&self, name: &str) -> impl Iterator<Item = u64> {
+        let matching = self.nodes.iter().filter(move |(_, node)| node.name == name);
+        matching.map(|(id, _)| *id)
     }
 
-    pub(crate) fn voter_called(&self, name: &str) -> Option<u64> {
-        self.called(name).find(|id| self.votes(*id))
+    pub(crate) fn voter_named(&self, name: &str) -> Option<u64> {
+        self.nodes_named(name).find(|id| self.votes(*id))
     }
 
     /// Checks that this log may run as the named member, or as a single node if `name` is `None`.

@@ -21,7 +21,7 @@ pub(crate) struct Hello {
     pub(crate) name: String,
     /// A random number that changes with each start of the process.
     #[prost(uint64, tag = "2")]
-    pub(crate) life: u64,
+    pub(crate) incarnation: u64,
     /// The cluster id. Empty while the member's data directory is empty.
     #[prost(string, tag = "3")]
     pub(crate) cluster: String,
@@ -62,7 +62,7 @@ pub(crate) struct Hello {
     pub(crate) last: Option<Mark>,
     /// The member's log was truncated and may lack entries that it has acknowledged.
     #[prost(bool, tag = "18")]
-    pub(crate) is_cut: bool,
+    pub(crate) is_truncated: bool,
     /// The member cannot reach a leader, and would vote in an election immediately.
     #[prost(bool, tag = "19")]
     pub(crate) is_leaderless: bool,
@@ -86,12 +86,12 @@ pub(crate) struct Request {
     /// The sender's last entry or, in an append request, the entry before the new ones.
     #[prost(message, optional, tag = "2")]
     pub(crate) last: Option<Mark>,
-    #[prost(oneof = "Ask", tags = "3, 4, 5, 6, 7, 8")]
-    pub(crate) ask: Option<Ask>,
+    #[prost(oneof = "RequestBody", tags = "3, 4, 5, 6, 7, 8")]
+    pub(crate) body: Option<RequestBody>,
 }
 
 #[derive(Clone, PartialEq, Oneof)]
-pub(crate) enum Ask {
+pub(crate) enum RequestBody {
     #[prost(message, boxed, tag = "3")]
     Hello(Box<Hello>),
     #[prost(message, tag = "4")]
@@ -103,7 +103,7 @@ pub(crate) enum Ask {
     Transfer(u64),
     /// The next chunk of a snapshot file. An empty chunk starts a new snapshot.
     #[prost(bytes = "bytes", tag = "7")]
-    Piece(Bytes),
+    Chunk(Bytes),
     /// Installs the snapshot whose chunks were sent before.
     #[prost(message, tag = "8")]
     Install(()),
@@ -114,24 +114,24 @@ pub(crate) struct Append {
     #[prost(message, repeated, tag = "1")]
     pub(crate) entries: Vec<Entry>,
     #[prost(message, optional, tag = "2")]
-    pub(crate) decided: Option<Mark>,
+    pub(crate) committed: Option<Mark>,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct Elect {
     /// Only asks whether the vote would be granted, without changing any state.
     #[prost(bool, tag = "1")]
-    pub(crate) is_trial: bool,
+    pub(crate) is_pre_vote: bool,
     /// The leader requested this election to transfer its leadership.
     #[prost(bool, tag = "2")]
-    pub(crate) is_handed_over: bool,
+    pub(crate) is_leadership_transfer: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Answer {
+pub(crate) struct Response {
     /// The entries were accepted, or the vote was granted.
     #[prost(bool, tag = "1")]
-    pub(crate) agrees: bool,
+    pub(crate) success: bool,
     /// The receiver's own vote. A response to an append includes it only if it is higher than the
     /// sender's.
     #[prost(message, optional, tag = "2")]
@@ -175,10 +175,10 @@ pub(crate) struct Vote {
     pub(crate) won: bool,
 }
 
-impl Answer {
-    pub(crate) fn agreeing(agrees: bool) -> Self {
+impl Response {
+    pub(crate) fn with_success(success: bool) -> Self {
         Self {
-            agrees,
+            success,
             ..Self::default()
         }
     }

@@ -10,7 +10,7 @@ use openraft::impls::BasicNode;
 use openraft::{Raft, SnapshotPolicy};
 use tokio::sync::watch;
 
-use super::machine::{Around, Machine};
+use super::machine::{LogShared, Machine};
 use super::network::Links;
 use super::replica::{Running, view};
 use super::store::LogStore;
@@ -43,11 +43,11 @@ pub(crate) async fn start<S: StateMachine>(
     let Recovered {
         wal,
         machine,
-        around,
+        shared,
         identity,
         fresh,
     } = recovered;
-    let node = identity.seat(config).node;
+    let node = identity.node_identity(config).node;
     let settings = settings(config, identity.cluster)
         .validate()
         .map_err(|e| failed(&e))?;
@@ -60,9 +60,9 @@ pub(crate) async fn start<S: StateMachine>(
         machine,
     );
     let raft = raft.await.map_err(|e| failed(&e))?;
-    let stand = async {
-        if fresh && identity.seat.is_none() {
-            announce_founding(config, identity.cluster);
+    let initialize_and_elect = async {
+        if fresh && identity.node_identity.is_none() {
+            announce_bootstrap(config, identity.cluster);
             let members = BTreeMap::from([(node, BasicNode::new(""))]);
             // `initialize` also starts an election.
             return raft.initialize(members).await.map_err(|e| failed(&e));
@@ -79,8 +79,8 @@ pub(crate) async fn start<S: StateMachine>(
         }
         Ok(())
     };
-    if let Err(error) = stand.await {
-        around.stopping.store(true, Relaxed);
+    if let Err(error) = initialize_and_elect.await {
+        shared.stopping.store(true, Relaxed);
         // The original error is more useful than an error from the shutdown.
         let _ = raft.shutdown().await;
         return Err(error);
@@ -91,14 +91,14 @@ pub(crate) async fn start<S: StateMachine>(
             wal,
             cluster: identity.cluster,
         };
-        member.opened(identity, Arc::new(running), around.failure);
+        member.opened(identity, Arc::new(running), shared.failure);
     }
     Ok(raft)
 }
 
 /// Logs that a new cluster is being bootstrapped, to alert an operator who expected restored data
 /// or a mounted volume.
-fn announce_founding(config: &LogConfig, cluster: ClusterId) {
+fn announce_bootstrap(config: &LogConfig, cluster: ClusterId) {
     let data_dir = config.data_dir.display();
     tracing::info!(%data_dir, %cluster, "the data directory contains no log; bootstrapping a new, empty cluster");
     let parent = config.data_dir.parent();
@@ -122,8 +122,8 @@ fn settings(config: &LogConfig, cluster: ClusterId) -> openraft::Config {
         heartbeat_interval: slow_ms / 2,
         election_timeout_min: slow_ms * 4 / 5,
         election_timeout_max: slow_ms,
-        // `keep_snapshots` triggers snapshots and purges. It keeps two snapshots, and the log back
-        // to the older one.
+        // `manage_snapshots` triggers snapshots and purges. It keeps two snapshots, and the log
+        // back to the older one.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         state_machine_channel_size: Some(WAITING_TO_APPLY),
@@ -142,7 +142,7 @@ pub(crate) async fn watch_leadership<S: StateMachine>(
     raft: Core<S>,
     member: Option<Member>,
     leadership: watch::Sender<Leadership>,
-    around: Around,
+    shared: LogShared,
 ) {
     let mut metrics = raft.server_metrics();
     loop {
@@ -175,21 +175,21 @@ pub(crate) async fn watch_leadership<S: StateMachine>(
         }
     }
     leadership.send_replace(Leadership::Follower { leader: None });
-    if !around.stopping.load(Relaxed) {
+    if !shared.stopping.load(Relaxed) {
         let fatal = raft.is_initialized().await.err();
         let what = fatal.map_or("its main task exited".to_owned(), |why| why.to_string());
-        around.failure.set(LogFailure::Core { what });
+        shared.failure.set(LogFailure::Core { what });
     }
 }
 
 /// Takes a snapshot whenever one is due, and purges the log up to the older of the two retained
 /// snapshots.
-pub(crate) async fn keep_snapshots<S: StateMachine>(raft: Core<S>, around: Around) {
-    let mut written = around.written.subscribe();
+pub(crate) async fn manage_snapshots<S: StateMachine>(raft: Core<S>, shared: LogShared) {
+    let mut written = shared.written.subscribe();
     loop {
         let alive = tokio::select! {
-            () = around.wanted.notified() => raft.trigger().snapshot().await.is_ok(),
-            changed = written.changed() => changed.is_ok() && purge(&raft, &around).await,
+            () = shared.snapshot_due.notified() => raft.trigger().snapshot().await.is_ok(),
+            changed = written.changed() => changed.is_ok() && purge(&raft, &shared).await,
         };
         if !alive {
             break;
@@ -198,8 +198,8 @@ pub(crate) async fn keep_snapshots<S: StateMachine>(raft: Core<S>, around: Aroun
 }
 
 /// Purges the entries that both snapshots cover. Returns `false` if the core has stopped.
-async fn purge<S: StateMachine>(raft: &Core<S>, around: &Around) -> bool {
-    let snapshots = Arc::clone(&around.snapshots);
+async fn purge<S: StateMachine>(raft: &Core<S>, shared: &LogShared) -> bool {
+    let snapshots = Arc::clone(&shared.snapshots);
     let needed = tokio::task::spawn_blocking(move || snapshots.log_needed_from())
         .await
         .map_err(io::Error::other)

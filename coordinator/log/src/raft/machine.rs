@@ -17,18 +17,18 @@ use super::types::{self, Command, Entry, LogId, SnapshotMeta, StoredMembers, Typ
 use crate::StateMachine;
 use crate::config::SnapshotEvery;
 use crate::error::LogFailure;
-use crate::snapshot::{Covers, SnapshotFile, Snapshots, Unusable};
+use crate::snapshot::{Coverage, SnapshotFile, Snapshots, Unusable};
 use crate::stats::Counters;
 use crate::wal::Failure;
 
 /// State shared between the task that applies entries and the log's handles.
 #[derive(Clone)]
-pub(crate) struct Around {
+pub(crate) struct LogShared {
     pub(crate) snapshots: Arc<Snapshots>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) failure: Failure,
     /// Notified when a snapshot is due.
-    pub(crate) wanted: Arc<Notify>,
+    pub(crate) snapshot_due: Arc<Notify>,
     /// Incremented whenever a snapshot has been written to disk.
     pub(crate) written: watch::Sender<u64>,
     /// Set when the log is shut down deliberately.
@@ -40,22 +40,22 @@ pub(crate) struct Machine<S> {
     // The lock is never contended: a blocking thread uses the state machine only while the owning
     // task waits for it.
     machine: Arc<Mutex<S>>,
-    around: Around,
+    shared: LogShared,
     every: SnapshotEvery,
     applied: Option<LogId>,
     members: StoredMembers,
-    since: SnapshotEvery,
+    since_snapshot: SnapshotEvery,
 }
 
 impl<S: StateMachine> Machine<S> {
-    pub(crate) fn new(machine: S, around: Around, every: SnapshotEvery) -> Self {
+    pub(crate) fn new(machine: S, shared: LogShared, every: SnapshotEvery) -> Self {
         Self {
             machine: Arc::new(Mutex::new(machine)),
-            around,
+            shared,
             every,
             applied: None,
             members: StoredMembers::default(),
-            since: SnapshotEvery {
+            since_snapshot: SnapshotEvery {
                 entries: 0,
                 bytes: 0,
             },
@@ -76,8 +76,8 @@ impl<S: StateMachine> Machine<S> {
         let response = match entry.payload {
             EntryPayload::Blank => None,
             EntryPayload::Normal(Command(bytes)) => {
-                self.since.entries += 1;
-                self.since.bytes += bytes.len() as u64;
+                self.since_snapshot.entries += 1;
+                self.since_snapshot.bytes += bytes.len() as u64;
                 Some(self.state_machine().apply(log_id.index, &bytes))
             }
             EntryPayload::Membership(members) => {
@@ -86,32 +86,34 @@ impl<S: StateMachine> Machine<S> {
             }
         };
         self.applied = Some(log_id);
-        self.around
+        self.shared
             .counters
             .applied_index
             .store(log_id.index, Relaxed);
-        if self.since.entries >= self.every.entries || self.since.bytes >= self.every.bytes {
-            self.since = SnapshotEvery {
+        if self.since_snapshot.entries >= self.every.entries
+            || self.since_snapshot.bytes >= self.every.bytes
+        {
+            self.since_snapshot = SnapshotEvery {
                 entries: 0,
                 bytes: 0,
             };
-            self.around.wanted.notify_one();
+            self.shared.snapshot_due.notify_one();
         }
         response
     }
 
     /// Replaces the state with the contents of a snapshot.
-    pub(crate) fn restore(&mut self, covers: &Covers, content: &[u8]) -> Result<(), String> {
+    pub(crate) fn restore(&mut self, coverage: &Coverage, content: &[u8]) -> Result<(), String> {
         self.state_machine().restore(content)?;
-        self.restored(covers).map_err(|e| e.to_string())
+        self.restored(coverage).map_err(|e| e.to_string())
     }
 
-    fn restored(&mut self, covers: &Covers) -> io::Result<()> {
-        let members = members::decode(&covers.members)?;
-        self.applied = covers.last.map(types::log_id);
-        self.members = StoredMembers::new(covers.members_at.map(types::log_id), members);
-        let index = covers.last.map_or(0, |mark| mark.index);
-        self.around.counters.applied_index.store(index, Relaxed);
+    fn restored(&mut self, coverage: &Coverage) -> io::Result<()> {
+        let members = members::decode(&coverage.members)?;
+        self.applied = coverage.last.map(types::log_id);
+        self.members = StoredMembers::new(coverage.membership_entry.map(types::log_id), members);
+        let index = coverage.last.map_or(0, |mark| mark.index);
+        self.shared.counters.applied_index.store(index, Relaxed);
         Ok(())
     }
 
@@ -126,14 +128,14 @@ impl<S: StateMachine> Machine<S> {
     /// Writes a snapshot of the applied state on the caller's thread.
     pub(crate) fn write_snapshot(&self) -> io::Result<()> {
         let content = self.machine.lock().snapshot();
-        let snapshots = &self.around.snapshots;
-        snapshots.write(&self.covers(), &content).map(drop)
+        let snapshots = &self.shared.snapshots;
+        snapshots.write(&self.coverage(), &content).map(drop)
     }
 
-    fn covers(&self) -> Covers {
-        Covers {
+    fn coverage(&self) -> Coverage {
+        Coverage {
             last: self.applied.as_ref().map(types::mark),
-            members_at: self.members.log_id().as_ref().map(types::mark),
+            membership_entry: self.members.log_id().as_ref().map(types::mark),
             members: members::encode(self.members.membership()),
         }
     }
@@ -141,9 +143,9 @@ impl<S: StateMachine> Machine<S> {
     async fn builder(&self) -> Builder {
         let machine = Arc::clone(&self.machine);
         Builder {
-            content: Arc::new(aside(move || machine.lock().snapshot()).await),
-            covers: self.covers(),
-            around: self.around.clone(),
+            content: Arc::new(run_blocking(move || machine.lock().snapshot()).await),
+            coverage: self.coverage(),
+            shared: self.shared.clone(),
         }
     }
 }
@@ -152,23 +154,25 @@ impl<S> Drop for Machine<S> {
     /// The core drops the state machine when it exits. Unless a shutdown was requested, this
     /// records a failure, so that the process does not keep running without a log.
     fn drop(&mut self) {
-        if !self.around.stopping.load(Relaxed) {
+        if !self.shared.stopping.load(Relaxed) {
             let what = "the task that applies entries exited".to_owned();
-            self.around.failure.set(LogFailure::Core { what });
+            self.shared.failure.set(LogFailure::Core { what });
         }
     }
 }
 
 /// The location of a snapshot's bytes.
 #[derive(Debug)]
-pub(crate) enum Content {
+pub(crate) enum SnapshotContent {
     OnDisk(SnapshotFile),
     /// Bytes that were received from the leader and have been validated.
     Received(Vec<u8>),
 }
 
 /// Runs slow work on a blocking thread, so that heartbeats continue meanwhile.
-pub(crate) async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+pub(crate) async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
     match tokio::task::spawn_blocking(work).await {
         Ok(done) => done,
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
@@ -177,12 +181,12 @@ pub(crate) async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + '
     }
 }
 
-impl Around {
+impl LogShared {
     /// Writes a snapshot. An error stops the log.
-    async fn write(&self, covers: &Covers, content: &Arc<Vec<u8>>) -> io::Result<SnapshotFile> {
+    async fn write(&self, coverage: &Coverage, content: &Arc<Vec<u8>>) -> io::Result<SnapshotFile> {
         let snapshots = Arc::clone(&self.snapshots);
-        let (covers, content) = (covers.clone(), Arc::clone(content));
-        let written = aside(move || snapshots.write(&covers, &content)).await;
+        let (coverage, content) = (coverage.clone(), Arc::clone(content));
+        let written = run_blocking(move || snapshots.write(&coverage, &content)).await;
         match &written {
             Ok(_) => self.written.send_modify(|count| *count += 1),
             Err(error) => {
@@ -197,33 +201,33 @@ impl Around {
 
 /// A serialized state that is waiting to be written as a snapshot.
 pub(crate) struct Builder {
-    covers: Covers,
+    coverage: Coverage,
     content: Arc<Vec<u8>>,
-    around: Around,
+    shared: LogShared,
 }
 
-pub(crate) fn meta(covers: &Covers) -> io::Result<SnapshotMeta> {
-    let members = members::decode(&covers.members)?;
+pub(crate) fn meta(coverage: &Coverage) -> io::Result<SnapshotMeta> {
+    let members = members::decode(&coverage.members)?;
     Ok(SnapshotMeta {
-        last_log_id: covers.last.map(types::log_id),
-        last_membership: StoredMembers::new(covers.members_at.map(types::log_id), members),
+        last_log_id: coverage.last.map(types::log_id),
+        last_membership: StoredMembers::new(coverage.membership_entry.map(types::log_id), members),
     })
 }
 
 impl<R: Send + Sync + 'static> RaftSnapshotBuilder<Types<R>> for Builder {
-    type SnapshotData = Content;
+    type SnapshotData = SnapshotContent;
 
-    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types<R>, Content>> {
-        let file = self.around.write(&self.covers, &self.content).await?;
+    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types<R>, SnapshotContent>> {
+        let file = self.shared.write(&self.coverage, &self.content).await?;
         Ok(SnapshotOf::<Types<R>, _> {
-            meta: meta(&self.covers)?,
-            snapshot: Content::OnDisk(file),
+            meta: meta(&self.coverage)?,
+            snapshot: SnapshotContent::OnDisk(file),
         })
     }
 }
 
 impl<S: StateMachine> RaftStateMachine<Types<S::Response>> for Machine<S> {
-    type SnapshotData = Content;
+    type SnapshotData = SnapshotContent;
     type SnapshotBuilder = Builder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembers)> {
@@ -254,10 +258,10 @@ impl<S: StateMachine> RaftStateMachine<Types<S::Response>> for Machine<S> {
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder> {
         let applied = self.applied.as_ref().map(types::mark);
         let newest = self
-            .around
+            .shared
             .snapshots
             .latest()
-            .and_then(|(covers, _)| covers.last);
+            .and_then(|(coverage, _)| coverage.last);
         if !force && newest == applied {
             return None;
         }
@@ -268,39 +272,43 @@ impl<S: StateMachine> RaftStateMachine<Types<S::Response>> for Machine<S> {
         self.builder().await
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Content) -> io::Result<()> {
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMeta,
+        snapshot: SnapshotContent,
+    ) -> io::Result<()> {
         let content = Arc::new(match snapshot {
-            Content::Received(content) => content,
-            Content::OnDisk(file) => {
-                aside(move || file.read())
+            SnapshotContent::Received(content) => content,
+            SnapshotContent::OnDisk(file) => {
+                run_blocking(move || file.read())
                     .await
                     .map_err(Unusable::into_io)?
                     .1
             }
         });
-        let covers = Covers {
+        let coverage = Coverage {
             last: meta.last_log_id.as_ref().map(types::mark),
-            members_at: meta.last_membership.log_id().as_ref().map(types::mark),
+            membership_entry: meta.last_membership.log_id().as_ref().map(types::mark),
             members: members::encode(meta.last_membership.membership()),
         };
         // The core purges the log only after this function returns, so a crash in between loses
         // nothing.
-        self.around.write(&covers, &content).await?;
+        self.shared.write(&coverage, &content).await?;
         let machine = Arc::clone(&self.machine);
-        let restored = aside(move || machine.lock().restore(&content)).await;
+        let restored = run_blocking(move || machine.lock().restore(&content)).await;
         restored.map_err(io::Error::other)?;
-        self.restored(&covers)
+        self.restored(&coverage)
     }
 
     async fn get_current_snapshot(
         &mut self,
-    ) -> io::Result<Option<SnapshotOf<Types<S::Response>, Content>>> {
-        let Some((covers, file)) = self.around.snapshots.latest() else {
+    ) -> io::Result<Option<SnapshotOf<Types<S::Response>, SnapshotContent>>> {
+        let Some((coverage, file)) = self.shared.snapshots.latest() else {
             return Ok(None);
         };
         Ok(Some(SnapshotOf::<Types<S::Response>, _> {
-            meta: meta(&covers)?,
-            snapshot: Content::OnDisk(file),
+            meta: meta(&coverage)?,
+            snapshot: SnapshotContent::OnDisk(file),
         }))
     }
 }

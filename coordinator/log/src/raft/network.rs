@@ -16,19 +16,19 @@ use openraft::raft::{
 };
 use openraft::{OptionalSend, RaftTypeConfig};
 
-use super::machine::{Content, aside};
+use super::machine::{SnapshotContent, run_blocking};
 use super::types::{LogId, RaftVote, Types};
 use crate::cluster::Member;
 use crate::cluster::limits::{PIECE_BYTES, REQUESTS_AT_ONCE};
 use crate::cluster::peer_connection::PeerConnection;
-use crate::cluster::wire::{Answer, Append, Ask, Elect, Request};
+use crate::cluster::wire::{Append, Elect, Request, RequestBody, Response};
 
 /// Creates a [`Link`] to each peer. Holds `None` on a single node, which has no peers.
 pub(crate) struct Links(pub(crate) Option<Member>);
 
 pub(crate) struct Link(Option<PeerConnection>);
 
-type Sent<T, R> = Result<T, RPCError<Types<R>>>;
+type RpcResult<T, R> = Result<T, RPCError<Types<R>>>;
 
 /// Wraps an error as `Unreachable`, after which the core backs off. It would retry other kinds of
 /// errors immediately.
@@ -50,35 +50,35 @@ impl<R: Send + Sync + 'static> RaftNetworkFactory<Types<R>> for Links {
 
 impl Link {
     /// Queues the request immediately, and returns a future for the response.
-    fn ask(
+    fn send(
         &mut self,
         vote: RaftVote,
         last: Option<LogId>,
-        ask: Ask,
-    ) -> impl Future<Output = io::Result<Answer>> + use<> {
+        body: RequestBody,
+    ) -> impl Future<Output = io::Result<Response>> + use<> {
         let request = Request {
             vote: vote.into(),
             last: last.map(Into::into),
-            ask: Some(ask),
+            body: Some(body),
         };
-        let sent = self.0.as_mut().map(|line| line.ask(request));
+        let sent = self.0.as_mut().map(|connection| connection.send(request));
         async move { sent.ok_or(io::ErrorKind::NotConnected)?.await }
     }
 
     fn append<R: Send + Sync + 'static>(
         &mut self,
         rpc: AppendEntriesRequest<Types<R>>,
-    ) -> impl Future<Output = Sent<AppendEntriesResponse<Types<R>>, R>> + use<R> {
+    ) -> impl Future<Output = RpcResult<AppendEntriesResponse<Types<R>>, R>> + use<R> {
         let append = Append {
             entries: rpc.entries.into_iter().map(Into::into).collect(),
-            decided: rpc.leader_commit.map(Into::into),
+            committed: rpc.leader_commit.map(Into::into),
         };
-        let answer = self.ask(rpc.vote, rpc.prev_log_id, Ask::Append(append));
+        let response = self.send(rpc.vote, rpc.prev_log_id, RequestBody::Append(append));
         async move {
-            let answer = answer.await.map_err(unreachable)?;
-            Ok(match answer.vote {
+            let response = response.await.map_err(unreachable)?;
+            Ok(match response.vote {
                 Some(vote) => AppendEntriesResponse::HigherVote(vote.into()),
-                None if answer.agrees => AppendEntriesResponse::Success,
+                None if response.success => AppendEntriesResponse::Success,
                 None => AppendEntriesResponse::Conflict,
             })
         }
@@ -87,50 +87,55 @@ impl Link {
     async fn elect<R: Send + Sync + 'static>(
         &mut self,
         rpc: VoteRequest<Types<R>>,
-        is_trial: bool,
-    ) -> Sent<VoteResponse<Types<R>>, R> {
+        is_pre_vote: bool,
+    ) -> RpcResult<VoteResponse<Types<R>>, R> {
         let elect = Elect {
-            is_trial,
-            is_handed_over: rpc.leadership_transfer,
+            is_pre_vote,
+            is_leadership_transfer: rpc.leadership_transfer,
         };
-        let answer = self.ask(rpc.vote, rpc.last_log_id, Ask::Elect(elect));
-        let answer = answer.await.map_err(unreachable)?;
-        let vote = vote_of(&answer).map_err(unreachable)?;
+        let response = self.send(rpc.vote, rpc.last_log_id, RequestBody::Elect(elect));
+        let response = response.await.map_err(unreachable)?;
+        let vote = vote_of(&response).map_err(unreachable)?;
         Ok(VoteResponse::new(
             vote,
-            answer.last.map(Into::into),
-            answer.agrees,
+            response.last.map(Into::into),
+            response.success,
         ))
     }
 
-    async fn send_snapshot(&mut self, vote: RaftVote, content: Content) -> io::Result<RaftVote> {
+    async fn send_snapshot(
+        &mut self,
+        vote: RaftVote,
+        content: SnapshotContent,
+    ) -> io::Result<RaftVote> {
         // An empty chunk resets the receiver. Sending it first also avoids reading the file for an
         // unreachable member.
-        self.ask(vote, None, Ask::Piece(Bytes::new())).await?;
-        let Content::OnDisk(file) = content else {
+        self.send(vote, None, RequestBody::Chunk(Bytes::new()))
+            .await?;
+        let SnapshotContent::OnDisk(file) = content else {
             return Err(io::ErrorKind::NotFound.into());
         };
-        let mut rest = Bytes::from(aside(move || file.bytes()).await?);
+        let mut rest = Bytes::from(run_blocking(move || file.bytes()).await?);
         while !rest.is_empty() {
-            let piece = rest.split_to(PIECE_BYTES.min(rest.len()));
-            self.ask(vote, None, Ask::Piece(piece)).await?;
+            let chunk = rest.split_to(PIECE_BYTES.min(rest.len()));
+            self.send(vote, None, RequestBody::Chunk(chunk)).await?;
         }
-        vote_of(&self.ask(vote, None, Ask::Install(())).await?)
+        vote_of(&self.send(vote, None, RequestBody::Install(())).await?)
     }
 }
 
-fn vote_of(answer: &Answer) -> io::Result<RaftVote> {
-    Ok(answer.vote.ok_or(io::ErrorKind::InvalidData)?.into())
+fn vote_of(response: &Response) -> io::Result<RaftVote> {
+    Ok(response.vote.ok_or(io::ErrorKind::InvalidData)?.into())
 }
 
 impl<R: Send + Sync + 'static> RaftNetworkV2<Types<R>> for Link {
-    type SnapshotData = Content;
+    type SnapshotData = SnapshotContent;
 
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<Types<R>>,
         _: RPCOption,
-    ) -> Sent<AppendEntriesResponse<Types<R>>, R> {
+    ) -> RpcResult<AppendEntriesResponse<Types<R>>, R> {
         self.append(rpc).await
     }
 
@@ -139,17 +144,17 @@ impl<R: Send + Sync + 'static> RaftNetworkV2<Types<R>> for Link {
         &'s mut self,
         input: S,
         _: RPCOption,
-    ) -> BoxFuture<'s, Sent<BoxStream<'s, Sent<StreamAppendResult<Types<R>>, R>>, R>>
+    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<Types<R>>, R>>, R>>
     where
         S: Stream<Item = AppendEntriesRequest<Types<R>>> + OptionalSend + Unpin + 'static,
     {
-        let answers = input.map(|rpc| {
+        let responses = input.map(|rpc| {
             let before = rpc.prev_log_id;
             let last = rpc.entries.last().map(|entry| entry.log_id).or(before);
-            let answer = self.append(rpc);
-            async move { Ok(answer.await?.into_stream_result(before, last)) }
+            let response = self.append(rpc);
+            async move { Ok(response.await?.into_stream_result(before, last)) }
         });
-        Box::pin(std::future::ready(Ok(answers
+        Box::pin(std::future::ready(Ok(responses
             .buffered(REQUESTS_AT_ONCE)
             .boxed())))
     }
@@ -158,7 +163,7 @@ impl<R: Send + Sync + 'static> RaftNetworkV2<Types<R>> for Link {
         &mut self,
         rpc: VoteRequest<Types<R>>,
         _: RPCOption,
-    ) -> Sent<VoteResponse<Types<R>>, R> {
+    ) -> RpcResult<VoteResponse<Types<R>>, R> {
         self.elect(rpc, false).await
     }
 
@@ -166,7 +171,7 @@ impl<R: Send + Sync + 'static> RaftNetworkV2<Types<R>> for Link {
         &mut self,
         rpc: VoteRequest<Types<R>>,
         _: RPCOption,
-    ) -> Sent<VoteResponse<Types<R>>, R> {
+    ) -> RpcResult<VoteResponse<Types<R>>, R> {
         self.elect(rpc, true).await
     }
 
@@ -174,10 +179,10 @@ impl<R: Send + Sync + 'static> RaftNetworkV2<Types<R>> for Link {
         &mut self,
         rpc: TransferLeaderRequest<Types<R>>,
         _: RPCOption,
-    ) -> Sent<TransferLeaderResponse<Types<R>>, R> {
-        let transfer = Ask::Transfer(*rpc.to_node_id());
+    ) -> RpcResult<TransferLeaderResponse<Types<R>>, R> {
+        let transfer = RequestBody::Transfer(*rpc.to_node_id());
         // If the successor cannot take over, an ordinary election follows.
-        self.ask(*rpc.from_leader(), rpc.last_log_id().copied(), transfer)
+        self.send(*rpc.from_leader(), rpc.last_log_id().copied(), transfer)
             .await
             .map_err(unreachable)?;
         Ok(Ok(()))
@@ -186,7 +191,7 @@ impl<R: Send + Sync + 'static> RaftNetworkV2<Types<R>> for Link {
     async fn full_snapshot(
         &mut self,
         vote: RaftVote,
-        snapshot: SnapshotOf<Types<R>, Content>,
+        snapshot: SnapshotOf<Types<R>, SnapshotContent>,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types<R>>, StreamingError<Types<R>>> {

@@ -16,11 +16,11 @@ use openraft::raft::{
 use openraft::{ChangeMembers, Instant as _, ServerState};
 
 use super::core::Core;
-use super::machine::{Content, aside, meta};
+use super::machine::{SnapshotContent, meta, run_blocking};
 use super::types::{self, Entry, LogId, RaftVote, Types};
 use crate::StateMachine;
 use crate::cluster::view::{Change, Node, Replica, View};
-use crate::cluster::wire::{self, Answer, Ask, Request};
+use crate::cluster::wire::{self, Request, RequestBody, Response};
 use crate::config::ClusterId;
 use crate::snapshot::{self, Unusable};
 use crate::wal::format::Kind;
@@ -37,14 +37,14 @@ pub(crate) fn view<S: StateMachine>(raft: &Core<S>) -> View {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
     let members = metrics.membership_config.membership();
-    let heard = |id| *metrics.heartbeat.as_ref()?.get(id)?;
+    let last_ack = |id| *metrics.heartbeat.as_ref()?.get(id)?;
     let nodes = members.nodes().map(|(id, node)| {
-        let silent = heard(id).map(|at| at.elapsed());
+        let since_last_ack = last_ack(id).map(|at| at.elapsed());
         (
             *id,
             Node {
                 name: node.addr.clone(),
-                silent,
+                since_last_ack,
             },
         )
     });
@@ -54,16 +54,16 @@ pub(crate) fn view<S: StateMachine>(raft: &Core<S>) -> View {
         leader: metrics.current_leader.filter(|id| *id != metrics.id),
         nodes: nodes.collect(),
         voters: members.get_joint_config().clone(),
-        decided: metrics
+        committed_nodes: metrics
             .committed_membership_config
             .nodes()
             .map(|(id, _)| *id)
             .collect(),
-        decided_voters: (metrics.committed_membership_config.membership())
+        committed_voters: (metrics.committed_membership_config.membership())
             .get_joint_config()
             .clone(),
         is_elected: metrics.state == ServerState::Leader,
-        unconfirmed: metrics.last_quorum_acked.map(|at| at.elapsed()),
+        since_quorum_ack: metrics.last_quorum_acked.map(|at| at.elapsed()),
         has_log: metrics.last_log_index.is_some(),
         applied: metrics.last_applied.map_or(0, |id| id.index),
     };
@@ -83,8 +83,8 @@ impl<S: StateMachine> Replica for Running<S> {
         last.map(|Mark { term, index }| wire::Mark { term, index })
     }
 
-    fn is_cut(&self) -> bool {
-        self.wal.shared.is_cut.load(Relaxed)
+    fn is_truncated(&self) -> bool {
+        self.wal.shared.is_truncated.load(Relaxed)
     }
 
     fn flush_time_pending(&self) -> Duration {
@@ -115,18 +115,22 @@ impl<S: StateMachine> Replica for Running<S> {
         Box::pin(self.wal.caught_up())
     }
 
-    fn answer(&self, request: Request, snapshot: Vec<u8>) -> BoxFuture<'_, io::Result<Answer>> {
+    fn handle_request(
+        &self,
+        request: Request,
+        snapshot: Vec<u8>,
+    ) -> BoxFuture<'_, io::Result<Response>> {
         Box::pin(async move {
             let (vote, last) = (request.vote.into(), request.last.map(LogId::from));
-            match request.ask {
-                Some(Ask::Append(append)) => self.append(vote, last, append).await,
-                Some(Ask::Elect(elect)) => self.elect(vote, last, elect).await,
-                Some(Ask::Install(())) => self.install(vote, snapshot).await,
-                Some(Ask::Transfer(to)) => {
+            match request.body {
+                Some(RequestBody::Append(append)) => self.append(vote, last, append).await,
+                Some(RequestBody::Elect(elect)) => self.elect(vote, last, elect).await,
+                Some(RequestBody::Install(())) => self.install(vote, snapshot).await,
+                Some(RequestBody::Transfer(to)) => {
                     let taken = self
                         .raft
                         .handle_transfer_leader(TransferLeaderRequest::new(vote, to, last));
-                    Ok(Answer::agreeing(
+                    Ok(Response::with_success(
                         taken.await.map_err(io::Error::other)?.is_ok(),
                     ))
                 }
@@ -170,7 +174,7 @@ impl<S: StateMachine> Running<S> {
         vote: RaftVote,
         prev_log_id: Option<LogId>,
         append: wire::Append,
-    ) -> io::Result<Answer> {
+    ) -> io::Result<Response> {
         let request = AppendEntriesRequest {
             vote,
             prev_log_id,
@@ -179,15 +183,15 @@ impl<S: StateMachine> Running<S> {
                 .into_iter()
                 .map(entry)
                 .collect::<io::Result<_>>()?,
-            leader_commit: append.decided.map(LogId::from),
+            leader_commit: append.committed.map(LogId::from),
         };
         let response = self.raft.append_entries(request).await;
         Ok(match response.map_err(io::Error::other)? {
-            AppendEntriesResponse::HigherVote(vote) => Answer {
+            AppendEntriesResponse::HigherVote(vote) => Response {
                 vote: Some(vote.into()),
-                ..Answer::default()
+                ..Response::default()
             },
-            other => Answer::agreeing(other.is_success()),
+            other => Response::with_success(other.is_success()),
         })
     }
 
@@ -196,37 +200,37 @@ impl<S: StateMachine> Running<S> {
         vote: RaftVote,
         last_log_id: Option<LogId>,
         elect: wire::Elect,
-    ) -> io::Result<Answer> {
+    ) -> io::Result<Response> {
         let request = VoteRequest {
             vote,
             last_log_id,
-            leadership_transfer: elect.is_handed_over,
+            leadership_transfer: elect.is_leadership_transfer,
         };
-        let response = match elect.is_trial {
+        let response = match elect.is_pre_vote {
             true => self.raft.pre_vote(request).await,
             false => self.raft.vote(request).await,
         };
         let response = response.map_err(io::Error::other)?;
-        Ok(Answer {
+        Ok(Response {
             vote: Some(response.vote.into()),
             last: response.last_log_id.map(Into::into),
-            ..Answer::agreeing(response.vote_granted)
+            ..Response::with_success(response.vote_granted)
         })
     }
 
-    async fn install(&self, vote: RaftVote, file: Vec<u8>) -> io::Result<Answer> {
+    async fn install(&self, vote: RaftVote, file: Vec<u8>) -> io::Result<Response> {
         let cluster = self.cluster;
-        let checked = aside(move || snapshot::decode(cluster, file)).await;
-        let (covers, content) = checked.map_err(Unusable::into_io)?;
+        let checked = run_blocking(move || snapshot::decode(cluster, file)).await;
+        let (coverage, content) = checked.map_err(Unusable::into_io)?;
         let snapshot = SnapshotOf::<Types<S::Response>, _> {
-            meta: meta(&covers)?,
-            snapshot: Content::Received(content),
+            meta: meta(&coverage)?,
+            snapshot: SnapshotContent::Received(content),
         };
         let response = self.raft.install_full_snapshot(vote, snapshot).await;
         let vote = Some(response.map_err(io::Error::other)?.vote.into());
-        Ok(Answer {
+        Ok(Response {
             vote,
-            ..Answer::default()
+            ..Response::default()
         })
     }
 }

@@ -7,13 +7,13 @@ use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 use tokio::sync::{Notify, watch};
 
-use super::machine::{Around, Machine};
+use super::machine::{LogShared, Machine};
 use super::store::LogStore;
 use super::types::Types;
 use crate::config::LogConfig;
 use crate::snapshot::Snapshots;
 use crate::wal::queue::Wal;
-use crate::wal::recover::{self, Drive};
+use crate::wal::recover::{self, RunMode};
 
 /// A state machine that counts the bytes of all entries.
 struct Bytes(u64);
@@ -42,7 +42,7 @@ impl StoreBuilder<Types<u64>, LogStore, Machine<Bytes>, tempfile::TempDir> for B
         let dir = tempfile::tempdir().unwrap();
         let mut config = LogConfig::new(dir.path());
         config.segment_bytes = 16 * 1024;
-        let opened = recover::open(&config, Drive::Threads).unwrap();
+        let opened = recover::open(&config, RunMode::Threads).unwrap();
         let wal = Wal::threaded(opened.writer).unwrap();
         let counters = Arc::clone(&wal.shared.counters);
         let snapshots = Snapshots::new(
@@ -51,21 +51,21 @@ impl StoreBuilder<Types<u64>, LogStore, Machine<Bytes>, tempfile::TempDir> for B
             opened.identity.cluster,
             Arc::clone(&counters),
         );
-        let around = Around {
+        let shared = LogShared {
             snapshots: Arc::new(snapshots),
             counters,
             failure: wal.shared.failure.clone(),
-            wanted: Arc::new(Notify::new()),
+            snapshot_due: Arc::new(Notify::new()),
             written: watch::Sender::new(0),
             stopping: Arc::new(AtomicBool::new(true)),
         };
-        let machine = Machine::new(Bytes(0), around, config.snapshot_every);
+        let machine = Machine::new(Bytes(0), shared, config.snapshot_every);
         Ok((dir, LogStore(Arc::new(wal)), machine))
     }
 }
 
 #[test]
-fn the_store_passes_the_suite() {
+fn store_passes_the_openraft_storage_suite() {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()

@@ -89,7 +89,7 @@ pub(crate) struct Record<'a> {
 
 /// A record found in a segment.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Found<'a> {
+pub(crate) struct ParsedRecord<'a> {
     pub(crate) record: Record<'a>,
     /// Offset of the start of the write that contained this record. All earlier bytes had been
     /// fsynced by then, so an invalid byte among them is damage and not a torn write.
@@ -102,7 +102,7 @@ pub(crate) struct Found<'a> {
 #[derive(Debug)]
 pub(crate) enum Parsed<'a> {
     /// A valid record.
-    Record(Found<'a>),
+    Record(ParsedRecord<'a>),
     /// A record with a valid checksum but a newer format version.
     Newer(u32),
     /// No valid record, with the reason.
@@ -139,48 +139,48 @@ impl Salt {
 /// short one. Without them, scanning bytes that look like the header of a long record at every
 /// offset would take hours.
 #[derive(Debug)]
-pub(crate) struct Sums<'a> {
+pub(crate) struct PrefixChecksums<'a> {
     segment: &'a [u8],
-    /// Element n is the checksum of the first n * [`SUM_STEP`] bytes. Computed when the first long
-    /// record is checked.
-    beginnings: OnceCell<Vec<u32>>,
+    /// Element n is the checksum of the first n * [`PREFIX_STEP`] bytes. Computed when the first
+    /// long record is checked.
+    prefixes: OnceCell<Vec<u32>>,
 }
 
 /// Distance between prefix checksums, in bytes. Records shorter than two steps are checksummed
 /// directly.
-const SUM_STEP: usize = 4096;
+const PREFIX_STEP: usize = 4096;
 
-impl<'a> Sums<'a> {
+impl<'a> PrefixChecksums<'a> {
     pub(crate) fn new(segment: &'a [u8]) -> Self {
         Self {
             segment,
-            beginnings: OnceCell::new(),
+            prefixes: OnceCell::new(),
         }
     }
 
-    fn beginnings(&self) -> &[u32] {
-        self.beginnings.get_or_init(|| {
+    fn prefixes(&self) -> &[u32] {
+        self.prefixes.get_or_init(|| {
             let mut hasher = Hasher::new();
             let after = |part| {
                 hasher.update(part);
                 hasher.clone().finalize()
             };
-            let parts = self.segment.chunks_exact(SUM_STEP).map(after);
+            let parts = self.segment.chunks_exact(PREFIX_STEP).map(after);
             [0].into_iter().chain(parts).collect()
         })
     }
 
     /// Returns the same value as [`Salt::crc`] for the bytes from `offset` to `end`.
     fn crc(&self, salt: Salt, offset: usize, end: usize) -> u32 {
-        let (first, last) = ((offset + 4).div_ceil(SUM_STEP), end / SUM_STEP);
-        if end - offset < 2 * SUM_STEP {
+        let (first, last) = ((offset + 4).div_ceil(PREFIX_STEP), end / PREFIX_STEP);
+        if end - offset < 2 * PREFIX_STEP {
             return salt.crc(offset, &self.segment[offset..end]);
         }
-        let (from, to) = (first * SUM_STEP, last * SUM_STEP);
+        let (from, to) = (first * PREFIX_STEP, last * PREFIX_STEP);
         let length = (to - from) as u64;
-        let mut before = Hasher::new_with_initial(self.beginnings()[first]);
+        let mut before = Hasher::new_with_initial(self.prefixes()[first]);
         before.combine(&Hasher::new_with_initial_len(0, length));
-        let between = before.finalize() ^ self.beginnings()[last];
+        let between = before.finalize() ^ self.prefixes()[last];
         let mut hasher = Hasher::new_with_initial(salt.0);
         hasher.update(&(offset as u64).to_le_bytes());
         hasher.update(&self.segment[offset + 4..from]);
@@ -226,11 +226,11 @@ pub(crate) fn put_record(buf: &mut Vec<u8>, batch: u32, salt: Salt, record: Reco
 
 /// Reads the record at `offset` of a whole `segment`.
 pub(crate) fn parse(segment: &[u8], offset: usize, salt: Salt) -> Parsed<'_> {
-    parse_alone(segment.get(offset..).unwrap_or_default(), offset, salt)
+    parse_slice(segment.get(offset..).unwrap_or_default(), offset, salt)
 }
 
 /// Parses the record at the start of `bytes`, which were read from `offset` of a segment.
-pub(crate) fn parse_alone(bytes: &[u8], offset: usize, salt: Salt) -> Parsed<'_> {
+pub(crate) fn parse_slice(bytes: &[u8], offset: usize, salt: Salt) -> Parsed<'_> {
     let Some(header) = bytes.get(..RECORD_HEADER) else {
         return Parsed::Bad("the segment ends inside a record header");
     };
@@ -255,7 +255,7 @@ pub(crate) fn parse_alone(bytes: &[u8], offset: usize, salt: Salt) -> Parsed<'_>
     if batch as usize > offset {
         return Parsed::Bad("a record's offset precedes the start of its own write");
     }
-    Parsed::Record(Found {
+    Parsed::Record(ParsedRecord {
         record: Record {
             kind,
             term: u64_at(header, 16),
@@ -344,19 +344,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sums_say_what_the_checksum_says() {
+    fn prefix_checksums_match_the_direct_checksum() {
         let segment: Vec<u8> = (0..40_000_u32).map(|n| ((n * n) >> 3) as u8).collect();
-        let (sums, salt) = (Sums::new(&segment), Salt(77));
+        let (checksums, salt) = (PrefixChecksums::new(&segment), Salt(77));
         for offset in (0..30_000).step_by(1000) {
             for length in [32, 33, 4096, 8191, 8192, 8193, 9999] {
                 let expected = salt.crc(offset, &segment[offset..offset + length]);
-                assert_eq!(sums.crc(salt, offset, offset + length), expected);
+                assert_eq!(checksums.crc(salt, offset, offset + length), expected);
             }
         }
     }
 
     #[test]
-    fn a_long_record_is_found_and_a_changed_one_is_not() {
+    fn long_record_is_recognized_unless_corrupted() {
         let salt = Salt(5);
         let mut segment = vec![0; 4096];
         let payload = vec![9; 20_000];
@@ -369,9 +369,9 @@ mod tests {
         let mut bytes = Vec::new();
         put_record(&mut bytes, 4096, salt, record);
         segment.extend(bytes);
-        assert!(Sums::new(&segment).is_record(4096, salt));
-        assert!(!Sums::new(&segment).is_record(4104, salt));
+        assert!(PrefixChecksums::new(&segment).is_record(4096, salt));
+        assert!(!PrefixChecksums::new(&segment).is_record(4104, salt));
         segment[12_000] ^= 1;
-        assert!(!Sums::new(&segment).is_record(4096, salt));
+        assert!(!PrefixChecksums::new(&segment).is_record(4096, salt));
     }
 }

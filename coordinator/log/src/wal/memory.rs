@@ -5,18 +5,18 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::places::{Places, Stretch, Written};
+use super::locations::{EntryLocations, Extent, WrittenEntry};
 use super::{LogEntry, Mark, Vote};
 use crate::config::ClusterId;
 use crate::fs::FsFile;
 
-/// The log's index and cache. Invariant: `places` holds a prefix of the live entries, `cache` holds
-/// a suffix, and every live entry is in at least one of them.
+/// The log's index and cache. Invariant: `locations` holds a prefix of the live entries, `cache`
+/// holds a suffix, and every live entry is in at least one of them.
 #[derive(Debug)]
 pub(crate) struct Memory {
     cluster: ClusterId,
     live: Range<u64>,
-    places: Places,
+    locations: EntryLocations,
     cache: VecDeque<LogEntry>,
     cached_bytes: usize,
     cache_limit: usize,
@@ -30,12 +30,12 @@ pub(crate) struct Memory {
 #[derive(Debug)]
 pub(crate) struct Fetch {
     cluster: ClusterId,
-    from_files: Vec<(Stretch, Arc<dyn FsFile>)>,
+    from_files: Vec<(Extent, Arc<dyn FsFile>)>,
     from_cache: Vec<LogEntry>,
 }
 
 /// Returns an entry's size in the cache. For small entries, the struct outweighs the payload.
-fn room(entry: &LogEntry) -> usize {
+fn cached_size(entry: &LogEntry) -> usize {
     size_of::<LogEntry>() + entry.payload.len()
 }
 
@@ -44,7 +44,7 @@ impl Memory {
         Self {
             cluster,
             live: 0..0,
-            places: Places::default(),
+            locations: EntryLocations::default(),
             cache: VecDeque::new(),
             cached_bytes: 0,
             cache_limit,
@@ -67,7 +67,7 @@ impl Memory {
     /// The last entry, or the purge mark if there are none.
     pub(crate) fn last(&self) -> Option<Mark> {
         let cached = self.cache.back().map(|entry| entry.term);
-        match cached.or(self.places.last().map(|stretch| stretch.term)) {
+        match cached.or(self.locations.last().map(|extent| extent.term)) {
             Some(term) => Some(Mark {
                 term,
                 index: self.live.end - 1,
@@ -81,8 +81,8 @@ impl Memory {
     }
 
     fn first_unwritten(&self) -> u64 {
-        let last = self.places.last();
-        last.map_or(self.live.start, |stretch| stretch.indexes.end)
+        let last = self.locations.last();
+        last.map_or(self.live.start, |extent| extent.indexes.end)
     }
 
     /// Appends an entry after the last one. An empty log accepts any index, because it may continue
@@ -98,7 +98,7 @@ impl Memory {
             ));
         }
         self.live.end = entry.index + 1;
-        self.cached_bytes += room(&entry);
+        self.cached_bytes += cached_size(&entry);
         self.cache.push_back(entry);
         Ok(())
     }
@@ -108,10 +108,10 @@ impl Memory {
         let end = after.map_or(0, |index| index.saturating_add(1));
         self.live.end = end.clamp(self.live.start, self.live.end);
         while let Some(entry) = self.cache.back().filter(|entry| entry.index >= end) {
-            self.cached_bytes -= room(entry);
+            self.cached_bytes -= cached_size(entry);
             self.cache.pop_back();
         }
-        self.places.keep(self.live.clone());
+        self.locations.keep(self.live.clone());
     }
 
     /// Discards the entries up to and including `upto`.
@@ -124,22 +124,22 @@ impl Memory {
         while self.first_cached() < self.live.start {
             self.drop_oldest_cached();
         }
-        self.places.keep(self.live.clone());
+        self.locations.keep(self.live.clone());
     }
 
     fn drop_oldest_cached(&mut self) {
         if let Some(entry) = self.cache.pop_front() {
-            self.cached_bytes -= room(&entry);
+            self.cached_bytes -= cached_size(&entry);
         }
     }
 
     /// Records where entries were written, and trims the cache. Entries that were truncated or
     /// purged meanwhile are skipped.
-    pub(crate) fn written(&mut self, generation: u64, entries: &[Written]) {
+    pub(crate) fn written(&mut self, generation: u64, entries: &[WrittenEntry]) {
         for entry in entries {
             let next = self.cached(self.first_unwritten()..self.live.end).next();
             if next.is_some_and(|next| (next.term, next.index) == (entry.term, entry.index)) {
-                self.places.push(generation, entry);
+                self.locations.push(generation, entry);
             }
         }
         while self.cached_bytes > self.cache_limit && self.first_cached() < self.first_unwritten() {
@@ -164,8 +164,8 @@ impl Memory {
     }
 
     /// The entries of `range` that are only in the segments.
-    fn uncached(&self, range: Range<u64>) -> impl Iterator<Item = Stretch> {
-        self.places
+    fn uncached(&self, range: Range<u64>) -> impl Iterator<Item = Extent> {
+        self.locations
             .within(range.start..range.end.min(self.first_cached()))
     }
 
@@ -173,7 +173,7 @@ impl Memory {
     /// the limit by no more than the rest of an extent.
     pub(crate) fn limited(&self, range: Range<u64>, limit: usize) -> Range<u64> {
         let in_files = self.uncached(range.clone());
-        let in_files = in_files.map(|stretch| (stretch.indexes.end, stretch.offsets.len()));
+        let in_files = in_files.map(|extent| (extent.indexes.end, extent.offsets.len()));
         let in_cache = self.cached(range.clone());
         let in_cache = in_cache.map(|entry| (entry.index + 1, entry.payload.len()));
         let mut sum = 0;
@@ -186,11 +186,11 @@ impl Memory {
 
     /// Prepares a read of the live entries in `range`.
     pub(crate) fn fetch(&self, range: Range<u64>) -> io::Result<Fetch> {
-        let with_file = |stretch: Stretch| match self.files.get(&stretch.generation) {
-            Some(file) => Ok((stretch, Arc::clone(file))),
+        let with_file = |extent: Extent| match self.files.get(&extent.generation) {
+            Some(file) => Ok((extent, Arc::clone(file))),
             None => Err(io::Error::other(format!(
                 "the segment of entry {} is missing",
-                stretch.indexes.start
+                extent.indexes.start
             ))),
         };
         let from_files = self.uncached(range.clone()).map(with_file);
@@ -204,7 +204,7 @@ impl Memory {
     /// Returns the number of extents and the number of cached entries.
     #[cfg(test)]
     pub(super) fn kept(&self) -> (usize, usize) {
-        (self.places.len(), self.cache.len())
+        (self.locations.len(), self.cache.len())
     }
 }
 
@@ -215,8 +215,8 @@ impl Fetch {
             return Ok(self.from_cache);
         }
         let mut entries = Vec::new();
-        for (stretch, file) in &self.from_files {
-            entries.extend(stretch.read(file.as_ref(), self.cluster)?);
+        for (extent, file) in &self.from_files {
+            entries.extend(extent.read(file.as_ref(), self.cluster)?);
         }
         entries.extend(self.from_cache);
         Ok(entries)

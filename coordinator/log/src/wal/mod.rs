@@ -3,12 +3,12 @@
 
 mod damaged;
 pub(crate) mod format;
+mod locations;
 pub(crate) mod memory;
-mod places;
+pub(crate) mod preallocator;
 pub(crate) mod queue;
 pub(crate) mod recover;
 pub(crate) mod scan;
-pub(crate) mod supply;
 mod synced;
 pub(crate) mod tail;
 pub(crate) mod writer;
@@ -66,39 +66,39 @@ pub(crate) struct Vote {
 }
 
 /// Called once, when an operation is durable or has failed.
-pub(crate) type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
+pub(crate) type Completion = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// An operation for the writer, which makes operations durable in order.
 pub(crate) enum Op {
     Append {
         entries: Vec<LogEntry>,
-        done: Done,
+        done: Completion,
     },
     Vote {
         vote: Vote,
-        done: Done,
+        done: Completion,
     },
     Truncate {
         after: Option<Mark>,
-        done: Done,
+        done: Completion,
     },
     Purge {
         upto: Mark,
-        done: Done,
+        done: Completion,
     },
     /// Records that the log again has every entry that a truncation at startup may have removed.
     CaughtUp {
-        done: Done,
+        done: Completion,
     },
     /// Writes the committed mark as the last step of a clean shutdown. Because the mark gets a
     /// separate write, it proves that all earlier writes were fsynced.
     Close {
-        done: Done,
+        done: Completion,
     },
 }
 
 impl Op {
-    fn done(self) -> Done {
+    fn done(self) -> Completion {
         match self {
             Self::Append { done, .. }
             | Self::Vote { done, .. }
@@ -117,7 +117,7 @@ pub(crate) struct Shared {
     pub(crate) counters: Arc<Counters>,
     pub(crate) failure: Failure,
     /// Whether the log was truncated at startup and has not caught up with a leader since.
-    pub(crate) is_cut: AtomicBool,
+    pub(crate) is_truncated: AtomicBool,
 }
 
 /// The first failure, kept permanently.

@@ -9,7 +9,7 @@ use parking_lot::{Condvar, Mutex};
 use tokio::sync::oneshot;
 
 use super::writer::Writer;
-use super::{Done, Failure, LogEntry, Mark, Op, Shared, Vote};
+use super::{Completion, Failure, LogEntry, Mark, Op, Shared, Vote};
 use crate::error::LogFailure;
 
 #[derive(Default)]
@@ -78,7 +78,7 @@ impl Wal {
 
     /// Appends entries. They can be read when this returns; `done` is called when they are
     /// durable.
-    pub(crate) fn append(&self, entries: Vec<LogEntry>, done: Done) -> io::Result<()> {
+    pub(crate) fn append(&self, entries: Vec<LogEntry>, done: Completion) -> io::Result<()> {
         {
             let mut memory = self.shared.memory.lock();
             for entry in &entries {
@@ -148,7 +148,7 @@ impl Wal {
         }
     }
 
-    async fn submit_and_wait(&self, op: impl FnOnce(Done) -> Op) -> io::Result<()> {
+    async fn submit_and_wait(&self, op: impl FnOnce(Completion) -> Op) -> io::Result<()> {
         let (tx, rx) = oneshot::channel();
         self.submit(op(Box::new(move |result| {
             // The caller may have dropped the receiver.

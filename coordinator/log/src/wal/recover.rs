@@ -13,11 +13,13 @@ use parking_lot::Mutex;
 
 use super::format::{BadHeader, END_MARK, HEADER_BYTES, SegmentHeader, VERSION};
 use super::memory::Memory;
+use super::preallocator::{
+    Prepared, SegmentFactory, SegmentPreallocator, generation_of, remove_if_exists, segment_name,
+};
 use super::scan::{self, Scan};
-use super::supply::{Maker, Prepared, Supply, generation_of, remove_if_there, segment_name};
 use super::synced::SyncedFile;
-use super::tail::{Copies, Finding, Tail};
-use super::writer::{Current, Marks, Older, Writer};
+use super::tail::{Copies, Tail, TailState};
+use super::writer::{ActiveSegment, Marks, SealedSegment, Writer};
 use super::{Failure, Shared, Vote};
 use crate::config::{LogConfig, MAX_ENTRY_BYTES};
 use crate::error::OpenError;
@@ -27,7 +29,7 @@ use crate::snapshot::mark_of;
 
 /// Where the writer and the segment preallocator run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Drive {
+pub(crate) enum RunMode {
     /// On dedicated threads.
     Threads,
     /// On the caller's thread, in a deterministic order.
@@ -43,15 +45,15 @@ pub(crate) struct Opened {
 const LOCK_NAME: &str = "LOCK";
 
 /// Opens the directory of an unreplicated log, and truncates a torn last write.
-pub(crate) fn open(config: &LogConfig, drive: Drive) -> Result<Opened, OpenError> {
-    let (opened, tail) = read(config, drive)?;
-    tail.settle(&opened.writer.shared, Copies::None)?;
+pub(crate) fn open(config: &LogConfig, run_mode: RunMode) -> Result<Opened, OpenError> {
+    let (opened, tail) = read(config, run_mode)?;
+    tail.repair(&opened.writer.shared, Copies::None)?;
     Ok(opened)
 }
 
 /// Locks a directory, checks its identity, and reads all segments. Everything that was read is
 /// durable when this returns.
-pub(crate) fn read(config: &LogConfig, drive: Drive) -> Result<(Opened, Tail), OpenError> {
+pub(crate) fn read(config: &LogConfig, run_mode: RunMode) -> Result<(Opened, Tail), OpenError> {
     config.check()?;
     let fs = config.fs.as_ref();
     let dir = &config.data_dir;
@@ -63,7 +65,7 @@ pub(crate) fn read(config: &LogConfig, drive: Drive) -> Result<(Opened, Tail), O
     let names = fs.list(dir).map_err(OpenError::io("list", dir))?;
     for name in names.iter().filter(|name| name.ends_with(".tmp")) {
         let path = dir.join(name);
-        remove_if_there(fs, &path).map_err(OpenError::io("remove", &path))?;
+        remove_if_exists(fs, &path).map_err(OpenError::io("remove", &path))?;
     }
     let mut generations: Vec<u64> = names
         .iter()
@@ -79,11 +81,11 @@ pub(crate) fn read(config: &LogConfig, drive: Drive) -> Result<(Opened, Tail), O
         Some(identity) => identity,
         None => Identity {
             cluster: config.cluster_id.map_or_else(identity::new_cluster, Ok)?,
-            seat: config.seat,
+            node_identity: config.node_identity,
         },
     };
     let cluster = identity.cluster;
-    let maker = Maker {
+    let factory = SegmentFactory {
         fs: Arc::clone(&config.fs),
         dir: dir.clone(),
         cluster,
@@ -95,7 +97,7 @@ pub(crate) fn read(config: &LogConfig, drive: Drive) -> Result<(Opened, Tail), O
         if names.iter().any(|name| mark_of(name).is_some()) {
             return Err(no_identity(dir, "snapshots"));
         }
-        first_start(&maker, identity, &generations)?;
+        first_start(&factory, identity, &generations)?;
         generations = vec![1];
     } else if generations.is_empty() {
         return Err(OpenError::Missing {
@@ -104,13 +106,13 @@ pub(crate) fn read(config: &LogConfig, drive: Drive) -> Result<(Opened, Tail), O
         });
     }
     let memory = Memory::new(cluster, config.cache_bytes);
-    let reading = Reading {
-        maker: &maker,
+    let scanner = LogScanner {
+        factory: &factory,
         memory,
-        older: VecDeque::new(),
+        sealed: VecDeque::new(),
     };
-    let (done, tail) = reading.run(&generations)?;
-    let writer = done.into_writer(drive, tail.synced.clone(), lock)?;
+    let (scanned, tail) = scanner.run(&generations)?;
+    let writer = scanned.into_writer(run_mode, tail.synced.clone(), lock)?;
     Ok((Opened { identity, writer }, tail))
 }
 
@@ -127,19 +129,23 @@ fn take_lock(fs: &dyn Fs, dir: &Path) -> Result<Arc<dyn Any + Send + Sync>, Open
 
 /// Creates the first segment and then writes the identity. A directory without an identity counts
 /// as unused, so the leftovers of an earlier attempt are removed.
-fn first_start(maker: &Maker, identity: Identity, leftovers: &[u64]) -> Result<(), OpenError> {
-    let fs = maker.fs.as_ref();
+fn first_start(
+    factory: &SegmentFactory,
+    identity: Identity,
+    leftovers: &[u64],
+) -> Result<(), OpenError> {
+    let fs = factory.fs.as_ref();
     for &generation in leftovers {
-        let path = maker.dir.join(segment_name(generation));
+        let path = factory.dir.join(segment_name(generation));
         let content = fs::read_file(fs, &path).map_err(OpenError::io("read", &path))?;
         if scan::has_records(&content) {
-            return Err(no_identity(&maker.dir, "log segments"));
+            return Err(no_identity(&factory.dir, "log segments"));
         }
         fs.remove(&path).map_err(OpenError::io("remove", &path))?;
     }
-    make(maker, 1)?;
-    SyncedFile::create(fs, &maker.dir)?;
-    identity::write(fs, &maker.dir, identity)
+    make(factory, 1)?;
+    SyncedFile::create(fs, &factory.dir)?;
+    identity::write(fs, &factory.dir, identity)
 }
 
 fn no_identity(dir: &Path, although: &str) -> OpenError {
@@ -152,22 +158,22 @@ fn no_identity(dir: &Path, although: &str) -> OpenError {
     }
 }
 
-fn make(maker: &Maker, generation: u64) -> Result<Prepared, OpenError> {
-    maker.prepare(generation).map_err(|e| match e.kind() {
+fn make(factory: &SegmentFactory, generation: u64) -> Result<Prepared, OpenError> {
+    factory.prepare(generation).map_err(|e| match e.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => OpenError::DiskFull {
-            dir: maker.dir.clone(),
-            needed: maker.segment_bytes,
-            available: maker.fs.available_bytes(&maker.dir).unwrap_or(0),
+            dir: factory.dir.clone(),
+            needed: factory.segment_bytes,
+            available: factory.fs.available_bytes(&factory.dir).unwrap_or(0),
         },
-        _ => OpenError::io("make", &maker.dir.join(segment_name(generation)))(e),
+        _ => OpenError::io("make", &factory.dir.join(segment_name(generation)))(e),
     })
 }
 
 /// The state of the recovery pass, which reads all segments, oldest first.
-struct Reading<'a> {
-    maker: &'a Maker,
+struct LogScanner<'a> {
+    factory: &'a SegmentFactory,
     memory: Memory,
-    older: VecDeque<Older>,
+    sealed: VecDeque<SealedSegment>,
 }
 
 /// A segment that has been opened.
@@ -188,18 +194,18 @@ fn read_whole(file: &dyn FsFile) -> std::io::Result<MmapMut> {
 }
 
 /// The result of the recovery pass, from which the writer is built.
-struct Done<'a> {
-    maker: &'a Maker,
+struct ScannedLog<'a> {
+    factory: &'a SegmentFactory,
     memory: Memory,
-    older: VecDeque<Older>,
-    current: Current,
+    sealed: VecDeque<SealedSegment>,
+    current: ActiveSegment,
     next: Option<Prepared>,
-    is_cut: bool,
+    is_truncated: bool,
 }
 
-impl<'a> Reading<'a> {
-    fn run(mut self, generations: &[u64]) -> Result<(Done<'a>, Tail), OpenError> {
-        self.no_gap(generations)?;
+impl<'a> LogScanner<'a> {
+    fn run(mut self, generations: &[u64]) -> Result<(ScannedLog<'a>, Tail), OpenError> {
+        self.check_no_gap(generations)?;
         let mut left = generations.iter().copied();
         while let Some(generation) = left.next() {
             let segment = self.open_segment(generation)?;
@@ -211,36 +217,36 @@ impl<'a> Reading<'a> {
             )?;
             self.memory.add_file(generation, Arc::clone(&segment.file));
             if scan.sealed {
-                force(self.maker, &segment)?;
-                self.older.push_back(Older {
+                fsync(self.factory, &segment)?;
+                self.sealed.push_back(SealedSegment {
                     generation,
                     highest: scan.highest,
                 });
                 continue;
             }
-            let next = self.only_empty(left, &segment, &scan)?;
+            let next = self.check_remaining_segments(left, &segment, &scan)?;
             return self.finish(segment, &scan, next);
         }
         let missing = generations.last().map_or(1, |last| last + 1);
         Err(OpenError::Missing {
-            dir: self.maker.dir.clone(),
+            dir: self.factory.dir.clone(),
             what: format!("the segment {}", segment_name(missing)),
         })
     }
 
-    fn no_gap(&self, generations: &[u64]) -> Result<(), OpenError> {
+    fn check_no_gap(&self, generations: &[u64]) -> Result<(), OpenError> {
         match generations.windows(2).find(|pair| pair[1] != pair[0] + 1) {
             None => Ok(()),
             Some(pair) => Err(OpenError::Missing {
-                dir: self.maker.dir.clone(),
+                dir: self.factory.dir.clone(),
                 what: format!("the segment {}", segment_name(pair[0] + 1)),
             }),
         }
     }
 
     fn open_segment(&self, generation: u64) -> Result<OpenSegment, OpenError> {
-        let fs = self.maker.fs.as_ref();
-        let path = self.maker.dir.join(segment_name(generation));
+        let fs = self.factory.fs.as_ref();
+        let path = self.factory.dir.join(segment_name(generation));
         let file = fs
             .open(&path, Mode::Write)
             .map_err(OpenError::io("open", &path))?;
@@ -258,7 +264,7 @@ impl<'a> Reading<'a> {
             },
             BadHeader::Damaged(what) => damaged(what),
         })?;
-        identity::same(&path, self.maker.cluster, header.cluster)?;
+        identity::same(&path, self.factory.cluster, header.cluster)?;
         if header.generation != generation {
             return Err(damaged(
                 "the file was renamed: its header specifies a different segment",
@@ -277,7 +283,7 @@ impl<'a> Reading<'a> {
 
     /// Checks that the current segment is followed by at most one preallocated segment without
     /// records, and returns that segment.
-    fn only_empty(
+    fn check_remaining_segments(
         &self,
         rest: impl Iterator<Item = u64>,
         tail: &OpenSegment,
@@ -286,7 +292,7 @@ impl<'a> Reading<'a> {
         let mut next = None;
         for generation in rest {
             let segment = self.open_segment(generation)?;
-            let salt = self.maker.salt(generation);
+            let salt = self.factory.salt(generation);
             let empty = scan::last_batch(&segment.content, HEADER_BYTES as usize, salt).is_none();
             if next.is_some() || !empty {
                 return Err(OpenError::DamagedMiddle {
@@ -311,8 +317,8 @@ impl<'a> Reading<'a> {
         tail: OpenSegment,
         scan: &Scan,
         next: Option<Prepared>,
-    ) -> Result<(Done<'a>, Tail), OpenError> {
-        let later = scan::last_batch(&tail.content, scan.end, self.maker.salt(tail.generation));
+    ) -> Result<(ScannedLog<'a>, Tail), OpenError> {
+        let later = scan::last_batch(&tail.content, scan.end, self.factory.salt(tail.generation));
         if later.is_some_and(|(batch, _)| batch as usize > scan.end) {
             return Err(OpenError::DamagedMiddle {
                 file: tail.path,
@@ -320,18 +326,18 @@ impl<'a> Reading<'a> {
                 what: format!("{}, and records of a later write follow", scan.why),
             });
         }
-        force(self.maker, &tail)?;
+        fsync(self.factory, &tail)?;
         self.check_start()?;
-        let (synced, known) = SyncedFile::open(self.maker.fs.as_ref(), &self.maker.dir)?;
+        let (synced, known) = SyncedFile::open(self.factory.fs.as_ref(), &self.factory.dir)?;
         let mark = scan.end..tail.content.len().min(scan.end + END_MARK.len());
         let is_marked = END_MARK.starts_with(&tail.content[mark.clone()]);
         // Older versions wrote no end mark, so in a recycled segment stale records follow the last
         // one directly.
         let may_lack_mark = known.is_none() && self.memory.purged.is_some();
-        let finding = match known {
-            Some(known) if known.end > (tail.generation, scan.end as u32) => Finding::Damaged,
-            _ if later.is_none() && (is_marked || may_lack_mark) => Finding::Clean,
-            _ => Finding::Incomplete,
+        let state = match known {
+            Some(known) if known.end > (tail.generation, scan.end as u32) => TailState::Damaged,
+            _ if later.is_none() && (is_marked || may_lack_mark) => TailState::Clean,
+            _ => TailState::Incomplete,
         };
         let stale =
             scan.end..later.map_or(if is_marked { scan.end } else { mark.end }, |(_, end)| end);
@@ -340,14 +346,14 @@ impl<'a> Reading<'a> {
             .end
             .max(synced_end.map_or(0, |known| known.end.1 as usize));
         let end = Tail {
-            finding,
-            fs: Arc::clone(&self.maker.fs),
-            dir: self.maker.dir.clone(),
+            state,
+            fs: Arc::clone(&self.factory.fs),
+            dir: self.factory.dir.clone(),
             path: tail.path,
             file: Arc::clone(&tail.file),
             generation: tail.generation,
-            remains: match finding {
-                Finding::Clean => Vec::new(),
+            remains: match state {
+                TailState::Clean => Vec::new(),
                 _ => remains(&tail.content, scan.end..known_end).to_vec(),
             },
             stale,
@@ -364,7 +370,7 @@ impl<'a> Reading<'a> {
                 committed: false,
             });
         }
-        let current = Current {
+        let current = ActiveSegment {
             generation: tail.generation,
             file: tail.file,
             offset: scan.end as u32,
@@ -379,15 +385,15 @@ impl<'a> Reading<'a> {
                 self.memory.committed = last;
             }
         }
-        let done = Done {
-            maker: self.maker,
+        let scanned = ScannedLog {
+            factory: self.factory,
             memory: self.memory,
-            older: self.older,
+            sealed: self.sealed,
             current,
             next,
-            is_cut: known.is_some_and(|known| known.is_cut),
+            is_truncated: known.is_some_and(|known| known.is_truncated),
         };
-        Ok((done, end))
+        Ok((scanned, end))
     }
 
     /// Checks that no entries are missing between the purge mark and the oldest entry.
@@ -395,7 +401,7 @@ impl<'a> Reading<'a> {
         let expected = self.memory.purged.map_or(0, |mark| mark.index + 1);
         match self.memory.first() {
             Some(first) if first > expected => Err(OpenError::Missing {
-                dir: self.maker.dir.clone(),
+                dir: self.factory.dir.clone(),
                 what: format!("the entries {expected} to {}", first - 1),
             }),
             _ => Ok(()),
@@ -415,44 +421,44 @@ fn remains(content: &[u8], known: Range<usize>) -> &[u8] {
 
 /// Fsyncs a segment that was read. A killed process may have left unsynced records, which from now
 /// on count as committed.
-fn force(maker: &Maker, segment: &OpenSegment) -> Result<(), OpenError> {
-    maker.counters.forced_writes_aside.fetch_add(1, Relaxed);
+fn fsync(factory: &SegmentFactory, segment: &OpenSegment) -> Result<(), OpenError> {
+    factory.counters.background_fsyncs.fetch_add(1, Relaxed);
     segment
         .file
         .sync_data()
         .map_err(OpenError::io("sync", &segment.path))
 }
 
-impl Done<'_> {
+impl ScannedLog<'_> {
     fn into_writer(
         self,
-        drive: Drive,
+        run_mode: RunMode,
         synced: SyncedFile,
         lock: Arc<dyn Any + Send + Sync>,
     ) -> Result<Writer, OpenError> {
         let Self {
-            maker,
+            factory,
             memory,
-            older,
+            sealed,
             current,
             next,
-            is_cut,
+            is_truncated,
         } = self;
-        let supply = match drive {
-            Drive::Inline => Supply::inline(maker.clone()),
-            Drive::Threads => Supply::threaded(maker.clone())
-                .map_err(OpenError::io("start a thread for", &maker.dir))?,
+        let preallocator = match run_mode {
+            RunMode::Inline => SegmentPreallocator::inline(factory.clone()),
+            RunMode::Threads => SegmentPreallocator::threaded(factory.clone())
+                .map_err(OpenError::io("start a thread for", &factory.dir))?,
         };
         match next {
-            Some(next) => supply.have(next),
-            None => supply.request(current.generation + 1),
+            Some(next) => preallocator.provide(next),
+            None => preallocator.request(current.generation + 1),
         }
         let marks = Marks {
             vote: memory.vote,
             committed: memory.committed,
             purged: memory.purged,
         };
-        let counters = Arc::clone(&maker.counters);
+        let counters = Arc::clone(&factory.counters);
         counters
             .durable_index
             .store(memory.last().map_or(0, |mark| mark.index), Relaxed);
@@ -460,10 +466,16 @@ impl Done<'_> {
             memory: Mutex::new(memory),
             counters,
             failure: Failure::new(),
-            is_cut: is_cut.into(),
+            is_truncated: is_truncated.into(),
         });
         Ok(Writer::new(
-            shared, supply, current, older, marks, synced, lock,
+            shared,
+            preallocator,
+            current,
+            sealed,
+            marks,
+            synced,
+            lock,
         ))
     }
 }

@@ -3,10 +3,11 @@
 use std::path::Path;
 
 use super::format::{
-    self, ALIGN, Found, HEADER_BYTES, Kind, NUMBER_LIMIT, Parsed, Record, Salt, Sums, VERSION,
+    self, ALIGN, HEADER_BYTES, Kind, NUMBER_LIMIT, Parsed, ParsedRecord, PrefixChecksums, Record,
+    Salt, VERSION,
 };
+use super::locations::WrittenEntry;
 use super::memory::Memory;
-use super::places::Written;
 use super::{LogEntry, Mark, Vote};
 use crate::error::OpenError;
 
@@ -70,7 +71,7 @@ pub(crate) fn replay(
 }
 
 fn apply(
-    found: &Found<'_>,
+    found: &ParsedRecord<'_>,
     offset: usize,
     generation: u64,
     memory: &mut Memory,
@@ -94,7 +95,7 @@ fn apply(
             let bytes = (found.next - offset) as u32;
             memory.written(
                 generation,
-                &[Written {
+                &[WrittenEntry {
                     index,
                     term,
                     offset: offset as u32,
@@ -121,11 +122,11 @@ fn apply(
 /// Searches for valid records of this generation at or after `from`, where parsing failed. Returns
 /// the offset of the latest write that any of them belongs to, and the end of the last record.
 pub(crate) fn last_batch(content: &[u8], from: usize, salt: Salt) -> Option<(u32, usize)> {
-    let sums = Sums::new(content);
+    let checksums = PrefixChecksums::new(content);
     let mut found = None;
     let mut offset = from.next_multiple_of(ALIGN);
     while offset < content.len() {
-        if !sums.is_record(offset, salt) {
+        if !checksums.is_record(offset, salt) {
             offset += ALIGN;
             continue;
         }
@@ -156,7 +157,7 @@ mod tests {
     /// Entry payloads can leave such bytes in a segment. Checksumming each apparent record in full
     /// would take hours.
     #[test]
-    fn bytes_that_claim_a_long_record_at_every_place_take_no_time() {
+    fn scan_is_fast_when_every_offset_looks_like_a_long_record() {
         let mut content = vec![0; HEADER_BYTES as usize];
         let quarter = (1_u32 << 18).to_le_bytes();
         while content.len() < 1 << 20 {

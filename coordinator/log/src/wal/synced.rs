@@ -18,7 +18,7 @@ const MAGIC: &[u8; 8] = b"ACCDSYN\n";
 const VERSION: u32 = 1;
 const BYTES: usize = 48;
 const HAS_VOTE: u32 = 1;
-const IS_CUT: u32 = 2;
+const IS_TRUNCATED: u32 = 2;
 
 /// The contents of the `SYNCED` file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -29,17 +29,22 @@ pub(super) struct Synced {
     /// twice.
     pub(super) vote: Option<(u64, u64)>,
     /// Whether the log was truncated at startup and has not caught up with a leader since.
-    pub(super) is_cut: bool,
+    pub(super) is_truncated: bool,
 }
 
 impl Synced {
-    pub(super) fn new(end: (u64, u32), vote: Option<Vote>, is_cut: bool) -> Self {
+    pub(super) fn new(end: (u64, u32), vote: Option<Vote>, is_truncated: bool) -> Self {
         let vote = vote.map(|vote| (vote.term, vote.node));
-        Self { end, vote, is_cut }
+        Self {
+            end,
+            vote,
+            is_truncated,
+        }
     }
 
     fn encode(self) -> [u8; BYTES] {
-        let flags = self.vote.map_or(0, |_| HAS_VOTE) | if self.is_cut { IS_CUT } else { 0 };
+        let flags =
+            self.vote.map_or(0, |_| HAS_VOTE) | if self.is_truncated { IS_TRUNCATED } else { 0 };
         let (term, node) = self.vote.unwrap_or_default();
         let mut bytes = [0; BYTES];
         bytes[..8].copy_from_slice(MAGIC);
@@ -61,7 +66,7 @@ impl Synced {
             end: (u64_at(bytes, 16), u32_at(bytes, 24)),
             vote: (u32_at(bytes, 28) & HAS_VOTE != 0)
                 .then(|| (u64_at(bytes, 32), u64_at(bytes, 40))),
-            is_cut: u32_at(bytes, 28) & IS_CUT != 0,
+            is_truncated: u32_at(bytes, 28) & IS_TRUNCATED != 0,
         };
         let found = bytes.get(..BYTES).map(read);
         let whole = found.filter(|found| bytes.starts_with(&found.encode()));
@@ -114,12 +119,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn version_1_is_read_and_written_as_ever_and_damage_counts_as_a_cut() {
+    fn version_1_matches_golden_file_and_damage_counts_as_truncation() {
         let golden = include_bytes!("../../tests/golden/synced-v1/SYNCED");
         let synced = Synced {
             end: (3, 5280),
             vote: Some((7, 9)),
-            is_cut: false,
+            is_truncated: false,
         };
         assert_eq!((Synced::decode(golden), &synced.encode()), (synced, golden));
         for at in 0..BYTES {

@@ -13,7 +13,7 @@ use crate::fs::{self, Fs, FsFile};
 
 /// The state of the bytes after the last valid record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Finding {
+pub(super) enum TailState {
     /// Nothing was written after the last valid record.
     Clean,
     /// A write that is not known to have completed. It was torn, or damaged after a power failure.
@@ -33,11 +33,11 @@ pub(crate) enum Copies {
     Elsewhere,
 }
 
-/// The end of a log after recovery has read it. Nothing may be written before [`Self::settle`] is
+/// The end of a log after recovery has read it. Nothing may be written before [`Self::repair`] is
 /// called.
 #[must_use]
 pub(crate) struct Tail {
-    pub(super) finding: Finding,
+    pub(super) state: TailState,
     pub(super) fs: Arc<dyn Fs>,
     pub(super) dir: PathBuf,
     pub(super) path: PathBuf,
@@ -54,9 +54,9 @@ pub(crate) struct Tail {
 impl Tail {
     /// Truncates the unreadable bytes, unless that would lose the only copy of an acknowledged
     /// write.
-    pub(crate) fn settle(self, shared: &Shared, copies: Copies) -> Result<(), OpenError> {
+    pub(crate) fn repair(self, shared: &Shared, copies: Copies) -> Result<(), OpenError> {
         let (file, offset) = (self.path.display(), self.stale.start);
-        if (self.finding, copies) == (Finding::Damaged, Copies::None) {
+        if (self.state, copies) == (TailState::Damaged, Copies::None) {
             return Err(OpenError::DamagedEnd {
                 file: self.path,
                 offset: offset as u64,
@@ -66,28 +66,28 @@ impl Tail {
         let saved_to = saved
             .as_ref()
             .map(|path| tracing::field::display(path.display()));
-        match self.finding {
-            Finding::Clean => {}
-            Finding::Damaged => tracing::error!(
+        match self.state {
+            TailState::Clean => {}
+            TailState::Damaged => tracing::error!(
                 %file, offset, saved_to,
                 "removing a damaged write from the end of the log; it may have been \
                  acknowledged and is lost unless another member has it. Check the disk"
             ),
-            Finding::Incomplete => tracing::warn!(
+            TailState::Incomplete => tracing::warn!(
                 %file, offset, saved_to,
                 "removing an incomplete write from the end of the log. This is expected after \
                  a power failure, but disk damage can look the same"
             ),
         }
-        let is_cut = copies == Copies::Elsewhere
-            && (self.finding != Finding::Clean || shared.is_cut.load(Relaxed));
-        shared.is_cut.store(is_cut, Relaxed);
+        let is_truncated = copies == Copies::Elsewhere
+            && (self.state != TailState::Clean || shared.is_truncated.load(Relaxed));
+        shared.is_truncated.store(is_truncated, Relaxed);
         // Record the truncation before erasing, so that a crash cannot leave a truncated log that
         // looks intact.
         let synced = Synced::new(
             (self.generation, offset as u32),
             shared.memory.lock().vote,
-            is_cut,
+            is_truncated,
         );
         let noted = self.synced.write_durably(synced);
         noted.map_err(OpenError::io(
@@ -118,7 +118,7 @@ impl Tail {
             // Segments are preallocated, so the node can run on a full disk. An ordinary power
             // failure must not keep it from starting.
             Err(error)
-                if self.finding == Finding::Incomplete
+                if self.state == TailState::Incomplete
                     && matches!(error.kind(), StorageFull | QuotaExceeded) =>
             {
                 tracing::warn!(%error, "cannot save the incomplete write; free some disk space");

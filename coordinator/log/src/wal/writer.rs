@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::format::{self, END_MARK, HEADER_BYTES, Kind, Record, SEAL_BYTES, Salt};
-use super::places::Written;
-use super::supply::{Prepared, Supply};
+use super::locations::WrittenEntry;
+use super::preallocator::{Prepared, SegmentPreallocator};
 use super::synced::{Synced, SyncedFile};
 use super::{LogEntry, Mark, Op, Shared, Vote};
 use crate::clock::Stopwatch;
@@ -26,7 +26,7 @@ const BUFFER_KEPT: usize = 4 * 1024 * 1024;
 
 /// The segment that the writer appends to.
 #[derive(Debug)]
-pub(crate) struct Current {
+pub(crate) struct ActiveSegment {
     pub(crate) generation: u64,
     pub(crate) file: Arc<dyn FsFile>,
     /// Offset of the next record.
@@ -38,7 +38,7 @@ pub(crate) struct Current {
 
 /// A sealed segment that is still part of the log.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Older {
+pub(crate) struct SealedSegment {
     pub(crate) generation: u64,
     pub(crate) highest: Option<u64>,
 }
@@ -55,16 +55,16 @@ pub(crate) struct Marks {
 pub(crate) struct Writer {
     pub(crate) shared: Arc<Shared>,
     pub(crate) cluster: ClusterId,
-    pub(crate) supply: Supply,
-    pub(crate) current: Current,
-    pub(crate) older: VecDeque<Older>,
+    pub(crate) preallocator: SegmentPreallocator,
+    pub(crate) current: ActiveSegment,
+    pub(crate) sealed: VecDeque<SealedSegment>,
     pub(crate) marks: Marks,
     synced: SyncedFile,
     /// The term and node of the vote that is durable in the `SYNCED` file.
     synced_vote: Option<(u64, u64)>,
     salt: Salt,
     buffer: Vec<u8>,
-    written: Vec<Written>,
+    written: Vec<WrittenEntry>,
     /// The directory lock, held until the last write is done.
     _lock: Arc<dyn Any + Send + Sync>,
 }
@@ -72,21 +72,21 @@ pub(crate) struct Writer {
 impl Writer {
     pub(crate) fn new(
         shared: Arc<Shared>,
-        supply: Supply,
-        current: Current,
-        older: VecDeque<Older>,
+        preallocator: SegmentPreallocator,
+        current: ActiveSegment,
+        sealed: VecDeque<SealedSegment>,
         marks: Marks,
         synced: SyncedFile,
         lock: Arc<dyn Any + Send + Sync>,
     ) -> Self {
-        let cluster = supply.maker().cluster;
+        let cluster = preallocator.factory().cluster;
         let salt = Salt::new(cluster, current.generation);
         let writer = Self {
             shared,
             cluster,
-            supply,
+            preallocator,
             current,
-            older,
+            sealed,
             marks,
             synced,
             synced_vote: marks.vote.map(|vote| (vote.term, vote.node)),
@@ -134,7 +134,7 @@ impl Writer {
                     self.put_mark(Kind::Purged, *upto)?;
                     purged = true;
                 }
-                Op::CaughtUp { .. } => self.end_cut()?,
+                Op::CaughtUp { .. } => self.clear_truncated()?,
                 Op::Close { .. } => self.put_close()?,
             }
         }
@@ -158,7 +158,7 @@ impl Writer {
         };
         let offset = self.put(record)?;
         self.current.highest = self.current.highest.max(Some(entry.index));
-        self.written.push(Written {
+        self.written.push(WrittenEntry {
             index: entry.index,
             term: entry.term,
             offset,
@@ -227,17 +227,17 @@ impl Writer {
         Ok(())
     }
 
-    fn end_cut(&mut self) -> io::Result<()> {
+    fn clear_truncated(&mut self) -> io::Result<()> {
         if !self.buffer.is_empty() {
             self.flush()?;
         }
-        self.shared.is_cut.store(false, Relaxed);
+        self.shared.is_truncated.store(false, Relaxed);
         self.synced.write_durably(self.on_disk())
     }
 
     fn on_disk(&self) -> Synced {
         let end = (self.current.generation, self.current.offset);
-        Synced::new(end, self.marks.vote, self.shared.is_cut.load(Relaxed))
+        Synced::new(end, self.marks.vote, self.shared.is_truncated.load(Relaxed))
     }
 
     /// Adds a record to the buffer, rolling over to the next segment if the current one is full.
@@ -279,9 +279,9 @@ impl Writer {
             payload: &[],
         };
         format::put_record(&mut self.buffer, self.current.offset, self.salt, seal);
-        let next = self.supply.take(self.current.generation + 1)?;
+        let next = self.preallocator.take(self.current.generation + 1)?;
         self.flush()?;
-        self.turn_to(next);
+        self.switch_to(next);
         let Marks {
             vote,
             committed,
@@ -299,22 +299,22 @@ impl Writer {
         Ok(())
     }
 
-    fn turn_to(&mut self, next: Prepared) {
+    fn switch_to(&mut self, next: Prepared) {
         let Prepared {
             generation,
             file,
             bytes,
         } = next;
-        self.supply.request(generation + 1);
+        self.preallocator.request(generation + 1);
         self.shared
             .memory
             .lock()
             .add_file(generation, Arc::clone(&file));
-        self.older.push_back(Older {
+        self.sealed.push_back(SealedSegment {
             generation: self.current.generation,
             highest: self.current.highest,
         });
-        self.current = Current {
+        self.current = ActiveSegment {
             generation,
             file,
             offset: HEADER_BYTES as u32,
@@ -366,10 +366,7 @@ impl Writer {
         if std::mem::replace(&mut self.synced_vote, synced.vote) == synced.vote {
             return self.synced.write(synced);
         }
-        self.shared
-            .counters
-            .forced_writes_aside
-            .fetch_add(1, Relaxed);
+        self.shared.counters.background_fsyncs.fetch_add(1, Relaxed);
         self.synced.write_durably(synced)
     }
 
@@ -378,13 +375,13 @@ impl Writer {
         let Some(purged) = self.marks.purged else {
             return;
         };
-        while let Some(oldest) = self.older.front().copied() {
+        while let Some(oldest) = self.sealed.front().copied() {
             if oldest.highest.is_some_and(|highest| highest > purged.index) {
                 break;
             }
-            self.older.pop_front();
+            self.sealed.pop_front();
             self.shared.memory.lock().remove_file(oldest.generation);
-            self.supply.recycle(oldest.generation);
+            self.preallocator.recycle(oldest.generation);
         }
         self.count_segments();
     }
@@ -393,14 +390,14 @@ impl Writer {
         self.shared
             .counters
             .segments
-            .store(self.older.len() as u64 + 1, Relaxed);
+            .store(self.sealed.len() as u64 + 1, Relaxed);
     }
 
     /// Records an I/O error as the log's fatal failure, and returns it.
     fn fail(&mut self, error: io::Error) -> io::Error {
-        let maker = self.supply.maker();
+        let factory = self.preallocator.factory();
         let action = format!("writing segment {:016x}", self.current.generation);
-        let (fs, dir) = (maker.fs.as_ref(), maker.dir.clone());
+        let (fs, dir) = (factory.fs.as_ref(), factory.dir.clone());
         self.shared
             .failure
             .set(LogFailure::of_io(fs, dir, &action, &error));

@@ -8,7 +8,7 @@ use accede_log::fs::Fs;
 use accede_log::sim::{Faults, SimFs};
 use accede_log::{Leadership, Log, LogConfig, LogFailure, ProposeError, SnapshotEvery};
 
-use crate::recorder::{Recorder, lead, open, put};
+use crate::recorder::{Recorder, open, put, wait_for_leadership};
 
 fn config(fs: &SimFs) -> LogConfig {
     let mut config = LogConfig::new("/data");
@@ -26,7 +26,7 @@ fn config(fs: &SimFs) -> LogConfig {
 struct Ledger {
     seed: u64,
     proposed: Vec<Vec<u8>>,
-    answered: BTreeSet<Vec<u8>>,
+    acknowledged: BTreeSet<Vec<u8>>,
 }
 
 impl Ledger {
@@ -40,16 +40,16 @@ impl Ledger {
             found.len(),
             "seed {seed}: an entry is there twice"
         );
-        let lost: Vec<_> = self.answered.difference(&set).collect();
+        let lost: Vec<_> = self.acknowledged.difference(&set).collect();
         assert!(
             lost.is_empty(),
             "seed {seed}: {} acknowledged entries are lost",
             lost.len()
         );
-        let mut asked = self.proposed.iter();
+        let mut proposed = self.proposed.iter();
         for entry in found {
             assert!(
-                asked.any(|one| one == entry),
+                proposed.any(|candidate| candidate == entry),
                 "seed {seed}: an entry was never proposed or is out of order"
             );
         }
@@ -58,7 +58,7 @@ impl Ledger {
 
 /// Opens the log, checks its contents, and proposes entries in bursts until the power fails or all
 /// bursts are done.
-async fn life(config: LogConfig, ledger: &mut Ledger, bursts: u32) {
+async fn run_until_crash(config: LogConfig, ledger: &mut Ledger, bursts: u32) {
     let recorder = Recorder::default();
     let Ok(log) = Log::open(config, recorder.clone()).await else {
         return;
@@ -84,7 +84,7 @@ async fn life(config: LogConfig, ledger: &mut Ledger, bursts: u32) {
         }
         for (entry, proposal) in waiting {
             if proposal.await.is_ok() {
-                ledger.answered.insert(entry);
+                ledger.acknowledged.insert(entry);
             }
         }
     }
@@ -101,8 +101,8 @@ fn seeds() -> std::ops::Range<u64> {
 }
 
 #[test]
-fn answered_entries_survive_any_number_of_crashes() {
-    let (mut answered, mut snapshots) = (0, 0);
+fn acknowledged_entries_survive_repeated_crashes() {
+    let (mut acknowledged, mut snapshots) = (0, 0);
     for seed in seeds() {
         let mut fs = SimFs::new(seed);
         let mut ledger = Ledger {
@@ -121,7 +121,7 @@ fn answered_entries_survive_any_number_of_crashes() {
                 .enable_all()
                 .build();
             let runtime = runtime.unwrap();
-            runtime.block_on(life(config(&fs), &mut ledger, 40));
+            runtime.block_on(run_until_crash(config(&fs), &mut ledger, 40));
             fs = match round % 3 {
                 0 => fs.crash_losing_all(),
                 1 => fs.kill(),
@@ -140,17 +140,17 @@ fn answered_entries_survive_any_number_of_crashes() {
         });
         let names = fs.list("/data".as_ref()).unwrap();
         snapshots += names.iter().filter(|name| name.ends_with(".snap")).count();
-        answered += ledger.answered.len();
+        acknowledged += ledger.acknowledged.len();
     }
     assert!(
-        answered > 1000,
-        "only {answered} entries were acknowledged, too few for a meaningful test"
+        acknowledged > 1000,
+        "only {acknowledged} entries were acknowledged, too few for a meaningful test"
     );
     assert!(snapshots > 6, "only {snapshots} snapshots were taken");
 }
 
 #[tokio::test]
-async fn a_full_disk_answers_nothing_and_says_so() {
+async fn full_disk_fails_proposals_and_is_reported() {
     let fs = SimFs::new(1);
     let (log, _) = open(config(&fs)).await;
     put(&log, "before").await;
@@ -181,7 +181,7 @@ async fn a_full_disk_answers_nothing_and_says_so() {
 }
 
 #[tokio::test]
-async fn a_failed_forced_write_ends_the_log() {
+async fn failed_fsync_stops_the_log() {
     let fs = SimFs::new(2);
     let (log, _) = open(config(&fs)).await;
     put(&log, "before").await;
@@ -206,7 +206,7 @@ async fn a_failed_forced_write_ends_the_log() {
 }
 
 #[tokio::test]
-async fn an_idle_log_forces_nothing() {
+async fn idle_log_does_not_fsync() {
     let fs = SimFs::new(3);
     let (log, _) = open(config(&fs)).await;
     put(&log, "one").await;
@@ -220,12 +220,12 @@ async fn an_idle_log_forces_nothing() {
     tokio::time::sleep(Duration::from_secs(60)).await;
     tokio::time::resume();
     assert_eq!(fs.syncs(), syncs);
-    lead(&log).await;
+    wait_for_leadership(&log).await;
     log.shutdown().await.unwrap();
 }
 
 #[tokio::test]
-async fn a_snapshot_that_does_not_fit_ends_the_log() {
+async fn snapshot_on_a_full_disk_stops_the_log() {
     let fs = SimFs::new(4);
     let (log, _) = open(config(&fs)).await;
     for _ in 0..8 {
@@ -269,7 +269,7 @@ impl accede_log::StateMachine for Panics {
 }
 
 #[tokio::test]
-async fn a_panic_in_the_state_machine_is_a_failure() {
+async fn state_machine_panic_stops_the_log() {
     let fs = SimFs::new(5);
     let log = Log::open(config(&fs), Panics).await.unwrap();
     let mut leadership = log.leadership();

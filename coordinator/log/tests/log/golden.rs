@@ -28,7 +28,7 @@ fn settings(dir: &Path) -> accede_log::LogConfig {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn version_1_opens() {
+async fn format_version_1_directory_opens() {
     let dir = tempfile::tempdir().unwrap();
     for file in std::fs::read_dir(golden()).unwrap() {
         let file = file.unwrap();

@@ -3,7 +3,7 @@
 
 mod faults;
 mod golden;
-mod life;
+mod lifecycle;
 mod raw;
 mod recorder;
 mod snapshots;

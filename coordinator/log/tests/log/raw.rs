@@ -5,7 +5,7 @@ use accede_log::raw::Appender;
 use crate::recorder::config;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn appends_share_forced_writes_and_segments_are_reused() {
+async fn appends_share_fsyncs_and_segments_are_reused() {
     let dir = tempfile::tempdir().unwrap();
     let appender = Appender::open(&config(dir.path())).unwrap();
     for _ in 0..20 {

@@ -59,11 +59,11 @@ pub(crate) fn config(dir: &std::path::Path) -> LogConfig {
 pub(crate) async fn open(config: LogConfig) -> (Log<Recorder>, Recorder) {
     let recorder = Recorder::default();
     let log = Log::open(config, recorder.clone()).await.unwrap();
-    lead(&log).await;
+    wait_for_leadership(&log).await;
     (log, recorder)
 }
 
-pub(crate) async fn lead(log: &Log<Recorder>) -> u64 {
+pub(crate) async fn wait_for_leadership(log: &Log<Recorder>) -> u64 {
     let mut leadership = log.leadership();
     let leads = leadership.wait_for(|now| matches!(now, Leadership::Leader { .. }));
     let now = *tokio::time::timeout(Duration::from_secs(20), leads)

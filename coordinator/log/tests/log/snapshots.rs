@@ -17,7 +17,7 @@ fn snapshots(dir: &Path) -> Vec<PathBuf> {
     found
 }
 
-fn often(dir: &Path) -> LogConfig {
+fn frequent_snapshots(dir: &Path) -> LogConfig {
     let mut config = config(dir);
     config.snapshot_every = SnapshotEvery {
         entries: 100,
@@ -48,7 +48,7 @@ async fn two_snapshots() -> (tempfile::TempDir, Vec<Vec<u8>>) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshots_and_segments_stay_bounded() {
     let dir = tempfile::tempdir().unwrap();
-    let (log, recorder) = open(often(dir.path())).await;
+    let (log, recorder) = open(frequent_snapshots(dir.path())).await;
     for n in 0..2000_u32 {
         let mut entry = n.to_le_bytes().to_vec();
         entry.resize(1000, 0);
@@ -66,13 +66,13 @@ async fn snapshots_and_segments_stay_bounded() {
     // 2 MB were written into segments of 64 KiB.
     let files = std::fs::read_dir(dir.path()).unwrap().count();
     assert!(files < 20, "{files} files");
-    let (log, recorder) = open(often(dir.path())).await;
+    let (log, recorder) = open(frequent_snapshots(dir.path())).await;
     assert_eq!(recorder.entries(), entries);
     log.shutdown().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_snapshot_falls_back_to_the_one_before() {
+async fn damaged_snapshot_falls_back_to_the_previous_snapshot() {
     let (dir, entries) = two_snapshots().await;
     let newest = snapshots(dir.path()).pop().unwrap();
     let mut bytes = std::fs::read(&newest).unwrap();
@@ -102,7 +102,7 @@ async fn a_damaged_snapshot_falls_back_to_the_one_before() {
 /// If an old snapshot were accepted under a newer one's name, log entries that it still needs would
 /// be purged.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_under_the_name_of_another_does_not_count() {
+async fn renamed_snapshot_counts_as_damaged() {
     let (dir, entries) = two_snapshots().await;
     let found = snapshots(dir.path());
     std::fs::copy(&found[0], &found[1]).unwrap();
@@ -123,7 +123,7 @@ async fn a_snapshot_under_the_name_of_another_does_not_count() {
 
 /// The identity file distinguishes a first start from a partially copied directory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn snapshots_without_an_identity_are_no_first_start() {
+async fn directory_with_snapshots_but_no_identity_is_refused() {
     let (dir, entries) = two_snapshots().await;
     let (identity, kept) = (dir.path().join("IDENTITY"), dir.path().join("kept"));
     std::fs::rename(&identity, &kept).unwrap();
@@ -167,9 +167,9 @@ async fn a_snapshot_of_a_newer_version_is_refused() {
 }
 
 /// A state machine that rejects every snapshot, as an old version rejects those of a newer one.
-struct Old;
+struct RejectsSnapshots;
 
-impl accede_log::StateMachine for Old {
+impl accede_log::StateMachine for RejectsSnapshots {
     type Response = ();
     fn apply(&mut self, _index: u64, _entry: &[u8]) {}
     fn snapshot(&self) -> Vec<u8> {
@@ -181,9 +181,11 @@ impl accede_log::StateMachine for Old {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_state_that_cannot_be_read_is_refused() {
+async fn open_fails_if_the_state_machine_rejects_the_snapshot() {
     let (dir, _) = two_snapshots().await;
-    let error = Log::open(config(dir.path()), Old).await.unwrap_err();
+    let error = Log::open(config(dir.path()), RejectsSnapshots)
+        .await
+        .unwrap_err();
     assert!(matches!(&error, OpenError::Restore { .. }), "{error}");
     assert!(error.to_string().contains("state of version 2"), "{error}");
 }

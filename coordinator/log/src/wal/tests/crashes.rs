@@ -2,7 +2,9 @@
 
 use proptest::prelude::*;
 
-use super::{all, append, entry, filled_and_cut_off, now, open, records, segment};
+use super::{
+    all, append, block_on_ready, entry, filled_then_power_failure, open, records, segment,
+};
 use crate::sim::{Faults, SimFs};
 use crate::wal::queue::Wal;
 use crate::wal::{LogEntry, Mark};
@@ -28,12 +30,12 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// A model of the log. Recovery must find the entries in `sure`, and may find those in `tail`,
-/// which were appended but never acknowledged.
+/// A model of the log. Recovery must find the entries in `acknowledged`, and may find those in
+/// `tail`, which were appended but never acknowledged.
 #[derive(Default)]
 struct Expected {
     first: u64,
-    sure: Vec<LogEntry>,
+    acknowledged: Vec<LogEntry>,
     tail: Vec<LogEntry>,
     term: u64,
     purging: Option<u64>,
@@ -42,7 +44,7 @@ struct Expected {
 
 impl Expected {
     fn next(&self) -> u64 {
-        self.first + self.sure.len() as u64
+        self.first + self.acknowledged.len() as u64
     }
 
     /// Checks a reopened log against the model, then resets the model to the log's contents.
@@ -51,14 +53,15 @@ impl Expected {
         let found_first = found.first().map_or(self.next(), |entry| entry.index);
         let mut firsts = vec![self.first];
         firsts.extend(self.purging.map(|upto| upto + 1));
-        let skipped = (found_first.saturating_sub(self.first) as usize).min(self.sure.len());
+        let skipped =
+            (found_first.saturating_sub(self.first) as usize).min(self.acknowledged.len());
         if !found.is_empty() && found_first < self.next() {
             assert!(
                 firsts.contains(&found_first),
                 "starts at {found_first}, {firsts:?}"
             );
         }
-        let mut could_be = self.sure.clone();
+        let mut could_be = self.acknowledged.clone();
         could_be.extend(self.tail.iter().cloned());
         let could_be = &could_be[skipped..];
         assert!(
@@ -70,7 +73,7 @@ impl Expected {
         assert_eq!(found, could_be[..found.len()], "order or content changed");
         let must = self
             .truncating
-            .unwrap_or(self.sure.len())
+            .unwrap_or(self.acknowledged.len())
             .saturating_sub(skipped);
         if self.purging.is_none() {
             assert!(
@@ -81,7 +84,7 @@ impl Expected {
         }
         *self = Self {
             first: found_first,
-            sure: found,
+            acknowledged: found,
             term: self.term + 1,
             ..Self::default()
         };
@@ -91,15 +94,15 @@ impl Expected {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
     #[test]
-    fn any_life_with_crashes_keeps_what_was_acknowledged(
+    fn random_operations_and_crashes_keep_acknowledged_entries(
         seed in any::<u64>(),
         steps in proptest::collection::vec(step(), 1..40),
     ) {
-        live(seed, &steps);
+        run_steps(seed, &steps);
     }
 }
 
-fn live(seed: u64, steps: &[Step]) {
+fn run_steps(seed: u64, steps: &[Step]) {
     let mut fs = SimFs::new(seed);
     let mut wal = open(&fs).unwrap();
     let mut expected = Expected {
@@ -114,7 +117,7 @@ fn live(seed: u64, steps: &[Step]) {
                     .map(|index| entry(expected.term, index, bytes))
                     .collect();
                 if append(&wal, batch.clone()) {
-                    expected.sure.extend(batch);
+                    expected.acknowledged.extend(batch);
                 } else {
                     expected.tail = batch;
                     // Either the process is killed before its fsync, or the whole machine crashes.
@@ -123,16 +126,20 @@ fn live(seed: u64, steps: &[Step]) {
                 }
             }
             Step::Truncate { back } => {
-                let keep = expected.sure.len().saturating_sub(back as usize).max(1);
-                let Some(last) = expected.sure.get(keep - 1) else {
+                let keep = expected
+                    .acknowledged
+                    .len()
+                    .saturating_sub(back as usize)
+                    .max(1);
+                let Some(last) = expected.acknowledged.get(keep - 1) else {
                     continue;
                 };
                 let mark = Mark {
                     term: last.term,
                     index: last.index,
                 };
-                if now(wal.truncate(Some(mark))).is_ok() {
-                    expected.sure.truncate(keep);
+                if block_on_ready(wal.truncate(Some(mark))).is_ok() {
+                    expected.acknowledged.truncate(keep);
                     expected.term += 1;
                 } else {
                     expected.truncating = Some(keep);
@@ -140,25 +147,28 @@ fn live(seed: u64, steps: &[Step]) {
                 }
             }
             Step::Purge { back } => {
-                let gone = expected.sure.len().saturating_sub(back as usize + 1);
+                let gone = expected
+                    .acknowledged
+                    .len()
+                    .saturating_sub(back as usize + 1);
                 if gone == 0 {
                     continue;
                 }
-                let last = &expected.sure[gone - 1];
+                let last = &expected.acknowledged[gone - 1];
                 let mark = Mark {
                     term: last.term,
                     index: last.index,
                 };
-                if now(wal.purge(mark)).is_ok() {
+                if block_on_ready(wal.purge(mark)).is_ok() {
                     expected.first = mark.index + 1;
-                    expected.sure.drain(..gone);
+                    expected.acknowledged.drain(..gone);
                 } else {
                     expected.purging = Some(mark.index);
                     (fs, wal) = reopen(&fs, wal, gone.is_multiple_of(2), &mut expected);
                 }
             }
             Step::Committed => {
-                let last = expected.sure.last();
+                let last = expected.acknowledged.last();
                 wal.save_committed(last.map(|e| Mark {
                     term: e.term,
                     index: e.index,
@@ -197,12 +207,12 @@ fn reopen(fs: &SimFs, wal: Wal, kill: bool, expected: &mut Expected) -> (SimFs, 
 /// Cuts the power at every operation of a first start, and of a start that repairs a torn write.
 /// The next start must succeed and find the same entries.
 #[test]
-fn a_crash_at_any_moment_of_a_start_is_harmless() {
+fn crash_at_any_point_during_startup_loses_nothing() {
     for torn in [false, true] {
         let mut at = 0;
         loop {
-            let (fs, sure) = if torn {
-                let (fs, entries) = filled_and_cut_off(at, 6, 40);
+            let (fs, acknowledged) = if torn {
+                let (fs, entries) = filled_then_power_failure(at, 6, 40);
                 let from = records(&fs)[3].0;
                 fs.damage(&segment(1), |content| content[from + 5] ^= 0xff)
                     .unwrap();
@@ -218,7 +228,7 @@ fn a_crash_at_any_moment_of_a_start_is_harmless() {
             let finished = open(&fs).is_ok() && fs.operations() <= power_off_at;
             let fs = fs.crash();
             let wal = open(&fs).unwrap_or_else(|e| panic!("power off at {at}: {e}"));
-            assert_eq!(all(&wal), sure, "power off at {at}");
+            assert_eq!(all(&wal), acknowledged, "power off at {at}");
             if finished {
                 break;
             }

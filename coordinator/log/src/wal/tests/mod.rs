@@ -11,9 +11,9 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::format::{self, HEADER_BYTES, Kind, Parsed, Salt};
+use super::preallocator::segment_name;
 use super::queue::Wal;
-use super::recover::{self, Drive};
-use super::supply::segment_name;
+use super::recover::{self, RunMode};
 use super::{LogEntry, Mark, Vote};
 use crate::config::{ClusterId, LogConfig};
 use crate::error::{LogFailure, OpenError};
@@ -32,7 +32,7 @@ fn config(fs: &SimFs) -> LogConfig {
 }
 
 fn open(fs: &SimFs) -> Result<Wal, OpenError> {
-    recover::open(&config(fs), Drive::Inline).map(|opened| Wal::inline(opened.writer))
+    recover::open(&config(fs), RunMode::Inline).map(|opened| Wal::inline(opened.writer))
 }
 
 fn entry(term: u64, index: u64, bytes: usize) -> LogEntry {
@@ -54,7 +54,7 @@ fn append(wal: &Wal, entries: Vec<LogEntry>) -> bool {
 }
 
 /// Runs a future to completion. With the inline writer, every future is ready immediately.
-fn now<T>(future: impl Future<Output = T>) -> T {
+fn block_on_ready<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread()
         .build()
         .unwrap()
@@ -83,7 +83,7 @@ fn filled(seed: u64, count: u64, bytes: usize) -> (SimFs, Vec<LogEntry>) {
 }
 
 /// Like `filled`, followed by a power failure that reverts `SYNCED` to its initial contents.
-fn filled_and_cut_off(seed: u64, count: u64, bytes: usize) -> (SimFs, Vec<LogEntry>) {
+fn filled_then_power_failure(seed: u64, count: u64, bytes: usize) -> (SimFs, Vec<LogEntry>) {
     let (fs, entries) = filled(seed, count, bytes);
     (fs.crash_losing_all(), entries)
 }
@@ -101,24 +101,24 @@ fn records(fs: &SimFs) -> Vec<(usize, usize, u32)> {
 }
 
 #[test]
-fn everything_is_found_again() {
+fn entries_vote_truncation_and_purge_survive_a_crash() {
     let (fs, entries) = filled(1, 200, 300);
     let wal = open(&fs).unwrap();
     assert!(wal.shared.counters.read().segments > 3);
     assert_eq!(all(&wal), entries);
-    now(wal.save_vote(Vote {
+    block_on_ready(wal.save_vote(Vote {
         term: 4,
         node: 1,
         committed: true,
     }))
     .unwrap();
-    now(wal.truncate(Some(Mark {
+    block_on_ready(wal.truncate(Some(Mark {
         term: 1,
         index: 150,
     })))
     .unwrap();
     assert!(append(&wal, vec![entry(4, 151, 10)]));
-    now(wal.purge(Mark {
+    block_on_ready(wal.purge(Mark {
         term: 1,
         index: 100,
     }))
@@ -155,13 +155,13 @@ fn everything_is_found_again() {
 }
 
 #[test]
-fn a_cut_tail_loses_only_the_cut_records() {
+fn torn_tail_loses_only_the_torn_records() {
     let (_, entries) = filled(2, 7, 40);
     let (pristine, _) = filled(2, 7, 40);
     let found = records(&pristine);
     let (from, to) = (found[found.len() - 3].0, found[found.len() - 1].1);
     for cut in from..=to {
-        let (fs, _) = filled_and_cut_off(2, 7, 40);
+        let (fs, _) = filled_then_power_failure(2, 7, 40);
         fs.damage(&segment(1), |content| content[cut..].fill(0))
             .unwrap();
         // A record that lost only its padding is still valid.
@@ -180,13 +180,13 @@ fn a_cut_tail_loses_only_the_cut_records() {
 }
 
 #[test]
-fn after_a_power_cut_a_flipped_byte_is_cut_in_the_last_write_and_refused_before() {
+fn corruption_after_power_failure_is_truncated_in_last_write_and_refused_elsewhere() {
     let (pristine, entries) = filled(3, 9, 20);
     let found = records(&pristine);
     let last_batch = found.iter().map(|(_, _, batch)| *batch).max().unwrap() as usize;
     let end = found[found.len() - 1].1;
     for at in HEADER_BYTES as usize..end {
-        let (fs, _) = filled_and_cut_off(3, 9, 20);
+        let (fs, _) = filled_then_power_failure(3, 9, 20);
         fs.damage(&segment(1), |content| content[at] ^= 0x10)
             .unwrap();
         match open(&fs) {
@@ -243,7 +243,7 @@ fn a_missing_segment_is_refused() {
 }
 
 #[test]
-fn a_lost_identity_is_refused_once_there_are_entries() {
+fn missing_identity_file_is_refused_if_the_log_has_entries() {
     let (fs, _) = filled(6, 5, 10);
     fs.remove(Path::new("/data/IDENTITY")).unwrap();
     let error = open(&fs).err().unwrap();
@@ -255,7 +255,7 @@ fn another_cluster_and_newer_versions_are_refused() {
     let (fs, _) = filled(7, 5, 10);
     let mut other = config(&fs);
     other.cluster_id = Some(ClusterId(9));
-    let error = recover::open(&other, Drive::Inline).err().unwrap();
+    let error = recover::open(&other, RunMode::Inline).err().unwrap();
     assert!(matches!(error, OpenError::OtherCluster { .. }), "{error}");
 
     let (fs, _) = filled(7, 5, 10);
@@ -297,8 +297,8 @@ fn another_cluster_and_newer_versions_are_refused() {
 }
 
 #[test]
-fn whole_records_of_a_torn_write_do_not_come_back() {
-    let (fs, entries) = filled_and_cut_off(8, 6, 40);
+fn intact_records_of_a_torn_write_do_not_reappear() {
+    let (fs, entries) = filled_then_power_failure(8, 6, 40);
     // The first record of the last write is torn, but the second and third are intact.
     let found = records(&fs);
     fs.damage(&segment(1), |content| content[found[3].0 + 5] ^= 0xff)
@@ -320,7 +320,7 @@ fn whole_records_of_a_torn_write_do_not_come_back() {
 }
 
 #[test]
-fn recycled_segments_never_give_back_old_records() {
+fn recycled_segments_never_return_stale_records() {
     let mut fs = SimFs::new(9);
     let mut wal = open(&fs).unwrap();
     let mut index = 0;
@@ -329,7 +329,7 @@ fn recycled_segments_never_give_back_old_records() {
             assert!(append(&wal, vec![entry(1, index, 500)]));
             index += 1;
         }
-        now(wal.purge(Mark {
+        block_on_ready(wal.purge(Mark {
             term: 1,
             index: index - 5,
         }))
@@ -349,7 +349,7 @@ fn recycled_segments_never_give_back_old_records() {
 }
 
 #[test]
-fn a_failed_forced_write_acknowledges_nothing_and_is_final() {
+fn failed_fsync_acknowledges_nothing_and_is_not_retried() {
     let fs = SimFs::new(10);
     let wal = open(&fs).unwrap();
     assert!(append(&wal, vec![entry(1, 0, 10)]));
@@ -368,7 +368,7 @@ fn a_failed_forced_write_acknowledges_nothing_and_is_final() {
 }
 
 #[test]
-fn a_full_disk_is_told_by_name_and_found_early() {
+fn full_disk_is_detected_early_and_reported_with_its_path() {
     let fs = SimFs::new(11);
     let wal = open(&fs).unwrap();
     fs.set_faults(Faults {
@@ -399,7 +399,7 @@ fn a_full_disk_is_told_by_name_and_found_early() {
 }
 
 #[test]
-fn a_full_disk_at_the_first_start_is_told() {
+fn full_disk_at_first_start_is_reported() {
     let fs = SimFs::new(12);
     fs.set_faults(Faults {
         capacity: Some(1000),
@@ -415,7 +415,7 @@ fn a_full_disk_at_the_first_start_is_told() {
 }
 
 #[test]
-fn an_orderly_end_makes_damage_in_the_last_write_visible() {
+fn damage_in_last_write_is_detected_after_a_clean_shutdown() {
     let (fs, _) = filled(13, 6, 40);
     let wal = open(&fs).unwrap();
     wal.save_committed(Some(Mark { term: 1, index: 5 }));
@@ -430,7 +430,7 @@ fn an_orderly_end_makes_damage_in_the_last_write_visible() {
 }
 
 #[test]
-fn a_second_user_of_the_directory_is_refused() {
+fn opening_a_locked_directory_is_refused() {
     let fs = SimFs::new(14);
     let wal = open(&fs).unwrap();
     let error = open(&fs).err().unwrap();
@@ -440,11 +440,11 @@ fn a_second_user_of_the_directory_is_refused() {
 }
 
 #[test]
-fn segments_of_another_size_go_on_and_are_replaced() {
+fn log_continues_after_the_segment_size_changes() {
     let (fs, entries) = filled(15, 6, 40);
     let mut larger = config(&fs);
     larger.segment_bytes = 64 * 1024;
-    let wal = Wal::inline(recover::open(&larger, Drive::Inline).unwrap().writer);
+    let wal = Wal::inline(recover::open(&larger, RunMode::Inline).unwrap().writer);
     let big = entry(1, 6, larger.max_entry_bytes());
     assert!(append(&wal, vec![big.clone()]));
     drop(wal);

@@ -4,13 +4,13 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::*;
-use crate::wal::places::Written;
+use crate::wal::locations::WrittenEntry;
 
 /// Opens a log whose segments are large enough for several extents.
-fn roomy(fs: &SimFs) -> Wal {
+fn open_with_large_segments(fs: &SimFs) -> Wal {
     let mut config = config(fs);
     config.segment_bytes = 128 * 1024;
-    Wal::inline(recover::open(&config, Drive::Inline).unwrap().writer)
+    Wal::inline(recover::open(&config, RunMode::Inline).unwrap().writer)
 }
 
 fn mark(entry: &LogEntry) -> Mark {
@@ -47,11 +47,11 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
     #[test]
-    fn any_range_reads_as_a_list_of_the_live_entries_does(
+    fn range_reads_match_a_model_of_the_live_entries(
         changes in prop::collection::vec((change(), 0..200_u64, 0..200_u64), 1..40),
     ) {
         let mut fs = SimFs::new(1);
-        let mut wal = roomy(&fs);
+        let mut wal = open_with_large_segments(&fs);
         let (mut live, mut purged) = (Vec::<LogEntry>::new(), None::<Mark>);
         for (round, (change, skip, count)) in changes.into_iter().enumerate() {
             let first = purged.map_or(0, |mark| mark.index + 1);
@@ -67,7 +67,7 @@ proptest! {
                 }
                 Change::Truncate(count) => {
                     live.truncate(live.len().saturating_sub(count));
-                    now(wal.truncate(live.last().map(mark).or(purged))).unwrap();
+                    block_on_ready(wal.truncate(live.last().map(mark).or(purged))).unwrap();
                 }
                 Change::Purge(count) => {
                     // The purge mark never decreases, so always give it the highest term in this
@@ -75,12 +75,12 @@ proptest! {
                     let upto = Mark { term: 2, index: first + count as u64 - 1 };
                     live.retain(|entry| entry.index > upto.index);
                     purged = Some(upto);
-                    now(wal.purge(upto)).unwrap();
+                    block_on_ready(wal.purge(upto)).unwrap();
                 }
                 Change::Restart => {
                     drop(wal);
                     fs = fs.kill();
-                    wal = roomy(&fs);
+                    wal = open_with_large_segments(&fs);
                 }
             }
             let range = first + skip..first + skip + count;
@@ -93,14 +93,14 @@ proptest! {
 }
 
 #[test]
-fn many_small_entries_take_little_memory_and_are_read_in_pieces() {
-    let wal = roomy(&SimFs::new(2));
+fn many_small_entries_use_little_memory_and_are_read_in_chunks() {
+    let wal = open_with_large_segments(&SimFs::new(2));
     let entries: Vec<_> = (0..20_000).map(|index| entry(1, index, 8)).collect();
     for batch in entries.chunks(10) {
         assert!(append(&wal, batch.to_vec()));
     }
-    let (stretches, cached) = wal.shared.memory.lock().kept();
-    assert!(stretches < 40 && cached < 100, "{stretches}, {cached}");
+    let (extents, cached) = wal.shared.memory.lock().kept();
+    assert!(extents < 40 && cached < 100, "{extents}, {cached}");
     let mut read = Vec::new();
     while read.len() < entries.len() {
         let rest = read.len() as u64..20_000;
@@ -112,26 +112,26 @@ fn many_small_entries_take_little_memory_and_are_read_in_pieces() {
 }
 
 #[test]
-fn what_is_written_after_its_truncation_does_not_count() {
-    let wal = roomy(&SimFs::new(3));
+fn write_that_completes_after_its_entry_was_truncated_is_ignored() {
+    let wal = open_with_large_segments(&SimFs::new(3));
     assert!(append(&wal, vec![entry(1, 0, 8)]));
     let mut memory = wal.shared.memory.lock();
     memory.append(entry(1, 1, 8)).unwrap();
     memory.truncate(Some(0));
     memory.append(entry(2, 1, 9_000)).unwrap();
-    let void = Written {
+    let truncated = WrittenEntry {
         index: 1,
         term: 1,
         offset: 8_000,
         bytes: 40,
     };
-    memory.written(1, &[void]);
+    memory.written(1, &[truncated]);
     let read = memory.fetch(0..2).unwrap().read().unwrap();
     assert_eq!(read, [entry(1, 0, 8), entry(2, 1, 9_000)]);
 }
 
 #[test]
-fn damage_after_the_start_is_told_with_its_place() {
+fn damage_after_startup_is_reported_with_segment_and_offset() {
     let (fs, entries) = filled(4, 200, 300);
     let wal = open(&fs).unwrap();
     let (offset, ..) = records(&fs)[5];

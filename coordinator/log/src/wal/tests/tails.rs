@@ -6,14 +6,14 @@ use super::*;
 use crate::wal::tail::Copies;
 
 fn open_as_member(fs: &SimFs) -> Wal {
-    let (opened, tail) = recover::read(&config(fs), Drive::Inline).unwrap();
-    tail.settle(&opened.writer.shared, Copies::Elsewhere)
+    let (opened, tail) = recover::read(&config(fs), RunMode::Inline).unwrap();
+    tail.repair(&opened.writer.shared, Copies::Elsewhere)
         .unwrap();
     Wal::inline(opened.writer)
 }
 
-fn is_cut(wal: &Wal) -> bool {
-    wal.shared.is_cut.load(Relaxed)
+fn is_truncated(wal: &Wal) -> bool {
+    wal.shared.is_truncated.load(Relaxed)
 }
 
 /// Returns the byte range of the last write, whose records have no padding.
@@ -24,7 +24,7 @@ fn last_write(count: u64) -> std::ops::Range<usize> {
 }
 
 #[test]
-fn after_a_kill_a_single_node_refuses_any_damage_of_the_last_write_and_leaves_it_there() {
+fn killed_single_node_refuses_a_damaged_last_write_and_leaves_it_unchanged() {
     let write = last_write(6);
     let flips = write.clone().map(|at| (at, false));
     for (at, zeroes_the_rest) in flips.chain((4096..write.end).step_by(8).map(|at| (at, true))) {
@@ -47,42 +47,45 @@ fn after_a_kill_a_single_node_refuses_any_damage_of_the_last_write_and_leaves_it
 }
 
 #[test]
-fn a_member_notices_each_flipped_byte_also_after_a_power_cut_and_in_a_lone_record() {
+fn member_detects_any_corrupt_byte_in_the_last_write() {
     for count in [4, 6] {
         for at in last_write(count) {
-            for fill in [filled, filled_and_cut_off] {
+            for fill in [filled, filled_then_power_failure] {
                 let (fs, entries) = fill(1, count, 24);
                 fs.damage(&segment(1), |content| content[at] ^= 1).unwrap();
                 let wal = open_as_member(&fs);
-                assert!(is_cut(&wal) && all(&wal).len() < entries.len(), "byte {at}");
+                assert!(
+                    is_truncated(&wal) && all(&wal).len() < entries.len(),
+                    "byte {at}"
+                );
             }
         }
     }
 }
 
 #[test]
-fn a_cut_is_remembered_until_the_log_has_caught_up() {
+fn truncation_flag_persists_until_the_log_has_caught_up() {
     let (mut fs, _) = filled(2, 6, 24);
     fs.damage(&segment(1), |content| content[last_write(6).start] ^= 1)
         .unwrap();
     for index in 3..5 {
         let wal = open_as_member(&fs);
-        assert!(is_cut(&wal) && append(&wal, vec![entry(1, index, 24)]));
+        assert!(is_truncated(&wal) && append(&wal, vec![entry(1, index, 24)]));
         fs = fs.crash();
     }
-    now(open_as_member(&fs).caught_up()).unwrap();
-    assert!(!is_cut(&open_as_member(&fs.crash_losing_all())));
+    block_on_ready(open_as_member(&fs).caught_up()).unwrap();
+    assert!(!is_truncated(&open_as_member(&fs.crash_losing_all())));
 }
 
 #[test]
-fn a_vote_outlasts_the_damage_of_its_write() {
+fn vote_survives_damage_to_its_record() {
     let (mut fs, _) = filled(3, 6, 24);
     let vote = Vote {
         term: 4,
         node: 2,
         committed: false,
     };
-    now(open(&fs).unwrap().save_vote(vote)).unwrap();
+    block_on_ready(open(&fs).unwrap().save_vote(vote)).unwrap();
     fs = fs.crash_losing_all();
     fs.damage(&segment(1), |content| content[last_write(6).end..].fill(0))
         .unwrap();
@@ -95,14 +98,14 @@ fn a_vote_outlasts_the_damage_of_its_write() {
 /// If stale records counted as a torn write, every power failure would restrict the members'
 /// voting.
 #[test]
-fn the_former_records_of_a_recycled_segment_are_no_cut_write() {
+fn stale_records_in_a_recycled_segment_do_not_count_as_a_torn_write() {
     let mut fs = SimFs::new(4);
     for index in 0..200 {
         let wal = open_as_member(&fs);
-        assert!(!is_cut(&wal), "before entry {index}");
+        assert!(!is_truncated(&wal), "before entry {index}");
         assert!(append(&wal, vec![entry(1, index, 500 + index as usize)]));
         if index % 20 == 19 {
-            now(wal.purge(Mark { term: 1, index })).unwrap();
+            block_on_ready(wal.purge(Mark { term: 1, index })).unwrap();
         }
         fs = fs.crash_losing_all();
     }
@@ -127,12 +130,12 @@ fn damage_the_last_write(fs: &SimFs) -> Vec<u8> {
 }
 
 fn settle_as_member(fs: &SimFs) -> Result<(), OpenError> {
-    let (opened, tail) = recover::read(&config(fs), Drive::Inline)?;
-    tail.settle(&opened.writer.shared, Copies::Elsewhere)
+    let (opened, tail) = recover::read(&config(fs), RunMode::Inline)?;
+    tail.repair(&opened.writer.shared, Copies::Elsewhere)
 }
 
 #[test]
-fn a_damaged_write_is_saved_whole_wherever_the_power_fails() {
+fn damaged_write_is_saved_completely_despite_power_failure_during_recovery() {
     for operations in 0.. {
         let (fs, _) = filled(operations, 4, 24);
         let write = damage_the_last_write(&fs);
@@ -140,13 +143,13 @@ fn a_damaged_write_is_saved_whole_wherever_the_power_fails() {
             power_off_at: Some(fs.operations() + operations),
             ..Faults::default()
         });
-        let is_through = settle_as_member(&fs).is_ok();
+        let completed = settle_as_member(&fs).is_ok();
         let fs = fs.crash();
         fs.set_faults(Faults::default());
-        assert!(is_cut(&open_as_member(&fs)));
+        assert!(is_truncated(&open_as_member(&fs)));
         let copies = saved(&fs.crash_losing_all());
         assert!(copies[0].starts_with(&write), "operation {operations}");
-        if is_through {
+        if completed {
             assert_eq!(copies.len(), 1);
             break;
         }
@@ -170,7 +173,7 @@ fn only_the_newest_damaged_writes_are_kept() {
 fn on_a_full_disk_only_a_write_that_may_be_torn_is_erased_without_a_copy() {
     for ((fs, _), starts) in [
         (filled(1, 4, 24), false),
-        (filled_and_cut_off(1, 4, 24), true),
+        (filled_then_power_failure(1, 4, 24), true),
     ] {
         damage_the_last_write(&fs);
         let before = fs::read_file(&fs, &segment(1)).unwrap();

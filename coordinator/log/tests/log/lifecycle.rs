@@ -1,13 +1,13 @@
 //! Tests proposals, restarts, snapshots and refusals on a real disk.
 
-use crate::recorder::{config, lead, open, put};
+use crate::recorder::{config, open, put, wait_for_leadership};
 use accede_log::{OpenError, ProposeError};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_answered_is_there_after_a_restart() {
+async fn acknowledged_entries_survive_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let (log, recorder) = open(config(dir.path())).await;
-    let first_term = lead(&log).await;
+    let first_term = wait_for_leadership(&log).await;
     let mut proposals = Vec::new();
     for n in 0..1000_u32 {
         proposals.push(log.propose(n.to_le_bytes().to_vec().into()).await.unwrap());
@@ -30,7 +30,7 @@ async fn what_was_answered_is_there_after_a_restart() {
 
     let (log, recorder) = open(config(dir.path())).await;
     assert_eq!(recorder.entries(), before);
-    assert!(lead(&log).await > first_term);
+    assert!(wait_for_leadership(&log).await > first_term);
     assert_eq!(put(&log, "next").await, 1001);
     log.shutdown().await.unwrap();
 }
@@ -49,7 +49,7 @@ async fn a_second_daemon_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn limits_refuse_before_anything_is_written() {
+async fn proposals_over_the_size_or_in_flight_limit_are_refused() {
     let dir = tempfile::tempdir().unwrap();
     let mut small = config(dir.path());
     small.max_in_flight = 3;
@@ -84,7 +84,7 @@ async fn limits_refuse_before_anything_is_written() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_cluster_or_node_is_refused() {
+async fn directory_of_another_cluster_or_node_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = open(config(dir.path())).await;
     let cluster = log.cluster_id();

@@ -2,10 +2,10 @@
 
 use anyhow::Result;
 
-use crate::site::{HOSTILE, Site, assert_has};
+use crate::fixture::{Fixture, HOSTILE, assert_has};
 
 #[track_caller]
-fn assert_inert(text: &str) {
+fn assert_escaped(text: &str) {
     assert_has(text, &["RED"]);
     let steers = |one: char| one.is_control() && one != '\n' || "\u{202e}\u{2028}".contains(one);
     assert!(!text.contains(steers), "{text:?}");
@@ -13,22 +13,22 @@ fn assert_inert(text: &str) {
     assert!(!text.lines().any(forged), "{text}");
 }
 
-async fn everything_is_inert(log_format: &str) -> Result<()> {
-    let site = Site::open(&[
+async fn check_all_output_is_escaped(log_format: &str) -> Result<()> {
+    let fixture = Fixture::open(&[
         "--log-format",
         log_format,
         "--log-filter",
         "accede_server=debug",
     ])
     .await?;
-    let xid = site.saga(HOSTILE, &["hotel"]).await?;
-    site.until("stuck", 1).await?;
-    let url = format!("{}inbox", site.steps);
-    site.says(&["subscription", "add", "orders", HOSTILE, "--url", &url])?;
-    site.says(&[
+    let xid = fixture.saga(HOSTILE, &["hotel"]).await?;
+    fixture.until("stuck", 1).await?;
+    let url = format!("{}inbox", fixture.steps);
+    fixture.output_of(&["subscription", "add", "orders", HOSTILE, "--url", &url])?;
+    fixture.output_of(&[
         "tx", "repair", &xid, "retry", "--by", HOSTILE, "--reason", HOSTILE,
     ])?;
-    site.until("stuck", 1).await?;
+    fixture.until("stuck", 1).await?;
     for command in [
         &["status"][..],
         &["tx", "list"],
@@ -39,11 +39,11 @@ async fn everything_is_inert(log_format: &str) -> Result<()> {
         // This command fails, which tests the escaping of error messages.
         &["tx", "show", &format!("dtm:{HOSTILE}")],
     ] {
-        assert_inert(&site.says(command)?);
-        assert_inert(&site.says(&[&["--json"], command].concat())?);
+        assert_escaped(&fixture.output_of(command)?);
+        assert_escaped(&fixture.output_of(&[&["--json"], command].concat())?);
     }
-    assert_eq!(site.json(&["tx", "show", &xid])?["name"], HOSTILE);
-    site.says(&[
+    assert_eq!(fixture.json(&["tx", "show", &xid])?["name"], HOSTILE);
+    fixture.output_of(&[
         "subscription",
         "remove",
         HOSTILE,
@@ -52,16 +52,16 @@ async fn everything_is_inert(log_format: &str) -> Result<()> {
         "--reason",
         HOSTILE,
     ])?;
-    assert_inert(&site.daemon.output());
+    assert_escaped(&fixture.daemon.output());
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn commands_and_the_text_log_escape_it() -> Result<()> {
-    everything_is_inert("text").await
+async fn commands_and_text_log_escape_untrusted_text() -> Result<()> {
+    check_all_output_is_escaped("text").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_json_log_escapes_it() -> Result<()> {
-    everything_is_inert("json").await
+async fn json_log_escapes_untrusted_text() -> Result<()> {
+    check_all_output_is_escaped("json").await
 }

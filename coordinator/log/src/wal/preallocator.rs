@@ -50,7 +50,7 @@ pub(crate) struct Prepared {
 
 /// Creates and recycles segment files.
 #[derive(Clone, Debug)]
-pub(crate) struct Maker {
+pub(crate) struct SegmentFactory {
     pub(crate) fs: Arc<dyn Fs>,
     pub(crate) dir: PathBuf,
     pub(crate) cluster: ClusterId,
@@ -60,7 +60,7 @@ pub(crate) struct Maker {
     pub(crate) recycling_failed: Arc<AtomicBool>,
 }
 
-impl Maker {
+impl SegmentFactory {
     /// Returns the checksum salt for a segment.
     pub(crate) fn salt(&self, generation: u64) -> Salt {
         Salt::new(self.cluster, generation)
@@ -92,7 +92,7 @@ impl Maker {
         if !planted::is(Bug::SegmentNameNotForced) {
             self.fs.sync_dir(&self.dir)?;
         }
-        self.counters.forced_writes_aside.fetch_add(2, Relaxed);
+        self.counters.background_fsyncs.fetch_add(2, Relaxed);
         Ok(Prepared {
             generation,
             file: Arc::from(file),
@@ -126,7 +126,7 @@ impl Maker {
     /// on their first fsync.
     fn zeroed(&self) -> io::Result<(PathBuf, Box<dyn FsFile>)> {
         let path = self.dir.join(NEW_SEGMENT);
-        remove_if_there(self.fs.as_ref(), &path)?;
+        remove_if_exists(self.fs.as_ref(), &path)?;
         let file = self.fs.open(&path, Mode::CreateNew)?;
         let filled = self.fill(file.as_ref());
         if let Err(e) = filled {
@@ -146,7 +146,7 @@ impl Maker {
             write_all_at(file, &zeros[..chunk], offset)?;
             offset += chunk as u64;
         }
-        self.counters.forced_writes_aside.fetch_add(1, Relaxed);
+        self.counters.background_fsyncs.fetch_add(1, Relaxed);
         file.sync_data()
     }
 
@@ -188,7 +188,7 @@ impl Maker {
     }
 }
 
-pub(crate) fn remove_if_there(fs: &dyn Fs, path: &Path) -> io::Result<()> {
+pub(crate) fn remove_if_exists(fs: &dyn Fs, path: &Path) -> io::Result<()> {
     match fs.remove(path) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
         _ => Ok(()),
@@ -225,18 +225,18 @@ impl Ready {
 }
 
 /// Prepares and recycles segments for the writer, either on a dedicated thread or inline.
-pub(crate) struct Supply {
-    maker: Maker,
+pub(crate) struct SegmentPreallocator {
+    factory: SegmentFactory,
     ready: Arc<Ready>,
     jobs: Option<mpsc::Sender<Job>>,
     thread: Option<thread::JoinHandle<()>>,
 }
 
-impl Supply {
+impl SegmentPreallocator {
     /// Runs jobs immediately on the caller's thread, in a deterministic order.
-    pub(crate) fn inline(maker: Maker) -> Self {
+    pub(crate) fn inline(factory: SegmentFactory) -> Self {
         Self {
-            maker,
+            factory,
             ready: Arc::default(),
             jobs: None,
             thread: None,
@@ -244,31 +244,34 @@ impl Supply {
     }
 
     /// Runs jobs on a dedicated thread.
-    pub(crate) fn threaded(maker: Maker) -> io::Result<Self> {
-        let mut supply = Self::inline(maker);
+    pub(crate) fn threaded(factory: SegmentFactory) -> io::Result<Self> {
+        let mut preallocator = Self::inline(factory);
         let (jobs, queue) = mpsc::channel();
-        let (maker, ready) = (supply.maker.clone(), Arc::clone(&supply.ready));
+        let (factory, ready) = (
+            preallocator.factory.clone(),
+            Arc::clone(&preallocator.ready),
+        );
         let work = move || {
             for job in queue {
-                work_off(&maker, &ready, &job);
+                run_job(&factory, &ready, &job);
             }
         };
-        supply.thread = Some(
+        preallocator.thread = Some(
             thread::Builder::new()
                 .name("accede-log-segments".to_owned())
                 .spawn(work)?,
         );
-        supply.jobs = Some(jobs);
-        Ok(supply)
+        preallocator.jobs = Some(jobs);
+        Ok(preallocator)
     }
 
     /// Supplies a segment that is already prepared.
-    pub(crate) fn have(&self, prepared: Prepared) {
+    pub(crate) fn provide(&self, prepared: Prepared) {
         self.ready.put(Ok(prepared));
     }
 
     /// Starts preparing the segment `generation`. Every request must be followed by a
-    /// [`Supply::take`].
+    /// [`SegmentPreallocator::take`].
     pub(crate) fn request(&self, generation: u64) {
         self.do_job(Job::Prepare(generation));
     }
@@ -284,7 +287,7 @@ impl Supply {
             None => Some(job),
         };
         if let Some(job) = left {
-            work_off(&self.maker, &self.ready, &job);
+            run_job(&self.factory, &self.ready, &job);
         }
     }
 
@@ -292,34 +295,34 @@ impl Supply {
     pub(crate) fn take(&self, generation: u64) -> io::Result<Prepared> {
         match self.ready.take() {
             Ok(prepared) => Ok(prepared),
-            Err(_) => self.maker.prepare(generation),
+            Err(_) => self.factory.prepare(generation),
         }
     }
 
-    pub(crate) fn maker(&self) -> &Maker {
-        &self.maker
+    pub(crate) fn factory(&self) -> &SegmentFactory {
+        &self.factory
     }
 }
 
-fn work_off(maker: &Maker, ready: &Ready, job: &Job) {
+fn run_job(factory: &SegmentFactory, ready: &Ready, job: &Job) {
     match *job {
         Job::Prepare(generation) => {
-            let prepared = maker.prepare(generation);
+            let prepared = factory.prepare(generation);
             if let Err(error) = &prepared {
-                maker.counters.prepare_failures.fetch_add(1, Relaxed);
+                factory.counters.prepare_failures.fetch_add(1, Relaxed);
                 tracing::error!(
-                    dir = %maker.dir.display(), %error,
+                    dir = %factory.dir.display(), %error,
                     "cannot create the next log segment; the log will stop if this still \
                      fails when the current segment is full"
                 );
             }
             ready.put(prepared);
         }
-        Job::Recycle(generation) => maker.recycle(generation),
+        Job::Recycle(generation) => factory.recycle(generation),
     }
 }
 
-impl Drop for Supply {
+impl Drop for SegmentPreallocator {
     fn drop(&mut self) {
         drop(self.jobs.take());
         if let Some(thread) = self.thread.take() {

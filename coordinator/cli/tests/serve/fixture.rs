@@ -28,25 +28,25 @@ use tokio::net::TcpListener;
 
 use crate::daemon::accede;
 
-pub(crate) const SOON: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 /// Text with terminal escapes and a forged line, which the service returns when it refuses a call.
 pub(crate) const HOSTILE: &str =
     "a\u{1b}[31mRED\u{1b}]0;title\u{7}\nFAKE line\r\u{9b}2J\u{202e}\u{2028}z";
 
-pub(crate) struct Site {
+pub(crate) struct Fixture {
     pub(crate) daemon: Daemon,
     /// The common prefix of the steps' URLs.
     pub(crate) steps: String,
-    is_mended: Arc<AtomicBool>,
+    is_fixed: Arc<AtomicBool>,
     _folder: TempDir,
 }
 
 /// Handles a saga call. The `card` step is declined. Compensations of `hotel` and `car` fail until
 /// they are fixed, and that of `slow` never returns.
-async fn step(what: &str, call: &str, is_mended: bool) -> (StatusCode, &'static str) {
+async fn step(what: &str, call: &str, is_fixed: bool) -> (StatusCode, &'static str) {
     match (what, call.contains("\"compensate\"")) {
         ("card", false) => (StatusCode::GONE, HOSTILE),
-        ("hotel" | "car", true) if !is_mended => (StatusCode::GONE, HOSTILE),
+        ("hotel" | "car", true) if !is_fixed => (StatusCode::GONE, HOSTILE),
         ("slow", true) => std::future::pending().await,
         _ => (StatusCode::NO_CONTENT, ""),
     }
@@ -59,17 +59,17 @@ pub(crate) fn spawn(folder: &Path, settings: &[&str]) -> Result<Daemon> {
     Daemon::spawn_as(program, &folder.join("data"), free_port(), &settings)
 }
 
-impl Site {
+impl Fixture {
     pub(crate) async fn open(settings: &[&str]) -> Result<Self> {
-        let (listener, is_mended) = (
+        let (listener, is_fixed) = (
             TcpListener::bind("127.0.0.1:0").await?,
             Arc::new(AtomicBool::new(false)),
         );
         let steps = format!("http://{}/steps/", listener.local_addr()?);
-        let seen = Arc::clone(&is_mended);
+        let seen = Arc::clone(&is_fixed);
         let handler = move |extract::Path(what): extract::Path<String>, call: String| {
-            let is_mended = seen.load(Ordering::Relaxed);
-            async move { step(&what, &call, is_mended).await }
+            let is_fixed = seen.load(Ordering::Relaxed);
+            async move { step(&what, &call, is_fixed).await }
         };
         let routes = Router::new().route("/steps/{what}", post(handler));
         tokio::spawn(async move { axum::serve(listener, routes).await });
@@ -79,16 +79,16 @@ impl Site {
             &[&["--saga-callbacks", &steps], settings].concat(),
         )?;
         Ok(Self {
-            daemon: daemon.serving(SOON).await?,
+            daemon: daemon.serving(TIMEOUT).await?,
             steps,
-            is_mended,
+            is_fixed,
             _folder: folder,
         })
     }
 
     /// Makes the failing compensations succeed from now on.
-    pub(crate) fn mend(&self) {
-        self.is_mended.store(true, Ordering::Relaxed);
+    pub(crate) fn fix_compensations(&self) {
+        self.is_fixed.store(true, Ordering::Relaxed);
     }
 
     /// Starts a saga that runs `steps` in order, followed by a step that is declined. Returns the
@@ -123,7 +123,7 @@ impl Site {
     }
 
     /// Runs a command with `input` on stdin, and returns its exit code, stdout and stderr.
-    pub(crate) fn typing(
+    pub(crate) fn run_with_input(
         &self,
         input: &str,
         args: &[&str],
@@ -148,18 +148,18 @@ impl Site {
     }
 
     /// Runs a command, and returns its stdout followed by its stderr.
-    pub(crate) fn says(&self, args: &[&str]) -> Result<String> {
-        let (_, stdout, stderr) = self.typing("", args)?;
+    pub(crate) fn output_of(&self, args: &[&str]) -> Result<String> {
+        let (_, stdout, stderr) = self.run_with_input("", args)?;
         Ok(stdout + &stderr)
     }
 
     pub(crate) fn json(&self, args: &[&str]) -> Result<Value> {
-        let (_, stdout, _) = self.typing("", &[&["--json"], args].concat())?;
+        let (_, stdout, _) = self.run_with_input("", &[&["--json"], args].concat())?;
         Ok(serde_json::from_str(&stdout)?)
     }
 
     pub(crate) async fn until(&self, status: &str, count: usize) -> Result<()> {
-        eventually(&format!("{count} are {status}"), SOON, async || {
+        eventually(&format!("{count} are {status}"), TIMEOUT, async || {
             let list = self.json(&["tx", "list", "--status", status]).ok()?;
             (list["transactions"].as_array()?.len() == count).then_some(())
         })

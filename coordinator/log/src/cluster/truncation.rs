@@ -15,21 +15,21 @@ use tokio::time::sleep;
 
 use super::Member;
 use super::limits::LOOK;
-use super::wire::{Ask, Hello, Request};
+use super::wire::{Hello, Request, RequestBody};
 
 /// The explanation of the restriction that operators and other members see.
-pub(super) const ABSTAINS: &str = "it truncated the end of its log; until it has caught up with a leader, it votes only while \
+pub(super) const VOTING_RESTRICTED: &str = "it truncated the end of its log; until it has caught up with a leader, it votes only while \
  all voters are reachable";
 
 impl Member {
     /// Returns whether `request` is a vote request that this member must neither send nor grant.
     pub(super) fn abstains_from(&self, request: &Request) -> bool {
-        if !matches!(request.ask, Some(Ask::Elect(_))) || !self.hello().is_cut {
+        if !matches!(request.body, Some(RequestBody::Elect(_))) || !self.hello().is_truncated {
             return false;
         }
-        let present = self.present();
+        let reachable = self.reachable();
         let is_covered = |voter| {
-            present
+            reachable
                 .get(voter)
                 .is_some_and(|hello| hello.last <= request.last)
         };
@@ -38,18 +38,18 @@ impl Member {
 
     /// Lifts the voting restriction once this member has every entry that a leader had after the
     /// truncation. That includes all entries that it may have lost.
-    pub(super) async fn catch_up_after_cut(self) {
-        if !self.hello().is_cut {
+    pub(super) async fn catch_up_after_truncation(self) {
+        if !self.hello().is_truncated {
             return;
         }
-        tracing::warn!("this member may be missing entries: {ABSTAINS}");
+        tracing::warn!("this member may be missing entries: {VOTING_RESTRICTED}");
         loop {
             let own = self.hello();
             let is_matched = |leader: &Hello| {
                 let is_current = !leader.leads.is_empty() && leader.term >= own.term;
                 is_current && own.last >= leader.last && own.applied >= leader.applied
             };
-            if self.present().values().any(is_matched) {
+            if self.reachable().values().any(is_matched) {
                 break;
             }
             sleep(LOOK).await;

@@ -10,15 +10,15 @@ use super::Member;
 use super::limits::{LOOK, REMINDER};
 use super::wire::Hello;
 use crate::clock::Stopwatch;
-use crate::identity::{self, Seat};
+use crate::identity::{self, NodeIdentity};
 #[cfg(feature = "planted-bugs")]
 use crate::planted::{self, Bug};
 use crate::wal::Failure;
 use crate::{ClusterId, LogConfig, LogFailure, OpenError};
 
 /// The next step for a member with an empty data directory.
-enum Next {
-    Found,
+enum NextStep {
+    Bootstrap,
     Join { cluster: ClusterId, lineage: u64 },
     Wait(String),
 }
@@ -28,36 +28,40 @@ impl Member {
     /// the configuration for opening its directory.
     pub(crate) async fn find_cluster(&self) -> Result<LogConfig, OpenError> {
         let mut config = self.0.log.clone();
-        while self.0.roll.borrow().len() + 1 < self.0.config.members.len() {
+        while self.0.probes.borrow().len() + 1 < self.0.config.members.len() {
             sleep(LOOK).await;
         }
         let own = self.hello();
         if !own.cluster.is_empty() {
-            return match self.heard().iter().find_map(|other| rivalry(&own, other)) {
+            return match self
+                .reachable_peers()
+                .iter()
+                .find_map(|other| conflict(&own, other))
+            {
                 Some(why) => Err(OpenError::unfit(&config.data_dir, why)),
                 None => Ok(config),
             };
         }
-        let mut told: Option<(String, Stopwatch)> = None;
+        let mut last_logged: Option<(String, Stopwatch)> = None;
         loop {
-            match self.next(&own) {
-                Next::Found => {
+            match self.next_step(&own) {
+                NextStep::Bootstrap => {
                     tracing::info!(
                         "all members are empty; this member is bootstrapping the cluster"
                     );
                     return Ok(config);
                 }
-                Next::Join { cluster, lineage } => {
+                NextStep::Join { cluster, lineage } => {
                     tracing::info!(%cluster, "this member is empty and is joining the cluster");
                     config.cluster_id = Some(cluster);
-                    config.seat = Some(Seat {
-                        node: identity::new_number()?,
+                    config.node_identity = Some(NodeIdentity {
+                        node: identity::random_id()?,
                         lineage,
                     });
                     return Ok(config);
                 }
-                Next::Wait(reason) => {
-                    if told
+                NextStep::Wait(reason) => {
+                    if last_logged
                         .as_ref()
                         .is_none_or(|(last, at)| *last != reason || at.elapsed() >= REMINDER)
                     {
@@ -65,7 +69,7 @@ impl Member {
                             reason,
                             "this member is empty and is waiting to join a cluster"
                         );
-                        told = Some((reason, Stopwatch::start()));
+                        last_logged = Some((reason, Stopwatch::start()));
                     }
                 }
             }
@@ -77,67 +81,69 @@ impl Member {
     #[must_use]
     pub fn waits_for(&self) -> Option<String> {
         let own = Some(self.hello()).filter(|own| own.cluster.is_empty())?;
-        match self.next(&own) {
-            Next::Wait(reason) => Some(reason),
-            Next::Found | Next::Join { .. } => None,
+        match self.next_step(&own) {
+            NextStep::Wait(reason) => Some(reason),
+            NextStep::Bootstrap | NextStep::Join { .. } => None,
         }
     }
 
-    fn next(&self, own: &Hello) -> Next {
-        let heard = self.heard();
-        let mut with_data = heard.iter().filter(|hello| !hello.cluster.is_empty());
-        if let Some(one) = with_data.next() {
-            if let Some(other) = with_data.find(|other| !other.is_with(one)) {
-                return Next::Wait(two_clusters(one, other));
+    fn next_step(&self, own: &Hello) -> NextStep {
+        let probed = self.reachable_peers();
+        let mut with_data = probed.iter().filter(|hello| !hello.cluster.is_empty());
+        if let Some(first) = with_data.next() {
+            if let Some(other) = with_data.find(|other| !other.has_same_lineage(first)) {
+                return NextStep::Wait(two_clusters(first, other));
             }
             let is_wanted = |id: &ClusterId| self.0.log.cluster_id.is_none_or(|set| set == *id);
-            return match one.cluster.parse().ok().filter(is_wanted) {
-                Some(cluster) => Next::Join {
+            return match first.cluster.parse().ok().filter(is_wanted) {
+                Some(cluster) => NextStep::Join {
                     cluster,
-                    lineage: one.lineage,
+                    lineage: first.lineage,
                 },
-                None => Next::Wait(format!(
+                None => NextStep::Wait(format!(
                     "{} belongs to cluster {}; correct the cluster_id setting",
-                    one.name, one.cluster
+                    first.name, first.cluster
                 )),
             };
         }
-        let founder = own.listed.first().unwrap_or(&own.name);
+        let bootstrapper = own.listed.first().unwrap_or(&own.name);
         #[cfg(feature = "planted-bugs")]
-        if planted::is(Bug::FoundsWithoutAsking) && *founder == own.name {
-            return Next::Found;
+        if planted::is(Bug::FoundsWithoutAsking) && *bootstrapper == own.name {
+            return NextStep::Bootstrap;
         }
-        let answers = |name: &String| heard.iter().chain([own]).any(|hello| hello.name == *name);
+        let answers = |name: &String| probed.iter().chain([own]).any(|hello| hello.name == *name);
         if let Some(missing) = own.listed.iter().find(|name| !answers(name)) {
-            return Next::Wait(format!(
+            return NextStep::Wait(format!(
                 "a new cluster needs all of its members, but {missing} is unreachable"
             ));
         }
-        if let Some(other) = heard.iter().find(|hello| hello.listed != own.listed) {
-            return Next::Wait(format!(
+        if let Some(other) = probed.iter().find(|hello| hello.listed != own.listed) {
+            return NextStep::Wait(format!(
                 "{} is configured with the members {}; this setting must be the same on every \
                  member",
                 other.name,
                 other.listed.join(" ")
             ));
         }
-        match *founder == own.name {
-            true => Next::Found,
-            false => Next::Wait(format!("waiting for {founder} to bootstrap the cluster")),
+        match *bootstrapper == own.name {
+            true => NextStep::Bootstrap,
+            false => NextStep::Wait(format!(
+                "waiting for {bootstrapper} to bootstrap the cluster"
+            )),
         }
     }
 
     /// Stops the log when this node no longer belongs to the cluster.
     pub(super) async fn watch_membership(self, failure: Failure) {
-        let mut roll = self.0.roll.subscribe();
-        roll.mark_changed();
+        let mut probes = self.0.probes.subscribe();
+        probes.mark_changed();
         let mut reminded = Stopwatch::start();
-        while roll.changed().await.is_ok() {
+        while probes.changed().await.is_ok() {
             let own = self.hello();
             let is_alone = !self.has_grown();
-            let why = roll.borrow().values().flatten().find_map(|heard| {
-                let other = &heard.hello;
-                if heard.has_removed_us {
+            let why = probes.borrow().values().flatten().find_map(|probed| {
+                let other = &probed.hello;
+                if probed.has_removed_us {
                     return Some(format!(
                         "{} was removed from its cluster, according to the leader {}. To add \
                          it again, start it with an empty data directory",
@@ -152,7 +158,7 @@ impl Member {
                 }
                 // If two conflicting nodes did not see each other at startup, the node that has
                 // applied more entries keeps running.
-                rivalry(&own, other).filter(|_| other.is_running && other.applied >= own.applied)
+                conflict(&own, other).filter(|_| other.is_running && other.applied >= own.applied)
             });
             if let Some(what) = why {
                 return failure.set(LogFailure::NotAMember { what });
@@ -168,18 +174,18 @@ impl Member {
     }
 }
 
-fn two_clusters(one: &Hello, other: &Hello) -> String {
+fn two_clusters(first: &Hello, other: &Hello) -> String {
     format!(
         "{} and {} belong to different clusters, with {} and {} log entries. Keep the cluster \
          that your services have used, and start the members of the other one with empty data \
          directories",
-        one.name, other.name, one.applied, other.applied
+        first.name, other.name, first.applied, other.applied
     )
 }
 
 /// Returns why two nodes must not both run, if they conflict. Each of them could decide
 /// transactions on the same databases.
-fn rivalry(own: &Hello, other: &Hello) -> Option<String> {
+fn conflict(own: &Hello, other: &Hello) -> Option<String> {
     let (this, that) = (&own.name, &other.name);
     if own.cluster != other.cluster {
         None

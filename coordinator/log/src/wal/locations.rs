@@ -11,11 +11,11 @@ use crate::fs::{FsFile, read_exact_at};
 
 /// Maximum size of an extent with several entries, in bytes. Reading one entry reads its whole
 /// extent.
-const STRETCH_BYTES: u32 = 32 * 1024;
+const EXTENT_BYTES: u32 = 32 * 1024;
 
 /// An entry that has just been written.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Written {
+pub(crate) struct WrittenEntry {
     pub(crate) index: u64,
     pub(crate) term: u64,
     pub(crate) offset: u32,
@@ -26,7 +26,7 @@ pub(crate) struct Written {
 /// Consecutive entries of one term in one segment. Other records may lie between them, including
 /// entries that have since been truncated or purged.
 #[derive(Clone, Debug)]
-pub(super) struct Stretch {
+pub(super) struct Extent {
     pub(super) indexes: Range<u64>,
     pub(super) term: u64,
     pub(super) generation: u64,
@@ -36,28 +36,28 @@ pub(super) struct Stretch {
 /// The disk locations of consecutive entries. They are tracked per extent, because a log has
 /// millions of small entries and old ones are rarely read.
 #[derive(Debug, Default)]
-pub(super) struct Places {
+pub(super) struct EntryLocations {
     /// The extents in index order. Each has at least one entry.
-    stretches: VecDeque<Stretch>,
+    extents: VecDeque<Extent>,
 }
 
-impl Places {
-    pub(super) fn last(&self) -> Option<&Stretch> {
-        self.stretches.back()
+impl EntryLocations {
+    pub(super) fn last(&self) -> Option<&Extent> {
+        self.extents.back()
     }
 
     /// Records the location of the next entry.
-    pub(super) fn push(&mut self, generation: u64, entry: &Written) {
+    pub(super) fn push(&mut self, generation: u64, entry: &WrittenEntry) {
         let end = entry.offset + entry.bytes;
-        match self.stretches.back_mut() {
+        match self.extents.back_mut() {
             Some(last)
                 if (last.generation, last.term) == (generation, entry.term)
-                    && end - last.offsets.start <= STRETCH_BYTES =>
+                    && end - last.offsets.start <= EXTENT_BYTES =>
             {
                 last.indexes.end = entry.index + 1;
                 last.offsets.end = end;
             }
-            _ => self.stretches.push_back(Stretch {
+            _ => self.extents.push_back(Extent {
                 indexes: entry.index..entry.index + 1,
                 term: entry.term,
                 generation,
@@ -68,30 +68,30 @@ impl Places {
 
     /// Forgets all entries outside `live`.
     pub(super) fn keep(&mut self, live: Range<u64>) {
-        self.stretches = self.within(live).collect();
+        self.extents = self.within(live).collect();
     }
 
     /// Returns the extents that overlap `range`, with their indexes clamped to it.
-    pub(super) fn within(&self, range: Range<u64>) -> impl Iterator<Item = Stretch> {
-        let before = |stretch: &Stretch| stretch.indexes.end <= range.start;
-        let from = self.stretches.partition_point(before);
-        self.stretches.range(from..).map_while(move |stretch| {
-            let Range { start, end } = stretch.indexes;
+    pub(super) fn within(&self, range: Range<u64>) -> impl Iterator<Item = Extent> {
+        let before = |extent: &Extent| extent.indexes.end <= range.start;
+        let from = self.extents.partition_point(before);
+        self.extents.range(from..).map_while(move |extent| {
+            let Range { start, end } = extent.indexes;
             let indexes = start.max(range.start)..end.min(range.end);
-            (!indexes.is_empty()).then(|| Stretch {
+            (!indexes.is_empty()).then(|| Extent {
                 indexes,
-                ..stretch.clone()
+                ..extent.clone()
             })
         })
     }
 
     #[cfg(test)]
     pub(super) fn len(&self) -> usize {
-        self.stretches.len()
+        self.extents.len()
     }
 }
 
-impl Stretch {
+impl Extent {
     /// Reads this extent's entries from its segment file.
     pub(super) fn read(&self, file: &dyn FsFile, cluster: ClusterId) -> io::Result<Vec<LogEntry>> {
         let start = self.offsets.start as usize;
@@ -100,7 +100,7 @@ impl Stretch {
         let salt = Salt::new(cluster, self.generation);
         let (mut entries, mut offset) = (Vec::new(), start);
         while offset < start + bytes.len() {
-            let found = match format::parse_alone(&bytes[offset - start..], offset, salt) {
+            let found = match format::parse_slice(&bytes[offset - start..], offset, salt) {
                 Parsed::Record(found) => found,
                 Parsed::Newer(_) => return Err(self.damaged(offset, "a newer version wrote it")),
                 Parsed::Bad(what) => return Err(self.damaged(offset, what)),

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 
 use super::Member;
 use super::election::{can_win, leader_in};
-use super::probe::Present;
+use super::probe::Reachable;
 use super::view::View;
 use super::wire::Hello;
 
 /// Whether a cluster can get a leader.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Prospect {
+pub(super) enum Electability {
     /// The cluster has a leader, or a reachable member can be elected.
     Leader,
     /// An election needs some of these voters to be started, or upgraded if they are running.
@@ -21,35 +21,40 @@ pub(super) enum Prospect {
 }
 
 impl Member {
-    pub(super) fn prospect(&self, view: &View, present: &Present) -> Prospect {
-        if view.voters.is_empty() || leader_in(view, present).is_some() {
-            return Prospect::Leader;
+    pub(super) fn electability(&self, view: &View, reachable: &Reachable) -> Electability {
+        if view.voters.is_empty() || leader_in(view, reachable).is_some() {
+            return Electability::Leader;
         }
-        let (own, heard) = (self.hello(), self.heard());
+        let (own, probed) = (self.hello(), self.reachable_peers());
         // Finds a new node that responds under the name of the voter `id`.
         let successor = |id: u64| {
             let name = &view.nodes.get(&id)?.name;
-            heard.iter().chain([&own]).find(|hello| {
-                let is_new = hello.cluster.is_empty() || hello.is_with(&own) && hello.node != id;
+            probed.iter().chain([&own]).find(|hello| {
+                let is_new =
+                    hello.cluster.is_empty() || hello.has_same_lineage(&own) && hello.node != id;
                 hello.name == *name && is_new
             })
         };
         // A successor with a longer log may have become a voter since, so the old voter does not
         // count as lost. That successor reports its own assessment.
         let is_lost = |id| successor(id).is_some_and(|new| new.last <= own.last);
-        let mut prospect = judge(view, present, is_lost);
-        if let Prospect::Needs(voters) = &mut prospect {
+        let mut electability = assess(view, reachable, is_lost);
+        if let Electability::Needs(voters) = &mut electability {
             voters.retain(|id| successor(*id).is_none());
         }
-        prospect
+        electability
     }
 }
 
-fn judge(view: &View, present: &Present, is_lost: impl Fn(u64) -> bool) -> Prospect {
-    let elects = |all: &Present| all.values().any(|one| can_win(one, view, all));
-    let longest = present.values().filter_map(|hello| hello.last).max();
-    let newest = present.values().map(|hello| hello.level).max().unwrap_or(0);
-    let mut assumed = present.clone();
+fn assess(view: &View, reachable: &Reachable, is_lost: impl Fn(u64) -> bool) -> Electability {
+    let elects = |all: &Reachable| all.values().any(|hello| can_win(hello, view, all));
+    let longest = reachable.values().filter_map(|hello| hello.last).max();
+    let newest = reachable
+        .values()
+        .map(|hello| hello.level)
+        .max()
+        .unwrap_or(0);
+    let mut assumed = reachable.clone();
     for hello in assumed.values_mut() {
         // Every member will soon notice that the leader is gone.
         hello.is_leaderless = true;
@@ -57,7 +62,7 @@ fn judge(view: &View, present: &Present, is_lost: impl Fn(u64) -> bool) -> Prosp
         hello.last = hello.last.or(longest.filter(|_| hello.has_log));
     }
     if elects(&assumed) {
-        return Prospect::Leader;
+        return Electability::Leader;
     }
     let mut needed = BTreeSet::new();
     for hello in assumed.values_mut().filter(|hello| hello.level < newest) {
@@ -65,11 +70,11 @@ fn judge(view: &View, present: &Present, is_lost: impl Fn(u64) -> bool) -> Prosp
         needed.extend(view.votes(hello.node).then_some(hello.node));
     }
     if elects(&assumed) {
-        return Prospect::Needs(needed);
+        return Electability::Needs(needed);
     }
     let voters = view.voters.iter().flatten().copied();
     let down: BTreeSet<u64> = voters
-        .filter(|id| !present.contains_key(id) && !is_lost(*id))
+        .filter(|id| !reachable.contains_key(id) && !is_lost(*id))
         .collect();
     for &node in &down {
         let returned = Hello {
@@ -82,8 +87,8 @@ fn judge(view: &View, present: &Present, is_lost: impl Fn(u64) -> bool) -> Prosp
         assumed.insert(node, returned);
     }
     match elects(&assumed) {
-        true => Prospect::Needs(down),
-        false => Prospect::Recovery,
+        true => Electability::Needs(down),
+        false => Electability::Recovery,
     }
 }
 
@@ -94,19 +99,19 @@ mod tests {
 
     /// Assesses a cluster with one letter per voter: `i` intact, `t` truncated, `d` down, `l` lost,
     /// `o` older version and lagging, `5` format level 5.
-    fn prospect_of(voters: &str) -> Prospect {
+    fn electability_of(voters: &str) -> Electability {
         let states = || (0_u64..).zip(voters.chars());
         let view = View {
             voters: vec![states().map(|(id, _)| id).collect()],
             ..View::default()
         };
         let running = states().filter(|(_, state)| !"dl".contains(*state));
-        let present = running.map(|(node, state)| {
+        let reachable = running.map(|(node, state)| {
             let index = if state == 'i' { 9 } else { 8 };
             let hello = Hello {
                 node,
                 has_log: true,
-                is_cut: state == 't',
+                is_truncated: state == 't',
                 level: if "o5".contains(state) { 5 } else { 7 },
                 last: (state != '5').then_some(Mark { term: 1, index }),
                 ..Hello::default()
@@ -114,29 +119,29 @@ mod tests {
             (node, hello)
         });
         let is_lost = |id| states().any(|state| state == (id, 'l'));
-        judge(&view, &present.collect(), is_lost)
+        assess(&view, &reachable.collect(), is_lost)
     }
 
     #[test]
-    fn the_prospect_follows_the_rule_of_elections() {
-        let needs = |ids: &[u64]| Prospect::Needs(ids.iter().copied().collect());
+    fn electability_matches_the_election_rule() {
+        let needs = |ids: &[u64]| Electability::Needs(ids.iter().copied().collect());
         for (voters, expected) in [
-            ("iid", Prospect::Leader),
-            ("iil", Prospect::Leader),
-            ("ttt", Prospect::Leader),
-            ("i5d", Prospect::Leader),
-            ("iiitl", Prospect::Leader),
+            ("iid", Electability::Leader),
+            ("iil", Electability::Leader),
+            ("ttt", Electability::Leader),
+            ("i5d", Electability::Leader),
+            ("iiitl", Electability::Leader),
             ("itd", needs(&[2])),
             ("idl", needs(&[1])),
             ("idd", needs(&[1, 2])),
             ("iol", needs(&[1])),
             ("iitdl", needs(&[3])),
-            ("itl", Prospect::Recovery),
-            ("dtl", Prospect::Recovery),
-            ("ill", Prospect::Recovery),
-            ("iittl", Prospect::Recovery),
+            ("itl", Electability::Recovery),
+            ("dtl", Electability::Recovery),
+            ("ill", Electability::Recovery),
+            ("iittl", Electability::Recovery),
         ] {
-            assert_eq!(prospect_of(voters), expected, "{voters}");
+            assert_eq!(electability_of(voters), expected, "{voters}");
         }
     }
 }

@@ -34,15 +34,19 @@ struct Decided {
 ///
 /// # Errors
 /// When the coordinator cannot be reached, or refuses.
-pub(crate) async fn begin(what: Begin, mut at: Coordinator, output: Output) -> Result<(), Failure> {
+pub(crate) async fn begin(
+    args: Begin,
+    mut client: Coordinator,
+    output: Output,
+) -> Result<(), Failure> {
     let request = BeginRequest {
-        name: what.name,
-        timeout_ms: u32::try_from(what.timeout.as_millis()).unwrap_or(u32::MAX),
+        name: args.name,
+        timeout_ms: u32::try_from(args.timeout.as_millis()).unwrap_or(u32::MAX),
         parent: 0,
     };
-    let answer = at.transactions.begin(request).await;
+    let answer = client.transactions.begin(request).await;
     let bits = answer
-        .map_err(|status| at.failure(&status))?
+        .map_err(|status| client.failure(&status))?
         .into_inner()
         .xid;
     let xid = Xid::from_u64(bits)
@@ -55,10 +59,14 @@ pub(crate) async fn begin(what: Begin, mut at: Coordinator, output: Output) -> R
 ///
 /// # Errors
 /// When the coordinator cannot be reached, or the transaction does not commit.
-pub(crate) async fn commit(xid: Xid, mut at: Coordinator, output: Output) -> Result<(), Failure> {
+pub(crate) async fn commit(
+    xid: Xid,
+    mut client: Coordinator,
+    output: Output,
+) -> Result<(), Failure> {
     let request = CommitRequest { xid: xid.as_u64() };
-    let answer = at.transactions.commit(request).await;
-    decided(xid, answer, Decision::Commit, &at, output)
+    let answer = client.transactions.commit(request).await;
+    report_decision(xid, answer, Decision::Commit, &client, output)
 }
 
 /// Rolls a transaction back.
@@ -70,33 +78,36 @@ pub(crate) async fn roll_back(
     xid: Xid,
     reason: String,
     wait: Option<Duration>,
-    mut at: Coordinator,
+    mut client: Coordinator,
     output: Output,
 ) -> Result<(), Failure> {
     let request = RollBackRequest {
         xid: xid.as_u64(),
         reason,
     };
-    let mut answer = at.transactions.roll_back(request).await;
-    let is_decided = |it: &Response<Outcome>| it.get_ref().decision() == Decision::RollBack;
+    let mut answer = client.transactions.roll_back(request).await;
+    let is_decided =
+        |response: &Response<Outcome>| response.get_ref().decision() == Decision::RollBack;
     if let Some(limit) = wait.filter(|_| answer.as_ref().is_ok_and(is_decided)) {
-        answer = Ok(undone(xid, limit, &mut at).await?);
+        answer = Ok(wait_for_rollback(xid, limit, &mut client).await?);
     }
-    decided(xid, answer, Decision::RollBack, &at, output)
+    report_decision(xid, answer, Decision::RollBack, &client, output)
 }
 
 /// Polls until the rollback has finished. Errors are retried, so the wait survives a restart of the
 /// coordinator or a leader change.
-async fn undone(
+async fn wait_for_rollback(
     xid: Xid,
     limit: Duration,
-    at: &mut Coordinator,
+    client: &mut Coordinator,
 ) -> Result<Response<Outcome>, Failure> {
     let ended = async {
         loop {
             let request = GetOutcomeRequest { xid: xid.as_u64() };
-            match at.transactions.get_outcome(request).await {
-                Ok(it) if it.get_ref().status() != v1::Status::RollingBack => return it,
+            match client.transactions.get_outcome(request).await {
+                Ok(response) if response.get_ref().status() != v1::Status::RollingBack => {
+                    return response;
+                }
                 Ok(_) | Err(_) => sleep(POLL).await,
             }
         }
@@ -113,14 +124,16 @@ async fn undone(
 
 /// Reports success if the transaction has the wanted decision, whether or not phase two has
 /// finished.
-fn decided(
+fn report_decision(
     xid: Xid,
     answer: Result<Response<Outcome>, Status>,
     wanted: Decision,
-    at: &Coordinator,
+    client: &Coordinator,
     output: Output,
 ) -> Result<(), Failure> {
-    let outcome = answer.map_err(|status| at.failure(&status))?.into_inner();
+    let outcome = answer
+        .map_err(|status| client.failure(&status))?
+        .into_inner();
     let status = view::status_word(outcome.status());
     if outcome.decision() != wanted {
         return Err(Failure::failed(format!(
