@@ -83,7 +83,7 @@ pub(super) fn prepare_fence(table: &str, status: i16) -> String {
 pub(in crate::store) struct PgBranchState {
     pub(super) names: Names,
     /// A statement of XA may have taken the session's prepared statements away.
-    pub(super) unsure: bool,
+    pub(super) may_have_deallocated: bool,
     /// Set once the capture is on. From then on it records all changes.
     pub(super) capture: Option<Capture>,
     /// An allowed trigger may have written rows that were not recorded.
@@ -119,11 +119,15 @@ impl Branch {
     /// The check of the branch's rows, its undo record and COMMIT, as one message.
     fn commit_message(&self, joined: &Joined, session: Session) -> String {
         let left = self.left(joined.sent, joined.registered.give_up);
-        let (back, xid, number) = (self.own.names.back(), joined.xid, joined.registered.branch);
+        let (restore_sql, xid, number) = (
+            self.own.names.restore_sql(),
+            joined.xid,
+            joined.registered.branch,
+        );
         let record = format!("{}, {number}, '\\x{}'", xid.as_u64(), hex(&joined.record));
         let Some(keys) = &self.own.row_keys else {
             return format!(
-                "{back}INSERT INTO undo_log (xid, branch_id, rollback_info, log_status, log_created) \
+                "{restore_sql}INSERT INTO undo_log (xid, branch_id, rollback_info, log_status, log_created) \
                  VALUES ({record}, 0, {}) RETURNING {ID}; COMMIT",
                 in_time(left)
             );
@@ -140,7 +144,7 @@ impl Branch {
             )
         });
         format!(
-            "{back}{}{}EXECUTE accede_undo_record({record}, '{} ms', '{keys}'); COMMIT",
+            "{restore_sql}{}{}EXECUTE accede_undo_record({record}, '{} ms', '{keys}'); COMMIT",
             check.unwrap_or_default(),
             prepare.unwrap_or_default(),
             left.as_millis()
@@ -191,10 +195,10 @@ impl AtConnection {
             self.pooled.clean();
             return Ok(());
         }
-        let back = branch.own.names.back().to_owned();
-        if !back.is_empty() {
-            let back = sqlx::raw_sql(sqlx::AssertSqlSafe(back));
-            back.execute(self.pooled.get()).await?;
+        let restore_sql = branch.own.names.restore_sql().to_owned();
+        if !restore_sql.is_empty() {
+            let restore_sql = sqlx::raw_sql(sqlx::AssertSqlSafe(restore_sql));
+            restore_sql.execute(self.pooled.get()).await?;
         }
         xa::prepare(&self.pool, &mut self.pooled, xid, branch, row_locks).await?;
         Ok(())

@@ -87,7 +87,7 @@ impl AtConnection {
         let own = &mut self.own_branch().own;
         capture.restore_names = match &own.names {
             Names::OfSession => restore_names(rows.first().ok_or(sqlx::Error::RowNotFound)?)?,
-            Names::Own { back, .. } => back.clone(),
+            Names::Own { restore_sql, .. } => restore_sql.clone(),
         };
         own.capture = Some(capture);
         Ok(())

@@ -42,7 +42,7 @@ pub(super) struct CommitInquiry {
 impl CommitInquiry {
     /// `id` is what the statement before the commit has returned.
     pub(super) fn new(xid: Xid, error: sqlx::Error, id: Option<&str>) -> Self {
-        let is_orderly = leaves_session(&error);
+        let is_orderly = session_survives(&error);
         Self {
             xid,
             error,
@@ -132,7 +132,7 @@ fn rolled_back(xid: Xid, error: sqlx::Error) -> Error {
 
 /// Whether the session goes on, so that no earlier answer is lost. A pooler that has lost the
 /// database may call that an ERROR too, of class 08.
-fn leaves_session(error: &sqlx::Error) -> bool {
+fn session_survives(error: &sqlx::Error) -> bool {
     let Some(database) = error.as_database_error() else {
         return false;
     };

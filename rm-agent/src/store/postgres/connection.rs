@@ -32,7 +32,7 @@ pub(in crate::store) enum XaSession {
     #[default]
     Unknown,
     /// It was asked about.
-    XaState {
+    Known {
         /// Its process.
         backend: i64,
         /// The statement that writes fences is prepared there.

@@ -46,7 +46,7 @@ impl Dialect for Postgres {
     }
 
     fn check(pool: &AtPool) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(pool.look())
+        Box::pin(pool.check_database())
     }
 
     fn check_fences(pool: &AtPool) -> BoxFuture<'_, Result<(), Error>> {
@@ -105,7 +105,7 @@ impl Dialect for Postgres {
         command: &'c SavepointCommand,
     ) -> BoxFuture<'c, Result<(), sqlx::Error>> {
         if let Some(branch) = &mut connection.branch {
-            branch.own.names.doubt();
+            branch.own.names.invalidate_planner();
             if branch.own.capture.is_some() && matches!(command, SavepointCommand::RollBackTo(_)) {
                 return Box::pin(connection.resume_capture());
             }

@@ -30,7 +30,7 @@ pub(super) fn constraint_failure(error: &sqlx::Error) -> Option<ConstraintFailur
 
 /// The query for the rows that a statement names. It takes all of the statement's parameters, so two
 /// statements that name rows alike must not share it.
-fn naming(statement: &Statement, which: RowSelection, table: &Table) -> Option<Arc<str>> {
+fn named_rows_query(statement: &Statement, which: RowSelection, table: &Table) -> Option<Arc<str>> {
     let sql = statement.sql.as_str();
     Some(for_table(named_images(sql, which, table)?, table, sql).into())
 }
@@ -47,7 +47,7 @@ impl AtConnection {
         found: &NamedRows,
         wait: Wait,
     ) -> Result<bool, Error> {
-        let make = |which| naming(statement, which, table);
+        let make = |which| named_rows_query(statement, which, table);
         let Some(query) = misses.query(found.rows, wait, make) else {
             return Ok(false);
         };
@@ -61,7 +61,7 @@ impl AtConnection {
         }
         match misses.which() {
             RowSelection::Sought => Ok(true),
-            RowSelection::Made => Ok(!self.are_in_the_way(statement, table).await?),
+            RowSelection::Made => Ok(!self.all_rows_still_conflict(statement, table).await?),
             // The database has locked the rows that it met: they are as they were.
             RowSelection::Met | RowSelection::Free => Ok(false),
         }
@@ -69,12 +69,12 @@ impl AtConnection {
 
     /// Whether other rows still have the values of all that an INSERT would make. Run again, it would
     /// only take new numbers from a sequence.
-    async fn are_in_the_way(
+    async fn all_rows_still_conflict(
         &mut self,
         statement: &Statement,
         table: &Table,
     ) -> Result<bool, Error> {
-        let Some(query) = naming(statement, RowSelection::Free, table) else {
+        let Some(query) = named_rows_query(statement, RowSelection::Free, table) else {
             return Ok(false);
         };
         // The branch itself may have made them.
@@ -98,7 +98,7 @@ impl AtConnection {
     ) -> Result<(), Error> {
         let mut keys = LockKeys::default();
         for &reason in constraint_failure.reasons() {
-            if let Some(query) = naming(statement, reason, table) {
+            if let Some(query) = named_rows_query(statement, reason, table) {
                 let named = self.named(statement, query, table).await?;
                 keys.merge(constraint_failure.locks(reason, named));
             }

@@ -13,7 +13,7 @@ use super::{
     commit::{self, ID},
     connection::{PooledConnection, Session},
     messages,
-    phase_two::{self, give_back, is_of_branches},
+    phase_two::{self, is_of_branches, release_after_error},
     pooler::PHASE_TWO_SETTINGS,
 };
 use crate::{
@@ -145,7 +145,7 @@ impl OwnTables for Postgres {
             let rows = rows.map_err(|error| phase_two::failure(&error));
             match &rows {
                 Ok(_) => pooled.clean(),
-                Err(error) => give_back(&mut pooled, error).await,
+                Err(error) => release_after_error(&mut pooled, error).await,
             }
             rows
         })
@@ -174,10 +174,10 @@ impl OwnTables for Postgres {
     fn refusal(error: &sqlx::Error) -> Option<Refusal> {
         let is_outage = matches!(Self::failure(error), PhaseTwoError::Unavailable { .. });
         // The message depends on the server's locale, and the code is that of a missing privilege.
-        let said = error.as_database_error()?;
-        let said = said.try_downcast_ref::<sqlx::postgres::PgDatabaseError>()?;
+        let server_error = error.as_database_error()?;
+        let server_error = server_error.try_downcast_ref::<sqlx::postgres::PgDatabaseError>()?;
         match sql_state(error)?.as_str() {
-            _ if said.routine() == Some("check_enable_rls") => Some(Refusal::RowSecurity),
+            _ if server_error.routine() == Some("check_enable_rls") => Some(Refusal::RowSecurity),
             codes::INSUFFICIENT_PRIVILEGE => Some(Refusal::Privilege {
                 find_grantee: "SELECT quote_ident(current_user)",
             }),
@@ -205,11 +205,11 @@ impl OwnTables for Postgres {
         pool: &'c AtPool,
         pooled: &'c mut PooledConnection,
         of: &'c PgPool,
-        patience: Duration,
+        lock_wait: Duration,
     ) -> BoxFuture<'c, Result<Begun<Self>, Error>> {
         // What the handler does to its session is not looked at.
         *pooled.session() = Session::default();
-        let timeout = patience.max(limits::MIN_LOCK_TIMEOUT).as_millis();
+        let timeout = lock_wait.max(limits::MIN_LOCK_TIMEOUT).as_millis();
         // What is reported as done must outlive a crash of the database.
         let message = format!(
             "{}; SELECT pg_backend_pid(), set_config('lock_timeout', '{timeout}', true), \

@@ -173,7 +173,7 @@ pub(crate) async fn roll_back(
 
 /// Gives a connection back on which something failed. After a switch-over one to the old primary
 /// lives on, and can only read: closed, it makes room for one that may lead to the new primary.
-pub(super) async fn give_back(pooled: &mut PooledConnection, why: &PhaseTwoError) {
+pub(super) async fn release_after_error(pooled: &mut PooledConnection, why: &PhaseTwoError) {
     if matches!(why, PhaseTwoError::Unavailable { .. }) {
         pooled.close().await;
     } else {
@@ -213,7 +213,7 @@ async fn roll_back_once(
         }
         Err(failure) => {
             let (Failure::Obstructed(why) | Failure::Final(why)) = &failure;
-            give_back(&mut pooled, why).await;
+            release_after_error(&mut pooled, why).await;
             Err(failure)
         }
     }

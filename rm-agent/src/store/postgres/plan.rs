@@ -86,7 +86,7 @@ pub(super) struct Planner {
     tables: MetadataCache<TableName, Arc<TableInfo>>,
     reached: Reached,
     /// The functions behind each view; none for a table.
-    behind: MetadataCache<TableName, Arc<[String]>>,
+    functions_of_views: MetadataCache<TableName, Arc<[String]>>,
     /// Those for statements under other roles and search paths.
     others: Mutex<HashMap<String, Arc<Planner>>>,
 }
@@ -151,7 +151,7 @@ impl Planner {
             plans: MetadataCache::new(limits::MAX_REMEMBERED_STATEMENTS),
             tables: MetadataCache::new(limits::MAX_REMEMBERED_TABLES),
             reached: Reached::default(),
-            behind: MetadataCache::new(limits::MAX_REMEMBERED_TABLES),
+            functions_of_views: MetadataCache::new(limits::MAX_REMEMBERED_TABLES),
             others: Mutex::default(),
         }
     }
@@ -225,7 +225,7 @@ impl Planner {
         self.plans.forget();
         self.tables.forget();
         self.reached.forget();
-        self.behind.forget();
+        self.functions_of_views.forget();
         self.shared.written.forget();
         self.shared.setup.forget();
         self.others.lock().values().for_each(|other| other.forget());

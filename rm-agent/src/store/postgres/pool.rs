@@ -102,7 +102,7 @@ impl AtPool {
     }
 
     /// From now on each transaction asks what its session is.
-    fn doubt_sessions(&self) {
+    fn mark_sessions_shared(&self) {
         self.own().sessions_stay.store(false, Ordering::Relaxed);
     }
 
@@ -114,7 +114,7 @@ impl AtPool {
         }) = answer
             && is_of_other_session(source)
         {
-            self.doubt_sessions();
+            self.mark_sessions_shared();
         }
     }
 
@@ -133,18 +133,18 @@ impl AtPool {
     }
 
     /// Checks that the database can be reached and has this library's tables.
-    pub(super) async fn look(&self) -> Result<(), Error> {
+    pub(super) async fn check_database(&self) -> Result<(), Error> {
         let options = self.phase_two().connect_options();
-        let look = async {
+        let detect_pooler = async {
             let mut probe = pooler::connect(&options).await?;
             if self.sessions_stay() && pooler::shares_sessions(&mut probe, &options).await? {
-                self.doubt_sessions();
+                self.mark_sessions_shared();
             }
             // It has served its purpose, whether or not it closes well.
             let _ = probe.close().await;
             Ok(())
         };
-        in_time(look).await?;
+        in_time(detect_pooler).await?;
         start_check::check(self.phase_two()).await?;
         match &self.own().undoer {
             Some(undoer) => start_check::check_undoer(undoer, self.phase_two()).await,
@@ -157,7 +157,7 @@ impl AtPool {
         statement: Statement,
         kind: Kind,
     ) -> Result<Either<Steps<'_, Postgres>, Statement>, sqlx::Error> {
-        Ok(if self.goes_straight(&statement, kind).await? {
+        Ok(if self.can_run_direct(&statement, kind).await? {
             if let Some(xid) = kind.xid() {
                 self.note_read(xid).await?;
             }
@@ -168,7 +168,7 @@ impl AtPool {
     }
 
     /// Whether it needs no local transaction of its own.
-    async fn goes_straight(&self, statement: &Statement, kind: Kind) -> Result<bool, sqlx::Error> {
+    async fn can_run_direct(&self, statement: &Statement, kind: Kind) -> Result<bool, sqlx::Error> {
         if matches!(kind, Kind::Plain) {
             return Ok(!Postgres::needs_transaction(self, statement));
         }

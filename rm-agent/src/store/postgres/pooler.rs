@@ -92,29 +92,33 @@ pub(super) async fn connect(options: &PgConnectOptions) -> Result<PgConnection, 
 }
 
 /// Whether sessions are lent by the transaction: then two connections have the same one, or one has
-/// several. `one` is new. What cannot be found out counts as no; whoever then meets another
+/// several. `first` is new. What cannot be found out counts as no; whoever then meets another
 /// session's prepared statements finds out.
 ///
 /// # Errors
 /// [`Error::Configuration`] if the pooler knows nothing of the driver's prepared statements.
 pub(super) async fn shares_sessions(
-    one: &mut PgConnection,
+    first: &mut PgConnection,
     options: &PgConnectOptions,
 ) -> Result<bool, Error> {
-    let look = async {
+    let probe = async {
         // New as well, so that the driver gives their statements the same names.
-        let mut other = PgConnection::connect_with(options).await?;
+        let mut second = PgConnection::connect_with(options).await?;
         let mut seen = [0; 4];
         for (turn, session) in seen.iter_mut().enumerate() {
-            let connection = if turn % 2 == 0 { &mut *one } else { &mut other };
+            let connection = if turn % 2 == 0 {
+                &mut *first
+            } else {
+                &mut second
+            };
             let ask = sqlx::query_scalar::<_, i32>("SELECT pg_backend_pid()");
             *session = ask.fetch_one(connection).await?;
         }
         // Whether it closes well is nobody's business.
-        let _ = other.close().await;
+        let _ = second.close().await;
         Ok::<_, sqlx::Error>(seen)
     };
-    match timeout(limits::CONNECT_PROBE, look).await {
+    match timeout(limits::CONNECT_PROBE, probe).await {
         Ok(Ok([a, b, again_a, again_b])) => Ok(a == b || a != again_a || b != again_b),
         Ok(Err(error)) if is_of_other_session(&error) => Err(undeclared(&error)),
         _ => Ok(false),

@@ -118,7 +118,7 @@ pub struct Local<'a> {
     branch: Branch,
     canceled: Canceled<'a>,
     /// The row locks behind the answers that are still to be confirmed.
-    doubted: answers::Keys,
+    unconfirmed: answers::Keys,
     /// Those of the last statement that may have missed rows.
     lookups: Vec<searches::Lookup>,
 }
@@ -294,7 +294,7 @@ impl Proxied {
             scope,
             branch,
             canceled,
-            doubted: answers::Keys::new(),
+            unconfirmed: answers::Keys::new(),
             lookups: Vec::new(),
         }
     }
@@ -334,16 +334,16 @@ impl Local<'_> {
 
 /// Reads the catalog. A migration that waits for a branch's locks can block the pool's connections in
 /// turn.
-async fn within<T>(
-    patience: Duration,
+async fn with_catalog_timeout<T>(
+    time_limit: Duration,
     work: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {
     let timed_out = |_| failed_while("reading the catalog", "it timed out".to_owned());
-    timeout(patience, work).await.map_err(timed_out)?
+    timeout(time_limit, work).await.map_err(timed_out)?
 }
 
 /// Runs a wait that does not use the client's connection, and so can be dropped.
-async fn unless<T>(
+async fn unless_canceled<T>(
     canceled: &mut Canceled<'_>,
     wait: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {

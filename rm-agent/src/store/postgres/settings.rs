@@ -19,7 +19,7 @@ pub(super) enum Names {
     /// Others, at least for a while.
     Own {
         /// Sets those of the session again.
-        back: String,
+        restore_sql: String,
         /// Plans statements under the present ones; `None` if they may have changed.
         planner: Option<Arc<Planner>>,
     },
@@ -27,15 +27,15 @@ pub(super) enum Names {
 
 impl Names {
     /// What goes in front of the agent's own statements, which name tables, too.
-    pub(super) fn back(&self) -> &str {
+    pub(super) fn restore_sql(&self) -> &str {
         match self {
             Self::OfSession => "",
-            Self::Own { back, .. } => back,
+            Self::Own { restore_sql, .. } => restore_sql,
         }
     }
 
     /// They may have changed: they were set, or a savepoint took it back.
-    pub(super) fn doubt(&mut self) {
+    pub(super) fn invalidate_planner(&mut self) {
         if let Self::Own { planner, .. } = self {
             *planner = None;
         }
@@ -70,7 +70,7 @@ impl AtConnection {
         if sets.names && matches!(self.own_branch().own.names, Names::OfSession) {
             let row = self.ask(NAMES_QUERY.to_owned()).await?;
             self.own_branch().own.names = Names::Own {
-                back: restore_names(&row)?,
+                restore_sql: restore_names(&row)?,
                 planner: None,
             };
         }
@@ -79,7 +79,7 @@ impl AtConnection {
             self.limit_lock_timeout().await?;
         }
         if sets.names {
-            self.own_branch().own.names.doubt();
+            self.own_branch().own.names.invalidate_planner();
             self.own_planner().await?;
         }
         Ok(steps)

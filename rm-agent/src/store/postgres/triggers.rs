@@ -88,9 +88,9 @@ impl Trigger {
         self.columns = list.unwrap_or_default();
     }
 
-    fn may_fire(&self, done: &RowOperation) -> bool {
-        let events = self.events & done.events;
-        let is_changed = |column: &String| done.changed.contains(column.as_str());
+    fn may_fire(&self, operation: &RowOperation) -> bool {
+        let events = self.events & operation.events;
+        let is_changed = |column: &String| operation.changed.contains(column.as_str());
         let looks_at = self.columns.is_empty() || self.columns.iter().any(is_changed);
         events & (INSERT | DELETE) != 0 || events & UPDATE != 0 && looks_at
     }
@@ -219,7 +219,7 @@ impl RowOperation {
 
     /// What the undo of these rows does.
     pub(super) fn by_undo(undo: &UndoTable, table: &Table) -> Self {
-        let mut done = Self {
+        let mut operation = Self {
             events: trigger_events::by_undo(undo),
             changed: BTreeSet::new(),
         };
@@ -228,17 +228,17 @@ impl RowOperation {
                 let columns = undo.columns.iter().enumerate();
                 let changed = columns.filter(|(c, _)| before.values[*c] != after.values[*c]);
                 for (_, column) in changed {
-                    if !done.changed.contains(&*column.name) {
-                        done.changed.insert(column.name.to_string());
+                    if !operation.changed.contains(&*column.name) {
+                        operation.changed.insert(column.name.to_string());
                     }
                 }
             }
         }
         let mut unique = table.unique.iter();
         if unique.any(|index| may_have_exchanged(undo, table, index)) {
-            done.events |= INSERT | DELETE;
+            operation.events |= INSERT | DELETE;
         }
-        done
+        operation
     }
 
     /// What the undo of this will do, as far as the statement's text tells.
@@ -269,19 +269,23 @@ impl RowOperation {
 
     /// The triggers of the table that it may fire.
     pub(super) fn fires<'t>(&self, info: &'t TableInfo) -> Vec<&'t Trigger> {
-        let mut done = self.clone();
+        let mut operation = self.clone();
         if info.table.storage.len() > 1 && self.assigns_key(&info.table) {
             // The row may move to another partition.
-            done.events |= INSERT | DELETE;
+            operation.events |= INSERT | DELETE;
         }
         let is_assigned = |column: &&String| {
             let mut triggers = info.triggers.iter();
             triggers.any(|trigger| trigger.may_fire(self) && trigger.may_assign(column))
         };
         let watched = info.triggers.iter().flat_map(|trigger| &trigger.columns);
-        done.changed.extend(watched.filter(is_assigned).cloned());
+        operation
+            .changed
+            .extend(watched.filter(is_assigned).cloned());
         let triggers = info.triggers.iter();
-        triggers.filter(|trigger| trigger.may_fire(&done)).collect()
+        triggers
+            .filter(|trigger| trigger.may_fire(&operation))
+            .collect()
     }
 }
 
@@ -323,7 +327,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_function_sets_by_itself_is_found() {
+    fn timestamp_and_version_columns_are_found_in_trigger_source() {
         for (source, columns) in [
             (
                 "BEGIN NEW.updated_at = now(); RETURN NEW; END",
@@ -358,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn a_condition_may_name_the_columns() {
+    fn compared_columns_are_read_from_simple_when_conditions() {
         let definition = |condition: &str| {
             format!(
                 "CREATE TRIGGER t AFTER UPDATE ON public.x FOR EACH ROW WHEN ({condition}) \

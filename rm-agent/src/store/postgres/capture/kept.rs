@@ -59,12 +59,12 @@ async fn of_kept_child(
     key: &IncomingKey,
     kept: &Table,
 ) -> Result<Option<Probe>, Error> {
-    let passes_on = |row: &&UndoRow| {
+    let cascades = |row: &&UndoRow| {
         let action = row.after.as_ref().map_or(key.on_delete, |_| key.on_update);
         action != ReferentialAction::Refuse
             && only_in(&row.before, &row.after, &key.columns).is_some()
     };
-    if rows.iter().any(passes_on) {
+    if rows.iter().any(cascades) {
         return Err(refusal(table, key, kept, "passes this change on to"));
     }
     let added = rows

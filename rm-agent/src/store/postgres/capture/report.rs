@@ -72,14 +72,14 @@ impl<'a> Report<'a> {
             }
         }
         if !unsure.is_empty() {
-            Box::pin(report.clear_up(pool, &unsure, publishes)).await?;
+            Box::pin(report.resolve_unsure(pool, &unsure, publishes)).await?;
         }
         Ok(report)
     }
 
     /// Looks at relations in the current catalog, which PostgreSQL fires triggers by. The branch's
     /// locks keep them as they are. Each comes with what the branch saw, unless it dropped it.
-    async fn clear_up(
+    async fn resolve_unsure(
         &mut self,
         pool: &AtPool,
         unsure: &[(u32, Option<TableId>)],

@@ -150,7 +150,8 @@ async fn read_index(
         };
         locked.push(kind.lock_position(table, column, &expression));
     }
-    let is_vague = |column: &usize| table.columns[*column].equality == Equality::Unknown;
+    let has_unknown_equality =
+        |column: &usize| table.columns[*column].equality == Equality::Unknown;
     let is_primary: bool = first.try_get(1)?;
     if is_primary || first.try_get(10)? {
         if locked != columns {
@@ -164,7 +165,10 @@ async fn read_index(
     let legacy_columns = if formerly_whole {
         Some(Vec::new())
     } else {
-        columns.iter().any(is_vague).then(|| columns.clone())
+        columns
+            .iter()
+            .any(has_unknown_equality)
+            .then(|| columns.clone())
     };
     depends_on.retain(|column| !locked.contains(column));
     table.unique.push(UniqueIndex {

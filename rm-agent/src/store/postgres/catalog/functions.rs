@@ -52,7 +52,7 @@ WHERE name LIKE '@%' AND c.relkind = 'v'
 
 /// Functions behind the view of this name, at any depth. What views
 /// need of the system catalog is not recorded there; it is in their text.
-const BEHIND_VIEWS_SQL: &str = r"
+const VIEW_FUNCTIONS_SQL: &str = r"
 WITH RECURSIVE used(oid) AS (
   SELECT to_regclass($1)::oid
   UNION
@@ -229,7 +229,7 @@ pub(in crate::store::postgres) async fn view_functions(
     connection: &mut PgConnection,
     table: &TableName,
 ) -> Result<Vec<String>, sqlx::Error> {
-    sqlx::query_scalar(BEHIND_VIEWS_SQL)
+    sqlx::query_scalar(VIEW_FUNCTIONS_SQL)
         .bind(quoted_name(table))
         .bind(HARMLESS_BUILT_INS)
         .fetch_all(connection)

@@ -85,13 +85,13 @@ pub(super) async fn apply_all(
         UndoStrategy::Replay => {
             row_history::replay_in_reverse(connection, tables, &steps, ends, forced).await
         }
-        UndoStrategy::RetryEach => apply_patiently(connection, tables, steps, forced).await,
+        UndoStrategy::RetryEach => apply_with_retries(connection, tables, steps, forced).await,
     }
 }
 
 /// Each step is in a savepoint of its own, and tried again after the others when something is in its
 /// way.
-async fn apply_patiently(
+async fn apply_with_retries(
     connection: &mut PgConnection,
     tables: &mut [CurrentTable],
     mut steps: Vec<Step>,
@@ -100,35 +100,35 @@ async fn apply_patiently(
     while !steps.is_empty() {
         let before = steps.len();
         let mut first = None;
-        let mut left = Vec::new();
+        let mut blocked = Vec::new();
         for step in steps {
             connection.execute("SAVEPOINT accede_step").await?;
             match apply(connection, tables, std::slice::from_ref(&step), forced).await {
                 Ok(()) => connection.execute("RELEASE accede_step").await?,
                 Err(Failure::Obstructed(error)) => {
                     first.get_or_insert(error);
-                    left.push(step);
+                    blocked.push(step);
                     connection.execute("ROLLBACK TO accede_step").await?
                 }
                 Err(failure) => return Err(failure),
             };
         }
         if let Some(error) = first
-            && left.len() == before
-            && !park_one(connection, tables, &mut left).await?
+            && blocked.len() == before
+            && !delete_one_temporarily(connection, tables, &mut blocked).await?
         {
             return Err(Failure::Obstructed(error));
         }
         // What one row waits for often stands right behind it.
-        left.reverse();
-        steps = left;
+        blocked.reverse();
+        steps = blocked;
     }
     Ok(())
 }
 
 /// Rows that exchanged unique values block each other. One that nothing references
 /// can leave, and come back as a new row with the same bytes.
-async fn park_one(
+async fn delete_one_temporarily(
     connection: &mut PgConnection,
     tables: &mut [CurrentTable],
     steps: &mut [Step],
@@ -141,9 +141,9 @@ async fn park_one(
         table.read_cascades(connection).await?;
         connection.execute("SAVEPOINT accede_step").await?;
         match table.delete(connection, current).await {
-            Ok(left) => {
+            Ok(saved_row) => {
                 connection.execute("RELEASE accede_step").await?;
-                step.left = left;
+                step.saved_row = saved_row;
                 step.current = None;
                 return Ok(true);
             }
@@ -241,7 +241,7 @@ impl CurrentTable {
             now: Some(current),
             wanted: None,
             rest: None,
-            left: None,
+            saved_row: None,
         };
         let part = Part {
             table: self,
@@ -251,7 +251,7 @@ impl CurrentTable {
             changes: vec![change],
         };
         let done = run(connection, &[part]).await?.pop().unwrap_or_default();
-        Ok(done.into_values().find_map(|(_, left)| left))
+        Ok(done.into_values().find_map(|(_, saved_row)| saved_row))
     }
 
     pub(super) fn check_lost(&self, step: &Step) -> Result<(), PhaseTwoError> {

@@ -13,9 +13,10 @@ use std::{
 use sqlx::{PgConnection, Row as _};
 
 use super::{
-    BranchKey, PhaseTwoError, begin, columns_of, give_back,
+    BranchKey, PhaseTwoError, begin, columns_of,
     lock::OnLocked,
     migration::UndoContext,
+    release_after_error,
     sets::{Change, Work},
     table::CurrentTable,
     written_by,
@@ -59,7 +60,7 @@ pub(crate) async fn roll_back_batch(
             Ok(nothing)
         }
         Err(why) => {
-            give_back(&mut pooled, &why).await;
+            release_after_error(&mut pooled, &why).await;
             Err(why)
         }
     }
@@ -69,30 +70,28 @@ async fn roll_back_inside(
     pooled: &mut PooledConnection,
     branches: &[BranchKey],
 ) -> Result<Vec<BranchKey>, PhaseTwoError> {
-    let mut together = Together::default();
-    let mut places = Vec::new();
+    let mut batch = Batch::default();
+    let mut ctids = Vec::new();
     for recorded in read_records(pooled.get(), branches).await? {
-        together.describe(pooled.get(), &recorded.record).await?;
-        together.take(recorded.branch, recorded.record, recorded.written_by);
-        places.push((recorded.branch, recorded.place));
+        batch.describe(pooled.get(), &recorded.record).await?;
+        batch.take(recorded.branch, recorded.record, recorded.written_by);
+        ctids.push((recorded.branch, recorded.ctid));
     }
-    for alike in &mut together.alike {
-        alike
-            .rows
-            .retain(|row| together.undone.contains(&row.branch));
-        for number in alike.lock(pooled.get()).await? {
-            together.undone.remove(&alike.rows[number].branch);
+    for group in &mut batch.groups {
+        group.rows.retain(|row| batch.undone.contains(&row.branch));
+        for number in group.lock(pooled.get()).await? {
+            batch.undone.remove(&group.rows[number].branch);
         }
     }
-    let undone = together.undone;
-    for alike in &mut together.alike {
-        alike.rows.retain(|row| undone.contains(&row.branch));
-        alike.undo(pooled.get()).await?;
+    let undone = batch.undone;
+    for group in &mut batch.groups {
+        group.rows.retain(|row| undone.contains(&row.branch));
+        group.undo(pooled.get()).await?;
     }
-    places.retain(|(branch, _)| undone.contains(branch));
-    if !places.is_empty() {
-        let places: Vec<&str> = places.iter().map(|(_, place)| place.as_str()).collect();
-        mark(pooled.get(), &places).await?;
+    ctids.retain(|(branch, _)| undone.contains(branch));
+    if !ctids.is_empty() {
+        let ctids: Vec<&str> = ctids.iter().map(|(_, ctid)| ctid.as_str()).collect();
+        mark(pooled.get(), &ctids).await?;
     }
     Ok(undone.into_iter().collect())
 }
@@ -100,7 +99,7 @@ async fn roll_back_inside(
 /// A record, and where it lies.
 struct Recorded {
     branch: BranchKey,
-    place: String,
+    ctid: String,
     record: UndoRecord,
     written_by: u32,
 }
@@ -141,7 +140,7 @@ async fn read_records(
         {
             records.push(Recorded {
                 branch: *branch,
-                place: row.try_get(2)?,
+                ctid: row.try_get(2)?,
                 record,
                 written_by: written_by(row, 4)?,
             });
@@ -156,10 +155,10 @@ UPDATE undo_log SET log_status = $2, rollback_info = '', log_created = clock_tim
 WHERE ctid = ANY ($1::text[]::tid[])";
 
 /// So that a repeat finds out that they were undone.
-async fn mark(connection: &mut PgConnection, places: &[&str]) -> Result<(), PhaseTwoError> {
-    let marked = sqlx::query(MARK).bind(places).bind(UNDONE);
+async fn mark(connection: &mut PgConnection, ctids: &[&str]) -> Result<(), PhaseTwoError> {
+    let marked = sqlx::query(MARK).bind(ctids).bind(UNDONE);
     let marked = marked.execute(connection).await?.rows_affected();
-    if marked == places.len() as u64 {
+    if marked == ctids.len() as u64 {
         return Ok(());
     }
     let reason = "an undo record disappeared while its branch was being undone".to_owned();
@@ -171,10 +170,10 @@ type Name = (Arc<str>, Arc<str>);
 
 /// Branches that are undone in one local transaction.
 #[derive(Default)]
-struct Together {
+struct Batch {
     /// Those that nothing speaks against so far.
     undone: HashSet<BranchKey>,
-    alike: Vec<Alike>,
+    groups: Vec<RowGroup>,
     /// Rows of all of them.
     rows: usize,
     /// Two branches that changed one row have their order.
@@ -184,7 +183,7 @@ struct Together {
 
 /// Rows of a table that one statement undoes: the same columns of them were recorded, and the same
 /// is to be done.
-struct Alike {
+struct RowGroup {
     table: CurrentTable,
     work: Work,
     rows: Vec<Row>,
@@ -206,12 +205,12 @@ fn work_of(table: &UndoTable, row: &UndoRow) -> Option<Work> {
         now: Some(row.after.as_ref()?),
         wanted: row.before.as_ref(),
         rest: None,
-        left: None,
+        saved_row: None,
     };
     Work::of(table, &change).filter(|_| !row.escrow)
 }
 
-impl Together {
+impl Batch {
     /// Asks about those of the record's tables that are not known yet.
     async fn describe(
         &mut self,
@@ -281,10 +280,10 @@ impl Together {
                 after,
                 rest: None,
             };
-            let mut alike = self.alike.iter_mut();
-            match alike.find(|alike| alike.work == work && alike.table.undo == table.undo) {
-                Some(alike) => alike.rows.push(row),
-                None => self.alike.push(Alike {
+            let mut groups = self.groups.iter_mut();
+            match groups.find(|group| group.work == work && group.table.undo == table.undo) {
+                Some(group) => group.rows.push(row),
+                None => self.groups.push(RowGroup {
                     table: table.clone(),
                     work,
                     rows: vec![row],
@@ -299,7 +298,7 @@ fn name_of(table: &UndoTable) -> Name {
     (Arc::clone(&table.schema), Arc::clone(&table.name))
 }
 
-impl Alike {
+impl RowGroup {
     /// Locks the rows, and says which are not as their branch left them, not there, somebody
     /// else's at this moment, or take others with them.
     async fn lock(&mut self, connection: &mut PgConnection) -> Result<Vec<usize>, PhaseTwoError> {
@@ -332,7 +331,7 @@ impl Alike {
                 now: Some(&row.after),
                 wanted: row.before.as_ref(),
                 rest: row.rest.as_deref(),
-                left: None,
+                saved_row: None,
             });
             let changes: Vec<Change<'_>> = changes.collect();
             let work = self.work.clone();

@@ -27,7 +27,7 @@ use crate::at::{
 };
 
 /// How many rows one query checks.
-const ROWS_AT_ONCE: usize = 512;
+const ROWS_PER_CHECK: usize = 512;
 
 /// A constraint that restoring rows of a table can violate.
 pub(super) struct Constraint {
@@ -152,7 +152,7 @@ pub(super) fn checks(
             };
             let steps = steps.iter().filter(|step| step.table == number);
             let rows: Vec<RowImage> = steps.filter_map(of_step).collect();
-            for rows in rows.chunks(ROWS_AT_ONCE) {
+            for rows in rows.chunks(ROWS_PER_CHECK) {
                 checks.push(constraint.check(table, &rows.iter().collect::<Vec<_>>())?);
             }
         }

@@ -52,9 +52,9 @@ impl CurrentTable {
         let mut all: Vec<LockedRow> = images.iter().map(of_row).collect();
         if !found.is_empty() {
             let missing = all.iter_mut().zip(&images);
-            for (place, image) in missing.filter(|(found, _)| found.current.is_none()) {
+            for (locked_row, image) in missing.filter(|(found, _)| found.current.is_none()) {
                 let found = self.read(connection, &[image], OnLocked::Wait).await?;
-                place.equal = found.into_values().find_map(|found| found.current);
+                locked_row.equal = found.into_values().find_map(|found| found.current);
             }
         }
         Ok(all)
@@ -89,14 +89,14 @@ impl CurrentTable {
             for row in &bound.fetch(connection, sql).await? {
                 let (current, rest) = self.restored(row)?;
                 let key = self.undo.key_of(&current);
-                let place = LockedRow {
+                let locked_row = LockedRow {
                     current: Some(current),
                     has_new_values: row.try_get(2)?,
                     rest,
                     equal: None,
                 };
                 // The key's index was dropped, and a write by key would hit someone else's row.
-                if by_key.insert(key, place).is_some() {
+                if by_key.insert(key, locked_row).is_some() {
                     return Err(changed(&self.name, "its key is no longer unique"));
                 }
             }

@@ -20,7 +20,7 @@ pub(super) struct Mismatch {
     pub(super) has_new_values: bool,
 }
 
-fn told(table: &CurrentTable) -> Table<'_> {
+fn report_table(table: &CurrentTable) -> Table<'_> {
     Table {
         name: &table.name,
         undo: &table.undo,
@@ -76,7 +76,7 @@ async fn fill(
                 }
             });
         }
-        if !report.describe(&told(table), rows, &notes) {
+        if !report.describe(&report_table(table), rows, &notes) {
             break;
         }
     }
@@ -86,7 +86,9 @@ async fn fill(
         let table = &tables[step.table];
         let before = read(connection, table, step.target.as_ref()).await?;
         let now = read(connection, table, step.current.as_ref()).await?;
-        if table.is_lost(step) || !report.repair(&told(table), before.as_ref(), now.as_ref()) {
+        if table.is_lost(step)
+            || !report.repair(&report_table(table), before.as_ref(), now.as_ref())
+        {
             report.drop_repair();
             break;
         }
@@ -109,7 +111,7 @@ async fn read(
     let sql = format!("SELECT ARRAY[{}]", list.join(", "));
     let rows = bound.fetch(connection, sql).await?;
     let texts: Vec<Option<String>> = rows.first().ok_or(sqlx::Error::RowNotFound)?.try_get(0)?;
-    let told = texts
+    let reported = texts
         .into_iter()
         .zip(&table.type_names)
         .map(|(text, name)| {
@@ -120,5 +122,5 @@ async fn read(
             let shown = text.unwrap_or_else(|| "NULL".to_owned());
             ReportValue { shown, literal }
         });
-    Ok(Some(told.collect()))
+    Ok(Some(reported.collect()))
 }

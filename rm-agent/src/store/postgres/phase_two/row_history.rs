@@ -21,7 +21,7 @@ use super::{
 use crate::{at::image::RowImage, limits::UNDO_STATEMENT_PARTS};
 
 /// A row's way from one state to the one before.
-struct Leg {
+struct Transition {
     step: usize,
     order: u32,
     wanted: Option<RowImage>,
@@ -33,7 +33,7 @@ struct Leg {
 struct RowPosition {
     now: Option<RowImage>,
     /// The whole row as text, if it left for a moment and the images do not show all of it.
-    left: Option<String>,
+    saved_row: Option<String>,
 }
 
 /// Undoes all steps. `ends`: the orders of the last changes of the branch's statements; none, if no
@@ -51,31 +51,40 @@ pub(super) async fn replay_in_reverse(
     for step in steps {
         tables[step.table].check_lost(step)?;
     }
-    let mut legs: Vec<Leg> = steps.iter().enumerate().flat_map(legs).collect();
-    legs.sort_by_key(|leg| Reverse(leg.order));
-    let place = |step: &Step| RowPosition {
+    let mut transitions: Vec<Transition> =
+        steps.iter().enumerate().flat_map(transitions_of).collect();
+    transitions.sort_by_key(|transition| Reverse(transition.order));
+    let position = |step: &Step| RowPosition {
         now: step.current.clone(),
-        left: None,
+        saved_row: None,
     };
-    let mut places: Vec<RowPosition> = steps.iter().map(place).collect();
-    let mut left = legs.as_slice();
+    let mut positions: Vec<RowPosition> = steps.iter().map(position).collect();
+    let mut left = transitions.as_slice();
     while !left.is_empty() {
-        let (legs, others) = left.split_at(in_one_statement(left, tables, steps, ends));
+        let (transitions, others) = left.split_at(in_one_statement(left, tables, steps, ends));
         left = others;
-        take(connection, tables, steps, legs, &mut places, forced).await?;
+        apply_transitions(
+            connection,
+            tables,
+            steps,
+            transitions,
+            &mut positions,
+            forced,
+        )
+        .await?;
     }
     Ok(())
 }
 
-fn legs((number, step): (usize, &Step)) -> Vec<Leg> {
-    let leg = |order, wanted, is_last| Leg {
+fn transitions_of((number, step): (usize, &Step)) -> Vec<Transition> {
+    let transition = |order, wanted, is_last| Transition {
         step: number,
         order,
         wanted,
         is_last,
     };
     // What others changed since stays as it is.
-    let with_theirs = |image: &RowImage| match (&step.row.after, &step.current) {
+    let with_other_writes = |image: &RowImage| match (&step.row.after, &step.current) {
         (Some(after), Some(now)) => {
             let values = image
                 .values
@@ -91,64 +100,75 @@ fn legs((number, step): (usize, &Step)) -> Vec<Leg> {
     let target = step.target.clone();
     let is_there = step.current.is_some() == step.row.after.is_some();
     let Some(history) = step.row.history.as_ref().filter(|_| is_there) else {
-        return vec![leg(step.row.order, target, true)];
+        return vec![transition(step.row.order, target, true)];
     };
     let between = history.states.iter().rev();
     between
-        .map(|state| leg(state.left, state.image.as_ref().map(with_theirs), false))
-        .chain([leg(history.began, target, true)])
+        .map(|state| {
+            transition(
+                state.left,
+                state.image.as_ref().map(with_other_writes),
+                false,
+            )
+        })
+        .chain([transition(history.began, target, true)])
         .collect()
 }
 
 /// How many of these legs, which are in their order, go back by one statement.
-fn in_one_statement(legs: &[Leg], tables: &[CurrentTable], steps: &[Step], ends: &[u32]) -> usize {
-    let statement = |leg: &Leg| ends.partition_point(|&end| end < leg.order);
+fn in_one_statement(
+    transitions: &[Transition],
+    tables: &[CurrentTable],
+    steps: &[Step],
+    ends: &[u32],
+) -> usize {
+    let statement = |transition: &Transition| ends.partition_point(|&end| end < transition.order);
     let mut rows = HashSet::new();
     let (mut values, mut in_order) = (0, 0);
-    let fits = |leg: &&Leg| {
-        let step = &steps[leg.step];
+    let fits = |transition: &&Transition| {
+        let step = &steps[transition.step];
         let table = &tables[step.table];
-        if let (Some(now), Some(wanted)) = (&step.current, &leg.wanted) {
+        if let (Some(now), Some(wanted)) = (&step.current, &transition.wanted) {
             in_order += usize::from(table.changes_unique(now, wanted));
         }
         let undo = &table.undo;
         let (key, columns) = (undo.key.len(), undo.columns.len());
         // At most; the texts of some have more, so that few different ones arise. One more may
         // be for its table's guard.
-        values += 1 + match (&step.current, &leg.wanted) {
+        values += 1 + match (&step.current, &transition.wanted) {
             (_, None) => 2 * key,
             (None, Some(_)) => columns + 1,
             (Some(_), Some(_)) => 2 * (key + columns),
         };
-        statement(leg) == statement(&legs[0])
-            && rows.insert(leg.step)
+        statement(transition) == statement(&transitions[0])
+            && rows.insert(transition.step)
             && values <= MAX_PARAMETERS
             && in_order <= UNDO_STATEMENT_PARTS
     };
-    legs.iter().take_while(fits).count().max(1)
+    transitions.iter().take_while(fits).count().max(1)
 }
 
-/// Takes these legs by one statement. `places`: where the rows of all steps are.
-async fn take(
+/// Takes these legs by one statement. `positions`: where the rows of all steps are.
+async fn apply_transitions(
     connection: &mut PgConnection,
     tables: &[CurrentTable],
     steps: &[Step],
-    legs: &[Leg],
-    places: &mut [RowPosition],
+    transitions: &[Transition],
+    positions: &mut [RowPosition],
     forced: bool,
 ) -> Result<(), Failure> {
     let mut parts: Vec<Part<'_>> = Vec::new();
     // The part that each leg is in; none, if nothing is to be written.
-    let mut numbers = Vec::with_capacity(legs.len());
-    for leg in legs {
-        let table = &tables[steps[leg.step].table];
-        let change = leg.change(steps, places);
+    let mut numbers = Vec::with_capacity(transitions.len());
+    for transition in transitions {
+        let table = &tables[steps[transition.step].table];
+        let change = transition.change(steps, positions);
         let Some(mut work) = Work::of(&table.undo, &change) else {
             numbers.push(None);
             continue;
         };
         if let Work::Delete { comes_back } = &mut work {
-            *comes_back = !leg.is_last && table.unrecorded().next().is_some();
+            *comes_back = !transition.is_last && table.unrecorded().next().is_some();
         }
         // The rows of one part are written in any order, which unique values may not allow.
         let both = change.now.zip(change.wanted);
@@ -172,26 +192,26 @@ async fn take(
         }
     }
     let mut done = run(connection, &parts).await?;
-    for (leg, number) in legs.iter().zip(numbers) {
-        let table = &tables[steps[leg.step].table];
-        let change = leg.change(steps, places);
+    for (transition, number) in transitions.iter().zip(numbers) {
+        let table = &tables[steps[transition.step].table];
+        let change = transition.change(steps, positions);
         let image = change.wanted.or(change.now);
         let restored = number.zip(image).and_then(|(number, image)| {
             let done: &mut HashMap<_, _> = done.get_mut(number)?;
             done.remove(&table.undo.key_of(image))
         });
-        if leg.is_last || number.is_some() && restored.is_none() {
+        if transition.is_last || number.is_some() && restored.is_none() {
             table.check(change, restored.as_ref(), forced)?;
         }
         if number.is_some() {
-            places[leg.step] = match (restored, &leg.wanted) {
+            positions[transition.step] = match (restored, &transition.wanted) {
                 (Some((image, _)), Some(_)) => RowPosition {
                     now: Some(image),
-                    left: None,
+                    saved_row: None,
                 },
                 (restored, _) => RowPosition {
                     now: None,
-                    left: restored.and_then(|(_, left)| left),
+                    saved_row: restored.and_then(|(_, saved_row)| saved_row),
                 },
             };
         }
@@ -199,14 +219,14 @@ async fn take(
     Ok(())
 }
 
-impl Leg {
-    fn change<'a>(&'a self, steps: &'a [Step], places: &'a [RowPosition]) -> Change<'a> {
-        let place = &places[self.step];
+impl Transition {
+    fn change<'a>(&'a self, steps: &'a [Step], positions: &'a [RowPosition]) -> Change<'a> {
+        let position = &positions[self.step];
         Change {
-            now: place.now.as_ref(),
+            now: position.now.as_ref(),
             wanted: self.wanted.as_ref(),
             rest: steps[self.step].rest.as_deref(),
-            left: place.left.as_deref(),
+            saved_row: position.saved_row.as_deref(),
         }
     }
 }

@@ -37,7 +37,7 @@ pub(super) struct Step {
     /// A hash of what the images do not show of it, which nothing may touch.
     pub(super) rest: Option<String>,
     /// The whole row as text, if it left for a moment and the images do not show all of it.
-    pub(super) left: Option<String>,
+    pub(super) saved_row: Option<String>,
 }
 
 impl Step {
@@ -46,7 +46,7 @@ impl Step {
             now: self.current.as_ref(),
             wanted: self.target.as_ref(),
             rest: self.rest.as_deref(),
-            left: self.left.as_deref(),
+            saved_row: self.saved_row.as_deref(),
         }
     }
 }
@@ -54,7 +54,7 @@ impl Step {
 /// A key that was only written differently (5.0 became 5) was recorded as a row that
 /// went and one that came. To the database it is the same key, so that it is one
 /// change to undo; other rows may reference it all the time.
-fn respell(steps: &mut Vec<Step>) {
+fn merge_respelled_keys(steps: &mut Vec<Step>) {
     let mut gone = Vec::new();
     for index in 0..steps.len() {
         let Some(equal) = steps[index].equal.take() else {
@@ -114,7 +114,7 @@ pub(super) async fn undo(
         let stuck = report::stuck(connection, &tables, &steps, &mismatches).await;
         return Err(stuck.into());
     }
-    respell(&mut steps);
+    merge_respelled_keys(&mut steps);
     steps.sort_by_key(|step| std::cmp::Reverse(step.row.order));
     for (number, table) in tables.iter().enumerate() {
         let mut own = steps.iter().filter(|step| step.table == number);
@@ -189,7 +189,7 @@ impl Found {
                 equal,
                 rest,
             } = found;
-            let aim = if row.before == row.after {
+            let undo_target = if row.before == row.after {
                 // It is only there to make way for others.
                 (current == row.after).then(|| UndoTarget {
                     target: row.before.clone(),
@@ -197,13 +197,14 @@ impl Found {
                 })
             } else {
                 let columns = &table.undo.columns;
-                let aim = UndoTarget::of(columns, &row, current.as_ref(), has_new_values, forced);
-                aim.map(|aim| UndoTarget {
-                    clean: aim.clean && !has_new_values,
-                    ..aim
+                let undo_target =
+                    UndoTarget::of(columns, &row, current.as_ref(), has_new_values, forced);
+                undo_target.map(|undo_target| UndoTarget {
+                    clean: undo_target.clean && !has_new_values,
+                    ..undo_target
                 })
             };
-            let Some(UndoTarget { target, clean }) = aim else {
+            let Some(UndoTarget { target, clean }) = undo_target else {
                 continue;
             };
             if !forced && !clean {
@@ -222,7 +223,7 @@ impl Found {
                 target,
                 equal,
                 rest,
-                left: None,
+                saved_row: None,
             });
         }
         Ok(())

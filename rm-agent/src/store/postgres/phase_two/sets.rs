@@ -27,7 +27,7 @@ pub(super) struct Change<'a> {
     /// A hash of what the images do not show of it, which nothing may touch.
     pub(super) rest: Option<&'a str>,
     /// The whole row as text, if it left for a moment and the images do not show all of it.
-    pub(super) left: Option<&'a str>,
+    pub(super) saved_row: Option<&'a str>,
 }
 
 /// What a statement does with all of its rows.
@@ -62,7 +62,7 @@ impl Work {
             (None, None) => None,
             (Some(_), None) => Some(Self::Delete { comes_back: false }),
             (None, Some(_)) => Some(Self::Insert {
-                whole: change.left.is_some(),
+                whole: change.saved_row.is_some(),
             }),
             (Some(now), Some(wanted)) => {
                 let columns = undo.columns.iter().enumerate();
@@ -159,14 +159,18 @@ impl Part<'_> {
         let rows: Vec<String> = self
             .changes
             .iter()
-            .filter_map(|change| Some((change.wanted?, change.left)))
-            .map(|(wanted, left)| {
+            .filter_map(|change| Some((change.wanted?, change.saved_row)))
+            .map(|(wanted, saved_row)| {
                 let written = columns.iter();
                 let mut values: Vec<String> = written
                     .map(|&at| bound.add(&table.undo.columns[at], &wanted.values[at]))
                     .collect();
-                if let (true, Some(left)) = (whole, left) {
-                    values.push(format!("{}::{}", bound.add_text(Some(left)), table.name));
+                if let (true, Some(saved_row)) = (whole, saved_row) {
+                    values.push(format!(
+                        "{}::{}",
+                        bound.add_text(Some(saved_row)),
+                        table.name
+                    ));
                 }
                 format!("({})", values.join(", "))
             })
@@ -259,12 +263,12 @@ impl CurrentTable {
     }
 
     /// Looks whether rows would be changed by a foreign key when these go. They are locked, so no
-    /// new row can come to reference them meanwhile. `leaving`: what goes with them.
+    /// new row can come to reference them meanwhile. `other_parts`: what goes with them.
     pub(super) async fn check_cascades(
         &self,
         connection: &mut PgConnection,
         rows: &[&RowImage],
-        leaving: &[Part<'_>],
+        other_parts: &[Part<'_>],
     ) -> Result<(), Failure> {
         for cascade in self.cascades() {
             let mut bound = Bound::default();
@@ -287,7 +291,7 @@ impl CurrentTable {
                 let own = self.keys_condition(&mut bound, rows);
                 condition.push_str(&format!(" AND NOT ({own})"));
             }
-            for part in leaving
+            for part in other_parts
                 .iter()
                 .filter(|part| part.table.name == cascade.child_name)
             {

@@ -164,7 +164,7 @@ impl CurrentTable {
     /// only some of its columns.
     pub(super) fn is_lost(&self, step: &Step) -> bool {
         let changed = step.row.before.is_some() && step.row.after.is_some();
-        changed && step.current.is_none() && step.left.is_none() && !self.added.is_empty()
+        changed && step.current.is_none() && step.saved_row.is_none() && !self.added.is_empty()
     }
 
     /// Their names.

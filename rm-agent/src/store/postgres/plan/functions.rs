@@ -22,9 +22,10 @@ impl Planning<'_> {
         self.check_calls(called.collect(), "it calls", &refuse)
             .await?;
         for table in &uses.tables {
-            let behind = self.view_functions(table).await?.to_vec();
+            let functions_of_views = self.view_functions(table).await?.to_vec();
             let caller = format!("it uses the view {}, which calls", table.name);
-            self.check_calls(behind, &caller, &refuse).await?;
+            self.check_calls(functions_of_views, &caller, &refuse)
+                .await?;
         }
         Ok(())
     }
@@ -82,7 +83,7 @@ impl Planning<'_> {
     }
 
     async fn view_functions(&mut self, table: &TableName) -> Result<Arc<[String]>, Error> {
-        let cache = &self.planner.behind;
+        let cache = &self.planner.functions_of_views;
         if let Some((functions, _)) = cache.get(table) {
             return Ok(functions);
         }

@@ -103,7 +103,7 @@ mod tests {
     use crate::store::tests::{Fixture, xid};
 
     #[tokio::test]
-    async fn a_table_in_use_is_read_again_without_a_statement() {
+    async fn metadata_in_use_is_renewed_in_the_background() {
         let f = Fixture::<sqlx::Postgres>::new("CREATE TABLE t (id int PRIMARY KEY, a int)").await;
         let planner = f.pool.planner();
         let renewed = async {

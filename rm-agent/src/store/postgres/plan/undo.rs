@@ -27,7 +27,7 @@ use crate::{
             catalog::Writes,
             codes,
             settings::literal,
-            triggers::{Done, Trigger},
+            triggers::{RowOperation, Trigger},
         },
     },
 };
@@ -78,14 +78,14 @@ impl Allowed {
 }
 
 /// Why an undo must not run with triggers.
-struct Need {
+struct TriggerConflict {
     table: String,
     part: String,
     /// What helps besides removing the obstacle.
     otherwise: String,
 }
 
-impl Need {
+impl TriggerConflict {
     /// `was_captured`: its writes are in the undo record, so allowing it would not help.
     fn of_trigger(table: &Table, trigger: &Trigger, was_captured: bool) -> Self {
         let otherwise = if was_captured {
@@ -116,18 +116,18 @@ impl Planner {
         record: &UndoRecord,
         branch: &Branch,
     ) -> Result<bool, Error> {
-        let (fires, need) = self.fired_by(record, branch)?;
+        let (fires, conflict) = self.fired_by(record, branch)?;
         if branch.own.hides_writes {
             // The allowed trigger may rely on firing again, to reverse what it wrote.
             let why = "it has to fire an allowed trigger whose writes were not captured";
             let obstacle = (why.to_owned(), INSTALL_CAPTURE.to_owned());
-            return need.map_or(Ok(false), |need| Err(need.refuse(obstacle)));
+            return conflict.map_or(Ok(false), |conflict| Err(conflict.refuse(obstacle)));
         }
         // The capture sees a parent go before its children. With foreign keys enforced, the undo
         // would have to retry each child.
         let deletes = |table: &UndoTable| table.rows.iter().any(|row| row.after.is_none());
         let is_faster = branch.own.capture.is_some() && record.tables.iter().any(deletes);
-        if !(fires || is_faster || branch.changes.moved_parent() || need.is_some()) {
+        if !(fires || is_faster || branch.changes.moved_parent() || conflict.is_some()) {
             return Ok(false);
         }
         for table in &record.tables {
@@ -135,7 +135,7 @@ impl Planner {
                 .obstacle_to_disabling(&table.schema, &table.name)
                 .await?
             {
-                return need.map_or(Ok(false), |need| Err(need.refuse(obstacle)));
+                return conflict.map_or(Ok(false), |conflict| Err(conflict.refuse(obstacle)));
             }
         }
         Ok(true)
@@ -146,40 +146,40 @@ impl Planner {
         &self,
         record: &UndoRecord,
         branch: &Branch,
-    ) -> Result<(bool, Option<Need>), Error> {
-        let (mut fires, mut need) = (false, None);
+    ) -> Result<(bool, Option<TriggerConflict>), Error> {
+        let (mut fires, mut conflict) = (false, None);
         let with_triggers = self.shared.with_triggers.lock();
         for undo in record.tables.iter().filter(|_| !with_triggers.is_empty()) {
             let name = TableName::qualified(&undo.schema, &undo.name);
             let Some(info) = with_triggers.get(&name) else {
                 continue;
             };
-            let done = Done::by_undo(undo, &info.table);
+            let operation = RowOperation::by_undo(undo, &info.table);
             if branch.own.capture.is_some() {
                 // The planner has not seen the tables that functions and triggers wrote.
-                for trigger in done.undone(&info.table).fires(info) {
+                for trigger in operation.undone(&info.table).fires(info) {
                     self.shared.allowed.check_reversible(&info.table, trigger)?;
                 }
             }
-            for trigger in done.fires(info) {
+            for trigger in operation.fires(info) {
                 fires = true;
                 let was_captured =
                     branch.own.capture.is_some() && trigger.writes != Writes::Nothing;
                 if was_captured || !self.shared.allowed.allows(&info.table, trigger) {
-                    need.get_or_insert_with(|| {
-                        Need::of_trigger(&info.table, trigger, was_captured)
+                    conflict.get_or_insert_with(|| {
+                        TriggerConflict::of_trigger(&info.table, trigger, was_captured)
                     });
                 }
             }
         }
         drop(with_triggers);
         let first = record.tables.first().filter(|_| branch.changed_referenced);
-        let of_key = first.map(|table| Need {
+        let of_key = first.map(|table| TriggerConflict {
             table: format!("{}.{}", table.schema, table.name),
             part: "an undo must not run the ON UPDATE actions of foreign keys".to_owned(),
             otherwise: "otherwise use XA mode".to_owned(),
         });
-        Ok((fires, need.or(of_key)))
+        Ok((fires, conflict.or(of_key)))
     }
 
     /// Whether an undo can keep the table's triggers from firing.
@@ -198,7 +198,9 @@ impl Planner {
             .obstacle_to_disabling(&table.schema, &table.name)
             .await?
         {
-            Some(obstacle) => Err(Need::of_trigger(table, trigger, false).refuse(obstacle)),
+            Some(obstacle) => {
+                Err(TriggerConflict::of_trigger(table, trigger, false).refuse(obstacle))
+            }
             None => Ok(()),
         }
     }
@@ -223,7 +225,7 @@ impl Planner {
     ) -> Result<Option<Obstacle>, Error> {
         let name = literal(&quote_qualified(schema, table));
         let sql = include_str!("obstacles.sql").replace("$1", &format!("{name}::regclass"));
-        self.ask_undoer(sql).await
+        self.query_undoer(sql).await
     }
 
     /// Whether the role that undoes rows can do this to the table. It runs without what the branch
@@ -252,14 +254,14 @@ impl Planner {
             needed.join(", "),
             has.collect::<Vec<_>>().join(" AND "),
         );
-        match self.ask_undoer(sql).await? {
+        match self.query_undoer(sql).await? {
             Some((part, _)) => Err(table_refusal(table, part, USE_UNDO_URL)),
             None => Ok(()),
         }
     }
 
     /// Runs a query that returns an obstacle, or nothing.
-    async fn ask_undoer(&self, sql: String) -> Result<Option<Obstacle>, Error> {
+    async fn query_undoer(&self, sql: String) -> Result<Option<Obstacle>, Error> {
         let answers = &self.shared.undoer_answers;
         if let Some((answer, _)) = answers.get(&sql) {
             return Ok(answer);
@@ -275,7 +277,7 @@ impl Planner {
         };
         let answer = match ask(&sql).await {
             // Managed services have their own rules for the setting, so only trying it tells.
-            Err(error) if is_about_the_setting(&error) => ask(MISSING_GRANT).await,
+            Err(error) if is_replication_role_denied(&error) => ask(MISSING_GRANT).await,
             answer => answer,
         };
         let answer = answer.map_err(Error::database("checking whether rows can be undone"))?;
@@ -289,7 +291,7 @@ SELECT format('the role %s may not disable triggers', current_user),
        format('run `GRANT SET ON PARAMETER session_replication_role TO %I` as an administrator \
                (PostgreSQL 15 or later)', current_user)";
 
-fn is_about_the_setting(error: &sqlx::Error) -> bool {
+fn is_replication_role_denied(error: &sqlx::Error) -> bool {
     sql_state(error).as_deref() == Some(codes::INSUFFICIENT_PRIVILEGE)
         && error.to_string().contains("session_replication_role")
 }

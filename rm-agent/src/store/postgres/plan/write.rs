@@ -19,7 +19,7 @@ use crate::{
         postgres::{
             catalog::{TableInfo, Writes},
             missed::Misses,
-            triggers::{Done, Trigger},
+            triggers::{RowOperation, Trigger},
         },
     },
 };
@@ -61,16 +61,16 @@ impl Planning<'_> {
         }
         check_escrow(table)?;
         check_identity(write, table)?;
-        let done = Done::by_statement(write);
-        self.check_table(&info, &done).await?;
+        let operation = RowOperation::by_statement(write);
+        self.check_table(&info, &operation).await?;
         if !self.planner.is_of_session || info.row_security {
             self.planner
-                .check_undoer(table, done.undone(table).events)
+                .check_undoer(table, operation.undone(table).events)
                 .await?;
         }
-        let keeps_key = !done.assigns_key(table);
+        let keeps_key = !operation.assigns_key(table);
         if write.updates_on_conflict && keeps_key {
-            self.check_key_stays(&info, &done);
+            self.check_key_stays(&info, &operation);
         }
         let (mut deletion, mut referenced) = (None, None);
         if write.kind == WriteKind::Delete {
@@ -126,25 +126,29 @@ impl Planning<'_> {
     }
 
     /// Checks what runs when this is done to the table, and when it is undone.
-    async fn check_table(&mut self, info: &TableInfo, done: &Done) -> Result<(), Error> {
+    async fn check_table(
+        &mut self,
+        info: &TableInfo,
+        operation: &RowOperation,
+    ) -> Result<(), Error> {
         check_obstacle(info)?;
         if self.defeats_capture.is_none() {
             self.defeats_capture = check_capturable(info).err();
         }
         let table = &*info.table;
         let called = info.functions.iter();
-        let called = called.filter(|called| done.evaluates(called.column.as_deref()));
+        let called = called.filter(|called| operation.evaluates(called.column.as_deref()));
         self.check_calls(
             called.map(|called| called.function.clone()).collect(),
             "one of its defaults or CHECK constraints calls",
             &|part, advice| table_refusal(table, part, advice),
         )
         .await?;
-        for trigger in done.fires(info) {
+        for trigger in operation.fires(info) {
             self.check_trigger(table, trigger).await?;
         }
         let allowed = &self.planner.shared.allowed;
-        let refired = done.undone(table).fires(info);
+        let refired = operation.undone(table).fires(info);
         match refired.into_iter().find(|t| !allowed.allows(table, t)) {
             Some(trigger) => self.planner.check_suppressible(table, trigger).await,
             None => Ok(()),
@@ -171,14 +175,14 @@ impl Planning<'_> {
     }
 
     /// An upsert pairs its images by their key, so no trigger may change that unnoticed.
-    fn check_key_stays(&mut self, info: &TableInfo, done: &Done) {
+    fn check_key_stays(&mut self, info: &TableInfo, operation: &RowOperation) {
         let table = &*info.table;
         let allowed = &self.planner.shared.allowed;
         let changes_key = |trigger: &&Trigger| {
             let mut key = table.key.iter().map(|&column| &table.columns[column].name);
             !allowed.allows(table, trigger) && key.any(|column| trigger.may_assign(column))
         };
-        if let Some(trigger) = done.fires(info).into_iter().find(changes_key) {
+        if let Some(trigger) = operation.fires(info).into_iter().find(changes_key) {
             let part = format!(
                 "its trigger {} may change the key in an upsert",
                 trigger.name
@@ -218,11 +222,11 @@ impl Planning<'_> {
         if self.is_left_to_capture(info).await? {
             return Ok(());
         }
-        let (table, done) = (&*info.table, Done::by_key(effect));
-        self.check_table(info, &done).await?;
+        let (table, operation) = (&*info.table, RowOperation::by_key(effect));
+        self.check_table(info, &operation).await?;
         self.check_lockable(info);
         self.planner
-            .check_undoer(table, done.undone(table).events)
+            .check_undoer(table, operation.undone(table).events)
             .await
     }
 

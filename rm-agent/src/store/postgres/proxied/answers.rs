@@ -7,7 +7,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use super::{Connection, Local, Mode, kinds, request, within};
+use super::{Connection, Local, Mode, kinds, request, with_catalog_timeout};
 use crate::{
     at::{image::RowImage, postgres::rewrite::from_hex, table::Table},
     error::{Error, sql_state},
@@ -57,11 +57,11 @@ impl Local<'_> {
         let skipped = [request("SELECT * FROM accede_capture.skipped()")];
         let rows = connection.ask(&skipped).await.map_err(looking_up)?;
         let report = Report::read(&self.proxied.pool, &kinds(&rows)?, false).await?;
-        self.doubt_reported(&report, &[]).await
+        self.note_reported_skips(&report, &[]).await
     }
 
     /// The same for those in a report, except the keys that the branch is about to lock anyway.
-    pub(super) async fn doubt_reported(
+    pub(super) async fn note_reported_skips(
         &mut self,
         report: &Report<'_>,
         locked: &[LockKey],
@@ -73,10 +73,10 @@ impl Local<'_> {
         let planner = self.proxied.pool.planner();
         let mut catalog = self.proxied.catalog().await?;
         let keys = notes::skipped_keys(planner, catalog.get(), report);
-        let mut keys = within(self.branch.remaining(), keys).await?;
+        let mut keys = with_catalog_timeout(self.branch.remaining(), keys).await?;
         self.proxied.release(catalog).await?;
         keys.retain(|key| locked.binary_search_by(|known| (**known).cmp(key)).is_err());
-        self.doubted.extend(keys);
+        self.unconfirmed.extend(keys);
         Ok(())
     }
 
@@ -87,7 +87,7 @@ impl Local<'_> {
     ) -> Result<Option<Arc<TableInfo>>, Error> {
         let (planner, id) = (self.proxied.pool.planner(), table_id(id)?);
         let mut catalog = self.proxied.catalog().await?;
-        let info = within(
+        let info = with_catalog_timeout(
             self.branch.remaining(),
             planner.captured_table(id, catalog.get()),
         )
@@ -105,7 +105,7 @@ impl Local<'_> {
     /// # Errors
     /// The refusals of a wait for a row lock, and the one that [`failed`](Self::failed) explains.
     pub async fn confirm(&mut self) -> Result<(), Error> {
-        let keys = std::mem::take(&mut self.doubted).into_iter();
+        let keys = std::mem::take(&mut self.unconfirmed).into_iter();
         let locks = RowLocks {
             shared: keys.map(LockKey::from).collect(),
             ..RowLocks::default()

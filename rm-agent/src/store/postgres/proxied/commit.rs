@@ -5,7 +5,10 @@ use std::time::{Duration, Instant};
 use accede_link::context::TransactionContext;
 use accede_proto::Xid;
 
-use super::{Connection, HAS_WRITTEN, Local, Mode, Request, Rows, kinds, request, unless, within};
+use super::{
+    Connection, HAS_WRITTEN, Local, Mode, Request, Rows, kinds, request, unless_canceled,
+    with_catalog_timeout,
+};
 use crate::{
     at::statement::Wait,
     clock,
@@ -56,7 +59,7 @@ impl Local<'_> {
             let prepared = self.prepare(connection, xid).await;
             return prepared.map_err(|error| xa::explain(error, self.proxied.pool.resource()));
         }
-        let mut look = vec![self.collect(true)];
+        let mut inspect = vec![self.collect(true)];
         if !has_changes {
             // Most such transactions have only read, and commit in this one round trip.
             let commit = [
@@ -66,12 +69,12 @@ impl Local<'_> {
             ];
             match connection.ask(&commit).await {
                 Err(error) if sql_state(&error).as_deref() == Some(UNANNOUNCED) => {
-                    look.insert(0, request("ROLLBACK TO accede"));
+                    inspect.insert(0, request("ROLLBACK TO accede"));
                 }
                 ended => return ended.map(drop).map_err(committing),
             }
         }
-        let mut rows = connection.ask(&look).await.map_err(committing)?;
+        let mut rows = connection.ask(&inspect).await.map_err(committing)?;
         // The age comes with each row, so that it needs no statement of its own.
         let age = rows.iter_mut().filter_map(Vec::pop).last();
         self.branch.begun = age.as_deref().map(began).transpose()?;
@@ -117,7 +120,7 @@ impl Local<'_> {
         let report = Report::read(pool, &kinds(rows)?, false).await?;
         let written = self.describe(connection, &report).await?;
         let Written { locks, record } = written.with_messages(self.branch.publishes);
-        self.doubt_reported(&report, &locks.exclusive).await?;
+        self.note_reported_skips(&report, &locks.exclusive).await?;
         self.confirm().await?;
         self.branch.own.keeps_snapshot = report.has_old_snapshot;
         self.branch
@@ -126,7 +129,7 @@ impl Local<'_> {
         let Some(record) = record else {
             // The rows are as before, but the client has seen them, so no one may undo them.
             let (branch, wait) = (&self.branch, Wait::Block);
-            unless(
+            unless_canceled(
                 &mut self.canceled,
                 LockCheck { pool, branch, wait }.all(locks),
             )
@@ -134,7 +137,7 @@ impl Local<'_> {
             let commit = ["SELECT accede_capture.release()", "COMMIT"].map(request);
             return connection.ask(&commit).await.map(drop).map_err(committing);
         };
-        let schema = &within(self.branch.remaining(), self.proxied.facts())
+        let schema = &with_catalog_timeout(self.branch.remaining(), self.proxied.facts())
             .await?
             .schema;
         let keys = self
@@ -145,7 +148,7 @@ impl Local<'_> {
             .unwrap_or_else(|| "{}".to_owned());
         // Dropping a registration withdraws it.
         let register = async { Ok(self.branch.register(pool, xid, locks, record).await?) };
-        let (joined, outcome) = unless(&mut self.canceled, register).await?;
+        let (joined, outcome) = unless_canceled(&mut self.canceled, register).await?;
         let left = self.branch.left(joined.sent, joined.registered.give_up);
         let insert = format!(
             "{}, {schema}.{}($6, $7, $8), accede_capture.release()",
@@ -180,7 +183,7 @@ impl Local<'_> {
         }
         self.proxied.use_locked(report)?;
         let (proxied, branch) = (self.proxied, &mut self.branch);
-        let (planner, patience) = (proxied.pool.planner(), branch.remaining());
+        let (planner, time_limit) = (proxied.pool.planner(), branch.remaining());
         let describe = async {
             let mut catalog = proxied.catalog().await?;
             branch.own.capture = Some(Capture::default());
@@ -189,7 +192,7 @@ impl Local<'_> {
             proxied.release(catalog).await?;
             Ok((branch.written(planner).await?, probes))
         };
-        let (written, probes) = within(patience, describe).await?;
+        let (written, probes) = with_catalog_timeout(time_limit, describe).await?;
         for (probe, refusal) in probes {
             if !connection
                 .ask(&[request(probe)])
@@ -205,11 +208,11 @@ impl Local<'_> {
 
     /// Registers an XA branch if it has written, and prepares it.
     async fn prepare(&mut self, connection: &mut impl Connection, xid: Xid) -> Result<(), Error> {
-        let look = format!(
+        let inspect = format!(
             "SELECT {AGE}, {HAS_WRITTEN}, current_user, nullif(current_setting('accede.xid', true), 'required')"
         );
         let state = connection
-            .ask(&[request(look)])
+            .ask(&[request(inspect)])
             .await
             .map_err(committing)?
             .concat();
@@ -261,7 +264,7 @@ impl Local<'_> {
             ];
             Ok((requests.map(request), outcome))
         };
-        let (requests, outcome) = unless(&mut self.canceled, register).await?;
+        let (requests, outcome) = unless_canceled(&mut self.canceled, register).await?;
         end(connection, xid, &requests, outcome).await
     }
 }

@@ -8,7 +8,7 @@ use sqlx::{AssertSqlSafe, FromRow, Row as _};
 use super::{
     Local, Mode,
     answers::{Keys, from_text, in_hex, is_unanswerable, looking_up},
-    within,
+    with_catalog_timeout,
 };
 use crate::{
     at::{
@@ -39,10 +39,10 @@ SELECT accede_capture.identify(i.indrelid), i.indisprimary, coalesce(pg_get_expr
 FROM pg_catalog.pg_index i WHERE i.indexrelid = to_regclass($1) AND accede_capture.has_triggers(i.indrelid)";
 
 /// The client itself may have locked the table against all other sessions.
-const IMPATIENTLY: &str = "SET LOCAL lock_timeout = 250";
+const SHORT_LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = 250";
 
 /// How many ways to split a list of values are tried.
-const READINGS: usize = 32;
+const MAX_SPLITS: usize = 32;
 
 impl Local<'_> {
     /// Notes the row in the way, for [`confirm`](Self::confirm).
@@ -53,14 +53,14 @@ impl Local<'_> {
         if self.proxied.mode == Mode::Xa || duplicate.index.is_empty() {
             return Ok(());
         }
-        match within(self.branch.remaining(), self.duplicate_keys(duplicate)).await {
+        match with_catalog_timeout(self.branch.remaining(), self.duplicate_keys(duplicate)).await {
             Err(Error::Database { source, .. })
                 if is_unanswerable(&source)
                     || sql_state(&source).as_deref() == Some(codes::LOCK_NOT_AVAILABLE) =>
             {
                 tracing::debug!(error = %source, "cannot determine the row that a duplicate collides with");
             }
-            keys => self.doubted.extend(keys?),
+            keys => self.unconfirmed.extend(keys?),
         }
         Ok(())
     }
@@ -68,7 +68,7 @@ impl Local<'_> {
     async fn duplicate_keys(&mut self, duplicate: Duplicate<'_>) -> Result<Keys, Error> {
         let pool = self.proxied.pool.sqlx_pool();
         let ask = |sql: String| {
-            sqlx::raw_sql(AssertSqlSafe(format!("{IMPATIENTLY}; {sql}"))).fetch_all(pool)
+            sqlx::raw_sql(AssertSqlSafe(format!("{SHORT_LOCK_TIMEOUT}; {sql}"))).fetch_all(pool)
         };
         let index = literal(&quote_qualified(duplicate.schema, duplicate.index));
         let index = ask(INDEX.replace("$1", &index)).await;
@@ -129,9 +129,9 @@ fn conditions(columns: &[String], values: &str) -> Vec<String> {
         [first, others @ ..] => (first, others),
     };
     let mut all = Vec::new();
-    for (end, comma) in values.match_indices(", ").take(READINGS) {
+    for (end, comma) in values.match_indices(", ").take(MAX_SPLITS) {
         let rest = &values[end + comma.len()..];
-        if all.len() >= READINGS || rest.matches(comma).count() + 1 < others.len() {
+        if all.len() >= MAX_SPLITS || rest.matches(comma).count() + 1 < others.len() {
             break;
         }
         let first = equal(first, &values[..end]);
@@ -141,6 +141,6 @@ fn conditions(columns: &[String], values: &str) -> Vec<String> {
                 .map(|rest| format!("{first} AND {rest}")),
         );
     }
-    all.truncate(READINGS);
+    all.truncate(MAX_SPLITS);
     all
 }

@@ -8,7 +8,7 @@ use std::{collections::HashMap, sync::Arc};
 use parking_lot::Mutex;
 use sqlx::{AssertSqlSafe, Row as _};
 
-use super::{Mode, Proxied, within};
+use super::{Mode, Proxied, with_catalog_timeout};
 use crate::{
     error::Error,
     store::postgres::{
@@ -31,7 +31,8 @@ impl Proxied {
     /// of a branch that writes them is refused.
     pub async fn before_lock(&self, names: &[String]) {
         if self.mode == Mode::At
-            && let Err(error) = within(self.pool.lock_wait(), self.read_locked(names)).await
+            && let Err(error) =
+                with_catalog_timeout(self.pool.lock_wait(), self.read_locked(names)).await
         {
             tracing::debug!(%error, "could not read the tables of a LOCK TABLE");
         }
@@ -45,7 +46,7 @@ impl Proxied {
             names.join(", ")
         );
         let failed = || Error::database("reading the catalog");
-        let _turn = self.locked.reading.lock().await;
+        let _guard = self.locked.reading.lock().await;
         let mut catalog = self.catalog().await?;
         let rows = sqlx::raw_sql(AssertSqlSafe(ask))
             .fetch_all(catalog.get())

@@ -9,7 +9,10 @@ use accede_proto::Xid;
 use sqlx::{AssertSqlSafe, Row as _};
 use tokio::time::sleep;
 
-use super::{Connection, Local, Rows, Scope, commit::committing, kinds, request, unless, within};
+use super::{
+    Connection, Local, Rows, Scope, commit::committing, kinds, request, unless_canceled,
+    with_catalog_timeout,
+};
 use crate::{
     at::{lock_key::hash, statement::Wait},
     error::Error,
@@ -64,7 +67,7 @@ impl Local<'_> {
             let touched = notes::touched(pool.planner(), catalog.get(), &report).await?;
             proxied.release(catalog).await.map(|()| touched)
         };
-        let touched = within(self.branch.remaining(), read).await;
+        let touched = with_catalog_timeout(self.branch.remaining(), read).await;
         let log =
             |error: &Error| tracing::debug!(%error, "could not tell an ordinary write's keys");
         touched.inspect_err(log).ok()
@@ -112,7 +115,7 @@ impl Local<'_> {
             }
             Ok(())
         };
-        unless(&mut self.canceled, waits).await?;
+        unless_canceled(&mut self.canceled, waits).await?;
         match check {
             Some(check) => undone::check_on_own_connection(pool, &check).await,
             None => Ok(()),
@@ -139,7 +142,7 @@ impl Local<'_> {
                 sleep(limits::BLOCKED_AGAIN).await;
                 Ok(())
             };
-            unless(&mut self.canceled, pause).await?;
+            unless_canceled(&mut self.canceled, pause).await?;
             let among = format!("xid = ANY ('{}')", undone::array(awaited.into_iter()));
             awaited = self.undecided(&among, "").await?;
         }
@@ -161,7 +164,11 @@ impl Local<'_> {
                 .map_err(Error::database("looking for undecided rows"))?;
             proxied.release(catalog).await.map(|()| rows)
         };
-        let rows = unless(&mut self.canceled, within(proxied.pool.lock_wait(), read)).await?;
+        let rows = unless_canceled(
+            &mut self.canceled,
+            with_catalog_timeout(proxied.pool.lock_wait(), read),
+        )
+        .await?;
         Ok(rows
             .iter()
             .filter_map(|row| row.try_get("xid").ok())

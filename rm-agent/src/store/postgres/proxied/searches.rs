@@ -99,7 +99,7 @@ impl Local<'_> {
             let has_missed = !lookup.is_counted || found < named.len() as u64;
             for image in named.iter().filter(|_| has_missed) {
                 let image = from_text(&lookup.table, image)?;
-                self.doubted
+                self.unconfirmed
                     .extend(named_keys(&lookup.table, &image).exclusive);
             }
         }

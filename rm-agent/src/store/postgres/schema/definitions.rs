@@ -70,7 +70,7 @@ mod tests {
     use crate::store::tables::own_tables::is_own;
 
     #[test]
-    fn every_table_of_the_migrations_is_read_and_known_as_accedes() {
+    fn every_migration_table_is_parsed_and_listed_as_own_table() {
         let tables = read(SQL);
         assert_eq!(tables.len(), SQL.matches("CREATE TABLE").count());
         for table in tables {

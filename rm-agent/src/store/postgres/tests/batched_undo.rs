@@ -24,7 +24,7 @@ fn key(number: u64) -> BranchKey {
 
 impl Fixture {
     /// Undoes what can be undone of these transactions' branches together: their numbers.
-    async fn together(&self, numbers: impl IntoIterator<Item = u64>) -> Vec<u64> {
+    async fn undo_batch(&self, numbers: impl IntoIterator<Item = u64>) -> Vec<u64> {
         let numbers: Vec<u64> = numbers.into_iter().collect();
         let keys: Vec<BranchKey> = numbers.iter().copied().map(key).collect();
         let undone = phase_two::roll_back_batch(&self.pool, &keys).await;
@@ -34,7 +34,7 @@ impl Fixture {
     }
 
     /// A branch that nobody's row locks keep from committing.
-    async fn unlocked(&self, number: u64, statements: &[&str]) {
+    async fn commit_ignoring_locks(&self, number: u64, statements: &[&str]) {
         self.registrar.release();
         let branch = self.branch(xid(number), statements).await;
         branch.unwrap_or_else(|error| panic!("{statements:?}: {error}"));
@@ -56,7 +56,8 @@ async fn trips(f: &Fixture, statement: fn(u64) -> String) -> usize {
     // The first round prepares the statements.
     for first in [0, 100] {
         for number in 1..=40 {
-            f.unlocked(first + number, &[&statement(number)]).await;
+            f.commit_ignoring_locks(first + number, &[&statement(number)])
+                .await;
         }
         counted.take().await;
         let keys: Vec<BranchKey> = (1..=40).map(|number| key(first + number)).collect();
@@ -69,7 +70,7 @@ async fn trips(f: &Fixture, statement: fn(u64) -> String) -> usize {
     }
     assert_eq!(f.statuses().await, [(1, 80)]);
     // A repeat finds the markers.
-    assert!(f.together(1..=40).await.is_empty());
+    assert!(f.undo_batch(1..=40).await.is_empty());
     f.roll_back(xid(7), 1).await.expect("it was undone");
     assert_eq!(f.dump("stock").await, before);
     counted.close().await;
@@ -77,7 +78,7 @@ async fn trips(f: &Fixture, statement: fn(u64) -> String) -> usize {
 }
 
 #[tokio::test]
-async fn rows_that_are_alike_go_back_by_one_statement() {
+async fn batch_restores_similar_rows_with_one_statement() {
     // BEGIN, the records, the table, the rows, their change, the markers, COMMIT.
     let f = Fixture::new(STOCK).await;
     let change = |number| format!("UPDATE stock SET count = count - 1 WHERE product = {number}");
@@ -89,15 +90,16 @@ async fn rows_that_are_alike_go_back_by_one_statement() {
 }
 
 #[tokio::test]
-async fn rows_go_only_if_nothing_goes_with_them() {
+async fn batch_deletes_inserted_rows_only_if_no_other_data_is_affected() {
     let f = Fixture::new(
         "CREATE TABLE place (id int PRIMARY KEY);
          CREATE TABLE visit (id int PRIMARY KEY, place int REFERENCES place);
          CREATE TABLE part (id int PRIMARY KEY, whole int REFERENCES part, name text);",
     )
     .await;
-    f.unlocked(1, &["INSERT INTO place VALUES (1), (2)"]).await;
-    f.unlocked(
+    f.commit_ignoring_locks(1, &["INSERT INTO place VALUES (1), (2)"])
+        .await;
+    f.commit_ignoring_locks(
         2,
         &[
             "INSERT INTO place VALUES (3)",
@@ -105,9 +107,10 @@ async fn rows_go_only_if_nothing_goes_with_them() {
         ],
     )
     .await;
-    f.unlocked(3, &["INSERT INTO place VALUES (4)"]).await;
+    f.commit_ignoring_locks(3, &["INSERT INTO place VALUES (4)"])
+        .await;
     // Of one table, in any order.
-    f.unlocked(
+    f.commit_ignoring_locks(
         4,
         &[
             "INSERT INTO part VALUES (1, NULL)",
@@ -115,7 +118,7 @@ async fn rows_go_only_if_nothing_goes_with_them() {
         ],
     )
     .await;
-    assert_eq!(f.together([2, 4]).await, [4], "two tables");
+    assert_eq!(f.undo_batch([2, 4]).await, [4], "two tables");
     assert!(f.dump("part").await.is_empty());
     // Somebody's row is in the way of one of them.
     f.execute("INSERT INTO visit VALUES (9, 4)").await;
@@ -129,29 +132,29 @@ async fn rows_go_only_if_nothing_goes_with_them() {
            ADD FOREIGN KEY (place) REFERENCES place ON DELETE CASCADE",
     )
     .await;
-    assert!(f.together([1, 3]).await.is_empty());
+    assert!(f.undo_batch([1, 3]).await.is_empty());
     // A column that came later holds something.
     f.execute("DROP TABLE visit; ALTER TABLE place ADD note text DEFAULT 'x'")
         .await;
-    assert!(f.together([1, 3]).await.is_empty());
+    assert!(f.undo_batch([1, 3]).await.is_empty());
     f.execute("ALTER TABLE place DROP note").await;
     // Somebody took one away already.
     f.execute("DELETE FROM place WHERE id = 2").await;
-    assert_eq!(f.together([1, 3]).await, [3]);
+    assert_eq!(f.undo_batch([1, 3]).await, [3]);
     assert_eq!(f.dump("place").await, ["(1)", "(3)"]);
 }
 
 #[tokio::test]
-async fn several_tables_columns_and_rows() {
+async fn batch_restores_several_tables_up_to_its_row_limit() {
     let f = Fixture::new(STOCK).await;
     f.execute("CREATE TABLE note (id text PRIMARY KEY, said text, at interval, tags text[])")
         .await;
     f.execute("INSERT INTO note VALUES ('a', 'x', '1 day', '{1,NULL}'), ('b', NULL, NULL, NULL)")
         .await;
     let before = (f.dump("stock").await, f.dump("note").await);
-    f.unlocked(1, &["UPDATE stock SET count = 0 WHERE shop = 0"])
+    f.commit_ignoring_locks(1, &["UPDATE stock SET count = 0 WHERE shop = 0"])
         .await;
-    f.unlocked(
+    f.commit_ignoring_locks(
         2,
         &[
             "UPDATE stock SET count = 7, name = NULL WHERE product = 1",
@@ -159,7 +162,7 @@ async fn several_tables_columns_and_rows() {
         ],
     )
     .await;
-    f.unlocked(
+    f.commit_ignoring_locks(
         3,
         &["UPDATE note SET said = 'it''s', at = '2 hours' WHERE id = 'b'"],
     )
@@ -170,15 +173,16 @@ async fn several_tables_columns_and_rows() {
     f.execute("INSERT INTO many SELECT i, i FROM generate_series(1, 250) i")
         .await;
     let many = f.dump("many").await;
-    f.unlocked(4, &["UPDATE many SET v = -v"]).await;
-    assert_eq!(f.together(1..=4).await, [1, 2, 3]);
+    f.commit_ignoring_locks(4, &["UPDATE many SET v = -v"])
+        .await;
+    assert_eq!(f.undo_batch(1..=4).await, [1, 2, 3]);
     assert_eq!((f.dump("stock").await, f.dump("note").await), before);
-    assert_eq!(f.together([4]).await, [4], "it is taken alone");
+    assert_eq!(f.undo_batch([4]).await, [4], "it is taken alone");
     assert_eq!(f.dump("many").await, many);
 }
 
 #[tokio::test]
-async fn what_is_not_simple_is_left_alone() {
+async fn batch_skips_deletes_key_changes_escrow_and_long_records() {
     let f = Fixture::with(STOCK, |builder| {
         builder.escrow_column("pot", "amount", 0..=1_000)
     })
@@ -187,21 +191,21 @@ async fn what_is_not_simple_is_left_alone() {
         .await;
     let all = async || (f.dump("stock").await, f.dump("pot").await);
     let before = all().await;
-    f.unlocked(1, &["UPDATE stock SET count = 0 WHERE product = 1"])
+    f.commit_ignoring_locks(1, &["UPDATE stock SET count = 0 WHERE product = 1"])
         .await;
-    f.unlocked(2, &["DELETE FROM stock WHERE product = 2"])
+    f.commit_ignoring_locks(2, &["DELETE FROM stock WHERE product = 2"])
         .await;
-    f.unlocked(3, &["INSERT INTO stock VALUES (9, 9, 9, 'nine')"])
+    f.commit_ignoring_locks(3, &["INSERT INTO stock VALUES (9, 9, 9, 'nine')"])
         .await;
-    f.unlocked(4, &["UPDATE stock SET product = 1004 WHERE product = 4"])
+    f.commit_ignoring_locks(4, &["UPDATE stock SET product = 1004 WHERE product = 4"])
         .await;
     // The same key, written differently.
-    f.unlocked(5, &["UPDATE stock SET product = 5.0 WHERE product = 5"])
+    f.commit_ignoring_locks(5, &["UPDATE stock SET product = 5.0 WHERE product = 5"])
         .await;
-    f.unlocked(6, &["UPDATE pot SET amount = amount - 1 WHERE id = 1"])
+    f.commit_ignoring_locks(6, &["UPDATE pot SET amount = amount - 1 WHERE id = 1"])
         .await;
     // A row that changed is simple, but one that went is not.
-    f.unlocked(
+    f.commit_ignoring_locks(
         7,
         &[
             "UPDATE stock SET count = 0 WHERE product = 7",
@@ -216,9 +220,10 @@ async fn what_is_not_simple_is_left_alone() {
         "INSERT INTO long SELECT 1, string_agg(md5(i::text), '') FROM generate_series(1, 4000) i",
     )
     .await;
-    f.unlocked(9, &["UPDATE long SET said = NULL"]).await;
+    f.commit_ignoring_locks(9, &["UPDATE long SET said = NULL"])
+        .await;
     assert_eq!(
-        f.together((1..=9).chain([77])).await,
+        f.undo_batch((1..=9).chain([77])).await,
         [1, 3],
         "77 has no record"
     );
@@ -230,14 +235,14 @@ async fn what_is_not_simple_is_left_alone() {
 }
 
 #[tokio::test]
-async fn what_others_changed_or_hold_is_left_alone() {
+async fn batch_skips_branches_whose_rows_are_changed_or_locked() {
     let f = Fixture::new(STOCK).await;
     let before = f.dump("stock").await;
     for number in 1..=6 {
         let sql = format!("UPDATE stock SET count = 0 WHERE product IN ({number}, 10{number})");
-        f.unlocked(number, &[&sql]).await;
+        f.commit_ignoring_locks(number, &[&sql]).await;
     }
-    f.unlocked(
+    f.commit_ignoring_locks(
         7,
         &[
             "UPDATE stock SET count = 0 WHERE product = 7",
@@ -259,7 +264,7 @@ async fn what_others_changed_or_hold_is_left_alone() {
     .await
     .expect("locked");
     // It waits for nobody.
-    assert_eq!(f.together(1..=7).await, [5, 6]);
+    assert_eq!(f.undo_batch(1..=7).await, [5, 6]);
     let now = f.dump("stock").await;
     assert!(
         now.contains(&"(2,5,50,\"name 5\",100)".to_owned()),
@@ -271,30 +276,30 @@ async fn what_others_changed_or_hold_is_left_alone() {
         "a branch is undone whole or not at all: {now:?}"
     );
     // A closed connection would let go a moment later.
-    let let_go = sqlx::raw_sql("ROLLBACK").execute(&mut other).await;
-    let_go.expect("lets go");
-    assert_eq!(f.together([3, 4]).await, [3, 4]);
+    let released = sqlx::raw_sql("ROLLBACK").execute(&mut other).await;
+    released.expect("lets go");
+    assert_eq!(f.undo_batch([3, 4]).await, [3, 4]);
     f.execute("UPDATE stock SET count = 0 WHERE product = 1; UPDATE stock SET name = 'eight' WHERE product = 8")
         .await;
     f.execute("INSERT INTO stock VALUES (2, 2, 0, 'name 2')")
         .await;
-    assert_eq!(f.together([1, 2, 7]).await, [1, 2, 7]);
+    assert_eq!(f.undo_batch([1, 2, 7]).await, [1, 2, 7]);
     assert_eq!(f.dump("stock").await, before);
 }
 
 #[tokio::test]
-async fn branches_of_one_row_keep_their_order() {
+async fn branches_that_changed_one_row_are_undone_in_reverse_order() {
     let f = Fixture::new(STOCK).await;
     let before = f.dump("stock").await;
     for (number, count) in [(1, 5), (2, 6), (3, 7)] {
         let sql = format!("UPDATE stock SET count = {count} WHERE product = 1");
-        f.unlocked(number, &[&sql]).await;
+        f.commit_ignoring_locks(number, &[&sql]).await;
     }
     for number in [3, 2, 1] {
-        let undone = f.together([1, 2, 3]).await;
+        let undone = f.undo_batch([1, 2, 3]).await;
         assert!(undone.is_empty() || undone == [number], "{undone:?}");
         if undone.is_empty() {
-            assert_eq!(f.together([number]).await, [number]);
+            assert_eq!(f.undo_batch([number]).await, [number]);
         }
     }
     assert_eq!(f.dump("stock").await, before);
@@ -302,7 +307,7 @@ async fn branches_of_one_row_keep_their_order() {
 
 /// Plans are kept while the table grows, so that one made when it is empty must use its index.
 #[tokio::test]
-async fn no_plan_reads_the_whole_undo_log() {
+async fn undo_log_queries_use_no_sequential_scan() {
     let f = Fixture::new(STOCK).await;
     let delete = format!(
         "DELETE FROM undo_log WHERE {}",
@@ -346,16 +351,16 @@ async fn no_plan_reads_the_whole_undo_log() {
 
 /// As when two agents of a database get the same orders.
 #[tokio::test]
-async fn two_at_once_share_the_branches() {
+async fn concurrent_batches_undo_each_branch_once() {
     let f = Fixture::new(STOCK).await;
     let before = f.dump("stock").await;
     for number in 1..=30 {
         let sql = format!("UPDATE stock SET count = 0 WHERE product = {number}");
-        f.unlocked(number, &[&sql]).await;
+        f.commit_ignoring_locks(number, &[&sql]).await;
     }
     let (mut one, other, alone) = tokio::join!(
-        f.together(1..=30),
-        f.together((1..=30).rev()),
+        f.undo_batch(1..=30),
+        f.undo_batch((1..=30).rev()),
         f.roll_back(xid(15), 1)
     );
     alone.expect("whoever was first");
@@ -373,7 +378,7 @@ async fn two_at_once_share_the_branches() {
 
 /// One that fails takes all with it, and each is undone alone then.
 #[tokio::test]
-async fn a_failure_undoes_nothing() {
+async fn failed_batch_undoes_no_branch() {
     let f = Fixture::with(STOCK, |builder| builder.allow_trigger("noted", "note")).await;
     f.execute(
         "CREATE TABLE noted (id int PRIMARY KEY, v int, n int DEFAULT 0);
@@ -383,11 +388,11 @@ async fn a_failure_undoes_nothing() {
     )
     .await;
     let keys: Vec<BranchKey> = (1..=3).map(key).collect();
-    f.unlocked(1, &["UPDATE stock SET count = 0 WHERE product = 1"])
+    f.commit_ignoring_locks(1, &["UPDATE stock SET count = 0 WHERE product = 1"])
         .await;
-    f.unlocked(2, &["UPDATE stock SET name = 'new' WHERE product = 2"])
+    f.commit_ignoring_locks(2, &["UPDATE stock SET name = 'new' WHERE product = 2"])
         .await;
-    f.unlocked(3, &["UPDATE noted SET v = 9 WHERE id = 1"])
+    f.commit_ignoring_locks(3, &["UPDATE noted SET v = 9 WHERE id = 1"])
         .await;
     let attempt = async || phase_two::roll_back_batch(&f.pool, &keys).await;
     // A unique value is taken; a trigger changes what the images do not have.
@@ -410,22 +415,22 @@ async fn a_failure_undoes_nothing() {
     }
     // Of a table that is not as it was, only its own branches are left.
     f.execute("ALTER TABLE noted RENAME v TO w").await;
-    assert_eq!(f.together(1..=3).await, [1, 2]);
-    assert!(f.together([3]).await.is_empty());
+    assert_eq!(f.undo_batch(1..=3).await, [1, 2]);
+    assert!(f.undo_batch([3]).await.is_empty());
     f.execute("ALTER TABLE noted RENAME w TO v; ALTER TABLE noted RENAME TO other")
         .await;
-    assert!(f.together([3]).await.is_empty());
+    assert!(f.undo_batch([3]).await.is_empty());
     f.execute("ALTER TABLE other RENAME TO noted").await;
-    assert_eq!(f.together([3]).await, [3]);
+    assert_eq!(f.undo_batch([3]).await, [3]);
 }
 
 /// A unique value that another transaction writes at this moment keeps nobody waiting for long.
 #[tokio::test]
-async fn it_waits_for_nobody() {
+async fn batch_fails_quickly_on_uncommitted_unique_conflict() {
     let f = Fixture::new(STOCK).await;
-    f.unlocked(1, &["UPDATE stock SET name = 'new' WHERE product = 1"])
+    f.commit_ignoring_locks(1, &["UPDATE stock SET name = 'new' WHERE product = 1"])
         .await;
-    f.unlocked(2, &["UPDATE stock SET count = 0 WHERE product = 2"])
+    f.commit_ignoring_locks(2, &["UPDATE stock SET count = 0 WHERE product = 2"])
         .await;
     let mut other = sqlx::PgConnection::connect(&f.url).await.expect("connect");
     sqlx::raw_sql("BEGIN; INSERT INTO stock VALUES (8, 8, 8, 'name 1')")
@@ -440,5 +445,5 @@ async fn it_waits_for_nobody() {
         .await
         .expect("alone it is in nobody's way");
     other.close().await.expect("close");
-    assert_eq!(f.together([1]).await, [1]);
+    assert_eq!(f.undo_batch([1]).await, [1]);
 }

@@ -10,14 +10,14 @@ CREATE TABLE item (id bigint PRIMARY KEY, product bigint NOT NULL REFERENCES sto
   DEFERRABLE INITIALLY DEFERRED);";
 
 #[tokio::test]
-async fn reads_and_the_reading_of_the_catalog_can_stand_still_too() {
+async fn read_waiting_for_table_lock_is_reported_as_blocked() {
     let f = Fixture::new(STOCK).await;
     let alter = "ALTER TABLE stock ADD COLUMN note text";
     told_while_waiting(&f, alter, "SELECT count FROM stock", 2).await;
 }
 
 #[tokio::test]
-async fn a_commit_can_stand_still() {
+async fn commit_waiting_for_deferred_constraint_is_reported_as_blocked() {
     let f = Fixture::new(STOCK).await;
     let holding = "DELETE FROM stock WHERE product = 2";
     told_while_waiting(&f, holding, "INSERT INTO item VALUES (1, 2)", 1).await;

@@ -56,7 +56,12 @@ async fn change(pool: &AtPool, id: i32, amount: i64, round: u64) -> Result<(), s
 }
 
 /// Looks at its account and writes nothing, in all ways.
-async fn look(pool: &AtPool, number: u64, id: i32, balance: i64) -> Result<(), sqlx::Error> {
+async fn read_account(
+    pool: &AtPool,
+    number: u64,
+    id: i32,
+    balance: i64,
+) -> Result<(), sqlx::Error> {
     let read =
         || sqlx::query_scalar::<_, i64>("SELECT balance FROM accounts WHERE id = $1").bind(id);
     assert_eq!(read().fetch_one(pool).await?, balance);
@@ -74,7 +79,9 @@ async fn work(f: &Fixture, pool: &AtPool, id: i32) -> i64 {
     let mut balance = 100;
     for round in 1..=20 {
         let number = id as u64 * 1000 + round;
-        look(pool, number, id, balance).await.expect("looks");
+        read_account(pool, number, id, balance)
+            .await
+            .expect("looks");
         let amount = round as i64;
         inside(xid(number), change(pool, id, amount, round))
             .await
@@ -102,7 +109,7 @@ async fn work(f: &Fixture, pool: &AtPool, id: i32) -> i64 {
 }
 
 /// Two agents with many connections.
-async fn agents_hold(f: &Fixture, bouncer: &Bouncer, declared: bool) {
+async fn run_two_agents(f: &Fixture, bouncer: &Bouncer, declared: bool) {
     let configure = |builder: AtPoolBuilder| match declared {
         true => builder.behind_pooler(),
         false => builder,
@@ -131,24 +138,24 @@ async fn agents_hold(f: &Fixture, bouncer: &Bouncer, declared: bool) {
 }
 
 #[tokio::test]
-async fn branches_hold_where_sessions_are_lent_by_the_transaction() {
+async fn branches_commit_and_roll_back_with_transaction_pooling() {
     let f = Fixture::new(ACCOUNTS).await;
     let bouncer = Bouncer::start(&f.url, "transaction", "default_pool_size = 3").await;
-    agents_hold(&f, &bouncer, true).await;
+    run_two_agents(&f, &bouncer, true).await;
 }
 
 #[tokio::test]
-async fn branches_hold_where_connections_keep_their_sessions() {
+async fn branches_commit_and_roll_back_with_session_pooling() {
     let f = Fixture::new(ACCOUNTS).await;
     let settings = "default_pool_size = 80\nignore_startup_parameters = extra_float_digits";
     let bouncer = Bouncer::start(&f.url, "session", settings).await;
-    agents_hold(&f, &bouncer, false).await;
+    run_two_agents(&f, &bouncer, false).await;
     f.execute("TRUNCATE accounts, undo_log; INSERT INTO accounts SELECT i, 100 FROM generate_series(1, 12) i")
         .await;
-    agents_hold(&f, &bouncer, true).await;
+    run_two_agents(&f, &bouncer, true).await;
 }
 
-fn is_told(started: Result<AtPool, Error>, advice: &str) {
+fn assert_start_refused(started: Result<AtPool, Error>, advice: &str) {
     match started {
         Err(Error::Configuration(text)) => assert!(text.contains(advice), "{text}"),
         other => panic!("it cannot work, and got {other:?}"),
@@ -156,7 +163,7 @@ fn is_told(started: Result<AtPool, Error>, advice: &str) {
 }
 
 /// Whether it knows the driver's prepared statements, as it does from 1.21 on.
-fn knows_statements() -> bool {
+fn supports_prepared_statements() -> bool {
     let version = Command::new("sh")
         .args(["-c", r#"PATH="$PATH:/usr/sbin" pgbouncer --version"#])
         .output()
@@ -167,10 +174,10 @@ fn knows_statements() -> bool {
 }
 
 #[tokio::test]
-async fn a_pooler_that_was_not_declared_works_or_is_named_at_start() {
+async fn undeclared_pooler_works_or_is_reported_at_startup() {
     let f = Fixture::new(ACCOUNTS).await;
     let bouncer = Bouncer::start(&f.url, "transaction", "").await;
-    is_told(
+    assert_start_refused(
         pool_behind(&bouncer, &f, |builder| builder).await,
         "behind_pooler()",
     );
@@ -179,10 +186,10 @@ async fn a_pooler_that_was_not_declared_works_or_is_named_at_start() {
         .expect("it needs no care");
     let settings = "default_pool_size = 3\nignore_startup_parameters = extra_float_digits";
     let bouncer = Bouncer::start(&f.url, "transaction", settings).await;
-    if knows_statements() {
-        agents_hold(&f, &bouncer, false).await;
+    if supports_prepared_statements() {
+        run_two_agents(&f, &bouncer, false).await;
     } else {
-        is_told(
+        assert_start_refused(
             pool_behind(&bouncer, &f, |builder| builder).await,
             "behind_pooler()",
         );
@@ -190,7 +197,7 @@ async fn a_pooler_that_was_not_declared_works_or_is_named_at_start() {
 }
 
 #[tokio::test]
-async fn a_database_that_is_away_behind_it_is_waited_for() {
+async fn unreachable_database_behind_pooler_is_a_database_error() {
     let f = Fixture::new("").await;
     let nowhere = "postgres://postgres@127.0.0.1:1/nowhere";
     let bouncer = Bouncer::start(nowhere, "transaction", "").await;
@@ -200,15 +207,15 @@ async fn a_database_that_is_away_behind_it_is_waited_for() {
 }
 
 #[tokio::test]
-async fn a_pooler_that_allows_no_transactions_is_named_at_start() {
+async fn statement_pooling_is_refused_at_startup() {
     let f = Fixture::new(ACCOUNTS).await;
     let bouncer = Bouncer::start(&f.url, "statement", "").await;
     let started = pool_behind(&bouncer, &f, AtPoolBuilder::behind_pooler).await;
-    is_told(started, "pool_mode = transaction");
+    assert_start_refused(started, "pool_mode = transaction");
 }
 
 #[tokio::test]
-async fn what_is_finished_is_durable_in_whatever_session() {
+async fn phase_two_is_durable_and_leaks_no_settings_in_shared_session() {
     let f = Fixture::new(ACCOUNTS).await;
     f.execute(
         "CREATE TABLE seen (what text, durable text, patience text);
@@ -265,7 +272,7 @@ async fn what_is_finished_is_durable_in_whatever_session() {
 }
 
 #[tokio::test]
-async fn prepared_transactions_and_fences_need_no_session_of_their_own() {
+async fn xa_and_tcc_work_with_transaction_pooling() {
     let f = Fixture::new(tcc::SETUP).await;
     f.execute(ACCOUNTS).await;
     ledger::claim_cluster(f.pool.phase_two(), *uuid::Uuid::new_v4().as_bytes())

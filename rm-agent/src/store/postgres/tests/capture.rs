@@ -57,7 +57,7 @@ INSERT INTO event VALUES (1, 2020); INSERT INTO guest VALUES (1, 1, 2020);"#;
 const BANK_TABLES: &[&str] = &["account", "card", "\"Audit\"", "closed", "event", "guest"];
 
 /// Each is refused without the capture, and undone with it.
-const NEED_IT: &[&str] = &[
+const NEED_CAPTURE: &[&str] = &[
     "UPDATE account SET euros = 0, email = 'ANN@y' WHERE id = 1",
     "DELETE FROM account WHERE id = 1",
     "INSERT INTO card VALUES (12, 2)",
@@ -88,10 +88,10 @@ async fn branch(f: &Fixture, number: u64, sql: &str) -> Result<(), sqlx::Error> 
 }
 
 #[tokio::test]
-async fn what_the_text_does_not_show_is_undone() {
+async fn capture_undoes_writes_not_visible_in_statement_text() {
     let f = captured(BANK, &[]).await;
     let before = f.dumps(BANK_TABLES).await;
-    for (number, sql) in (1..).zip(NEED_IT) {
+    for (number, sql) in (1..).zip(NEED_CAPTURE) {
         branch(&f, number, sql).await.expect(sql);
         assert_ne!(f.dumps(BANK_TABLES).await, before, "{sql}");
         f.roll_back(xid(number), 1).await.expect(sql);
@@ -101,10 +101,10 @@ async fn what_the_text_does_not_show_is_undone() {
 }
 
 #[tokio::test]
-async fn without_the_capture_it_is_refused_with_the_command() {
+async fn hidden_writes_without_capture_are_refused_with_install_advice() {
     let f = Fixture::new(BANK).await;
     let before = f.dumps(BANK_TABLES).await;
-    for sql in NEED_IT {
+    for sql in NEED_CAPTURE {
         let error = branch(&f, 1, sql).await.expect_err(sql).to_string();
         assert!(error.contains("accede schema capture"), "{sql}: {error}");
     }
@@ -113,7 +113,7 @@ async fn without_the_capture_it_is_refused_with_the_command() {
 }
 
 #[tokio::test]
-async fn functions_that_write_nothing_need_no_setting() {
+async fn functions_that_write_nothing_run_without_capture() {
     let f = Fixture::new(
         "CREATE SEQUENCE s;
          CREATE FUNCTION new_id() RETURNS bigint LANGUAGE plpgsql AS 'BEGIN RETURN nextval(''s'') << 4; END';
@@ -180,7 +180,7 @@ async fn a_write_that_was_not_captured_fails_before_the_commit() {
 }
 
 #[tokio::test]
-async fn the_rows_of_kept_tables_stay() {
+async fn rows_of_kept_tables_survive_rollback() {
     let f = captured(BANK, &["Audit", "public.log"]).await;
     let before = f.dumps(&["account", "\"Audit\""]).await;
     let statements = [
@@ -202,7 +202,7 @@ async fn the_rows_of_kept_tables_stay() {
 }
 
 #[tokio::test]
-async fn it_can_be_a_migration_and_leaves_no_trace() {
+async fn capture_installs_as_migration_and_uninstalls_completely() {
     let objects = "SELECT (SELECT count(*) FROM pg_trigger) + (SELECT count(*) FROM pg_proc)
                    + (SELECT count(*) FROM pg_class) + (SELECT count(*) FROM pg_namespace)";
     let f = Fixture::new(BANK).await;
@@ -231,7 +231,7 @@ async fn it_can_be_a_migration_and_leaves_no_trace() {
 }
 
 #[tokio::test]
-async fn installing_it_does_not_stall_a_busy_table() {
+async fn installing_capture_does_not_stall_a_busy_table() {
     let f = Fixture::new(BANK).await;
     let mut open = f.pool.begin_plain().await.expect("begins");
     run(&mut open, "INSERT INTO closed VALUES (1, 1)")

@@ -44,7 +44,7 @@ async fn cycles_defaults_and_partitions_are_undone() {
 
 /// Foreign keys ignore row-level security, so they change rows that the role cannot see.
 #[tokio::test]
-async fn hidden_rows_need_the_capture() {
+async fn cascade_into_rows_hidden_by_row_security_needs_capture() {
     let hide = "ALTER TABLE step ENABLE ROW LEVEL SECURITY";
     let (f, admin, _) = unprivileged(&format!("{SCHEMA} {hide}"), |builder| builder).await;
     let connect = || Fixture::connect(f.url.clone(), |builder| builder.undo_url(&admin.url));

@@ -10,7 +10,7 @@ CREATE TABLE stock (product bigint PRIMARY KEY, count bigint NOT NULL);
 INSERT INTO stock VALUES (1, 1000);";
 
 /// Far beyond what any step here takes.
-const SOON: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 async fn branch(pool: &AtPool, number: u64, first: &'static str) -> Result<(), sqlx::Error> {
     let mut tx = pool.begin_in(xid(number)).await?;
@@ -32,7 +32,7 @@ fn pool(f: &Fixture, url: &str) -> AtPool {
 }
 
 #[tokio::test]
-async fn what_the_application_does_to_its_session_is_noticed() {
+async fn branch_commits_after_plain_transaction_deallocates_statement() {
     let f = Fixture::new(STOCK).await;
     let pool = pool(&f, &f.url);
     for number in 1..=4 {
@@ -49,12 +49,12 @@ async fn what_the_application_does_to_its_session_is_noticed() {
 
 /// A handler's transaction takes its connections from the same place as AT's.
 #[tokio::test]
-async fn what_a_handler_does_to_its_session_is_noticed() {
+async fn branch_commits_after_handler_deallocates_statement() {
     let f = Fixture::new(STOCK).await;
     let pool = pool(&f, &f.url);
     for number in 1..=3 {
         branch(&pool, number, "SELECT 1").await.expect("commit");
-        let mut tx = Fences::begin(&pool, SOON).await.expect("begin");
+        let mut tx = Fences::begin(&pool, TIMEOUT).await.expect("begin");
         sqlx::query("DEALLOCATE accede_undo_record")
             .execute(&mut tx)
             .await
@@ -66,7 +66,7 @@ async fn what_a_handler_does_to_its_session_is_noticed() {
 
 /// As behind a pooler: another session for the next transaction.
 #[tokio::test]
-async fn a_session_that_changed_unseen_is_a_passing_failure_once() {
+async fn undetected_session_change_causes_one_retryable_error() {
     let f = Fixture::new(STOCK).await;
     f.execute(
         "CREATE FUNCTION forget() RETURNS void LANGUAGE plpgsql AS \

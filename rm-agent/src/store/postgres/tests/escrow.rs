@@ -3,7 +3,7 @@
 use super::{Fixture, xid};
 
 #[tokio::test]
-async fn a_table_with_its_schema_and_rows_of_an_array_share_their_numbers() {
+async fn escrow_works_with_qualified_table_name_and_array_condition() {
     let f = Fixture::with(
         "CREATE TABLE stock (product int PRIMARY KEY, count int NOT NULL);
          INSERT INTO stock VALUES (1, 10);",

@@ -13,7 +13,7 @@ CREATE TABLE stock (product bigint PRIMARY KEY, count bigint NOT NULL);
 INSERT INTO stock VALUES (1, 10), (2, 20), (3, 30);";
 
 #[tokio::test]
-async fn every_way_to_send_a_statement_is_undone() {
+async fn writes_through_every_executor_method_are_undone() {
     let f = Fixture::new(STOCK).await;
     let before = f.dump("stock").await;
     let mut tx = f.pool.begin_in(xid(1)).await.expect("begin");
@@ -82,7 +82,7 @@ async fn every_way_to_send_a_statement_is_undone() {
 }
 
 #[tokio::test]
-async fn a_lone_statement_is_a_branch_of_its_own() {
+async fn statement_executed_on_pool_is_its_own_branch() {
     let f = Fixture::new(STOCK).await;
     let before = f.dump("stock").await;
     inside(xid(1), async {
@@ -146,7 +146,7 @@ async fn a_connection_that_died_in_the_pool_is_replaced() {
 }
 
 #[tokio::test]
-async fn a_plain_transaction_is_sqlx_s_own() {
+async fn transaction_outside_global_one_behaves_as_in_sqlx() {
     let f = Fixture::new(STOCK).await;
     let mut tx = f.pool.begin().await.expect("begin");
     assert_eq!(tx.xid(), None);
@@ -172,13 +172,13 @@ async fn a_plain_transaction_is_sqlx_s_own() {
 }
 
 #[tokio::test]
-async fn no_connection_says_why() {
+async fn acquire_timeout_error_names_its_cause() {
     let f = Fixture::new(STOCK).await;
-    let patience = std::time::Duration::from_millis(200);
+    let acquire_wait = std::time::Duration::from_millis(200);
     let small = AtPool::builder(&f.url)
         .resource("test-db")
         .max_connections(1)
-        .acquire_timeout(patience)
+        .acquire_timeout(acquire_wait)
         .build(f.registrar.clone())
         .expect("a pool");
     let mut held = small.begin_plain().await.expect("the only one");
@@ -194,7 +194,7 @@ async fn no_connection_says_why() {
     drop(free);
     let down = AtPool::builder(&format!("postgres://nobody@127.0.0.1:{port}/none"))
         .resource("test-db")
-        .acquire_timeout(patience)
+        .acquire_timeout(acquire_wait)
         .build(f.registrar.clone())
         .expect("a pool");
     for refused in [
@@ -224,7 +224,7 @@ async fn sell(connection: &mut AtConnection, products: &[i64]) -> Result<(), sql
 }
 
 #[tokio::test]
-async fn transactions_are_handed_on_as_those_of_sqlx() {
+async fn transactions_and_savepoints_can_be_passed_as_connections() {
     let f = Fixture::new(STOCK).await;
     let before = f.dump("stock").await;
     let mut tx = f.pool.begin_in(xid(1)).await.expect("begin");

@@ -12,7 +12,7 @@ use crate::{
 };
 
 #[tokio::test]
-async fn steps_are_durable_where_the_session_has_that_off() {
+async fn steps_force_synchronous_commit_on() {
     let f = Fixture::new(SETUP).await;
     let options: sqlx::postgres::PgConnectOptions = f.url.parse().expect("a URL");
     let pool = AtPool::builder(&f.url)
@@ -30,7 +30,7 @@ async fn steps_are_durable_where_the_session_has_that_off() {
 }
 
 #[tokio::test]
-async fn open_promises_are_found_without_reading_what_has_ended() {
+async fn query_for_open_promises_uses_partial_index() {
     let f = Fixture::new(SETUP).await;
     f.execute(
         "INSERT INTO accede_fence (xid, branch_id, status, resource, created, payload)

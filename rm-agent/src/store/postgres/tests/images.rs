@@ -30,16 +30,16 @@ INSERT INTO types VALUES (1.50, '00000000-0000-0000-0000-000000000001',
 INSERT INTO types (id, part) VALUES (-2, '00000000-0000-0000-0000-000000000002');";
 
 #[tokio::test]
-async fn every_type_comes_back_byte_for_byte() {
-    every_type_comes_back(false).await;
+async fn every_type_is_restored_byte_for_byte() {
+    assert_every_type_is_restored(false).await;
 }
 
 #[tokio::test]
-async fn every_type_comes_back_from_whole_images() {
-    every_type_comes_back(true).await;
+async fn every_type_is_restored_from_full_images() {
+    assert_every_type_is_restored(true).await;
 }
 
-async fn every_type_comes_back(whole: bool) {
+async fn assert_every_type_is_restored(whole: bool) {
     let f = Fixture::with(TYPES, |builder| match whole {
         true => builder.full_images(),
         false => builder,
@@ -99,7 +99,7 @@ async fn every_type_comes_back(whole: bool) {
 /// Rows move between groups while twelve branches update by group. Every
 /// committed before image must be the after image of the branch before it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn images_are_right_on_hot_rows() {
+async fn images_of_concurrent_updates_form_an_unbroken_chain() {
     const WRITERS: u64 = 8;
     const ROUNDS: u64 = 30;
     let f = Fixture::new(
@@ -317,7 +317,7 @@ fn any_mix_of_statements_is_undone() {
 
 /// The rewritten statement finds its rows by the index, twice: to lock and to update.
 #[tokio::test]
-async fn the_images_cost_no_scan() {
+async fn rewritten_statements_use_no_sequential_scan() {
     let f = Fixture::new(
         "CREATE TABLE stock (product bigint PRIMARY KEY, count bigint);
          INSERT INTO stock SELECT i, i FROM generate_series(1, 10000) i; ANALYZE stock;",

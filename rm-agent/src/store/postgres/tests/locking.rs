@@ -15,7 +15,7 @@ async fn ids(tx: &mut crate::AtTransaction, sql: &'static str) -> Result<Vec<i32
 }
 
 #[tokio::test]
-async fn rows_that_another_transaction_holds_are_refused_or_skipped_at_once() {
+async fn nowait_and_skip_locked_do_not_wait_for_row_locks() {
     let f = Fixture::new(JOBS).await;
     // Committed here, but its transaction may still be undone.
     f.branch(xid(1), &["UPDATE jobs SET v = 1 WHERE id IN (2, 5)"])

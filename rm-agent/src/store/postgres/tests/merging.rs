@@ -24,7 +24,7 @@ async fn fixture() -> Fixture {
 const ROWS: &str = "(SELECT product, count, note FROM stock)";
 
 #[tokio::test]
-async fn listed_columns_stay_as_others_left_them() {
+async fn undo_keeps_other_writers_values_in_merge_columns() {
     let f = fixture().await;
     f.branch(xid(1), &["UPDATE stock SET count = count - 1"])
         .await
@@ -54,7 +54,7 @@ async fn listed_columns_stay_as_others_left_them() {
 }
 
 #[tokio::test]
-async fn anything_else_is_stuck_and_never_overwritten() {
+async fn unmergeable_dirty_write_makes_undo_stuck_and_is_not_overwritten() {
     let cases = [
         // A column that is not listed.
         (

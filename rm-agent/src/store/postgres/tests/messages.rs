@@ -18,7 +18,7 @@ async fn texts(f: &Fixture, select: &'static str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn texts_stay_as_they_are_and_in_their_order() {
+async fn special_characters_and_order_of_messages_are_preserved() {
     let f = Fixture::new(TABLE).await;
     let keys = [
         "",
@@ -53,7 +53,7 @@ async fn texts_stay_as_they_are_and_in_their_order() {
 }
 
 #[tokio::test]
-async fn savepoints_take_back_their_own_messages_only() {
+async fn savepoint_rollback_discards_only_its_own_messages() {
     let f = Fixture::new(TABLE).await;
     let mut tx = f.pool.begin().await.unwrap();
     tx.publish(Message::new("first", "")).await.unwrap();
@@ -153,7 +153,7 @@ async fn messages_of_a_key_are_in_commit_order_whenever_they_were_inserted() {
 }
 
 #[tokio::test]
-async fn bytes_that_are_no_text_stop_no_other_message() {
+async fn invalid_utf8_in_one_message_does_not_block_others() {
     let admin = Fixture::new("").await;
     let name = format!("{}_ascii", admin.url.rsplit('/').next().unwrap());
     admin

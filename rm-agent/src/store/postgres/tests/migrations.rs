@@ -50,7 +50,7 @@ const MIRROR: &str = "CREATE TABLE mirror AS SELECT id, balance FROM account;
 type Outcome = Option<&'static str>;
 
 /// Branches, a migration, and the outcome with triggers and without them.
-type Story = (&'static [&'static str], &'static str, [Outcome; 2]);
+type MigrationCase = (&'static [&'static str], &'static str, [Outcome; 2]);
 
 const EXACT: [Outcome; 2] = [None; 2];
 
@@ -58,7 +58,7 @@ const fn stuck_on(words: &'static str) -> [Outcome; 2] {
     [Some(words); 2]
 }
 
-const TABLE_STORIES: &[Story] = &[
+const TABLE_CASES: &[MigrationCase] = &[
     (ANY, REPLACE, stuck_on("not the table")),
     (ANY, REFILL, stuck_on("not the table")),
     (
@@ -111,7 +111,7 @@ const TABLE_STORIES: &[Story] = &[
     ),
 ];
 
-const COLUMN_STORIES: &[Story] = &[
+const COLUMN_CASES: &[MigrationCase] = &[
     (
         ANY,
         "ALTER TABLE account ADD a text, ADD b boolean DEFAULT false, ADD c int[] DEFAULT '{1,2}'",
@@ -153,7 +153,7 @@ const COLUMN_STORIES: &[Story] = &[
     ),
 ];
 
-const PARTITION_STORIES: &[Story] = &[
+const PARTITION_CASES: &[MigrationCase] = &[
     (
         ANY,
         "ALTER TABLE account DETACH PARTITION low; CREATE TABLE rest PARTITION OF account DEFAULT",
@@ -190,7 +190,7 @@ INSERT INTO account VALUES
 const SHIFT: &str = "ALTER TYPE addr DROP ATTRIBUTE street, ADD ATTRIBUTE zip text";
 const MOVE: &str = "UPDATE account SET home = NULL, past = NULL WHERE id = 1";
 
-const COMPOSITE_STORIES: &[Story] = &[
+const COMPOSITE_CASES: &[MigrationCase] = &[
     (&[DELETE, MOVE], SHIFT, stuck_on("column home")),
     (&[TAKE], SHIFT, EXACT),
     (
@@ -228,11 +228,11 @@ async fn execute_in(f: &Fixture, schema: &str, script: &str) {
 }
 
 /// Each case has a schema of its own. Its twin, in which no branch has run, shows what is exact.
-async fn tell(setup: &str, stories: &[Story]) {
+async fn run_cases(setup: &str, cases: &[MigrationCase]) {
     // What a batch accepts is undone there, and the rest alone.
     let f = Fixture::new("").await.undone_together();
     let mut number = 0;
-    for (branches, migration, outcomes) in stories {
+    for (branches, migration, outcomes) in cases {
         for (trigger, outcome) in ["", TRIGGER].iter().zip(outcomes) {
             for branch in *branches {
                 number += 1;
@@ -250,8 +250,8 @@ async fn tell(setup: &str, stories: &[Story]) {
                     }
                     (result @ Err(_), Some(words)) => {
                         let (reason, difference, _) = stuck(result);
-                        let told = format!("{reason}\n{difference}");
-                        assert!(told.contains(words), "{case}: {told}");
+                        let report = format!("{reason}\n{difference}");
+                        assert!(report.contains(words), "{case}: {report}");
                     }
                     (other, _) => panic!("{case}: {other:?}"),
                 }
@@ -262,27 +262,27 @@ async fn tell(setup: &str, stories: &[Story]) {
 }
 
 #[tokio::test]
-async fn changes_of_the_table_end_exact_or_stuck() {
-    tell(ACCOUNT, TABLE_STORIES).await;
+async fn undo_after_table_migration_is_exact_or_stuck() {
+    run_cases(ACCOUNT, TABLE_CASES).await;
 }
 
 #[tokio::test]
-async fn changes_of_columns_end_exact_or_stuck() {
-    tell(ACCOUNT, COLUMN_STORIES).await;
+async fn undo_after_column_migration_is_exact_or_stuck() {
+    run_cases(ACCOUNT, COLUMN_CASES).await;
 }
 
 #[tokio::test]
-async fn changes_of_partitions_end_exact_or_stuck() {
-    tell(PARTITIONED, PARTITION_STORIES).await;
+async fn undo_after_partition_migration_is_exact_or_stuck() {
+    run_cases(PARTITIONED, PARTITION_CASES).await;
 }
 
 #[tokio::test]
-async fn changes_of_composite_types_end_exact_or_stuck() {
-    tell(COMPOSITE, COMPOSITE_STORIES).await;
+async fn undo_after_composite_type_migration_is_exact_or_stuck() {
+    run_cases(COMPOSITE, COMPOSITE_CASES).await;
 }
 
 #[tokio::test]
-async fn a_reason_ends_with_the_databases_message() {
+async fn stuck_reason_quotes_database_message_without_source_line() {
     let f = Fixture::new(ACCOUNT).await;
     f.branch(xid(1), &[TAKE]).await.expect("commits");
     f.execute("ALTER TABLE account ADD CONSTRAINT odd CHECK (balance <> 100)")
@@ -293,7 +293,7 @@ async fn a_reason_ends_with_the_databases_message() {
 }
 
 #[tokio::test]
-async fn apply_goes_on_where_the_reason_offers_it() {
+async fn repair_with_apply_succeeds_when_stuck_reason_suggests_it() {
     let convert = "ALTER TABLE account ALTER debt TYPE int USING debt + 0";
     for migration in [REFILL, BACKFILL, MIRROR, convert] {
         let f = Fixture::new(&format!("{ACCOUNT}{TRIGGER}")).await;
@@ -322,7 +322,7 @@ async fn apply_is_stuck_if_a_trigger_skips_the_write() {
 
 /// The migration is older than the branch, and commits while the undo waits for the table.
 #[tokio::test]
-async fn a_migration_that_is_under_way_is_noticed() {
+async fn undo_detects_migration_that_commits_while_it_waits() {
     let waiting = "SELECT count(*) FROM pg_stat_activity \
                    WHERE datname = current_database() AND wait_event_type = 'Lock'";
     for (branch, script) in [(INSERT, REPLACE), (TAKE, BACKFILL), (TAKE, MIRROR)] {
@@ -386,7 +386,7 @@ async fn open_transactions_are_undone_after_a_dump_and_restore() {
 }
 
 #[tokio::test]
-async fn records_without_a_definition_are_undone() {
+async fn old_records_without_table_definition_are_undone() {
     for trigger in ["", TRIGGER] {
         let f = Fixture::new(&format!("{ACCOUNT}{trigger}")).await;
         let before = f.dump("account").await;

@@ -1,6 +1,5 @@
 //! Tests AT against a real PostgreSQL server.
 
-mod aside;
 mod batched_undo;
 mod blocked;
 mod bouncer;
@@ -15,24 +14,25 @@ mod locking;
 mod merging;
 mod messages;
 mod migrations;
-mod narrow;
 mod order;
 mod outages;
 mod own_names;
+mod partial_images;
 mod phase_one;
 mod proof;
 mod refusals;
 mod restorable;
-mod retyped;
 mod rollback;
 mod round_trips;
 mod savepoints;
 mod settings;
 mod shapes;
 mod sizes;
-mod spellings;
 mod strict;
+mod syntax;
 mod triggers;
+mod type_changes;
+mod upserts;
 mod without_triggers;
 mod xa;
 

@@ -23,7 +23,7 @@ CREATE TABLE codes (id int PRIMARY KEY, code int UNIQUE, v int);
 INSERT INTO codes SELECT i, i FROM generate_series(1, 5) i;";
 
 #[tokio::test]
-async fn unique_values_may_have_changed_places() {
+async fn swapped_unique_values_are_undone() {
     let cases: [&[&str]; 4] = [
         // Two rows exchange theirs.
         &[
@@ -63,7 +63,7 @@ INSERT INTO parent VALUES (1, 0), (2, 0);
 INSERT INTO child VALUES (1, 1, 0), (2, 2, 0);";
 
 #[tokio::test]
-async fn foreign_keys_hold_all_the_way() {
+async fn undo_orders_parent_and_child_rows_to_satisfy_foreign_keys() {
     let cases: [&[&str]; 4] = [
         // The parent changed after its child came.
         &[
@@ -97,7 +97,7 @@ async fn foreign_keys_hold_all_the_way() {
 
 /// 5 and 5.0 are one key to the database, which foreign keys hold on to.
 #[tokio::test]
-async fn a_key_may_be_written_differently() {
+async fn key_changed_to_equal_value_with_other_scale_is_undone() {
     let setup = "CREATE TABLE parent (id numeric PRIMARY KEY, v int);
                  CREATE TABLE child (p numeric REFERENCES parent);
                  INSERT INTO parent VALUES (5.0, 1), (7.00, 2);
@@ -120,7 +120,7 @@ async fn a_key_may_be_written_differently() {
 
 /// What others wrote without row locks holds on to a row that the branch made.
 #[tokio::test]
-async fn what_others_hold_on_to_is_stuck() {
+async fn undo_is_stuck_if_another_writer_references_inserted_row() {
     let f = Fixture::new(CODES).await;
     f.execute("CREATE TABLE uses (c int REFERENCES codes ON DELETE CASCADE)")
         .await;

@@ -59,7 +59,7 @@ async fn behind_proxy(f: &Fixture) -> (AtPool, Arc<proxy::RoundTrips>) {
     (pool, trips)
 }
 
-fn is_unknown(result: Result<(), sqlx::Error>, registrar: &TestRegistrar, number: u64) {
+fn assert_commit_unknown(result: Result<(), sqlx::Error>, registrar: &TestRegistrar, number: u64) {
     let error = result.expect_err("nobody knows");
     let own = Error::from_sqlx(&error);
     assert!(matches!(own, Some(Error::CommitUnknown { .. })), "{error}");
@@ -71,20 +71,20 @@ fn is_unknown(result: Result<(), sqlx::Error>, registrar: &TestRegistrar, number
 }
 
 #[tokio::test]
-async fn a_pooler_that_lost_the_server_does_not_know_whether_it_committed() {
+async fn commit_outcome_is_unknown_if_pooler_loses_server() {
     let f = Fixture::new(STOCK).await;
     let (pool, trips) = behind_proxy(&f).await;
     let mut tx = pool.begin_in(xid(1)).await.expect("begins");
     sqlx::query(TAKE).execute(&mut tx).await.expect("updates");
     trips.answer_by(server_is_lost());
-    is_unknown(tx.commit().await, &f.registrar, 1);
+    assert_commit_unknown(tx.commit().await, &f.registrar, 1);
     assert_eq!(f.dump("stock").await, ["(1,9)", "(2,20)"], "it did");
     f.roll_back(xid(1), 1).await.expect("undone");
     assert_eq!(f.dump("stock").await, ["(1,10)", "(2,20)"]);
 }
 
 #[tokio::test]
-async fn nor_whether_it_prepared_or_committed_in_one_phase() {
+async fn xa_branch_is_resolved_after_pooler_loses_server() {
     let f = Fixture::new(STOCK).await;
     ledger::claim_cluster(f.pool.phase_two(), *uuid::Uuid::new_v4().as_bytes())
         .await
@@ -97,7 +97,7 @@ async fn nor_whether_it_prepared_or_committed_in_one_phase() {
         sqlx::query(TAKE).execute(&mut tx).await.expect("updates");
         if number == 1 {
             trips.answer_by(server_is_lost());
-            is_unknown(tx.commit().await, &f.registrar, 1);
+            assert_commit_unknown(tx.commit().await, &f.registrar, 1);
         } else {
             tx.commit().await.expect("prepares");
         }
@@ -142,7 +142,7 @@ async fn read_only(f: &Fixture, yes: bool) {
 }
 
 #[tokio::test]
-async fn a_server_that_only_reads_is_waited_for() {
+async fn phase_two_treats_read_only_server_as_unavailable() {
     let f = Fixture::new(STOCK).await;
     f.branch(xid(1), &[TAKE]).await.expect("commits");
     f.branch(xid(2), &["UPDATE stock SET count = 0 WHERE product = 2"])
@@ -180,7 +180,7 @@ async fn a_server_that_only_reads_is_waited_for() {
 }
 
 #[tokio::test]
-async fn outages_are_told_from_failures() {
+async fn sqlstates_are_classified_as_outages_or_failures() {
     let f = Fixture::new("").await;
     for (code, is_outage) in [
         ("08006", true),

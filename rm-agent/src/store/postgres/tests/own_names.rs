@@ -6,7 +6,7 @@ use crate::schema;
 const TABLES: &[&str] = &["app.undo_log", "\"UNDO_LOG\"", "accede_test", "item"];
 
 #[tokio::test]
-async fn they_are_listed_and_undone_like_any_other() {
+async fn tables_named_like_accede_tables_are_listed_and_undone() {
     let f = captured(
         r#"CREATE SCHEMA app; CREATE TABLE app.undo_log (id int PRIMARY KEY);
            CREATE TABLE "UNDO_LOG" (id int PRIMARY KEY); CREATE TABLE accede_test (id int PRIMARY KEY);

@@ -79,7 +79,7 @@ async fn inserts_and_deletes_are_undone() {
 
 /// Multiranges are recorded as texts.
 #[tokio::test]
-async fn a_new_row_with_a_multirange_as_its_key_goes_again() {
+async fn insert_with_multirange_key_is_undone() {
     let f = Fixture::new("CREATE TABLE slot (times int4multirange PRIMARY KEY)").await;
     let insert = "INSERT INTO slot VALUES ('{[1,3)}')";
     f.branch(xid(1), &[insert]).await.expect("commit");
@@ -125,7 +125,7 @@ async fn a_foreign_key_costs_a_branch_no_round_trip() {
 }
 
 #[tokio::test]
-async fn costs_three_trips_and_one_registration() {
+async fn branch_costs_three_round_trips_and_one_registration() {
     let f = Fixture::new(STOCK).await;
     let (url, trips) = proxy::start(&f.url).await;
     let pool = AtPool::builder(&url)
@@ -204,7 +204,7 @@ async fn costs_three_trips_and_one_registration() {
 
 /// Whoever looks at the numbers finds the same as without a global transaction.
 #[tokio::test]
-async fn an_insert_that_meets_a_row_takes_one_number() {
+async fn conflicting_insert_consumes_one_sequence_value() {
     let f = Fixture::new("CREATE TABLE visitor (id SERIAL PRIMARY KEY, email TEXT UNIQUE)").await;
     let visit = "INSERT INTO visitor (email) VALUES ('a') ON CONFLICT DO NOTHING";
     f.branch(xid(20), &[visit, visit]).await.expect("commit");
@@ -218,7 +218,7 @@ async fn an_insert_that_meets_a_row_takes_one_number() {
 }
 
 #[tokio::test]
-async fn for_update_asks_for_the_locks_while_it_holds_the_rows() {
+async fn locking_read_checks_row_locks_and_plain_read_does_not() {
     let f = Fixture::new(STOCK).await;
     f.branch(xid(40), &["UPDATE stock SET count = 5 WHERE product = 1"])
         .await
@@ -258,7 +258,7 @@ async fn for_update_asks_for_the_locks_while_it_holds_the_rows() {
 }
 
 #[tokio::test]
-async fn durability_is_forced_where_the_session_has_it_off() {
+async fn branch_commit_forces_synchronous_commit_on() {
     let f = Fixture::new(STOCK).await;
     let options: sqlx::postgres::PgConnectOptions = f.url.parse().expect("a URL");
     f.execute(

@@ -115,7 +115,7 @@ async fn temporary_tables_are_refused() {
 }
 
 #[tokio::test]
-async fn what_is_allowed_runs() {
+async fn allowed_triggers_and_functions_are_not_refused() {
     let f = Fixture::with(TABLES, |builder| {
         builder
             .allow_trigger("public.triggered", "t_note")
@@ -150,7 +150,7 @@ async fn outside_a_global_transaction_nothing_is_refused() {
 }
 
 #[tokio::test]
-async fn the_check_at_start_says_what_to_do() {
+async fn startup_check_names_each_schema_problem() {
     let url = server::database().await;
     let registrar = std::sync::Arc::new(super::TestRegistrar::default());
     let connect = || {
@@ -272,7 +272,7 @@ async fn built_in_functions_have_an_allow_list() {
 
 /// The table of fences had a column less.
 #[tokio::test]
-async fn a_database_that_an_older_version_prepared_is_noticed_and_mended() {
+async fn outdated_fence_table_is_detected_and_upgraded() {
     let f = Fixture::new("ALTER TABLE accede_fence DROP payload").await;
     let error = crate::schema::check(&f.url).await.expect_err("older");
     let error = error.to_string();

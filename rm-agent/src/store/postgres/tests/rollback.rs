@@ -8,7 +8,7 @@ CREATE TABLE stock (product bigint PRIMARY KEY, count bigint NOT NULL, name text
 INSERT INTO stock VALUES (1, 10, 'a'), (2, 20, 'b'), (3, 30, NULL);";
 
 #[tokio::test]
-async fn two_agents_undo_once() {
+async fn concurrent_rollbacks_undo_each_row_once() {
     let f = Fixture::new(STOCK).await;
     let before = f.dump("stock").await;
     f.execute("CREATE TABLE log (n serial)").await;
@@ -28,7 +28,7 @@ async fn two_agents_undo_once() {
 }
 
 #[tokio::test]
-async fn schema_changes_meanwhile_lose_nothing() {
+async fn undo_after_schema_change_loses_no_data() {
     let f = Fixture::new(STOCK).await;
     let names = "SELECT product, count, name FROM stock";
     f.branch(

@@ -5,7 +5,7 @@ use crate::store::tests::run;
 
 /// A second savepoint hides the first one of its name, which comes back when that is released.
 #[tokio::test]
-async fn savepoints_as_texts_do_what_postgresql_does() {
+async fn sql_savepoints_with_same_name_nest_as_in_postgresql() {
     let f = Fixture::new(
         "CREATE TABLE stock (product int PRIMARY KEY, count int);
          INSERT INTO stock VALUES (1, 10), (2, 20), (3, 30);",

@@ -53,7 +53,7 @@ async fn undo(pool: &AtPool, number: u64) -> Result<(), PhaseTwoError> {
 }
 
 #[tokio::test]
-async fn a_tenant_is_undone_by_a_role_that_sees_all_rows() {
+async fn writes_under_row_security_are_undone_through_undo_url() {
     let f = Fixture::new(TENANTS).await;
     let pool = as_role(&f, "accede_tenant", |builder| builder.undo_url(&f.url)).await;
     let before = f.dump("item").await;
@@ -85,7 +85,7 @@ async fn a_tenant_is_undone_by_a_role_that_sees_all_rows() {
 }
 
 #[tokio::test]
-async fn an_undo_that_would_not_see_the_rows_is_refused_in_time() {
+async fn write_under_row_security_is_refused_without_undo_url() {
     let f = Fixture::new(TENANTS).await;
     let pool = as_role(&f, "accede_tenant", |builder| builder).await;
     let mut tx = pool.begin_in(xid(1)).await.expect("begin");
@@ -134,7 +134,7 @@ async fn rows_that_are_hidden_later_make_the_undo_stuck() {
 }
 
 #[tokio::test]
-async fn a_role_of_the_local_transaction_ends_before_the_undo_record() {
+async fn set_local_role_is_reset_before_undo_record_is_written() {
     let f = Fixture::new(TENANTS).await;
     f.execute("REVOKE ALL ON undo_log, accede_meta FROM accede_tenant")
         .await;
@@ -187,7 +187,7 @@ async fn items(f: &Fixture) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn one_text_means_the_table_of_each_search_path() {
+async fn same_statement_is_planned_separately_for_each_search_path() {
     let f = Fixture::with(SCHEMAS, |builder| builder.max_connections(1)).await;
     let before = items(&f).await;
     const UPDATE: &str = "UPDATE item SET v = 'z'";
@@ -229,7 +229,7 @@ async fn one_text_means_the_table_of_each_search_path() {
 }
 
 #[tokio::test]
-async fn a_lock_timeout_may_only_be_shorter() {
+async fn branch_can_shorten_lock_timeout_but_not_extend_it() {
     let f = Fixture::new("CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1)").await;
     let mut tx = f.pool.begin_in(xid(1)).await.expect("begin");
     for (sql, shorter) in [
@@ -261,7 +261,7 @@ async fn a_lock_timeout_may_only_be_shorter() {
 }
 
 #[tokio::test]
-async fn what_a_branch_sets_ends_with_it() {
+async fn local_settings_do_not_outlive_the_branch() {
     let f = Fixture::with("CREATE TABLE t (id int PRIMARY KEY, who text)", |builder| {
         builder.max_connections(1)
     })

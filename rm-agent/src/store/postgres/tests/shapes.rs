@@ -55,7 +55,7 @@ fn cell(text: &str) -> String {
 }
 
 #[tokio::test]
-async fn every_shape_has_its_answer_and_stands_in_the_docs() {
+async fn every_shape_has_expected_result_and_is_documented() {
     let (plain, capturing) = (Fixture::new(SCHEMA).await, captured(SCHEMA, &[]).await);
     let mut table = String::from("| statement | answer | why | instead |\n|---|---|---|---|\n");
     let mut number = 0;

@@ -42,7 +42,7 @@ async fn ten_thousand_rows_are_undone_and_more_are_refused() {
 }
 
 #[tokio::test]
-async fn large_rows_are_refused_while_they_come() {
+async fn oversized_images_are_refused_before_all_rows_are_read() {
     let f = Fixture::new(
         "CREATE TABLE wide (id int PRIMARY KEY, v text);
          ALTER TABLE wide ALTER v SET STORAGE EXTERNAL;

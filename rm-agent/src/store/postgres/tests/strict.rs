@@ -58,7 +58,7 @@ async fn run<'e, 'c: 'e>(
 }
 
 #[tokio::test]
-async fn lone_statements_that_write_are_refused_outside() {
+async fn writes_on_pool_are_refused_outside_global_transaction() {
     let f = strict().await;
     let before = f.dump("stock").await;
     // In a text of several, and what runs in no transaction at all.
@@ -83,7 +83,7 @@ async fn lone_statements_that_write_are_refused_outside() {
 }
 
 #[tokio::test]
-async fn local_transactions_only_read_outside() {
+async fn local_transactions_are_read_only_outside_global_transaction() {
     let f = strict().await;
     let before = f.dump("stock").await;
     for &sql in WRITES {
@@ -124,7 +124,7 @@ async fn local_transactions_only_read_outside() {
 }
 
 #[tokio::test]
-async fn what_belongs_to_a_transaction_or_stays_out_on_purpose_writes() {
+async fn branches_and_explicitly_plain_or_checked_transactions_may_write() {
     let f = strict().await;
     let take = || sqlx::query(AssertSqlSafe(TAKE));
     inside(xid(1), take().execute(&f.pool))

@@ -49,7 +49,7 @@ async fn run_all(trigger: &str, cases: &[(&str, bool)]) {
 }
 
 #[tokio::test]
-async fn a_trigger_counts_only_where_it_can_fire() {
+async fn statement_is_refused_only_if_it_or_its_undo_fires_the_trigger() {
     let every = "INSERT OR UPDATE OR DELETE";
     let no = [
         (INSERT, false),
@@ -87,7 +87,7 @@ async fn a_trigger_counts_only_where_it_can_fire() {
 }
 
 #[tokio::test]
-async fn an_update_of_other_columns_fires_nothing() {
+async fn update_of_columns_that_trigger_does_not_watch_is_accepted() {
     let b = "UPDATE item SET b = 9 WHERE id = 1";
     let cases = [(UPDATE, true), (UPSERT, true), (b, false), (INSERT, true)];
     run_all("AFTER UPDATE OF b ON item FOR EACH ROW", &cases).await;
@@ -102,7 +102,7 @@ async fn an_update_of_other_columns_fires_nothing() {
 
 /// None of these statements is in the way alone.
 #[tokio::test]
-async fn what_the_undo_of_a_whole_branch_fires_counts_too() {
+async fn branch_is_refused_if_undo_of_its_net_change_fires_a_trigger() {
     let again = "DELETE FROM item WHERE id = 1; INSERT INTO item VALUES (1, 8, 8, 'x')";
     let other = "DELETE FROM item WHERE id = 1; INSERT INTO item VALUES (3, 8, 8, 'x')";
     run_all(
@@ -143,7 +143,7 @@ CREATE TRIGGER charge BEFORE UPDATE ON two FOR EACH ROW EXECUTE FUNCTION charge(
 INSERT INTO one VALUES (1, 'a'); INSERT INTO two VALUES (1, 'a');";
 
 #[tokio::test]
-async fn one_line_allows_a_function_on_all_tables() {
+async fn allow_trigger_function_allows_only_the_named_function() {
     for name in ["set_updated_at", "public.set_updated_at"] {
         let (f, admin, _) = unprivileged(STAMPED, |builder| {
             builder.allow_trigger_function(name).allow_function("x")
@@ -172,7 +172,7 @@ async fn one_line_allows_a_function_on_all_tables() {
 
 /// What a trigger makes from the row is not taken for a stamp.
 #[tokio::test]
-async fn a_function_that_counts_on_the_row_makes_the_undo_stuck() {
+async fn allowed_trigger_that_derives_values_from_row_makes_undo_stuck() {
     let (f, ..) = unprivileged(STAMPED, |builder| {
         builder
             .allow_trigger_function("set_updated_at")

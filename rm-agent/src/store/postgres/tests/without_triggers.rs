@@ -84,7 +84,7 @@ async fn without_the_grant_the_branch_is_refused_and_the_error_names_it() {
 }
 
 #[tokio::test]
-async fn what_the_undo_could_not_check_is_refused() {
+async fn branch_is_refused_if_undo_cannot_disable_triggers_safely() {
     for (change, words) in [
         (
             "ALTER TABLE orders ENABLE ALWAYS TRIGGER touch",
@@ -186,7 +186,7 @@ async fn the_undo_waits_for_a_plain_writer_that_was_first() {
 }
 
 #[tokio::test]
-async fn what_a_plain_writer_stamped_meanwhile_stays() {
+async fn undo_keeps_timestamp_set_by_later_plain_write() {
     let f = Fixture::new(SHOP).await;
     f.branch(xid(1), &[STATEMENTS[0]]).await.expect("commits");
     f.execute("UPDATE orders SET customer = 2").await;

@@ -14,7 +14,7 @@ use crate::store::{
 type XaFixture = xa::XaFixture<Postgres>;
 
 #[tokio::test]
-async fn what_the_database_can_prepare_it_does_and_the_rest_it_refuses() {
+async fn branch_accepts_any_statement_that_postgresql_can_prepare() {
     let g = XaFixture::new().await;
     let mut tx = g.xa.begin_in(xid(1)).await.expect("begins");
     for sql in [
@@ -53,7 +53,7 @@ async fn what_the_database_can_prepare_it_does_and_the_rest_it_refuses() {
 }
 
 #[tokio::test]
-async fn another_role_may_not_end_it() {
+async fn another_role_cannot_finish_prepared_branch() {
     let g = XaFixture::new().await;
     let (_, database) = g.f.url.rsplit_once('/').expect("a name");
     let role = |number: u32| format!("{database}_role{number}");
@@ -88,7 +88,7 @@ async fn another_role_may_not_end_it() {
 }
 
 #[tokio::test]
-async fn a_session_without_the_fences_statement_is_no_trouble() {
+async fn branches_recover_after_fence_statement_is_deallocated() {
     let g = XaFixture::with(|builder| builder.max_connections(1)).await;
     let mut number = 0;
     let mut next = async |sql: &'static str| {
@@ -124,7 +124,7 @@ async fn a_session_without_the_fences_statement_is_no_trouble() {
 }
 
 #[tokio::test]
-async fn a_rollback_that_crosses_with_the_prepare_waits_for_it() {
+async fn rollback_racing_with_prepare_waits_for_it() {
     let g = XaFixture::new().await;
     let fence = |number| {
         format!(
@@ -172,7 +172,7 @@ async fn a_rollback_that_crosses_with_the_prepare_waits_for_it() {
 
 /// The table of fences is found although the branch looks elsewhere for its own.
 #[tokio::test]
-async fn a_search_path_of_its_own_ends_before_the_branch_is_prepared() {
+async fn branch_with_own_search_path_is_prepared() {
     let g = XaFixture::new().await;
     g.f.execute("CREATE SCHEMA own; CREATE TABLE own.t (id int PRIMARY KEY)")
         .await;
@@ -186,7 +186,7 @@ async fn a_search_path_of_its_own_ends_before_the_branch_is_prepared() {
 }
 
 #[tokio::test]
-async fn what_a_deferred_constraint_refuses_in_the_end_is_a_no() {
+async fn deferred_constraint_violation_makes_open_branch_vote_no() {
     let g = XaFixture::keeping().await;
     g.f.execute(
         "CREATE TABLE parent (id bigint PRIMARY KEY);

@@ -88,11 +88,12 @@ impl Concurrent for Postgres {
 
 fn inspect(connection: &mut XaConnection, sql: &str) -> Result<Text, Error> {
     let (text, words) = DIALECT.read(sql)?;
-    let takes_away = |word: &Token| word.is_word(sql, "DEALLOCATE") || word.is_word(sql, "DISCARD");
-    if words.iter().any(takes_away) {
+    let deallocates =
+        |word: &Token| word.is_word(sql, "DEALLOCATE") || word.is_word(sql, "DISCARD");
+    if words.iter().any(deallocates) {
         connection.pooled.session().xa = XaSession::Unknown;
         if let Some(branch) = &mut connection.branch {
-            branch.own.unsure = true;
+            branch.own.may_have_deallocated = true;
         }
     }
     Ok(text)
@@ -119,7 +120,7 @@ async fn begin(connection: &mut XaConnection) -> Result<(), sqlx::Error> {
     let begin = at.begins();
     let send = pooled.first(at.sqlx_pool(), |connection, session| {
         let message = match session.xa {
-            XaSession::XaState { .. } => format!("{begin}; SET LOCAL lock_timeout = {timeout}"),
+            XaSession::Known { .. } => format!("{begin}; SET LOCAL lock_timeout = {timeout}"),
             XaSession::Unknown => format!(
                 "{begin}; SELECT pg_backend_pid(), EXISTS (SELECT FROM \
                  pg_prepared_statements WHERE name = '{FENCE_STATEMENT}'), \
@@ -134,13 +135,13 @@ async fn begin(connection: &mut XaConnection) -> Result<(), sqlx::Error> {
     if let Some(row) = answer.first() {
         let backend = i64::from(row.try_get::<i32, _>(0)?);
         branch.backend = Some(backend);
-        if at.sessions_stay() && !branch.own.unsure {
-            session.xa = XaSession::XaState {
+        if at.sessions_stay() && !branch.own.may_have_deallocated {
+            session.xa = XaSession::Known {
                 backend,
                 fence_prepared: row.try_get(1)?,
             };
         }
-    } else if let XaSession::XaState { backend, .. } = session.xa {
+    } else if let XaSession::Known { backend, .. } = session.xa {
         branch.backend = Some(backend);
     }
     Ok(())

@@ -45,7 +45,7 @@ impl XaFacts {
     /// [`Error::Database`] when the database cannot be asked.
     pub(super) async fn fence(&self, at: &AtPool) -> Result<&str, Error> {
         let pool = at.phase_two();
-        let look = async {
+        let read = async {
             let row = sqlx::raw_sql(
                 "SELECT current_setting('max_prepared_transactions')::bigint,
                         (SELECT n.nspname::text FROM pg_catalog.pg_class c
@@ -67,7 +67,7 @@ impl XaFacts {
                 None => "accede_fence".to_owned(),
             })
         };
-        let fence = self.fence.get_or_try_init(|| look).await?;
+        let fence = self.fence.get_or_try_init(|| read).await?;
         Ok(fence)
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::prepare::{after, write_fence};
+use super::prepare::{session_after_fence, write_fence};
 use crate::{
     clock, limits,
     store::{
@@ -99,7 +99,7 @@ impl Local {
         let Err(failed) = answer else {
             self.pooled.clean();
             if pool.sessions_stay() {
-                *self.pooled.session() = after(session);
+                *self.pooled.session() = session_after_fence(session);
             }
             return Vote::Yes;
         };

@@ -85,7 +85,7 @@ pub(in crate::store::postgres) async fn prepare(
     let settled = outcome.settle(pooled, prepared).await;
     settled.map_err(|error| explain(error, resource))?;
     if pool.sessions_stay() {
-        *pooled.session() = after(session);
+        *pooled.session() = session_after_fence(session);
     }
     Ok(())
 }
@@ -123,8 +123,8 @@ pub(in crate::store::postgres) fn write_fence(
                 in_time(left)
             );
         }
-        XaSession::XaState { fence_prepared, .. } if fence_prepared => String::new(),
-        XaSession::XaState { .. } => prepare_fence(table, COMMITTED),
+        XaSession::Known { fence_prepared, .. } if fence_prepared => String::new(),
+        XaSession::Known { .. } => prepare_fence(table, COMMITTED),
     };
     format!(
         "{prepare}EXECUTE {FENCE_STATEMENT}({xid}, {branch}, {resource}, '{} ms')",
@@ -133,10 +133,10 @@ pub(in crate::store::postgres) fn write_fence(
 }
 
 /// What is known of a session that has written a fence.
-pub(super) fn after(session: Session) -> Session {
+pub(super) fn session_after_fence(session: Session) -> Session {
     let xa = match session.xa {
         XaSession::Unknown => XaSession::Unknown,
-        XaSession::XaState { backend, .. } => XaSession::XaState {
+        XaSession::Known { backend, .. } => XaSession::Known {
             backend,
             fence_prepared: true,
         },

@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_that_end_the_local_transaction_are_refused_by_name() {
+    fn transaction_control_commands_are_refused_by_name() {
         for (sql, command) in [
             ("BEGIN", "BEGIN"),
             ("begin isolation level serializable", "BEGIN"),
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_that_may_write_are_told_from_those_that_only_read() {
+    fn statements_are_classified_as_reads_or_writes() {
         for sql in [
             "",
             "SELECT 1",
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_seen_through_is_refused() {
+    fn unterminated_or_oversized_sql_is_refused() {
         let error = read("SELECT 'open").expect_err("no end");
         assert!(matches!(error, Error::Statement { .. }), "{error}");
         let long = "x".repeat(limits::MAX_XA_SQL_BYTES + 1);

@@ -25,14 +25,14 @@ const NAMES: [&str; 3] = ["count", "\"Mixed\"", "\"a b\""];
 const UNQUOTED: [&str; 3] = ["count", "Mixed", "a b"];
 
 /// A table with numbers that many add to, and others.
-struct Pot {
+struct EscrowTable {
     name: String,
     /// How many of `NAMES` it has.
     numbers: usize,
     other: &'static Kind,
 }
 
-impl Pot {
+impl EscrowTable {
     fn new(random: &mut Random, number: usize) -> Self {
         Self {
             name: format!("pot{number}"),
@@ -124,20 +124,23 @@ struct Open {
     ran: Vec<String>,
 }
 
-struct Play<'a> {
+struct Round<'a> {
     f: &'a Fixture,
     pool: AtPool,
     live: PgConnection,
     shadow: PgConnection,
-    pots: Vec<Pot>,
+    escrow_tables: Vec<EscrowTable>,
 }
 
-impl<'a> Play<'a> {
+impl<'a> Round<'a> {
     async fn new(f: &'a Fixture, random: &mut Random) -> Self {
-        let pots: Vec<Pot> = (0..1 + random.below(2))
-            .map(|n| Pot::new(random, n))
+        let escrow_tables: Vec<EscrowTable> = (0..1 + random.below(2))
+            .map(|n| EscrowTable::new(random, n))
             .collect();
-        let create: String = pots.iter().map(|pot| pot.create(random)).collect();
+        let create: String = escrow_tables
+            .iter()
+            .map(|table| table.create(random))
+            .collect();
         f.execute(
             "DROP SCHEMA IF EXISTS live, shadow CASCADE; CREATE SCHEMA live; CREATE SCHEMA shadow",
         )
@@ -157,9 +160,9 @@ impl<'a> Play<'a> {
             .resource("proof")
             .connect_options(options("live,public"))
             .max_connections(2);
-        for pot in &pots {
-            for name in &UNQUOTED[..pot.numbers] {
-                builder = builder.escrow_column(&pot.name, name, BOUNDS);
+        for table in &escrow_tables {
+            for name in &UNQUOTED[..table.numbers] {
+                builder = builder.escrow_column(&table.name, name, BOUNDS);
             }
         }
         let shadow = connections.pop().expect("two");
@@ -168,7 +171,7 @@ impl<'a> Play<'a> {
             pool: builder.build(f.registrar.clone()).expect("a pool"),
             live: connections.pop().expect("two"),
             shadow,
-            pots,
+            escrow_tables,
         }
     }
 
@@ -185,10 +188,10 @@ impl<'a> Play<'a> {
                     .await
                     .expect("savepoint");
             }
-            let pot = random.pick(&self.pots);
+            let table = random.pick(&self.escrow_tables);
             let sql = match random.once_in(3) {
-                true => pot.work(random, owner),
-                false => pot.add(random),
+                true => table.work(random, owner),
+                false => table.add(random),
             };
             let done = sqlx::query(sqlx::AssertSqlSafe(sql.clone()))
                 .execute(&mut tx)
@@ -241,17 +244,17 @@ impl<'a> Play<'a> {
     }
 
     async fn compare(&mut self, what: &str) {
-        for pot in &self.pots {
+        for table in &self.escrow_tables {
             let sql = format!(
                 "SELECT concat_ws('|', encode(record_send(w), 'hex'), w::text) FROM {} w ORDER BY 1",
-                pot.name
+                table.name
             );
             let mut tables: Vec<Vec<String>> = Vec::new();
             for connection in [&mut self.live, &mut self.shadow] {
                 let rows = sqlx::query_scalar(sqlx::AssertSqlSafe(sql.clone()));
                 tables.push(rows.fetch_all(connection).await.expect("readable"));
             }
-            assert_eq!(tables[0], tables[1], "{what}: {}", pot.name);
+            assert_eq!(tables[0], tables[1], "{what}: {}", table.name);
         }
     }
 }
@@ -264,13 +267,13 @@ async fn run(connection: &mut PgConnection, sql: &str) {
 }
 
 #[tokio::test]
-async fn what_many_added_is_taken_back_exactly() {
+async fn concurrent_escrow_additions_are_undone_exactly() {
     let f = Fixture::new(kinds::USER_TYPES).await;
     let wanted = setting("ACCEDE_TEST_STATEMENTS", STATEMENTS);
-    let (mut statements, mut together, mut ends) = (0, 0, [0_u64; 2]);
+    let (mut statements, mut max_open, mut ends) = (0, 0, [0_u64; 2]);
     for seed in setting("ACCEDE_TEST_SEED", 1).. {
         let mut random = Random::new(seed);
-        let mut play = Play::new(&f, &mut random).await;
+        let mut round = Round::new(&f, &mut random).await;
         let mut open: Vec<(usize, Open)> = Vec::new();
         let mut next = 1;
         for _ in 0..12 {
@@ -279,13 +282,13 @@ async fn what_many_added_is_taken_back_exactly() {
                 0 if !open.is_empty() => {
                     let at = random.below(open.len());
                     let (owner, of) = &mut open[at];
-                    statements += play.branch(&mut random, *owner, of).await;
+                    statements += round.branch(&mut random, *owner, of).await;
                 }
                 1 if !open.is_empty() => {
                     let (_, of) = open.remove(random.below(open.len()));
                     let commit = random.once_in(2);
                     ends[usize::from(commit)] += 1;
-                    play.end(of, commit).await;
+                    round.end(of, commit).await;
                 }
                 _ => {
                     let mut of = Open {
@@ -293,36 +296,36 @@ async fn what_many_added_is_taken_back_exactly() {
                         branches: Vec::new(),
                         ran: Vec::new(),
                     };
-                    statements += play.branch(&mut random, next, &mut of).await;
+                    statements += round.branch(&mut random, next, &mut of).await;
                     open.push((next, of));
                     next += 1;
                 }
             }
-            together = together.max(open.len());
+            max_open = max_open.max(open.len());
         }
         while !open.is_empty() {
             let (_, of) = open.remove(random.below(open.len()));
             let commit = random.once_in(2);
             ends[usize::from(commit)] += 1;
-            play.end(of, commit).await;
+            round.end(of, commit).await;
         }
-        play.compare(&format!("ACCEDE_TEST_SEED={seed}")).await;
+        round.compare(&format!("ACCEDE_TEST_SEED={seed}")).await;
         let left = "SELECT count(*) FROM public.undo_log WHERE log_status = 0";
         let left: i64 = sqlx::query_scalar(left)
-            .fetch_one(&mut play.live)
+            .fetch_one(&mut round.live)
             .await
             .expect("readable");
         assert_eq!((left, f.registrar.held_locks()), (0, 0), "seed {seed}");
         f.execute("DELETE FROM undo_log").await;
-        play.pool.plain().close().await;
-        play.pool.phase_two().close().await;
+        round.pool.plain().close().await;
+        round.pool.phase_two().close().await;
         if statements >= wanted {
             break;
         }
     }
-    println!("{statements} statements, {together} open at once, [rolled back, committed] {ends:?}");
+    println!("{statements} statements, {max_open} open at once, [rolled back, committed] {ends:?}");
     assert!(
-        together > 3 && ends.iter().all(|&ends| ends > 5),
-        "{together} {ends:?}"
+        max_open > 3 && ends.iter().all(|&ends| ends > 5),
+        "{max_open} {ends:?}"
     );
 }

@@ -13,13 +13,13 @@ use crate::store::tests::{
 };
 
 #[tokio::test]
-async fn what_is_accepted_is_undone_to_the_byte() {
+async fn accepted_random_statements_are_undone_byte_for_byte() {
     prove::<world::Schemas>(kinds::USER_TYPES, "postgresql").await;
 }
 
 /// Every built-in type takes part in the proof, or its tables are refused.
 #[tokio::test]
-async fn every_built_in_type_is_there_or_refused() {
+async fn every_built_in_type_is_covered_or_refused() {
     let fixture = Fixture::new(kinds::USER_TYPES).await;
     let covered: Vec<&str> = kinds::KINDS
         .iter()

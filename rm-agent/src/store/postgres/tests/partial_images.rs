@@ -4,7 +4,7 @@ use super::{Fixture, UndoPolicy, suite::stuck, xid};
 
 /// They leave for a moment so that the others can pass, and come back with all that they held.
 #[tokio::test]
-async fn rows_that_exchanged_unique_values_keep_the_rest() {
+async fn undo_of_swapped_unique_values_preserves_unrecorded_columns() {
     let f = Fixture::new(
         "CREATE TABLE seats (id int PRIMARY KEY, seat int UNIQUE, span int4range, note text,
            spans int4multirange, body xml, EXCLUDE USING gist (span WITH &&));
@@ -38,7 +38,7 @@ async fn rows_that_exchanged_unique_values_keep_the_rest() {
 
 /// The numbers in docs/guides/at.md.
 #[tokio::test]
-async fn a_wide_row_leaves_a_small_record() {
+async fn update_of_one_column_in_wide_row_writes_small_undo_record() {
     let columns: Vec<String> = (0..40)
         .map(|i| format!("c{i} text DEFAULT repeat('x', 100)"))
         .collect();

@@ -5,7 +5,7 @@ use crate::store::tests::concurrent::recorded;
 
 /// A trigger that keeps DO UPDATE from updating leaves the old row's image to nobody.
 #[tokio::test]
-async fn an_image_that_was_put_aside_in_vain_is_nobodys() {
+async fn image_of_suppressed_upsert_is_not_attributed_to_next_row() {
     let f = Fixture::new(
         "CREATE TABLE t (id int PRIMARY KEY, v int);
          INSERT INTO t VALUES (1, 1), (3, 3);
