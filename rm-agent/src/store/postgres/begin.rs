@@ -13,18 +13,19 @@ use super::{
 };
 use crate::{clock, error::Error, limits, store::transaction::modes::Modes};
 
-/// How a local transaction outside of any global one begins.
+/// The statement that begins a local transaction outside any global one.
 fn begins(pool: &AtPool, only_reads: bool, modes: Modes) -> String {
     let begin = with_modes(pool.begins(), modes);
     if only_reads {
-        // The database itself finds out what writes.
+        // The database itself then rejects any write.
         format!("{begin}; SET TRANSACTION READ ONLY")
     } else {
         begin.into_owned()
     }
 }
 
-/// The modes must come before any other statement in `begin`.
+/// Adds the transaction modes to the `BEGIN` in `begin`, because they must precede any other
+/// statement.
 fn with_modes(begin: &'static str, modes: Modes) -> Cow<'static, str> {
     if modes == Modes::default() {
         return begin.into();
@@ -52,13 +53,13 @@ impl AtConnection {
             .await
     }
 
-    /// BEGIN and the lock timeout in one message. What is not known of the session is asked for
-    /// with it: which process of the database it is, which is asked about if the branch should
-    /// stand still, and whether the undo record's statement is prepared.
+    /// Sends BEGIN and the lock timeout in one message. For an unknown session, the message also
+    /// queries the backend process id, which is needed to check whether the branch is blocked, and
+    /// whether the INSERT for undo records is prepared.
     pub(super) async fn begin_as_branch(&mut self) -> Result<(), sqlx::Error> {
         let remaining = self.own_branch().remaining();
         let lock_timeout = remaining.max(limits::MIN_LOCK_TIMEOUT).as_millis();
-        // Where sessions are lent, this is another one than the last time.
+        // Behind a transaction pooler, the session may differ from that of the last transaction.
         if !self.pool.sessions_stay() {
             *self.pooled.session() = Session::default();
         }
@@ -106,8 +107,8 @@ pub(super) async fn begin_non_branch(
     only_reads: bool,
     modes: Modes,
 ) -> Result<(), sqlx::Error> {
-    // What the application does to its session is not looked at. If it takes the statement for
-    // messages away, one commit fails, as sqlx's own statements would.
+    // The application's changes to its session are not tracked, so forget the session's state. If
+    // it deallocates the outbox statement, one commit fails, as sqlx's own statements would.
     *pooled.session() = Session {
         message_prepared: pooled.session().message_prepared,
         ..Session::default()

@@ -26,10 +26,10 @@ use crate::{
     },
 };
 
-/// The time of a row without which the local transaction cannot commit. It is NULL, which the table
-/// refuses, once what is left has passed on the database's clock, counted from its BEGIN. A commit
-/// that would be lost by a crash of the database must not be reported as done: it is made durable
-/// whatever the session's setting.
+/// The SQL expression for the timestamp of a row that the local transaction needs in order to
+/// commit. It enforces the deadline: once `$left` has passed since BEGIN on the database's clock,
+/// it is NULL, which the table rejects. It also turns `synchronous_commit` on if that is off,
+/// because a commit that a database crash could lose must not be reported as done.
 macro_rules! in_time {
     ($left:literal) => {
         concat!(
@@ -42,8 +42,8 @@ macro_rules! in_time {
     };
 }
 
-/// Writes an undo record and its keys, and returns the transaction's [`ID`]. The fourth parameter is
-/// how long the transaction may take.
+/// Writes an undo record and its keys, and returns the transaction's [`ID`]. The fourth parameter
+/// is how long the transaction may take.
 pub(super) fn insert_undo_record(table: &str) -> String {
     format!(
         concat!(
@@ -56,15 +56,15 @@ pub(super) fn insert_undo_record(table: &str) -> String {
     )
 }
 
-/// Asks whether the session has prepared that. Its analysis costs the database as much as the change
-/// that it is for.
+/// Tests whether the session has prepared [`insert_undo_record`]. Parsing that statement costs the
+/// database as much as the branch's own change.
 pub(super) const IS_PREPARED: &str =
     "EXISTS (SELECT FROM pg_prepared_statements WHERE name = 'accede_undo_record')";
 
 /// The name of the statement that writes the fences of XA.
 pub(super) const FENCE_STATEMENT: &str = "accede_xa_fence";
 
-/// Prepares it, once in a session, for the same reason.
+/// Prepares the fence statement. This is done once per session, to save parsing it for each branch.
 pub(super) fn prepare_fence(table: &str, status: i16) -> String {
     format!(
         concat!(
@@ -78,11 +78,11 @@ pub(super) fn prepare_fence(table: &str, status: i16) -> String {
     )
 }
 
-/// What a branch keeps for PostgreSQL.
+/// The PostgreSQL-specific state of a branch.
 #[derive(Debug, Default)]
 pub(in crate::store) struct PgBranchState {
     pub(super) names: Names,
-    /// A statement of XA may have taken the session's prepared statements away.
+    /// An XA statement may have deallocated the session's prepared statements.
     pub(super) may_have_deallocated: bool,
     /// Set once the capture is on. From then on it records all changes.
     pub(super) capture: Option<Capture>,
@@ -90,16 +90,16 @@ pub(in crate::store) struct PgBranchState {
     pub(super) hides_writes: bool,
     /// The database has migration 0008.
     pub(super) tracks_undos: bool,
-    /// It runs above READ COMMITTED, so it cannot see a later undo itself.
+    /// The branch runs above READ COMMITTED, so its own connection cannot see a later undo.
     pub(super) keeps_snapshot: bool,
-    /// The keys for its undo record, once it has one.
+    /// The value for `undo_log.row_keys`, once the branch has an undo record.
     pub(super) row_keys: Option<String>,
-    /// What the message that commits must check first.
+    /// The check for undone rows that the commit message must run first.
     pub(super) check: Option<Check>,
 }
 
 impl Branch {
-    /// What it has done, if that can be undone.
+    /// Returns the branch's row locks and undo record. Fails if its changes cannot be undone.
     pub(super) async fn written(&mut self, planner: &Planner) -> Result<Written, Error> {
         let locks = self.changes.locks();
         if self.xid.is_none() || self.changes.is_empty() {
@@ -160,7 +160,8 @@ impl AtConnection {
         joined: Joined,
         outcome: &mut Outcome,
     ) -> Result<(), NotCommitted> {
-        // What a failed message leaves in the session is asked for the next time.
+        // A failed message leaves the session in an unknown state, so the next transaction queries
+        // it.
         let session = std::mem::take(self.pooled.session());
         let message = branch.commit_message(&joined, session);
         outcome.sent = true;
@@ -182,8 +183,9 @@ impl AtConnection {
         Ok(())
     }
 
-    /// The database prepares the branch. Others cannot build on its rows meanwhile, but it may have
-    /// built on theirs: hence the row locks.
+    /// Prepares an XA branch that runs beside AT branches. The database's locks keep others from
+    /// building on its rows, but it may have built on their undecided rows, so it takes row locks
+    /// too.
     pub(super) async fn prepare_beside_at(
         &mut self,
         xid: Xid,
@@ -205,7 +207,7 @@ impl AtConnection {
     }
 }
 
-/// The time of a row whose transaction must commit so long after its BEGIN at the latest.
+/// The SQL timestamp of a row whose transaction must commit within `left` after its BEGIN.
 pub(super) fn in_time(left: Duration) -> String {
     format!(in_time!("'{} ms'"), left.as_millis())
 }

@@ -15,7 +15,7 @@ use crate::{
     },
 };
 
-/// What a builder keeps for PostgreSQL.
+/// The PostgreSQL-specific state of a pool builder.
 #[derive(Debug, Default)]
 pub(in crate::store) struct PgBuilderState {
     behind_pooler: bool,

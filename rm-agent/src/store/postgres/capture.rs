@@ -1,8 +1,8 @@
 //! Records a branch's changes inside the database, for statements whose text does not show them.
 //!
-//! `capture.sql` gives each table triggers that put row images aside while a setting is on. The
-//! first statement that needs them switches it on for the rest of the local transaction. At the
-//! commit, the images join the changes that were recorded before.
+//! `capture.sql` gives each table triggers that save row images while a setting is on. The first
+//! statement that needs them switches it on for the rest of the local transaction. At the commit,
+//! the images join the changes that were recorded before.
 
 #[cfg(feature = "schema")]
 pub(super) mod install;
@@ -39,7 +39,8 @@ impl Setup {
         if !installed.fetch_one(&mut *connection).await? {
             return Ok(Self::default());
         }
-        // A schema dump has only the marks, and an older capture only the rows.
+        // Read both sources: a schema dump has only the marker triggers, and an older capture only
+        // the table.
         let kept = sqlx::query_scalar(
             "SELECT name::oid::int8 FROM accede_capture.kept
              UNION SELECT tgrelid::int8 FROM pg_catalog.pg_trigger
@@ -110,7 +111,8 @@ impl AtConnection {
         self.start_capture().await
     }
 
-    /// Starts a `COPY … FROM STDIN`. In a branch, this needs the capture, as [`raw`](Self::raw) does.
+    /// Starts a `COPY … FROM STDIN`. In a branch, this needs the capture, as [`raw`](Self::raw)
+    /// does.
     ///
     /// # Errors
     /// [`Error::Statement`] if the capture is not installed, or the database's error.
@@ -121,7 +123,7 @@ impl AtConnection {
         self.raw().await?.copy_in_raw(statement).await
     }
 
-    /// A rollback to an earlier savepoint switches it off.
+    /// Switches the capture on again, because a rollback to an earlier savepoint switches it off.
     pub(super) async fn resume_capture(&mut self) -> Result<(), sqlx::Error> {
         let capture = self.own_branch().own.capture.as_ref();
         let resume =

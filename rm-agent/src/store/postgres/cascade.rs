@@ -27,7 +27,7 @@ use crate::{
     },
 };
 
-/// Runs a DELETE that foreign keys pass on. Says which rows it found.
+/// Runs a DELETE that cascades through foreign keys. Also returns the rows that it found.
 pub(super) async fn delete(
     connection: &mut PgConnection,
     statement: Statement,
@@ -91,7 +91,8 @@ impl Cascading for Postgres {
     }
 }
 
-/// Locks and reads the rows with the keys of these images, or with `link` those that reference them.
+/// Locks and reads the rows with the keys of these images, or with `link` those that reference
+/// them.
 async fn read(
     connection: &mut PgConnection,
     (parent, rows): (&Table, &[RowImage]),

@@ -35,26 +35,27 @@ pub(super) struct Obstacle {
     pub(super) advice: &'static str,
 }
 
-/// A table with what the application may have to decide about it.
+/// A table's definition, with the properties that decide whether a branch may write it.
 #[derive(Debug)]
 pub(super) struct TableInfo {
     pub(super) table: Arc<Table>,
     pub(super) obstacle: Option<Obstacle>,
-    /// The oid of the role that asked.
+    /// The oid of the role that read this metadata.
     pub(super) reader: u32,
-    /// Row-level security hides rows from the role that asked.
+    /// Row-level security hides rows from that role.
     pub(super) row_security: bool,
-    /// That role may run SELECT … FOR UPDATE on it.
+    /// That role may run SELECT … FOR UPDATE on the table.
     pub(super) may_lock: bool,
-    /// The capture is installed on it.
+    /// The capture is installed on the table.
     pub(super) has_capture: bool,
     /// Enabled triggers of the application.
     pub(super) triggers: Vec<Trigger>,
-    /// Functions that its defaults and checks call.
+    /// The functions that the table's defaults and CHECK constraints call.
     pub(super) functions: Vec<CalledFunction>,
-    /// It is a view or a partition: the capture records writes to it under another table.
+    /// The relation is a view or a partition, so the capture records its writes under another
+    /// table.
     pub(super) is_alias: bool,
-    /// The oids of its row type, and of the array of that type.
+    /// The oids of the table's row type, and of the array of that type.
     pub(super) row_type: (u32, u32),
 }
 
@@ -62,7 +63,8 @@ pub(super) struct TableInfo {
 #[derive(Debug, serde::Deserialize)]
 pub(super) struct CalledFunction {
     pub(super) function: String,
-    /// The column whose default calls it; `None` for a check or a generated column.
+    /// The column whose default calls the function; `None` for a CHECK constraint or a generated
+    /// column.
     pub(super) column: Option<String>,
 }
 
@@ -173,7 +175,8 @@ pub(super) async fn name_of(
     Ok(name.map(|(schema, name)| TableName::qualified(&schema, &name)))
 }
 
-/// The obstacle of one of Accede's own tables. The application may have a table of the same name.
+/// Returns an obstacle if this is one of Accede's own tables. The oid decides, because the
+/// application may have a table of the same name.
 async fn own_obstacle(
     connection: &mut PgConnection,
     oid: i64,
@@ -283,7 +286,8 @@ fn read_column(row: &PgRow, kind: &ValueKind) -> Result<Column, sqlx::Error> {
     })
 }
 
-/// Which built-in types are equal exactly when their binary forms are.
+/// How the values of a type compare. For many built-in types, they are equal exactly when their
+/// bytes are.
 fn equality(base_oid: i64, kind: &str, has_length: bool) -> Equality {
     match base_oid {
         _ if kind == "e" => Equality::Bytes,

@@ -35,9 +35,8 @@ pub(crate) fn is_retryable(error: &sqlx::Error) -> bool {
     ) || is_of_other_session(error)
 }
 
-/// Whether a pooler between this library and PostgreSQL lent another session than the one whose
-/// prepared statements are known: what is to run is missing there, or what is to be prepared is
-/// there already.
+/// Whether a pooler has assigned a different session than the one whose prepared statements are
+/// known: a statement to execute is missing, or a statement to prepare already exists.
 pub(crate) fn is_of_other_session(error: &sqlx::Error) -> bool {
     let state = sql_state(error);
     matches!(

@@ -4,7 +4,7 @@
 //! send an ERROR for a commit that has succeeded. The last statement before the commit therefore
 //! returns the transaction's id:
 //!
-//! | the id | the error | what is known |
+//! | the id | the error | conclusion |
 //! |---|---|---|
 //! | any | ends the connection | nothing |
 //! | has not arrived | an ERROR | an earlier statement failed, so the commit never ran |
@@ -26,21 +26,21 @@ use crate::{
 /// The column with the transaction's id.
 pub(super) const ID: &str = "pg_catalog.pg_current_xact_id()::text AS accede_id";
 
-/// How often the status is asked for. A further cancel may hit the question.
+/// How many times the status is queried, because a further cancel may hit that query too.
 const ATTEMPTS: usize = 3;
 
 /// A commit that has returned an error.
 pub(super) struct CommitInquiry {
     xid: Xid,
     error: sqlx::Error,
-    /// The id, while the status is still to be asked for.
+    /// The transaction's id, as long as its status still has to be queried.
     id: Option<u64>,
     attempts: usize,
     took_effect: Option<bool>,
 }
 
 impl CommitInquiry {
-    /// `id` is what the statement before the commit has returned.
+    /// `id` is the transaction id that the statement before the commit returned, if it arrived.
     pub(super) fn new(xid: Xid, error: sqlx::Error, id: Option<&str>) -> Self {
         let is_orderly = session_survives(&error);
         Self {
@@ -61,7 +61,7 @@ impl CommitInquiry {
     pub(super) fn answer(&mut self, status: Result<&str, &sqlx::Error>) {
         self.attempts += 1;
         self.took_effect = match status.map_err(sql_state) {
-            // The session has left it, so it can be in progress only as a prepared one.
+            // The session has left the transaction, so "in progress" means that it is prepared.
             Ok("committed" | "in progress") => Some(true),
             Ok("aborted") => Some(false),
             Err(Some(state)) if state == codes::IN_FAILED_SQL_TRANSACTION => Some(false),
@@ -88,7 +88,7 @@ impl CommitInquiry {
     }
 }
 
-/// Sends a text that ends phase one, and whose last statement but one returns [`ID`].
+/// Sends the SQL that ends phase one. Its second-to-last statement must return [`ID`].
 pub(super) async fn send(
     connection: &mut PgConnection,
     xid: Xid,
@@ -118,7 +118,7 @@ pub(super) async fn send(
     inquiry.conclude()
 }
 
-/// Names the reason for which a branch has certainly not committed.
+/// Translates the error of a branch that has certainly not committed.
 fn rolled_back(xid: Xid, error: sqlx::Error) -> Error {
     let ours = error
         .as_database_error()
@@ -130,8 +130,8 @@ fn rolled_back(xid: Xid, error: sqlx::Error) -> Error {
     }
 }
 
-/// Whether the session goes on, so that no earlier answer is lost. A pooler that has lost the
-/// database may call that an ERROR too, of class 08.
+/// Whether the session outlives the error, so that no earlier result was lost. A pooler that has
+/// lost the database may also report an ERROR, but of class 08.
 fn session_survives(error: &sqlx::Error) -> bool {
     let Some(database) = error.as_database_error() else {
         return false;

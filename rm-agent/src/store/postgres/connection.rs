@@ -10,32 +10,32 @@ use crate::{
 
 pub(super) type PooledConnection = connection::PooledConnection<Postgres>;
 
-/// What is known of a session in the database.
+/// The known state of a database session.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::store) struct Session {
-    /// Its process.
+    /// The id of the session's backend process.
     pub(super) backend: Option<i64>,
-    /// The statement that writes undo records is prepared there.
+    /// The session has prepared the statement that writes undo records.
     pub(super) undo_prepared: bool,
-    /// So is the one that writes messages.
+    /// The session has prepared the statement that writes outbox messages.
     pub(super) message_prepared: bool,
-    /// Its default isolation level is above READ COMMITTED.
+    /// The session's default isolation level is above READ COMMITTED.
     pub(super) keeps_snapshots: bool,
-    /// What XA knows of it.
     pub(super) xa: XaSession,
 }
 
-/// What XA knows of a session, whose transactions may do more to it than those of AT.
+/// The session state known to XA. It is tracked separately, because XA statements may change a
+/// session in ways that AT statements cannot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::store) enum XaSession {
-    /// Nothing.
+    /// The state must be queried when the next branch begins.
     #[default]
     Unknown,
-    /// It was asked about.
+    /// The state has been queried.
     Known {
-        /// Its process.
+        /// The id of the session's backend process.
         backend: i64,
-        /// The statement that writes fences is prepared there.
+        /// The session has prepared the statement that writes fences.
         fence_prepared: bool,
     },
 }

@@ -99,7 +99,7 @@ impl Dialect for Postgres {
         SavepointCommand::read(sql)
     }
 
-    /// What was set since then may be as it was before.
+    /// A savepoint command may have reverted the role, the search path or the capture's setting.
     fn after_savepoint<'c>(
         connection: &'c mut AtConnection,
         command: &'c SavepointCommand,
@@ -113,7 +113,8 @@ impl Dialect for Postgres {
         Box::pin(std::future::ready(Ok(())))
     }
 
-    /// Behind a pooler only a local transaction has a session in which to ask the catalog.
+    /// Behind a pooler, the catalog can be queried only inside a local transaction, which pins a
+    /// session.
     fn plans_first(pool: &AtPool) -> bool {
         !pool.is_behind_pooler()
     }
@@ -207,7 +208,7 @@ impl Dialect for Postgres {
     fn refuses_write(error: &sqlx::Error, alone: bool) -> bool {
         match sql_state(error).as_deref() {
             Some(codes::READ_ONLY_SQL_TRANSACTION) => true,
-            // What runs in no local transaction at all, such as `VACUUM`.
+            // The statement cannot run inside a transaction at all, such as `VACUUM`.
             Some(codes::ACTIVE_SQL_TRANSACTION) => alone,
             _ => false,
         }

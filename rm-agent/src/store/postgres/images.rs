@@ -34,8 +34,8 @@ pub(super) fn images(
     let before = captured(setting.as_deref(), &began)
         .map(|record| decode(&record, &plan.table))
         .transpose()?;
-    // A trigger may keep DO UPDATE from updating its row; then the image of that row
-    // was put aside for nobody, and a new row came after it.
+    // A trigger may suppress the update of DO UPDATE. That row's saved image is then left over, and
+    // must not be attributed to the next inserted row.
     let is_own = |before: &RowImage| {
         let same = |&column: &usize| {
             let after = after.as_ref().map(|after| &after.values[column]);
@@ -46,7 +46,7 @@ pub(super) fn images(
     Ok((before.filter(is_own), after))
 }
 
-/// The image in the column before `end`; moves `end` there.
+/// Decodes the image in the column before `end`, and moves `end` back to that column.
 pub(super) fn image(row: &PgRow, end: &mut usize, table: &Table) -> Result<RowImage, sqlx::Error> {
     *end = end
         .checked_sub(1)

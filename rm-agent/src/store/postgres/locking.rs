@@ -19,8 +19,8 @@ pub(super) struct LockingStatement<'a> {
 }
 
 impl LockingStatement<'_> {
-    /// The rows are read and locked; before the user sees them, the coordinator
-    /// says that no other transaction may still undo them.
+    /// Reads and locks the rows. Before returning them, confirms with the coordinator that no other
+    /// transaction can still undo them.
     pub(super) async fn run(
         self,
         (connection, watch): (&mut PgConnection, &Watch<AtPool>),

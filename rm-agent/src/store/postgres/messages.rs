@@ -44,7 +44,7 @@ pub(super) async fn defer(
     message: &Message,
 ) -> Result<Option<String>, sqlx::Error> {
     let texts = [Some(&message.topic), message.key.as_ref()];
-    // A NUL would end the statement. The database refuses it by name if it comes as a value.
+    // A NUL would end the statement's text. As a bound parameter, it gets a clear database error.
     if !pool.sessions_stay() || texts.iter().flatten().any(|text| text.contains('\0')) {
         return Ok(None);
     }
@@ -72,7 +72,7 @@ async fn prepare(connection: &mut PgConnection) -> Result<(), sqlx::Error> {
     Ok(())
 }
 
-/// In ASCII alone, so that it reads the same under every setting of the session.
+/// An SQL literal in pure ASCII, so that it means the same under all session settings.
 fn literal(text: Option<&String>) -> String {
     let Some(text) = text else {
         return "NULL".to_owned();

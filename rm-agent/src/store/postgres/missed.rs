@@ -28,19 +28,20 @@ pub(super) fn constraint_failure(error: &sqlx::Error) -> Option<ConstraintFailur
     }
 }
 
-/// The query for the rows that a statement names. It takes all of the statement's parameters, so two
-/// statements that name rows alike must not share it.
+/// The query for the rows that a statement names. It takes all of the statement's parameters, so
+/// its text must be unique to the statement, even if another one names the same rows.
 fn named_rows_query(statement: &Statement, which: RowSelection, table: &Table) -> Option<Arc<str>> {
     let sql = statement.sql.as_str();
     Some(for_table(named_images(sql, which, table)?, table, sql).into())
 }
 
 impl AtConnection {
-    /// If a statement has missed something, waits until nobody may undo why. Says whether it is to
-    /// run again: what it missed may have changed in between.
+    /// If a statement has missed rows, waits until no transaction can undo the change that caused
+    /// the miss. Returns whether to run the statement again, because the rows may have changed
+    /// meanwhile.
     ///
     /// # Errors
-    /// The refusals of a wait for a row lock.
+    /// The coordinator's refusal of the wait for a row lock.
     pub(super) async fn settle_missed(
         &mut self,
         (statement, misses, table): (&Statement, &Misses, &Table),
@@ -55,20 +56,20 @@ impl AtConnection {
         let mut keys = found.missed(named);
         keys.shared.clear();
         let is_known = self.settle(&keys, wait).await?;
-        // What it did already must not be done twice.
+        // A statement that has already affected rows must not run twice.
         if !is_known || found.rows > 0 {
             return Ok(false);
         }
         match misses.which() {
             RowSelection::Sought => Ok(true),
             RowSelection::Made => Ok(!self.all_rows_still_conflict(statement, table).await?),
-            // The database has locked the rows that it met: they are as they were.
+            // The database has locked the conflicting rows, so they are unchanged.
             RowSelection::Met | RowSelection::Free => Ok(false),
         }
     }
 
-    /// Whether other rows still have the values of all that an INSERT would make. Run again, it would
-    /// only take new numbers from a sequence.
+    /// Whether every row of an INSERT still conflicts with an existing row. If so, running it again
+    /// would only consume sequence numbers.
     async fn all_rows_still_conflict(
         &mut self,
         statement: &Statement,
@@ -77,7 +78,7 @@ impl AtConnection {
         let Some(query) = named_rows_query(statement, RowSelection::Free, table) else {
             return Ok(false);
         };
-        // The branch itself may have made them.
+        // Use the branch's own connection, because the branch itself may have inserted those rows.
         let statement = statement.clone().with_images(&query);
         let free = self.connection().fetch_optional(statement).await;
         let free = free.map_err(Error::database(
@@ -86,10 +87,11 @@ impl AtConnection {
         Ok(free.is_none())
     }
 
-    /// The same for a statement that failed because of other rows.
+    /// Like [`settle_missed`](Self::settle_missed), for a statement that violated a constraint
+    /// because of other rows.
     ///
     /// # Errors
-    /// The refusals of a wait for a row lock.
+    /// The coordinator's refusal of the wait for a row lock.
     pub(super) async fn settle_constraint_failure(
         &self,
         statement: &Statement,
@@ -113,8 +115,8 @@ impl AtConnection {
         query: Arc<str>,
         table: &Table,
     ) -> Result<Vec<LockKeys>, Error> {
-        // Not on the branch's own connection: it would be lost for the branch if the values do not
-        // fit the columns.
+        // Use another connection: if the values do not fit the columns, the error would abort the
+        // branch's local transaction.
         let named = statement.clone().with_images(&query);
         let found = self.pool.phase_two().fetch_all(named).await;
         let found = match found {

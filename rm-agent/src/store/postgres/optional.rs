@@ -6,11 +6,11 @@ use sqlx::{AssertSqlSafe, PgConnection, Row as _};
 
 use crate::{clock, store::planning::metadata_cache::MetadataCache};
 
-/// A function without which the library works as it did before.
+/// An SQL function that is optional: without it, the library behaves like the earlier version.
 #[derive(Debug)]
 pub(super) struct OptionalFunction {
     name: &'static str,
-    /// What the log says, once, if it is missing.
+    /// The warning that is logged, once, if the function is missing.
     warning: &'static str,
     is_installed: AtomicBool,
     has_warned: AtomicBool,
@@ -28,7 +28,8 @@ impl OptionalFunction {
         }
     }
 
-    /// Asks until it is there.
+    /// Checks whether the function exists. A positive result is cached forever, a negative one
+    /// briefly.
     pub(super) async fn is_installed(
         &self,
         connection: &mut PgConnection,

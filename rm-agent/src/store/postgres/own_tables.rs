@@ -85,7 +85,8 @@ impl OwnTables for Postgres {
         format!("now() - {} * interval '1 millisecond'", time.as_millis())
     }
 
-    /// A list of pairs would be planned as so many alternatives; a subquery is hashed.
+    /// Uses a subquery, which PostgreSQL hashes. A list of pairs would be planned as a long chain
+    /// of ORs.
     fn is_one_of(rows: &[RowKey]) -> String {
         let uuids: Vec<&str> = rows.iter().map(|row| &*row.message_id).collect();
         format!(
@@ -96,7 +97,8 @@ impl OwnTables for Postgres {
     }
 
     fn delete_messages(table: &str, rows: &[RowKey]) -> String {
-        // IS TRUE keeps the planner from making a join of it, which could be quadratic.
+        // IS TRUE keeps the planner from turning the subquery into a join, which could be
+        // quadratic.
         format!(
             "SET LOCAL synchronous_commit = off; DELETE FROM {table} WHERE id = ANY ({}) AND ({}) IS TRUE",
             ids(rows),
@@ -207,10 +209,10 @@ impl OwnTables for Postgres {
         of: &'c PgPool,
         lock_wait: Duration,
     ) -> BoxFuture<'c, Result<Begun<Self>, Error>> {
-        // What the handler does to its session is not looked at.
+        // The handler's changes to its session are not tracked, so forget the session's state.
         *pooled.session() = Session::default();
         let timeout = lock_wait.max(limits::MIN_LOCK_TIMEOUT).as_millis();
-        // What is reported as done must outlive a crash of the database.
+        // A commit that is reported as done must survive a database crash.
         let message = format!(
             "{}; SELECT pg_backend_pid(), set_config('lock_timeout', '{timeout}', true), \
              CASE current_setting('synchronous_commit') \

@@ -49,14 +49,14 @@ impl From<sqlx::Error> for PhaseTwoError {
     }
 }
 
-/// Whether the database says that it cannot work now: nobody's fault, and it ends without the
-/// branch.
+/// Whether the SQLSTATE means that the database is temporarily unavailable. That is not the
+/// branch's fault, and passes without any repair of the branch.
 fn is_outage(code: &str) -> bool {
-    // The connection; a server that starts or stops; one that is out of memory, disk or
-    // connections.
+    // A connection failure; a server that is starting or stopping; a server that is out of memory,
+    // disk space or connections.
     ["08", "57P", "53"].iter().any(|class| code.starts_with(class))
-        // A server that only reads, during a switch-over or because its disk is full; one that
-        // cannot read its files.
+        // A read-only server, during a switchover or because its disk is full; a server that cannot
+        // read its files.
         || matches!(code, codes::READ_ONLY_SQL_TRANSACTION | codes::IO_ERROR)
 }
 
@@ -68,7 +68,7 @@ fn message(error: &sqlx::Error) -> String {
     }
 }
 
-/// What the database said, as phase two takes it.
+/// Classifies a database error for phase two: unavailable, stuck or failed.
 pub(super) fn failure(error: &sqlx::Error) -> PhaseTwoError {
     let reason = message(error);
     let Some(state) = sql_state(error) else {
@@ -97,9 +97,9 @@ pub(super) fn failure(error: &sqlx::Error) -> PhaseTwoError {
     }
 }
 
-/// The condition for the rows of branches. Looks them up one after the other by their keys: a join
-/// may be planned to read the whole table, which mostly holds dead rows of branches that have
-/// ended. `OFFSET 0` keeps it from becoming one.
+/// The SQL condition that selects the rows of these branches, with one index lookup per key. A join
+/// might scan the whole table, which mostly holds dead rows of finished branches. `OFFSET 0` keeps
+/// the planner from turning the lookup into a join.
 pub(super) fn is_of_branches(table: &str, branches: &[BranchKey]) -> String {
     let (xids, numbers) = columns_of(branches);
     let [xids, numbers] = [array(&xids), array(&numbers)];
@@ -114,13 +114,13 @@ pub(super) fn is_of_branches(table: &str, branches: &[BranchKey]) -> String {
     )
 }
 
-/// An array in a message.
+/// An SQL array literal.
 fn array(numbers: &[impl ToString]) -> String {
     let numbers: Vec<String> = numbers.iter().map(ToString::to_string).collect();
     format!("'{{{}}}'", numbers.join(","))
 }
 
-/// The names of branches as two columns.
+/// Splits branch keys into their XIDs and their branch numbers.
 fn columns_of(branches: &[BranchKey]) -> (Vec<i64>, Vec<i32>) {
     let columns = |key: &BranchKey| (key.xid_column(), key.branch_column());
     branches.iter().map(columns).unzip()
@@ -148,9 +148,9 @@ impl PhaseTwo for Postgres {
     }
 }
 
-/// Undoes a branch. Durable when it returns; a repeat finds the marker and does
-/// nothing. `was_done`: the branch reported its local commit, so its undo
-/// record must be there.
+/// Undoes a branch. The result is durable on return; a repeated call finds the marker and does
+/// nothing. `was_done` means that the branch reported its local commit, so its undo record must
+/// exist.
 pub(crate) async fn roll_back(
     pool: &AtPool,
     key: BranchKey,
@@ -160,7 +160,8 @@ pub(crate) async fn roll_back(
     let mut obstacle = None;
     for strategy in UndoStrategy::ALL {
         match roll_back_once(pool, key, was_done, policy, strategy).await {
-            // On the way that the branch took, only what others did can be in the way.
+            // Prefer the error of a replay: it retraces the branch's own steps, so only another
+            // writer's change can obstruct it.
             Err(Failure::Obstructed(why)) if strategy == UndoStrategy::Replay => {
                 obstacle = Some(why)
             }
@@ -171,8 +172,9 @@ pub(crate) async fn roll_back(
     obstacle.map_or(Ok(()), Err)
 }
 
-/// Gives a connection back on which something failed. After a switch-over one to the old primary
-/// lives on, and can only read: closed, it makes room for one that may lead to the new primary.
+/// Releases a connection after an error, and closes it if the database is unavailable. After a
+/// switchover, a connection to the old primary stays open but is read-only, whereas its replacement
+/// may reach the new primary.
 pub(super) async fn release_after_error(pooled: &mut PooledConnection, why: &PhaseTwoError) {
     if matches!(why, PhaseTwoError::Unavailable { .. }) {
         pooled.close().await;
@@ -182,7 +184,7 @@ pub(super) async fn release_after_error(pooled: &mut PooledConnection, why: &Pha
     }
 }
 
-/// Begins a local transaction that changes rows back, with further settings of its own.
+/// Begins a local transaction for an undo. `settings` is appended to the first message.
 async fn begin(pool: &AtPool, settings: &str) -> Result<PooledConnection, sqlx::Error> {
     let mut pooled = PooledConnection::new(pool.undoer().acquire().await?);
     pooled.mark_dirty();
@@ -224,7 +226,7 @@ fn written_by(row: &PgRow, column: usize) -> Result<u32, sqlx::Error> {
     Ok(u32::try_from(row.try_get::<i64, _>(column)?).unwrap_or_default())
 }
 
-/// Does all but the last message, which it returns.
+/// Performs the undo, except for the final message with the COMMIT, which it returns.
 async fn roll_back_inside(
     pooled: &mut PooledConnection,
     key: BranchKey,
@@ -232,8 +234,8 @@ async fn roll_back_inside(
     policy: UndoPolicy,
     strategy: UndoStrategy,
 ) -> Result<String, Failure> {
-    // Waits for a branch that is committing at this moment: its undo row's key
-    // is taken until its transaction ends. A row of ours makes it fail later.
+    // This INSERT waits for a branch that is committing right now, because that branch holds the
+    // key of its undo row. If the marker is inserted first, the branch's late commit fails.
     let fresh = sqlx::query(
         "INSERT INTO undo_log (xid, branch_id, rollback_info, log_status, log_created)
          VALUES ($1, $2, '', $3, clock_timestamp()) ON CONFLICT (xid, branch_id) DO NOTHING",

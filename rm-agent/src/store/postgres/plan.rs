@@ -54,29 +54,31 @@ pub(super) const INSTALL_CAPTURE: &str = "run `accede schema capture URL`";
 /// How one statement text runs.
 #[derive(Debug)]
 pub(in crate::store) enum Plan {
-    /// Untouched.
+    /// The statement runs unchanged.
     Read,
-    /// The same, and it reads no rows: LOCK, SET or SHOW.
+    /// The statement runs unchanged and reads no rows: LOCK, SET or SHOW.
     Command,
-    /// The same, but what it sets changes how the next statements run.
+    /// The statement runs unchanged, but sets a parameter that affects later statements.
     Setting(Sets),
-    /// With images of the locked rows in its last columns, one per table.
+    /// A locking read, rewritten to return the locked rows' images in its last columns, one per
+    /// table.
     Locking {
         sql: Arc<str>,
         tables: Vec<Arc<Table>>,
         wait: Wait,
         misses: Misses,
     },
-    /// With images of the changed rows in its last columns.
+    /// A write, rewritten to return the changed rows' images in its last columns.
     Write(Box<WritePlan>),
-    /// One of the others, with the capture switched on: it may write what its text does not show.
+    /// Runs the inner plan with the capture on, because it may write rows that its text does not
+    /// show.
     Captured(Box<Plan>),
-    /// One of the others, which fails if more rows were written than it shows: it calls this
-    /// function, which is declared not to write but might, and there is no capture.
+    /// Runs the inner plan, and fails if more rows were written than it reports. Used without the
+    /// capture, when the named function is declared not to write but might.
     Counted(Box<Plan>, String),
 }
 
-/// Plans statements and remembers the plans.
+/// Plans statements and caches the plans.
 #[derive(Debug)]
 pub(super) struct Planner {
     shared: Arc<Shared>,
@@ -85,13 +87,13 @@ pub(super) struct Planner {
     plans: MetadataCache<Arc<str>, Arc<Plan>>,
     tables: MetadataCache<TableName, Arc<TableInfo>>,
     reached: Reached,
-    /// The functions behind each view; none for a table.
+    /// The functions that each view calls; empty for a table.
     functions_of_views: MetadataCache<TableName, Arc<[String]>>,
-    /// Those for statements under other roles and search paths.
+    /// The planners for statements under other roles and search paths.
     others: Mutex<HashMap<String, Arc<Planner>>>,
 }
 
-/// What does not depend on a statement's role and search path.
+/// The planner state that does not depend on a statement's role and search path.
 #[derive(Debug)]
 struct Shared {
     allowed: Allowed,
@@ -101,11 +103,11 @@ struct Shared {
     setup: MetadataCache<(), Arc<Setup>>,
     /// The tables that the capture has reported.
     written: MetadataCache<TableId, Arc<TableInfo>>,
-    /// The answers to queries on `undoer`, by their text.
+    /// The results of queries on `undoer`, by query text.
     undoer_answers: MetadataCache<String, Option<(String, String)>>,
     /// The tables that have triggers.
     with_triggers: Mutex<HashMap<TableName, Arc<TableInfo>>>,
-    /// The tables and triggers that the log has warned of.
+    /// The tables and triggers for which a warning has been logged.
     warned: Mutex<HashSet<(u32, String)>>,
 }
 
@@ -113,15 +115,15 @@ struct Shared {
 struct Planning<'a> {
     planner: &'a Planner,
     connection: &'a mut PgConnection,
-    /// When the oldest metadata that it used was read.
+    /// When the oldest metadata used for this plan was read.
     since: Instant,
-    /// Why it needs the capture: the error if that is not installed.
+    /// Set if the statement needs the capture: the error to return if that is not installed.
     needs_capture: Option<Error>,
-    /// Why the capture could not record one of its tables.
+    /// Why the capture cannot record one of the statement's tables.
     defeats_capture: Option<Error>,
-    /// A function that it calls, which may write although it is declared not to.
+    /// A function that the statement calls, which may write although it is declared not to.
     undeclared: Option<String>,
-    /// It fires an allowed trigger that may write to other rows.
+    /// The statement fires an allowed trigger that may write to other rows.
     hides_writes: bool,
 }
 
@@ -156,12 +158,12 @@ impl Planner {
         }
     }
 
-    /// The remembered plan of a text, if it is fresh. Needs no connection.
+    /// The cached plan of a statement, if it is fresh. Needs no connection.
     pub(super) fn cached_plan(&self, sql: &str) -> Option<Arc<Plan>> {
         self.plans.peek(sql)
     }
 
-    /// Plans a text; asks the catalog over `connection` for what is not remembered.
+    /// Plans a statement. Metadata that is not cached is read over `connection`.
     pub(super) async fn plan(
         &self,
         sql: &str,
@@ -180,7 +182,7 @@ impl Planner {
         Ok(plan)
     }
 
-    /// The table that the capture names so, if its rows can be undone.
+    /// The table with this id from the capture. Fails if its rows cannot be undone.
     pub(super) async fn captured_table(
         &self,
         id: TableId,
@@ -192,7 +194,8 @@ impl Planner {
         Ok(info)
     }
 
-    /// The same whether they can or not. A migration changes the id, so it is noticed at once.
+    /// The table with this id from the capture, whether or not its rows can be undone. A migration
+    /// changes the id, so it is noticed immediately.
     pub(super) async fn written_table(
         &self,
         id @ (oid, _): TableId,
@@ -215,12 +218,13 @@ impl Planner {
         Ok(info)
     }
 
-    /// Renews a definition that cannot be read again now, and cannot have changed.
+    /// Renews a cached definition that cannot have changed, and that a table lock keeps from being
+    /// reread.
     pub(super) fn renew_written(&self, id: TableId, info: Arc<TableInfo>) {
         self.shared.written.insert(id, info, clock::now());
     }
 
-    /// Forgets everything about tables, after one of them proved to have changed.
+    /// Clears all table metadata and plans, after a table has turned out to be changed.
     pub(super) fn forget(&self) {
         self.plans.forget();
         self.tables.forget();
@@ -274,7 +278,7 @@ impl Planning<'_> {
         }
     }
 
-    /// Adds what catches the writes that the statement's text does not show.
+    /// Wraps the plan to capture or detect writes that the statement's text does not show.
     async fn guard(&mut self, plan: Plan) -> Result<Plan, Error> {
         if self.needs_capture.is_none() && self.undeclared.is_none() {
             return Ok(plan);

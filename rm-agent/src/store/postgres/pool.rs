@@ -27,17 +27,17 @@ use crate::{
     },
 };
 
-/// What a pool keeps for PostgreSQL.
+/// The PostgreSQL-specific state of a pool.
 pub(in crate::store) struct PgPoolState {
-    /// The connections that undo rows, if they are not those that finish branches.
+    /// The connections that undo rows, if they are separate from the phase-two connections.
     undoer: Option<PgPool>,
     xa: XaState<Postgres>,
     metadata: Arc<RenewalTarget>,
     renewal: Renewal,
-    /// A connection is the same session of the database from one transaction to the next. It is
-    /// not behind a pooler that lends sessions by the transaction.
+    /// Each connection keeps its database session between transactions, so there is no transaction
+    /// pooler.
     sessions_stay: AtomicBool,
-    /// It is behind one that knows nothing of prepared statements.
+    /// The pool is behind a pooler that does not support prepared statements.
     behind_pooler: bool,
     undo_tracking: OptionalFunction,
     current_capture: OptionalFunction,
@@ -69,7 +69,7 @@ impl PgPoolState {
 }
 
 impl AtPool {
-    /// The few that undo rows.
+    /// The small pool of connections that undo rows.
     pub(super) fn undoer(&self) -> &PgPool {
         self.own().undoer.as_ref().unwrap_or(self.phase_two())
     }
@@ -101,12 +101,14 @@ impl AtPool {
         self.own().sessions_stay.load(Ordering::Relaxed)
     }
 
-    /// From now on each transaction asks what its session is.
+    /// Makes every later transaction query its session's state instead of relying on the cached
+    /// state.
     fn mark_sessions_shared(&self) {
         self.own().sessions_stay.store(false, Ordering::Relaxed);
     }
 
-    /// Learns from the answer to a message that relied on what is prepared in a session.
+    /// Detects a transaction pooler from the failure of a message that relied on prepared
+    /// statements.
     pub(super) fn learn_from(&self, answer: &Result<(), NotCommitted>) {
         if let Err(NotCommitted {
             error: Error::Database { source, .. },
@@ -118,12 +120,13 @@ impl AtPool {
         }
     }
 
-    /// Whether only a local transaction has a session for more than one message.
+    /// Whether a pooler was declared, so that only a local transaction keeps its session between
+    /// messages.
     pub(super) fn is_behind_pooler(&self) -> bool {
         self.own().behind_pooler
     }
 
-    /// How a local transaction begins.
+    /// The SQL that begins a local transaction.
     pub(super) fn begins(&self) -> &'static str {
         if self.is_behind_pooler() {
             pooler::BEGIN_AND_DEALLOCATE
@@ -140,7 +143,7 @@ impl AtPool {
             if self.sessions_stay() && pooler::shares_sessions(&mut probe, &options).await? {
                 self.mark_sessions_shared();
             }
-            // It has served its purpose, whether or not it closes well.
+            // The probe is finished, so a failure to close it does not matter.
             let _ = probe.close().await;
             Ok(())
         };
@@ -167,7 +170,7 @@ impl AtPool {
         })
     }
 
-    /// Whether it needs no local transaction of its own.
+    /// Whether the statement can run without a local transaction of its own.
     async fn can_run_direct(&self, statement: &Statement, kind: Kind) -> Result<bool, sqlx::Error> {
         if matches!(kind, Kind::Plain) {
             return Ok(!Postgres::needs_transaction(self, statement));
@@ -186,7 +189,7 @@ impl AtPool {
         };
         match plan {
             Ok(plan) => Ok(Postgres::only_reads(&plan)),
-            // What cannot be undone may still only read: the database judges.
+            // A statement that cannot be undone may still be read-only; the database will decide.
             Err(Error::Statement { .. } | Error::Table { .. })
                 if matches!(kind, Kind::ReadOnly) =>
             {

@@ -21,14 +21,14 @@ use crate::{error::Error, limits};
 /// Begins a local transaction.
 pub(super) const BEGIN: &str = "BEGIN";
 
-/// The same where the pooler knows nothing of the driver's prepared statements: others have left
-/// theirs under the same names. It also refuses the setting with which the driver connects, so
-/// that numbers come with all their digits.
+/// Begins a local transaction behind a pooler that does not support prepared statements. Other
+/// clients may have left theirs in the session under the same names. The pooler also refuses the
+/// driver's startup setting `extra_float_digits`, which is needed for exact floating-point values.
 pub(super) const BEGIN_AND_DEALLOCATE: &str =
     "BEGIN; DEALLOCATE ALL; SET LOCAL extra_float_digits = 2";
 
-/// What finishing branches relies on: first words of a local transaction, behind its `BEGIN` if it
-/// has one.
+/// The settings that phase two relies on. They must come first in a local transaction, after its
+/// `BEGIN` if it has one.
 pub(super) static PHASE_TWO_SETTINGS: LazyLock<String> = LazyLock::new(|| {
     let settings = [
         (
@@ -39,20 +39,20 @@ pub(super) static PHASE_TWO_SETTINGS: LazyLock<String> = LazyLock::new(|| {
             "statement_timeout",
             limits::PHASE_TWO_STATEMENT_TIMEOUT.as_millis().to_string(),
         ),
-        // What is reported as done must outlive a crash of the database.
+        // A result that is reported as done must survive a database crash.
         ("synchronous_commit", "on".to_owned()),
-        // Plans are kept. One made while a table is nearly empty would read all of it for each
-        // key, also when it has grown. Where there is no other way, a whole table counts as so
-        // dear that the server would compile the plan.
+        // Plans are cached, and one made while a table is nearly empty would scan it for each key
+        // even after it has grown. An unavoidable scan then looks so expensive that the server
+        // would compile the plan, so JIT is off too.
         ("enable_seqscan", "off".to_owned()),
         ("jit", "off".to_owned()),
-        // Text forms in undo records were written so.
+        // The text values in undo records were written with these settings.
         ("intervalstyle", "postgres".to_owned()),
         ("xmloption", "content".to_owned()),
-        // A row that a policy hides must never be taken for one that is gone: where rows would be
-        // hidden, the database then refuses the statement.
+        // A row that a policy hides must never be mistaken for a deleted one. With this setting,
+        // the database fails the statement instead of hiding rows.
         ("row_security", "off".to_owned()),
-        // The role may have set it to `required`, under which the capture refuses writes.
+        // The role may have set `accede.xid` to `required`, under which the capture refuses writes.
         ("accede.xid", "''".to_owned()),
     ];
     let settings = settings.map(|(name, value)| format!("; SET LOCAL {name} = {value}"));
@@ -62,11 +62,11 @@ pub(super) static PHASE_TWO_SETTINGS: LazyLock<String> = LazyLock::new(|| {
     )
 });
 
-/// A connection of its own, which says why there is none: a pool only says that it timed out.
+/// Opens a connection outside the pool, to get the real error: a pool only reports a timeout.
 ///
 /// # Errors
-/// [`Error::Database`]; [`Error::Configuration`] if a pooler refuses what the driver asks for, or
-/// local transactions.
+/// [`Error::Database`]; [`Error::Configuration`] if a pooler refuses the driver's startup
+/// parameters, or local transactions.
 pub(super) async fn connect(options: &PgConnectOptions) -> Result<PgConnection, Error> {
     let connecting = || Error::database("connecting to the database");
     let mut connection = match PgConnection::connect_with(options).await {
@@ -75,7 +75,7 @@ pub(super) async fn connect(options: &PgConnectOptions) -> Result<PgConnection, 
         }
         connected => connected.map_err(connecting())?,
     };
-    // Not in one message: that is allowed everywhere.
+    // Send two messages, because even statement pooling allows a transaction within one.
     for command in ["BEGIN", "ROLLBACK"] {
         match sqlx::raw_sql(command).execute(&mut connection).await {
             Err(error) if error.to_string().contains("statement pooling mode") => {
@@ -91,18 +91,18 @@ pub(super) async fn connect(options: &PgConnectOptions) -> Result<PgConnection, 
     Ok(connection)
 }
 
-/// Whether sessions are lent by the transaction: then two connections have the same one, or one has
-/// several. `first` is new. What cannot be found out counts as no; whoever then meets another
-/// session's prepared statements finds out.
+/// Detects transaction pooling: two connections share a session, or one connection has several.
+/// `first` must be a new connection. An inconclusive probe returns false; the pooler is then
+/// detected when a transaction meets another session's prepared statements.
 ///
 /// # Errors
-/// [`Error::Configuration`] if the pooler knows nothing of the driver's prepared statements.
+/// [`Error::Configuration`] if the pooler does not support the driver's prepared statements.
 pub(super) async fn shares_sessions(
     first: &mut PgConnection,
     options: &PgConnectOptions,
 ) -> Result<bool, Error> {
     let probe = async {
-        // New as well, so that the driver gives their statements the same names.
+        // This connection is new too, so the driver gives the statements of both the same names.
         let mut second = PgConnection::connect_with(options).await?;
         let mut seen = [0; 4];
         for (turn, session) in seen.iter_mut().enumerate() {
@@ -114,7 +114,7 @@ pub(super) async fn shares_sessions(
             let ask = sqlx::query_scalar::<_, i32>("SELECT pg_backend_pid()");
             *session = ask.fetch_one(connection).await?;
         }
-        // Whether it closes well is nobody's business.
+        // A failure to close the probe does not matter.
         let _ = second.close().await;
         Ok::<_, sqlx::Error>(seen)
     };

@@ -1,4 +1,5 @@
-//! Checks and commits a branch whose local transaction runs on a client's connection through `accede proxy`.
+//! Checks and commits a branch whose local transaction runs on a client's connection through
+//! `accede proxy`.
 //!
 //! The steps and their order are those of the library's own branches. The catalog is read on the
 //! pool's connections, so the client's session sees only a few short statements.
@@ -40,13 +41,15 @@ pub trait Connection: Send {
     type Statement: Sync;
 
     /// Runs statements in one round trip, and returns all their rows. The first error skips the
-    /// others. One that ends the connection must not be returned as a database error.
+    /// remaining statements. An error that ends the connection must not be returned as a database
+    /// error.
     fn ask(
         &mut self,
         requests: &[Request],
     ) -> impl Future<Output = Result<Rows, sqlx::Error>> + Send;
 
-    /// The same, and finds out the statement's parameter types for [`ask_with`](Self::ask_with).
+    /// Like [`ask`](Self::ask), and also determines the statement's parameter types for
+    /// [`ask_with`](Self::ask_with).
     fn describe(
         &mut self,
         requests: &[Request],
@@ -68,27 +71,27 @@ pub trait Connection: Send {
 /// How branches end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// They commit with an undo record of what the capture has seen.
+    /// Branches commit with an undo record of the captured changes.
     At,
-    /// They are prepared.
+    /// Branches are prepared.
     Xa,
 }
 
-/// What a client's local transaction belongs to.
+/// The global transaction, if any, that a client's local transaction belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// Nothing; it runs untouched.
+    /// The local transaction belongs to no global one, and runs unchanged.
     Plain,
-    /// It is a branch of this global transaction.
+    /// The local transaction is a branch of this global transaction.
     Global(Xid),
-    /// No global transaction, but it waits for undecided rows.
+    /// The local transaction belongs to no global one, but waits for undecided rows.
     Local,
-    /// A global transaction that takes no more work, so it may only read.
+    /// The global transaction accepts no more work, so the local one may only read.
     Closed,
 }
 
 impl Scope {
-    /// As the capture's functions take it.
+    /// The scope as an argument of the capture's functions.
     fn text(self) -> String {
         match self {
             Self::Plain => String::new(),
@@ -99,7 +102,7 @@ impl Scope {
     }
 }
 
-/// The branches of one database's proxy.
+/// Checks and commits the branches of the proxy for one database.
 #[derive(Debug)]
 pub struct Proxied {
     pool: AtPool,
@@ -108,7 +111,7 @@ pub struct Proxied {
     locked: locked::Locked,
 }
 
-/// Ends with an error when the client cancels its statement.
+/// A future that completes with an error when the client cancels its statement.
 type Canceled<'a> = Pin<&'a mut (dyn Future<Output = Error> + Send)>;
 
 /// A client's local transaction, while the proxy checks or commits it.
@@ -117,9 +120,9 @@ pub struct Local<'a> {
     scope: Scope,
     branch: Branch,
     canceled: Canceled<'a>,
-    /// The row locks behind the answers that are still to be confirmed.
+    /// The lock keys of the rows whose results [`confirm`](Self::confirm) still has to confirm.
     unconfirmed: answers::Keys,
-    /// Those of the last statement that may have missed rows.
+    /// The lookups for the last statement that may have missed rows.
     lookups: Vec<searches::Lookup>,
 }
 
@@ -131,7 +134,7 @@ impl std::fmt::Debug for Local<'_> {
     }
 }
 
-/// What the agent's own session knows.
+/// Facts about the database, read once on the agent's own session.
 #[derive(Debug)]
 struct Facts {
     /// The schema of `undo_log`, because a client has its own search path.
@@ -175,7 +178,8 @@ impl Proxied {
         }
     }
 
-    /// Checks that the database is set up for this mode. Only the first success asks it.
+    /// Checks that the database is set up for this mode. Only the first success queries the
+    /// database.
     ///
     /// # Errors
     /// [`Error::Configuration`] or [`Error::PreparedOff`] if it is not.
@@ -199,9 +203,9 @@ impl Proxied {
         self.facts.get_or_try_init(read).await
     }
 
-    /// The statements that move an open transaction from one scope to another, unless it has written.
-    /// `from` is `None` if it has not run any work. The last one returns the id of the server's process,
-    /// and its snapshot.
+    /// The statements that move an open transaction from one scope to another, unless it has
+    /// written. `from` is `None` if it has not run any work. The last statement returns the backend
+    /// process id and the snapshot.
     #[must_use]
     pub fn join(&self, from: Option<Scope>, to: Scope) -> Vec<Request> {
         let join =
@@ -214,7 +218,8 @@ impl Proxied {
         self.pool.lock_wait().as_millis().to_string()
     }
 
-    /// The same in XA mode and in the server's other databases, without a snapshot.
+    /// Like [`join`](Self::join), for XA mode and for the server's other databases. Returns no
+    /// snapshot.
     #[must_use]
     pub fn join_without_capture(&self, from: Option<Scope>, to: Scope) -> Vec<Request> {
         let refuse_written = format!(
@@ -266,8 +271,8 @@ impl Proxied {
         }
     }
 
-    /// The open transaction of a client, with the snapshot of its join. `canceled` ends
-    /// a wait for the coordinator with its error.
+    /// Wraps a client's open transaction, with the snapshot that its join returned. `canceled`
+    /// interrupts a wait for the coordinator with its error.
     pub fn local<'a>(
         &'a self,
         scope: Scope,
@@ -320,7 +325,8 @@ impl Proxied {
 }
 
 impl Local<'_> {
-    /// Returns what to tell the client of an error. After a retryable one it will read again.
+    /// Translates an error for the client. After a retryable error, notes that the client will read
+    /// again.
     #[must_use]
     pub fn failed(&self, error: Error) -> Error {
         let error = undone::explain(error, &self.branch.basis);
@@ -332,8 +338,8 @@ impl Local<'_> {
     }
 }
 
-/// Reads the catalog. A migration that waits for a branch's locks can block the pool's connections in
-/// turn.
+/// Runs a catalog read with a timeout. A migration that waits for a branch's locks can block the
+/// pool's connections in turn.
 async fn with_catalog_timeout<T>(
     time_limit: Duration,
     work: impl Future<Output = Result<T, Error>>,
@@ -342,7 +348,8 @@ async fn with_catalog_timeout<T>(
     timeout(time_limit, work).await.map_err(timed_out)?
 }
 
-/// Runs a wait that does not use the client's connection, and so can be dropped.
+/// Runs `wait` until the client cancels. It must not use the client's connection, so that it is
+/// safe to drop.
 async fn unless_canceled<T>(
     canceled: &mut Canceled<'_>,
     wait: impl Future<Output = Result<T, Error>>,

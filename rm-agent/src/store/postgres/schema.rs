@@ -46,7 +46,7 @@ const SQL: &str = concat!(
 async fn connect(url: &str) -> Result<PgPool, Error> {
     let options: PgConnectOptions = url::read(url).map_err(Error::Configuration)?;
     tls::prepare_postgres(&options);
-    // Poolers refuse the setting, and may know nothing of prepared statements.
+    // Poolers refuse `extra_float_digits`, and may not support prepared statements.
     let options = options.extra_float_digits(None).statement_cache_capacity(0);
     url::connect(options).await
 }
@@ -66,7 +66,7 @@ pub(crate) async fn create(url: &str) -> Result<(), Error> {
         .map_err(Error::database("creating the tables"))
 }
 
-/// Checks that this library's tables are there and as they should be.
+/// Checks that this library's tables exist and have the expected definitions.
 pub(crate) async fn check(url: &str) -> Result<(), Error> {
     let pool = connect(url).await?;
     let check = async {
@@ -101,7 +101,7 @@ pub(crate) async fn remove_capture(url: &str) -> Result<Vec<String>, Error> {
     removed
 }
 
-/// Who else can read or write this library's tables.
+/// Lists the other roles that can read or write this library's tables.
 pub(crate) async fn other_roles(url: &str) -> Result<Vec<OtherRole>, Error> {
     let pool = connect(url).await?;
     let found = roles::others(&pool).await;
@@ -109,7 +109,7 @@ pub(crate) async fn other_roles(url: &str) -> Result<Vec<OtherRole>, Error> {
     found.map_err(Error::database("reading the privileges of other roles"))
 }
 
-/// Which statements each table takes.
+/// Reports which kinds of statement AT supports on each table.
 pub(crate) async fn tables(url: &str) -> Result<Vec<TableSupport>, Error> {
     let pool = connect(url).await?;
     let tables = Samples::read(&pool, COLUMNS).await?;

@@ -10,23 +10,24 @@ use super::{
 };
 use crate::{error::Error, limits};
 
-/// Under which schemas and role the statements of a branch run.
+/// The search path and role under which the statements of a branch run.
 #[derive(Debug, Default)]
 pub(super) enum Names {
-    /// Those of the session.
+    /// The session's own search path and role.
     #[default]
     OfSession,
-    /// Others, at least for a while.
+    /// The branch has changed them, at least temporarily.
     Own {
-        /// Sets those of the session again.
+        /// The SQL that restores the session's search path and role.
         restore_sql: String,
-        /// Plans statements under the present ones; `None` if they may have changed.
+        /// The planner for the current search path and role; `None` if they may have changed.
         planner: Option<Arc<Planner>>,
     },
 }
 
 impl Names {
-    /// What goes in front of the agent's own statements, which name tables, too.
+    /// The SQL that must precede the agent's own statements, so that their table names resolve
+    /// correctly.
     pub(super) fn restore_sql(&self) -> &str {
         match self {
             Self::OfSession => "",
@@ -34,7 +35,7 @@ impl Names {
         }
     }
 
-    /// They may have changed: they were set, or a savepoint took it back.
+    /// Forgets the planner, because a SET or a savepoint may have changed the search path or role.
     pub(super) fn invalidate_planner(&mut self) {
         if let Self::Own { planner, .. } = self {
             *planner = None;
@@ -42,12 +43,12 @@ impl Names {
     }
 }
 
-/// A string constant, whatever `standard_conforming_strings` says.
+/// An SQL string literal that is valid regardless of `standard_conforming_strings`.
 pub(super) fn literal(value: &str) -> String {
     format!("E'{}'", value.replace('\\', "\\\\").replace('\'', "''"))
 }
 
-/// Asks for the search path and the role.
+/// Queries the search path and the role.
 pub(super) const NAMES_QUERY: &str =
     "SELECT pg_catalog.current_setting('search_path'), pg_catalog.current_setting('role')";
 
@@ -61,7 +62,7 @@ pub(super) fn restore_names(row: &PgRow) -> Result<String, sqlx::Error> {
 }
 
 impl AtConnection {
-    /// Runs a statement that sets what the agent must know of.
+    /// Runs a statement that sets a parameter that the agent tracks.
     pub(super) async fn run_setting(
         &mut self,
         statement: Statement,
@@ -90,8 +91,8 @@ impl AtConnection {
         ask.fetch_one(self.pooled.get()).await
     }
 
-    /// A statement that waits longer than the branch may take, or for ever, would keep others
-    /// waiting, and nobody could see why.
+    /// Caps `lock_timeout` at the branch's remaining time. A statement that waited longer, or
+    /// forever, would block other transactions for no visible reason.
     async fn limit_lock_timeout(&mut self) -> Result<(), sqlx::Error> {
         let most = self
             .own_branch()
@@ -106,7 +107,7 @@ impl AtConnection {
         self.ask(limit).await.map(drop)
     }
 
-    /// What plans the next statement, if it is not the pool's planner.
+    /// The planner for the next statement; `None` if that is the pool's planner.
     pub(super) async fn own_planner(&mut self) -> Result<Option<Arc<Planner>>, Error> {
         match &self.own_branch().own.names {
             Names::OfSession => return Ok(None),

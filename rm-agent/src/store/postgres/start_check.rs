@@ -19,18 +19,18 @@ const COLUMNS: &[(&str, &str, &str)] = &[
     ("accede_meta", "schema_version", "integer"),
 ];
 
-/// The same for fences.
+/// The columns of the fence table, and their types.
 const FENCE_COLUMNS: &[(&str, &str, &str)] = &[
     ("accede_fence", "xid", "bigint"),
     ("accede_fence", "branch_id", "integer"),
     ("accede_fence", "status", "smallint"),
     ("accede_fence", "resource", "text"),
     ("accede_fence", "created", "timestamp with time zone"),
-    // An older version made the table without it.
+    // Older versions created the table without this column.
     ("accede_fence", "payload", "bytea"),
 ];
 
-/// What fences need.
+/// The privileges that fences need.
 const FENCE_PRIVILEGES: &[(&str, &str)] = &[
     ("accede_fence", "SELECT"),
     ("accede_fence", "INSERT"),
@@ -38,7 +38,7 @@ const FENCE_PRIVILEGES: &[(&str, &str)] = &[
     ("accede_fence", "DELETE"),
 ];
 
-/// What phase one and two do with the tables.
+/// The privileges that phases one and two need.
 const PRIVILEGES: &[(&str, &str)] = &[
     ("undo_log", "SELECT"),
     ("undo_log", "INSERT"),
@@ -70,7 +70,7 @@ pub(crate) async fn check_fences(pool: &PgPool) -> Result<(), Error> {
     .await
 }
 
-/// Checks the connections that undo rows, where they have a URL of their own.
+/// Checks the connections that undo rows, when they have their own URL.
 pub(super) async fn check_undoer(undoer: &PgPool, other: &PgPool) -> Result<(), Error> {
     check(undoer).await?;
     in_time(async {

@@ -16,7 +16,7 @@ use crate::{
     store::transaction::{missed::NamedRows, watch::Watch},
 };
 
-/// How many rows the session has written lately; NULL if the database does not count them.
+/// Counts the rows that the session has written recently; NULL if `track_counts` is off.
 const WRITTEN_ROWS: &str = "
 SELECT CASE WHEN pg_catalog.current_setting('track_counts')::boolean THEN
   sum(pg_catalog.pg_stat_get_xact_tuples_inserted(oid)
@@ -25,7 +25,7 @@ SELECT CASE WHEN pg_catalog.current_setting('track_counts')::boolean THEN
 FROM pg_catalog.pg_class WHERE relkind = 'r' AND relpersistence <> 't'";
 
 impl AtConnection {
-    /// Runs a statement to its end.
+    /// Runs a statement according to its plan, and collects all of its results.
     pub(super) async fn run_planned(
         &mut self,
         statement: Statement,
@@ -143,7 +143,7 @@ impl AtConnection {
         }
     }
 
-    /// Runs a write once. Says which rows it wrote.
+    /// Runs a write once. Also returns the rows that it wrote.
     async fn write(
         &mut self,
         watch: &Watch<AtPool>,

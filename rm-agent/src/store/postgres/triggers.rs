@@ -24,32 +24,33 @@ use crate::{
 /// The bits of `pg_trigger.tgtype` for BEFORE … FOR EACH ROW.
 const BEFORE_ROW: Events = 3;
 
-/// A trigger of the application that is switched on.
+/// An enabled trigger of the application.
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct Trigger {
     pub(super) name: String,
     schema: String,
     pub(super) function: String,
     events: Events,
-    /// Columns without whose change an UPDATE does not fire it; none if any change may.
+    /// An UPDATE fires the trigger only if it changes one of these columns; empty if any change
+    /// may.
     columns: Vec<String>,
     definition: String,
     source: String,
-    /// What its function can change besides `NEW`.
+    /// The effects of the trigger's function, apart from changing `NEW`.
     #[serde(skip)]
     pub(super) writes: Writes,
 }
 
-/// What is done to the rows of a table.
+/// The operations that a statement, a foreign key or an undo performs on the rows of a table.
 #[derive(Clone, Debug)]
 pub(super) struct RowOperation {
     pub(super) events: Events,
-    /// What an UPDATE changes.
+    /// The columns that an UPDATE changes.
     changed: BTreeSet<String>,
 }
 
 impl Trigger {
-    /// Whether its function is called so, with or without its schema.
+    /// Whether the trigger's function has this name, with or without its schema.
     pub(super) fn calls(&self, function: &str) -> bool {
         match function.split_once('.') {
             Some((schema, name)) => self.schema == schema && self.function == name,
@@ -57,7 +58,7 @@ impl Trigger {
         }
     }
 
-    /// The refusal of a statement that fires it. `what` its function does.
+    /// The refusal of a statement that fires the trigger. `what` describes what its function does.
     pub(super) fn refusal(&self, table: &Table, what: &str, advice: &str) -> Error {
         let Self { name, function, .. } = self;
         let part = format!("its trigger {name} calls the function {function}, which {what}");
@@ -66,7 +67,7 @@ impl Trigger {
         table_refusal(table, part, advice)
     }
 
-    /// The end of an advice: the builder calls that allow it.
+    /// The part of an error's advice that names the builder calls which allow the trigger.
     pub(super) fn how_to_allow(&self, table: &Table) -> String {
         format!(
             "allow it with `AtPool::builder(url).allow_trigger_function({:?})` or \
@@ -75,8 +76,9 @@ impl Trigger {
         )
     }
 
-    /// Finds out which columns it looks at: those of `UPDATE OF`, which come from the catalog, or
-    /// of its condition. A computed column changes with others, which are not looked for.
+    /// Determines the columns that the trigger watches: those of `UPDATE OF`, which come from the
+    /// catalog, or those of its WHEN condition. A list with a generated column is ignored, because
+    /// that column's inputs are not traced.
     pub(super) fn read_columns(&mut self, table: &Table) {
         let is_plain = |name: &String| {
             let position = table.column(name);
@@ -95,15 +97,15 @@ impl Trigger {
         events & (INSERT | DELETE) != 0 || events & UPDATE != 0 && looks_at
     }
 
-    /// Whether it may change this column of an updated row.
+    /// Whether the trigger may change this column of an updated row.
     pub(super) fn may_assign(&self, column: &str) -> bool {
         let is_argument = || self.definition.contains(&format!("'{column}'"));
         let in_body = || Words::of(&self.source).is_none_or(|body| body.may_assign(column));
         self.events & (BEFORE_ROW | UPDATE) == BEFORE_ROW | UPDATE && (is_argument() || in_body())
     }
 
-    /// The columns to which it gives the time or a new version number whenever a row changes.
-    /// Any other writer of the row changes them too, which must not make an undo stuck.
+    /// The columns that the trigger sets to the current time or a new version number on every
+    /// change. Any other writer of the row changes them too, which must not make an undo stuck.
     pub(super) fn stamps(&self) -> Vec<String> {
         if self.events & UPDATE == 0 {
             return Vec::new();
@@ -121,15 +123,15 @@ impl Trigger {
     }
 }
 
-/// The columns without whose change a trigger does not fire, if its condition is no more than
-/// `OLD.a IS DISTINCT FROM NEW.a`, or several of these with OR.
+/// The columns that a trigger's WHEN condition compares, if that condition is just
+/// `OLD.a IS DISTINCT FROM NEW.a`, or several such terms joined by OR.
 fn compared_columns(definition: &str) -> Option<Vec<String>> {
     let (_, condition) = definition.split_once(" WHEN (")?;
     let (condition, _) = condition.rsplit_once(") EXECUTE ")?;
     let is_simple = |name: &str| {
         !name.is_empty() && name.bytes().all(|b| b == b'_' || b.is_ascii_alphanumeric())
     };
-    // What is compared may be converted first, as a varchar always is.
+    // The compared value may be cast first, as a varchar always is.
     let column = |side: &str, row: &str| {
         let name = side
             .split("::")
@@ -147,7 +149,8 @@ fn compared_columns(definition: &str) -> Option<Vec<String>> {
     terms.collect()
 }
 
-/// The columns that a function in PL/pgSQL sets to the time or counts up, and sets to nothing else.
+/// The columns that a PL/pgSQL function sets to the current time or increments, and sets to nothing
+/// else.
 fn stamped_columns(source: &str) -> Vec<String> {
     let lines = source
         .lines()
@@ -157,8 +160,8 @@ fn stamped_columns(source: &str) -> Vec<String> {
         .map(str::to_lowercase)
         .collect();
     let text = words.join(" ");
-    // What it does may depend on the kind of change: the time at which a row was made, set by an
-    // INSERT alone, is lost when a deleted row comes back with a new one.
+    // The function may depend on the operation. A creation time that only an INSERT sets would be
+    // lost when an undo inserts a deleted row again.
     if text.contains("tg_op") || text.contains("/*") {
         return Vec::new();
     }
@@ -195,7 +198,7 @@ fn is_stamp(column: &str, value: &str) -> bool {
 }
 
 impl RowOperation {
-    /// What a statement does itself.
+    /// The operations that a statement performs directly.
     pub(super) fn by_statement(write: &WriteStatement) -> Self {
         let events = match write.kind {
             WriteKind::Insert if write.updates_on_conflict => INSERT | UPDATE,
@@ -207,7 +210,7 @@ impl RowOperation {
         Self { events, changed }
     }
 
-    /// What a foreign key does.
+    /// The operation that a foreign key's action performs.
     pub(super) fn by_key(effect: &Effect) -> Self {
         let (events, columns) = match effect {
             Effect::Delete => (DELETE, &[][..]),
@@ -217,7 +220,7 @@ impl RowOperation {
         Self { events, changed }
     }
 
-    /// What the undo of these rows does.
+    /// The operations that the undo of these rows performs.
     pub(super) fn by_undo(undo: &UndoTable, table: &Table) -> Self {
         let mut operation = Self {
             events: trigger_events::by_undo(undo),
@@ -241,13 +244,13 @@ impl RowOperation {
         operation
     }
 
-    /// What the undo of this will do, as far as the statement's text tells.
+    /// The operations that will undo these ones, as far as the statement's text shows.
     pub(super) fn undone(&self, table: &Table) -> Self {
         let opposites = [(INSERT, DELETE), (DELETE, INSERT), (UPDATE, UPDATE)].into_iter();
         let opposites = opposites.filter(|(event, _)| self.events & event != 0);
         let mut events = opposites.fold(0, |all, (_, opposite)| all | opposite);
         if self.assigns_key(table) {
-            // The row is deleted, and one with the old key is inserted.
+            // The undo deletes the row, and inserts one with the old key.
             events |= INSERT | DELETE;
         }
         Self {
@@ -261,13 +264,14 @@ impl RowOperation {
         key.any(|&column| self.changed.contains(&*table.columns[column].name))
     }
 
-    /// Whether it evaluates a column's default, or with `None` the table's checks.
+    /// Whether the operation evaluates a column's default, or with `None` the table's CHECK
+    /// constraints.
     pub(super) fn evaluates(&self, default_of: Option<&str>) -> bool {
         let is_assigned = default_of.is_none_or(|column| self.changed.contains(column));
         self.events & INSERT != 0 || self.events & UPDATE != 0 && is_assigned
     }
 
-    /// The triggers of the table that it may fire.
+    /// The table's triggers that the operation may fire.
     pub(super) fn fires<'t>(&self, info: &'t TableInfo) -> Vec<&'t Trigger> {
         let mut operation = self.clone();
         if info.table.storage.len() > 1 && self.assigns_key(&info.table) {
@@ -289,8 +293,8 @@ impl RowOperation {
     }
 }
 
-/// Whether rows may have exchanged their values of a unique index. Then one of them leaves the
-/// table for a moment when they are undone.
+/// Whether rows may have swapped their values in a unique index. The undo then deletes one of them
+/// temporarily.
 fn may_have_exchanged(undo: &UndoTable, table: &Table, index: &UniqueIndex) -> bool {
     let place = |column: usize| {
         let name = &table.columns.get(column)?.name;
@@ -306,8 +310,8 @@ fn may_have_exchanged(undo: &UndoTable, table: &Table, index: &UniqueIndex) -> b
         _ => false,
     };
     let rows: Vec<&UndoRow> = undo.rows.iter().filter(has_changed).collect();
-    // Whether one has now what another one had. Where equal values may be written differently,
-    // nobody knows.
+    // Whether one row now has a value that another had before. Assume so if equal values may have
+    // different bytes.
     let meet = |column: &usize| {
         let (Some(place), Some(known)) = (place(*column), table.columns.get(*column)) else {
             return true;
@@ -343,7 +347,7 @@ mod tests {
                  END IF; RETURN NEW; END;",
                 vec!["updated_at"],
             ),
-            // Made from the row, or not always the same.
+            // Not stamps: the value derives from the row, or is not always set in the same way.
             (
                 "BEGIN NEW.balance = NEW.balance - NEW.fee; RETURN NEW; END",
                 vec![],

@@ -15,16 +15,17 @@ use crate::{
     store::reads::{Basis, Check, Snapshot},
 };
 
-/// The function of migration 0008.
+/// The SQL function, from migration 0008, that fails if one of the given keys was undone.
 pub(super) const CHECK: &str = "accede_check_undone";
 
-/// What it raises.
+/// The SQLSTATE that [`CHECK`] raises.
 const WAS_UNDONE: &str = "AC002";
 
 pub(super) const SNAPSHOT: &str =
     "SELECT pg_catalog.pg_current_snapshot()::text AS accede_snapshot";
 
-/// What `undo_log.row_keys` gets: the rows that the branch's undo would restore, and their tables.
+/// The value for `undo_log.row_keys`: hashes of the rows that the undo would restore, and of their
+/// tables.
 pub(super) fn row_keys(branch: &Branch, locks: &RowLocks) -> String {
     let tables = branch.changes.tables();
     let tables = tables.iter().map(|table| hash(&lock_key::of_table(table)));
@@ -63,8 +64,9 @@ pub(super) async fn check_on_own_connection(pool: &AtPool, check: &Check) -> Res
 }
 
 impl Branch {
-    /// Checks its rows, except additions in escrow, which build on no value. With an undo record, the
-    /// usual check is left to the message that commits, which saves a round trip.
+    /// Checks that none of the branch's rows was undone since it was read. Escrow additions are
+    /// exempt, because they depend on no earlier value. With an undo record, the usual check is
+    /// deferred to the commit message, which saves a round trip.
     pub(super) async fn check_undone(
         &mut self,
         pool: &AtPool,
@@ -88,7 +90,7 @@ impl Branch {
     }
 }
 
-/// Names the failure of [`CHECK`], and leaves other errors as they are.
+/// Translates a failure of [`CHECK`] into [`Error::StaleRead`], and leaves other errors unchanged.
 pub(super) fn explain(error: Error, basis: &Basis) -> Error {
     let undone = match &error {
         Error::Database { source, .. } if sql_state(source).as_deref() == Some(WAS_UNDONE) => {
@@ -107,7 +109,8 @@ fn snapshot_in(row: &PgRow) -> Option<Snapshot> {
     Snapshot::parse(row.try_get("accede_snapshot").ok()?)
 }
 
-/// `query` is the statement's text, unless it may be a write in disguise.
+/// Records in `basis` what a statement reads and overwrites. `query` is the statement's text, or
+/// `None` if the statement may write although it is planned as a read.
 fn note(basis: &mut Basis, plan: &Plan, query: Option<&SqlStr>) {
     match plan {
         Plan::Command | Plan::Setting(_) => {}
@@ -160,7 +163,7 @@ impl AtPool {
 }
 
 impl AtConnection {
-    /// Notes what the next statement may build on.
+    /// Records the reads that the next statement's changes may depend on.
     pub(super) fn note_statement(&mut self, sql: Option<&SqlStr>, plan: &Plan) {
         let Some(Branch { basis, xid, .. }) = &mut self.branch else {
             return;

@@ -16,14 +16,14 @@ use crate::{
     error::sql_state,
 };
 
-/// `text`.
+/// The oid of the type `text`.
 pub(super) const TEXT_OID: u32 = 25;
 
-/// The most parameters of one statement in PostgreSQL's protocol.
+/// The maximum number of parameters of one statement in PostgreSQL's protocol.
 pub(super) const MAX_PARAMETERS: usize = 65_535;
 
-/// A value in its type's binary form (for `text`: its text). The text of its statement must determine
-/// its type: see [`Bound`] and [`for_table`].
+/// A value in its type's binary form (for `text`: its text). The text of its statement must
+/// determine its type: see [`Bound`] and [`for_table`].
 #[derive(Debug)]
 pub(super) struct RawValue {
     type_oid: u32,
@@ -81,7 +81,8 @@ impl Bound {
         }
     }
 
-    /// The same, but a value that images hold as text stays a text.
+    /// Like [`add`](Self::add), but does not cast a value that images hold as text back to its
+    /// type.
     pub(super) fn add_stored(&mut self, column: &UndoColumn, value: &Value) -> String {
         let is_text = column.text_type.is_some();
         let type_oid = if is_text { TEXT_OID } else { column.type_oid };
@@ -110,8 +111,8 @@ impl Bound {
     }
 }
 
-/// Makes a statement's text depend on `key`. sqlx caches a prepared statement by its text alone, and
-/// the database would read binary values as the types of the first call.
+/// Makes a statement's text depend on `key`. sqlx caches a prepared statement by its text alone,
+/// and the database would read binary values as the types of the first call.
 fn keyed(mut sql: String, key: &impl Hash) -> String {
     let mut hasher = DefaultHasher::new();
     key.hash(&mut hasher);
@@ -128,8 +129,8 @@ pub(super) fn for_table(sql: String, table: &Table, more: impl Hash) -> String {
     keyed(sql, &(table.oid, types, numbers, more))
 }
 
-/// Whether the server calls a parameter malformed. A pooler reports its own failures with the same
-/// code, but names no routine of the server.
+/// Whether the server has rejected a parameter as malformed. A pooler reports its own failures with
+/// the same code, but without the name of a server routine.
 pub(super) fn is_malformed_parameter(error: &sqlx::Error) -> bool {
     of_server(error).is_some_and(|error| {
         error.code() == codes::PROTOCOL_VIOLATION
@@ -158,8 +159,8 @@ fn of_server(error: &sqlx::Error) -> Option<&PgDatabaseError> {
     error.as_database_error()?.try_downcast_ref()
 }
 
-/// Few different texts, so that they are prepared once: the last row comes again until there are
-/// as many as a power of two.
+/// Repeats the last row until the count is a power of two. This keeps the number of distinct
+/// statement texts small, so that each is prepared only once.
 pub(super) fn padded<T>(rows: &[T]) -> impl Iterator<Item = &T> {
     let count = rows.len().next_power_of_two();
     rows.iter()

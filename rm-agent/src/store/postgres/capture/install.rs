@@ -29,7 +29,7 @@ const SQL: &str = concat!(
 /// How long one attempt waits for a table's lock. Other writers of the table queue up behind it.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// How long they then have to catch up.
+/// The pause between attempts, in which the queued writers catch up.
 const PAUSE: Duration = Duration::from_secs(1);
 
 const ATTEMPTS: u32 = 30;
@@ -50,7 +50,7 @@ fn keep(tables: &[String]) -> String {
     )
 }
 
-/// What [`install`] does, as one migration.
+/// The SQL of [`install`], as one migration.
 pub(crate) fn migration(kept: &[String]) -> String {
     let keep = keep(kept);
     format!(
@@ -79,7 +79,7 @@ pub(crate) async fn install(pool: &PgPool, kept: &[String]) -> Result<Captured, 
     })
 }
 
-/// Returns the tables that had it.
+/// Removes the capture, and returns the tables that had it.
 pub(crate) async fn remove(pool: &PgPool) -> Result<Vec<String>, Error> {
     const DOING: &str = "removing the capture";
     let traces = "FROM (SELECT to_regnamespace('accede_capture')::oid UNION ALL SELECT tgrelid
@@ -89,7 +89,7 @@ pub(crate) async fn remove(pool: &PgPool) -> Result<Vec<String>, Error> {
     if names(pool, traces).await?.is_empty() {
         return Ok(Vec::new());
     }
-    // The functions that remove it may be those of an older version, or lost in a restore.
+    // Reinstall the uninstall functions first: they may be outdated, or lost in a restore.
     if !run(pool, SQL, DOING).await? {
         return Err(busy("the schema accede_capture"));
     }
@@ -139,7 +139,7 @@ async fn on_each(
     Err(busy(&left.join(", ")))
 }
 
-/// False if the locks were never free.
+/// Runs `sql`, and retries after lock timeouts. Returns false if the locks were never free.
 async fn run(pool: &PgPool, sql: &str, doing: &'static str) -> Result<bool, Error> {
     for _ in 0..ATTEMPTS {
         if attempt(pool, sql, doing).await? {
@@ -150,7 +150,7 @@ async fn run(pool: &PgPool, sql: &str, doing: &'static str) -> Result<bool, Erro
     Ok(false)
 }
 
-/// False if a lock was not free in time.
+/// Runs `sql` once. Returns false after a lock timeout or a deadlock.
 async fn attempt(pool: &PgPool, sql: &str, doing: &'static str) -> Result<bool, Error> {
     let sql = format!(
         "SET LOCAL lock_timeout = {}; {sql}",

@@ -1,4 +1,5 @@
-//! Refuses a branch whose undo would break a foreign key, because one of its two tables is kept.
+//! Refuses a branch whose undo would violate a foreign key, because one of the key's two tables is
+//! kept, that is, not rolled back.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +24,8 @@ use crate::{
 /// A query for the branch's own connection, and the refusal if it returns a row.
 pub(in crate::store::postgres) type Probe = (String, Error);
 
-/// Returns a probe for each foreign key between a changed table and a kept one that was written too.
+/// Returns a probe for each foreign key between a changed table and a kept one that was written
+/// too.
 pub(in crate::store::postgres) async fn probes(
     planner: &Planner,
     connection: &mut PgConnection,
@@ -116,7 +118,7 @@ async fn of_kept_parent(
     }))
 }
 
-/// The first image, if it has values in these columns that the other does not have.
+/// Returns `image` if it has no NULL in these columns, and `other` is missing or differs in them.
 fn only_in<'a>(
     image: &'a Option<RowImage>,
     other: &Option<RowImage>,

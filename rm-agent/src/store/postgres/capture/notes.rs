@@ -86,15 +86,16 @@ pub(in crate::store::postgres) async fn skipped_keys(
     Ok(keys)
 }
 
-/// What a local transaction outside any global one has written or skipped.
+/// The rows that a local transaction outside any global one has written or skipped.
 #[derive(Debug, Default)]
 pub(in crate::store::postgres) struct Touched {
     pub(in crate::store::postgres) keys: LockKeys,
-    /// It has removed a key that foreign keys may refer to.
+    /// The transaction has removed a key that foreign keys may reference.
     pub(in crate::store::postgres) orphans: bool,
 }
 
-/// Leaves out the tables that no branch can write, unless foreign keys tie them to others.
+/// Computes the lock keys of the rows in a report. Ignores tables that no branch can write, unless
+/// they take part in a foreign key.
 pub(in crate::store::postgres) async fn touched(
     planner: &Planner,
     connection: &mut PgConnection,
@@ -148,7 +149,7 @@ async fn record_as_planned(
     branch: &mut Branch,
 ) -> Result<(), Error> {
     let mut notes = Note::read_all(&report.images)?;
-    // A note without rows stands for a message in the outbox.
+    // A note without rows represents a message in the outbox.
     let messages = notes.extract_if(.., |note| note.rows == [None, None]);
     branch.publishes |= messages.count() > 0;
     if notes.len() > 2 * limits::MAX_ROWS_PER_BRANCH {
@@ -186,7 +187,8 @@ async fn record_as_planned(
     Ok(())
 }
 
-/// A trigger with SECURITY DEFINER may write what the pool's role cannot.
+/// Checks that the undoing role can reverse these changes. A SECURITY DEFINER trigger may write
+/// tables that the pool's role cannot.
 async fn check_undoer(planner: &Planner, table: &Table, notes: &[&Note]) -> Result<(), Error> {
     let events = notes
         .iter()
@@ -195,7 +197,8 @@ async fn check_undoer(planner: &Planner, table: &Table, notes: &[&Note]) -> Resu
     planner.check_undoer(table, undo).await
 }
 
-/// The same images as a rewritten statement returns, so that both give the same lock keys.
+/// Decodes the notes into the images that a rewritten statement would return, so that the capture
+/// and the parser produce the same lock keys.
 async fn read_images(
     connection: &mut PgConnection,
     info: &TableInfo,

@@ -1,4 +1,4 @@
-//! Reads the rows of `accede_capture.take`, and refuses a branch that wrote what they do not show.
+//! Parses the result of `accede_capture.take`, and refuses a branch that made uncaptured writes.
 
 use std::collections::HashMap;
 
@@ -13,7 +13,7 @@ use crate::{
 /// A table's oid, and a fingerprint of its definition. The capture of an earlier version gives 0.
 pub(in crate::store::postgres) type TableId = (u32, i64);
 
-/// What a local transaction has written.
+/// The capture's report of the writes of a local transaction.
 #[derive(Debug, Default)]
 pub(in crate::store::postgres) struct Report<'a> {
     /// Notes of the changed rows.
@@ -21,14 +21,14 @@ pub(in crate::store::postgres) struct Report<'a> {
     /// Notes of the rows that ON CONFLICT kept from being inserted.
     pub(in crate::store::postgres) skipped: Vec<&'a str>,
     pub(super) kept: Vec<TableId>,
-    /// The tables that it has locked against all other sessions, with LOCK TABLE.
+    /// The tables that the transaction has locked against all other sessions, with LOCK TABLE.
     locked: Vec<TableId>,
     /// The transaction may see an old state of the database.
     pub(in crate::store::postgres) has_old_snapshot: bool,
     fingerprints: HashMap<u32, i64>,
 }
 
-/// Reads what `accede_capture.identify` returns.
+/// Parses the result of `accede_capture.identify`.
 pub(in crate::store::postgres) fn table_id(text: &str) -> Result<TableId, Error> {
     let read = || {
         let (oid, fingerprint) = text.split_once(' ')?;
@@ -47,7 +47,8 @@ pub(in crate::store::postgres) fn unknown_format() -> Error {
 }
 
 impl<'a> Report<'a> {
-    /// Takes each row's kind and content. `publishes`: the agent itself has written to the outbox.
+    /// Parses rows of kind and content. `publishes` is true if the agent itself has written to the
+    /// outbox.
     pub(in crate::store::postgres) async fn read(
         pool: &AtPool,
         rows: &[(&'a str, &'a str)],
@@ -77,8 +78,9 @@ impl<'a> Report<'a> {
         Ok(report)
     }
 
-    /// Looks at relations in the current catalog, which PostgreSQL fires triggers by. The branch's
-    /// locks keep them as they are. Each comes with what the branch saw, unless it dropped it.
+    /// Classifies relations by the current catalog, which decides the triggers that PostgreSQL
+    /// fires. The branch's locks keep the relations from changing. Each oid comes with the
+    /// [`TableId`] that the branch saw, or `None` if the branch dropped the relation.
     async fn resolve_unsure(
         &mut self,
         pool: &AtPool,
@@ -97,7 +99,7 @@ impl<'a> Report<'a> {
             let column = |index| row.try_get::<&str, _>(index).map_err(failed());
             let (state, id, name) = (column(0)?, table_id(column(1)?)?, column(2)?);
             match (state, *seen) {
-                // No other session has ever seen it, or it is temporary.
+                // The relation was never visible to other sessions, or is temporary.
                 ("unknown" | "ignored", _) => {}
                 (_, None) => return Err(refusal("altered", name)),
                 ("own" | "rowless", _) => {}

@@ -1,7 +1,7 @@
 //! Reads the composite types inside a table's columns, at any depth.
 //!
-//! Images hold the attributes of such a value by position, and ALTER TYPE changes what a position means
-//! without touching the table.
+//! Images hold the attributes of such a value by position, and ALTER TYPE changes what a position
+//! means without touching the table.
 
 use std::sync::LazyLock;
 
@@ -16,25 +16,26 @@ static SQL: LazyLock<String> = LazyLock::new(|| {
 
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct Composites {
-    /// Their oids in `pg_class`.
+    /// The oids of the composite types in `pg_class`.
     pub(super) relations: Vec<u32>,
     /// The value of [`stamp_of`].
     pub(super) stamp: i64,
-    /// One for each of the given types that is or contains a composite type.
+    /// A layout for each of the given types that is or contains a composite type.
     pub(super) layouts: Vec<Layout>,
 }
 
 #[derive(Debug, Deserialize)]
 pub(super) struct Layout {
     pub(super) type_oid: u32,
-    /// 24 bits, of the order, names and types of all attributes. A dump and restore keeps it.
+    /// A 24-bit hash of the order, names and types of all attributes. It survives a dump and
+    /// restore.
     pub(super) hash: u32,
-    /// How many attribute numbers were ever assigned. It reveals an attribute that was dropped and added
-    /// again, but a dump and restore resets it.
+    /// How many attribute numbers were ever assigned. It reveals an attribute that was dropped and
+    /// added again, but a dump and restore resets it.
     pub(super) numbered: u32,
 }
 
-/// Sends nothing if there are no `types`.
+/// Reads the composite types inside `types`. Sends no query if `types` is empty.
 pub(super) async fn read(
     connection: &mut PgConnection,
     types: Vec<i64>,

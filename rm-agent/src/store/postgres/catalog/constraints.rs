@@ -11,24 +11,24 @@ use crate::at::{
     },
 };
 
-/// A hash of `hash_record_extended`.
+/// The result type of `hash_record_extended`.
 const HASH: ValueType = ValueType {
     oid: 20,
     equality: Equality::Bytes,
 };
 
-/// What a row lock must know of a value.
+/// The properties of a value that determine how its lock key is computed.
 #[derive(Clone, Debug)]
 pub(super) struct ValueKind {
     value_type: ValueType,
     /// Equal values have equal hashes in the database.
     hashes: bool,
-    /// Its collation, quoted, if that holds different texts for equal.
+    /// The quoted name of the value's collation, if that treats different strings as equal.
     collation: Option<String>,
 }
 
 impl ValueKind {
-    /// Reads what `value_kind!` selects, from this column of the answer on.
+    /// Reads the output of `value_kind!`, starting at the column `first`.
     pub(super) fn read(row: &PgRow, first: usize) -> Result<Self, sqlx::Error> {
         let type_oid: i64 = row.try_get(first)?;
         let base: i64 = row.try_get(first + 1)?;
@@ -52,8 +52,9 @@ impl ValueKind {
         self.value_type
     }
 
-    /// The position of what the lock of such a value is made of. `column`: where images have the
-    /// value itself.
+    /// Returns the position in a row image of the data that this value's lock key is built from,
+    /// and adds a computed value if needed. `column` is the value's own position, if images contain
+    /// it.
     fn lock_position(&self, table: &mut Table, column: Option<usize>, value: &str) -> usize {
         if self.value_type.equality != Equality::Unknown {
             return column.unwrap_or_else(|| compute(table, value.to_owned(), self.value_type));
@@ -66,7 +67,7 @@ impl ValueKind {
             let row = format!("ROW(({value}){collate})");
             (format!("pg_catalog.hash_record_extended({row}, 0)"), HASH)
         } else {
-            // All values share one lock; only NULL is told apart.
+            // All values except NULL share one lock.
             ("true".to_owned(), self.value_type)
         };
         let made = format!("CASE WHEN pg_catalog.num_nulls({value}) = 0 THEN {made} END");
@@ -74,7 +75,8 @@ impl ValueKind {
     }
 }
 
-/// The position behind the columns of something that the database computes.
+/// Adds an expression that the database computes for each image. Returns its position, which
+/// follows the table's columns.
 fn compute(table: &mut Table, expression: String, value_type: ValueType) -> usize {
     let computed = Computed {
         expression: expression.into(),
@@ -131,12 +133,12 @@ async fn read_index(
         let column = column.map(|name| positions(table, &[name])).transpose()?;
         let column = column.map(|found| found[0]);
         columns.extend(column);
-        // Of an exclusion constraint only what must be equal tells rows apart that can meet.
+        // In an exclusion constraint, only the parts compared for equality can rule out a conflict.
         if !part.try_get::<bool, _>(7)? {
             continue;
         }
         let expression: String = part.try_get(6)?;
-        // An index may compare otherwise than its column, and hold more values for equal.
+        // An index may have another collation than its column, and treat more values as equal.
         let compares_otherwise: bool = part.try_get(9)?;
         let kind = match column {
             Some(column) if !compares_otherwise => &kinds[column],
@@ -181,7 +183,8 @@ async fn read_index(
     Ok(())
 }
 
-/// Reads the foreign keys that reference the table, and gives what they reference row locks.
+/// Reads the foreign keys that reference the table, and defines row locks for the referenced
+/// values.
 pub(super) async fn read_incoming(
     connection: &mut PgConnection,
     table: &mut Table,
@@ -237,7 +240,7 @@ fn incoming_key(table: &Table, row: &PgRow) -> Result<IncomingKey, sqlx::Error> 
     })
 }
 
-/// Reads the foreign keys of the table: which rows of others its own rely on.
+/// Reads the table's own foreign keys, which identify the parent rows that its rows depend on.
 pub(super) async fn read_outgoing(
     connection: &mut PgConnection,
     table: &mut Table,
@@ -256,7 +259,7 @@ pub(super) async fn read_outgoing(
             let position = if part.try_get(7)? {
                 kinds[column].lock_position(table, Some(column), &value)
             } else {
-                // Read as one of the column that it refers to.
+                // Cast the value to the type of the referenced column.
                 value = format!("({value})::{}", part.try_get::<String, _>(5)?);
                 if others.is_empty() {
                     others = read_kinds(connection, part.try_get(6)?).await?;
@@ -279,7 +282,7 @@ pub(super) async fn read_outgoing(
     Ok(())
 }
 
-/// A row for each part of each index.
+/// Returns one row for each column or expression of each unique or exclusion index.
 const INDEXES_SQL: &str = "
 SELECT x.relname::text, i.indisprimary,
        coalesce((to_jsonb(i) ->> 'indnullsnotdistinct')::boolean, false),
@@ -364,7 +367,7 @@ WHERE k.contype = 'f' AND k.confrelid = $1::int8::oid
 ORDER BY k.conname"
 );
 
-/// A row for each column of each key, in the order of the referenced columns' names.
+/// Returns one row for each column of each foreign key, ordered by the referenced column's name.
 const OUTGOING_SQL: &str = "
 SELECT k.conname::text, n.nspname::text, c.relname::text, own.attname::text, a.attname::text,
        format_type(a.atttypid, a.atttypmod), k.confrelid::int8,

@@ -1,5 +1,5 @@
-//! Reads what a migration can change about a table. A branch records a digest of it, and its undo
-//! reads it again.
+//! Reads the properties of a table that a migration can change. A branch records a digest of them,
+//! and its undo reads them again.
 
 use std::{collections::BTreeSet, sync::LazyLock};
 
@@ -15,7 +15,7 @@ use crate::{
     store::planning::trigger_events::Events,
 };
 
-/// How many bits of a transaction id tell the versions of a column apart.
+/// How many bits of a transaction id are used to distinguish the versions of a column.
 const VERSION_BITS: u32 = 18;
 
 /// The bits of a type's hash that a dump and restore keeps.
@@ -24,21 +24,22 @@ const PORTABLE_BITS: u32 = 24;
 static SQL: LazyLock<String> =
     LazyLock::new(|| include_str!("described.sql").replace("{stamp}", &stamp_of("c.oid")));
 
-/// A table as it is now.
+/// The current definition of a table.
 #[derive(Debug, Deserialize)]
 pub(in crate::store::postgres) struct Described {
     pub(in crate::store::postgres) oid: u32,
     /// The value of [`stamp_sql`](Self::stamp_sql).
     pub(in crate::store::postgres) stamp: i64,
-    /// The relations of the composite types in its columns.
+    /// The `pg_class` oids of the composite types in the table's columns.
     #[serde(skip)]
     composites: Vec<u32>,
-    /// The oids of the tables named `undo_log`. The search path of a branch may hide its own.
+    /// The oids of all tables named `undo_log`, because a branch's search path may hide the right
+    /// one.
     pub(in crate::store::postgres) undo_logs: Vec<u32>,
     /// The oid and the file number of each partition, or of the table itself.
     leaves: Vec<(u32, u32)>,
     pub(in crate::store::postgres) is_partition: bool,
-    /// A rule that rewrites writes to it.
+    /// The name of a rule that rewrites writes to the table.
     pub(in crate::store::postgres) rule: Option<String>,
     pub(in crate::store::postgres) columns: Vec<DescribedColumn>,
     /// The application's enabled triggers.
@@ -52,18 +53,18 @@ pub(in crate::store::postgres) struct DescribedColumn {
     pub(in crate::store::postgres) name: String,
     number: u32,
     pub(in crate::store::postgres) type_oid: u32,
-    /// With its modifier.
+    /// The type's name, including its modifier.
     pub(in crate::store::postgres) type_name: String,
     type_hash: u32,
-    /// Its type may contain a composite type.
+    /// The column's type may contain a composite type.
     is_nested: bool,
-    /// It does, and `type_hash` describes the attributes.
+    /// The type does contain a composite type, and `type_hash` describes its attributes.
     #[serde(skip)]
     has_composite: bool,
-    /// The transaction that last altered it.
+    /// The transaction that last altered the column.
     pub(in crate::store::postgres) altered_by: u32,
     pub(in crate::store::postgres) generated: bool,
-    /// What existing rows got from `ADD COLUMN … DEFAULT`, as the type's output function writes it.
+    /// The value that existing rows got from `ADD COLUMN … DEFAULT`, in the type's output format.
     pub(in crate::store::postgres) missing: Option<String>,
 }
 
@@ -78,14 +79,14 @@ pub(in crate::store::postgres) struct DescribedTrigger {
 pub(in crate::store::postgres) struct DescribedConstraint {
     pub(in crate::store::postgres) name: String,
     pub(in crate::store::postgres) is_exclusion: bool,
-    /// It names one of the table's partitions instead of the table.
+    /// The constraint names one of the table's partitions instead of the table.
     pub(in crate::store::postgres) is_of_partition: bool,
     pub(in crate::store::postgres) references_partition: bool,
-    /// The numbers of the table's columns that it references with an ON UPDATE action.
+    /// The numbers of the table's columns that the foreign key references with an ON UPDATE action.
     pub(in crate::store::postgres) passes_on: Vec<u32>,
 }
 
-/// `None` if there is no such table.
+/// Reads a table's current definition; `None` if there is no such table.
 pub(in crate::store::postgres) async fn describe(
     connection: &mut PgConnection,
     schema: &str,
@@ -124,7 +125,8 @@ fn stamp_of(oid: &str) -> String {
 }
 
 impl Described {
-    /// An expression whose value changes with the table and with the composite types in its columns.
+    /// An expression whose value changes with the table and with the composite types in its
+    /// columns.
     pub(in crate::store::postgres) fn stamp_sql(&self) -> String {
         let own = stamp_of(&format!("'{}'", self.oid));
         if self.composites.is_empty() {
@@ -149,7 +151,8 @@ impl Described {
         })
     }
 
-    /// What undo records say of `table`. `None` if a migration came between reading the two.
+    /// The definition of `table` that undo records store. `None` if a migration ran between reading
+    /// `table` and `self`.
     pub(super) fn definition(&self, table: &Table) -> Option<Definition> {
         let columns = table.columns.iter();
         let columns = columns.map(|column| Some(self.column(&column.name)?.definition()));
@@ -167,12 +170,14 @@ impl Described {
 }
 
 impl DescribedColumn {
-    /// Whether the type has the name and modifier that a branch saw, or a composite the same attributes.
+    /// Whether the type has the name and modifier that a branch saw, or a composite the same
+    /// attributes.
     pub(in crate::store::postgres) fn has_type_like(&self, seen: ColumnDefinition) -> bool {
         (self.type_hash ^ seen.type_hash).trailing_zeros() >= PORTABLE_BITS
     }
 
-    /// Whether a composite type in it was altered. `is_copy`: attribute numbers do not count.
+    /// Whether a composite type in the column was altered. With `is_copy` (a restored table),
+    /// attribute numbers are ignored.
     pub(in crate::store::postgres) fn has_other_attributes(
         &self,
         seen: ColumnDefinition,

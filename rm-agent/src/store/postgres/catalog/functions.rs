@@ -10,25 +10,25 @@ use crate::at::{
     statement::TableName,
 };
 
-/// What calling a function can change.
+/// The effects that a call of a function can have.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::store::postgres) enum Writes {
-    /// Neither its body nor anything that it calls contains a write.
+    /// Neither the function nor anything that it calls contains a write.
     Nothing,
-    /// It may write rows.
+    /// The function may write rows.
     #[default]
     Rows,
-    /// The same, although it is declared STABLE or IMMUTABLE.
+    /// The function may write rows, although it is declared STABLE or IMMUTABLE.
     Undeclared,
-    /// It is VOLATILE and built in or written in C, so its effects are unknown.
+    /// The function is VOLATILE and built in or written in C, so its effects are unknown.
     Unknown,
-    /// It uses this function or command, whose effects cannot be undone.
+    /// The function uses the named function or command, whose effects cannot be undone.
     Irreversibly(String),
 }
 
-/// The definitions behind names, unless they are known to be harmless: whether each is volatile,
-/// whether it is native code, and its body. `f` is a function, `.f` one that is called like a
-/// column of a row, and `@v` a view.
+/// Looks up the definitions of names, except those known to be harmless. Returns whether each is
+/// volatile, whether it is native code, and its body. The name `f` is a function, `.f` a function
+/// that is called like a column of a row, and `@v` a view.
 const DEFINITIONS_SQL: &str = "
 SELECT name, p.provolatile = 'v', n.nspname = 'pg_catalog' OR l.lanname IN ('c', 'internal'),
        CASE WHEN l.lanname IN ('sql', 'plpgsql')
@@ -50,8 +50,8 @@ FROM unnest($1::text[]) name JOIN pg_catalog.pg_class c ON c.relname = substr(na
 WHERE name LIKE '@%' AND c.relkind = 'v'
   AND c.relnamespace NOT IN ('pg_catalog'::regnamespace, 'information_schema'::regnamespace)";
 
-/// Functions behind the view of this name, at any depth. What views
-/// need of the system catalog is not recorded there; it is in their text.
+/// Finds the functions that a view calls, at any depth. `pg_depend` does not record dependencies on
+/// built-in functions, so those are found in the view's text.
 const VIEW_FUNCTIONS_SQL: &str = r"
 WITH RECURSIVE used(oid) AS (
   SELECT to_regclass($1)::oid
@@ -78,9 +78,9 @@ CROSS JOIN LATERAL regexp_matches(views.text, '([a-z0-9_]+)\(', 'g') call
 JOIN pg_catalog.pg_proc p ON p.proname = call[1] AND p.pronamespace = 'pg_catalog'::regnamespace
 WHERE p.provolatile = 'v' AND NOT p.proname = ANY($2)";
 
-/// Built-in functions that are volatile and write nothing that an undo would have
-/// to bring back: they read what changes by itself, wait, take locks that end with
-/// the transaction, or draw numbers that are never given back anyway.
+/// Volatile built-in functions that write nothing that an undo would have to restore. They read
+/// changing state such as the clock, sleep, take transaction-level locks, or draw sequence numbers,
+/// which are never rolled back anyway.
 pub(in crate::store::postgres) const HARMLESS_BUILT_INS: &[&str] = &[
     "array_sample",
     "array_shuffle",
@@ -142,16 +142,16 @@ const HARMLESS_EXTENSION_FUNCTIONS: &[&str] = &[
     "insert_username",
 ];
 
-/// One function or view of a name.
+/// One of the functions or views that have a given name.
 struct Definition {
     volatile: bool,
     native: bool,
-    /// `None` if it is not SQL or PL/pgSQL.
+    /// `None` if the body is not SQL or PL/pgSQL.
     body: Option<Words>,
 }
 
 impl Definition {
-    /// The names, as in [`DEFINITIONS_SQL`], whose definitions may run with it.
+    /// The names that the body may call, in the notation of [`DEFINITIONS_SQL`].
     fn uses(&self) -> impl Iterator<Item = String> {
         self.body.iter().flat_map(|body| {
             let attributes = body.attributes.iter().map(|name| format!(".{name}"));
@@ -161,8 +161,8 @@ impl Definition {
     }
 }
 
-/// What each of these functions can change, with all that it calls. Overloads and schemas are not
-/// told apart. `allowed`: functions that the application vouches for.
+/// Determines the effects of each function, including those of everything it calls. Overloads and
+/// schemas are not distinguished. `allowed` lists the functions that the application has allowed.
 pub(in crate::store::postgres) async fn write_effects(
     connection: &mut PgConnection,
     names: &[String],
@@ -224,7 +224,7 @@ fn judge(name: &str, known: &HashMap<String, Vec<Definition>>) -> Writes {
     }
 }
 
-/// The functions behind this table if it is a view, except built-in ones that are harmless.
+/// The functions that `table` calls if it is a view, except harmless built-in ones.
 pub(in crate::store::postgres) async fn view_functions(
     connection: &mut PgConnection,
     table: &TableName,

@@ -17,7 +17,7 @@ WHERE NOT k.convalidated AND s.id = ANY ($1::int8[]::oid[])
   AND (0 = ANY (s.columns)
        OR used.attnum = ANY (s.columns) AND (used.attnum = a.attnum OR used.attgenerated <> ''))";
 
-/// Notes them in a table whose columns and foreign keys are known.
+/// Records the constrained columns in `table`, whose columns and foreign keys must already be read.
 pub(super) async fn read_constrained(
     connection: &mut PgConnection,
     table: &mut Table,

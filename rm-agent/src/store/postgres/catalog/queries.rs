@@ -78,8 +78,8 @@ SELECT c.oid::int8, n.nspname::text, c.relname::text, c.relkind::text, c.relpers
 FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
 WHERE c.oid = to_regclass($1)";
 
-/// What [`ValueKind`](super::constraints::ValueKind) reads of the values of `a`, an attribute of a
-/// table or an index, which are compared by this collation; together with `type_of_value!`.
+/// The select list that [`ValueKind`](super::constraints::ValueKind) reads for `a`, an attribute of
+/// a table or an index that is compared with the given collation. Requires `type_of_value!`.
 macro_rules! value_kind {
     ($collation:literal) => {
         concat!(
@@ -94,7 +94,7 @@ macro_rules! value_kind {
     };
 }
 
-/// The type of `a` with all that it is made of.
+/// A lateral join `v` that summarizes the type of the attribute `a` and all types nested in it.
 macro_rules! type_of_value {
     () => {
         "CROSS JOIN LATERAL (

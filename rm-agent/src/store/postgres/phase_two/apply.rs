@@ -20,28 +20,29 @@ use crate::{
     limits::{UNDO_STATEMENT_BYTES, UNDO_STATEMENT_ROWS},
 };
 
-/// How rows are changed back.
+/// The order and granularity in which rows are restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum UndoStrategy {
-    /// Each by its net change, the last one first.
+    /// Undoes each row's net change, in reverse order.
     NetChange,
-    /// Through all states that constraints made the branch go through.
+    /// Retraces all intermediate states that constraints made the branch go through.
     Replay,
-    /// As [`NetChange`](Self::NetChange), and what meets a constraint waits for the others.
+    /// Like [`NetChange`](Self::NetChange), but retries a row that violates a constraint after the
+    /// others.
     RetryEach,
 }
 
 impl UndoStrategy {
-    /// In the order in which they are tried.
+    /// All strategies, in the order in which they are tried.
     pub(super) const ALL: [Self; 3] = [Self::NetChange, Self::Replay, Self::RetryEach];
 }
 
-/// Why rows could not be changed back.
+/// Why rows could not be restored.
 #[derive(Debug)]
 pub(super) enum Failure {
-    /// Another row is in the way; it may be one that has its turn later.
+    /// The row conflicts with another row, which a later step may still restore.
     Obstructed(PhaseTwoError),
-    /// Anything else.
+    /// Any other failure, which another strategy would not avoid.
     Final(PhaseTwoError),
 }
 
@@ -70,8 +71,8 @@ impl From<Failure> for PhaseTwoError {
     }
 }
 
-/// Applies the steps, which are in the order of their undoing. `ends`: the orders of the last changes
-/// of the branch's statements.
+/// Applies the steps, which must be in undo order. `ends` holds the `order` of the last change of
+/// each of the branch's statements.
 pub(super) async fn apply_all(
     connection: &mut PgConnection,
     tables: &mut [CurrentTable],
@@ -89,8 +90,7 @@ pub(super) async fn apply_all(
     }
 }
 
-/// Each step is in a savepoint of its own, and tried again after the others when something is in its
-/// way.
+/// Applies each step in its own savepoint, and retries the obstructed steps after the others.
 async fn apply_with_retries(
     connection: &mut PgConnection,
     tables: &mut [CurrentTable],
@@ -119,15 +119,15 @@ async fn apply_with_retries(
         {
             return Err(Failure::Obstructed(error));
         }
-        // What one row waits for often stands right behind it.
+        // A blocked row often depends on the next one, so retry in reverse order.
         blocked.reverse();
         steps = blocked;
     }
     Ok(())
 }
 
-/// Rows that exchanged unique values block each other. One that nothing references
-/// can leave, and come back as a new row with the same bytes.
+/// Breaks a cycle of rows that swapped unique values: deletes one unreferenced row, which its step
+/// later inserts again with the same bytes. Returns false if no row can be deleted.
 async fn delete_one_temporarily(
     connection: &mut PgConnection,
     tables: &mut [CurrentTable],
@@ -156,7 +156,7 @@ async fn delete_one_temporarily(
     Ok(false)
 }
 
-/// Applies steps in their order. Those that follow each other and are alike go by one statement.
+/// Applies steps in order. Consecutive steps that do the same work on one table share a statement.
 async fn apply(
     connection: &mut PgConnection,
     tables: &[CurrentTable],
@@ -208,7 +208,7 @@ impl CurrentTable {
         self.change(connection, work, &changes, forced).await
     }
 
-    /// Does the same with these rows, and checks that they are as they have to be.
+    /// Applies the same `work` to all of these rows, and verifies that they match their targets.
     pub(super) async fn change(
         &self,
         connection: &mut PgConnection,
@@ -230,7 +230,8 @@ impl CurrentTable {
         Ok(())
     }
 
-    /// Deletes a row that comes back; what the images do not show of it.
+    /// Deletes a row that will be inserted again. Returns the whole row as text if the images lack
+    /// some of its columns.
     async fn delete(
         &self,
         connection: &mut PgConnection,
@@ -265,8 +266,8 @@ impl CurrentTable {
         )))
     }
 
-    /// Whether a row is as it should be. `done`: what a statement made of it; `None` if there was
-    /// nothing to write, or if it did not find the row.
+    /// Verifies that a row matches its target. `done` is the row as the statement left it; `None`
+    /// if there was nothing to write, or if the statement did not find the row.
     pub(super) fn check(
         &self,
         change: Change<'_>,
@@ -283,7 +284,8 @@ impl CurrentTable {
             }
             (Some(_), None, None) => false,
         };
-        // An operator accepts what a trigger makes of a row, but not that it skips the write.
+        // A forced undo accepts a trigger's changes to a row, but not a trigger that skips the
+        // write.
         let is_written = done.is_some() || Work::of(&self.undo, &change).is_none();
         if as_wanted || forced && is_written {
             return Ok(());
@@ -297,8 +299,8 @@ impl CurrentTable {
         .into())
     }
 
-    /// Whether an undone row is as it should be, and nothing touched what the images do not have,
-    /// which `was` so before.
+    /// Whether a restored row matches its target, and its unrecorded columns still have the hash
+    /// `was`.
     pub(super) fn matches_target(
         &self,
         wanted: &RowImage,

@@ -37,7 +37,7 @@ use crate::{
     },
 };
 
-/// Undoes those of these branches that can be undone so, and says which. Durable when it returns.
+/// Undoes those of the branches that qualify for a batch, and returns them. Durable on return.
 pub(crate) async fn roll_back_batch(
     pool: &AtPool,
     branches: &[BranchKey],
@@ -96,7 +96,7 @@ async fn roll_back_inside(
     Ok(undone.into_iter().collect())
 }
 
-/// A record, and where it lies.
+/// An undo record, with the `ctid` of its row in `undo_log`.
 struct Recorded {
     branch: BranchKey,
     ctid: String,
@@ -104,8 +104,8 @@ struct Recorded {
     written_by: u32,
 }
 
-/// Looked up as [`is_of_branches`](super::is_of_branches) does it; here a row lock keeps it from
-/// becoming a join.
+/// Looks up and locks undo records by key, like [`is_of_branches`](super::is_of_branches). Here FOR
+/// UPDATE keeps the planner from turning the lookup into a join.
 pub(in crate::store::postgres) const RECORDS: &str = "
 SELECT u.* FROM unnest($1::bigint[], $2::integer[]) AS k(xid, branch_id)
 CROSS JOIN LATERAL (
@@ -116,7 +116,8 @@ CROSS JOIN LATERAL (
     FOR UPDATE SKIP LOCKED
 ) u";
 
-/// Those that are there, are short, and are not locked by another transaction. They are locked.
+/// Locks and reads the undo records that exist, are short, and are not locked by another
+/// transaction.
 async fn read_records(
     connection: &mut PgConnection,
     branches: &[BranchKey],
@@ -134,7 +135,7 @@ async fn read_records(
         let (xid, number): (i64, i32) = (row.try_get(0)?, row.try_get(1)?);
         let named = |key: &&BranchKey| (key.xid_column(), key.branch_column()) == (xid, number);
         let decoded = UndoRecord::decode(row.try_get(3)?);
-        // A record that cannot be read is reported when it is undone alone.
+        // An unreadable record is reported later, when its branch is undone individually.
         if let (Some(branch), Ok(record)) = (branches.iter().find(named), decoded)
             && !record.without_triggers
         {
@@ -149,12 +150,12 @@ async fn read_records(
     Ok(records)
 }
 
-/// Locked rows stay in their places.
+/// Marks records as undone. Their rows are locked, so their `ctid`s cannot have changed.
 pub(in crate::store::postgres) const MARK: &str = "
 UPDATE undo_log SET log_status = $2, rollback_info = '', log_created = clock_timestamp()
 WHERE ctid = ANY ($1::text[]::tid[])";
 
-/// So that a repeat finds out that they were undone.
+/// Marks the records, so that a repeated order finds that they were already undone.
 async fn mark(connection: &mut PgConnection, ctids: &[&str]) -> Result<(), PhaseTwoError> {
     let marked = sqlx::query(MARK).bind(ctids).bind(UNDONE);
     let marked = marked.execute(connection).await?.rows_affected();
@@ -171,35 +172,36 @@ type Name = (Arc<str>, Arc<str>);
 /// Branches that are undone in one local transaction.
 #[derive(Default)]
 struct Batch {
-    /// Those that nothing speaks against so far.
+    /// The branches that still qualify for the batch.
     undone: HashSet<BranchKey>,
     groups: Vec<RowGroup>,
-    /// Rows of all of them.
+    /// The total number of rows in the batch.
     rows: usize,
-    /// Two branches that changed one row have their order.
+    /// The rows in the batch. Two branches that changed the same row must be undone in order, so
+    /// they cannot share a batch.
     keys: HashSet<(Name, Vec<Value>)>,
     described: HashMap<Name, Option<Described>>,
 }
 
-/// Rows of a table that one statement undoes: the same columns of them were recorded, and the same
-/// is to be done.
+/// Rows of one table that one statement undoes: they have the same recorded columns and need the
+/// same work.
 struct RowGroup {
     table: CurrentTable,
     work: Work,
     rows: Vec<Row>,
 }
 
-/// A row that a branch left so.
+/// A row that a branch inserted or updated.
 struct Row {
     branch: BranchKey,
-    /// `None`: it was not there.
+    /// `None` if the branch inserted the row.
     before: Option<RowImage>,
     after: RowImage,
-    /// A hash of what the images do not show of it.
+    /// A hash of the columns that the images do not contain.
     rest: Option<String>,
 }
 
-/// `None`: it takes more than is done here.
+/// The work that undoes a row; `None` if a batch cannot handle the row.
 fn work_of(table: &UndoTable, row: &UndoRow) -> Option<Work> {
     let change = Change {
         now: Some(row.after.as_ref()?),
@@ -211,7 +213,7 @@ fn work_of(table: &UndoTable, row: &UndoRow) -> Option<Work> {
 }
 
 impl Batch {
-    /// Asks about those of the record's tables that are not known yet.
+    /// Reads the definitions of those of the record's tables that are not cached yet.
     async fn describe(
         &mut self,
         connection: &mut PgConnection,
@@ -225,12 +227,13 @@ impl Batch {
         Ok(())
     }
 
-    /// Takes a branch if its record is simple enough.
+    /// Adds a branch to the batch if its record is simple enough.
     fn take(&mut self, branch: BranchKey, record: UndoRecord, written_by: u32) {
         let more: usize = record.tables.iter().map(|table| table.rows.len()).sum();
-        // Rows of several tables may reference each other, and then go in a certain order.
+        // Rows of several tables may reference each other, and must then be deleted in a certain
+        // order.
         let may_delete = record.tables.len() == 1;
-        // Where rows went a way, constraints may need it again.
+        // If rows had intermediate states, constraints may require a replay of them.
         let is_simple = record.ends.is_empty()
             && self.rows + more <= limits::TOGETHER_ROWS
             && record.tables.iter().all(|table| {
@@ -243,7 +246,7 @@ impl Batch {
         self.rows += more;
         self.undone.insert(branch);
         for table in record.tables {
-            // A table that has changed is reported when the record is undone alone.
+            // A changed table is reported later, when the branch is undone individually.
             if self.add(branch, table, written_by).is_none() {
                 self.undone.remove(&branch);
             }
@@ -258,7 +261,7 @@ impl Batch {
             && self.keys.insert((name_of(table), table.key_of(after)))
     }
 
-    /// `None` if a migration has changed the table.
+    /// Adds a table's rows to their groups. Returns `None` if a migration has changed the table.
     fn add(&mut self, branch: BranchKey, table: UndoTable, written_by: u32) -> Option<()> {
         let undoing = UndoContext {
             forced: false,
@@ -299,8 +302,9 @@ fn name_of(table: &UndoTable) -> Name {
 }
 
 impl RowGroup {
-    /// Locks the rows, and says which are not as their branch left them, not there, somebody
-    /// else's at this moment, or take others with them.
+    /// Locks the rows. Returns the indexes of those that the batch cannot undo, because they were
+    /// changed or deleted since, are locked by another transaction, or their deletion could affect
+    /// other data.
     async fn lock(&mut self, connection: &mut PgConnection) -> Result<Vec<usize>, PhaseTwoError> {
         if let Work::Delete { .. } = self.work {
             self.table.read_cascades(connection).await?;
@@ -324,7 +328,7 @@ impl RowGroup {
         Ok(others)
     }
 
-    /// Makes the rows what they were, and checks that they are.
+    /// Restores the rows, and verifies the result.
     async fn undo(&self, connection: &mut PgConnection) -> Result<(), PhaseTwoError> {
         for rows in self.rows.chunks(limits::TOGETHER_STATEMENT_ROWS) {
             let changes = rows.iter().map(|row| Change {

@@ -36,11 +36,11 @@ pub(super) struct Constraint {
     name: String,
     /// The table on the other side of a foreign key.
     other: String,
-    /// The table's own columns in it; none if one of them is generated.
+    /// The table's own columns in the constraint; empty if one of them is generated.
     columns: Vec<String>,
     /// Joins `accede_parent` and `accede_child`. For `unique`, both are rows of the table.
     condition: String,
-    /// Which rows of `accede_child` need a parent.
+    /// The condition under which a row of `accede_child` needs a parent.
     needs_parent: String,
 }
 
@@ -133,7 +133,7 @@ impl Check {
     }
 }
 
-/// The checks to run after these steps. `constraints`: those of each table.
+/// Builds the checks to run after these steps. `constraints` has one list for each table.
 pub(super) fn checks(
     constraints: &[Vec<Constraint>],
     tables: &[CurrentTable],
@@ -190,7 +190,8 @@ impl Constraint {
         })
     }
 
-    /// For `referenced`, `rows` are as they were before the undo; otherwise as it leaves them.
+    /// Builds the check of this constraint. For `referenced`, `rows` are the images from before the
+    /// undo; otherwise those from after it.
     fn check(&self, table: &CurrentTable, rows: &[&RowImage]) -> Result<Check, PhaseTwoError> {
         let Self {
             name,

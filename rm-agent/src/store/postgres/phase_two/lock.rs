@@ -17,20 +17,20 @@ use crate::{
     limits::UNDO_STATEMENT_ROWS,
 };
 
-/// What was found under a row's key.
+/// The result of looking up a row by its key.
 #[derive(Default)]
 pub(super) struct LockedRow {
     pub(super) current: Option<RowImage>,
-    /// Columns that came after the branch hold values of their own.
+    /// Columns that were added after the branch hold values other than their defaults.
     pub(super) has_new_values: bool,
-    /// Another row, whose key is equal for the database but written differently (1.5 and 1.50). It
-    /// took the place of the one that is looked for.
+    /// A row that has replaced the one looked for: its key is equal for the database, but written
+    /// differently (1.5 and 1.50).
     pub(super) equal: Option<RowImage>,
     /// A hash of the columns that the images do not have.
     pub(super) rest: Option<String>,
 }
 
-/// What to do about rows that others have locked.
+/// How to handle rows that other transactions have locked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OnLocked {
     Wait,
@@ -38,7 +38,7 @@ pub(super) enum OnLocked {
 }
 
 impl CurrentTable {
-    /// Locks these rows, in the order of their keys. What was found of each, in their order.
+    /// Locks these rows in key order. Returns the result for each, in the order of `rows`.
     pub(super) async fn lock(
         &self,
         connection: &mut PgConnection,
@@ -60,8 +60,8 @@ impl CurrentTable {
         Ok(all)
     }
 
-    /// Locks the rows with the keys of these images, and reads them; by their keys as they are
-    /// written now.
+    /// Locks and reads the rows with the keys of these images. The result is indexed by each row's
+    /// current key, whose bytes may differ from the image's.
     pub(super) async fn read(
         &self,
         connection: &mut PgConnection,
@@ -95,7 +95,8 @@ impl CurrentTable {
                     rest,
                     equal: None,
                 };
-                // The key's index was dropped, and a write by key would hit someone else's row.
+                // The key's unique index was dropped, so a write by key would also hit an unrelated
+                // row.
                 if by_key.insert(key, locked_row).is_some() {
                     return Err(changed(&self.name, "its key is no longer unique"));
                 }

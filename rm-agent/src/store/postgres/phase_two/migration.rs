@@ -3,7 +3,7 @@
 //!
 //! | Since the branch … | The undo |
 //! |---|---|
-//! | the name went to another table | is stuck; `apply` uses that table |
+//! | its table was replaced by another of the same name | is stuck; `apply` uses that table |
 //! | a column that it needs was dropped, renamed, replaced or given another type | is stuck |
 //! | a composite type in such a column was altered | is stuck |
 //! | such a column was rewritten with the same type, as `USING` does | is stuck; `apply` writes the old values |
@@ -46,20 +46,21 @@ pub(super) const ALTERED_MEANWHILE: &str = "a table was altered while its rows w
 /// The circumstances of an undo.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct UndoContext {
-    /// An operator has asked for it with `apply`.
+    /// An operator has forced the undo with the repair action `apply`.
     pub(super) forced: bool,
     pub(super) without_triggers: bool,
-    /// The database's transaction that wrote the undo record.
+    /// The id of the database transaction that wrote the undo record.
     pub(super) written_by: u32,
 }
 
-/// What has happened to a table without ruling out its undo.
+/// The migrations of a table since the branch ran that still allow its undo.
 #[derive(Clone, Debug)]
 pub(super) struct Migrated {
-    /// The columns that came later, and what existing rows got from `ADD COLUMN … DEFAULT`.
+    /// The columns added since, each with the value that existing rows got from
+    /// `ADD COLUMN … DEFAULT`.
     pub(super) later: Vec<(String, Option<String>)>,
     lost_partitions: bool,
-    /// The table's oid and [stamp](Described::stamp_sql) when this was found out.
+    /// The table's oid and [stamp](Described::stamp_sql) at the time of the comparison.
     oid: u32,
     stamp: i64,
     stamp_sql: String,
@@ -67,18 +68,20 @@ pub(super) struct Migrated {
 
 /// A table as the branch saw it and as it is now.
 struct Comparison<'a> {
-    /// Qualified and quoted.
+    /// The table's qualified and quoted name.
     name: String,
-    /// With the recorded columns, in the order of `then.columns`.
+    /// The recorded columns, in the order of `then.columns`.
     recorded: Vec<UndoColumn>,
     then: Option<&'a Definition>,
-    /// `then`, if it is of this very table and not of one that `now` is a copy of.
+    /// Equal to `then` if the branch wrote this very table; `None` if `now` is a copy of that
+    /// table.
     same: Option<&'a Definition>,
     now: &'a Described,
     undoing: UndoContext,
 }
 
-/// Fits the record to the table as it is now. Columns that the undo can do without are left out.
+/// Adapts the record to the table's current definition, and drops columns that the undo does not
+/// need.
 ///
 /// # Errors
 /// Stuck, if the undo could not be exact.
@@ -121,14 +124,14 @@ pub(super) fn adapt(
 }
 
 impl Comparison<'_> {
-    /// What the branch saw of the recorded column of this name.
+    /// The definition that the branch saw for the recorded column of this name.
     fn seen(&self, then: Option<&Definition>, name: &str) -> Option<ColumnDefinition> {
         let mut recorded = self.recorded.iter();
         let position = recorded.position(|column| *column.name == *name)?;
         then?.columns.get(position).copied()
     }
 
-    /// The recorded column of this name, unless the name has gone to another one.
+    /// The current column of this name, unless another column has taken the name since.
     fn column(&self, name: &str) -> Option<&DescribedColumn> {
         let seen = self.seen(self.same, name);
         let column = self.now.column(name)?;
@@ -200,8 +203,8 @@ impl Comparison<'_> {
         })
     }
 
-    /// An undo without triggers would skip the work of one that the branch did not fire, such as
-    /// keeping a new column in step with an old one.
+    /// An undo without triggers would skip a trigger that was added since the branch ran, such as
+    /// one that keeps a new column in sync with an old one.
     fn check_triggers(&self, undo: &UndoTable) -> Result<(), PhaseTwoError> {
         let skips_triggers = self.undoing.without_triggers && !self.undoing.forced;
         let Some(then) = self.then.filter(|_| skips_triggers) else {
@@ -220,7 +223,8 @@ impl Comparison<'_> {
         }
     }
 
-    /// A branch is refused or runs its undo differently if any of these exist, so they came later.
+    /// Checks for rules and constraints that the undo cannot respect. They must be new: otherwise
+    /// the branch would have been refused, or its undo planned differently.
     fn check_constraints(&self, undo: &UndoTable) -> Result<(), PhaseTwoError> {
         let stuck = |what: String| Err(changed(&self.name, &what));
         let without_triggers = self.undoing.without_triggers;
@@ -260,7 +264,7 @@ impl Comparison<'_> {
     }
 
     fn later_columns(&self, undo: &UndoTable) -> Vec<(String, Option<String>)> {
-        // Rows that came or went are recorded with all the columns that there were.
+        // Inserted and deleted rows are recorded with all columns that existed at the time.
         let is_whole =
             trigger_events::by_undo(undo) & (trigger_events::INSERT | trigger_events::DELETE) != 0;
         let is_later = |column: &&DescribedColumn| {
@@ -278,7 +282,7 @@ impl Comparison<'_> {
 }
 
 impl CurrentTable {
-    /// The condition that a row has a value of its own in a column that came later.
+    /// The SQL condition that a row has a non-default value in a column added since the branch ran.
     pub(super) fn has_later_values(&self, bound: &mut Bound) -> String {
         let differs = self.migrated.later.iter().map(|(column, missing)| {
             let (column, missing) = (quote(column), bound.add_text(missing.as_deref()));
@@ -309,7 +313,8 @@ impl CurrentTable {
         )
     }
 
-    /// The same in a round trip of its own, where the undo writes nothing.
+    /// Evaluates [`guard`](Self::guard) in a separate round trip, for a table that the undo does
+    /// not write.
     pub(super) async fn check_guard(
         &self,
         connection: &mut PgConnection,
@@ -319,7 +324,8 @@ impl CurrentTable {
         bound.fetch(connection, sql).await.map(drop)
     }
 
-    /// A row that is not in the table may be in a detached partition, or belong there.
+    /// Fails if partitions were removed, because a missing row may be in a detached partition, or
+    /// belong there.
     pub(super) fn check_partitions(&self) -> Result<(), PhaseTwoError> {
         if !self.migrated.lost_partitions {
             return Ok(());
@@ -332,8 +338,8 @@ impl CurrentTable {
         )))
     }
 
-    /// A deleted row has missed the backfill of a column that came later. Only the other rows can
-    /// show that there was none.
+    /// Fails if a column added since may have been backfilled, because a deleted row would have
+    /// missed that. Only the remaining rows can show that there was no backfill.
     pub(super) async fn check_backfill(
         &self,
         connection: &mut PgConnection,

@@ -12,7 +12,7 @@ use crate::{
     },
 };
 
-/// A row that is not as the branch left it.
+/// A row that differs from its after image.
 pub(super) struct Mismatch {
     pub(super) step: usize,
     /// Columns that were added later hold values, which a delete would lose, or which may derive
@@ -31,8 +31,8 @@ fn report_table(table: &CurrentTable) -> Table<'_> {
     }
 }
 
-/// Describes the mismatches; its statement repairs all rows of the branch. They make the branch stuck
-/// even if they cannot be described.
+/// Builds the error for these mismatches, with a statement that repairs all rows of the branch. The
+/// branch is stuck even if the mismatches cannot be described.
 pub(super) async fn stuck(
     connection: &mut PgConnection,
     tables: &[CurrentTable],
@@ -42,7 +42,7 @@ pub(super) async fn stuck(
     let mut report = Report::default();
     match fill(&mut report, connection, tables, steps, mismatches).await {
         Ok(()) => {}
-        // The next attempt describes them.
+        // The next attempt will describe the mismatches.
         Err(outage @ PhaseTwoError::Unavailable { .. }) => return outage,
         Err(error) => report.give_up(&error),
     }
@@ -96,7 +96,7 @@ async fn fill(
     Ok(())
 }
 
-/// Has the database write a row's values as texts.
+/// Has the database convert an image's values to text.
 async fn read(
     connection: &mut PgConnection,
     table: &CurrentTable,

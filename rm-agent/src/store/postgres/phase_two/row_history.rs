@@ -20,24 +20,24 @@ use super::{
 };
 use crate::{at::image::RowImage, limits::UNDO_STATEMENT_PARTS};
 
-/// A row's way from one state to the one before.
+/// The change of a row from one state back to the previous one.
 struct Transition {
     step: usize,
     order: u32,
     wanted: Option<RowImage>,
-    /// It ends as the row has to be.
+    /// The transition ends at the row's target.
     is_last: bool,
 }
 
-/// What a row is on its way.
+/// The state of a row during the replay.
 struct RowPosition {
     now: Option<RowImage>,
-    /// The whole row as text, if it left for a moment and the images do not show all of it.
+    /// The whole row as text, if it is temporarily deleted and the images lack some of its columns.
     saved_row: Option<String>,
 }
 
-/// Undoes all steps. `ends`: the orders of the last changes of the branch's statements; none, if no
-/// row was changed twice: then all can go by one statement.
+/// Undoes all steps. `ends` holds the `order` of the last change of each of the branch's
+/// statements. It is empty if no row was changed twice, and one statement can then undo all rows.
 pub(super) async fn replay_in_reverse(
     connection: &mut PgConnection,
     tables: &mut [CurrentTable],
@@ -83,7 +83,7 @@ fn transitions_of((number, step): (usize, &Step)) -> Vec<Transition> {
         wanted,
         is_last,
     };
-    // What others changed since stays as it is.
+    // Columns that other writers have changed since keep their current values.
     let with_other_writes = |image: &RowImage| match (&step.row.after, &step.current) {
         (Some(after), Some(now)) => {
             let values = image
@@ -115,7 +115,7 @@ fn transitions_of((number, step): (usize, &Step)) -> Vec<Transition> {
         .collect()
 }
 
-/// How many of these legs, which are in their order, go back by one statement.
+/// How many transitions at the start of this ordered list one statement can apply.
 fn in_one_statement(
     transitions: &[Transition],
     tables: &[CurrentTable],
@@ -133,8 +133,8 @@ fn in_one_statement(
         }
         let undo = &table.undo;
         let (key, columns) = (undo.key.len(), undo.columns.len());
-        // At most; the texts of some have more, so that few different ones arise. One more may
-        // be for its table's guard.
+        // An upper bound on the parameters. Some statements are padded, so that few distinct texts
+        // arise, and one more parameter may be needed for the table's guard.
         values += 1 + match (&step.current, &transition.wanted) {
             (_, None) => 2 * key,
             (None, Some(_)) => columns + 1,
@@ -148,7 +148,7 @@ fn in_one_statement(
     transitions.iter().take_while(fits).count().max(1)
 }
 
-/// Takes these legs by one statement. `positions`: where the rows of all steps are.
+/// Applies these transitions with one statement. `positions` holds the state of each step's row.
 async fn apply_transitions(
     connection: &mut PgConnection,
     tables: &[CurrentTable],
@@ -158,7 +158,7 @@ async fn apply_transitions(
     forced: bool,
 ) -> Result<(), Failure> {
     let mut parts: Vec<Part<'_>> = Vec::new();
-    // The part that each leg is in; none, if nothing is to be written.
+    // The index of each transition's part; `None` if it writes nothing.
     let mut numbers = Vec::with_capacity(transitions.len());
     for transition in transitions {
         let table = &tables[steps[transition.step].table];

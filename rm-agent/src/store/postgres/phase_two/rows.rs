@@ -30,13 +30,13 @@ pub(super) struct Step {
     pub(super) table: usize,
     pub(super) row: UndoRow,
     pub(super) current: Option<RowImage>,
-    /// What it has to be: as before the branch, with what others changed and may.
+    /// The state to restore: the before image, merged with the permitted changes of other writers.
     pub(super) target: Option<RowImage>,
     /// The row whose key is equal, but written differently.
     equal: Option<RowImage>,
-    /// A hash of what the images do not show of it, which nothing may touch.
+    /// A hash of the columns that the images do not contain. The undo must not change them.
     pub(super) rest: Option<String>,
-    /// The whole row as text, if it left for a moment and the images do not show all of it.
+    /// The whole row as text, if it is temporarily deleted and the images lack some of its columns.
     pub(super) saved_row: Option<String>,
 }
 
@@ -51,9 +51,9 @@ impl Step {
     }
 }
 
-/// A key that was only written differently (5.0 became 5) was recorded as a row that
-/// went and one that came. To the database it is the same key, so that it is one
-/// change to undo; other rows may reference it all the time.
+/// Merges the two steps of a key that was only written differently (5.0 became 5), which was
+/// recorded as a delete and an insert. To the database the key is the same, so it is undone as one
+/// update, and other rows may reference it throughout.
 fn merge_respelled_keys(steps: &mut Vec<Step>) {
     let mut gone = Vec::new();
     for index in 0..steps.len() {
@@ -74,8 +74,8 @@ fn merge_respelled_keys(steps: &mut Vec<Step>) {
     }
 }
 
-/// Undoes a record inside the open transaction of `connection`. After
-/// [`Failure::Obstructed`] it may work in another manner, in a new transaction.
+/// Undoes a record inside the open transaction of `connection`. After [`Failure::Obstructed`],
+/// another strategy may succeed in a new transaction.
 pub(super) async fn undo(
     connection: &mut PgConnection,
     (key, mut record): (BranchKey, UndoRecord),
@@ -107,7 +107,7 @@ pub(super) async fn undo(
         gone,
     } = found;
     if !mismatches.is_empty() {
-        // The cause may be a migration that has just ended, which the next attempt names.
+        // The cause may be a migration that has just committed; the next attempt will report it.
         for table in &tables {
             table.check_guard(connection).await?;
         }
@@ -148,12 +148,12 @@ pub(super) async fn undo(
     Ok(())
 }
 
-/// What the locked rows need.
+/// The result of comparing the locked rows with the undo record.
 #[derive(Default)]
 struct Found {
     steps: Vec<Step>,
     mismatches: Vec<Mismatch>,
-    /// Tables from which others have deleted rows that the branch inserted, and how many.
+    /// Tables from which other writers have deleted rows that the branch inserted, with the count.
     gone: Vec<(usize, usize)>,
 }
 
@@ -167,7 +167,7 @@ impl Found {
         strategy: UndoStrategy,
     ) -> Result<(), PhaseTwoError> {
         let mut rows = std::mem::take(&mut table.undo.rows);
-        // One that is as it was only matters to others, for which it made way.
+        // A row without a net change matters only in a replay, where it makes way for other rows.
         rows.retain(|row| row.before != row.after || strategy == UndoStrategy::Replay);
         let found = table.lock(connection, &rows).await?;
         let absent = rows.iter().zip(&found);
@@ -190,7 +190,7 @@ impl Found {
                 rest,
             } = found;
             let undo_target = if row.before == row.after {
-                // It is only there to make way for others.
+                // The row has no net change, and takes part only to make way for other rows.
                 (current == row.after).then(|| UndoTarget {
                     target: row.before.clone(),
                     clean: true,

@@ -19,44 +19,45 @@ use crate::at::{
     table::quote,
 };
 
-/// A row as it is and as it has to be.
+/// A row's current state and its target.
 #[derive(Clone, Copy)]
 pub(super) struct Change<'a> {
     pub(super) now: Option<&'a RowImage>,
     pub(super) wanted: Option<&'a RowImage>,
-    /// A hash of what the images do not show of it, which nothing may touch.
+    /// A hash of the columns that the images do not contain. The undo must not change them.
     pub(super) rest: Option<&'a str>,
-    /// The whole row as text, if it left for a moment and the images do not show all of it.
+    /// The whole row as text, if it is temporarily deleted and the images lack some of its columns.
     pub(super) saved_row: Option<&'a str>,
 }
 
-/// What a statement does with all of its rows.
+/// The operation that a statement performs on all of its rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Work {
-    /// These columns are written.
+    /// Updates the columns at these positions.
     Write(Vec<usize>),
-    /// `whole`: with what the images do not show.
+    /// Inserts the rows. With `whole`, also restores the columns that the images do not contain.
     Insert { whole: bool },
-    /// `comes_back`: the whole row is kept for that.
+    /// Deletes the rows. With `comes_back`, returns each whole row so that it can be inserted
+    /// again.
     Delete { comes_back: bool },
 }
 
-/// Rows of a table with which the same is to be done.
+/// Rows of one table that need the same work.
 pub(super) struct Part<'a> {
     pub(super) table: &'a CurrentTable,
     pub(super) work: Work,
     pub(super) changes: Vec<Change<'a>>,
 }
 
-/// A row as a statement left it, and a hash of its columns that the images do not have. Of a deleted
-/// row its key, and the whole row as text if it comes back.
+/// A row as a statement left it, and a hash of its unrecorded columns. For a deleted row: its key,
+/// and the whole row as text if it will be inserted again.
 pub(super) type Restored = (RowImage, Option<String>);
 
-/// By their keys, what a statement left of the rows of each part.
+/// For each part of a statement, the resulting rows by key.
 pub(super) type RestoredRows = Vec<HashMap<Vec<Value>, Restored>>;
 
 impl Work {
-    /// `None`: nothing is to be written.
+    /// The work that brings a row to its target; `None` if nothing has to be written.
     pub(super) fn of(undo: &UndoTable, change: &Change<'_>) -> Option<Self> {
         match (change.now, change.wanted) {
             (None, None) => None,
@@ -201,7 +202,7 @@ impl Part<'_> {
     }
 }
 
-/// Does the parts in their order, as one statement. No row may be in two of them.
+/// Runs the parts in order, as one statement. No row may be in two parts.
 pub(super) async fn run(
     connection: &mut PgConnection,
     parts: &[Part<'_>],
@@ -223,7 +224,7 @@ pub(super) async fn run(
         several => {
             let name = |(number, text)| format!("accede_{number} AS ({text})");
             let parts: Vec<String> = several.iter().enumerate().map(name).collect();
-            // Each is done when its turn comes to be read.
+            // Each CTE executes when it is first read, so the UNION ALL fixes their order.
             let read =
                 |number| format!("SELECT accede_image, accede_rest, {number} FROM accede_{number}");
             let reads: Vec<String> = (0..several.len()).map(read).collect();
@@ -250,7 +251,7 @@ pub(super) async fn run(
 }
 
 impl CurrentTable {
-    /// These rows, by their keys.
+    /// The SQL condition that selects these rows by key.
     pub(super) fn keys_condition(&self, bound: &mut Bound, rows: &[&RowImage]) -> String {
         let keys: Vec<String> = padded(rows)
             .map(|row| format!("({})", self.key_values(bound, row).join(", ")))
@@ -262,8 +263,9 @@ impl CurrentTable {
         Ok((self.image(row)?, row.try_get(1)?))
     }
 
-    /// Looks whether rows would be changed by a foreign key when these go. They are locked, so no
-    /// new row can come to reference them meanwhile. `other_parts`: what goes with them.
+    /// Fails if deleting these rows would make a foreign key change other rows. The rows are
+    /// locked, so no new reference to them can appear meanwhile. `other_parts` run in the same
+    /// statement.
     pub(super) async fn check_cascades(
         &self,
         connection: &mut PgConnection,
@@ -287,7 +289,8 @@ impl CurrentTable {
                 .collect();
             let mut condition = format!("({}) IN ({})", columns.join(", "), referenced.join(", "));
             if cascade.child_name == self.name {
-                // Those that refer to themselves, or to each other, go with their references.
+                // Rows that reference themselves or each other are deleted together with those
+                // references.
                 let own = self.keys_condition(&mut bound, rows);
                 condition.push_str(&format!(" AND NOT ({own})"));
             }
@@ -296,7 +299,7 @@ impl CurrentTable {
                 .filter(|part| part.table.name == cascade.child_name)
             {
                 if !matches!(part.work, Work::Delete { .. }) {
-                    // It may be one that has just come to reference a row of that key.
+                    // This part may write a row that has just started to reference the deleted key.
                     return Err(cascade.obstructed_error(&self.name));
                 }
                 let rows = rows_of(&part.changes, |change| change.now);

@@ -19,26 +19,26 @@ use crate::at::{
 #[derive(Clone)]
 pub(super) struct CurrentTable {
     pub(super) undo: UndoTable,
-    /// Qualified and quoted.
+    /// The table's qualified and quoted name.
     pub(super) name: String,
     /// Each image column's type with its modifier, as a cast may name it.
     pub(super) type_names: Vec<String>,
-    /// Columns that the images do not have, because they came later or because the branch did
-    /// not change them.
+    /// Columns that the images do not contain, because they were added later or the branch did not
+    /// change them.
     added: Vec<String>,
     pub(super) migrated: Migrated,
-    /// Those that matter when a row goes, once they were asked for.
+    /// The foreign keys with an ON DELETE action, once they have been read.
     cascades: Option<Vec<Cascade>>,
-    /// Columns whose values may have to be unique, once they were asked for.
+    /// The columns that may be subject to a unique constraint, once they have been read.
     unique: Vec<usize>,
 }
 
-/// A foreign key that would change other rows when one of this table goes.
+/// A foreign key that would change other rows when a row of this table is deleted.
 #[derive(Clone)]
 pub(super) struct Cascade {
     pub(super) constraint: String,
     pub(super) child: String,
-    /// The same table as [`CurrentTable::name`] writes it.
+    /// The child table's name, in the format of [`CurrentTable::name`].
     pub(super) child_name: String,
     pub(super) child_columns: Vec<String>,
     pub(super) columns: Vec<usize>,
@@ -56,7 +56,8 @@ impl UndoColumn {
 }
 
 impl CurrentTable {
-    /// Compares the record with the table as it is `now`. What it can do without is left out of it.
+    /// Compares the record with the table as it is `now`, and drops columns that the undo does not
+    /// need.
     pub(super) fn new(
         mut undo: UndoTable,
         now: Option<&Described>,
@@ -86,7 +87,7 @@ impl CurrentTable {
         })
     }
 
-    /// Reads, if they are not known, which foreign keys would change other rows when one goes.
+    /// Reads the foreign keys with an ON DELETE action, unless they are already known.
     pub(super) async fn read_cascades(
         &mut self,
         connection: &mut PgConnection,
@@ -102,7 +103,7 @@ impl CurrentTable {
         self.cascades = Some(Vec::new());
     }
 
-    /// Reads which columns unique indexes and exclusion constraints look at.
+    /// Reads which columns are used by unique indexes and exclusion constraints.
     pub(super) async fn read_unique(
         &mut self,
         connection: &mut PgConnection,
@@ -124,13 +125,13 @@ impl CurrentTable {
         Ok(())
     }
 
-    /// Whether one of those columns differs.
+    /// Whether the images differ in a column found by [`read_unique`](Self::read_unique).
     pub(super) fn changes_unique(&self, now: &RowImage, wanted: &RowImage) -> bool {
         let mut unique = self.unique.iter();
         unique.any(|&position| now.values[position] != wanted.values[position])
     }
 
-    /// Those keys, as far as they were asked for.
+    /// The foreign keys with an ON DELETE action; empty until they have been read.
     pub(super) fn cascades(&self) -> &[Cascade] {
         self.cascades.as_deref().unwrap_or_default()
     }
@@ -140,7 +141,7 @@ impl CurrentTable {
         format!("ROW({})", columns.join(", "))
     }
 
-    /// The key's values as images have them.
+    /// An SQL row of the key's values, in the format of images.
     pub(super) fn key_output(&self) -> String {
         let key = self.undo.key.iter();
         let key: Vec<String> = key
@@ -160,14 +161,14 @@ impl CurrentTable {
         format!("pg_catalog.hashtextextended({row}, 0)::text")
     }
 
-    /// Whether a row that the branch changed is gone, and cannot be made again: its record holds
-    /// only some of its columns.
+    /// Whether a row that the branch updated has been deleted and cannot be recreated, because its
+    /// record holds only some of its columns.
     pub(super) fn is_lost(&self, step: &Step) -> bool {
         let changed = step.row.before.is_some() && step.row.after.is_some();
         changed && step.current.is_none() && step.saved_row.is_none() && !self.added.is_empty()
     }
 
-    /// Their names.
+    /// The names of the columns that the images do not contain.
     pub(super) fn unrecorded(&self) -> impl Iterator<Item = &str> {
         self.added.iter().map(String::as_str)
     }
@@ -179,7 +180,7 @@ impl CurrentTable {
             .collect()
     }
 
-    /// Parameters for their values in an image.
+    /// Binds the key values of an image, and returns their placeholders.
     pub(super) fn key_values(&self, bound: &mut Bound, image: &RowImage) -> Vec<String> {
         let key = self.undo.key.iter();
         key.map(|&position| bound.add(&self.undo.columns[position], &image.values[position]))
@@ -198,7 +199,8 @@ impl CurrentTable {
 }
 
 impl Cascade {
-    /// Rows reference one of this table.
+    /// The error for a row of `table` that cannot be deleted because this foreign key references
+    /// it.
     pub(super) fn obstructed_error(&self, table: &str) -> Failure {
         Failure::Obstructed(PhaseTwoError::stuck(format!(
             "rows of {} reference a row of {table} that the branch inserted, and the foreign key {} \
@@ -249,7 +251,7 @@ async fn read_cascades(
             child: row.try_get(1)?,
             child_name: quote_qualified(row.try_get(4)?, row.try_get(5)?),
             child_columns: row.try_get(2)?,
-            // A key over a column that came later cannot be checked by the image.
+            // The image cannot be used to check a foreign key on a column that was added later.
             columns: columns
                 .ok_or_else(|| changed(name, "a foreign key references a new column"))?,
         });

@@ -114,12 +114,13 @@ pub(crate) async fn roll_back_prepared(
     orders::roll_back(pool, key, &[], policy).await
 }
 
-/// Prepares a branch that may be open. Durable when it returns, as its refusal is.
+/// Prepares a branch that may have been kept open. Both success and refusal are durable on return.
 pub(crate) async fn prepare_open(pool: &AtPool, key: BranchKey) -> Result<Ended, PhaseTwoError> {
     orders::prepare_open(pool, key, &[]).await
 }
 
-/// Commits a branch that may be open in one phase. Durable when it returns, as its refusal is.
+/// Commits in one phase a branch that may have been kept open. Both success and refusal are durable
+/// on return.
 pub(crate) async fn commit_open(pool: &AtPool, key: BranchKey) -> Result<Ended, PhaseTwoError> {
     orders::commit_open(pool, key, &[]).await
 }
@@ -137,11 +138,11 @@ impl FindsBranches for AtPool {
     }
 }
 
-/// A branch that is looked for.
+/// Looks up and finishes one XA branch in the database.
 pub(in crate::store) struct BranchLookup {
     pool: AtPool,
     key: BranchKey,
-    /// The database's name for it, once it is prepared.
+    /// The name of the branch's prepared transaction.
     name: String,
     pooled: PooledConnection,
 }
@@ -187,11 +188,13 @@ impl BranchSearch for BranchLookup {
 }
 
 impl BranchLookup {
-    /// Ends it by `verb` if it is prepared; false if there is none of its name.
+    /// Runs `{verb} PREPARED` for the branch. Returns false if there is no such prepared
+    /// transaction.
     async fn end(&mut self, verb: &str) -> Result<bool, PhaseTwoError> {
         let message = format!("{verb} PREPARED '{}'", self.name);
         let pool = self.pool.phase_two();
-        // A connection that was at hand may be gone: sent twice, it finds what it did.
+        // A cached connection may be dead. Sending again is safe: a repeat finds the branch
+        // finished.
         let send = self.pooled.first(pool, |connection, _| {
             Box::pin(sqlx::raw_sql(AssertSqlSafe(message.clone())).execute(connection))
         });
@@ -207,7 +210,7 @@ impl BranchLookup {
             Some(codes::INSUFFICIENT_PRIVILEGE) => Err(PhaseTwoError::Failed {
                 reason: other_role(&mut self.pooled, &self.name).await?,
             }),
-            // Another session ends it at this moment.
+            // Another session is finishing the prepared transaction right now.
             Some(codes::OBJECT_NOT_IN_PREREQUISITE_STATE) => Err(PhaseTwoError::Failed {
                 reason: format!("{}; the agent will retry", super::message(&error)),
             }),
@@ -216,8 +219,8 @@ impl BranchLookup {
     }
 }
 
-/// Prepared transactions of this cluster in this database, at most `limit` that are older than
-/// `older_than`, and how many the server has.
+/// Counts the server's prepared transactions, and lists up to `limit` of this cluster's in this
+/// database that are older than `older_than`.
 pub(crate) async fn prepared(
     pool: &AtPool,
     older_than: Duration,
@@ -310,13 +313,14 @@ async fn other_role(pooled: &mut PooledConnection, name: &str) -> Result<String,
     ))
 }
 
-/// Makes sure that a branch which is not prepared never will be; `None` if an agent is in the way.
+/// Writes a fence so that an unprepared branch can never be prepared, and returns the fence's
+/// status. Returns `None` if another agent holds the fence's lock.
 async fn bar(
     pooled: &mut PooledConnection,
     pool: &AtPool,
     key: BranchKey,
 ) -> Result<Option<i16>, PhaseTwoError> {
-    // One that is there is left as it is; one whose transaction has not ended is waited for.
+    // An existing fence is left unchanged. For an uncommitted one, the INSERT waits.
     let message = format!(
         "{}; {}; SET LOCAL lock_timeout = {}; \
          INSERT INTO accede_fence (xid, branch_id, status, resource, created) \

@@ -14,7 +14,7 @@ use crate::{
 };
 
 impl Planning<'_> {
-    /// Checks the functions in the statement's text, and those behind its views.
+    /// Checks the functions in the statement's text, and those that its views call.
     pub(super) async fn check_functions(&mut self, uses: &Uses) -> Result<(), Error> {
         let attributes = uses.attributes.iter().map(|name| format!(".{name}"));
         let called = uses.functions.iter().cloned().chain(attributes);
@@ -66,7 +66,7 @@ impl Planning<'_> {
         Ok(())
     }
 
-    /// What each of these functions can change.
+    /// The effects of each of these functions, from the cache if possible.
     pub(super) async fn writes(&mut self, names: &[String]) -> Result<Vec<Writes>, Error> {
         let shared = &self.planner.shared;
         let known = names.iter().map(|name| Some(shared.functions.get(name)?.0));

@@ -12,16 +12,17 @@ use crate::{
     limits,
 };
 
-/// What a statement sets that the agent must know of.
+/// Which of the parameters that the agent tracks a statement sets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::store) struct Sets {
-    /// Names may mean other tables afterwards, or other rows may be seen.
+    /// The statement may change which tables names resolve to, or which rows are visible.
     pub(in crate::store::postgres) names: bool,
     pub(in crate::store::postgres) lock_timeout: bool,
 }
 
 impl Sets {
-    /// What the statement sets; an error if its own execution would not be what was planned.
+    /// Finds the tracked parameters that a statement sets. Fails if the statement also writes or
+    /// locks rows, because the setting could invalidate its own plan.
     pub(super) fn read(analysis: &Analysis, uses: &Uses) -> Result<Self, Error> {
         let sets = |name: &&String| NAMES.contains(&name.as_str()) || **name == LOCK_TIMEOUT;
         let Some(name) = uses.sets.iter().find(sets) else {

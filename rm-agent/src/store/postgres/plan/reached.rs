@@ -33,7 +33,7 @@ pub(super) struct Reached(Mutex<Option<Cache>>);
 #[derive(Debug)]
 struct Cache {
     version: String,
-    /// When the catalog last had this version.
+    /// When the catalog was last confirmed to have this version.
     checked: Instant,
     tables: HashMap<TableName, Arc<TableInfo>>,
 }
@@ -43,7 +43,7 @@ impl Reached {
         *self.0.lock() = None;
     }
 
-    /// Extends the cache's life if the catalog is as it was.
+    /// Extends the cache's lifetime if the catalog is unchanged.
     pub(super) async fn renew(&self, connection: &mut PgConnection) -> Result<(), Error> {
         if self.0.lock().is_none() {
             return Ok(());
@@ -103,7 +103,7 @@ impl Planning<'_> {
         let tables = if let Some(unchanged) = unchanged {
             unchanged.tables
         } else {
-            // What the tables' triggers write must be as fresh as the tables.
+            // The cached effects of trigger functions must be as fresh as the tables.
             self.planner.shared.functions.forget();
             HashMap::new()
         };

@@ -1,4 +1,4 @@
-//! Reads the metadata that is in use again before it expires, on a connection that finishes branches.
+//! Refreshes the metadata that is in use before it expires, on a phase-two connection.
 
 use std::sync::Arc;
 
@@ -41,7 +41,7 @@ impl RenewalTarget {
         let mut pooled =
             PooledConnection::new(self.connections.acquire().await.map_err(catalog_error)?);
         pooled.mark_dirty();
-        // A table that a migration has locked must not keep the connection from phase two.
+        // A table that a migration has locked must not tie up a connection that phase two needs.
         let begin = format!(
             "BEGIN; SET LOCAL lock_timeout = {}",
             limits::MIN_LOCK_TIMEOUT.as_millis()
@@ -78,8 +78,8 @@ impl Planner {
         Ok(())
     }
 
-    /// `None` if the name means something else here. The application's sessions may have another
-    /// search path or role, so they then have to read it themselves.
+    /// Rereads a table. Returns `None` if this connection resolves the name to another table or has
+    /// another role. The application's sessions then have to read the table themselves.
     async fn read_again(
         &self,
         known: Option<Arc<TableInfo>>,
@@ -112,7 +112,8 @@ mod tests {
                 match name.and_then(|name| planner.tables.peek(&name)) {
                     Some(info) if !info.table.unique.is_empty() => return,
                     Some(_) => tokio::time::sleep(Duration::from_millis(20)).await,
-                    // At first, and if the machine is so slow that the answer has expired.
+                    // On the first pass, and if the machine is so slow that the cache entry has
+                    // expired.
                     None => {
                         f.execute("DROP INDEX IF EXISTS later").await;
                         planner.forget();

@@ -1,8 +1,8 @@
-//! Refuses a branch whose old values the database would not take back.
+//! Refuses a branch whose old values the database would reject in an undo.
 //!
-//! A NOT VALID constraint spares existing rows but not restored ones, and a few types send values
-//! that they do not receive. Only a branch that changes such a column pays for the check. It runs on
-//! a connection of the undo, which sees the other rows as they were before the branch.
+//! A NOT VALID constraint spares existing rows but not restored ones, and a few types output values
+//! that they reject as input. Only a branch that changes such a column pays for the check. It runs
+//! on an undo connection, which sees the other rows as they were before the branch.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -30,13 +30,13 @@ use crate::{
 
 const ADVICE: &str = "correct the row outside a global transaction, or use XA mode";
 
-/// One part of an undo record.
+/// The rows of one table in an undo record.
 struct Part<'a> {
     table: &'a Table,
     undo: &'a UndoTable,
 }
 
-/// The refusal of a row with a `value` that the database has answered with `error`.
+/// The refusal of a row whose `value` the database has rejected with `error`.
 pub(in crate::store::postgres) fn rejected(
     table: &Table,
     value: &str,
@@ -49,7 +49,8 @@ pub(in crate::store::postgres) fn rejected(
 }
 
 impl Planner {
-    /// `tables`: those that the record was made from.
+    /// Fails if the database would reject the record's old values. `tables` are the record's
+    /// tables.
     pub(in crate::store::postgres) async fn check_restorable(
         &self,
         record: &UndoRecord,
@@ -100,7 +101,7 @@ impl Planner {
 }
 
 impl Part<'_> {
-    /// Where the record has these columns of the table.
+    /// The positions in the record of these columns of the table.
     fn positions(&self, columns: &[usize]) -> Vec<usize> {
         let position = |&column: &usize| {
             let name = &self.table.columns[column].name;
@@ -109,7 +110,8 @@ impl Part<'_> {
         columns.iter().filter_map(position).collect()
     }
 
-    /// One image of each row that came, went or changed in one of these columns.
+    /// The image chosen by `side` of each row that was inserted, deleted or changed in one of these
+    /// columns.
     fn changed(
         &self,
         columns: &[usize],
@@ -125,7 +127,8 @@ impl Part<'_> {
         rows.filter_map(|row| side(row).as_ref()).collect()
     }
 
-    /// Has the database receive these values, which also checks the constraints of domains.
+    /// Sends these values to the database as parameters, which also checks the constraints of
+    /// domains.
     async fn check_values(
         &self,
         connection: &mut PgConnection,
@@ -168,7 +171,7 @@ impl Part<'_> {
         let generated = generated.iter();
         let generated = generated.map(|(_, name, value)| format!(", {value} AS {}", quote(name)));
         let generated = generated.collect::<Vec<_>>().concat();
-        // The key says which partition a row is in.
+        // Include the key, which determines a row's partition.
         let columns = constrained.iter().chain(&self.undo.key).copied();
         let columns: BTreeSet<usize> = columns
             .filter(|&at| !self.undo.columns[at].generated)

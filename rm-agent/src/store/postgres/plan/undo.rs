@@ -32,7 +32,7 @@ use crate::{
     },
 };
 
-/// What prevents something, and what to do about it.
+/// The description of an obstacle, and the advice for removing it.
 type Obstacle = (String, String);
 
 const USE_UNDO_URL: &str = "call `AtPool::builder(url).undo_url(\"postgres://…\")` with a role \
@@ -63,8 +63,8 @@ impl Allowed {
         }
     }
 
-    /// Notes what the builder's lists say of the table's columns. Those in which a trigger notes the
-    /// time of a change are merged.
+    /// Applies the builder's column lists to the table. Also marks as merge columns those that a
+    /// trigger sets to the time of a change.
     pub(super) fn mark_columns_and_stamps(&self, table: &mut Table, triggers: &[Trigger]) {
         self.mark_columns(table);
         let stamps: Vec<String> = triggers.iter().flat_map(Trigger::stamps).collect();
@@ -81,12 +81,13 @@ impl Allowed {
 struct TriggerConflict {
     table: String,
     part: String,
-    /// What helps besides removing the obstacle.
+    /// The advice that applies if the obstacle cannot be removed.
     otherwise: String,
 }
 
 impl TriggerConflict {
-    /// `was_captured`: its writes are in the undo record, so allowing it would not help.
+    /// With `was_captured`, the trigger's writes are in the undo record, so allowing it would not
+    /// help.
     fn of_trigger(table: &Table, trigger: &Trigger, was_captured: bool) -> Self {
         let otherwise = if was_captured {
             "otherwise use XA mode".to_owned()
@@ -123,8 +124,8 @@ impl Planner {
             let obstacle = (why.to_owned(), INSTALL_CAPTURE.to_owned());
             return conflict.map_or(Ok(false), |conflict| Err(conflict.refuse(obstacle)));
         }
-        // The capture sees a parent go before its children. With foreign keys enforced, the undo
-        // would have to retry each child.
+        // The capture records a parent's deletion before its children's. With foreign keys
+        // enforced, the undo would have to retry each child.
         let deletes = |table: &UndoTable| table.rows.iter().any(|row| row.after.is_none());
         let is_faster = branch.own.capture.is_some() && record.tables.iter().any(deletes);
         if !(fires || is_faster || branch.changes.moved_parent() || conflict.is_some()) {
@@ -141,7 +142,7 @@ impl Planner {
         Ok(true)
     }
 
-    /// Whether an ordinary undo would fire triggers, and a reason why it must not.
+    /// Whether an ordinary undo would fire triggers, and the reason, if any, why it must not.
     fn fired_by(
         &self,
         record: &UndoRecord,
@@ -217,7 +218,8 @@ impl Planner {
         }
     }
 
-    /// What keeps an undo from disabling the table's triggers and checking its constraints itself.
+    /// The obstacle, if any, to an undo that disables the table's triggers and checks constraints
+    /// itself.
     async fn obstacle_to_disabling(
         &self,
         schema: &str,
@@ -228,8 +230,8 @@ impl Planner {
         self.query_undoer(sql).await
     }
 
-    /// Whether the role that undoes rows can do this to the table. It runs without what the branch
-    /// has set, and may differ from the role that wrote them.
+    /// Checks that the undoing role can perform these operations on the table. It runs without the
+    /// branch's settings, and may differ from the role that wrote the rows.
     pub(in crate::store::postgres) async fn check_undoer(
         &self,
         table: &Table,
@@ -276,7 +278,8 @@ impl Planner {
             obstacle.transpose()
         };
         let answer = match ask(&sql).await {
-            // Managed services have their own rules for the setting, so only trying it tells.
+            // Managed services have their own rules for `session_replication_role`, so the query
+            // tries to set it.
             Err(error) if is_replication_role_denied(&error) => ask(MISSING_GRANT).await,
             answer => answer,
         };

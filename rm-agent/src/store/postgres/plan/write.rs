@@ -24,31 +24,32 @@ use crate::{
     },
 };
 
-/// A write with its images.
+/// A write that is rewritten to return its row images.
 #[derive(Debug)]
 pub(in crate::store) struct WritePlan {
     pub(in crate::store::postgres) sql: Arc<str>,
     pub(in crate::store::postgres) table: Arc<Table>,
     pub(in crate::store::postgres) has_before: bool,
     pub(in crate::store::postgres) has_after: bool,
-    /// The before image is a text beside the time at which the statement began.
+    /// The before image is returned as text, next to the time at which the statement began.
     pub(in crate::store::postgres) captured: bool,
-    /// It only adds to columns in escrow.
+    /// The statement only adds to escrow columns.
     pub(in crate::store::postgres) adds_only: bool,
-    /// It may read rows that it does not write.
+    /// The statement may read rows that it does not write.
     pub(in crate::store::postgres) reads: bool,
-    /// It deletes rows or overwrites their values, instead of only inserting rows or adding to values.
+    /// The statement deletes rows or overwrites values, instead of only inserting rows or adding to
+    /// values.
     pub(in crate::store::postgres) assigns: bool,
-    /// It assigns no column of the primary key.
+    /// The statement assigns no column of the primary key.
     pub(in crate::store::postgres) keeps_key: bool,
     /// Whether the user's statement returns rows.
     pub(in crate::store::postgres) returns: bool,
     pub(in crate::store::postgres) misses: Misses,
-    /// It is a DELETE that foreign keys pass on.
+    /// Set for a DELETE that cascades through foreign keys.
     pub(in crate::store::postgres) deletion: Option<(TwoStepDelete, Cascade)>,
-    /// It assigns a column that is referenced with an ON UPDATE action.
+    /// Set if the statement assigns a column that is referenced with an ON UPDATE action.
     pub(in crate::store::postgres) referenced: Option<Cascade>,
-    /// It fires an allowed trigger whose writes only the capture would record.
+    /// The statement fires an allowed trigger whose writes only the capture would record.
     pub(in crate::store::postgres) hides_writes: bool,
 }
 
@@ -111,7 +112,8 @@ impl Planning<'_> {
         })))
     }
 
-    /// Whether it is not recorded as it is named: a view, a partition, or a table that is kept.
+    /// Whether only the capture can handle writes to this relation: a view, a partition or a kept
+    /// table.
     async fn is_left_to_capture(&mut self, info: &TableInfo) -> Result<bool, Error> {
         let part = match &info.obstacle {
             Some(obstacle) if info.is_alias => obstacle.part.clone(),
@@ -125,7 +127,8 @@ impl Planning<'_> {
         Ok(true)
     }
 
-    /// Checks what runs when this is done to the table, and when it is undone.
+    /// Checks the functions and triggers that run when this operation is performed, and when it is
+    /// undone.
     async fn check_table(
         &mut self,
         info: &TableInfo,
@@ -192,7 +195,7 @@ impl Planning<'_> {
         }
     }
 
-    /// Reads and checks the tables that foreign keys pass this effect on to.
+    /// Reads and checks the tables that this effect cascades to through foreign keys.
     async fn cascade(
         &mut self,
         table: &Arc<Table>,
@@ -208,7 +211,7 @@ impl Planning<'_> {
         }
         let cascade = walk.finish()?;
         if let (Some(function), Some(_)) = (&self.undeclared, &cascade) {
-            // Counting written rows cannot tell the function's from those of the foreign keys.
+            // A count of written rows cannot distinguish the function's writes from the cascade's.
             let part = format!("the function {function} may write, although it is not VOLATILE");
             let refusal = table_refusal(table, part, INSTALL_CAPTURE);
             self.needs_capture.get_or_insert(refusal);

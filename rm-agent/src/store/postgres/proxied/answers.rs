@@ -1,8 +1,8 @@
 //! Confirms answers that may be true only because of another transaction's undecided change: "no
 //! such row", "nothing inserted" and "duplicate key".
 //!
-//! Each is traced to the row locks of the rows that it is about. The branch waits until nobody holds
-//! them, and fails if one was undone meanwhile. The library does the same in
+//! Each is traced to the row locks of the rows that it is about. The branch waits until no other
+//! transaction holds them, and fails if one was undone meanwhile. The library does the same in
 //! [`missed`](crate::store::transaction::missed).
 
 use std::{collections::BTreeSet, sync::Arc};
@@ -28,7 +28,8 @@ pub(super) fn looking_up(error: sqlx::Error) -> Error {
     Error::own_or_database("looking up the rows that a statement names")(error)
 }
 
-/// Whether the values do not fit the columns, so that no row has them, or the role may not read them.
+/// Whether the values do not fit the columns, so that no row has them, or the role may not read
+/// them.
 pub(super) fn is_unanswerable(error: &sqlx::Error) -> bool {
     let state = sql_state(error).unwrap_or_default();
     ["22", "23", "42"]
@@ -49,7 +50,8 @@ impl Local<'_> {
     /// Notes the rows that INSERTs have skipped so far, for [`confirm`](Self::confirm).
     ///
     /// # Errors
-    /// If the database fails. Here and below, the caller must then fail the transaction.
+    /// If the database fails. After an error from any such method, the caller must fail the
+    /// transaction.
     pub async fn doubt_skipped(&mut self, connection: &mut impl Connection) -> Result<(), Error> {
         if self.proxied.mode == Mode::Xa {
             return Ok(());
@@ -60,7 +62,7 @@ impl Local<'_> {
         self.note_reported_skips(&report, &[]).await
     }
 
-    /// The same for those in a report, except the keys that the branch is about to lock anyway.
+    /// Notes the skipped rows in a report, except the keys that the branch is about to lock anyway.
     pub(super) async fn note_reported_skips(
         &mut self,
         report: &Report<'_>,
@@ -80,7 +82,7 @@ impl Local<'_> {
         Ok(())
     }
 
-    /// `None` for a table that no branch can have written.
+    /// The table with this id from the capture; `None` if no branch can have written it.
     pub(super) async fn lockable_table(
         &mut self,
         id: &str,
@@ -100,10 +102,12 @@ impl Local<'_> {
         }
     }
 
-    /// Waits until no other transaction holds the rows that were noted, and fails if one was undone.
+    /// Waits until no other transaction holds the rows that were noted, and fails if one was
+    /// undone.
     ///
     /// # Errors
-    /// The refusals of a wait for a row lock, and the one that [`failed`](Self::failed) explains.
+    /// The coordinator's refusal of the wait for a row lock, or the stale read that
+    /// [`failed`](Self::failed) explains.
     pub async fn confirm(&mut self) -> Result<(), Error> {
         let keys = std::mem::take(&mut self.unconfirmed).into_iter();
         let locks = RowLocks {

@@ -38,7 +38,7 @@ use crate::{
 /// The age of the transaction in milliseconds, from which its deadline is counted.
 const AGE: &str = "floor(1000 * date_part('epoch', clock_timestamp() - transaction_timestamp()))";
 
-/// What `accede_capture.collect` raises if there is something to report after all.
+/// The SQLSTATE that `accede_capture.collect` raises if it finds changes that were not announced.
 const UNANNOUNCED: &str = "AC001";
 
 pub(super) fn committing(error: sqlx::Error) -> Error {
@@ -46,7 +46,7 @@ pub(super) fn committing(error: sqlx::Error) -> Error {
 }
 
 impl Local<'_> {
-    /// Ends the transaction. `has_changes` says whether the capture has announced one.
+    /// Ends the transaction. `has_changes` says whether the capture has announced a change.
     ///
     /// # Errors
     /// The caller must roll back. After [`Error::CommitUnknown`] it must close the connection.
@@ -84,7 +84,8 @@ impl Local<'_> {
         }
     }
 
-    /// Makes the global transaction roll back, by way of a branch whose outcome is unknown.
+    /// Makes the global transaction roll back, by registering a branch and reporting its outcome as
+    /// unknown.
     pub async fn doom(&mut self, detail: String) {
         let (pool, Some(xid)) = (&self.proxied.pool, self.branch.xid) else {
             return;
@@ -94,7 +95,7 @@ impl Local<'_> {
             pool,
             self.branch.ending,
         );
-        let fresh = fresh.expect("it has an XID");
+        let fresh = fresh.expect("a branch with an XID is not plain");
         match fresh
             .register(pool, xid, RowLocks::default(), Vec::new())
             .await
@@ -127,7 +128,8 @@ impl Local<'_> {
             .check_undone(pool, &locks, record.is_some())
             .await?;
         let Some(record) = record else {
-            // The rows are as before, but the client has seen them, so no one may undo them.
+            // The rows have no net change, but the client has seen them, so no transaction may
+            // still undo them.
             let (branch, wait) = (&self.branch, Wait::Block);
             unless_canceled(
                 &mut self.canceled,
@@ -269,8 +271,8 @@ impl Local<'_> {
     }
 }
 
-/// Sends a statement that returns the transaction's id, then the one that ends phase one. Tells
-/// the coordinator what came of it.
+/// Sends a statement that returns the transaction's id, then the one that ends phase one. Reports
+/// the outcome to the coordinator.
 async fn end(
     connection: &mut impl Connection,
     xid: Xid,
@@ -291,7 +293,7 @@ async fn end(
     outcome.report(inquiry.conclude())
 }
 
-/// When the transaction began at the latest, from its [`AGE`].
+/// The latest time at which the transaction can have begun, computed from its [`AGE`].
 fn began(age: &str) -> Result<Instant, Error> {
     let age: i64 = age.parse().map_err(|_| unknown_format())?;
     // The server's clock may have been set back.

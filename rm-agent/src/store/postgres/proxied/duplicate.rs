@@ -1,7 +1,7 @@
 //! Finds the row that a failed statement has collided with, from the fields of its error.
 //!
-//! The client's transaction has failed, so the queries run on the pool, with nothing of the client's
-//! but quoted values.
+//! The client's transaction has failed, so the queries run on the pool, and include the client's
+//! input only as quoted values.
 
 use sqlx::{AssertSqlSafe, FromRow, Row as _};
 
@@ -27,12 +27,13 @@ pub struct Duplicate<'a> {
     pub schema: &'a str,
     /// The name of the constraint, which is that of its index.
     pub index: &'a str,
-    /// Has `(columns)=(values)` in any language. Empty if the client may not see them.
+    /// The error's detail, which contains `(columns)=(values)` in every language. Empty if the
+    /// client may not see the values.
     pub detail: &'a str,
 }
 
-/// A unique index of a captured table: the table, whether it is its primary key, its condition, and
-/// its columns or expressions.
+/// Describes a unique index of a captured table: the table's id, whether the index is the primary
+/// key, its predicate, and its columns or expressions.
 const INDEX: &str = "
 SELECT accede_capture.identify(i.indrelid), i.indisprimary, coalesce(pg_get_expr(i.indpred, i.indrelid), 'true'),
        ARRAY(SELECT pg_get_indexdef(i.indexrelid, n, true) FROM generate_series(1, i.indnkeyatts) n)
@@ -41,11 +42,11 @@ FROM pg_catalog.pg_index i WHERE i.indexrelid = to_regclass($1) AND accede_captu
 /// The client itself may have locked the table against all other sessions.
 const SHORT_LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = 250";
 
-/// How many ways to split a list of values are tried.
+/// The maximum number of ways to split a list of values that are tried.
 const MAX_SPLITS: usize = 32;
 
 impl Local<'_> {
-    /// Notes the row in the way, for [`confirm`](Self::confirm).
+    /// Notes the conflicting row, for [`confirm`](Self::confirm).
     ///
     /// # Errors
     /// If the database fails.
@@ -95,7 +96,8 @@ impl Local<'_> {
             for row in found {
                 let image = from_text(table, row.try_get(0).map_err(looking_up)?)?;
                 let mut all = LockKeys::of_row(table, &image);
-                // Whoever merely updates the row holds its key, but leaves its unique values in place.
+                // A transaction that merely updates the row locks its primary key, but keeps its
+                // unique values.
                 if !is_primary && all.len() > 1 {
                     all.remove(&lock_key::primary_key(table, &image));
                 }
@@ -117,7 +119,8 @@ fn values_in<'a>(detail: &'a str, columns: &[String]) -> Option<&'a str> {
     Some(values.rsplit_once(')')?.0)
 }
 
-/// The conditions that a row has these values. With a comma in one of them, there are several.
+/// The SQL conditions that a row has these values. A comma inside a value makes the list ambiguous,
+/// so there is one condition for each way to split it.
 fn conditions(columns: &[String], values: &str) -> Vec<String> {
     let equal = |column: &str, value: &str| match value {
         "null" => format!("(({column}) IS NULL OR ({column})::text = 'null')"),

@@ -27,8 +27,8 @@ pub(super) struct Locked {
 }
 
 impl Proxied {
-    /// Reads the definitions of the tables with these names, in any schema. If that fails, the commit
-    /// of a branch that writes them is refused.
+    /// Reads the definitions of the tables with these names, in any schema. If that fails, the
+    /// commit of a branch that writes them is refused.
     pub async fn before_lock(&self, names: &[String]) {
         if self.mode == Mode::At
             && let Err(error) =
@@ -67,7 +67,7 @@ impl Proxied {
     pub(super) fn use_definition(&self, id: TableId) -> Result<(), Error> {
         let known = self.locked.known.lock().get(&id.0).cloned();
         let what = match known.filter(|(known, _)| *known == id) {
-            // Their row locks and undo take further queries on the table.
+            // The row locks and the undo of such tables need further queries on the table.
             Some((_, info)) if !info.table.computed.is_empty() || info.table.storage.len() > 1 => {
                 format!("the table {}", info.table.display_name())
             }

@@ -1,9 +1,9 @@
-//! Commits a local transaction that belongs to no global one, once none may undo its rows. Otherwise
-//! that rollback would find the rows changed, and be stuck.
+//! Commits a local transaction that belongs to no global one, once no global transaction can undo
+//! its rows. Otherwise that rollback would find the rows changed, and be stuck.
 //!
 //! The transaction holds its rows' locks in the database, so every branch that has written one has
-//! already committed its undo record. Only if there is such a record is the coordinator asked. Logins
-//! and other ordinary writes thus go on while it is down.
+//! already committed its undo record. Only if there is such a record is the coordinator asked.
+//! Logins and other ordinary writes thus continue while it is down.
 
 use accede_proto::Xid;
 use sqlx::{AssertSqlSafe, Row as _};
@@ -31,7 +31,7 @@ use crate::{
     },
 };
 
-/// What `accede_capture.take_local` returns instead of rows whose keys cannot be known.
+/// The kind that `accede_capture.take_local` returns instead of rows whose keys cannot be known.
 const BULK: &str = "bulk";
 
 impl Local<'_> {
@@ -42,7 +42,8 @@ impl Local<'_> {
     ) -> Result<(), Error> {
         let rows = kinds(rows)?;
         if self.scope == Scope::Closed {
-            // The capture has refused its writes to captured tables, and this refuses all others.
+            // The capture has refused writes to captured tables, and this call refuses all other
+            // writes.
             Report::read(&self.proxied.pool, &rows, false).await?;
         }
         match self.touched(&rows).await {
@@ -55,7 +56,8 @@ impl Local<'_> {
         committed.map(drop).map_err(committing)
     }
 
-    /// `None` if the keys are not known. No such write is refused, because nothing has to be undone.
+    /// The keys of the written rows; `None` if they are unknown. Such a write is not refused,
+    /// because nothing has to be undone.
     async fn touched(&mut self, rows: &[(&str, &str)]) -> Option<Touched> {
         if rows.iter().any(|(kind, _)| *kind == BULK) {
             return None;
@@ -73,10 +75,11 @@ impl Local<'_> {
         touched.inspect_err(log).ok()
     }
 
-    /// Waits until no other transaction holds these rows, and fails if one was undone since the local
-    /// transaction began. An undo commits before its locks are released.
+    /// Waits until no other transaction holds these rows, and fails if one was undone since the
+    /// local transaction began. An undo commits before its locks are released.
     ///
-    /// `orphans`: a key is gone that a branch may refer to, which its undo record does not show.
+    /// `orphans` means that a key was removed which a branch may reference; undo records do not
+    /// show such references.
     pub(super) async fn wait_for_rows(
         &mut self,
         locks: RowLocks,
@@ -122,8 +125,8 @@ impl Local<'_> {
         }
     }
 
-    /// Waits for every transaction that is undecided in this database now. If the rollback of one needs
-    /// these rows, it cannot finish, and the wait times out.
+    /// Waits for every transaction that is undecided in this database now. If the rollback of one
+    /// needs these rows, it cannot finish, and the wait times out.
     async fn wait_for_all(&mut self) -> Result<(), Error> {
         let mut awaited = self.undecided("true", "").await?;
         while let Some(&first) = awaited.first() {
@@ -149,14 +152,15 @@ impl Local<'_> {
         Ok(())
     }
 
-    /// The XIDs of the undo records that meet a condition. `then` runs afterward, in the same round trip.
+    /// The XIDs of the undo records that meet a condition. `then` runs afterward, in the same round
+    /// trip.
     async fn undecided(&mut self, condition: &str, then: &str) -> Result<Vec<i64>, Error> {
         let ask = format!(
             "SELECT DISTINCT xid FROM undo_log WHERE log_status = {UNDOABLE} AND ({condition}); {then}"
         );
         let proxied = self.proxied;
         let read = async {
-            // Not on a connection of phase two: those may be waiting for this transaction's rows.
+            // Avoid the phase-two connections, which may be waiting for this transaction's rows.
             let mut catalog = proxied.catalog().await?;
             let rows = sqlx::raw_sql(AssertSqlSafe(ask)).fetch_all(catalog.get());
             let rows = rows

@@ -1,7 +1,4 @@
-//! Finds the rows that a statement names, if it has found fewer.
-//!
-//! The queries run on the client's connection, where names and values mean what they meant in the
-//! statement.
+//! Looks up the rows that a statement names, if it has found fewer rows than that.
 
 use std::sync::Arc;
 
@@ -25,7 +22,7 @@ use crate::{
     store::postgres::{capture::report::table_id, catalog::quoted_name},
 };
 
-/// A captured table, and whether the client has locked it against all other sessions.
+/// Returns a captured table's id, and whether the client has locked it against all other sessions.
 const IDENTIFY: &str = "SELECT accede_capture.identify(id), accede_capture.is_locked(id)
                         FROM CAST(to_regclass($1) AS oid) id WHERE accede_capture.has_triggers(id)";
 
@@ -34,9 +31,9 @@ const IDENTIFY: &str = "SELECT accede_capture.identify(id), accede_capture.is_lo
 pub(super) struct Lookup {
     table: Arc<Table>,
     query: String,
-    /// The statement's count of rows is that of this part.
+    /// The statement's row count applies to this part.
     is_counted: bool,
-    /// It takes the statement's parameters. Several statements in one text have none.
+    /// The query takes the statement's parameters. A text with several statements has none.
     has_parameters: bool,
 }
 
@@ -53,8 +50,9 @@ fn searched_table(sql: &str, found: u64) -> Option<TableName> {
 }
 
 impl Local<'_> {
-    /// Notes the rows that a statement names, for [`confirm`](Self::confirm), unless it has `found` all.
-    /// `is_repeated`: the last call had the same text, parameter types and count, as in a batch.
+    /// Notes the rows that a statement names, for [`confirm`](Self::confirm), unless it has `found`
+    /// all of them. `is_repeated` means that the last call had the same text, parameter types and
+    /// count, as in a batch.
     ///
     /// # Errors
     /// If the database fails.

@@ -13,7 +13,7 @@ use crate::{
     },
 };
 
-/// Follows a list `kept` of table ids.
+/// Finds the foreign keys between kept tables and others. Must follow a CTE `kept` of table oids.
 const KEYS: &str = "
 SELECT k.conname::text, cn.nspname || '.' || c.relname, pn.nspname || '.' || p.relname,
        c.oid IN (TABLE kept),
@@ -40,7 +40,8 @@ pub(super) async fn read(pool: &PgPool) -> Result<CaptureStatus, Error> {
     read.await.map_err(Error::database("checking the capture"))
 }
 
-/// What is wrong with the capture, and the ids of the kept tables if this role can read them.
+/// Returns the capture's problem, if any, and the oids of the kept tables if this role can read
+/// them.
 pub(super) async fn problem_and_kept(
     pool: &PgPool,
 ) -> Result<(Option<String>, Option<HashSet<u32>>), sqlx::Error> {

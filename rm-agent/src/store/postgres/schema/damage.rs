@@ -1,4 +1,4 @@
-//! Finds and repairs what Accede's tables have lost in an application's schema dump.
+//! Finds and repairs the damage that Accede's tables suffer in an application's schema dump.
 //!
 //! An ORM that dumps and loads a schema keeps only what its own model can express. Missing tables,
 //! indexes and rows are left to the migrations, which add them.
@@ -55,7 +55,8 @@ struct FoundTable {
     columns: Vec<FoundColumn>,
     unique: Vec<FoundIndex>,
     checks: Vec<String>,
-    /// Only the enabled ones. Those of `undo_log` must fire in an undo without triggers too.
+    /// The enabled triggers. Those of `undo_log` must be ENABLE ALWAYS, to fire in an undo without
+    /// triggers.
     triggers: Vec<String>,
 }
 
@@ -79,7 +80,7 @@ struct FoundIndex {
 
 #[derive(Debug)]
 struct Damage {
-    /// `None` if it only costs performance.
+    /// `None` if the damage only affects performance.
     problem: Option<String>,
     repair: String,
 }
@@ -116,7 +117,8 @@ pub(super) async fn check(pool: &PgPool) -> Result<(), Error> {
     Err(Error::Schema { reason })
 }
 
-/// Its migration restores it. A table without that migration's columns has only not been upgraded.
+/// Whether `undo_log` has lost the trigger that its migration creates, and restores when run again.
+/// A table without that migration's columns has merely not been upgraded yet.
 fn has_lost_undo_trigger(table: &FoundTable) -> bool {
     table.name == "undo_log"
         && table
@@ -191,7 +193,7 @@ fn of_column(table: &FoundTable, wanted: &Column<'_>) -> Option<Damage> {
         format!("{place} does not default to {lost}")
     };
 
-    // Whatever is wrong, the whole column is stated again.
+    // Whatever the problem is, the repair redefines the whole column.
     let alter = format!("{alter_table} ALTER {name}");
     let default = wanted.default.unwrap_or("NULL");
     let mut steps = vec![
@@ -199,7 +201,7 @@ fn of_column(table: &FoundTable, wanted: &Column<'_>) -> Option<Damage> {
         format!("{alter} DROP IDENTITY IF EXISTS"),
         format!("{alter} DROP DEFAULT"),
     ];
-    // That of a serial column, which is how some ORMs load an identity.
+    // Drop the sequence of a serial column, which is how some ORMs load an identity column.
     let sequence = found.sequence.iter().filter(|_| found.identity.is_empty());
     steps.extend(sequence.map(|sequence| format!("DROP SEQUENCE {sequence}")));
     steps.push(format!(
@@ -242,7 +244,7 @@ fn of_keys(found: &FoundTable, wanted: &Definition<'_>) -> Vec<Damage> {
 }
 
 /// One migration adds the outbox's trigger and checks together, so the repair drops what is left of
-/// them. A database that has none of them has only not been upgraded yet.
+/// them. A database that has none of them has merely not been upgraded yet.
 fn of_outbox(found: &FoundTable) -> Option<Damage> {
     let names = SQL.split("ADD CONSTRAINT ").skip(1);
     let names = names.filter_map(|rest| rest.split_whitespace().next());

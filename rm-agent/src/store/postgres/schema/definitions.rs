@@ -1,6 +1,6 @@
 //! Reads the definitions of Accede's tables from the migrations, so that they are stated only once.
 //!
-//! This is no SQL parser. It relies on the layout of those files: one column or key per line.
+//! This is not an SQL parser. It relies on the layout of those files: one column or key per line.
 
 /// A `CREATE TABLE` statement.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -9,7 +9,7 @@ pub(super) struct Definition<'a> {
     pub(super) columns: Vec<Column<'a>>,
     /// The columns of the primary key, separated by commas and spaces.
     pub(super) key: &'a str,
-    /// The same for each further unique constraint.
+    /// The columns of each further unique constraint, in the same format.
     pub(super) unique: Vec<&'a str>,
     /// The storage parameters, in parentheses.
     pub(super) storage: Option<&'a str>,
@@ -18,7 +18,7 @@ pub(super) struct Definition<'a> {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Column<'a> {
     pub(super) name: &'a str,
-    /// As the migration spells it.
+    /// The type, as the migration spells it.
     pub(super) type_name: &'a str,
     pub(super) not_null: bool,
     pub(super) default: Option<&'a str>,

@@ -52,9 +52,9 @@ const UNCAPTURED: &str =
 struct Listed {
     oid: u32,
     name: String,
-    /// It is one of Accede's tables that are captured like the application's.
+    /// The table is one of Accede's own that are captured like the application's.
     is_own: bool,
-    /// The proxy's role can look into its schema.
+    /// The proxy's role has USAGE on the table's schema.
     is_visible: bool,
 }
 
@@ -130,7 +130,7 @@ fn read_listed(row: &PgRow) -> Result<Listed, sqlx::Error> {
     })
 }
 
-/// Why an INSERT, an UPDATE and a DELETE are refused.
+/// Returns the refusal, if any, of an INSERT, an UPDATE and a DELETE on the table.
 async fn judge(
     pool: &AtPool,
     listed: &Listed,
@@ -202,7 +202,8 @@ async fn try_change(pool: &AtPool, table: &Arc<Table>, change: RowChange) -> Res
     pool.planner().check_undoer(table, undo).await?;
     let xid = Xid::from_u64(1).expect("1 is an XID");
     let kind = Kind::Branch(TransactionContext::new(xid));
-    let mut branch = Branch::new(kind, pool, Ending::Recorded).expect("it has an XID");
+    let mut branch =
+        Branch::new(kind, pool, Ending::Recorded).expect("a branch with an XID is not plain");
     branch.own.capture = Some(Capture::default());
     branch.changed_referenced = change.1.is_some() && is_cascaded(table, &change);
     branch.changes.record_observed(table, change.0, change.1)?;
@@ -213,7 +214,8 @@ async fn try_change(pool: &AtPool, table: &Arc<Table>, change: RowChange) -> Res
     checked.map(drop)
 }
 
-/// Refuses the statements that a trigger or a key's action passes on to a kept child.
+/// Adds refusals for statements that reach a kept child table through a trigger or a foreign key
+/// action.
 fn add_kept_keys(refusals: &mut [Option<Refusal>; 3], table: &str, keys: &[KeptKey]) {
     for key in keys.iter().filter(|key| key.parent == table) {
         let statements = refusals.iter_mut().zip(key.reaches_kept);

@@ -7,7 +7,8 @@ use sqlx::{AssertSqlSafe, PgPool, Row as _, postgres::PgRow};
 
 use crate::{schema::OtherRole, store::tables::own_tables::all_names};
 
-/// Follows a list `names`. A row for each grantee, and for each member of a role that needs no grant.
+/// Returns a row for each grantee, and for each member of a role that needs no grant. Must follow a
+/// CTE `names` of table names.
 const OTHERS: &str = "
 , tables AS (SELECT to_regclass(name)::oid AS oid FROM names)
 , own AS (

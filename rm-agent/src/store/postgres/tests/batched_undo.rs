@@ -23,7 +23,8 @@ fn key(number: u64) -> BranchKey {
 }
 
 impl Fixture {
-    /// Undoes what can be undone of these transactions' branches together: their numbers.
+    /// Undoes these transactions' branches as a batch, and returns the numbers of those that were
+    /// undone.
     async fn undo_batch(&self, numbers: impl IntoIterator<Item = u64>) -> Vec<u64> {
         let numbers: Vec<u64> = numbers.into_iter().collect();
         let keys: Vec<BranchKey> = numbers.iter().copied().map(key).collect();
@@ -33,7 +34,7 @@ impl Fixture {
         numbers.into_iter().filter(is_undone).collect()
     }
 
-    /// A branch that nobody's row locks keep from committing.
+    /// Commits a branch after releasing all row locks, so that none can block it.
     async fn commit_ignoring_locks(&self, number: u64, statements: &[&str]) {
         self.registrar.release();
         let branch = self.branch(xid(number), statements).await;
@@ -48,7 +49,7 @@ impl Fixture {
     }
 }
 
-/// Round trips of undoing 40 branches with one such statement each.
+/// Counts the round trips of a batch undo of 40 branches, each of which ran one `statement`.
 async fn trips(f: &Fixture, statement: fn(u64) -> String) -> usize {
     let before = f.dump("stock").await;
     let counted = Counted::new(f).await;
@@ -62,7 +63,7 @@ async fn trips(f: &Fixture, statement: fn(u64) -> String) -> usize {
         counted.take().await;
         let keys: Vec<BranchKey> = (1..=40).map(|number| key(first + number)).collect();
         let undone = phase_two::roll_back_batch(&counted.pool, &keys).await;
-        let mut undone = undone.expect("nothing is in the way");
+        let mut undone = undone.expect("the batch succeeds");
         undone.sort_unstable();
         assert_eq!(undone, keys);
         assert_eq!(f.dump("stock").await, before);
@@ -79,11 +80,12 @@ async fn trips(f: &Fixture, statement: fn(u64) -> String) -> usize {
 
 #[tokio::test]
 async fn batch_restores_similar_rows_with_one_statement() {
-    // BEGIN, the records, the table, the rows, their change, the markers, COMMIT.
+    // BEGIN, read the records, describe the table, lock the rows, update them, mark the records,
+    // COMMIT.
     let f = Fixture::new(STOCK).await;
     let change = |number| format!("UPDATE stock SET count = count - 1 WHERE product = {number}");
     assert_eq!(trips(&f, change).await, 7);
-    // And what else would go with them.
+    // Undoing an INSERT takes one more round trip, to read the cascading foreign keys.
     let f = Fixture::new(STOCK).await;
     let insert = |number| format!("INSERT INTO stock VALUES (7, {number}, 1)");
     assert_eq!(trips(&f, insert).await, 8);
@@ -109,7 +111,7 @@ async fn batch_deletes_inserted_rows_only_if_no_other_data_is_affected() {
     .await;
     f.commit_ignoring_locks(3, &["INSERT INTO place VALUES (4)"])
         .await;
-    // Of one table, in any order.
+    // Rows of a single table can be deleted in any order.
     f.commit_ignoring_locks(
         4,
         &[
@@ -120,25 +122,25 @@ async fn batch_deletes_inserted_rows_only_if_no_other_data_is_affected() {
     .await;
     assert_eq!(f.undo_batch([2, 4]).await, [4], "two tables");
     assert!(f.dump("part").await.is_empty());
-    // Somebody's row is in the way of one of them.
+    // Another writer's row references a row of one branch, so the batch fails.
     f.execute("INSERT INTO visit VALUES (9, 4)").await;
     let keys = [key(1), key(3)];
     let attempt = async || phase_two::roll_back_batch(&f.pool, &keys).await;
     assert!(attempt().await.is_err());
     assert_eq!(f.dump("place").await, ["(1)", "(2)", "(3)", "(4)"]);
-    // It would go as well.
+    // With ON DELETE CASCADE, that row would be deleted too.
     f.execute(
         "ALTER TABLE visit DROP CONSTRAINT visit_place_fkey,
            ADD FOREIGN KEY (place) REFERENCES place ON DELETE CASCADE",
     )
     .await;
     assert!(f.undo_batch([1, 3]).await.is_empty());
-    // A column that came later holds something.
+    // A column that was added later holds values.
     f.execute("DROP TABLE visit; ALTER TABLE place ADD note text DEFAULT 'x'")
         .await;
     assert!(f.undo_batch([1, 3]).await.is_empty());
     f.execute("ALTER TABLE place DROP note").await;
-    // Somebody took one away already.
+    // Another writer has already deleted one of the rows.
     f.execute("DELETE FROM place WHERE id = 2").await;
     assert_eq!(f.undo_batch([1, 3]).await, [3]);
     assert_eq!(f.dump("place").await, ["(1)", "(3)"]);
@@ -167,7 +169,7 @@ async fn batch_restores_several_tables_up_to_its_row_limit() {
         &["UPDATE note SET said = 'it''s', at = '2 hours' WHERE id = 'b'"],
     )
     .await;
-    // More rows than one local transaction takes, with those that are there already.
+    // Together with the other branches, this one exceeds the row limit of a batch.
     f.execute("CREATE TABLE many (id int PRIMARY KEY, v int)")
         .await;
     f.execute("INSERT INTO many SELECT i, i FROM generate_series(1, 250) i")
@@ -177,7 +179,11 @@ async fn batch_restores_several_tables_up_to_its_row_limit() {
         .await;
     assert_eq!(f.undo_batch(1..=4).await, [1, 2, 3]);
     assert_eq!((f.dump("stock").await, f.dump("note").await), before);
-    assert_eq!(f.undo_batch([4]).await, [4], "it is taken alone");
+    assert_eq!(
+        f.undo_batch([4]).await,
+        [4],
+        "the branch fits in a batch by itself"
+    );
     assert_eq!(f.dump("many").await, many);
 }
 
@@ -204,7 +210,7 @@ async fn batch_skips_deletes_key_changes_escrow_and_long_records() {
         .await;
     f.commit_ignoring_locks(6, &["UPDATE pot SET amount = amount - 1 WHERE id = 1"])
         .await;
-    // A row that changed is simple, but one that went is not.
+    // An updated row qualifies for a batch, but a deleted row does not.
     f.commit_ignoring_locks(
         7,
         &[
@@ -213,7 +219,7 @@ async fn batch_skips_deletes_key_changes_escrow_and_long_records() {
         ],
     )
     .await;
-    // Its record is long.
+    // This branch's undo record is too long for a batch.
     f.execute("CREATE TABLE long (id int PRIMARY KEY, said text)")
         .await;
     f.execute(
@@ -229,7 +235,9 @@ async fn batch_skips_deletes_key_changes_escrow_and_long_records() {
     );
     assert_eq!(f.statuses().await, [(0, 6), (1, 2)]);
     for number in [9, 7, 6, 5, 4, 2] {
-        f.roll_back(xid(number), 1).await.expect("undone alone");
+        f.roll_back(xid(number), 1)
+            .await
+            .expect("undone individually");
     }
     assert_eq!(all().await, before);
 }
@@ -263,7 +271,7 @@ async fn batch_skips_branches_whose_rows_are_changed_or_locked() {
     .execute(&mut other)
     .await
     .expect("locked");
-    // It waits for nobody.
+    // The batch skips locked rows instead of waiting.
     assert_eq!(f.undo_batch(1..=7).await, [5, 6]);
     let now = f.dump("stock").await;
     assert!(
@@ -275,9 +283,9 @@ async fn batch_skips_branches_whose_rows_are_changed_or_locked() {
         now.contains(&"(1,7,0,\"name 7\",0)".to_owned()),
         "a branch is undone whole or not at all: {now:?}"
     );
-    // A closed connection would let go a moment later.
+    // Roll back explicitly: closing the connection would release the locks asynchronously.
     let released = sqlx::raw_sql("ROLLBACK").execute(&mut other).await;
-    released.expect("lets go");
+    released.expect("the locks are released");
     assert_eq!(f.undo_batch([3, 4]).await, [3, 4]);
     f.execute("UPDATE stock SET count = 0 WHERE product = 1; UPDATE stock SET name = 'eight' WHERE product = 8")
         .await;
@@ -305,7 +313,7 @@ async fn branches_that_changed_one_row_are_undone_in_reverse_order() {
     assert_eq!(f.dump("stock").await, before);
 }
 
-/// Plans are kept while the table grows, so that one made when it is empty must use its index.
+/// Plans stay cached while the table grows, so even a plan for the empty table must use the index.
 #[tokio::test]
 async fn undo_log_queries_use_no_sequential_scan() {
     let f = Fixture::new(STOCK).await;
@@ -349,7 +357,7 @@ async fn undo_log_queries_use_no_sequential_scan() {
     }
 }
 
-/// As when two agents of a database get the same orders.
+/// This happens when two agents of a database receive the same orders.
 #[tokio::test]
 async fn concurrent_batches_undo_each_branch_once() {
     let f = Fixture::new(STOCK).await;
@@ -363,20 +371,22 @@ async fn concurrent_batches_undo_each_branch_once() {
         f.undo_batch((1..=30).rev()),
         f.roll_back(xid(15), 1)
     );
-    alone.expect("whoever was first");
+    alone.expect("undone by this call or by a batch");
     one.extend(other);
     one.sort_unstable();
     let undone = one.len();
     one.dedup();
     assert_eq!(one.len(), undone, "each is undone once");
     for number in 1..=30 {
-        f.roll_back(xid(number), 1).await.expect("the rest");
+        f.roll_back(xid(number), 1)
+            .await
+            .expect("undone, or already undone");
     }
     assert_eq!(f.dump("stock").await, before);
     assert_eq!(f.statuses().await, [(1, 30)]);
 }
 
-/// One that fails takes all with it, and each is undone alone then.
+/// One failing branch fails the whole batch, and each branch is then undone individually.
 #[tokio::test]
 async fn failed_batch_undoes_no_branch() {
     let f = Fixture::with(STOCK, |builder| builder.allow_trigger("noted", "note")).await;
@@ -395,7 +405,7 @@ async fn failed_batch_undoes_no_branch() {
     f.commit_ignoring_locks(3, &["UPDATE noted SET v = 9 WHERE id = 1"])
         .await;
     let attempt = async || phase_two::roll_back_batch(&f.pool, &keys).await;
-    // A unique value is taken; a trigger changes what the images do not have.
+    // Two failures: a unique value is taken, and a trigger changes an unrecorded column.
     for (wrong, right) in [
         (
             "INSERT INTO stock VALUES (8, 8, 8, 'name 2')",
@@ -413,7 +423,7 @@ async fn failed_batch_undoes_no_branch() {
         assert_eq!(f.statuses().await, [(0, 3)], "{wrong}");
         f.execute(right).await;
     }
-    // Of a table that is not as it was, only its own branches are left.
+    // After a migration of a table, the batch skips only the branches that wrote that table.
     f.execute("ALTER TABLE noted RENAME v TO w").await;
     assert_eq!(f.undo_batch(1..=3).await, [1, 2]);
     assert!(f.undo_batch([3]).await.is_empty());
@@ -424,7 +434,7 @@ async fn failed_batch_undoes_no_branch() {
     assert_eq!(f.undo_batch([3]).await, [3]);
 }
 
-/// A unique value that another transaction writes at this moment keeps nobody waiting for long.
+/// An uncommitted write of a conflicting unique value must not block the batch for long.
 #[tokio::test]
 async fn batch_fails_quickly_on_uncommitted_unique_conflict() {
     let f = Fixture::new(STOCK).await;
@@ -443,7 +453,7 @@ async fn batch_fails_quickly_on_uncommitted_unique_conflict() {
     assert!(started.elapsed() < crate::limits::PHASE_TWO_LOCK_TIMEOUT);
     f.roll_back_by(xid(2), 1, UndoPolicy::Check)
         .await
-        .expect("alone it is in nobody's way");
+        .expect("the branch without a conflict is undone");
     other.close().await.expect("close");
     assert_eq!(f.undo_batch([1]).await, [1]);
 }

@@ -1,4 +1,4 @@
-//! Tests what counts as blocked on PostgreSQL, apart from statements that wait for rows.
+//! Tests which waits, other than those for rows, are reported as blocked on PostgreSQL.
 
 use super::Fixture;
 use crate::store::tests::blocked::told_while_waiting;

@@ -55,7 +55,7 @@ async fn change(pool: &AtPool, id: i32, amount: i64, round: u64) -> Result<(), s
     .await
 }
 
-/// Looks at its account and writes nothing, in all ways.
+/// Reads the account outside a global transaction, inside one, and with FOR UPDATE.
 async fn read_account(
     pool: &AtPool,
     number: u64,
@@ -74,14 +74,14 @@ async fn read_account(
     tx.commit().await
 }
 
-/// What each task does: its account is nobody else's, so nothing may fail.
+/// The workload of one task. No other task uses its account, so nothing may fail.
 async fn work(f: &Fixture, pool: &AtPool, id: i32) -> i64 {
     let mut balance = 100;
     for round in 1..=20 {
         let number = id as u64 * 1000 + round;
         read_account(pool, number, id, balance)
             .await
-            .expect("looks");
+            .expect("reads the account");
         let amount = round as i64;
         inside(xid(number), change(pool, id, amount, round))
             .await
@@ -89,7 +89,7 @@ async fn work(f: &Fixture, pool: &AtPool, id: i32) -> i64 {
         let branches = f.registrar.done_branches(xid(number));
         let key = BranchKey {
             xid: xid(number),
-            branch: *branches.last().expect("it changed something"),
+            branch: *branches.last().expect("the change registered a branch"),
         };
         if round.is_multiple_of(2) {
             balance += amount;
@@ -97,7 +97,7 @@ async fn work(f: &Fixture, pool: &AtPool, id: i32) -> i64 {
         } else if round.is_multiple_of(5) {
             phase_two::roll_back(pool, key, true, UndoPolicy::Check)
                 .await
-                .expect("undone alone");
+                .expect("undone individually");
         } else {
             roll_back_as_agents_do(pool, key, true)
                 .await
@@ -108,7 +108,7 @@ async fn work(f: &Fixture, pool: &AtPool, id: i32) -> i64 {
     balance
 }
 
-/// Two agents with many connections.
+/// Runs the workload on two agents with many connections, and checks the balances.
 async fn run_two_agents(f: &Fixture, bouncer: &Bouncer, declared: bool) {
     let configure = |builder: AtPoolBuilder| match declared {
         true => builder.behind_pooler(),
@@ -158,11 +158,11 @@ async fn branches_commit_and_roll_back_with_session_pooling() {
 fn assert_start_refused(started: Result<AtPool, Error>, advice: &str) {
     match started {
         Err(Error::Configuration(text)) => assert!(text.contains(advice), "{text}"),
-        other => panic!("it cannot work, and got {other:?}"),
+        other => panic!("expected a configuration error, got {other:?}"),
     }
 }
 
-/// Whether it knows the driver's prepared statements, as it does from 1.21 on.
+/// Whether PgBouncer supports the driver's prepared statements, as it does from version 1.21.
 fn supports_prepared_statements() -> bool {
     let version = Command::new("sh")
         .args(["-c", r#"PATH="$PATH:/usr/sbin" pgbouncer --version"#])
@@ -183,7 +183,7 @@ async fn undeclared_pooler_works_or_is_reported_at_startup() {
     );
     crate::schema::check(&bouncer.url)
         .await
-        .expect("it needs no care");
+        .expect("the schema check works behind any pooler");
     let settings = "default_pool_size = 3\nignore_startup_parameters = extra_float_digits";
     let bouncer = Bouncer::start(&f.url, "transaction", settings).await;
     if supports_prepared_statements() {
@@ -202,7 +202,7 @@ async fn unreachable_database_behind_pooler_is_a_database_error() {
     let nowhere = "postgres://postgres@127.0.0.1:1/nowhere";
     let bouncer = Bouncer::start(nowhere, "transaction", "").await;
     let error = pool_behind(&bouncer, &f, AtPoolBuilder::behind_pooler).await;
-    let error = error.expect_err("nobody answers");
+    let error = error.expect_err("the database is unreachable");
     assert!(matches!(error, Error::Database { .. }), "{error}");
 }
 
@@ -258,7 +258,7 @@ async fn phase_two_is_durable_and_leaks_no_settings_in_shared_session() {
         .dump("(SELECT DISTINCT patience FROM seen WHERE what = 'DELETE')")
         .await;
     assert_eq!(patience, ["(2s)"]);
-    // Nobody else finds these settings in the session.
+    // Another client of the same session must not see phase two's settings.
     let mut other = PgConnection::connect_with(&pool.plain().connect_options())
         .await
         .expect("connects");
@@ -277,7 +277,7 @@ async fn xa_and_tcc_work_with_transaction_pooling() {
     f.execute(ACCOUNTS).await;
     ledger::claim_cluster(f.pool.phase_two(), *uuid::Uuid::new_v4().as_bytes())
         .await
-        .expect("tied");
+        .expect("the cluster is claimed");
     let bouncer = Bouncer::start(&f.url, "transaction", "default_pool_size = 3").await;
     let pool = pool_behind(&bouncer, &f, AtPoolBuilder::behind_pooler).await;
     let pool = pool.expect("starts");

@@ -56,7 +56,7 @@ INSERT INTO event VALUES (1, 2020); INSERT INTO guest VALUES (1, 1, 2020);"#;
 
 const BANK_TABLES: &[&str] = &["account", "card", "\"Audit\"", "closed", "event", "guest"];
 
-/// Each is refused without the capture, and undone with it.
+/// Statements that are refused without the capture, and undone with it.
 const NEED_CAPTURE: &[&str] = &[
     "UPDATE account SET euros = 0, email = 'ANN@y' WHERE id = 1",
     "DELETE FROM account WHERE id = 1",
@@ -243,7 +243,8 @@ async fn installing_capture_does_not_stall_a_busy_table() {
         while f.number(waiting).await == 0 {
             tokio::task::yield_now().await;
         }
-        // It queues behind the installation, which must give up for it to proceed.
+        // This INSERT queues behind the installation, which must give up its attempt to let it
+        // proceed.
         f.execute("INSERT INTO closed VALUES (2, 2)").await;
         open.commit().await.expect("commits");
     };

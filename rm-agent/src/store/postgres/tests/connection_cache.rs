@@ -9,7 +9,7 @@ const STOCK: &str = "
 CREATE TABLE stock (product bigint PRIMARY KEY, count bigint NOT NULL);
 INSERT INTO stock VALUES (1, 1000);";
 
-/// Far beyond what any step here takes.
+/// Far longer than any step in these tests takes.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 async fn branch(pool: &AtPool, number: u64, first: &'static str) -> Result<(), sqlx::Error> {
@@ -47,7 +47,7 @@ async fn branch_commits_after_plain_transaction_deallocates_statement() {
     assert_eq!(f.dump("undo_log").await.len(), 4);
 }
 
-/// A handler's transaction takes its connections from the same place as AT's.
+/// A handler's transaction uses the same connection cache as AT.
 #[tokio::test]
 async fn branch_commits_after_handler_deallocates_statement() {
     let f = Fixture::new(STOCK).await;
@@ -64,7 +64,7 @@ async fn branch_commits_after_handler_deallocates_statement() {
     assert!(pool.sessions_stay());
 }
 
-/// As behind a pooler: another session for the next transaction.
+/// Simulates a pooler that assigns another session to the next transaction.
 #[tokio::test]
 async fn undetected_session_change_causes_one_retryable_error() {
     let f = Fixture::new(STOCK).await;

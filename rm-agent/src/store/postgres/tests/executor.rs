@@ -17,7 +17,7 @@ async fn writes_through_every_executor_method_are_undone() {
     let f = Fixture::new(STOCK).await;
     let before = f.dump("stock").await;
     let mut tx = f.pool.begin_in(xid(1)).await.expect("begin");
-    // Without parameters sqlx would use the protocol whose values are texts.
+    // Without parameters, sqlx would use the simple protocol, which returns values as text.
     let done = tx
         .execute("UPDATE stock SET count = 1 WHERE product = 1;")
         .await
@@ -188,7 +188,7 @@ async fn acquire_timeout_error_names_its_cause() {
     assert!(text.contains("all 1 are in use"), "{text}");
     assert!(text.contains("test-db within 200ms"), "{text}");
 
-    // Nobody listens on a port that was free a moment ago.
+    // Nothing listens on a port that was free a moment ago.
     let free = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let port = free.local_addr().expect("bound").port();
     drop(free);
@@ -212,7 +212,7 @@ async fn acquire_timeout_error_names_its_cause() {
     }
 }
 
-/// As functions on sqlx's own connections.
+/// Takes a connection, like a function that is written for sqlx's own connections.
 async fn sell(connection: &mut AtConnection, products: &[i64]) -> Result<(), sqlx::Error> {
     for product in products {
         sqlx::query("UPDATE stock SET count = count - 1 WHERE product = $1")
@@ -238,7 +238,7 @@ async fn transactions_and_savepoints_can_be_passed_as_connections() {
     part.rollback().await.expect("back");
     tx.commit().await.expect("commit");
     assert_eq!(f.dump("stock").await, ["(1,9)", "(2,20)"]);
-    // What a closure borrows.
+    // `run_with` passes borrowed data to the closure.
     f.registrar.release();
     let products = [1, 2];
     inside(xid(2), async {

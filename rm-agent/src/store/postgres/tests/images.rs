@@ -80,7 +80,7 @@ async fn assert_every_type_is_restored(whole: bool) {
     )
     .await
     .expect("commit");
-    // What the branch left alone stays as others made it, unless it was recorded too.
+    // An undo keeps other writers' changes to unrecorded columns. Full images record all columns.
     f.execute("UPDATE types SET a = 1").await;
     if whole {
         f.execute("UPDATE types SET b = NULL, n = NULL, o = NULL, x = NULL, ae = NULL")
@@ -146,7 +146,7 @@ async fn images_of_concurrent_updates_form_an_unbroken_chain() {
     while let Some(result) = writers.join_next().await {
         result.expect("no writer panics");
     }
-    // Chain: per row, each version once as before and once as after image.
+    // For each row, every version must appear once as a before image and once as an after image.
     let mut chain: BTreeMap<(Vec<u8>, Vec<u8>), Vec<u8>> = BTreeMap::new();
     let records: Vec<Vec<u8>> = sqlx::query_scalar("SELECT rollback_info FROM undo_log")
         .fetch_all(f.pool.plain())
@@ -287,7 +287,7 @@ fn any_mix_of_statements_is_undone() {
             f.registrar.release();
             f.execute("TRUNCATE t").await;
             for op in &setup {
-                // Some violate the unique index; they leave no rows then.
+                // Some statements violate the unique index, and then insert no rows.
                 let _ = sqlx::raw_sql(sqlx::AssertSqlSafe(op.sql()))
                     .execute(f.pool.plain())
                     .await;
@@ -340,7 +340,7 @@ async fn rewritten_statements_use_no_sequential_scan() {
             super::super::plan::Plan::Write(plan) => &plan.sql,
             super::super::plan::Plan::Locking { sql, .. } => sql,
             _ => {
-                panic!("{sql} is no read")
+                panic!("{sql} is neither a write nor a locking read")
             }
         };
         let lines: Vec<String> =

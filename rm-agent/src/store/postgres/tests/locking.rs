@@ -17,7 +17,7 @@ async fn ids(tx: &mut crate::AtTransaction, sql: &'static str) -> Result<Vec<i32
 #[tokio::test]
 async fn nowait_and_skip_locked_do_not_wait_for_row_locks() {
     let f = Fixture::new(JOBS).await;
-    // Committed here, but its transaction may still be undone.
+    // The branch commits locally, but its global transaction may still roll back.
     f.branch(xid(1), &["UPDATE jobs SET v = 1 WHERE id IN (2, 5)"])
         .await
         .expect("commit");
@@ -67,15 +67,15 @@ async fn nowait_and_skip_locked_do_not_wait_for_row_locks() {
         "SELECT id FROM jobs WHERE id = 2 FOR UPDATE NOWAIT",
     )
     .await;
-    assert_eq!(own.expect("its own"), [2]);
+    assert_eq!(own.expect("the transaction holds the lock itself"), [2]);
     let own = ids(&mut tx, "SELECT id FROM jobs WHERE id = 2 FOR UPDATE").await;
-    assert_eq!(own.expect("its own"), [2]);
+    assert_eq!(own.expect("the transaction holds the lock itself"), [2]);
     tx.rollback().await.expect("rollback");
     let events = f.registrar.take_events();
     assert_eq!(
         events.last(),
         Some(&Event::Checked(xid(1), 1)),
-        "it would have waited"
+        "without NOWAIT, the lock check may wait"
     );
     assert!(events.contains(&Event::CheckedAtOnce(xid(2), 5)));
 }

@@ -35,7 +35,7 @@ async fn undo_keeps_other_writers_values_in_merge_columns() {
         .await;
     f.roll_back(xid(1), 1).await.expect("merged");
     assert_eq!(f.dump(ROWS).await, ["(1,10,new)", "(2,20,)", "(3,30,c)"]);
-    // What the branch wrote there went with their change.
+    // The other writer's value wins, even though the branch wrote the merge column too.
     f.registrar.release();
     f.branch(
         xid(2),
@@ -56,13 +56,13 @@ async fn undo_keeps_other_writers_values_in_merge_columns() {
 #[tokio::test]
 async fn unmergeable_dirty_write_makes_undo_stuck_and_is_not_overwritten() {
     let cases = [
-        // A column that is not listed.
+        // A change to a column that is not a merge column.
         (
             "UPDATE stock SET count = 1 WHERE product = 1",
             "UPDATE stock SET count = 5 WHERE product = 1",
             "count: before 10, after the branch 1, now 5",
         ),
-        // A row that others deleted, or made where one was deleted.
+        // Another writer deleted the row, or recreated a row that the branch deleted.
         (
             "UPDATE stock SET count = 1 WHERE product = 1",
             "DELETE FROM stock WHERE product = 1",
@@ -73,13 +73,13 @@ async fn unmergeable_dirty_write_makes_undo_stuck_and_is_not_overwritten() {
             "INSERT INTO stock VALUES (1, 10, 'z')",
             "note: before a, after the branch (no row), now z",
         ),
-        // Deleting the row would lose what others wrote.
+        // Deleting the inserted row would lose another writer's change.
         (
             "INSERT INTO stock VALUES (4, 40, 'd')",
             "UPDATE stock SET note = 'kept' WHERE product = 4",
             "now kept",
         ),
-        // Where the branch moved a row to.
+        // Another writer changed the row under the new key that the branch gave it.
         (
             "UPDATE stock SET product = 7 WHERE product = 1",
             "UPDATE stock SET note = 'moved' WHERE product = 7",
@@ -111,7 +111,7 @@ async fn unmergeable_dirty_write_makes_undo_stuck_and_is_not_overwritten() {
                     dirty,
                     "{branch}: nothing was touched"
                 );
-                // The prepared statement keeps what others may change.
+                // The repair statement keeps other writers' values in merge columns.
                 f.execute(&format!("BEGIN; {repair_statement} COMMIT"))
                     .await;
                 assert!(f.dump(ROWS).await.contains(&"(3,30,also)".to_owned()));

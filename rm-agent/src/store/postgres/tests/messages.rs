@@ -31,7 +31,7 @@ async fn special_characters_and_order_of_messages_are_preserved() {
     let mut tx = f.pool.begin().await.unwrap();
     let odd = sqlx::raw_sql("SET LOCAL standard_conforming_strings = off");
     odd.execute(&mut tx).await.unwrap();
-    // The third is too large to wait.
+    // The third message is too large to be deferred until the COMMIT.
     for (key, bytes) in keys.into_iter().zip([0, 1, 60_000, 1, 1, 1]) {
         tx.publish(Message::new("t", vec![0; bytes]).key(key).header("h", key))
             .await
@@ -87,7 +87,7 @@ async fn no_row_is_committed_without_its_message() {
             .unwrap();
         tx.publish(Message::new(topic, "")).await.unwrap();
         if topic == "cancelled" {
-            // Otherwise the database might answer within the one poll.
+            // Block the outbox INSERT, or the database might respond within the single poll.
             let mut other = f.pool.plain().begin().await.unwrap();
             let lock = sqlx::raw_sql("SELECT pg_advisory_xact_lock(1)");
             lock.execute(&mut *other).await.unwrap();
@@ -103,7 +103,7 @@ async fn no_row_is_committed_without_its_message() {
     );
 }
 
-/// As an ORM does it: the INSERT goes before the UPDATE, whichever the code had first.
+/// An ORM may send the INSERT before the UPDATE, regardless of their order in the code.
 #[tokio::test]
 async fn messages_of_a_key_are_in_commit_order_whenever_they_were_inserted() {
     let (f, admin, role) = unprivileged(TABLE, |builder| builder).await;

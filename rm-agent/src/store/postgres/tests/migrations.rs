@@ -46,7 +46,7 @@ const MIRROR: &str = "CREATE TABLE mirror AS SELECT id, balance FROM account;
     CREATE TRIGGER mirror AFTER INSERT OR UPDATE OR DELETE ON account FOR EACH ROW
       EXECUTE FUNCTION mirror()";
 
-/// Words of the reason or the difference if the undo is stuck, or `None` if it is exact.
+/// Text that the reason or the difference must contain if the undo is stuck; `None` if it is exact.
 type Outcome = Option<&'static str>;
 
 /// Branches, a migration, and the outcome with triggers and without them.
@@ -227,9 +227,10 @@ async fn execute_in(f: &Fixture, schema: &str, script: &str) {
     f.execute(&format!("{start}; {script}")).await;
 }
 
-/// Each case has a schema of its own. Its twin, in which no branch has run, shows what is exact.
+/// Runs each case in its own schema. A twin schema, in which no branch has run, gives the expected
+/// rows.
 async fn run_cases(setup: &str, cases: &[MigrationCase]) {
-    // What a batch accepts is undone there, and the rest alone.
+    // Try a batch undo first, and fall back to an individual undo.
     let f = Fixture::new("").await.undone_together();
     let mut number = 0;
     for (branches, migration, outcomes) in cases {
@@ -394,7 +395,7 @@ async fn old_records_without_table_definition_are_undone() {
         f.branch(xid(1), &branch).await.expect("commits");
         let stored = sqlx::query_scalar("SELECT rollback_info FROM undo_log");
         let stored: Vec<u8> = stored.fetch_one(f.pool.plain()).await.expect("a record");
-        let mut record = UndoRecord::decode(&stored).expect("its own");
+        let mut record = UndoRecord::decode(&stored).expect("the record decodes");
         for table in &mut record.tables {
             table.definition.take().expect("this version writes it");
         }

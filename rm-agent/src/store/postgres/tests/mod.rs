@@ -48,7 +48,7 @@ use crate::store::tests::{
 
 type Fixture = suite::Fixture<sqlx::Postgres>;
 
-/// With the capture on all tables but those to keep.
+/// A fixture with the capture installed on all tables except those in `keep`.
 async fn captured(setup: &str, keep: &[&str]) -> Fixture {
     let f = Fixture::new(setup).await.undone_together();
     let keep: Vec<String> = keep.iter().map(ToString::to_string).collect();
@@ -57,7 +57,8 @@ async fn captured(setup: &str, keep: &[&str]) -> Fixture {
     f
 }
 
-/// With a pool whose role may read and write all tables, but is no superuser. Also returns the role.
+/// Returns a fixture whose role may read and write all tables but is not a superuser, a superuser's
+/// fixture for the same database, and the role's name.
 async fn unprivileged(
     setup: &str,
     configure: impl FnOnce(AtPoolBuilder) -> AtPoolBuilder,

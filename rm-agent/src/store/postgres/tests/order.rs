@@ -25,18 +25,18 @@ INSERT INTO codes SELECT i, i FROM generate_series(1, 5) i;";
 #[tokio::test]
 async fn swapped_unique_values_are_undone() {
     let cases: [&[&str]; 4] = [
-        // Two rows exchange theirs.
+        // Two rows swap their codes.
         &[
             "UPDATE codes SET code = 9 WHERE id = 1",
             "UPDATE codes SET code = 1 WHERE id = 2",
             "UPDATE codes SET code = 2 WHERE id = 1",
         ],
-        // All of them turn round.
+        // The codes rotate through all rows.
         &[
             "UPDATE codes SET code = code + 10",
             "UPDATE codes SET code = 1 + (code - 10) % 5",
         ],
-        // A value comes from a row that is gone, and goes to a new one.
+        // A code moves from a deleted row to a new row, and then to an existing one.
         &[
             "DELETE FROM codes WHERE id = 1",
             "INSERT INTO codes VALUES (6, 1)",
@@ -44,7 +44,7 @@ async fn swapped_unique_values_are_undone() {
             "UPDATE codes SET code = 7 WHERE id = 6",
             "UPDATE codes SET code = 1 WHERE id = 2",
         ],
-        // Keys move on, each to the place of the next.
+        // Each primary key shifts to the value of the next.
         &[
             "UPDATE codes SET id = id + 100",
             "UPDATE codes SET id = id - 99",
@@ -65,13 +65,13 @@ INSERT INTO child VALUES (1, 1, 0), (2, 2, 0);";
 #[tokio::test]
 async fn undo_orders_parent_and_child_rows_to_satisfy_foreign_keys() {
     let cases: [&[&str]; 4] = [
-        // The parent changed after its child came.
+        // The parent is updated after its child was inserted.
         &[
             "INSERT INTO parent VALUES (3, 0)",
             "INSERT INTO child VALUES (3, 3, 0)",
             "UPDATE parent SET v = 1 WHERE id = 3",
         ],
-        // The child changed once more after its old parent had gone.
+        // The child is updated again after its old parent was deleted.
         &[
             "UPDATE child SET p = 1 WHERE id = 2",
             "DELETE FROM parent WHERE id = 2",
@@ -83,7 +83,7 @@ async fn undo_orders_parent_and_child_rows_to_satisfy_foreign_keys() {
             "INSERT INTO parent VALUES (1, 5)",
             "INSERT INTO child VALUES (1, 1, 5)",
         ],
-        // The parent's key changes between two children.
+        // The parent's key changes between the deletion of one child and the insertion of another.
         &[
             "DELETE FROM child WHERE id = 2",
             "UPDATE parent SET id = 5 WHERE id = 2",
@@ -95,7 +95,7 @@ async fn undo_orders_parent_and_child_rows_to_satisfy_foreign_keys() {
     }
 }
 
-/// 5 and 5.0 are one key to the database, which foreign keys hold on to.
+/// To the database, 5 and 5.0 are the same key, so foreign keys keep referencing the row.
 #[tokio::test]
 async fn key_changed_to_equal_value_with_other_scale_is_undone() {
     let setup = "CREATE TABLE parent (id numeric PRIMARY KEY, v int);
@@ -118,7 +118,7 @@ async fn key_changed_to_equal_value_with_other_scale_is_undone() {
     }
 }
 
-/// What others wrote without row locks holds on to a row that the branch made.
+/// A writer that takes no row locks adds a reference to a row that the branch inserted.
 #[tokio::test]
 async fn undo_is_stuck_if_another_writer_references_inserted_row() {
     let f = Fixture::new(CODES).await;
@@ -145,6 +145,8 @@ async fn undo_is_stuck_if_another_writer_references_inserted_row() {
     assert_eq!(f.dump("codes").await, after, "nothing was undone");
     assert_eq!(f.dump("uses").await.len(), 1);
     f.execute("TRUNCATE uses").await;
-    f.roll_back(xid(1), 1).await.expect("free to go");
+    f.roll_back(xid(1), 1)
+        .await
+        .expect("undone once the reference is gone");
     assert_eq!(f.dump("codes").await, before);
 }

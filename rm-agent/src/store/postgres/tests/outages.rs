@@ -31,7 +31,7 @@ fn key(number: u64) -> BranchKey {
     }
 }
 
-/// What a pooler says that lost the server before it answered.
+/// The error message of a pooler that lost the server before the server responded.
 fn server_is_lost() -> Vec<u8> {
     let mut fields = Vec::new();
     for (kind, value) in [
@@ -60,7 +60,7 @@ async fn behind_proxy(f: &Fixture) -> (AtPool, Arc<proxy::RoundTrips>) {
 }
 
 fn assert_commit_unknown(result: Result<(), sqlx::Error>, registrar: &TestRegistrar, number: u64) {
-    let error = result.expect_err("nobody knows");
+    let error = result.expect_err("the outcome is unknown");
     let own = Error::from_sqlx(&error);
     assert!(matches!(own, Some(Error::CommitUnknown { .. })), "{error}");
     let events = registrar.take_events();
@@ -78,7 +78,11 @@ async fn commit_outcome_is_unknown_if_pooler_loses_server() {
     sqlx::query(TAKE).execute(&mut tx).await.expect("updates");
     trips.answer_by(server_is_lost());
     assert_commit_unknown(tx.commit().await, &f.registrar, 1);
-    assert_eq!(f.dump("stock").await, ["(1,9)", "(2,20)"], "it did");
+    assert_eq!(
+        f.dump("stock").await,
+        ["(1,9)", "(2,20)"],
+        "the commit took effect"
+    );
     f.roll_back(xid(1), 1).await.expect("undone");
     assert_eq!(f.dump("stock").await, ["(1,10)", "(2,20)"]);
 }
@@ -88,10 +92,10 @@ async fn xa_branch_is_resolved_after_pooler_loses_server() {
     let f = Fixture::new(STOCK).await;
     ledger::claim_cluster(f.pool.phase_two(), *uuid::Uuid::new_v4().as_bytes())
         .await
-        .expect("tied");
+        .expect("the cluster is claimed");
     let (pool, trips) = behind_proxy(&f).await;
     let xa = pool.xa();
-    // Nothing else is asked of the database any more once the first one has prepared.
+    // The first round warms the caches, so that the injected error hits the PREPARE of the second.
     for number in [3, 1] {
         let mut tx = xa.begin_in(xid(number)).await.expect("begins");
         sqlx::query(TAKE).execute(&mut tx).await.expect("updates");
@@ -104,7 +108,7 @@ async fn xa_branch_is_resolved_after_pooler_loses_server() {
         ends(&f.pool)
             .roll_back_prepared(key(number), &[], UndoPolicy::Check)
             .await
-            .expect("it was prepared, and is no more");
+            .expect("the prepared branch is rolled back");
     }
 
     *f.registrar.keeps_open.lock() = true;
@@ -119,8 +123,9 @@ async fn xa_branch_is_resolved_after_pooler_loses_server() {
     assert_eq!(f.dump("stock").await, ["(1,9)", "(2,20)"]);
 }
 
-/// As during a switch-over: the sessions go, and new ones can only read. They do so also when the
-/// others can write again, as sessions do that still lead to the old primary.
+/// Simulates a switchover: all sessions are terminated, and new ones are read-only. Those stay
+/// read-only after writes are enabled again, like sessions that are still connected to the old
+/// primary.
 async fn read_only(f: &Fixture, yes: bool) {
     let (server, database) = f.url.rsplit_once('/').expect("the URL has a database");
     let mut admin = sqlx::PgConnection::connect(&format!("{server}/postgres"))
@@ -149,7 +154,7 @@ async fn phase_two_treats_read_only_server_as_unavailable() {
         .await
         .expect("commits");
     read_only(&f, true).await;
-    // More often than a branch may fail.
+    // Try more often than a branch is allowed to fail.
     for _ in 0..20 {
         let alone = f.roll_back(xid(1), 1).await;
         let together = phase_two::roll_back_batch(&f.pool, &[key(1)]).await;
@@ -166,14 +171,14 @@ async fn phase_two_treats_read_only_server_as_unavailable() {
         f.roll_back(xid(1), 1).await?;
         ledger::delete_undo(&f.pool, &[key(2)]).await
     };
-    // Those of the pool that can only read go one by one.
+    // The pool closes its read-only connections one by one.
     while let Err(error) = again().await {
         assert!(
             matches!(error, PhaseTwoError::Unavailable { .. }),
             "{error}"
         );
     }
-    // The pool's own connections were ended.
+    // Use a new pool, because the fixture's connections were terminated.
     let fresh = sqlx::PgPool::connect(&f.url).await.expect("connects");
     let stock = sqlx::Postgres::dump(&fresh, "stock").await;
     assert_eq!(stock, ["(1,10)", "(2,0)"]);

@@ -30,6 +30,6 @@ async fn tables_named_like_accede_tables_are_listed_and_undone() {
     assert_eq!(f.dumps(TABLES).await, before);
 
     let own = f.branch(xid(2), &["DELETE FROM undo_log"]).await;
-    let own = own.expect_err("it is Accede's").to_string();
+    let own = own.expect_err("undo_log is Accede's own table").to_string();
     assert!(own.contains("Accede's own tables"), "{own}");
 }

@@ -2,7 +2,8 @@
 
 use super::{Fixture, UndoPolicy, suite::stuck, xid};
 
-/// They leave for a moment so that the others can pass, and come back with all that they held.
+/// The undo deletes such rows temporarily to break the cycle, and must restore all of their
+/// columns.
 #[tokio::test]
 async fn undo_of_swapped_unique_values_preserves_unrecorded_columns() {
     let f = Fixture::new(
@@ -25,7 +26,7 @@ async fn undo_of_swapped_unique_values_preserves_unrecorded_columns() {
     f.execute("ALTER TABLE seats ADD COLUMN later text").await;
     f.execute("UPDATE seats SET later = 'l' || id, note = note || '!'")
         .await;
-    // The new column's values may derive from the branch's, so only an operator goes on.
+    // The new column's values may derive from the branch's, so only a forced undo proceeds.
     stuck(f.roll_back(xid(1), 1).await);
     let applied = f.roll_back_by(xid(1), 1, UndoPolicy::Forced);
     applied.await.expect("undone");
@@ -36,7 +37,7 @@ async fn undo_of_swapped_unique_values_preserves_unrecorded_columns() {
     assert_eq!(f.dump("seats").await, before);
 }
 
-/// The numbers in docs/guides/at.md.
+/// Checks the sizes that docs/guides/at.md quotes.
 #[tokio::test]
 async fn update_of_one_column_in_wide_row_writes_small_undo_record() {
     let columns: Vec<String> = (0..40)
@@ -57,7 +58,8 @@ async fn update_of_one_column_in_wide_row_writes_small_undo_record() {
         f.branch(xid(1), &["UPDATE wide SET count = count - 1 WHERE id = 1"])
             .await
             .expect("commit");
-        // The whole one is compressed, and its columns are all alike.
+        // The full record is stored compressed, and shrinks a lot because its columns are
+        // identical.
         let stored: i32 = sqlx::query_scalar("SELECT octet_length(rollback_info) FROM undo_log")
             .fetch_one(f.pool.plain())
             .await
@@ -67,13 +69,13 @@ async fn update_of_one_column_in_wide_row_writes_small_undo_record() {
             .await
             .expect("one record");
         let plain = crate::at::codec::UndoRecord::decode(&record)
-            .expect("its own")
+            .expect("the record decodes")
             .encode()
             .len();
         bytes.push((plain, stored));
         f.roll_back(xid(1), 1).await.expect("undone");
     }
-    // The table's oids and the ids of its transactions take more bytes as they grow.
+    // The sizes are ranges, because larger oids and transaction ids take more bytes.
     let [(full, stored), (narrow, _)] = bytes[..] else {
         panic!("two records");
     };

@@ -119,7 +119,7 @@ async fn a_foreign_key_costs_a_branch_no_round_trip() {
         settled(&pool).await;
         count = trips.take();
     }
-    // sqlx tests a connection when it comes back.
+    // sqlx pings a connection when it is returned to the pool.
     let release = 1;
     assert_eq!(count, 3 + release);
 }
@@ -153,13 +153,14 @@ async fn branch_costs_three_round_trips_and_one_registration() {
     settled(&pool).await;
     trips.take();
     run(11).await;
-    // sqlx tests a connection when it comes back: here once nobody has used it for a while.
+    // sqlx pings a connection when it is returned, which happens here once it has been idle for a
+    // while.
     let release = 1;
     settled(&pool).await;
     assert_eq!(trips.take(), 3 + release);
     assert_eq!(f.registrar.take_events().len(), 2, "registered and done");
 
-    // Outside a global transaction: what sqlx itself does.
+    // Outside a global transaction, the round trips are the same as with plain sqlx.
     let plain = |number: i64| {
         let pool = &pool;
         async move {
@@ -182,19 +183,19 @@ async fn branch_costs_three_round_trips_and_one_registration() {
         .bind(1_i64)
         .execute(&pool)
         .await
-        .expect("lone");
+        .expect("runs on the pool");
     settled(&pool).await;
     assert_eq!(trips.take(), 1 + release);
     assert!(f.registrar.take_events().is_empty());
 
-    // A lone statement is its own branch at the same price.
+    // A statement executed on the pool is its own branch, with the same number of round trips.
     f.registrar.release();
     inside(xid(12), async {
         sqlx::query(update)
             .bind(1_i64)
             .execute(&pool)
             .await
-            .expect("lone");
+            .expect("runs on the pool");
     })
     .await;
     settled(&pool).await;
@@ -202,7 +203,7 @@ async fn branch_costs_three_round_trips_and_one_registration() {
     assert_eq!(f.registrar.take_events().len(), 2);
 }
 
-/// Whoever looks at the numbers finds the same as without a global transaction.
+/// The sequence advances exactly as it would outside a global transaction.
 #[tokio::test]
 async fn conflicting_insert_consumes_one_sequence_value() {
     let f = Fixture::new("CREATE TABLE visitor (id SERIAL PRIMARY KEY, email TEXT UNIQUE)").await;

@@ -66,7 +66,7 @@ async fn tables_that_cannot_be_undone_are_refused() {
         assert!(error.to_string().contains(part), "{sql}: {error}");
         assert!(!error.is_retryable());
     }
-    // A refused statement did not run; the transaction goes on.
+    // A refused statement did not run, so the transaction can continue.
     for sql in [
         "INSERT INTO parts VALUES (1)",
         "DELETE FROM defaulted",
@@ -94,7 +94,7 @@ async fn tables_that_cannot_be_undone_are_refused() {
 
 #[tokio::test]
 async fn temporary_tables_are_refused() {
-    // A temporary table that hides an ordinary one of a remembered statement.
+    // A temporary table shadows the ordinary table in a cached plan.
     let f = Fixture::with(TABLES, |builder| builder.max_connections(1)).await;
     f.branch(xid(2), &["INSERT INTO plain VALUES (1, 1, 1)"])
         .await
@@ -130,7 +130,11 @@ async fn allowed_triggers_and_functions_are_not_refused() {
     .expect("allowed");
     f.roll_back(xid(1), 1).await.expect("undone");
     assert!(f.dump("triggered").await.is_empty());
-    assert_eq!(f.dump("plain").await.len(), 1, "as the builder was told");
+    assert_eq!(
+        f.dump("plain").await.len(),
+        1,
+        "an allowed function's write is not undone"
+    );
 }
 
 #[tokio::test]
@@ -235,7 +239,7 @@ async fn startup_check_names_each_schema_problem() {
     );
 }
 
-/// Built-in functions that may do something are refused unless they are known to be harmless.
+/// Volatile built-in functions are refused unless they are known to be harmless.
 #[tokio::test]
 async fn built_in_functions_have_an_allow_list() {
     let f = Fixture::new("").await;
@@ -255,7 +259,10 @@ async fn built_in_functions_have_an_allow_list() {
         let planned = f.pool.planner().plan(&sql, &mut connection).await;
         assert_eq!(planned.is_ok(), harmless.contains(&&**name), "{name}");
     }
-    let version = connection.server_version_num().expect("it says so") / 10_000;
+    let version = connection
+        .server_version_num()
+        .expect("the server reports its version")
+        / 10_000;
     for name in harmless {
         let since = match *name {
             "array_sample" | "array_shuffle" | "random_normal" => 16,
@@ -270,20 +277,25 @@ async fn built_in_functions_have_an_allow_list() {
     }
 }
 
-/// The table of fences had a column less.
+/// Older versions created the fence table without the column `payload`.
 #[tokio::test]
 async fn outdated_fence_table_is_detected_and_upgraded() {
     let f = Fixture::new("ALTER TABLE accede_fence DROP payload").await;
-    let error = crate::schema::check(&f.url).await.expect_err("older");
+    let error = crate::schema::check(&f.url)
+        .await
+        .expect_err("the table is outdated");
     let error = error.to_string();
     assert!(
         error.contains("accede_fence has no column payload"),
         "{error}"
     );
     assert!(error.contains("accede schema create"), "{error}");
-    f.pool.check_fences().await.expect_err("older");
+    f.pool
+        .check_fences()
+        .await
+        .expect_err("the table is outdated");
     for _ in 0..2 {
-        crate::schema::create(&f.url).await.expect("mended");
+        crate::schema::create(&f.url).await.expect("upgraded");
         crate::schema::check(&f.url).await.expect("fits");
     }
 }

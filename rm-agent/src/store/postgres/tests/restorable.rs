@@ -33,7 +33,8 @@ const TABLES: &[&str] = &[
     "checked", "derived", "split", "parent", "child", "typed", "search", "by_query",
 ];
 
-/// Statements with a `#` for the row, and what the refusal of row 1 names.
+/// Statements with `#` in place of the row's id, each with text that the refusal for row 1 must
+/// contain.
 const CHANGES: &[(&str, &str)] = &[
     ("UPDATE checked SET high = 9 WHERE id = #", "ordered"),
     ("DELETE FROM checked WHERE id = #", "ordered"),
@@ -57,7 +58,7 @@ const CHANGES: &[(&str, &str)] = &[
     ),
 ];
 
-/// They leave the values of row 1 alone.
+/// Statements that do not touch the unrestorable values of row 1.
 const HARMLESS: &[&str] = &[
     "UPDATE child SET note = 'x'",
     "UPDATE typed SET note = 'x'",

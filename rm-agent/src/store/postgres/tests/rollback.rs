@@ -22,7 +22,7 @@ async fn concurrent_rollbacks_undo_each_row_once() {
     )
     .await;
     let (a, b) = tokio::join!(f.roll_back(xid(1), 1), f.roll_back(xid(1), 1));
-    a.and(b).expect("both are told that it is done");
+    a.and(b).expect("both rollbacks succeed");
     assert_eq!(f.dump("stock").await, before);
     assert_eq!(f.dump("log").await.len(), 3, "each row was undone once");
 }
@@ -53,7 +53,7 @@ async fn undo_after_schema_change_loses_no_data() {
         .await;
     f.roll_back(xid(1), 1)
         .await
-        .expect("only defaults would go");
+        .expect("the new columns hold only defaults");
     assert_eq!(
         f.dump(&format!("({names})")).await,
         ["(1,10,a)", "(2,20,b)", "(3,30,)"]
@@ -82,7 +82,7 @@ async fn undo_after_schema_change_loses_no_data() {
     let (reason, ..) = stuck(f.roll_back(xid(2), 1).await);
     assert!(reason.contains("may have been converted"), "{reason}");
     let applied = f.roll_back_by(xid(2), 1, UndoPolicy::Forced);
-    applied.await.expect("as it was");
+    applied.await.expect("the forced undo succeeds");
     assert_eq!(f.dump("stock").await[0], "(1,10,a,,old)");
     f.registrar.release();
     f.branch(xid(3), &["DELETE FROM stock WHERE product = 3"])

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{AtPool, BranchKey, Fixture, UndoPolicy, phase_two::roll_back, proxy, xid};
 
-/// A pool for finishing branches whose round trips are counted.
+/// A pool whose phase-two round trips are counted.
 pub(super) struct Counted {
     pub(super) pool: AtPool,
     trips: Arc<proxy::RoundTrips>,
@@ -20,7 +20,7 @@ impl Counted {
         Self { pool, trips }
     }
 
-    /// Trips since it was asked last, without the driver's look at a connection that comes back.
+    /// The round trips since the last call, excluding sqlx's ping of a returned connection.
     pub(super) async fn take(&self) -> usize {
         let pool = self.pool.phase_two();
         while pool.num_idle() < pool.size() as usize {
@@ -35,7 +35,7 @@ impl Counted {
     }
 }
 
-/// What the undo of a branch of this one statement costs.
+/// Counts the round trips of undoing a branch that ran only `sql`.
 async fn trips_of_rollback(f: &Fixture, setup: &str, sql: &'static str) -> usize {
     let counted = Counted::new(f).await;
     let mut count = 0;
@@ -66,17 +66,17 @@ async fn a_rollback_needs_seven_round_trips() {
     let f = Fixture::new("CREATE TABLE t (id int PRIMARY KEY, v int)").await;
     let setup = "TRUNCATE t, undo_log; INSERT INTO t VALUES (7, 1), (8, 2)";
     for (sql, trips) in [
-        // BEGIN; a marker, if there is no record; the record; the table; the row, locked; its
-        // change; the end.
+        // BEGIN, insert a marker if there is no record, read the record, describe the table, lock
+        // the row, restore it, COMMIT.
         ("UPDATE t SET v = v + 1 WHERE id = 7", 7),
-        // Rows that are alike go together.
+        // Similar rows share one statement.
         ("UPDATE t SET v = v + 1", 7),
         (
             "INSERT INTO t SELECT i, i FROM generate_series(11, 1010) i",
             8,
         ),
         ("DELETE FROM t WHERE id = 7", 7),
-        // Whether a foreign key would take others with it.
+        // Undoing an INSERT also reads the cascading foreign keys.
         ("INSERT INTO t VALUES (9, 3)", 8),
     ] {
         assert_eq!(trips_of_rollback(&f, setup, sql).await, trips, "{sql}");

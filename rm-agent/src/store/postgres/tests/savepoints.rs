@@ -3,7 +3,7 @@
 use super::{Fixture, xid};
 use crate::store::tests::run;
 
-/// A second savepoint hides the first one of its name, which comes back when that is released.
+/// A second savepoint shadows the first one of the same name, until it is released.
 #[tokio::test]
 async fn sql_savepoints_with_same_name_nest_as_in_postgresql() {
     let f = Fixture::new(

@@ -10,8 +10,8 @@ use super::{
 };
 use crate::Error;
 
-/// Roles belong to the server, so tests side by side create this one. Whoever comes second is told
-/// so by either error: the second one when both look before either has committed.
+/// Roles are server-wide, so concurrent tests race to create this one. The loser gets
+/// `duplicate_object`, or `unique_violation` if both checked before either committed.
 const TENANTS: &str = "
 CREATE TABLE item (id int PRIMARY KEY, tenant int DEFAULT current_setting('app.tenant')::int, v text);
 INSERT INTO item VALUES (1, 1, 'a'), (2, 2, 'b');
@@ -21,7 +21,7 @@ DO $$ BEGIN CREATE ROLE accede_tenant;
 EXCEPTION WHEN duplicate_object OR unique_violation THEN NULL; END $$;
 GRANT ALL ON item, undo_log, accede_meta TO accede_tenant;";
 
-/// The same database, to whose pool another role belongs.
+/// A pool for the same database that runs as another role.
 async fn as_role(
     f: &Fixture,
     role: &str,
@@ -107,10 +107,12 @@ async fn write_under_row_security_is_refused_without_undo_url() {
     ] {
         assert!(refused.contains(part), "{refused}");
     }
-    tx.commit().await.expect("it goes on without the statement");
+    tx.commit()
+        .await
+        .expect("commits without the refused statement");
 }
 
-/// What is hidden is not gone.
+/// The undo must not mistake a hidden row for a deleted one.
 #[tokio::test]
 async fn rows_that_are_hidden_later_make_the_undo_stuck() {
     let f = Fixture::new(TENANTS).await;
@@ -154,12 +156,14 @@ async fn set_local_role_is_reset_before_undo_record_is_written() {
         .expect("readable");
     assert_ne!(role, "accede_tenant");
 
-    // Who may do less than the branch cannot undo it.
+    // The pool's role cannot undo a branch that used a more privileged role.
     f.execute("CREATE TABLE public.other (id int PRIMARY KEY); GRANT SELECT, INSERT ON other TO accede_tenant")
         .await;
     let pool = as_role_with_tables(&f).await;
     let statements = ["SET LOCAL ROLE postgres", "INSERT INTO other VALUES (1)"];
-    let refused = branch(&pool, 2, &statements).await.expect_err("not alike");
+    let refused = branch(&pool, 2, &statements)
+        .await
+        .expect_err("the pool's role lacks privileges");
     assert!(
         refused.to_string().contains("SELECT, UPDATE, DELETE"),
         "{refused}"
@@ -210,7 +214,7 @@ async fn same_statement_is_planned_separately_for_each_search_path() {
         f.roll_back(xid(number), 1).await.expect(path);
         assert_eq!(items(&f).await, before, "{path}");
     }
-    // A savepoint takes it back, too; and one text may hold all of it.
+    // A rollback to a savepoint also reverts the search path, even within a multi-statement text.
     f.registrar.release();
     let all = "SAVEPOINT a; SET LOCAL search_path = one; UPDATE item SET v = 'x'; ROLLBACK TO a; \
                UPDATE item SET v = 'z'; SET LOCAL search_path = two; SELECT * FROM undo_log";

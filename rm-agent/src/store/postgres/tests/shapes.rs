@@ -21,11 +21,11 @@ async fn dump(f: &Fixture) -> Vec<Vec<String>> {
     tables
 }
 
-/// Runs one statement alone in a branch: the refusal, or nothing.
+/// Runs one statement in its own branch, and returns its refusal, if any.
 async fn run(f: &Fixture, number: u64, sql: &str) -> Option<Error> {
     let mut tx = f.pool.begin_in(xid(number)).await.expect("begin");
     let text = sqlx::AssertSqlSafe(sql.to_owned());
-    // The one shape that is about texts without parameters.
+    // Only the multi-statement shape must be sent without parameters.
     let result = if sql.starts_with("UPDATE") && sql.contains(';') {
         sqlx::raw_sql(text).execute(&mut tx).await
     } else {

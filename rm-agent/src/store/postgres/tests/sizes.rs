@@ -29,7 +29,7 @@ async fn ten_thousand_rows_are_undone_and_more_are_refused() {
         "UPDATE many SET v = ''",
         "DELETE FROM many RETURNING id",
         "SELECT * FROM many FOR UPDATE",
-        // Each of these rows leaves one place and comes to another.
+        // A key change counts twice, as a delete and an insert.
         "UPDATE many SET id = id + 100000 WHERE id <= 6000",
     ] {
         let text = too_large(&f, 2, sql).await;
@@ -51,7 +51,7 @@ async fn oversized_images_are_refused_before_all_rows_are_read() {
     .await;
     let text = too_large(&f, 1, "UPDATE wide SET v = v || 'y'").await;
     assert!(text.contains("row images"), "{text}");
-    // It stopped long before the last of them.
+    // The statement stopped long before its last row.
     let bytes: usize = text
         .split([' ', '('])
         .find_map(|word| word.parse().ok())

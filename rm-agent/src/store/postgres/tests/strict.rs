@@ -17,7 +17,7 @@ CREATE FUNCTION look() RETURNS bigint LANGUAGE sql AS 'SELECT count FROM stock W
 
 const TAKE: &str = "UPDATE stock SET count = count - 1 WHERE product = 1";
 
-/// What writes, in whatever way.
+/// Statements that write in various ways.
 const WRITES: &[&str] = &[
     TAKE,
     "INSERT INTO heap VALUES ('x')",
@@ -29,7 +29,7 @@ const WRITES: &[&str] = &[
     "SELECT * FROM stock FOR UPDATE",
 ];
 
-/// What AT would refuse is among it.
+/// Read-only statements, including some that AT would refuse in a branch.
 const READS: &[&str] = &[
     "SELECT count FROM stock WHERE product = 1",
     "SELECT look()",
@@ -61,7 +61,7 @@ async fn run<'e, 'c: 'e>(
 async fn writes_on_pool_are_refused_outside_global_transaction() {
     let f = strict().await;
     let before = f.dump("stock").await;
-    // In a text of several, and what runs in no transaction at all.
+    // A write in a multi-statement text, and a command that cannot run in a transaction.
     let texts = ["SELECT 1; DELETE FROM stock", "VACUUM stock"];
     for &sql in WRITES.iter().chain(&texts) {
         let error = run(&f.pool, sqlx::raw_sql(sql)).await.expect_err(sql);
@@ -76,7 +76,7 @@ async fn writes_on_pool_are_refused_outside_global_transaction() {
         run(&f.pool, sqlx::raw_sql(sql)).await.expect(sql);
     }
     let unknown = run(&f.pool, sqlx::query("SELECT * FROM unknown")).await;
-    let unknown = unknown.expect_err("as ever");
+    let unknown = unknown.expect_err("the table does not exist");
     assert_eq!(crate::error::sql_state(&unknown).as_deref(), Some("42P01"));
     assert_eq!(f.dump("stock").await, before);
     assert!(f.registrar.events().is_empty());
@@ -119,7 +119,7 @@ async fn local_transactions_are_read_only_outside_global_transaction() {
     run(&mut tx, sqlx::query(READS[0])).await.expect("reads");
     tx.commit().await.expect("commits");
     assert_eq!(f.dump("stock").await, before);
-    // The connections are as before.
+    // The connections have not been left read-only.
     f.execute(TAKE).await;
 }
 
@@ -134,13 +134,19 @@ async fn branches_and_explicitly_plain_or_checked_transactions_may_write() {
     f.registrar.release();
     global_lock(take().execute(&f.pool))
         .await
-        .expect("it looks at locks");
-    take().execute(f.pool.plain()).await.expect("sqlx's own");
+        .expect("a checked write is allowed");
+    take()
+        .execute(f.pool.plain())
+        .await
+        .expect("the plain pool may write");
     for mut tx in [
         f.pool.begin_plain().await.expect("begins"),
         f.pool.begin_checked().await.expect("begins"),
     ] {
-        take().execute(&mut tx).await.expect("on purpose");
+        take()
+            .execute(&mut tx)
+            .await
+            .expect("an explicitly plain or checked write is allowed");
         tx.commit().await.expect("commits");
     }
     assert_eq!(f.dump("stock").await, ["(1,4)", "(2,20)"]);

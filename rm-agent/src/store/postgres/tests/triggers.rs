@@ -1,5 +1,5 @@
-//! Tests triggers for a role that cannot disable them: one matters only if a statement or its undo
-//! can fire it, and an allowed one fires again.
+//! Tests triggers for a role that cannot disable them. A trigger matters only if a statement or its
+//! undo can fire it, and an allowed trigger fires again in the undo.
 
 use super::{unprivileged, xid};
 use crate::{Error, store::postgres::phase_two::PhaseTwoError};
@@ -19,7 +19,7 @@ const UPDATE: &str = "UPDATE item SET a = 5 WHERE id = 1";
 const DELETE: &str = "DELETE FROM item WHERE id = 1";
 const UPSERT: &str = "INSERT INTO item VALUES (1, 7, 7, 'x') ON CONFLICT (id) DO UPDATE SET a = 7";
 
-/// Runs each statement in a branch of its own and undoes it. Whoever runs must leave no trace.
+/// Runs each case in its own branch and undoes it. An accepted case must leave no trace.
 async fn run_all(trigger: &str, cases: &[(&str, bool)]) {
     let (f, admin, _) = unprivileged(TABLES, |builder| builder).await;
     admin
@@ -66,13 +66,13 @@ async fn statement_is_refused_only_if_it_or_its_undo_fires_the_trigger() {
     ];
     run_all("BEFORE UPDATE ON item FOR EACH ROW", &update).await;
     run_all("AFTER UPDATE ON item FOR EACH STATEMENT", &update).await;
-    // An INSERT is undone by a DELETE, and the other way round.
+    // An INSERT is undone by a DELETE, and vice versa.
     let rows = [
         (INSERT, false),
         (DELETE, false),
         (UPDATE, true),
         (UPSERT, false),
-        // The row goes, and comes back under its old key.
+        // The undo deletes the row, and inserts it again under its old key.
         ("UPDATE item SET id = 9 WHERE id = 1", false),
         ("UPDATE item SET code = 'n' WHERE id = 1", true),
         ("UPDATE item SET code = upper(code)", true),
@@ -93,14 +93,14 @@ async fn update_of_columns_that_trigger_does_not_watch_is_accepted() {
     run_all("AFTER UPDATE OF b ON item FOR EACH ROW", &cases).await;
     let when = "AFTER UPDATE ON item FOR EACH ROW WHEN (OLD.b IS DISTINCT FROM NEW.b)";
     run_all(when, &cases).await;
-    // What a computed column follows from is not looked for.
+    // The inputs of a generated column are not traced, so any UPDATE may fire the trigger.
     let computed = [(UPDATE, false), (b, false)];
     run_all("AFTER UPDATE OF twice ON item FOR EACH ROW", &computed).await;
     let when = "AFTER UPDATE ON item FOR EACH ROW WHEN (OLD.* IS DISTINCT FROM NEW.*)";
     run_all(when, &computed).await;
 }
 
-/// None of these statements is in the way alone.
+/// Each of these statements would be accepted by itself.
 #[tokio::test]
 async fn branch_is_refused_if_undo_of_its_net_change_fires_a_trigger() {
     let again = "DELETE FROM item WHERE id = 1; INSERT INTO item VALUES (1, 8, 8, 'x')";
@@ -115,7 +115,7 @@ async fn branch_is_refused_if_undo_of_its_net_change_fires_a_trigger() {
                     UPDATE item SET code = 'y' WHERE id = 1";
     run_all("AFTER DELETE ON item FOR EACH ROW", &[(exchange, false)]).await;
 
-    // A trigger that is allowed changes a column for which another one waits.
+    // An allowed trigger changes a column that another trigger watches.
     let (f, admin, _) =
         unprivileged(TABLES, |builder| builder.allow_trigger("item", "raise")).await;
     admin
@@ -153,7 +153,7 @@ async fn allow_trigger_function_allows_only_the_named_function() {
         f.branch(xid(1), &["UPDATE one SET v = 'b'"])
             .await
             .expect("allowed");
-        // Whoever writes to other columns meanwhile stamps the row, too.
+        // A later write to other columns updates the timestamp and version too.
         admin.execute("UPDATE one SET other = 5").await;
         f.roll_back(xid(1), 1).await.expect("undone");
         let rows = "(SELECT id, v, other, version, updated_at > '2021-01-01' FROM one)";
@@ -170,7 +170,7 @@ async fn allow_trigger_function_allows_only_the_named_function() {
     error.expect_err("a function of another schema");
 }
 
-/// What a trigger makes from the row is not taken for a stamp.
+/// A value that a trigger derives from the row is not treated as a timestamp or version column.
 #[tokio::test]
 async fn allowed_trigger_that_derives_values_from_row_makes_undo_stuck() {
     let (f, ..) = unprivileged(STAMPED, |builder| {

@@ -3,10 +3,10 @@
 use super::{Fixture, PhaseTwoError, UndoPolicy, captured, phase_two, suite::stuck, xid};
 use crate::{is_retryable, limits::PHASE_TWO_CONNECTIONS};
 
-/// Enough undos for some of them to meet a connection that an earlier round has used.
+/// Enough undos that some reuse a connection from an earlier round.
 const ROUNDS: u64 = PHASE_TWO_CONNECTIONS as u64 + 1;
 
-/// Runs a branch, again if the pool's metadata was outdated.
+/// Runs a branch, and retries it if the pool's metadata was outdated.
 async fn commit(f: &Fixture, number: u64, statements: &[&str]) {
     f.registrar.release();
     let mut result = f.branch(xid(number), statements).await;

@@ -3,7 +3,7 @@
 use super::{Fixture, xid};
 use crate::store::tests::concurrent::recorded;
 
-/// A trigger that keeps DO UPDATE from updating leaves the old row's image to nobody.
+/// If a trigger suppresses DO UPDATE, the saved image of the old row belongs to no returned row.
 #[tokio::test]
 async fn image_of_suppressed_upsert_is_not_attributed_to_next_row() {
     let f = Fixture::new(
@@ -24,7 +24,7 @@ async fn image_of_suppressed_upsert_is_not_attributed_to_next_row() {
     assert_eq!(
         rows.len(),
         2,
-        "row 1 went and came back, row 2 came, row 3 changed"
+        "row 1 has no net change, row 2 was inserted, row 3 was updated"
     );
     f.roll_back(xid(1), 1).await.expect("undone");
     assert_eq!(f.dump("t").await, before);

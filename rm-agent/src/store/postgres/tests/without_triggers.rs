@@ -115,7 +115,7 @@ async fn branch_is_refused_if_undo_cannot_disable_triggers_safely() {
     }
 }
 
-/// A branch, a plain write that its undo would violate, and the constraint.
+/// Each case is a branch, a plain write that conflicts with its undo, and the violated constraint.
 const CONFLICTS: [(&str, &str, &str); 5] = [
     (
         "INSERT INTO orders (id) VALUES (2)",
@@ -176,7 +176,7 @@ async fn the_undo_waits_for_a_plain_writer_that_was_first() {
             writer.commit().await.expect("commits");
         };
         let (undone, ()) = tokio::join!(f.roll_back(xid(1), 1), commit);
-        // A slow machine lets the undo's lock timeout pass, and agents then retry.
+        // On a slow machine the undo's lock timeout expires, and an agent would then retry.
         let undone = match undone {
             Err(super::PhaseTwoError::Failed { .. }) => f.roll_back(xid(1), 1).await,
             undone => undone,

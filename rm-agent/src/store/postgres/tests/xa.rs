@@ -102,7 +102,8 @@ async fn branches_recover_after_fence_statement_is_deallocated() {
         }
         prepared
     };
-    // Prepared once, used again; taken away by a statement that says so, first or later.
+    // The fence statement is prepared once and reused. An explicit DEALLOCATE is detected at any
+    // position.
     for sql in [
         "SELECT 1",
         "SELECT 1",
@@ -113,9 +114,12 @@ async fn branches_recover_after_fence_statement_is_deallocated() {
     ] {
         next(sql).await.expect(sql);
     }
-    // Behind our back: the branch can be run again, and from then on each session is asked.
+    // A hidden DEALLOCATE causes one retryable error. From then on, each branch queries its
+    // session.
     let hidden = "DO $$ BEGIN EXECUTE 'DEALLOCATE ALL'; END $$";
-    let error = next(hidden).await.expect_err("it is gone");
+    let error = next(hidden)
+        .await
+        .expect_err("the fence statement was deallocated");
     assert!(crate::is_retryable(&error), "{error}");
     for sql in [hidden, "SELECT 1", hidden] {
         next(sql).await.expect(sql);
@@ -136,7 +140,7 @@ async fn rollback_racing_with_prepare_waits_for_it() {
     sqlx::raw_sql(AssertSqlSafe(fence(1)))
         .execute(&mut agent)
         .await
-        .expect("half-way");
+        .expect("the fence is written");
     let name = g.name(1).await;
     let waits = async {
         let waiting = "SELECT count(*) FROM pg_stat_activity
@@ -155,11 +159,11 @@ async fn rollback_racing_with_prepare_waits_for_it() {
     assert_eq!(g.prepared().await, 0);
     assert_eq!(g.stock().await, BEFORE);
 
-    // One that gets nowhere: the order is repeated.
+    // If the PREPARE never comes, the rollback fails so that the order is repeated.
     sqlx::raw_sql(AssertSqlSafe(fence(2)))
         .execute(&mut agent)
         .await
-        .expect("half-way");
+        .expect("the fence is written");
     let result = g.roll_back(2).await;
     assert!(
         matches!(&result, Err(PhaseTwoError::Failed { reason }) if reason.contains("currently preparing")),
@@ -170,7 +174,7 @@ async fn rollback_racing_with_prepare_waits_for_it() {
     assert_eq!(g.fences().await, [3]);
 }
 
-/// The table of fences is found although the branch looks elsewhere for its own.
+/// The fence table is found although it is not on the branch's search path.
 #[tokio::test]
 async fn branch_with_own_search_path_is_prepared() {
     let g = XaFixture::new().await;
@@ -196,11 +200,18 @@ async fn deferred_constraint_violation_makes_open_branch_vote_no() {
     for (number, end) in [(1, End::CommitOnePhase), (2, End::Prepare)] {
         g.prepare(number, "INSERT INTO child VALUES (7)")
             .await
-            .expect("looked at in the end");
+            .expect("the constraint is deferred");
         let why = refused(g.end_patiently(&g.f.pool, number, end).await);
         assert!(why.contains("child"), "{why}");
     }
-    assert!(g.fences().await.is_empty(), "it is certain without a bar");
+    assert!(
+        g.fences().await.is_empty(),
+        "a certain failure needs no fence"
+    );
     g.open(3).await;
-    assert_ne!(g.stock().await, TAKEN, "not seen yet");
+    assert_ne!(
+        g.stock().await,
+        TAKEN,
+        "an open branch's changes are invisible"
+    );
 }

@@ -99,8 +99,8 @@ fn inspect(connection: &mut XaConnection, sql: &str) -> Result<Text, Error> {
     Ok(text)
 }
 
-/// BEGIN and the lock timeout in one message. What is not known of the session is asked for
-/// with it: which process of the database it is, and whether the fence's statement is prepared.
+/// Sends BEGIN and the lock timeout in one message. For an unknown session, the message also
+/// queries the backend process id, and whether the fence statement is prepared.
 async fn begin(connection: &mut XaConnection) -> Result<(), sqlx::Error> {
     let XaConnection {
         at, pooled, branch, ..
@@ -110,7 +110,7 @@ async fn begin(connection: &mut XaConnection) -> Result<(), sqlx::Error> {
     } else {
         XaSession::Unknown
     };
-    // AT does not know what statements of XA do to a session.
+    // Forget AT's session state, because XA statements may invalidate it unnoticed.
     *pooled.session() = Session {
         xa: known,
         ..Session::default()

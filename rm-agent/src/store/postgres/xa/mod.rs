@@ -19,18 +19,18 @@ use crate::{
     store::{phase_two::ledger::read_meta, xa::name},
 };
 
-/// What a pool has found out about XA in its database.
+/// Cached facts about XA in a pool's database.
 #[derive(Debug, Default)]
 pub(in crate::store) struct XaFacts {
-    /// The table `accede_fence` with its schema, once it is known that XA can be used: a statement
-    /// of the application may change the search path.
+    /// The qualified name of `accede_fence`, set once XA is known to be usable. It is qualified
+    /// because the application may change the search path.
     fence: OnceCell<String>,
-    /// What the names of this cluster's prepared transactions begin with.
+    /// The prefix of the names of this cluster's prepared transactions.
     prefix: OnceCell<String>,
 }
 
 impl XaFacts {
-    /// Looks, the first time, whether XA can be used here.
+    /// Checks that the database supports XA. A success is cached.
     ///
     /// # Errors
     /// Those of [`fence`](Self::fence).
@@ -38,11 +38,12 @@ impl XaFacts {
         self.fence(at).await.map(drop)
     }
 
-    /// Looks, the first time, whether XA can be used here.
+    /// Returns the qualified name of the fence table. The first call checks that the database
+    /// supports XA.
     ///
     /// # Errors
     /// [`Error::PreparedOff`], [`Error::Schema`], [`Error::Configuration`] for missing privileges,
-    /// [`Error::Database`] when the database cannot be asked.
+    /// or [`Error::Database`] if the query fails.
     pub(super) async fn fence(&self, at: &AtPool) -> Result<&str, Error> {
         let pool = at.phase_two();
         let read = async {
@@ -71,7 +72,7 @@ impl XaFacts {
         Ok(fence)
     }
 
-    /// What the names of this cluster's prepared transactions begin with.
+    /// The prefix of the names of this cluster's prepared transactions.
     ///
     /// # Errors
     /// [`Error::Configuration`] as long as no agent has tied the database to its cluster;

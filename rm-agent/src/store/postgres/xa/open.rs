@@ -20,14 +20,14 @@ use crate::{
     },
 };
 
-/// The local transaction of such a branch.
+/// The local transaction of a branch that is kept open.
 #[derive(Debug)]
 pub(in crate::store) struct Local {
     pooled: PooledConnection,
-    /// When the answer to its BEGIN was received, and its process in the database.
+    /// When the response to BEGIN was received.
     begun: Instant,
     backend: Option<i64>,
-    /// How long after its BEGIN it may be prepared.
+    /// How long after BEGIN the transaction may still be prepared.
     left: Duration,
 }
 
@@ -61,7 +61,7 @@ impl Local {
         }
     }
 
-    /// Whether it is certain.
+    /// Rolls back, and returns whether the rollback is confirmed.
     pub(in crate::store::postgres) async fn roll_back(&mut self) -> bool {
         self.pooled.roll_back().await.is_ok()
     }
@@ -76,8 +76,8 @@ impl Local {
                 let name = of_branch(prefix, key);
                 (self.left, format!("PREPARE TRANSACTION '{name}'"))
             }
-            // No deadline counts any more, but a message that hangs for very long must not come to
-            // anything: what bars the branch does not stay for ever.
+            // The branch's deadline no longer applies, but a long-delayed message must not commit,
+            // because the fence that bars the branch is eventually deleted.
             End::CommitOnePhase => {
                 let open = clock::now().saturating_duration_since(self.begun);
                 (open + limits::XA_ONE_PHASE_WITHIN, "COMMIT".to_owned())
@@ -89,7 +89,8 @@ impl Local {
     }
 
     async fn send_message(&mut self, pool: &AtPool, key: BranchKey, message: String) -> Vote {
-        // What a failed message leaves in the session is asked for the next time.
+        // A failed message leaves the session in an unknown state, so the next transaction queries
+        // it.
         let session = std::mem::take(self.pooled.session());
         let sent = commit::send(self.pooled.get(), key.xid, message);
         let answer = Watch::new(pool, Some(key.xid), self.backend)

@@ -28,7 +28,8 @@ use crate::{
     },
 };
 
-/// Asks the database whether anything was written or locked after all, by a function say.
+/// Asks the database whether the transaction has written or locked anything, for example in a
+/// function.
 pub(in crate::store::postgres) async fn has_written(
     pooled: &mut PooledConnection,
 ) -> Result<bool, sqlx::Error> {
@@ -38,8 +39,8 @@ pub(in crate::store::postgres) async fn has_written(
     rows.first().map_or(Ok(true), |row| row.try_get(0))
 }
 
-/// Register, write the fence's row, prepare: rule by rule so that a cancelled or failed step
-/// leaves the coordinator knowing the truth.
+/// Registers the branch, writes its fence and prepares it. The steps are ordered so that the
+/// coordinator learns the true state even if one of them fails or is cancelled.
 pub(in crate::store::postgres) async fn prepare(
     pool: &AtPool,
     pooled: &mut PooledConnection,
@@ -69,7 +70,7 @@ pub(in crate::store::postgres) async fn prepare(
     let Joined {
         key, mut outcome, ..
     } = joined;
-    // What a failed message leaves in the session is asked for the next time.
+    // A failed message leaves the session in an unknown state, so the next transaction queries it.
     let session = std::mem::take(pooled.session());
     let message = format!(
         "{}; SELECT {ID}; PREPARE TRANSACTION '{}'",
@@ -90,7 +91,7 @@ pub(in crate::store::postgres) async fn prepare(
     Ok(())
 }
 
-/// Names the setting behind a failed PREPARE TRANSACTION.
+/// Translates a failed PREPARE TRANSACTION into an error that names `max_prepared_transactions`.
 pub(in crate::store::postgres) fn explain(error: Error, resource: &str) -> Error {
     let Error::Database { doing, source } = error else {
         return error;
@@ -105,7 +106,7 @@ pub(in crate::store::postgres) fn explain(error: Error, resource: &str) -> Error
     }
 }
 
-/// Writes the fence's row, by the session's own statement if it is known whether it has one.
+/// The SQL that writes the fence. Uses a prepared statement unless the session's state is unknown.
 pub(in crate::store::postgres) fn write_fence(
     table: &str,
     key: BranchKey,
@@ -132,7 +133,7 @@ pub(in crate::store::postgres) fn write_fence(
     )
 }
 
-/// What is known of a session that has written a fence.
+/// The state of a session after it has written a fence.
 pub(super) fn session_after_fence(session: Session) -> Session {
     let xa = match session.xa {
         XaSession::Unknown => XaSession::Unknown,

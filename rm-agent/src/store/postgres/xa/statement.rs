@@ -21,8 +21,8 @@ pub(super) const DIALECT: Dialect = Dialect {
         "RELEASE",
         "ROLLBACK",
     ],
-    // What is written elsewhere by a foreign table, or told to listeners, needs no transaction
-    // id here.
+    // Writes to foreign tables and notifications get no local transaction id, so they must be
+    // recognized by keyword.
     writing: &[
         "INSERT",
         "UPDATE",
@@ -34,7 +34,8 @@ pub(super) const DIALECT: Dialect = Dialect {
     ],
     counted: &["INSERT", "UPDATE", "DELETE", "MERGE"],
     uncounted: &["CALL", "EXECUTE", "PG_NOTIFY"],
-    // The database is asked in the end.
+    // Function calls need no detection, because the database is asked at the commit whether it
+    // wrote.
     calls: |_, _| false,
 };
 
@@ -160,7 +161,7 @@ mod tests {
 
     #[test]
     fn unterminated_or_oversized_sql_is_refused() {
-        let error = read("SELECT 'open").expect_err("no end");
+        let error = read("SELECT 'open").expect_err("the string is unterminated");
         assert!(matches!(error, Error::Statement { .. }), "{error}");
         let long = "x".repeat(limits::MAX_XA_SQL_BYTES + 1);
         let error = read(&long).expect_err("too long");

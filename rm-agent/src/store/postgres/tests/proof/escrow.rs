@@ -15,19 +15,20 @@ use super::{
 };
 use crate::store::phase_two::ledger;
 
-/// Statements of an ordinary test run.
+/// The number of statements in an ordinary test run.
 const STATEMENTS: u64 = 200;
-/// Rows that everybody adds to have ids below this; above, each transaction has a range of its own.
+/// Rows with ids below this are shared by all transactions. Above it, each transaction has its own
+/// range.
 const SHARED: usize = 100;
-/// What a column may hold: no sum of the generated changes leaves it.
+/// The escrow bounds, which no sum of the generated changes exceeds.
 const BOUNDS: std::ops::RangeInclusive<i64> = -30_000..=30_000;
 const NAMES: [&str; 3] = ["count", "\"Mixed\"", "\"a b\""];
 const UNQUOTED: [&str; 3] = ["count", "Mixed", "a b"];
 
-/// A table with numbers that many add to, and others.
+/// A table with escrow columns and ordinary columns.
 struct EscrowTable {
     name: String,
-    /// How many of `NAMES` it has.
+    /// How many of the escrow columns in `NAMES` the table has.
     numbers: usize,
     other: &'static Kind,
 }
@@ -70,7 +71,7 @@ impl EscrowTable {
         sql
     }
 
-    /// Adds to shared rows.
+    /// Generates an UPDATE that adds to shared rows.
     fn add(&self, random: &mut Random) -> String {
         let mut changes: Vec<String> = Vec::new();
         for name in &NAMES[..self.numbers] {
@@ -96,7 +97,7 @@ impl EscrowTable {
         )
     }
 
-    /// Does something to rows that no other transaction knows.
+    /// Generates a write to rows that only the transaction `owner` uses.
     fn work(&self, random: &mut Random, owner: usize) -> String {
         let from = SHARED * owner;
         let id = from + random.below(4);
@@ -278,7 +279,7 @@ async fn concurrent_escrow_additions_are_undone_exactly() {
         let mut next = 1;
         for _ in 0..12 {
             match random.below(4) {
-                // Another branch of one that is open.
+                // Add a branch to an open transaction.
                 0 if !open.is_empty() => {
                     let at = random.below(open.len());
                     let (owner, of) = &mut open[at];

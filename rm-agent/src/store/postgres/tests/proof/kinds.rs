@@ -3,9 +3,9 @@
 /// A column type.
 pub(super) struct Kind {
     pub(super) sql: &'static str,
-    /// Whether it can be in a primary key: it has an order.
+    /// Whether the type has an ordering, so that it can be in a primary key.
     pub(super) key: bool,
-    /// Some of its values, as texts.
+    /// Sample values, in text format.
     pub(super) values: &'static [&'static str],
 }
 
@@ -25,7 +25,7 @@ const fn plain(sql: &'static str, values: &'static [&'static str]) -> Kind {
     }
 }
 
-/// Types that the schemas use and that PostgreSQL does not have by itself.
+/// The user-defined types that the generated schemas use.
 pub(super) const USER_TYPES: &str = r#"
 CREATE TYPE mood AS ENUM ('sad', 'ok', 'Very happy', '');
 CREATE DOMAIN positive AS numeric CHECK (VALUE > 0);
@@ -37,7 +37,7 @@ CREATE TYPE moods AS RANGE (subtype = mood);
 CREATE COLLATION any_case (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
 "#;
 
-/// All of them. Keys come with enough values that rows rarely share one.
+/// All column types. Key types have enough values that rows rarely collide.
 pub(super) const KINDS: &[Kind] = &[
     key(
         "int",
@@ -314,7 +314,8 @@ impl Kind {
         format!("'{text}'::{type_name}")
     }
 
-    /// What tells two of its values apart where their binary forms do not.
+    /// Whether the type is xml, whose values must also be compared as text, because different
+    /// values can have the same binary form.
     pub(super) fn is_xml(&self) -> bool {
         self.sql.starts_with("xml")
     }

@@ -7,7 +7,7 @@ use super::{
     random::Random,
 };
 
-/// Each of another length.
+/// The names must differ in length, because partition names are derived from it.
 const TABLE_NAMES: &[&str] = &[
     "stock",
     "\"Order\"",
@@ -39,11 +39,11 @@ pub(super) struct Table {
     pub(super) name: &'static str,
     pub(super) key: Vec<Column>,
     pub(super) columns: Vec<Column>,
-    /// Its key also has a part that a sequence fills.
+    /// The primary key includes a column that a sequence fills.
     pub(super) serial: bool,
-    /// Its rows lie in partitions.
+    /// The table is partitioned.
     pub(super) partitioned: bool,
-    /// It has a column that references the first table's key.
+    /// The table has a column that references the first table's key.
     pub(super) references: bool,
 }
 
@@ -129,7 +129,7 @@ impl Table {
         }
         sql.push(';');
         match random.below(6) {
-            // An INSERT that such an index keeps out may take two numbers.
+            // An INSERT that conflicts with such an index may consume two sequence numbers.
             0 if !self.serial => {
                 let _ = write!(
                     sql,
@@ -145,7 +145,7 @@ impl Table {
         sql
     }
 
-    /// Three of them, so that a changed key moves rows.
+    /// Defines three partitions, so that a key change moves rows between them.
     fn partitions(&self) -> String {
         let part = |number: usize, from: &str, to: &str| {
             format!(
@@ -162,7 +162,7 @@ impl Table {
         )
     }
 
-    /// Names of the columns that an INSERT gives values.
+    /// The names of the columns that an INSERT supplies values for.
     pub(super) fn insert_columns(&self) -> Vec<&'static str> {
         let mut names: Vec<&'static str> = self.key.iter().map(|c| c.name).collect();
         names.extend(self.columns.iter().map(|c| c.name));
@@ -173,7 +173,7 @@ impl Table {
         names
     }
 
-    /// All columns as a list, so far as sqlx can read them.
+    /// A select list: `*`, or a few columns if sqlx cannot read all of the table's types.
     pub(super) fn star(&self) -> &'static str {
         let mut kinds = self.key.iter().chain(&self.columns).map(|c| c.kind.sql);
         if kinds.any(|sql| sql.contains("multirange") || sql.starts_with("spans")) {
@@ -183,7 +183,7 @@ impl Table {
         }
     }
 
-    /// The names of its key's columns.
+    /// The names of the primary key's columns.
     pub(super) fn key_names(&self) -> Vec<&'static str> {
         let serial = self.serial.then_some("id");
         serial
@@ -192,7 +192,7 @@ impl Table {
             .collect()
     }
 
-    /// Reads it whole, byte for byte.
+    /// The query that dumps the whole table, byte for byte.
     pub(super) fn dump_sql(&self) -> String {
         let mut sql = "SELECT concat_ws('|', encode(record_send(w), 'hex'), w::text".to_owned();
         for column in self.columns.iter().filter(|c| c.kind.is_xml()) {
@@ -204,7 +204,7 @@ impl Table {
     }
 }
 
-/// The tables of one round, and how to make them.
+/// The tables of one round, and the SQL that creates them.
 pub(super) struct Schema {
     pub(super) tables: Vec<Table>,
     pub(super) create: String,

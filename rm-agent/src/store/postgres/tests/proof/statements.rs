@@ -12,7 +12,7 @@ use changes::{
     upsert_select, upsert_where, with_parameters,
 };
 
-/// The statements of a branch, with a savepoint among them at times.
+/// Generates the statements of a branch, sometimes with a savepoint.
 pub(super) fn branch(random: &mut Random, schema: &Schema) -> Vec<Statement> {
     let count = 1 + random.below(5);
     let mut all: Vec<Statement> = (0..count).map(|_| any(random, schema)).collect();
@@ -42,7 +42,7 @@ pub(super) const SEVERAL: &str = "several in one text";
 
 type Make = fn(&mut Random, &Schema, &Table) -> String;
 
-/// Every shape and how to make one.
+/// Every statement shape, with its generator.
 const SHAPES: &[(&str, Make)] = &[
     ("INSERT", insert),
     ("INSERT of several rows", insert_rows),
@@ -78,11 +78,11 @@ const SHAPES: &[(&str, Make)] = &[
     ("WITH (DELETE …) INSERT", moving),
 ];
 
-/// Any statement.
+/// Generates a statement of a random shape.
 pub(super) fn any(random: &mut Random, schema: &Schema) -> Statement {
     let table = random.pick(&schema.tables);
     let &(shape, make) = random.pick(SHAPES);
-    // The rare ones are there to be refused.
+    // These shapes are always refused, so generate them rarely.
     if matches!(shape, "TRUNCATE" | "WITH (DELETE …) INSERT") && !random.once_in(4) {
         return any(random, schema);
     }
@@ -237,7 +237,7 @@ fn condition(random: &mut Random, schema: &Schema, table: &Table) -> String {
     }
 }
 
-/// An assignment that the table's other rows do not matter for.
+/// Generates an assignment that does not depend on the table's other rows.
 fn assignment(random: &mut Random, schema: &Schema, table: &Table) -> String {
     if random.once_in(4) {
         return "n = n + 1".to_owned();

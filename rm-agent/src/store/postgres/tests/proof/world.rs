@@ -34,7 +34,7 @@ pub(super) struct Schemas {
     schema: Schema,
 }
 
-/// The options of connections that look into these schemas.
+/// Connection options with this search path.
 fn options(fixture: &Fixture, path: &str) -> PgConnectOptions {
     let options: PgConnectOptions = fixture.url.parse().expect("a URL");
     options.options([("search_path", path)])
@@ -62,7 +62,7 @@ impl World for Schemas {
                 .await
                 .unwrap_or_else(|error| panic!("{}: {error}", schema.create));
             for sql in &fill {
-                // Some meet a row that is there already, in both the same.
+                // Some statements conflict with an existing row, in the same way in both copies.
                 let _ = run_raw(&mut connection, sql).await;
             }
             copies.push(connection);
@@ -111,7 +111,8 @@ impl World for Schemas {
             (Err(here), Err(there)) => {
                 class(here) == class(there) && Error::from_sqlx(here).is_none()
             }
-            // Which of two rows meets the other one first is not defined.
+            // The order in which rows are updated is undefined, so only one copy may hit a unique
+            // violation.
             (Ok(_), Err(error)) | (Err(error), Ok(_)) => {
                 sql_state(error).as_deref() == Some("23505")
             }
@@ -141,7 +142,7 @@ impl World for Schemas {
     }
 }
 
-/// The kind of a database's error: which constraint is violated first is not defined.
+/// The class of an error's SQLSTATE. Which constraint is violated first is undefined.
 fn class(error: &sqlx::Error) -> Option<String> {
     sql_state(error).map(|state| state[..2].to_owned())
 }

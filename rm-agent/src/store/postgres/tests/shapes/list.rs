@@ -50,7 +50,7 @@ CREATE VIEW hidden AS SELECT * FROM (SELECT product, writes() AS w FROM stock) i
 CREATE VIEW hidden_built_in AS SELECT setval('orders_id_seq', 1) AS v;
 CREATE VIEW behind AS SELECT * FROM hidden;";
 
-/// All tables whose rows a rollback must bring back.
+/// All tables whose rows a rollback must restore.
 pub(super) const TABLES: &[&str] = &[
     "stock",
     "orders",
@@ -71,9 +71,9 @@ pub(super) const TABLES: &[&str] = &[
 
 #[derive(Clone, Copy)]
 pub(super) enum ShapeResult {
-    /// Changes rows, and a rollback brings them back.
+    /// Changes rows, and a rollback restores them.
     Undone,
-    /// The same with the capture; refused without it.
+    /// Like `Undone` with the capture; refused without it.
     Captured,
     /// Changes nothing.
     Runs,
@@ -82,7 +82,7 @@ pub(super) enum ShapeResult {
 }
 use ShapeResult::{Captured, Refused, Runs, Undone};
 
-/// What it is called, statements of that shape, and the answer to each of them.
+/// A shape's name, its expected result, and statements of that shape.
 pub(super) type Shape = (&'static str, ShapeResult, &'static [&'static str]);
 
 pub(super) const SHAPES: &[Shape] = &[

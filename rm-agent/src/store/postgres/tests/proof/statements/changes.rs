@@ -8,7 +8,7 @@ use super::{
     Statement, assignment, condition, delete, insert_rows, into, row, update, value,
 };
 
-/// Parameters of any type, as texts that the statement casts.
+/// Generates a statement with parameters of any type, which are sent as text and cast.
 pub(super) fn with_parameters(random: &mut Random, table: &Table) -> Statement {
     let column = random.pick(&table.columns);
     let type_name = column.kind.sql.split(" COLLATE").next().unwrap_or("text");
@@ -135,7 +135,7 @@ pub(super) fn update_keys(random: &mut Random, schema: &Schema, table: &Table) -
 
 pub(super) fn exchange(random: &mut Random, _: &Schema, table: &Table) -> String {
     let (a, b) = (random.below(24), 200 + random.below(24));
-    // Several of them in a branch leave net changes that block each other.
+    // Several of these statements in a branch leave net changes that block each other.
     format!(
         "UPDATE {} SET u = CASE WHEN u = {a} THEN {b} ELSE u - 200 END WHERE u = {a} OR u >= 200",
         table.name
