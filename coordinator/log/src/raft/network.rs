@@ -11,8 +11,8 @@ use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable}
 use openraft::impls::BasicNode;
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftTypeConfig};
 
@@ -68,18 +68,24 @@ impl Link {
     fn append<R: Send + Sync + 'static>(
         &mut self,
         rpc: AppendEntriesRequest<Types<R>>,
-    ) -> impl Future<Output = RpcResult<AppendEntriesResponse<Types<R>>, R>> + use<R> {
+    ) -> impl Future<Output = RpcResult<AppendResult<Types<R>>, R>> + use<R> {
+        let last = rpc.entries.last().map(|entry| entry.log_id);
         let append = Append {
             entries: rpc.entries.into_iter().map(Into::into).collect(),
             committed: rpc.leader_commit.map(Into::into),
         };
-        let response = self.send(rpc.vote, rpc.prev_log_id, RequestBody::Append(append));
+        let previous = rpc.prev_log_id;
+        let response = self.send(rpc.vote, previous, RequestBody::Append(append));
         async move {
             let response = response.await.map_err(unreachable)?;
             Ok(match response.vote {
-                Some(vote) => AppendEntriesResponse::HigherVote(vote.into()),
-                None if response.success => AppendEntriesResponse::Success,
-                None => AppendEntriesResponse::Conflict,
+                Some(vote) => Err(AppendError::HigherVote(vote.into())),
+                None if response.success => Ok(last.or(previous)),
+                None => {
+                    // Entries that start the log cannot conflict.
+                    let log_id = previous.ok_or_else(|| unreachable(io::ErrorKind::InvalidData))?;
+                    Err(AppendError::Conflict { log_id, hint: None })
+                }
             })
         }
     }
@@ -91,7 +97,7 @@ impl Link {
     ) -> RpcResult<VoteResponse<Types<R>>, R> {
         let elect = Elect {
             is_pre_vote,
-            is_leadership_transfer: rpc.leadership_transfer,
+            is_leadership_transfer: rpc.leadership_transfer_from.is_some(),
         };
         let response = self.send(rpc.vote, rpc.last_log_id, RequestBody::Elect(elect));
         let response = response.await.map_err(unreachable)?;
@@ -135,7 +141,7 @@ impl<R: Send + Sync + 'static> RaftNetworkV2<Types<R>> for Link {
         &mut self,
         rpc: AppendEntriesRequest<Types<R>>,
         _: RPCOption,
-    ) -> RpcResult<AppendEntriesResponse<Types<R>>, R> {
+    ) -> RpcResult<AppendResult<Types<R>>, R> {
         self.append(rpc).await
     }
 
@@ -144,16 +150,11 @@ impl<R: Send + Sync + 'static> RaftNetworkV2<Types<R>> for Link {
         &'s mut self,
         input: S,
         _: RPCOption,
-    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<Types<R>>, R>>, R>>
+    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<AppendResult<Types<R>>, R>>, R>>
     where
         S: Stream<Item = AppendEntriesRequest<Types<R>>> + OptionalSend + Unpin + 'static,
     {
-        let responses = input.map(|rpc| {
-            let before = rpc.prev_log_id;
-            let last = rpc.entries.last().map(|entry| entry.log_id).or(before);
-            let response = self.append(rpc);
-            async move { Ok(response.await?.into_stream_result(before, last)) }
-        });
+        let responses = input.map(|rpc| self.append(rpc));
         Box::pin(std::future::ready(Ok(responses
             .buffered(REQUESTS_AT_ONCE)
             .boxed())))

@@ -10,9 +10,7 @@ use futures_util::future::BoxFuture;
 use openraft::alias::SnapshotOf;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::impls::BasicNode;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest,
-};
+use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest};
 use openraft::{ChangeMembers, Instant as _, ServerState};
 
 use super::core::Core;
@@ -187,11 +185,11 @@ impl<S: StateMachine> Running<S> {
         };
         let response = self.raft.append_entries(request).await;
         Ok(match response.map_err(io::Error::other)? {
-            AppendEntriesResponse::HigherVote(vote) => Response {
+            Err(AppendError::HigherVote(vote)) => Response {
                 vote: Some(vote.into()),
                 ..Response::default()
             },
-            other => Response::with_success(other.is_success()),
+            other => Response::with_success(other.is_ok()),
         })
     }
 
@@ -201,10 +199,18 @@ impl<S: StateMachine> Running<S> {
         last_log_id: Option<LogId>,
         elect: wire::Elect,
     ) -> io::Result<Response> {
+        // The core overrides its lease only for a transfer by the leader that it follows. Reads do not
+        // rely on leases here, so any transfer may.
+        let leadership_transfer_from = if elect.is_leadership_transfer {
+            let own_vote = self.raft.with_raft_state(|state| *state.vote_ref());
+            Some(own_vote.await.map_err(io::Error::other)?)
+        } else {
+            None
+        };
         let request = VoteRequest {
             vote,
             last_log_id,
-            leadership_transfer: elect.is_leadership_transfer,
+            leadership_transfer_from,
         };
         let response = match elect.is_pre_vote {
             true => self.raft.pre_vote(request).await,

@@ -20,11 +20,11 @@ pub(crate) type LeaderId = StdLeaderId<u64, u64>;
 pub(crate) type Committed = CommittedLeaderId<u64>;
 pub(crate) type LogId = openraft::LogId<Committed>;
 pub(crate) type RaftVote = openraft::Vote<LeaderId>;
-pub(crate) type Payload = EntryPayload<Command, u64, BasicNode>;
+pub(crate) type Payload = EntryPayload<Command, Members>;
 pub(crate) type Entry = openraft::Entry<Committed, Payload>;
 pub(crate) type Members = openraft::Membership<u64, BasicNode>;
-pub(crate) type StoredMembers = openraft::StoredMembership<Committed, u64, BasicNode>;
-pub(crate) type SnapshotMeta = openraft::SnapshotMeta<Committed, u64, BasicNode>;
+pub(crate) type StoredMembers = openraft::StoredMembership<Committed, Members>;
+pub(crate) type SnapshotMeta = openraft::SnapshotMeta<Committed, Members>;
 
 /// A serialized command for the state machine.
 #[derive(Clone, PartialEq, Eq)]
@@ -89,6 +89,8 @@ impl<R: Send + Sync + 'static> RaftTypeConfig for Types<R> {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = RaftVote;
+    type Membership = Members;
+    type MembershipEdit = openraft::ChangeMembers<u64, BasicNode>;
     type Payload = Payload;
     type Entry = Entry;
     type AsyncRuntime = TokioRuntime;
