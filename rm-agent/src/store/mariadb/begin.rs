@@ -58,7 +58,7 @@ impl AtConnection {
             Some(row) => session::read(&row, self.pool.database())?,
             None => unchanged.ok_or(sqlx::Error::RowNotFound)?,
         };
-        self.pooled.session().checked = Some((session.again(), checkout));
+        self.pooled.session().checked = Some((session.for_next_branch(), checkout));
         self.own_branch().begin(session);
         Ok(())
     }
@@ -72,7 +72,7 @@ pub(super) async fn begin_non_branch(
     modes: Modes,
 ) -> Result<(), sqlx::Error> {
     let message = if only_reads {
-        session::BEGIN_READING
+        session::BEGIN_READ_ONLY
     } else {
         "START TRANSACTION"
     };

@@ -182,7 +182,7 @@ pub(super) async fn send_commit(
             0 => steps.try_next().await,
             _ => timeout(limits::COMMIT_SILENCE, steps.try_next())
                 .await
-                .map_err(|_| (fell_silent(), false))?,
+                .map_err(|_| (response_stalled_error(), false))?,
         };
         match step {
             Ok(Some(_)) => ended += 1,
@@ -198,11 +198,11 @@ pub(super) async fn send_commit(
     drop(steps);
     let refused =
         error_number(&error).is_some_and(|number| ended < before || number == codes::LOCK_DEADLOCK);
-    let certain = refused && is_session(connection, backend).await;
+    let certain = refused && is_same_session(connection, backend).await;
     Err((error, certain))
 }
 
-fn fell_silent() -> sqlx::Error {
+fn response_stalled_error() -> sqlx::Error {
     let limit = limits::COMMIT_SILENCE;
     sqlx::Error::Protocol(format!("the response stopped halfway for {limit:?}"))
 }
@@ -211,9 +211,9 @@ fn fell_silent() -> sqlx::Error {
 ///
 /// A proxy that loses its server during a commit reports an error of its own. Or it repeats the message
 /// on the next server, where it conflicts with what did commit.
-async fn is_session(connection: &mut MySqlConnection, backend: Option<i64>) -> bool {
-    let ask = sqlx::raw_sql("SELECT CAST(CONNECTION_ID() AS SIGNED) LIMIT 1");
-    match (backend, ask.fetch_one(connection).await) {
+async fn is_same_session(connection: &mut MySqlConnection, backend: Option<i64>) -> bool {
+    let query = sqlx::raw_sql("SELECT CAST(CONNECTION_ID() AS SIGNED) LIMIT 1");
+    match (backend, query.fetch_one(connection).await) {
         (Some(backend), Ok(row)) => row.try_get::<i64, _>(0).is_ok_and(|id| id == backend),
         _ => false,
     }

@@ -7,7 +7,7 @@ use sqlx::{MySql, MySqlConnection, Row as _, mysql::MySqlConnectOptions};
 use super::{
     plan::Planner,
     pool,
-    session::{self, AUTOCOMMIT, NEUTRAL},
+    session::{self, AUTOCOMMIT, NEUTRAL_SETTINGS},
 };
 use crate::{
     error::Error,
@@ -23,7 +23,7 @@ use crate::{
 /// of reads alone: what else may hang there are locks of whole tables.
 fn phase_two_settings() -> String {
     format!(
-        "SET SESSION {NEUTRAL}, \
+        "SET SESSION {NEUTRAL_SETTINGS}, \
          sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES,NO_ENGINE_SUBSTITUTION', \
          time_zone = '+00:00', foreign_key_checks = 1, unique_checks = 1, \
          /*M!tx_isolation = 'READ-COMMITTED', max_statement_time = {statement_s}*/\

@@ -83,7 +83,7 @@ fn unknown_column(owner: &str, column: &str) -> Obstacle {
 }
 
 /// A table or view that exists.
-pub(super) struct Found {
+pub(super) struct FoundTable {
     pub(super) schema: String,
     name: String,
     obstacle: Option<Obstacle>,
@@ -93,7 +93,7 @@ pub(super) struct Found {
 pub(super) async fn find_table(
     connection: &mut MySqlConnection,
     name: &TableName,
-) -> Result<Option<Found>, sqlx::Error> {
+) -> Result<Option<FoundTable>, sqlx::Error> {
     let found = query(
         "SELECT TABLE_SCHEMA, TABLE_NAME, TABLE_TYPE, ENGINE,
                 CAST(@@lower_case_table_names AS SIGNED), DATABASE()
@@ -110,7 +110,7 @@ pub(super) async fn find_table(
     if exact == 0 && table_name != name.name {
         return Ok(None);
     }
-    Ok(Some(Found {
+    Ok(Some(FoundTable {
         schema,
         name: table_name,
         obstacle: table_obstacle(name, &found)?,
@@ -120,7 +120,7 @@ pub(super) async fn find_table(
 /// Reads a table. `references`: those of its schema.
 pub(super) async fn read_table(
     connection: &mut MySqlConnection,
-    found: Found,
+    found: FoundTable,
     references: &References,
     server: Server,
 ) -> Result<TableInfo, sqlx::Error> {
@@ -404,7 +404,7 @@ async fn lock_references(
         .map(|position| (position, lock_value(table, position)))
         .collect();
     table.lock_referenced(|position| locked.get(&position).copied().unwrap_or(position));
-    for key in references::read_own(connection, &table.schema, &table.name).await? {
+    for key in references::read_outgoing(connection, &table.schema, &table.name).await? {
         // The lock must have the name that the referenced table gives it, so its spelling counts.
         let parent = columns::read(connection, &key.schema, &key.table).await?;
         let mut parts: Vec<(&str, usize)> = Vec::new();

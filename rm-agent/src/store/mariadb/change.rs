@@ -16,7 +16,7 @@ use super::{
     images,
     keys::{MAX_PARAMETERS, RowKeys},
     missed::Misses,
-    plan::{consumed, refuse},
+    plan::{consume_parameters, refuse},
     run::{Progress, key, read_by_key, row_error},
 };
 use crate::{
@@ -78,7 +78,7 @@ impl ChangePlan {
         }
         let text = Text { sql, write };
         let (locking_sql, new_keys) = text.locking(table)?;
-        let (before_keys, after_keys) = text.narrowed(table);
+        let (before_keys, after_keys) = text.restricted_to_keys(table);
         let keeps_joins = write.joins && write.kind == WriteKind::Update;
         Ok(Self {
             kind: write.kind,
@@ -185,7 +185,7 @@ impl ChangePlan {
                 places.insert(number, outputs.len());
                 outputs.push("CAST(? AS BINARY)".to_owned());
             } else {
-                outputs.extend(take(1));
+                outputs.extend(skip_parameters(1));
             }
         }
         let first = outputs.len();
@@ -238,7 +238,7 @@ impl ChangePlan {
                     let mut new = image.clone();
                     for &(position, output) in &self.new_keys {
                         let value = images::value(row, output)?;
-                        new.values[position] = same_form(&image.values[position], value);
+                        new.values[position] = with_zerofill(&image.values[position], value);
                     }
                     moved.push(new);
                 }
@@ -298,7 +298,7 @@ impl Text<'_> {
         if write.joins {
             // The tables' parameters come first, then those of SET.
             left = left.saturating_sub(write.target.parameters);
-            conditions.extend(take(left));
+            conditions.extend(skip_parameters(left));
         } else {
             for (number, value) in write.values.iter().enumerate() {
                 match assigned_key(write, table, number) {
@@ -307,11 +307,11 @@ impl Text<'_> {
                         new_keys.push((position, outputs.len()));
                         outputs.push(new_value(table, position, write, number, &text)?);
                     }
-                    None => outputs.extend(take(value.clause.parameters)),
+                    None => outputs.extend(skip_parameters(value.clause.parameters)),
                 }
                 left = left.saturating_sub(value.clause.parameters);
             }
-            outputs.extend(take(left));
+            outputs.extend(skip_parameters(left));
         }
         let (outputs, target) = (outputs.join(", "), self.of(&write.target));
         let mut sql = format!("SELECT {outputs} FROM {target}");
@@ -338,11 +338,11 @@ impl Text<'_> {
     }
 
     /// The user's statement around the keys of the rows that are locked.
-    fn narrowed(&self, table: &Table) -> (String, String) {
+    fn restricted_to_keys(&self, table: &Table) -> (String, String) {
         let write = self.write;
         if write.joins && write.kind == WriteKind::Delete {
             // The rows are known by now: the other tables need not be looked at again.
-            let mut conditions: Vec<String> = take(write.parameters).collect();
+            let mut conditions: Vec<String> = skip_parameters(write.parameters).collect();
             conditions.push(String::new());
             let name = quote_qualified(&table.schema, &table.name);
             let conditions = conditions.join(" AND ");
@@ -359,7 +359,7 @@ impl Text<'_> {
             }
             // It held for the rows that are locked now; looked at again it might hold for
             // others.
-            Some(condition) => conditions.extend(take(condition.parameters)),
+            Some(condition) => conditions.extend(skip_parameters(condition.parameters)),
             None => {}
         }
         let mut after_keys = String::new();
@@ -368,7 +368,7 @@ impl Text<'_> {
         }
         if let Some(limit) = &write.limit {
             // The keys are those that it let through.
-            conditions.extend(take(limit.parameters));
+            conditions.extend(skip_parameters(limit.parameters));
         }
         if let Some(returning) = &write.returning {
             after_keys += &format!(" RETURNING {}", self.sql[returning.clone()].trim());
@@ -382,8 +382,10 @@ impl Text<'_> {
     }
 }
 
-fn take(parameters: usize) -> impl Iterator<Item = String> {
-    consumed(parameters).into_iter().map(str::to_owned)
+fn skip_parameters(parameters: usize) -> impl Iterator<Item = String> {
+    consume_parameters(parameters)
+        .into_iter()
+        .map(str::to_owned)
 }
 
 fn adds_only(write: &Write, table: &Table) -> Option<Vec<(usize, usize)>> {
@@ -454,7 +456,7 @@ fn new_value(
 }
 
 /// The new value as an image shows it: some numbers are filled up with zeros.
-fn same_form(old: &Value, new: Value) -> Value {
+fn with_zerofill(old: &Value, new: Value) -> Value {
     match (old, &new) {
         (Some(old), Some(digits))
             if old.len() > digits.len()

@@ -7,7 +7,7 @@ use super::{
     error_number,
     failure::connection_is_lost,
     resync::resync,
-    session::{COMMIT_PLAIN, COMMIT_READING, ROLLBACK, Session, XA_SETTINGS},
+    session::{COMMIT_PLAIN, COMMIT_READ_ONLY, ROLLBACK, Session, XA_SETTINGS},
     xa::XaName,
 };
 use crate::store::pool::connection::{self, Poolable};
@@ -30,13 +30,13 @@ impl SessionState {
     /// USE, but any other borrower may have run either.
     pub(super) fn still_checked(&self, checkout: u32) -> Option<Session> {
         let (session, checked_in) = self.checked.as_ref()?;
-        (checkout <= checked_in + 1).then(|| session.again())
+        (checkout <= checked_in + 1).then(|| session.for_next_branch())
     }
 
     /// The text that commits a transaction that is not a branch.
     pub(super) fn commit_text(&mut self) -> &'static str {
         if std::mem::take(&mut self.only_reads) {
-            COMMIT_READING
+            COMMIT_READ_ONLY
         } else {
             COMMIT_PLAIN
         }

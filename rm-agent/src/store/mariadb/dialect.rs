@@ -61,20 +61,20 @@ impl Dialect for MySql {
 
     /// Only users with the PROCESS privilege get an answer.
     fn waits(pool: &AtPool, backend: i64) -> BoxFuture<'_, Option<bool>> {
-        let question = format!(
+        let query = format!(
             "SELECT CAST(COUNT(*) AS SIGNED) FROM information_schema.INNODB_TRX
              WHERE trx_mysql_thread_id = {backend} AND trx_state = 'LOCK WAIT'"
         );
         Box::pin(async move {
-            let ask = |message: String| {
+            let fetch = |message: String| {
                 sqlx::raw_sql(sqlx::AssertSqlSafe(message)).fetch_one(pool.phase_two())
             };
             // It is about this node alone, whatever the others have done meanwhile.
-            let at_once = format!("/*M!SET STATEMENT wsrep_sync_wait = 0 FOR*/ {question}");
-            let row = match ask(at_once).await {
+            let without_sync = format!("/*M!SET STATEMENT wsrep_sync_wait = 0 FOR*/ {query}");
+            let row = match fetch(without_sync).await {
                 // A server that was built without clusters.
                 Err(error) if error_number(&error) == Some(codes::UNKNOWN_SYSTEM_VARIABLE) => {
-                    ask(question).await
+                    fetch(query).await
                 }
                 row => row,
             };
@@ -111,7 +111,7 @@ impl Dialect for MySql {
 
     fn commit_text(pooled: &mut PooledConnection, is_branch: bool) -> &'static str {
         if is_branch {
-            session::COMMIT_WHOLE
+            session::COMMIT_IF_STILL_OPEN
         } else {
             pooled.session().commit_text()
         }

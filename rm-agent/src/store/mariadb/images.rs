@@ -21,7 +21,7 @@ use crate::{
 const LARGEST_VALUE: usize = limits::MAX_UNDO_BYTES;
 
 /// The same as the database counts it.
-const LARGEST_SHOWN: &str = "@@max_allowed_packet";
+const SERVER_PACKET_LIMIT: &str = "@@max_allowed_packet";
 
 fn class(type_oid: u32) -> Class {
     // Numbers come from this library's catalog reader, or from a record that was checked.
@@ -93,7 +93,7 @@ fn size_guard(table: &Table, reference: Option<&str>) -> Option<String> {
         .filter(|column| may_be_large(column))
         .map(|c| {
             let name = qualified(reference, &c.name);
-            format!("COALESCE(LENGTH({name}), 0) > LEAST({LARGEST_VALUE}, {LARGEST_SHOWN})")
+            format!("COALESCE(LENGTH({name}), 0) > LEAST({LARGEST_VALUE}, {SERVER_PACKET_LIMIT})")
         })
         .collect();
     (!sizes.is_empty()).then(|| format!("CAST(({}) AS CHAR)", sizes.join(" OR ")))

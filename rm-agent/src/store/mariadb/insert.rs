@@ -46,7 +46,7 @@ use crate::{
 pub(super) const ADD_RETURNING: &str = "add RETURNING with the key columns and fetch the rows";
 
 /// What helps where the text does not tell the new rows' keys. `otherwise`: without RETURNING.
-fn instead(server: Server, otherwise: &'static str) -> &'static str {
+fn key_advice(server: Server, otherwise: &'static str) -> &'static str {
     match server {
         Server::MariaDb => ADD_RETURNING,
         Server::MySql => otherwise,
@@ -54,7 +54,7 @@ fn instead(server: Server, otherwise: &'static str) -> &'static str {
 }
 
 /// How many rows one statement can name by their keys.
-fn most_rows(table: &Table) -> usize {
+fn max_rows_per_statement(table: &Table) -> usize {
     (MAX_PARAMETERS / 2) / table.key.len().max(1)
 }
 
@@ -66,7 +66,7 @@ pub(in crate::store) struct InsertPlan {
     pub(super) visible: Vec<String>,
     pub(super) misses: Misses,
     /// REPLACE: deletes the rows that it meets; what is left is an INSERT.
-    clearing: Option<ReplacePlan>,
+    replace_plan: Option<ReplacePlan>,
     images: Images,
 }
 
@@ -138,9 +138,9 @@ impl InsertPlan {
     ) -> Result<Self, Error> {
         let table = Arc::clone(&info.table);
         let mut sql = sql.to_owned();
-        let mut clearing = None;
+        let mut replace_plan = None;
         if let OnConflict::Replace(word) = &parts.conflict {
-            clearing = Some(ReplacePlan::new(&sql, write, parts, info, cascade)?);
+            replace_plan = Some(ReplacePlan::new(&sql, write, parts, info, cascade)?);
             // As long as the word that it takes the place of.
             sql.replace_range(word.clone(), "INSERT ");
         }
@@ -152,7 +152,7 @@ impl InsertPlan {
             table,
             visible: info.visible.clone(),
             misses: Misses::new(write.expected),
-            clearing,
+            replace_plan,
             images,
         })
     }
@@ -164,12 +164,12 @@ impl InsertPlan {
         branch: &mut Branch,
         progress: &mut Progress,
     ) -> Result<Vec<Step>, sqlx::Error> {
-        let Some(clearing) = &self.clearing else {
+        let Some(replace_plan) = &self.replace_plan else {
             return self
                 .insert(connection, statement, branch, progress, None)
                 .await;
         };
-        let cleared = clearing
+        let deleted = replace_plan
             .run(connection, statement, branch, progress)
             .await?;
         let mut keys = Keys::new();
@@ -183,7 +183,7 @@ impl InsertPlan {
             }),
             _ => error,
         })?;
-        for row in &cleared.rows {
+        for row in &deleted.rows {
             let mut own = Keys::new();
             add_keys(&mut own, &self.table, row);
             if own.is_disjoint(&keys) {
@@ -195,7 +195,7 @@ impl InsertPlan {
                 ));
             }
         }
-        Ok(add_result(steps, cleared.done))
+        Ok(add_result(steps, deleted.done))
     }
 
     async fn insert(

@@ -11,7 +11,7 @@ use crate::at::{image::RowImage, mysql::types::Class, table::Table};
 pub(super) const MAX_PARAMETERS: usize = 65_535;
 
 /// From how many keys on it is looked whether they follow each other.
-const RUNS_FROM: usize = 16;
+const MIN_KEYS_FOR_RUNS: usize = 16;
 
 /// How many keys a run must have on average: each run is two ranges to the database, and each
 /// key without runs is one.
@@ -126,7 +126,7 @@ fn runs<R: Borrow<RowImage>>(table: &Table, rows: &[R]) -> Option<Vec<(i128, i12
         return None;
     };
     let class = Class::from_number(table.columns[position].type_oid);
-    if rows.len() < RUNS_FROM || !matches!(class, Some(Class::Signed | Class::Unsigned)) {
+    if rows.len() < MIN_KEYS_FOR_RUNS || !matches!(class, Some(Class::Signed | Class::Unsigned)) {
         return None;
     }
     let number = |row: &R| -> Option<i128> {
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn few_keys_stand_for_themselves() {
+    fn few_keys_are_listed_individually() {
         let one = table(Class::Signed, 1);
         check(&one, &[], "FALSE");
         check(&one, &rows([7], 1), "`k0` IN (?)");
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_follow_each_other_stand_by_their_bounds() {
+    fn consecutive_keys_become_ranges() {
         let run = "`k0` BETWEEN ? AND ? OR `k0` = ?";
         let one = table(Class::Unsigned, 1);
         let top = i128::from(u64::MAX);
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_with_gaps_stand_for_themselves() {
+    fn sparse_decimal_or_composite_keys_form_no_ranges() {
         let gaps = rows((0..32).map(|number| number * 2), 1);
         assert!(runs(&table(Class::Signed, 1), &gaps).is_none());
         let text = rows(0..32, 1);

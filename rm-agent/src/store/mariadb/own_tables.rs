@@ -195,7 +195,7 @@ impl OwnTables for MySql {
             let acquired = pool.acquire_for_phase_two().await;
             let mut pooled = acquired.map_err(|error| failure(&error))?;
             pooled.mark_dirty();
-            let row = phase_two::open(&mut pooled, session::begin_finishing(&text)).await?;
+            let row = phase_two::open(&mut pooled, session::begin_phase_two(&text)).await?;
             Ok((pooled, row.into_iter().collect()))
         })
     }

@@ -216,11 +216,11 @@ async fn roll_back_inside(
             rows::undo(pooled.get(), pool.planner(), record, forced, OnLocked::Wait).await?;
         }
     }
-    Ok(mark(&[key]))
+    Ok(mark_undone(&[key]))
 }
 
 /// Notes that these branches are undone, for a repeat to find, and commits.
-fn mark(branches: &[BranchKey]) -> String {
+fn mark_undone(branches: &[BranchKey]) -> String {
     format!(
         "UPDATE undo_log FORCE INDEX (PRIMARY) \
          SET log_status = {UNDONE}, rollback_info = '', log_created = SYSDATE(6) WHERE {}; COMMIT",

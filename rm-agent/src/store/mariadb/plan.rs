@@ -293,6 +293,6 @@ pub(super) fn read_sql(table: &Table, condition: &str) -> String {
 }
 
 /// Takes parameters that a statement does not need: always true.
-pub(super) fn consumed(parameters: usize) -> Vec<&'static str> {
+pub(super) fn consume_parameters(parameters: usize) -> Vec<&'static str> {
     vec!["ISNULL(?) >= 0"; parameters]
 }

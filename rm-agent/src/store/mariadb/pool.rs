@@ -64,10 +64,10 @@ impl AtPool {
         statement: Statement,
         kind: Kind,
     ) -> Result<Either<Steps<'_, MySql>, Statement>, sqlx::Error> {
-        let goes_straight = matches!(kind, Kind::Plain)
+        let runs_direct = matches!(kind, Kind::Plain)
             || statement.split(analysis::split).is_none()
                 && self.only_reads(&statement, kind).await?;
-        Ok(if goes_straight {
+        Ok(if runs_direct {
             Either::Left(self.fetch_direct(statement))
         } else {
             Either::Right(statement)

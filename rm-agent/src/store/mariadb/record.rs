@@ -8,7 +8,7 @@ use crate::error::Error;
 const LARGE: usize = 1024 * 1024;
 
 /// More than the rest of the message takes.
-const OTHERS: usize = 4 * 1024;
+const MESSAGE_OVERHEAD: usize = 4 * 1024;
 
 const BASE64: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 
@@ -61,16 +61,16 @@ pub(super) async fn check_fits(
     if record.len() < LARGE / 4 {
         return Ok(());
     }
-    let most = sqlx::raw_sql("SELECT CAST(@@max_allowed_packet AS SIGNED) LIMIT 1")
+    let max_packet = sqlx::raw_sql("SELECT CAST(@@max_allowed_packet AS SIGNED) LIMIT 1")
         .fetch_one(connection)
         .await
         .and_then(|row| row.try_get::<i64, _>(0))
         .map_err(Error::database("querying max_allowed_packet"))?;
-    let (most, length) = (
-        usize::try_from(most).unwrap_or(usize::MAX),
-        length(record) + OTHERS,
+    let (max_packet, length) = (
+        usize::try_from(max_packet).unwrap_or(usize::MAX),
+        length(record) + MESSAGE_OVERHEAD,
     );
-    if length <= most {
+    if length <= max_packet {
         return Ok(());
     }
     Err(Error::TooLarge {
@@ -78,7 +78,7 @@ pub(super) async fn check_fits(
             "the packet that carries the branch's undo record ({length} bytes; you can raise \
              MariaDB's max_allowed_packet)"
         ),
-        limit: most,
+        limit: max_packet,
     })
 }
 
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn large_records_are_written_shorter() {
+    fn large_undo_records_are_sent_as_base64() {
         let small = literal(&[0, 255]);
         assert_eq!(small, "X'00ff'");
         for (rest, end) in [(0, "AAAA')"), (1, "AA==')"), (2, "AAA=')")] {

@@ -4,7 +4,7 @@ mod roles;
 
 use sqlx::{MySqlPool, mysql::MySqlConnectOptions};
 
-use super::{plan::Planner, session::NEUTRAL, start_check};
+use super::{plan::Planner, session::NEUTRAL_SETTINGS, start_check};
 use crate::{
     error::Error,
     schema::{OtherRole, TableSupport},
@@ -36,7 +36,9 @@ async fn connect(url: &str) -> Result<MySqlPool, Error> {
     tls::prepare_mariadb(&options);
     let pool = url::connect(options).await?;
     // The pool has a single connection.
-    let set = sqlx::raw_sql(sqlx::AssertSqlSafe(format!("SET SESSION {NEUTRAL}")));
+    let set = sqlx::raw_sql(sqlx::AssertSqlSafe(format!(
+        "SET SESSION {NEUTRAL_SETTINGS}"
+    )));
     let set = set.execute(&pool).await;
     set.map_err(Error::database("connecting to the database"))?;
     Ok(pool)

@@ -9,7 +9,7 @@ use super::{Branch, xa::XaName};
 use crate::error::Error;
 
 /// Settings with which statements or values read otherwise than this library expects.
-const UNFIT_MODES: &[&str] = &[
+const UNSUPPORTED_MODES: &[&str] = &[
     "ANSI_QUOTES",
     "NO_BACKSLASH_ESCAPES",
     "ORACLE",
@@ -20,7 +20,7 @@ const UNFIT_MODES: &[&str] = &[
 
 /// Overrides, in sessions that only the agent uses, the global variables that would truncate or refuse
 /// its statements, or leave them uncommitted.
-pub(super) const NEUTRAL: &str = "sql_select_limit = 18446744073709551615, sql_big_selects = 1, \
+pub(super) const NEUTRAL_SETTINGS: &str = "sql_select_limit = 18446744073709551615, sql_big_selects = 1, \
      sql_safe_updates = 0, sql_auto_is_null = 0, autocommit = 1, completion_type = 'NO_CHAIN'";
 
 /// Overrides, in the application's sessions, the global variables that would leave a write outside of a
@@ -40,7 +40,7 @@ pub(in crate::store) struct Session {
 
 impl Session {
     /// The same session, for a branch that began with [`begin_unchecked`].
-    pub(super) fn again(&self) -> Self {
+    pub(super) fn for_next_branch(&self) -> Self {
         Self {
             began: BEGAN.into(),
             ..*self
@@ -60,7 +60,7 @@ pub(super) const EMPTY_CAPTURE: &str =
     "@accede_before = NULL, @accede_met = '', @accede_met_more = '', @accede_met_most = ''";
 
 /// Set when a branch begins: gone if the database rolled its local transaction back.
-const ANCHOR: &str = "accede_begun";
+const BEGIN_SAVEPOINT: &str = "accede_begun";
 
 /// The setting of a session that refuses writes, by its name on each server.
 macro_rules! only_reads {
@@ -79,14 +79,14 @@ pub(super) const ROLLBACK: &str = concat!(
 
 /// Opens a local transaction in which the database refuses writes. The session refuses them as
 /// well, for a statement may end the transaction behind our back, and then write.
-pub(super) const BEGIN_READING: &str =
+pub(super) const BEGIN_READ_ONLY: &str =
     concat!("SET SESSION ", only_reads!(), " = 1; START TRANSACTION");
 
 /// Commits a transaction that is not a branch, whatever the session's `completion_type`.
 pub(super) const COMMIT_PLAIN: &str = "COMMIT AND NO CHAIN NO RELEASE";
 
-/// The same after [`BEGIN_READING`].
-pub(super) const COMMIT_READING: &str = concat!(
+/// The same after [`BEGIN_READ_ONLY`].
+pub(super) const COMMIT_READ_ONLY: &str = concat!(
     "COMMIT AND NO CHAIN NO RELEASE; SET SESSION ",
     only_reads!(),
     " = DEFAULT"
@@ -100,7 +100,7 @@ pub(super) const COMMIT: &str = "SET SESSION innodb_lock_wait_timeout = DEFAULT,
 
 /// The same, for a local transaction outside of any that wrote: fails at once if it is not the
 /// one that began.
-pub(super) const COMMIT_WHOLE: &str = "RELEASE SAVEPOINT accede_begun; \
+pub(super) const COMMIT_IF_STILL_OPEN: &str = "RELEASE SAVEPOINT accede_begun; \
      SET SESSION innodb_lock_wait_timeout = DEFAULT, autocommit = 1";
 
 /// What an XA transaction sets for itself goes back to the default.
@@ -117,8 +117,8 @@ pub(super) fn commit(insert: &str) -> String {
 pub(super) const STILL_OPEN: &str = "RELEASE SAVEPOINT accede_begun; ";
 
 /// Opens a local transaction on a connection of phase two, and runs `first` in it.
-pub(super) fn begin_finishing(first: &str) -> String {
-    format!("START TRANSACTION; SET SESSION autocommit = 0; SAVEPOINT {ANCHOR}; {first}")
+pub(super) fn begin_phase_two(first: &str) -> String {
+    format!("START TRANSACTION; SET SESSION autocommit = 0; SAVEPOINT {BEGIN_SAVEPOINT}; {first}")
 }
 
 /// How many statements of [`commit`] come before the one that commits.
@@ -151,7 +151,7 @@ pub(super) async fn send(
 }
 
 /// Asks what the session is like; [`read`] takes the row.
-const LOOK: &str = "SELECT CAST(@@session.sql_mode AS CHAR), \
+const READ_SETTINGS: &str = "SELECT CAST(@@session.sql_mode AS CHAR), \
      CAST(/*M!@@session.tx_isolation*//*!80000 @@session.transaction_isolation*/ AS CHAR), \
      CAST(@@session.time_zone AS CHAR), CAST(@@session.foreign_key_checks + 0 AS CHAR), \
      CAST(@@session.unique_checks + 0 AS CHAR), CAST(DATABASE() AS CHAR), \
@@ -164,7 +164,7 @@ const LOOK: &str = "SELECT CAST(@@session.sql_mode AS CHAR), \
 pub(super) fn begin(lock_timeout_s: u64) -> String {
     format!(
         "SET SESSION innodb_lock_wait_timeout = {lock_timeout_s}, autocommit = 0, \
-         {EMPTY_CAPTURE}; {LOOK}; START TRANSACTION; SAVEPOINT {ANCHOR}"
+         {EMPTY_CAPTURE}; {READ_SETTINGS}; START TRANSACTION; SAVEPOINT {BEGIN_SAVEPOINT}"
     )
 }
 
@@ -172,7 +172,7 @@ pub(super) fn begin(lock_timeout_s: u64) -> String {
 pub(super) fn begin_unchecked(lock_timeout_s: u64) -> String {
     format!(
         "SET SESSION innodb_lock_wait_timeout = {lock_timeout_s}, autocommit = 0, \
-         {EMPTY_CAPTURE}, {BEGAN} = SYSDATE(6); START TRANSACTION; SAVEPOINT {ANCHOR}"
+         {EMPTY_CAPTURE}, {BEGAN} = SYSDATE(6); START TRANSACTION; SAVEPOINT {BEGIN_SAVEPOINT}"
     )
 }
 
@@ -180,7 +180,7 @@ pub(super) fn begin_unchecked(lock_timeout_s: u64) -> String {
 /// rolled all back.
 pub(super) fn begin_beside_at(lock_timeout_s: u64, name: &XaName) -> String {
     format!(
-        "SET SESSION innodb_lock_wait_timeout = {lock_timeout_s}, {EMPTY_CAPTURE}; {LOOK}; \
+        "SET SESSION innodb_lock_wait_timeout = {lock_timeout_s}, {EMPTY_CAPTURE}; {READ_SETTINGS}; \
          XA START {name}"
     )
 }
@@ -195,7 +195,10 @@ pub(super) fn read(row: &MySqlRow, database: &str) -> Result<Session, Error> {
     };
     let wrong = |what: String| Err(Error::Configuration(what));
     let modes = value(0)?;
-    if let Some(mode) = modes.split(',').find(|mode| UNFIT_MODES.contains(mode)) {
+    if let Some(mode) = modes
+        .split(',')
+        .find(|mode| UNSUPPORTED_MODES.contains(mode))
+    {
         return wrong(format!(
             "sql_mode includes {mode}, which AT does not support when it parses statements \
              and values; remove it for this pool's sessions"

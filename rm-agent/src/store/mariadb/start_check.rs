@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_grant_tells_whose_triggers_are_seen() {
+    fn grant_is_parsed_into_databases_with_visible_triggers() {
         for (grant, databases) in [
             (
                 "GRANT ALL PRIVILEGES ON *.* TO `root`@`localhost` WITH GRANT OPTION",

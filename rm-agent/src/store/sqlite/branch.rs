@@ -75,13 +75,13 @@ impl AtConnection {
         // Tables that were watched since then are watched no more.
         session.capture = Capture::read(self.pooled.get()).await?;
         // What was changed and taken back stays in the count; it goes on from what is left.
-        let noted = match session.capture.log_root {
+        let logged = match session.capture.log_root {
             Some(_) => format!(
                 "(SELECT COUNT(*) + COUNT(*) FILTER (WHERE k NOT IN ({NEW_KEY}, {CONFLICTING})) FROM temp.{LOG})"
             ),
             None => "0".to_owned(),
         };
-        let sql = sqlx::AssertSqlSafe(format!("SELECT total_changes() - {noted}"));
+        let sql = sqlx::AssertSqlSafe(format!("SELECT total_changes() - {logged}"));
         session.total_changes = sqlx::query_scalar(sql).fetch_one(self.pooled.get()).await?;
         Ok(())
     }

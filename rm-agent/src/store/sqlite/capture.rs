@@ -97,21 +97,21 @@ impl Capture {
         }
         // Before the change: a foreign key of the table to itself may change the same row
         // again before the triggers come that run after it.
-        for (event, notes) in [
+        for (event, statements) in [
             (
                 "AFTER INSERT",
-                vec![note(table, INSERTED, "NEW", &table.key)],
+                vec![log_row(table, INSERTED, "NEW", &table.key)],
             ),
             (
                 "BEFORE DELETE",
-                vec![note(table, DELETED, "OLD", &all(table))],
+                vec![log_row(table, DELETED, "OLD", &all(table))],
             ),
             (
                 "BEFORE UPDATE",
                 vec![
-                    note(table, UPDATED, "OLD", &all(table)),
-                    note_met(table),
-                    note(table, NEW_KEY, "NEW", &table.key),
+                    log_row(table, UPDATED, "OLD", &all(table)),
+                    log_conflicting(table),
+                    log_row(table, NEW_KEY, "NEW", &table.key),
                 ],
             ),
         ] {
@@ -120,7 +120,7 @@ impl Capture {
                 "CREATE TEMP TRIGGER {} {event} ON {} BEGIN {} END;\n",
                 quote(&name),
                 quote_qualified(super::catalog::SCHEMA, &table.name),
-                notes.concat()
+                statements.concat()
             ));
         }
         sqlx::raw_sql(sqlx::AssertSqlSafe(script))
@@ -149,7 +149,7 @@ fn insert(columns: usize) -> String {
 }
 
 /// Writes these columns of a row.
-fn note(table: &TableInfo, kind: i64, reference: &str, columns: &[usize]) -> String {
+fn log_row(table: &TableInfo, kind: i64, reference: &str, columns: &[usize]) -> String {
     let values: Vec<String> = columns
         .iter()
         .map(|&position| format!("{reference}.{}", rows::name(table, position)))
@@ -163,7 +163,7 @@ fn note(table: &TableInfo, kind: i64, reference: &str, columns: &[usize]) -> Str
 }
 
 /// Writes the row that has the key which another one is about to get.
-fn note_met(table: &TableInfo) -> String {
+fn log_conflicting(table: &TableInfo) -> String {
     let (mut same, mut differs) = (Vec::new(), Vec::new());
     for (&position, collation) in table.key.iter().zip(&table.collations) {
         let name = rows::name(table, position);

@@ -29,7 +29,7 @@ pub(super) struct NetChanges {
     pub(super) record: UndoRecord,
     pub(super) locks: RowLocks,
     /// Rows that were noted, and changes that they tell of.
-    noted: i64,
+    logged: i64,
     events: i64,
 }
 
@@ -42,7 +42,7 @@ impl NetChanges {
     /// Whether the connection changed more rows than were noted, so that the undo would
     /// not be complete. `changed`: all rows, those of the notes among them.
     pub(super) fn misses(&self, changed: i64) -> bool {
-        changed - self.noted > self.events
+        changed - self.logged > self.events
     }
 }
 
@@ -67,12 +67,12 @@ pub(super) async fn net(
     let mut net = NetChanges {
         record: UndoRecord::default(),
         locks: RowLocks::default(),
-        noted: 0,
+        logged: 0,
         events: 0,
     };
     let mut tables: BTreeMap<i64, Rows> = BTreeMap::new();
     let mut locks = LockKeys::default();
-    read_notes(connection, catalog, &mut net, (&mut tables, &mut locks)).await?;
+    read_log(connection, catalog, &mut net, (&mut tables, &mut locks)).await?;
     for (root, rows) in tables {
         let table = catalog.by_root(root).ok_or_else(|| unknown(root))?;
         let now = read_now(connection, table).await.map_err(failed())?;
@@ -97,7 +97,7 @@ fn unknown(root: i64) -> Error {
     }
 }
 
-async fn read_notes(
+async fn read_log(
     connection: &mut SqliteConnection,
     catalog: &Catalog,
     net: &mut NetChanges,
@@ -105,12 +105,12 @@ async fn read_notes(
 ) -> Result<(), Error> {
     let mut bytes = 0;
     let sql = sqlx::AssertSqlSafe(format!("SELECT * FROM temp.{LOG} ORDER BY seq"));
-    let mut notes = sqlx::query(sql).fetch(connection);
-    while let Some(note) = notes.try_next().await.map_err(failed())? {
-        let root: i64 = note.try_get(1).map_err(failed())?;
-        let kind: i64 = note.try_get(2).map_err(failed())?;
+    let mut log_rows = sqlx::query(sql).fetch(connection);
+    while let Some(log_row) = log_rows.try_next().await.map_err(failed())? {
+        let root: i64 = log_row.try_get(1).map_err(failed())?;
+        let kind: i64 = log_row.try_get(2).map_err(failed())?;
         let table = catalog.by_root(root).ok_or_else(|| unknown(root))?;
-        net.noted += 1;
+        net.logged += 1;
         if matches!(kind, INSERTED | DELETED | UPDATED) {
             net.events += 1;
         }
@@ -120,14 +120,14 @@ async fn read_notes(
         }
         let before = match kind {
             DELETED | UPDATED | CONFLICTING => {
-                let values = rows::values(&note, 3, table.columns.len()).map_err(failed())?;
+                let values = rows::values(&log_row, 3, table.columns.len()).map_err(failed())?;
                 Some(RowImage { values })
             }
             _ => None,
         };
         let key = match &before {
             Some(image) => table.key_of(image),
-            None => rows::values(&note, 3, table.key.len()).map_err(failed())?,
+            None => rows::values(&log_row, 3, table.key.len()).map_err(failed())?,
         };
         let rows = tables.entry(table.root).or_default();
         match rows.entry(table.identity(&key)) {
@@ -180,13 +180,13 @@ pub(super) async fn last_changed(
          ORDER BY seq DESC LIMIT {rows}",
         table.root
     );
-    let notes = sqlx::query(sqlx::AssertSqlSafe(sql)).fetch_all(connection);
-    let notes = notes.await.map_err(failed())?;
-    let image = |note| {
-        let values = rows::values(note, 3, table.columns.len())?;
+    let log_rows = sqlx::query(sqlx::AssertSqlSafe(sql)).fetch_all(connection);
+    let log_rows = log_rows.await.map_err(failed())?;
+    let image = |log_row| {
+        let values = rows::values(log_row, 3, table.columns.len())?;
         Ok(RowImage { values })
     };
-    let images: Result<_, sqlx::Error> = notes.iter().map(image).collect();
+    let images: Result<_, sqlx::Error> = log_rows.iter().map(image).collect();
     images.map_err(failed())
 }
 

@@ -60,7 +60,7 @@ mod tests {
 
     /// Undo records hold it. These are the first bytes of SHA-256's published test vector.
     #[test]
-    fn a_fingerprint_never_changes() {
+    fn trigger_fingerprint_is_stable() {
         assert_eq!(fingerprint("abc"), 0xba78_16bf_8f01_cfea);
     }
 }

@@ -135,7 +135,7 @@ impl OwnTables for Sqlite {
             move || patience.saturating_sub(clock::now().saturating_duration_since(started));
         Box::pin(async move {
             let begin = async {
-                let write_permit = pool.write_queue().of_branch(remaining()).await;
+                let write_permit = pool.write_queue().acquire_for_branch(remaining()).await;
                 session::lock(pooled, write_permit, &remaining).await?;
                 sqlx::query_scalar(AssertSqlSafe(format!("SELECT {NOW}")))
                     .fetch_one(pooled.get())

@@ -72,7 +72,7 @@ pub(super) async fn begin(pool: &AtPool) -> Result<PooledConnection, PhaseTwoErr
         limits::PHASE_TWO_LOCK_TIMEOUT.saturating_sub(waited)
     };
     let remaining: &(dyn Fn() -> Duration + Sync) = &remaining;
-    let write_permit = pool.write_queue().of_finish(remaining()).await;
+    let write_permit = pool.write_queue().acquire_for_phase_two(remaining()).await;
     session::lock(&mut pooled, write_permit, remaining)
         .await
         .map_err(|error| failure(&error))?;

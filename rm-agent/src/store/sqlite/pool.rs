@@ -66,12 +66,12 @@ impl AtPool {
         statement: Statement,
         kind: Kind,
     ) -> Result<Either<Steps<'_, Sqlite>, Statement>, sqlx::Error> {
-        let goes_straight = match kind {
+        let runs_direct = match kind {
             Kind::Plain => true,
             Kind::ReadOnly => return Ok(Either::Left(self.read(statement))),
             Kind::Checked(_) | Kind::Branch(_) => self.only_reads(&statement, kind).await?,
         };
-        Ok(if goes_straight {
+        Ok(if runs_direct {
             Either::Left(self.fetch_direct(statement))
         } else {
             Either::Right(statement)
@@ -94,8 +94,8 @@ impl AtPool {
             .await?
             .try_get_unchecked(0)?;
         let catalog = self.catalog(pooled.get(), version).await?;
-        let notes = Capture::read(pooled.get()).await?.log_root;
-        let plan = plan(pooled.get(), &catalog, self.allowed(), notes, sql).await;
+        let log_root = Capture::read(pooled.get()).await?.log_root;
+        let plan = plan(pooled.get(), &catalog, self.allowed(), log_root, sql).await;
         pooled.roll_back().await?;
         Ok(matches!(*plan?, Plan::Read))
     }

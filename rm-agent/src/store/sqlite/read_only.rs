@@ -11,7 +11,7 @@ use super::{AtPool, Statement, Step};
 use crate::context::Kind;
 
 /// Said before each use, as the one before may have said otherwise.
-pub(super) const ONLY_READ: &str = "PRAGMA query_only = ON";
+pub(super) const QUERY_ONLY: &str = "PRAGMA query_only = ON";
 pub(super) const BEGIN: &str = "PRAGMA query_only = ON; BEGIN";
 
 /// `SQLITE_READONLY` itself. Its extended numbers are about the file.
@@ -22,7 +22,7 @@ impl AtPool {
     pub(super) fn read(&self, statement: Statement) -> BoxStream<'_, Result<Step, sqlx::Error>> {
         let steps = TryAsyncStream::new(move |steps| async move {
             let mut pooled = self.acquire_for(Kind::ReadOnly).await?;
-            pooled.get().execute(ONLY_READ).await?;
+            pooled.get().execute(QUERY_ONLY).await?;
             let mut made = pooled.get().fetch_many(statement);
             while let Some(step) = made.try_next().await? {
                 steps.r#yield(step).await;

@@ -34,11 +34,11 @@ struct NotMyTurn;
 
 /// Whether another connection has the database's write lock, in this process or elsewhere.
 pub(super) fn is_locked(error: &sqlx::Error) -> bool {
-    let write_permit = match error {
+    let timed_out_in_queue = match error {
         sqlx::Error::Io(io) => io.get_ref().is_some_and(|inner| inner.is::<NotMyTurn>()),
         _ => false,
     };
-    write_permit || is_busy(error)
+    timed_out_in_queue || is_busy(error)
 }
 
 /// Takes the database's write lock from users of other pools, waiting for it as long as
@@ -76,7 +76,7 @@ pub(super) async fn begin(
     remaining: &(dyn Fn() -> Duration + Sync),
 ) -> Result<Session, sqlx::Error> {
     loop {
-        let write_permit = pool.write_queue().of_branch(remaining()).await;
+        let write_permit = pool.write_queue().acquire_for_branch(remaining()).await;
         lock(pooled, write_permit, remaining).await?;
         let capture = Capture::read(pooled.get()).await?;
         if capture.log_root.is_some() {

@@ -29,18 +29,18 @@ impl WriteQueue {
     }
 
     /// The turn of a branch; `None` if it does not come in time.
-    pub(super) async fn of_branch(&self, patience: Duration) -> Option<WritePermit> {
+    pub(super) async fn acquire_for_branch(&self, max_wait: Duration) -> Option<WritePermit> {
         let both = async {
             let _next = self.branch.acquire().await.ok()?;
             Arc::clone(&self.writer).acquire_owned().await.ok()
         };
-        tokio::time::timeout(patience, both).await.ok().flatten()
+        tokio::time::timeout(max_wait, both).await.ok().flatten()
     }
 
     /// The turn of a connection that finishes branches; `None` if it does not come in time.
-    pub(super) async fn of_finish(&self, patience: Duration) -> Option<WritePermit> {
+    pub(super) async fn acquire_for_phase_two(&self, max_wait: Duration) -> Option<WritePermit> {
         let write_permit = Arc::clone(&self.writer).acquire_owned();
-        tokio::time::timeout(patience, write_permit)
+        tokio::time::timeout(max_wait, write_permit)
             .await
             .ok()?
             .ok()
@@ -56,12 +56,12 @@ mod tests {
     const LONG: Duration = Duration::from_secs(60);
 
     #[tokio::test]
-    async fn one_branch_at_most_is_before_a_finish() {
+    async fn phase_two_queues_behind_at_most_one_waiting_branch() {
         let queue = WriteQueue::new();
-        let first = queue.of_branch(LONG).await.expect("free");
-        let mut second = Box::pin(queue.of_branch(LONG));
-        let mut third = Box::pin(queue.of_branch(LONG));
-        let mut finish = Box::pin(queue.of_finish(LONG));
+        let first = queue.acquire_for_branch(LONG).await.expect("free");
+        let mut second = Box::pin(queue.acquire_for_branch(LONG));
+        let mut third = Box::pin(queue.acquire_for_branch(LONG));
+        let mut finish = Box::pin(queue.acquire_for_phase_two(LONG));
         assert!(poll!(&mut second).is_pending());
         assert!(poll!(&mut third).is_pending());
         assert!(poll!(&mut finish).is_pending());
@@ -76,10 +76,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_turn_that_does_not_come_in_time_is_none() {
+    async fn acquire_returns_none_on_timeout() {
         let queue = WriteQueue::new();
-        let _first = queue.of_finish(LONG).await.expect("free");
-        assert!(queue.of_branch(Duration::ZERO).await.is_none());
-        assert!(queue.of_finish(Duration::from_millis(1)).await.is_none());
+        let _first = queue.acquire_for_phase_two(LONG).await.expect("free");
+        assert!(queue.acquire_for_branch(Duration::ZERO).await.is_none());
+        assert!(
+            queue
+                .acquire_for_phase_two(Duration::from_millis(1))
+                .await
+                .is_none()
+        );
     }
 }

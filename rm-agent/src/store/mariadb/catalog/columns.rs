@@ -19,7 +19,7 @@ pub(in crate::store::mariadb) enum Generated {
 
 /// A column as the catalog describes it.
 #[derive(Debug)]
-pub(in crate::store::mariadb) struct Described {
+pub(in crate::store::mariadb) struct ColumnDescription {
     pub(in crate::store::mariadb) name: Arc<str>,
     pub(super) data_type: String,
     /// `None` for types that are not supported.
@@ -39,7 +39,7 @@ pub(in crate::store::mariadb) struct Described {
     pub(super) in_key: bool,
 }
 
-impl Described {
+impl ColumnDescription {
     /// One of this name, of a type that is supported or not.
     #[cfg(test)]
     pub(in crate::store::mariadb) fn of(name: &str, class: Option<Class>) -> Self {
@@ -70,7 +70,7 @@ pub(in crate::store::mariadb) async fn read(
     connection: &mut MySqlConnection,
     schema: &str,
     table: &str,
-) -> Result<Vec<Described>, sqlx::Error> {
+) -> Result<Vec<ColumnDescription>, sqlx::Error> {
     let rows = query(
         "SELECT COLUMN_NAME, DATA_TYPE, COLUMN_TYPE, CHARACTER_SET_NAME, COLLATION_NAME,
                 EXTRA, COLUMN_DEFAULT, COLUMN_KEY
@@ -86,7 +86,7 @@ pub(in crate::store::mariadb) async fn read(
         let (data_type, column_type) = (required(row, 1)?, required(row, 2)?);
         let extra = required(row, 5)?.to_ascii_uppercase();
         let (charset, collation) = (text(row, 3)?, text(row, 4)?);
-        columns.push(Described {
+        columns.push(ColumnDescription {
             name: required(row, 0)?.into(),
             class: Class::of(&data_type, &column_type),
             signature: signature(&column_type, charset.as_deref(), collation.as_deref()),

@@ -17,7 +17,7 @@ use super::{super::codes::WARN_I_S_SKIPPED_TABLE, required};
 use crate::{at::mysql::NO_LIMIT, clock, store::tables::own_tables::hex};
 
 /// Most DDL holds its exclusive lock only briefly. The caller holds locks too, so it cannot wait long.
-const PATIENCE: Duration = Duration::from_secs(2);
+const MAX_WAIT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// The highest `max_error_count`. With a lower one, other warnings could crowd ours out.
@@ -114,7 +114,7 @@ impl Query {
 
 /// Waits before the next attempt, or gives up.
 async fn pause(began: std::time::Instant, warning: &str) -> Result<(), sqlx::Error> {
-    if clock::now().saturating_duration_since(began) >= PATIENCE {
+    if clock::now().saturating_duration_since(began) >= MAX_WAIT {
         return Err(sqlx::Error::Database(Box::new(Skipped(format!(
             "cannot read the catalog completely: {warning}; retry when that statement has ended"
         )))));

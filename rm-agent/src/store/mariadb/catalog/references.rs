@@ -175,7 +175,7 @@ impl Reference {
 }
 
 /// A foreign key of a table.
-pub(in crate::store::mariadb) struct OwnReference {
+pub(in crate::store::mariadb) struct OutgoingReference {
     /// The referenced table.
     pub(in crate::store::mariadb) schema: String,
     pub(in crate::store::mariadb) table: String,
@@ -184,11 +184,11 @@ pub(in crate::store::mariadb) struct OwnReference {
 }
 
 /// The foreign keys of a table.
-pub(in crate::store::mariadb) async fn read_own(
+pub(in crate::store::mariadb) async fn read_outgoing(
     connection: &mut MySqlConnection,
     schema: &str,
     table: &str,
-) -> Result<Vec<OwnReference>, sqlx::Error> {
+) -> Result<Vec<OutgoingReference>, sqlx::Error> {
     let rows = query(
         "SELECT CONSTRAINT_NAME, REFERENCED_TABLE_SCHEMA, REFERENCED_TABLE_NAME, COLUMN_NAME,
                 REFERENCED_COLUMN_NAME
@@ -200,9 +200,9 @@ pub(in crate::store::mariadb) async fn read_own(
     .bind(table)
     .fetch_all(connection)
     .await?;
-    let mut keys: BTreeMap<String, OwnReference> = BTreeMap::new();
+    let mut keys: BTreeMap<String, OutgoingReference> = BTreeMap::new();
     for row in &rows {
-        let key = keys.entry(required(row, 0)?).or_insert(OwnReference {
+        let key = keys.entry(required(row, 0)?).or_insert(OutgoingReference {
             schema: required(row, 1)?,
             table: required(row, 2)?,
             columns: Vec::new(),

@@ -4,7 +4,7 @@ use std::{ops::Range, sync::Arc};
 
 use sqlx::{Arguments as _, MySqlConnection, mysql::MySqlQueryResult};
 
-use super::{ADD_RETURNING, Branch, Keys, add_keys, instead};
+use super::{ADD_RETURNING, Branch, Keys, add_keys, key_advice};
 use crate::{
     at::{
         image::RowImage,
@@ -21,7 +21,7 @@ use crate::{
         Statement, Step,
         catalog::TableInfo,
         keys::{self, MAX_PARAMETERS},
-        plan::{consumed, read_sql, refuse},
+        plan::{consume_parameters, read_sql, refuse},
         run::{Progress, read_images, row_error},
         server::Server,
     },
@@ -44,13 +44,13 @@ pub(super) struct NamedRows {
 }
 
 impl NamedRows {
-    /// `keeps`: the key in the text matters, so that the database cannot have made it.
+    /// `needs_given_key`: the key in the text matters, so that the database cannot have made it.
     pub(super) fn new(
         sql: &str,
         write: &Write,
         parts: &InsertParts,
         info: &TableInfo,
-        keeps: bool,
+        needs_given_key: bool,
     ) -> Result<Self, Error> {
         let Some(rows) = &parts.rows else {
             let part = match info.server {
@@ -59,7 +59,7 @@ impl NamedRows {
             };
             return Err(refuse(
                 format!("{part} does not reveal which rows are new"),
-                instead(info.server, "SELECT the rows, then INSERT them with VALUES"),
+                key_advice(info.server, "SELECT the rows, then INSERT them with VALUES"),
             ));
         };
         let table = &*info.table;
@@ -82,7 +82,9 @@ impl NamedRows {
         let generated = info
             .auto_increment
             .filter(|position| table.key.contains(position))
-            .filter(|&position| rows.len() == 1 && !keeps || is_generated(rows, place(position)));
+            .filter(|&position| {
+                rows.len() == 1 && !needs_given_key || is_generated(rows, place(position))
+            });
         let mut alternatives = Vec::with_capacity(rows.len());
         let mut parameters = false;
         let mut kept = Vec::new();
@@ -101,7 +103,7 @@ impl NamedRows {
         let mut condition = alternatives.join(" OR ");
         let taken: usize = rows.iter().flatten().map(|cell| cell.parameters).sum();
         if parameters && write.parameters > taken {
-            let rest = consumed(write.parameters - taken).join(" AND ");
+            let rest = consume_parameters(write.parameters - taken).join(" AND ");
             condition = format!("({condition}) AND {rest}");
         }
         Ok(Self {
@@ -125,15 +127,15 @@ impl NamedRows {
         sql
     }
 
-    /// Reads and locks them. `made`: the first key that the database made, how many, and the step
+    /// Reads and locks them. `inserted`: the first key that the database made, how many, and the step
     /// between them.
     pub(super) async fn read(
         &self,
         connection: &mut MySqlConnection,
         statement: &Statement,
-        made: (u64, usize, u64),
+        inserted: (u64, usize, u64),
     ) -> Result<Vec<RowImage>, sqlx::Error> {
-        let reading = self.reading(statement, made)?;
+        let reading = self.reading(statement, inserted)?;
         read_images(connection, reading, &self.table).await
     }
 
@@ -150,7 +152,7 @@ impl NamedRows {
     fn reading(
         &self,
         statement: &Statement,
-        (first, made, increment): (u64, usize, u64),
+        (first, inserted, increment): (u64, usize, u64),
     ) -> Result<Statement, sqlx::Error> {
         let mut arguments = if self.parameters {
             statement.arguments()
@@ -162,8 +164,8 @@ impl NamedRows {
             conditions.push(format!("({})", self.condition));
         }
         if let Some(column) = self.generated {
-            let count = keys::padded(made);
-            let last = (made as u64).saturating_sub(1);
+            let count = keys::padded(inserted);
+            let last = (inserted as u64).saturating_sub(1);
             let is_signed = self.table.columns[column].type_oid == Class::Signed as u32;
             for number in 0..count as u64 {
                 let id = first.wrapping_add(number.min(last) * increment);
@@ -231,8 +233,8 @@ impl ByKey {
         progress.wrote = true;
         progress.found.rows = rows;
         let done = result(table, &steps)?;
-        let made = (done.last_insert_id(), rows, branch.session().increment);
-        let found = self.rows.read(connection, statement, made).await?;
+        let inserted = (done.last_insert_id(), rows, branch.session().increment);
+        let found = self.rows.read(connection, statement, inserted).await?;
         if found.len() != rows || done.rows_affected() != rows as u64 {
             return Err(self.rows.not_found());
         }
@@ -281,7 +283,7 @@ fn row_condition(
             if info.computed_defaults.contains(&position) || info.auto_increment == Some(position) {
                 return Err(refuse(
                     format!("the database generates the value of the key column {name}"),
-                    instead(info.server, "supply a value in every row"),
+                    key_advice(info.server, "supply a value in every row"),
                 ));
             }
             terms.push(format!("{0} = DEFAULT({0})", quote(name)));
@@ -328,7 +330,9 @@ fn row_condition(
 }
 
 fn skipped(cell: &Cell) -> impl Iterator<Item = String> {
-    consumed(cell.parameters).into_iter().map(str::to_owned)
+    consume_parameters(cell.parameters)
+        .into_iter()
+        .map(str::to_owned)
 }
 
 /// Keeps the value of an expression, which may be another one each time.
@@ -349,7 +353,7 @@ fn check_exact(column: &Column, server: Server) -> Result<(), Error> {
                 "the key column {} has type {type_name}, which does not compare exactly",
                 column.name
             ),
-            instead(server, "use XA mode"),
+            key_advice(server, "use XA mode"),
         )),
         Some(_) => Ok(()),
     }

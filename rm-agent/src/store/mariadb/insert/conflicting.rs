@@ -17,7 +17,7 @@ use sqlx::{MySqlConnection, Row as _};
 use super::{
     Branch,
     by_key::{NamedRows, result},
-    most_rows,
+    max_rows_per_statement,
     returned::{assigns_key, image_text, read_image},
 };
 use crate::{
@@ -43,17 +43,17 @@ use crate::{
 
 /// Where images wait, and from how many bytes on they go over to the next one: to add to a text
 /// copies it, so that a single one would take a hundred times as long for 10,000 large rows.
-const ASIDE: [(&str, usize); 3] = [
+const CAPTURE_VARIABLES: [(&str, usize); 3] = [
     ("@accede_met", 16 * 1024),
     ("@accede_met_more", 1024 * 1024),
     ("@accede_met_most", usize::MAX),
 ];
 
 /// Behind the image of a row whose key is not the one that the text gives the new row.
-const OTHER_KEY: &str = "*";
+const OTHER_KEY_MARKER: &str = "*";
 
 /// Set before a statement that may have to run again.
-const TRIED: &str = "accede_tried";
+const RETRY_SAVEPOINT: &str = "accede_tried";
 
 /// An INSERT that changes or leaves out the rows that it meets.
 #[derive(Debug)]
@@ -75,15 +75,15 @@ struct Run {
     /// The first key that the database made.
     first: u64,
     /// How many rows are new.
-    made: usize,
+    inserted: usize,
     /// Rows that it met, as they were then.
-    met: Vec<RowImage>,
+    conflicting: Vec<RowImage>,
     /// One of them had another key than the text gave the new row.
-    crossed: bool,
+    has_other_key: bool,
 }
 
 /// Rows before and after the statement: all that it made or changed, and maybe others.
-struct Seen {
+struct RowStates {
     before: Rows,
     after: Rows,
 }
@@ -111,7 +111,7 @@ impl ConflictingInsert {
         }
         let mut text = sql[..write.head.span.end].to_owned();
         let updates = if let OnConflict::Update(place) = parts.conflict {
-            text.insert_str(place, &put_aside(write, parts, info));
+            text.insert_str(place, &capture_assignment(write, parts, info));
             true
         } else {
             false
@@ -138,33 +138,37 @@ impl ConflictingInsert {
             session::empty_capture(connection, branch).await?;
         }
         if may_retry {
-            session::send(connection, format!("SAVEPOINT {TRIED}")).await?;
+            session::send(connection, format!("SAVEPOINT {RETRY_SAVEPOINT}")).await?;
         }
         let mut run = self.insert(connection, statement, progress).await?;
-        let all_or_none = run.made == 0 || run.made == self.rows.rows;
-        let mut seen = None;
+        let all_or_none = run.inserted == 0 || run.inserted == self.rows.rows;
+        let mut states = None;
         // What IGNORE left out may be any of the rows that the text names. And where a row was met
         // by another value than its key, others may have inserted one under the text's key since.
-        if !may_retry || all_or_none || self.updates && !run.crossed {
-            seen = self
-                .look(connection, statement, &run, increment, None)
+        if !may_retry || all_or_none || self.updates && !run.has_other_key {
+            states = self
+                .read_states(connection, statement, &run, increment, None)
                 .await?;
         }
-        if seen.is_none() && may_retry {
-            session::send(connection, format!("ROLLBACK TO SAVEPOINT {TRIED}")).await?;
+        if states.is_none() && may_retry {
+            session::send(
+                connection,
+                format!("ROLLBACK TO SAVEPOINT {RETRY_SAVEPOINT}"),
+            )
+            .await?;
             let none = (0, 0, increment);
-            let there = self.rows.read(connection, statement, none).await?;
-            let there = self.by_key(there);
+            let existing = self.rows.read(connection, statement, none).await?;
+            let existing = self.by_key(existing);
             run = self.insert(connection, statement, progress).await?;
-            seen = self
-                .look(connection, statement, &run, increment, Some(there))
+            states = self
+                .read_states(connection, statement, &run, increment, Some(existing))
                 .await?;
         }
         if self.updates {
             branch.own.captures = false;
         }
-        let seen = seen.ok_or_else(|| self.rows.not_found())?;
-        self.record(seen, &run.met, branch, progress)?;
+        let states = states.ok_or_else(|| self.rows.not_found())?;
+        self.record(states, &run.conflicting, branch, progress)?;
         Ok(run.steps)
     }
 
@@ -179,31 +183,31 @@ impl ConflictingInsert {
         progress.wrote = true;
         let done = result(&self.table, &steps)?;
         let (first, count) = (done.last_insert_id(), done.rows_affected());
-        let (mut met, mut crossed) = (Vec::new(), false);
-        let mut made = usize::try_from(count).unwrap_or(usize::MAX);
+        let (mut conflicting, mut has_other_key) = (Vec::new(), false);
+        let mut inserted = usize::try_from(count).unwrap_or(usize::MAX);
         if self.updates {
-            (met, crossed) = self.take(connection).await?;
-            made = self.rows.rows.saturating_sub(met.len());
+            (conflicting, has_other_key) = self.take_captured(connection).await?;
+            inserted = self.rows.rows.saturating_sub(conflicting.len());
         }
         Ok(Run {
             steps,
             first,
-            made,
-            met,
-            crossed,
+            inserted,
+            conflicting,
+            has_other_key,
         })
     }
 
     /// The images that were put aside, in their order, and whether one is of another key.
-    async fn take(
+    async fn take_captured(
         &self,
         connection: &mut MySqlConnection,
     ) -> Result<(Vec<RowImage>, bool), sqlx::Error> {
-        let names = ASIDE.map(|(name, _)| name);
+        let names = CAPTURE_VARIABLES.map(|(name, _)| name);
         let message = format!("SELECT {} LIMIT 1; SET {EMPTY_CAPTURE}", names.join(", "));
         let row = session::send(connection, message).await?;
         let row = row.ok_or(sqlx::Error::RowNotFound)?;
-        let (mut met, mut crossed) = (Vec::new(), false);
+        let (mut conflicting, mut has_other_key) = (Vec::new(), false);
         for index in (0..names.len()).rev() {
             let text: Option<Vec<u8>> = row.try_get_unchecked(index)?;
             let text = text.ok_or_else(|| Error::TooLarge {
@@ -215,12 +219,12 @@ impl ConflictingInsert {
             })?;
             let images = text.split(|&byte| byte == b';');
             for image in images.filter(|image| !image.is_empty()) {
-                let own = image.strip_suffix(OTHER_KEY.as_bytes());
-                crossed |= own.is_some();
-                met.push(read_image(own.unwrap_or(image), &self.table)?);
+                let own = image.strip_suffix(OTHER_KEY_MARKER.as_bytes());
+                has_other_key |= own.is_some();
+                conflicting.push(read_image(own.unwrap_or(image), &self.table)?);
             }
         }
-        Ok((met, crossed))
+        Ok((conflicting, has_other_key))
     }
 
     fn by_key(&self, rows: Vec<RowImage>) -> Rows {
@@ -228,24 +232,24 @@ impl ConflictingInsert {
         rows.map(|row| (key(&self.table, &row), row)).collect()
     }
 
-    /// Reads what the statement did. `there`: rows that the text names and that were there before, if
+    /// Reads what the statement did. `existing`: rows that the text names and that were there before, if
     /// that is known. `None` if the rows are not as many more as were made.
-    async fn look(
+    async fn read_states(
         &self,
         connection: &mut MySqlConnection,
         statement: &Statement,
         run: &Run,
         increment: u64,
-        there: Option<Rows>,
-    ) -> Result<Option<Seen>, sqlx::Error> {
-        let knows = self.rows.generated.is_some() || there.is_some();
+        existing: Option<Rows>,
+    ) -> Result<Option<RowStates>, sqlx::Error> {
+        let knows = self.rows.generated.is_some() || existing.is_some();
         let mut after = Rows::new();
-        if run.made > 0 || self.moves {
-            let made = (run.first, run.made, increment);
-            after = self.by_key(self.rows.read(connection, statement, made).await?);
+        if run.inserted > 0 || self.moves {
+            let inserted = (run.first, run.inserted, increment);
+            after = self.by_key(self.rows.read(connection, statement, inserted).await?);
         }
-        let mut before = there.unwrap_or_default();
-        for row in &run.met {
+        let mut before = existing.unwrap_or_default();
+        for row in &run.conflicting {
             let key = key(&self.table, row);
             // It may have been made by this very statement.
             if !(knows && after.contains_key(&key)) {
@@ -254,17 +258,17 @@ impl ConflictingInsert {
         }
         let others = before.iter().filter(|(key, _)| !after.contains_key(*key));
         let others: Vec<RowImage> = others.map(|(_, row)| row.clone()).collect();
-        for rows in others.chunks(most_rows(&self.table)) {
+        for rows in others.chunks(max_rows_per_statement(&self.table)) {
             after.extend(read_by_key(connection, &self.table, rows).await?);
         }
-        let adds_up = after.len() == before.len() + run.made;
-        Ok(adds_up.then_some(Seen { before, after }))
+        let adds_up = after.len() == before.len() + run.inserted;
+        Ok(adds_up.then_some(RowStates { before, after }))
     }
 
     fn record(
         &self,
-        Seen { before, mut after }: Seen,
-        met: &[RowImage],
+        RowStates { before, mut after }: RowStates,
+        conflicting: &[RowImage],
         branch: &mut Branch,
         progress: &mut Progress,
     ) -> Result<(), sqlx::Error> {
@@ -278,7 +282,7 @@ impl ConflictingInsert {
         changes.sort_by_key(|(_, now)| now.is_some());
         changes.extend(after.into_values().map(|row| (None, Some(row))));
         let mut times: BTreeMap<Vec<Value>, usize> = BTreeMap::new();
-        for row in met {
+        for row in conflicting {
             *times.entry(key(table, row)).or_default() += 1;
         }
         for (before, after) in changes {
@@ -300,7 +304,7 @@ impl ConflictingInsert {
 
 /// The assignment that puts a row's image aside and changes nothing: to a column that the user
 /// assigns as well, so that it has no effect on what counts as changed.
-fn put_aside(write: &Write, parts: &InsertParts, info: &TableInfo) -> String {
+fn capture_assignment(write: &Write, parts: &InsertParts, info: &TableInfo) -> String {
     let table = &*info.table;
     let own = parts.own.iter().map(|own| match own {
         OwnValue::OfNewRow(name) | OwnValue::LastInsertId(name) | OwnValue::Kept(name) => name,
@@ -321,11 +325,11 @@ fn put_aside(write: &Write, parts: &InsertParts, info: &TableInfo) -> String {
     });
     let same_key: Vec<String> = same_key.collect();
     let image = format!(
-        "{}, IF({}, '', '{OTHER_KEY}')",
+        "{}, IF({}, '', '{OTHER_KEY_MARKER}')",
         image_text(&write.reference, table),
         same_key.join(" AND ")
     );
-    let [(first, enough), more @ ..] = ASIDE;
+    let [(first, enough), more @ ..] = CAPTURE_VARIABLES;
     // Conditions are looked at in their order. What is too large is NULL from then on.
     let mut steps =
         format!("WHEN LENGTH({first} := CONCAT({first}, {image}, ';')) < {enough} THEN {column}");

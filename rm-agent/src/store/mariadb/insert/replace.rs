@@ -11,7 +11,7 @@ use sqlx::{
     mysql::{MySqlArguments, MySqlQueryResult},
 };
 
-use super::{Branch, by_key::compared, most_rows};
+use super::{Branch, by_key::compared, max_rows_per_statement};
 use crate::{
     at::{
         cascade::Cascade,
@@ -30,7 +30,7 @@ use crate::{
             cascade::lock_cascade,
             catalog::{TableInfo, UniqueKey},
             keys::RowKeys,
-            plan::{consumed, read_sql, refuse},
+            plan::{consume_parameters, read_sql, refuse},
             run::{Progress, read_images, row_error},
         },
         planning::trigger_events::INSERT,
@@ -49,7 +49,7 @@ pub(super) struct ReplacePlan {
 
 /// What was deleted.
 #[derive(Debug)]
-pub(super) struct Cleared {
+pub(super) struct DeletedRows {
     pub(super) rows: Vec<RowImage>,
     pub(super) done: MySqlQueryResult,
 }
@@ -101,7 +101,7 @@ impl ReplacePlan {
             );
         }
         let mut condition = format!("({})", alternatives.join(" OR "));
-        for rest in consumed(write.parameters.saturating_sub(taken)) {
+        for rest in consume_parameters(write.parameters.saturating_sub(taken)) {
             condition = format!("{condition} AND {rest}");
         }
         Ok(Self {
@@ -117,13 +117,13 @@ impl ReplacePlan {
         statement: &Statement,
         branch: &mut Branch,
         progress: &mut Progress,
-    ) -> Result<Cleared, sqlx::Error> {
+    ) -> Result<DeletedRows, sqlx::Error> {
         let table = &self.table;
         let reading = statement.with_text(self.locking_sql.clone(), statement.arguments());
         let rows = read_images(connection, reading, table).await?;
         let affected = lock_cascade(connection, self.cascade.as_ref(), &rows).await?;
         let mut done = MySqlQueryResult::default();
-        for rows in rows.chunks(most_rows(table)) {
+        for rows in rows.chunks(max_rows_per_statement(table)) {
             let keys = RowKeys::of(table, rows);
             let mut arguments = MySqlArguments::default();
             keys.bind(&mut arguments)?;
@@ -139,7 +139,7 @@ impl ReplacePlan {
         }
         if let Some(affected) = affected {
             cascade::record::<MySql>(connection, affected, &mut branch.changes).await?;
-            return Ok(Cleared { rows, done });
+            return Ok(DeletedRows { rows, done });
         }
         if done.rows_affected() != rows.len() as u64 {
             return Err(row_error(
@@ -152,7 +152,7 @@ impl ReplacePlan {
                 .changes
                 .record(table, Some(row.clone()), None, false)?;
         }
-        Ok(Cleared { rows, done })
+        Ok(DeletedRows { rows, done })
     }
 }
 
@@ -212,7 +212,7 @@ impl Row<'_> {
     /// Takes the parameters of cells that no index looks at.
     fn skipped(&self, places: Range<usize>) -> Vec<String> {
         let parameters = places.map(|place| self.row[place].parameters).sum();
-        consumed(parameters)
+        consume_parameters(parameters)
             .into_iter()
             .map(str::to_owned)
             .collect()

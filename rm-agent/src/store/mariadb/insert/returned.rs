@@ -44,7 +44,7 @@ pub(super) struct Returned {
     captures: bool,
     /// RETURNING shows what an UPDATE would set by itself even where it does not change the
     /// row: what became of it is read. Columns that do not tell whether it changed.
-    misleading: Vec<usize>,
+    auto_updated: Vec<usize>,
     /// How the user gets a result, if no rows were asked for.
     tally: Option<TallyPlan>,
 }
@@ -80,10 +80,10 @@ impl Returned {
             ));
             outputs.push(format!("({CAPTURED} := NULL) AS accede_taken"));
         }
-        let mut misleading = info.set_on_update.clone();
-        misleading.retain(|&position| captures && !assigns(write, &table, position));
+        let mut auto_updated = info.set_on_update.clone();
+        auto_updated.retain(|&position| captures && !assigns(write, &table, position));
         let assigns_key = assigns_key(write, parts, &table);
-        if assigns_key && !misleading.is_empty() {
+        if assigns_key && !auto_updated.is_empty() {
             return Err(refuse(
                 "ON DUPLICATE KEY UPDATE assigns the primary key of a table with an \
                  automatically updated column",
@@ -99,16 +99,20 @@ impl Returned {
         let tally = match write.returning {
             Some(_) => None,
             None => {
-                let tells = |own: &OwnValue| matches!(own, OwnValue::LastInsertId(_));
-                let tells = parts.own.iter().any(tells);
-                Some(TallyPlan::new(Generated::of(parts, info)?, info, tells)?)
+                let uses_last_insert_id = |own: &OwnValue| matches!(own, OwnValue::LastInsertId(_));
+                let uses_last_insert_id = parts.own.iter().any(uses_last_insert_id);
+                Some(TallyPlan::new(
+                    Generated::of(parts, info)?,
+                    info,
+                    uses_last_insert_id,
+                )?)
             }
         };
         Ok(Self {
             sql: format!("{text}\nRETURNING {}", outputs.join(", ")),
             table,
             captures,
-            misleading,
+            auto_updated,
             tally,
         })
     }
@@ -128,7 +132,7 @@ impl Returned {
         let statement = statement.with_text(self.sql.clone(), statement.arguments());
         let width = images::outputs(table).len() + if self.captures { 2 } else { 0 };
         let mut tally = Tally::default();
-        let mut met: BTreeMap<Vec<Value>, ImagePair> = BTreeMap::new();
+        let mut conflicting: BTreeMap<Vec<Value>, ImagePair> = BTreeMap::new();
         let steps = statement
             .run(connection, self.tally.is_none(), |row| {
                 let first = row.len().saturating_sub(width);
@@ -142,15 +146,16 @@ impl Returned {
                     add_keys(keys, table, &after);
                 }
                 if self.tally.is_some() {
-                    tally.add(table, before.as_ref(), &after, &self.misleading);
+                    tally.add(table, before.as_ref(), &after, &self.auto_updated);
                 }
                 // Where it met a row and left it as it was, it did nothing.
-                let stayed = |before: &RowImage| is_same(before, &after, &self.misleading);
+                let stayed = |before: &RowImage| is_same(before, &after, &self.auto_updated);
                 if !before.as_ref().is_some_and(stayed) {
                     progress.found.add(table, before.as_ref().or(Some(&after)));
                 }
-                if !self.misleading.is_empty() {
-                    met.entry(run::key(table, &after))
+                if !self.auto_updated.is_empty() {
+                    conflicting
+                        .entry(run::key(table, &after))
                         .or_insert((before, after));
                     return Ok(());
                 }
@@ -162,7 +167,7 @@ impl Returned {
             .await?;
         progress.wrote = true;
         branch.own.captures = false;
-        self.record(connection, branch, met).await?;
+        self.record(connection, branch, conflicting).await?;
         match &self.tally {
             None => Ok(steps),
             Some(plan) => plan.run(connection, table, tally).await,
@@ -176,15 +181,18 @@ impl Returned {
         &self,
         connection: &mut MySqlConnection,
         branch: &mut Branch,
-        met: BTreeMap<Vec<Value>, ImagePair>,
+        conflicting: BTreeMap<Vec<Value>, ImagePair>,
     ) -> Result<(), sqlx::Error> {
         let table = &self.table;
-        let rows: Vec<RowImage> = met.values().map(|(_, shown)| shown.clone()).collect();
+        let rows: Vec<RowImage> = conflicting
+            .values()
+            .map(|(_, shown)| shown.clone())
+            .collect();
         if rows.is_empty() {
             return Ok(());
         }
         let mut now = run::read_by_key(connection, table, &rows).await?;
-        for (key, (before, _)) in met {
+        for (key, (before, _)) in conflicting {
             let after = now
                 .remove(&key)
                 .ok_or_else(|| row_error(table, "it was not found after the insert"))?;

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use sqlx::{Arguments as _, Either, MySqlConnection, mysql::MySqlArguments};
 
-use super::{ADD_RETURNING, Generated, most_rows, returned::unchanged_column};
+use super::{ADD_RETURNING, Generated, max_rows_per_statement, returned::unchanged_column};
 use crate::{
     at::{
         image::{RowImage, Value},
@@ -33,7 +33,7 @@ pub(super) struct TallyPlan {
     column: String,
     generated: Generated,
     /// The driver is told the key of a row that was met, also if it stays as it was.
-    tells_met: bool,
+    reports_conflicting_key: bool,
 }
 
 /// What an INSERT did so far, as MariaDB counts it.
@@ -44,31 +44,31 @@ pub(super) struct Tally {
     first_new: Option<RowImage>,
     last_new: Option<RowImage>,
     last_changed: Option<RowImage>,
-    last_met: Option<RowImage>,
+    last_conflicting: Option<RowImage>,
 }
 
-/// Whether a row stayed as it was. Columns in `but` do not tell.
-pub(super) fn is_same(before: &RowImage, after: &RowImage, but: &[usize]) -> bool {
+/// Whether a row stayed as it was. Columns in `ignored` do not tell.
+pub(super) fn is_same(before: &RowImage, after: &RowImage, ignored: &[usize]) -> bool {
     let mut columns = 0..before.values.len();
-    columns.all(|c| but.contains(&c) || before.values[c] == after.values[c])
+    columns.all(|c| ignored.contains(&c) || before.values[c] == after.values[c])
 }
 
 impl Tally {
     /// A new row counts once, a changed one twice, and one that was met and stayed as it was
-    /// once: the driver asks for rows that were found. Columns in `but` do not tell.
+    /// once: the driver asks for rows that were found. Columns in `ignored` do not tell.
     pub(super) fn add(
         &mut self,
         table: &Table,
         before: Option<&RowImage>,
         after: &RowImage,
-        but: &[usize],
+        ignored: &[usize],
     ) {
         let (_, count) = self
             .rows
             .entry(run::key(table, after))
             .or_insert_with(|| (after.clone(), 0));
         if before.is_some() {
-            self.last_met = Some(after.clone());
+            self.last_conflicting = Some(after.clone());
         }
         *count += match before {
             None => {
@@ -76,7 +76,7 @@ impl Tally {
                 self.last_new = Some(after.clone());
                 1
             }
-            Some(before) if is_same(before, after, but) => 1,
+            Some(before) if is_same(before, after, ignored) => 1,
             Some(_) => {
                 self.last_changed = Some(after.clone());
                 2
@@ -89,7 +89,7 @@ impl TallyPlan {
     pub(super) fn new(
         generated: Generated,
         info: &TableInfo,
-        tells_met: bool,
+        reports_conflicting_key: bool,
     ) -> Result<Self, Error> {
         let mut triggers = info.triggers.iter();
         if let Some(trigger) = triggers.find(|trigger| trigger.may_fire(UPDATE)) {
@@ -105,21 +105,25 @@ impl TallyPlan {
         Ok(Self {
             column: quote(&info.table.columns[unchanged_column(info)?].name),
             generated,
-            tells_met,
+            reports_conflicting_key,
         })
     }
 
     /// The key that the driver is told.
     fn key(&self, tally: &Tally) -> Option<u64> {
-        let met = if self.tells_met {
-            &tally.last_met
+        let conflicting = if self.reports_conflicting_key {
+            &tally.last_conflicting
         } else {
             &tally.last_changed
         };
         let (row, position) = match self.generated {
             Generated::Never => return None,
-            Generated::Always(position) => (tally.first_new.as_ref().or(met.as_ref()), position),
-            Generated::Given(position) => (tally.last_new.as_ref().or(met.as_ref()), position),
+            Generated::Always(position) => {
+                (tally.first_new.as_ref().or(conflicting.as_ref()), position)
+            }
+            Generated::Given(position) => {
+                (tally.last_new.as_ref().or(conflicting.as_ref()), position)
+            }
         };
         let digits = row?.values[position].as_deref()?;
         std::str::from_utf8(digits)
@@ -152,7 +156,7 @@ impl TallyPlan {
                 .into());
             }
             let images: Vec<RowImage> = rows.iter().map(|(row, _)| row.clone()).collect();
-            for images in images.chunks(most_rows(table)) {
+            for images in images.chunks(max_rows_per_statement(table)) {
                 let keys = RowKeys::of(table, images);
                 let mut arguments = MySqlArguments::default();
                 keys.bind(&mut arguments)?;

@@ -81,19 +81,19 @@ pub(super) async fn apply_all(
         let mut first = None;
         let mut left = Vec::new();
         let mut steps = VecDeque::from(waiting);
-        let mut most = UNDO_STATEMENT_ROWS;
+        let mut max_steps = UNDO_STATEMENT_ROWS;
         while !steps.is_empty() {
-            let several = in_one_message(tables, steps.make_contiguous(), keys, most);
+            let several = in_one_message(tables, steps.make_contiguous(), keys, max_steps);
             let (count, failure) = apply_several(connection, tables, several, keys).await;
             done.extend(steps.drain(..count));
-            most = UNDO_STATEMENT_ROWS.min(2 * most);
+            max_steps = UNDO_STATEMENT_ROWS.min(2 * max_steps);
             match failure {
                 None => {}
                 Some(Failure::Obstructed(error)) => {
                     first.get_or_insert(error);
                     left.extend(steps.pop_front());
                     // Others may have the same in their way.
-                    most = 1;
+                    max_steps = 1;
                 }
                 Some(Failure::Final(error)) => return Err(error),
             }
@@ -118,7 +118,7 @@ pub(super) async fn apply_all(
             .await?;
         if let Some((why, checked)) = &ignored {
             let steps: Vec<&Step> = done[*checked..].iter().filter(of_table).collect();
-            if !references::hold(connection, planner, table, &steps).await? {
+            if !references::all_hold(connection, planner, table, &steps).await? {
                 return Err(why.clone());
             }
         }
@@ -169,7 +169,7 @@ fn in_one_message<'a>(
     tables: &[CurrentTable],
     steps: &'a [Step],
     keys: ForeignKeys,
-    most: usize,
+    max_steps: usize,
 ) -> &'a [Step] {
     let is_guarded = |step: &Step| {
         let table = &tables[step.table];
@@ -188,7 +188,7 @@ fn in_one_message<'a>(
         };
         is_alike && bytes <= MESSAGE_BYTES
     };
-    let count = steps.iter().take(most).take_while(fits).count();
+    let count = steps.iter().take(max_steps).take_while(fits).count();
     &steps[..count.max(1)]
 }
 
@@ -228,9 +228,9 @@ async fn apply_several(
             break;
         }
         sent += 1;
-        match tables[step.table].statement(step, &mut Values::Written) {
+        match tables[step.table].statement(step, &mut Values::Inline) {
             Ok(sql) => {
-                message.push_str(&keys.tell(&sql));
+                message.push_str(&keys.apply_to(&sql));
                 message.push(';');
             }
             Err(failure) => return (0, Some(failure)),
@@ -294,11 +294,11 @@ impl CurrentTable {
                 return Err(PhaseTwoError::stuck(reason));
             };
             let was = step.current.as_ref().or(step.was.as_ref());
-            let as_wanted = found.get(&self.undo.key_of(target)).is_some_and(|got| {
+            let matches_target = found.get(&self.undo.key_of(target)).is_some_and(|got| {
                 let touched = was.is_some_and(|was| was.rest != got.rest);
                 !touched && is_undone(&self.undo.columns, target, &got.image)
             });
-            if !as_wanted && !forced {
+            if !matches_target && !forced {
                 return Err(PhaseTwoError::stuck(format!(
                     "a row of {} does not match its before image after the undo: a trigger or \
                      a generated column changed it, or its column cannot hold the required \
@@ -318,7 +318,7 @@ impl CurrentTable {
         values: Values,
         keys: ForeignKeys,
     ) -> Result<(), Failure> {
-        let statement = Statement::own(keys.tell(&sql), values.into_arguments());
+        let statement = Statement::own(keys.apply_to(&sql), values.into_arguments());
         self.changed_one(connection.execute(statement).await?.rows_affected())
     }
 

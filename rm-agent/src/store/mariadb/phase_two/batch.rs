@@ -7,7 +7,7 @@ use sqlx::{AssertSqlSafe, MySql};
 
 use super::{
     super::{AtPool, builder::lock_waits, connection::PooledConnection, session::send},
-    failure, mark, phase_two_connection, rows,
+    failure, mark_undone, phase_two_connection, rows,
     table::OnLocked,
 };
 use crate::{
@@ -28,13 +28,15 @@ pub(super) async fn roll_back_batch(
 ) -> Result<Vec<BranchKey>, PhaseTwoError> {
     let mut pooled = phase_two_connection(pool).await?;
     let undone = roll_back_inside(pool, &mut pooled, branches).await;
-    let patient = lock_waits(
+    let usual_lock_waits = lock_waits(
         limits::PHASE_TWO_LOCK_TIMEOUT,
         limits::PHASE_TWO_STATEMENT_TIMEOUT,
     );
     let end = match &undone {
-        Ok(undone) if !undone.is_empty() => format!("SET SESSION {patient}; {}", mark(undone)),
-        _ => format!("SET SESSION {patient}; ROLLBACK"),
+        Ok(undone) if !undone.is_empty() => {
+            format!("SET SESSION {usual_lock_waits}; {}", mark_undone(undone))
+        }
+        _ => format!("SET SESSION {usual_lock_waits}; ROLLBACK"),
     };
     if let Err(error) = send(pooled.get(), end).await {
         pooled.close().await;

@@ -7,14 +7,14 @@ use sqlx::{Executor as _, MySqlConnection, mysql::MySqlArguments};
 use super::{
     super::{
         Statement,
-        catalog::references::{OwnReference, read_own},
+        catalog::references::{OutgoingReference, read_outgoing},
         images,
         keys::RowKeys,
         plan::Planner,
     },
     PhaseTwoError, failure,
     rows::Step,
-    table::{CurrentRow, CurrentTable, ROWS_AT_ONCE},
+    table::{CurrentRow, CurrentTable, ROWS_PER_READ},
 };
 use crate::at::{
     image::{RowImage, Value},
@@ -23,7 +23,7 @@ use crate::at::{
 };
 
 /// Whether the foreign keys hold that these rows of a table may have broken.
-pub(super) async fn hold(
+pub(super) async fn all_hold(
     connection: &mut MySqlConnection,
     planner: &Planner,
     table: &mut CurrentTable,
@@ -34,19 +34,19 @@ pub(super) async fn hold(
     }
     table.read_incoming(connection, planner).await?;
     let undo = &table.undo;
-    let own = read_own(connection, &undo.schema, &undo.name).await;
+    let own = read_outgoing(connection, &undo.schema, &undo.name).await;
     let own = own.map_err(|error| failure(&error))?;
-    for steps in steps.chunks(ROWS_AT_ONCE) {
-        let there: Vec<&RowImage> = steps.iter().filter_map(|s| s.target.as_ref()).collect();
-        let mut questions = Vec::new();
-        if !there.is_empty() {
-            questions.extend(own.iter().map(|key| without_parent(table, key, &there)));
+    for steps in steps.chunks(ROWS_PER_READ) {
+        let restored: Vec<&RowImage> = steps.iter().filter_map(|s| s.target.as_ref()).collect();
+        let mut queries = Vec::new();
+        if !restored.is_empty() {
+            queries.extend(own.iter().map(|key| without_parent(table, key, &restored)));
         }
         let incoming = table.incoming().iter();
-        questions.extend(incoming.filter_map(|key| left_behind(table, key, steps).transpose()));
-        for question in questions {
-            let question = question.map_err(|error| failure(&error))?;
-            let found = connection.fetch_optional(question).await;
+        queries.extend(incoming.filter_map(|key| orphaned_children(table, key, steps).transpose()));
+        for query in queries {
+            let query = query.map_err(|error| failure(&error))?;
+            let found = connection.fetch_optional(query).await;
             if found.map_err(|error| failure(&error))?.is_some() {
                 return Ok(false);
             }
@@ -58,7 +58,7 @@ pub(super) async fn hold(
 /// Finds one of these rows that references what is not there.
 fn without_parent(
     table: &CurrentTable,
-    key: &OwnReference,
+    key: &OutgoingReference,
     rows: &[&RowImage],
 ) -> Result<Statement, sqlx::Error> {
     let mut arguments = MySqlArguments::default();
@@ -80,7 +80,7 @@ fn without_parent(
 
 /// Finds a row that references what one of these rows was and is no more; `None` if all of them have
 /// what this key references.
-fn left_behind(
+fn orphaned_children(
     table: &CurrentTable,
     key: &IncomingKey,
     steps: &[&Step],
@@ -91,9 +91,9 @@ fn left_behind(
         let Some(was) = step.current.as_ref().or(step.parked.as_ref()) else {
             continue;
         };
-        let is_left = |&position: &usize| is_left(was, step.target.as_ref(), position);
+        let loses_value = |&position: &usize| loses_value(was, step.target.as_ref(), position);
         let values: Vec<&Value> = key.columns.iter().map(|&p| was.value(p)).collect();
-        if !key.columns.iter().any(is_left) || values.iter().any(|value| value.is_none()) {
+        if !key.columns.iter().any(loses_value) || values.iter().any(|value| value.is_none()) {
             continue;
         }
         for (&position, value) in key.columns.iter().zip(values) {
@@ -127,7 +127,7 @@ fn left_behind(
     Ok(Some(Statement::own(sql, arguments)))
 }
 
-fn is_left(was: &CurrentRow, target: Option<&RowImage>, position: usize) -> bool {
+fn loses_value(was: &CurrentRow, target: Option<&RowImage>, position: usize) -> bool {
     // Columns that the images do not have stay as they are.
     target.is_none_or(|target| {
         let value = target.values.get(position);

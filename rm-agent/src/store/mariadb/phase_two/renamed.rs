@@ -16,7 +16,7 @@ use super::{
         run::read_images,
     },
     PhaseTwoError, failure,
-    table::{CurrentTable, ROWS_AT_ONCE, changed},
+    table::{CurrentTable, ROWS_PER_READ, changed},
 };
 use crate::at::{
     image::RowImage,
@@ -36,7 +36,7 @@ pub(super) async fn check(
     }
     let mut recorded = table.table().clone();
     recorded.columns.truncate(table.undo.columns.len());
-    let found = holder(connection, &recorded, vanished).await;
+    let found = table_with_rows(connection, &recorded, vanished).await;
     match found.map_err(|error| failure(&error))? {
         Some(other) => {
             let what = format!("a row that the branch inserted is now in {other} instead");
@@ -46,14 +46,14 @@ pub(super) async fn check(
     }
 }
 
-async fn holder(
+async fn table_with_rows(
     connection: &mut MySqlConnection,
     table: &Table,
     rows: &[RowImage],
 ) -> Result<Option<String>, sqlx::Error> {
-    for other in similar(connection, table).await? {
+    for other in similar_tables(connection, table).await? {
         let other = quote_qualified(&table.schema, &other);
-        for rows in rows.chunks(ROWS_AT_ONCE) {
+        for rows in rows.chunks(ROWS_PER_READ) {
             let keys = RowKeys::of(table, rows);
             let mut arguments = MySqlArguments::default();
             keys.bind(&mut arguments)?;
@@ -69,7 +69,7 @@ async fn holder(
 }
 
 /// The other tables of the schema that have all of these columns, the same key, and may be read.
-async fn similar(
+async fn similar_tables(
     connection: &mut MySqlConnection,
     table: &Table,
 ) -> Result<Vec<String>, sqlx::Error> {

@@ -13,7 +13,7 @@ use crate::{
     },
 };
 
-fn told(table: &CurrentTable) -> Table<'_> {
+fn report_table(table: &CurrentTable) -> Table<'_> {
     Table {
         name: &table.name,
         undo: &table.undo,
@@ -45,7 +45,7 @@ pub(super) fn stuck(
             notes.push("columns added since the branch ran may hold values that would be lost");
         }
         let rows = [before.as_ref(), after.as_ref(), now.as_ref()];
-        if !report.describe(&told(table), rows, &notes) {
+        if !report.describe(&report_table(table), rows, &notes) {
             break;
         }
     }
@@ -55,7 +55,9 @@ pub(super) fn stuck(
         let table = &tables[step.table];
         let before = read(table, step.target.as_ref());
         let now = read(table, step.current.as_ref().map(|found| &found.image));
-        if table.is_lost(step) || !report.repair(&told(table), before.as_ref(), now.as_ref()) {
+        if table.is_lost(step)
+            || !report.repair(&report_table(table), before.as_ref(), now.as_ref())
+        {
             report.drop_repair();
             break;
         }
@@ -66,11 +68,11 @@ pub(super) fn stuck(
 fn read(table: &CurrentTable, image: Option<&RowImage>) -> Option<Row> {
     let columns = table.undo.columns.iter();
     let values = columns.zip(&image?.values);
-    let told = values.map(|(column, value)| ReportValue {
+    let reported = values.map(|(column, value)| ReportValue {
         shown: shown(value),
         literal: literal(column.type_oid, value),
     });
-    Some(told.collect())
+    Some(reported.collect())
 }
 
 fn shown(value: &Value) -> String {

@@ -72,8 +72,9 @@ pub(super) async fn undo(
         for (row, key) in rows.into_iter().zip(keys) {
             let current = found.remove(&key);
             let now = current.as_ref().map(|found| &found.image);
-            let aim = UndoTarget::of(&table.undo.columns, &row, now, table.has_more(), forced);
-            let Some(UndoTarget { target, clean }) = aim else {
+            let undo_target =
+                UndoTarget::of(&table.undo.columns, &row, now, table.has_more(), forced);
+            let Some(UndoTarget { target, clean }) = undo_target else {
                 vanished.extend(row.after.filter(|_| row.before.is_none() && !forced));
                 continue;
             };
@@ -111,17 +112,17 @@ async fn read_references(
     tables: &mut [CurrentTable],
     steps: &[Step],
 ) -> Result<(), PhaseTwoError> {
-    let meeting = steps
+    let affected = steps
         .iter()
-        .filter(|step| may_meet_references(&tables[step.table], step));
-    let meeting: BTreeSet<usize> = meeting.map(|step| step.table).collect();
-    let schemas = meeting
+        .filter(|step| may_trigger_actions(&tables[step.table], step));
+    let affected: BTreeSet<usize> = affected.map(|step| step.table).collect();
+    let schemas = affected
         .iter()
         .map(|&table| Arc::clone(&tables[table].undo.schema));
     for schema in schemas.collect::<BTreeSet<Arc<str>>>() {
         let references = planner.references(connection, &schema).await;
         let references = references.map_err(|error| failure(&error))?;
-        for &table in &meeting {
+        for &table in &affected {
             if tables[table].undo.schema == schema {
                 tables[table].set_incoming(&references)?;
             }
@@ -131,7 +132,7 @@ async fn read_references(
 }
 
 /// Whether its change may meet a foreign key that changes other rows.
-fn may_meet_references(table: &CurrentTable, step: &Step) -> bool {
+fn may_trigger_actions(table: &CurrentTable, step: &Step) -> bool {
     match (&step.current, &step.target) {
         (Some(_), None) => true,
         (Some(now), Some(target)) => table.changes_referenced(&now.image, target),

@@ -7,7 +7,7 @@ use sqlx::{MySqlConnection, mysql::MySqlArguments};
 use super::{
     super::{
         Statement,
-        catalog::{columns::Described, references::References},
+        catalog::{columns::ColumnDescription, references::References},
         images::may_be_large,
         keys::RowKeys,
         plan::{Planner, read_sql},
@@ -25,7 +25,7 @@ use crate::at::{
 };
 
 /// How many rows one statement reads.
-pub(super) const ROWS_AT_ONCE: usize = 256;
+pub(super) const ROWS_PER_READ: usize = 256;
 
 /// What a read does at a row that somebody else has locked.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -88,12 +88,15 @@ fn column(undo: &UndoColumn) -> Column {
 impl CurrentTable {
     /// Compares what the record says with the columns as they are now. What it can do without is left
     /// out of it.
-    pub(super) fn new(mut undo: UndoTable, now: &[Described]) -> Result<Self, PhaseTwoError> {
+    pub(super) fn new(
+        mut undo: UndoTable,
+        now: &[ColumnDescription],
+    ) -> Result<Self, PhaseTwoError> {
         let name = quote_qualified(&undo.schema, &undo.name);
         if now.is_empty() {
             return Err(changed(&name, "the table no longer exists"));
         }
-        let is_new = |described: &Described| {
+        let is_new = |described: &ColumnDescription| {
             let mut known = undo.columns.iter();
             described.generated.is_none() && known.all(|known| known.name != described.name)
         };
@@ -104,7 +107,7 @@ impl CurrentTable {
                 return ColumnStatus::AsBefore;
             }
             let found = now.iter().find(|described| described.name == known.name);
-            match (found, found.and_then(Described::column)) {
+            match (found, found.and_then(ColumnDescription::column)) {
                 (None, _) => ColumnStatus::Gone,
                 (_, Some(same))
                     if same.type_oid == known.type_oid
@@ -116,7 +119,7 @@ impl CurrentTable {
             }
         })
         .map_err(|what| changed(&name, &what))?;
-        let is_recorded = |described: &&Described| {
+        let is_recorded = |described: &&ColumnDescription| {
             let mut columns = undo.columns.iter();
             columns.any(|column| column.name == described.name)
         };
@@ -128,7 +131,9 @@ impl CurrentTable {
         let table = Table {
             schema: Arc::clone(&undo.schema),
             name: Arc::clone(&undo.name),
-            columns: recorded.chain(rest.filter_map(Described::column)).collect(),
+            columns: recorded
+                .chain(rest.filter_map(ColumnDescription::column))
+                .collect(),
             key: undo.key.clone(),
             ..Table::default()
         };
@@ -139,7 +144,7 @@ impl CurrentTable {
                 column.type_name = format!("SHA2({}, 256)", quote(&column.name)).into();
             }
         }
-        let names = |has: fn(&Described) -> bool| {
+        let names = |has: fn(&ColumnDescription) -> bool| {
             let having = now.iter().filter(|described| has(described));
             having
                 .map(|described| Arc::clone(&described.name))
@@ -258,7 +263,7 @@ impl CurrentTable {
         locked: OnLocked,
     ) -> Result<BTreeMap<Vec<Value>, CurrentRow>, PhaseTwoError> {
         let mut found = BTreeMap::new();
-        for rows in rows.chunks(ROWS_AT_ONCE) {
+        for rows in rows.chunks(ROWS_PER_READ) {
             let keys = RowKeys::of(table, rows);
             let mut arguments = MySqlArguments::default();
             keys.bind(&mut arguments).map_err(|error| failure(&error))?;
@@ -315,13 +320,15 @@ mod tests {
     }
 
     fn table(recorded: &[&str], now: &[(&str, Option<Class>)]) -> Result<CurrentTable, String> {
-        let now = now.iter().map(|(name, class)| Described::of(name, *class));
-        let now: Vec<Described> = now.collect();
+        let now = now
+            .iter()
+            .map(|(name, class)| ColumnDescription::of(name, *class));
+        let now: Vec<ColumnDescription> = now.collect();
         CurrentTable::new(undo(recorded), &now).map_err(|error| format!("{error:?}"))
     }
 
     #[test]
-    fn what_the_record_does_not_hold_is_the_rest() {
+    fn columns_missing_from_undo_record_are_tracked_separately() {
         const INT: Option<Class> = Some(Class::Signed);
         let whole = table(&["id", "v"], &[("id", INT), ("v", INT)]).expect("as it was");
         assert!(!whole.has_more() && !whole.has_unknown());

@@ -28,7 +28,7 @@ pub(super) enum ForeignKeys {
 impl ForeignKeys {
     /// The statement, told so. MariaDB takes a setting in front of it, MySQL a hint behind its first
     /// word; each skips the other's.
-    pub(super) fn tell(self, sql: &str) -> String {
+    pub(super) fn apply_to(self, sql: &str) -> String {
         match (self, sql.split_once(' ')) {
             (Self::Ignored, Some((word, rest))) => format!(
                 "/*M!SET STATEMENT foreign_key_checks = 0 FOR*/ \
@@ -44,7 +44,7 @@ pub(super) enum Values {
     /// They are its parameters.
     Bound(MySqlArguments),
     /// They are in its text: a message of several statements has no parameters.
-    Written,
+    Inline,
 }
 
 impl Values {
@@ -55,14 +55,14 @@ impl Values {
                 images::bind(arguments, type_oid, value)?;
                 Ok("?".to_owned())
             }
-            Self::Written => literal(type_oid, value),
+            Self::Inline => literal(type_oid, value),
         }
     }
 
     pub(super) fn into_arguments(self) -> MySqlArguments {
         match self {
             Self::Bound(arguments) => arguments,
-            Self::Written => MySqlArguments::default(),
+            Self::Inline => MySqlArguments::default(),
         }
     }
 }
@@ -180,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_stand_in_texts_as_they_would_be_bound() {
+    fn inline_literals_match_bound_values() {
         let written = |class: Class, value: &'static [u8]| {
             literal(class as u32, &Some(Bytes::from_static(value)))
         };

@@ -98,7 +98,7 @@ impl XaPhaseTwo for AtPool {
 }
 
 /// What there is of a branch that could not be ended.
-enum Look {
+enum BranchState {
     /// It is prepared, in the hands of another session.
     Prepared,
     /// It is not; the status of its row in `accede_fence`, if there is one.
@@ -121,11 +121,11 @@ pub(crate) async fn commit_prepared(
             return Ok(());
         }
         let mut pooled = acquire_connection(pool).await?;
-        match look(&mut pooled, pool, key, &name).await? {
+        match read_state(&mut pooled, pool, key, &name).await? {
             // A session that ends hands it over, for which it may leave the list.
-            Look::Gone(None) if !gone => gone = true,
-            Look::Gone(status) => return commit_missing(key, &name.to_string(), status),
-            Look::Prepared => gone = false,
+            BranchState::Gone(None) if !gone => gone = true,
+            BranchState::Gone(status) => return commit_missing(key, &name.to_string(), status),
+            BranchState::Prepared => gone = false,
         }
     }
     Err(held_elsewhere(&name))
@@ -219,7 +219,7 @@ impl BranchSearch for BranchLookup {
 
     fn obstructed_error(&self) -> PhaseTwoError {
         match self.is_rollback_in_doubt {
-            true => hidden("ROLLBACK", &self.name),
+            true => unconfirmed_error("ROLLBACK", &self.name),
             false => held_elsewhere(&self.name),
         }
     }
@@ -281,7 +281,7 @@ enum End {
 /// False if it is not found.
 async fn commit(pool: &AtPool, key: BranchKey, name: &XaName) -> Result<bool, PhaseTwoError> {
     match end(pool, key, "COMMIT", name).await? {
-        End::Unconfirmed => Err(hidden("COMMIT", name)),
+        End::Unconfirmed => Err(unconfirmed_error("COMMIT", name)),
         ended => Ok(ended == End::Done),
     }
 }
@@ -309,7 +309,7 @@ async fn end(
         }
         pooled.close().await;
     }
-    pool.parked().handed_over(key).await;
+    pool.parked().wait_for_handover(key).await;
     let mut pooled = acquire_connection(pool).await?;
     // Whoever has prepared it may not have detached it, and then MariaDB's answer can be wrong. After a
     // commit the branch's row is visible; after a rollback it is not locked.
@@ -334,14 +334,14 @@ async fn end(
 }
 
 /// Looks for a branch in the list of what is prepared, then for its row.
-async fn look(
+async fn read_state(
     pooled: &mut PooledConnection,
     pool: &AtPool,
     key: BranchKey,
     name: &XaName,
-) -> Result<Look, PhaseTwoError> {
+) -> Result<BranchState, PhaseTwoError> {
     if is_listed(pooled, pool, name).await? {
-        return Ok(Look::Prepared);
+        return Ok(BranchState::Prepared);
     }
     let rows = sqlx::raw_sql(AssertSqlSafe(read_status(key)))
         .fetch_all(pooled.get())
@@ -350,7 +350,7 @@ async fn look(
     pooled.clean();
     let status = rows.first().map(|row: &MySqlRow| row.try_get(0));
     let status = status.transpose().map_err(|error| failure(&error))?;
-    Ok(Look::Gone(status))
+    Ok(BranchState::Gone(status))
 }
 
 fn read_status(key: BranchKey) -> String {
@@ -361,7 +361,7 @@ fn read_status(key: BranchKey) -> String {
     )
 }
 
-fn hidden(verb: &str, name: &XaName) -> PhaseTwoError {
+fn unconfirmed_error(verb: &str, name: &XaName) -> PhaseTwoError {
     PhaseTwoError::stuck(format!(
         "the database acknowledged XA {verb} of {name} but did not perform it; restart the \
          database server to recover the prepared transaction, run `SET SESSION sql_log_bin = \

@@ -44,7 +44,7 @@ async fn many_rows_with_gaps_are_changed_and_undone() {
 
 /// Others may hold it, and wait for what this branch holds.
 #[tokio::test]
-async fn no_row_beside_those_of_a_batch_is_locked() {
+async fn batch_update_does_not_lock_adjacent_rows() {
     for level in ["READ COMMITTED", "REPEATABLE READ"] {
         let options = MySqlPoolOptions::new().after_connect(move |connection, _| {
             Box::pin(async move {

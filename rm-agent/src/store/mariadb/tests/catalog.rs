@@ -70,7 +70,7 @@ async fn a_table_is_refused_if_a_referenced_column_is_not_among_its_images() {
 }
 
 #[tokio::test]
-async fn a_table_that_is_new_to_the_pool_comes_with_its_current_foreign_keys() {
+async fn first_use_of_table_reads_current_foreign_keys() {
     let f = Fixture::new("CREATE TABLE first (id INT PRIMARY KEY)").await;
     let insert = ["INSERT INTO first VALUES (1)"];
     f.branch(xid(1), &insert).await.expect("commit");

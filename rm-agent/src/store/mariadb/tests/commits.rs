@@ -21,7 +21,7 @@ use crate::{
     },
 };
 
-const PATIENCE: Duration = COMMIT_SILENCE.saturating_mul(4);
+const COMMIT_TIMEOUT: Duration = COMMIT_SILENCE.saturating_mul(4);
 
 /// An error packet, as a proxy sends it that has lost its server or has tried another one.
 fn error_packet(number: u16) -> Vec<u8> {
@@ -31,7 +31,7 @@ fn error_packet(number: u16) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn an_error_that_is_not_from_the_branchs_session_proves_nothing() {
+async fn proxy_error_during_commit_makes_outcome_unknown() {
     const SERVER_LOST: u16 = 2013;
     let g = XaFixture::<MySql>::new().await;
     let (url, trips) = proxy::start(&format!("{}?ssl-mode=disabled", g.f.url)).await;
@@ -78,7 +78,7 @@ async fn a_commit_whose_response_stops_halfway_ends_as_unknown() {
     let mut tx = pool.begin_in(xid(1)).await.expect("begin");
     run(&mut tx, TAKE).await.expect("update");
     trips.fall_silent_after(OK_AND_MORE_RESULTS.into());
-    let committed = timeout(PATIENCE, tx.commit()).await.expect("it ends");
+    let committed = timeout(COMMIT_TIMEOUT, tx.commit()).await.expect("it ends");
     let error = committed.expect_err("unknown");
     assert!(error.to_string().contains("stopped halfway"), "{error}");
     let events = g.f.registrar.take_events();
@@ -88,7 +88,7 @@ async fn a_commit_whose_response_stops_halfway_ends_as_unknown() {
 }
 
 #[tokio::test]
-async fn kill_query_during_a_commit_leaves_the_coordinator_the_truth() {
+async fn kill_query_during_commit_never_reports_wrong_outcome() {
     const SESSION: &str = "SELECT CAST(CONNECTION_ID() AS SIGNED)";
     let g = XaFixture::<MySql>::new().await;
     let mut killer = g.f.pool.plain().acquire().await.expect("a connection");
@@ -106,7 +106,7 @@ async fn kill_query_during_a_commit_leaves_the_coordinator_the_truth() {
         let delay = random.below(3000);
         let kill = format!("DO BENCHMARK({delay}, MD5('')); KILL QUERY {session}");
         let kill = sqlx::raw_sql(AssertSqlSafe(kill)).execute(&mut *killer);
-        let (_, committed) = tokio::join!(kill, timeout(PATIENCE, tx.commit()));
+        let (_, committed) = tokio::join!(kill, timeout(COMMIT_TIMEOUT, tx.commit()));
         let committed = committed.unwrap_or_else(|_| panic!("commit {number} hangs"));
         let took_effect = g.prepared().await + g.f.undo_rows().await.unsigned_abs() > 0;
         match g.f.registrar.take_events().last() {

@@ -4,7 +4,7 @@ use crate::store::phase_two::finish::PhaseTwoError;
 /// Rows that wait for each other go back without foreign keys. Those of others stay, and hold what
 /// they reference.
 #[tokio::test]
-async fn no_row_of_others_is_changed_or_left_behind() {
+async fn undo_of_cyclic_rows_does_not_change_or_orphan_other_rows() {
     let f = Fixture::new(
         "CREATE TABLE company (id INT PRIMARY KEY, owner INT);
          CREATE TABLE person (id INT PRIMARY KEY, company INT NOT NULL,

@@ -29,7 +29,7 @@ async fn rows(f: &Fixture) -> Vec<(i32, i32, u64)> {
 
 /// `count - ?` and `count >= ?` mean the same only if both parameters are equal.
 #[tokio::test]
-async fn parameters_are_compared() {
+async fn escrow_lock_requires_equal_delta_and_bound_parameters() {
     let f = fixture().await;
     let take = "UPDATE stock SET count = count - ? WHERE product = ? AND count >= ?";
     for (number, least, exclusive) in [(1, 3, 0), (2, 4, 1)] {
@@ -45,7 +45,7 @@ async fn parameters_are_compared() {
 }
 
 #[tokio::test]
-async fn any_other_write_takes_the_row_for_itself() {
+async fn non_delta_write_takes_exclusive_row_lock() {
     for statements in [
         &["UPDATE stock SET count = 5 WHERE product = 1"][..],
         &["UPDATE stock SET count = count - 1 WHERE product = 1 AND count = 10"],
@@ -66,7 +66,7 @@ async fn any_other_write_takes_the_row_for_itself() {
 }
 
 #[tokio::test]
-async fn a_column_that_is_not_fit_is_refused() {
+async fn unsuitable_escrow_column_is_refused() {
     for (table, part) in [
         ("c VARCHAR(9)", "is not a smallint, integer or bigint"),
         ("c INT ZEROFILL", "is declared ZEROFILL"),
@@ -88,7 +88,7 @@ async fn a_column_that_is_not_fit_is_refused() {
 }
 
 #[tokio::test]
-async fn columns_that_others_may_change_stay_as_they_are() {
+async fn undo_keeps_other_writers_changes_to_merge_columns() {
     let f = Fixture::with(
         "CREATE TABLE t (id INT PRIMARY KEY, v INT, note VARCHAR(9), seen INT DEFAULT 0);
          INSERT INTO t VALUES (1, 10, 'a', 0), (2, 20, 'b', 0);

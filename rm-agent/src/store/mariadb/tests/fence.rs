@@ -11,7 +11,7 @@ use crate::store::{
 };
 
 #[tokio::test]
-async fn open_promises_are_found_without_reading_what_has_ended() {
+async fn query_for_open_promises_uses_index() {
     let f = Fixture::new(SETUP).await;
     f.execute(
         "INSERT INTO accede_fence (xid, branch_id, status, resource, created, payload)
@@ -30,7 +30,7 @@ async fn open_promises_are_found_without_reading_what_has_ended() {
 
 /// The application's next statement on the connection of a step commits by itself, as ever.
 #[tokio::test]
-async fn a_step_leaves_its_session_as_it_was() {
+async fn saga_step_restores_session_settings() {
     let f = Fixture::with("", |builder| builder.max_connections(1)).await;
     let settings = "SELECT CAST(CONCAT(@@autocommit, ' ', @@innodb_lock_wait_timeout) AS CHAR)";
     let read = async || {

@@ -86,22 +86,22 @@ async fn ready(base_url: &str) -> MySqlConnection {
 }
 
 /// A database on both nodes: a fixture on the first, and a pool on the second.
-struct Two {
+struct TwoNodes {
     first: Fixture,
     second: AtPool,
     base_urls: [String; 2],
-    _turn: MutexGuard<'static, Option<Cluster>>,
+    _guard: MutexGuard<'static, Option<Cluster>>,
 }
 
-impl Two {
+impl TwoNodes {
     /// `None`, if Galera is not installed.
     async fn new() -> Option<Self> {
         if !Path::new(LIBRARY).exists() {
             accede_test_servers::skip(&format!("{LIBRARY} is missing (Debian's package galera-4)"));
             return None;
         }
-        let mut turn = CLUSTER.lock().await;
-        if turn.is_none() {
+        let mut guard = CLUSTER.lock().await;
+        if guard.is_none() {
             let ports: Vec<u16> = (0..6).map(|_| accede_test_servers::free_port()).collect();
             let script = server::run(SCRIPT, &ports);
             let base_urls =
@@ -110,12 +110,12 @@ impl Two {
             let mut input = script.stdin.as_ref().expect("it is piped");
             std::io::Write::write_all(&mut input, b"\n").expect("the script reads");
             ready(&base_urls[1]).await;
-            *turn = Some(Cluster {
+            *guard = Some(Cluster {
                 base_urls,
                 _script: script,
             });
         }
-        let base_urls = turn.as_ref().expect("just started").base_urls.clone();
+        let base_urls = guard.as_ref().expect("just started").base_urls.clone();
         let url = server::database_on(&base_urls[0]).await;
         let (_, name) = url.rsplit_once('/').expect("a database");
         let second = format!("{}/{name}", base_urls[1]);
@@ -129,13 +129,13 @@ impl Two {
             first,
             second: second.expect("the tables are on both nodes"),
             base_urls,
-            _turn: turn,
+            _guard: guard,
         })
     }
 
     /// Keeps a node from applying what the other one commits, as a long batch job does that it has
     /// to apply first.
-    async fn hold_up(&self, node: usize) -> HeldUp {
+    async fn pause_node(&self, node: usize) -> PausedNode {
         let pools = [self.first.pool.plain(), self.second.plain()];
         // It has applied everything up to here.
         let mut connection = pools[node].acquire().await.expect("one is free").detach();
@@ -149,7 +149,7 @@ impl Two {
         let job = pools[1 - node].execute("INSERT INTO job VALUES ()").await;
         job.expect("the other node writes");
         let watching = format!("{}/mysql", self.base_urls[node]);
-        HeldUp {
+        PausedNode {
             connection,
             watching: MySqlConnection::connect(&watching).await.expect("connects"),
         }
@@ -161,14 +161,14 @@ impl Two {
     }
 }
 
-struct HeldUp {
+struct PausedNode {
     connection: MySqlConnection,
     watching: MySqlConnection,
 }
 
-impl HeldUp {
+impl PausedNode {
     /// Lets the node go on as soon as the task waits there in such a statement, or has ended.
-    async fn until_waits<T>(mut self, task: &JoinHandle<T>, statement: &str) {
+    async fn resume_when_waiting<T>(mut self, task: &JoinHandle<T>, statement: &str) {
         let look = format!(
             "SELECT COUNT(*) FROM information_schema.PROCESSLIST
              WHERE COMMAND <> 'Sleep' AND INFO LIKE '{statement}%' AND TIME_MS > 50"
@@ -191,35 +191,41 @@ impl HeldUp {
 }
 
 #[tokio::test]
-async fn an_undo_record_that_has_not_arrived_is_waited_for() {
-    let Some(two) = Two::new().await else { return };
-    let before = two.first.dump("stock").await;
-    let held_up = two.hold_up(1).await;
+async fn rollback_waits_for_undo_record_to_replicate() {
+    let Some(nodes) = TwoNodes::new().await else {
+        return;
+    };
+    let before = nodes.first.dump("stock").await;
+    let paused = nodes.pause_node(1).await;
     let take = ["UPDATE stock SET count = count - 1"];
-    two.first.branch(xid(1), &take).await.expect("commits");
+    nodes.first.branch(xid(1), &take).await.expect("commits");
     let key = BranchKey {
         xid: xid(1),
         branch: 1,
     };
-    let undone = two.roll_back_on_second(key);
-    held_up.until_waits(&undone, "START TRANSACTION").await;
+    let undone = nodes.roll_back_on_second(key);
+    paused
+        .resume_when_waiting(&undone, "START TRANSACTION")
+        .await;
     undone.await.expect("ran").expect("it is not lost");
-    assert_eq!(dump(two.second.plain(), "stock").await, before);
+    assert_eq!(dump(nodes.second.plain(), "stock").await, before);
 }
 
 #[tokio::test]
-async fn none_is_stuck_that_is_undone_after_a_batch_job() {
-    let Some(two) = Two::new().await else { return };
-    let before = two.first.dump("stock").await;
+async fn rollbacks_on_lagging_node_do_not_get_stuck() {
+    let Some(nodes) = TwoNodes::new().await else {
+        return;
+    };
+    let before = nodes.first.dump("stock").await;
     let job = "CREATE TABLE big (id INT PRIMARY KEY, v INT);
                INSERT INTO big SELECT seq, 0 FROM seq_1_to_50000; UPDATE big SET v = 1";
-    two.first.execute(job).await;
+    nodes.first.execute(job).await;
     let mut undone = Vec::new();
     for number in 1..=20 {
         let add = format!("INSERT INTO stock VALUES ({number} + 10, 1)");
-        let added = two.first.branch(xid(number), &[&add]).await;
+        let added = nodes.first.branch(xid(number), &[&add]).await;
         added.expect("commits");
-        undone.push(two.roll_back_on_second(BranchKey {
+        undone.push(nodes.roll_back_on_second(BranchKey {
             xid: xid(number),
             branch: 1,
         }));
@@ -227,16 +233,18 @@ async fn none_is_stuck_that_is_undone_after_a_batch_job() {
     for undone in undone {
         undone.await.expect("ran").expect("not stuck");
     }
-    assert_eq!(dump(two.second.plain(), "stock").await, before);
+    assert_eq!(dump(nodes.second.plain(), "stock").await, before);
 }
 
 #[tokio::test]
 async fn a_commit_order_leaves_no_undo_record_behind() {
-    let Some(two) = Two::new().await else { return };
-    let held_up = two.hold_up(1).await;
+    let Some(nodes) = TwoNodes::new().await else {
+        return;
+    };
+    let paused = nodes.pause_node(1).await;
     let take = ["UPDATE stock SET count = count - 1"];
-    two.first.branch(xid(1), &take).await.expect("commits");
-    let pool = two.second.clone();
+    nodes.first.branch(xid(1), &take).await.expect("commits");
+    let pool = nodes.second.clone();
     let deleted = tokio::spawn(async move {
         let key = BranchKey {
             xid: xid(1),
@@ -244,11 +252,11 @@ async fn a_commit_order_leaves_no_undo_record_behind() {
         };
         ledger::delete_undo(&pool, &[key]).await
     });
-    held_up.until_waits(&deleted, "SELECT xid").await;
+    paused.resume_when_waiting(&deleted, "SELECT xid").await;
     assert_eq!(deleted.await.expect("ran"), Ok(Vec::new()));
     // On a connection that waits, too.
     let left: i64 = sqlx::query_scalar("SELECT COUNT(*) FROM undo_log")
-        .fetch_one(two.second.phase_two())
+        .fetch_one(nodes.second.phase_two())
         .await
         .expect("readable");
     assert_eq!(left, 0);
@@ -258,12 +266,14 @@ async fn a_commit_order_leaves_no_undo_record_behind() {
 /// well, when something followed the commit in its message.
 #[tokio::test]
 async fn a_conflict_at_the_commit_runs_the_branch_again() {
-    let Some(two) = Two::new().await else { return };
+    let Some(nodes) = TwoNodes::new().await else {
+        return;
+    };
     for number in 1..=8 {
-        let held_up = two.hold_up(0).await;
+        let paused = nodes.pause_node(0).await;
         let other = sqlx::query("UPDATE stock SET count = ? WHERE product = 1").bind(number * 10);
-        other.execute(two.second.plain()).await.expect("is first");
-        let pool = two.first.pool.clone();
+        other.execute(nodes.second.plain()).await.expect("is first");
+        let pool = nodes.first.pool.clone();
         let attempts = Arc::new(AtomicU32::new(0));
         let counted = attempts.clone();
         let xid = xid(number);
@@ -279,19 +289,19 @@ async fn a_conflict_at_the_commit_runs_the_branch_again() {
             })
             .await
         }));
-        held_up.until_waits(&taken, session::COMMIT).await;
+        paused.resume_when_waiting(&taken, session::COMMIT).await;
         taken
             .await
             .expect("ran")
             .expect("the second is late enough");
         let count: i64 = sqlx::query_scalar("SELECT count FROM stock WHERE product = 1")
-            .fetch_one(two.first.pool.plain())
+            .fetch_one(nodes.first.pool.plain())
             .await
             .expect("readable");
         let expected = (2, i64::try_from(number).expect("small") * 10 - 1);
         assert_eq!((attempts.load(Relaxed), count), expected);
         assert_eq!(
-            two.first.registrar.take_events(),
+            nodes.first.registrar.take_events(),
             [
                 Event::Registered(xid, 1, 1),
                 Event::Withdrawn(xid, 1),
@@ -299,32 +309,34 @@ async fn a_conflict_at_the_commit_runs_the_branch_again() {
                 Event::Done(xid, 2),
             ]
         );
-        two.first.registrar.release();
+        nodes.first.registrar.release();
     }
 }
 
 #[tokio::test]
 async fn a_node_that_is_not_ready_is_an_outage() {
-    let Some(two) = Two::new().await else { return };
+    let Some(nodes) = TwoNodes::new().await else {
+        return;
+    };
     let take = ["UPDATE stock SET count = count - 1"];
-    two.first.branch(xid(1), &take).await.expect("commits");
+    nodes.first.branch(xid(1), &take).await.expect("commits");
     let key = BranchKey {
         xid: xid(1),
         branch: 1,
     };
-    let mut admin = ready(&two.base_urls[1]).await;
+    let mut admin = ready(&nodes.base_urls[1]).await;
     let mut reject = async |whom: &str| {
         let set = format!("SET GLOBAL wsrep_reject_queries = {whom}");
         let set = sqlx::raw_sql(sqlx::AssertSqlSafe(set));
         admin.execute(set).await.expect("settable");
     };
     reject("ALL").await;
-    let undone = two.roll_back_on_second(key).await.expect("ran");
+    let undone = nodes.roll_back_on_second(key).await.expect("ran");
     reject("NONE").await;
     assert!(
         matches!(undone, Err(PhaseTwoError::Unavailable { .. })),
         "{undone:?}"
     );
-    let undone = two.roll_back_on_second(key).await.expect("ran");
+    let undone = nodes.roll_back_on_second(key).await.expect("ran");
     undone.expect("undone");
 }

@@ -7,7 +7,7 @@ use crate::store::mariadb::AtTransaction;
 
 /// "Get or create": the key of the row, whether it is new or was met.
 #[tokio::test]
-async fn the_driver_is_told_the_key_of_a_row_that_was_met() {
+async fn upsert_reports_key_of_conflicting_row_as_last_insert_id() {
     let f = Fixture::new(
         "CREATE TABLE tag (id INT PRIMARY KEY AUTO_INCREMENT, name VARCHAR(20) UNIQUE, n INT DEFAULT 0);
          INSERT INTO tag (id, name) VALUES (7, 'a')",
@@ -38,7 +38,7 @@ async fn session(tx: &mut AtTransaction) -> i64 {
 
 /// The driver may have lost its place in the answer, and would panic.
 #[tokio::test]
-async fn a_connection_whose_answer_nobody_read_is_closed() {
+async fn connection_with_unread_response_is_closed() {
     let f = Fixture::with("CREATE TABLE t (id INT PRIMARY KEY)", |builder| {
         builder.max_connections(1)
     })

@@ -39,7 +39,7 @@ async fn waits(f: &Fixture, sql: &str) -> bool {
 const JOIN: &str = "SELECT * FROM author a JOIN book b ON b.author = a.id";
 
 #[tokio::test]
-async fn the_rows_of_every_joined_table_are_checked() {
+async fn locking_read_checks_row_locks_of_every_joined_table() {
     let f = fixture().await;
     let (_, database) = f.url.rsplit_once('/').expect("a database");
     let outer = "SELECT name FROM author LEFT JOIN book ON author = author.id";
@@ -75,7 +75,7 @@ async fn the_rows_of_every_joined_table_are_checked() {
 }
 
 #[tokio::test]
-async fn skip_locked_leaves_out_a_row_if_any_of_its_parts_is_held() {
+async fn skip_locked_omits_joined_row_if_any_source_row_is_locked() {
     let f = fixture().await;
     let mut tx = f.pool.begin_in(xid(2)).await.expect("begin");
     let query = sqlx::query(
@@ -88,7 +88,7 @@ async fn skip_locked_leaves_out_a_row_if_any_of_its_parts_is_held() {
 }
 
 #[tokio::test]
-async fn of_limits_the_check_to_the_named_tables() {
+async fn for_update_of_checks_only_named_tables() {
     if !server::is_mysql() {
         return; // MariaDB has no OF.
     }
@@ -111,7 +111,7 @@ async fn of_limits_the_check_to_the_named_tables() {
 }
 
 #[tokio::test]
-async fn rows_that_cannot_be_identified_are_refused() {
+async fn locking_read_of_unidentifiable_rows_is_refused() {
     let f = Fixture::new(SCHEMA).await;
     for (rest, reason) in [
         ("JOIN titles t ON t.id = b.id FOR UPDATE", "it is a VIEW"),

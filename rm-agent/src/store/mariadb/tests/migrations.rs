@@ -9,7 +9,7 @@ const TAKE: [&str; 1] = ["UPDATE account SET balance = balance - 1 WHERE id = 1"
 const REPLACE: &str = "RENAME TABLE account TO account_old; CREATE TABLE account LIKE account_old";
 
 #[tokio::test]
-async fn a_row_that_left_with_its_renamed_table_is_stuck() {
+async fn undo_is_stuck_if_table_was_renamed_and_replaced() {
     for (sql, why) in [(INSERT, "account_old"), (TAKE, "")] {
         let f = Fixture::new(ACCOUNT).await.undone_together();
         let before = f.dump("account").await;
@@ -40,7 +40,7 @@ async fn a_table_that_was_replaced_by_its_copy_is_undone() {
 }
 
 #[tokio::test]
-async fn a_trigger_that_came_later_fires() {
+async fn undo_fires_trigger_created_after_branch() {
     let f = Fixture::new(ACCOUNT).await;
     f.branch(xid(1), &TAKE).await.expect("commit");
     f.execute(

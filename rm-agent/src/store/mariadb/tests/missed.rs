@@ -36,7 +36,7 @@ const VALUES: &[(&str, &str, &str)] = &[
 ];
 
 #[tokio::test]
-async fn values_are_those_of_stored_rows_in_any_form() {
+async fn missed_row_lock_matches_any_spelling_of_value() {
     let f = Fixture::new(KINDS).await;
     f.branch(xid(1), &["DELETE FROM kind"])
         .await
@@ -68,7 +68,7 @@ async fn values_are_those_of_stored_rows_in_any_form() {
 }
 
 #[tokio::test]
-async fn parameters_in_any_place_are_told_apart() {
+async fn missed_row_lock_uses_right_parameters_in_any_position() {
     let f = Fixture::new(
         "CREATE TABLE part (shop INT, id INT, code VARCHAR(9) UNIQUE, n INT, PRIMARY KEY (shop, id));
          INSERT INTO part VALUES (1, 5, 'a', 0)",
@@ -130,7 +130,7 @@ async fn parameters_in_any_place_are_told_apart() {
 }
 
 #[tokio::test]
-async fn many_rows_are_looked_for_at_once() {
+async fn large_insert_ignore_waits_for_locked_duplicate() {
     let f = Fixture::new(
         "CREATE TABLE event (id INT PRIMARY KEY, name VARCHAR(20) UNIQUE, n INT);
          INSERT INTO event VALUES (2000, 'first', 0)",
@@ -150,7 +150,7 @@ async fn many_rows_are_looked_for_at_once() {
 }
 
 #[tokio::test]
-async fn the_rows_of_the_table_are_not_searched() {
+async fn missed_row_check_does_not_scan_table() {
     let f = Fixture::new(
         "CREATE TABLE long_one (id INT PRIMARY KEY, name VARCHAR(20) UNIQUE, n INT);
          INSERT INTO long_one SELECT seq, CONCAT('x', seq), 0 FROM seq_1_to_5000",

@@ -29,7 +29,7 @@ impl Fixture {
 
 /// They leave for a moment so that the others can pass, and come back with all that they held.
 #[tokio::test]
-async fn rows_that_exchanged_unique_values_keep_the_rest() {
+async fn undo_of_swapped_unique_values_keeps_unrecorded_columns() {
     let f = Fixture::new(
         "CREATE TABLE seats (id INT PRIMARY KEY, seat INT UNIQUE, note TEXT, raw BLOB, ratio DOUBLE,
            bits BIT(9), at TIMESTAMP(6) NULL ON UPDATE CURRENT_TIMESTAMP(6), point GEOMETRY);
@@ -67,7 +67,7 @@ CREATE TABLE t (id INT PRIMARY KEY, v INT, w INT,
 INSERT INTO t (id, v, w) VALUES (1, 1, 1), (2, 2, 2);";
 
 #[tokio::test]
-async fn what_an_update_sets_by_itself_comes_back_too() {
+async fn undo_restores_auto_updated_columns() {
     let f = Fixture::new(TOUCHED).await;
     let before = f.dump("t").await;
     f.branch(xid(1), &["UPDATE t SET v = v + 1"])
@@ -94,7 +94,7 @@ async fn what_an_update_sets_by_itself_comes_back_too() {
 }
 
 #[tokio::test]
-async fn a_repair_leaves_what_an_update_sets_by_itself() {
+async fn repair_statement_keeps_auto_updated_columns() {
     let f = Fixture::new(TOUCHED).await;
     let before = f.dump("t").await;
     f.branch(
@@ -112,7 +112,7 @@ async fn a_repair_leaves_what_an_update_sets_by_itself() {
 
 /// The record does not know it.
 #[tokio::test]
-async fn an_undo_sets_no_column_that_came_later() {
+async fn undo_keeps_auto_updated_column_added_after_branch() {
     let f =
         Fixture::new("CREATE TABLE t (id INT PRIMARY KEY, v INT); INSERT INTO t VALUES (1, 1);")
             .await;
@@ -131,7 +131,7 @@ async fn an_undo_sets_no_column_that_came_later() {
 
 /// In MariaDB they need no unique index.
 #[tokio::test]
-async fn what_foreign_keys_reference_is_recorded() {
+async fn referenced_columns_are_always_recorded() {
     let f = Fixture::new(
         "CREATE TABLE parent (id INT PRIMARY KEY, code INT UNIQUE, grp INT, note INT, KEY (grp));
          CREATE TABLE child (id INT PRIMARY KEY, grp INT,
@@ -158,7 +158,7 @@ async fn what_foreign_keys_reference_is_recorded() {
 }
 
 #[tokio::test]
-async fn an_undo_changes_no_rows_that_came_to_reference_its_row() {
+async fn undo_does_not_cascade_to_rows_added_after_branch() {
     let f = Fixture::new(
         "CREATE TABLE parent (id INT PRIMARY KEY, code INT UNIQUE); INSERT INTO parent VALUES (1, 1);",
     )

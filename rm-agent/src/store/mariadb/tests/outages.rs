@@ -15,9 +15,9 @@ CREATE TABLE stock (product INT PRIMARY KEY, count INT NOT NULL);
 INSERT INTO stock VALUES (1, 100);";
 
 #[tokio::test]
-async fn what_keeps_everybody_from_writing_is_an_outage() {
+async fn server_wide_write_errors_count_as_outage() {
     let f = Fixture::new("").await;
-    let said = async |number: u16| {
+    let classify = async |number: u16| {
         let signal = format!(
             "SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = {number}, MESSAGE_TEXT = 'as planned'"
         );
@@ -25,7 +25,7 @@ async fn what_keeps_everybody_from_writing_is_an_outage() {
         failure(&f.pool.plain().execute(signal).await.expect_err("a signal"))
     };
     for number in [1021, 1040, 1047, 1114, 1290, 1792, 1836, 1969] {
-        let found = said(number).await;
+        let found = classify(number).await;
         assert!(
             matches!(found, PhaseTwoError::Unavailable { .. }),
             "{number}: {found:?}"
@@ -33,20 +33,20 @@ async fn what_keeps_everybody_from_writing_is_an_outage() {
     }
     // Others hold locks; a row was never read; a foreign key is in the way.
     for number in [1205, 1213, 1030] {
-        let found = said(number).await;
+        let found = classify(number).await;
         assert!(
             matches!(found, PhaseTwoError::Failed { .. }),
             "{number}: {found:?}"
         );
     }
-    let found = said(1451).await;
+    let found = classify(1451).await;
     assert!(matches!(found, PhaseTwoError::Stuck { .. }), "{found:?}");
 }
 
 /// As a server is while another one takes over from it. What is unavailable is asked again without
 /// end, what fails only so many times.
 #[tokio::test]
-async fn a_rollback_outlasts_a_server_that_may_only_read() {
+async fn rollback_succeeds_once_server_is_no_longer_read_only() {
     let server = server::start();
     let url = server::database_on(&server.base_url).await;
     let f = Fixture::at(url, STOCK, |builder| builder).await;

@@ -13,7 +13,7 @@ CREATE TABLE orders (id INT AUTO_INCREMENT PRIMARY KEY, note VARCHAR(50));
 INSERT INTO orders (note) VALUES ('old');";
 
 #[tokio::test]
-async fn locking_reads_ask_the_coordinator() {
+async fn locking_reads_check_row_locks_with_coordinator() {
     let f = Fixture::new(STOCK).await;
     f.branch(xid(1), &["UPDATE stock SET count = 1 WHERE product = 2"])
         .await
@@ -42,7 +42,7 @@ async fn locking_reads_ask_the_coordinator() {
 }
 
 #[tokio::test]
-async fn parameters_stand_before_and_behind_a_new_key() {
+async fn primary_key_update_with_surrounding_parameters_is_undone() {
     let f = Fixture::new(STOCK).await;
     let before = f.dump("stock").await;
     let mut tx = f.pool.begin_in(xid(1)).await.expect("begin");
@@ -70,7 +70,7 @@ async fn parameters_stand_before_and_behind_a_new_key() {
 
 /// A comment ends with its line, not with what the agent puts there.
 #[tokio::test]
-async fn comments_may_stand_between_clauses() {
+async fn statements_with_comments_between_clauses_are_undone() {
     let f = Fixture::new(STOCK).await;
     let before = (f.dump("stock").await, f.dump("orders").await);
     for (number, sql) in [
@@ -111,7 +111,7 @@ async fn comments_may_stand_between_clauses() {
 /// A row that another transaction commits between the locking read and the UPDATE is not
 /// reached by it, whatever the isolation level.
 #[tokio::test]
-async fn images_hold_among_concurrent_writers() {
+async fn row_images_are_exact_with_concurrent_writers() {
     for level in ["REPEATABLE READ", "READ COMMITTED"] {
         let f = Fixture::new(
             "CREATE TABLE t (id INT AUTO_INCREMENT PRIMARY KEY, v INT NOT NULL, w INT NOT NULL);

@@ -3,7 +3,7 @@
 use super::{AtPool, Fixture, server, shapes::SCHEMA, xid};
 
 #[tokio::test]
-async fn what_the_application_allows_runs() {
+async fn allowed_triggers_and_functions_are_accepted() {
     let f = Fixture::with(SCHEMA, |builder| {
         builder
             .allow_trigger("watched", "watch")
@@ -17,7 +17,7 @@ async fn what_the_application_allows_runs() {
 
 /// Each trigger notes what fires it.
 #[tokio::test]
-async fn triggers_count_only_where_they_can_fire() {
+async fn write_is_refused_only_if_it_or_its_undo_fires_trigger() {
     let f = Fixture::new(
         "CREATE TABLE note (what VARCHAR(20), id INT);
          CREATE TABLE made (id INT PRIMARY KEY, place INT UNIQUE, v INT);
@@ -79,7 +79,7 @@ async fn triggers_count_only_where_they_can_fire() {
 }
 
 #[tokio::test]
-async fn unfit_sessions_are_refused() {
+async fn sessions_with_unsupported_settings_are_refused() {
     let f = Fixture::new(SCHEMA).await;
     for (setting, part) in [
         ("sql_mode = 'ANSI_QUOTES'", "ANSI_QUOTES"),
@@ -120,7 +120,7 @@ async fn unfit_sessions_are_refused() {
 }
 
 #[tokio::test]
-async fn a_database_that_is_not_prepared_is_named() {
+async fn check_reports_missing_tables_and_database_name() {
     let url = server::database().await;
     let pool = |url: &str| {
         AtPool::builder(url)
@@ -171,7 +171,7 @@ async fn a_user_without_the_trigger_privilege_is_refused() {
 
 /// The privilege may come from a role that is active when somebody connects, or from PUBLIC.
 #[tokio::test]
-async fn the_trigger_privilege_is_seen_wherever_it_comes_from() {
+async fn trigger_privilege_from_role_or_public_is_accepted() {
     let f = Fixture::new("").await;
     let (_, name) = f.url.rsplit_once('/').expect("a database");
     let rights = "SELECT, INSERT, UPDATE, DELETE";
@@ -205,7 +205,7 @@ async fn the_trigger_privilege_is_seen_wherever_it_comes_from() {
 
 /// The table of fences had a column less.
 #[tokio::test]
-async fn a_database_that_an_older_version_prepared_is_noticed_and_mended() {
+async fn schema_of_older_version_is_detected_and_upgraded() {
     if server::is_mysql() {
         return; // No version prepared one without that column.
     }
@@ -225,7 +225,7 @@ async fn a_database_that_an_older_version_prepared_is_noticed_and_mended() {
 }
 
 #[tokio::test]
-async fn a_table_that_differs_from_undo_log_in_case_is_the_applications() {
+async fn uppercase_undo_log_is_an_application_table() {
     let f = Fixture::new("CREATE TABLE UNDO_LOG (id int PRIMARY KEY)").await;
     let listed = crate::schema::tables(&f.url).await.expect("listed");
     assert_eq!(listed.len(), 1, "{listed:?}");

@@ -162,7 +162,7 @@ async fn a_rollback_needs_six_or_seven_round_trips() {
 }
 
 #[tokio::test]
-async fn many_rollbacks_share_those_trips_and_leave_the_connection_patient() {
+async fn batch_rollback_shares_round_trips_and_restores_lock_timeout() {
     let f = Fixture::new("CREATE TABLE t (id INT PRIMARY KEY);").await;
     let (url, counter) = proxy::start(&f.url).await;
     let pool = f.another(&url, |builder| builder);
@@ -197,7 +197,7 @@ async fn many_rollbacks_share_those_trips_and_leave_the_connection_patient() {
 
 /// Each pool reads descriptions again and again, so it must be cheap.
 #[tokio::test]
-async fn a_table_is_described_without_a_look_at_the_tables_of_the_system() {
+async fn reading_table_metadata_does_not_open_system_tables() {
     let f = Fixture::new(
         "CREATE TABLE parent (id INT PRIMARY KEY, code INT UNIQUE);
          CREATE TABLE child (id INT PRIMARY KEY, p INT, c INT,

@@ -19,7 +19,7 @@ async fn counts(f: &Fixture) -> Vec<(i64, i64)> {
 /// A second savepoint takes the name of the first one, which is gone with that; one that is
 /// released takes the later ones along.
 #[tokio::test]
-async fn savepoints_as_texts_do_what_mariadb_does() {
+async fn savepoint_statements_follow_mariadb_semantics() {
     let f = Fixture::new(STOCK).await;
     let mut tx = f.pool.begin_in(xid(1)).await.expect("begin");
     for sql in [
@@ -50,7 +50,7 @@ async fn savepoints_as_texts_do_what_mariadb_does() {
 
 /// As in MariaDB itself.
 #[tokio::test]
-async fn a_failed_statement_takes_back_itself_alone() {
+async fn failed_statement_rolls_back_only_itself() {
     let f = Fixture::new(STOCK).await;
     for kind in ["branch", "plain"] {
         let mut tx = match kind {
@@ -96,7 +96,7 @@ async fn a_failed_statement_takes_back_itself_alone() {
 }
 
 #[tokio::test]
-async fn a_deadlock_leaves_a_rollback_only() {
+async fn transaction_can_only_roll_back_after_deadlock() {
     let f = Fixture::new(STOCK).await;
     let mut other = f.pool.plain().begin().await.expect("begin");
     // It has changed more, so that the branch is the victim.
@@ -166,7 +166,7 @@ async fn a_branch_that_the_database_rolled_back_cannot_commit() {
 
 /// The driver then waits for the response to a statement that it has not sent.
 #[tokio::test]
-async fn a_missing_parameter_hangs_no_rollback() {
+async fn rollback_does_not_hang_after_missing_parameter() {
     let f = Fixture::new(STOCK).await;
     for sql in [
         "SELECT count FROM stock WHERE product = ?",

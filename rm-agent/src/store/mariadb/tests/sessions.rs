@@ -21,7 +21,7 @@ async fn one_connection() -> Fixture {
 
 /// Only a branch that skips the check sets the variable.
 #[tokio::test]
-async fn consecutive_branches_skip_the_check() {
+async fn consecutive_branches_skip_session_check() {
     let f = one_connection().await;
     let mut times = Vec::new();
     for number in 1..=30 {
@@ -39,7 +39,7 @@ async fn consecutive_branches_skip_the_check() {
 }
 
 #[tokio::test]
-async fn the_deadline_holds_for_a_branch_that_skips_the_check() {
+async fn deadline_applies_to_branch_that_skips_session_check() {
     let f = one_connection().await;
     let mut connection = f.pool.acquire().await.expect("a connection");
     let first = inside(xid(1), async { connection.execute(UPDATE).await });
@@ -82,7 +82,7 @@ async fn a_setting_that_changes_between_branches_is_noticed() {
 }
 
 #[tokio::test]
-async fn so_is_one_that_changes_on_an_acquired_connection() {
+async fn setting_changed_on_acquired_connection_is_detected() {
     for in_transaction in [false, true] {
         let f = one_connection().await;
         let mut connection = f.pool.acquire().await.expect("a connection");

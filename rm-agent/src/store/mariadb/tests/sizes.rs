@@ -4,7 +4,7 @@ use super::{Fixture, xid};
 use crate::{Error, store::tests::large};
 
 #[tokio::test]
-async fn a_record_that_mariadb_does_not_take_is_refused_with_its_reason() {
+async fn undo_record_over_max_allowed_packet_is_refused() {
     let f = Fixture::new(&large::table::<sqlx::MySql>()).await;
     let body = large::noise(14_000_000);
     let error = large::insert(&f, xid(1), body)

@@ -68,7 +68,7 @@ fn text(sql: &str) -> sqlx::AssertSqlSafe<String> {
 }
 
 #[tokio::test]
-async fn what_writes_outside_of_a_global_transaction_is_refused_and_writes_nothing() {
+async fn writes_outside_global_transaction_are_refused() {
     let f = strict().await;
     let before = all(&f).await;
     for &sql in WRITES {
@@ -122,7 +122,7 @@ async fn what_writes_outside_of_a_global_transaction_is_refused_and_writes_nothi
 }
 
 #[tokio::test]
-async fn reads_run_as_ever_and_so_does_what_shall_be_outside() {
+async fn reads_and_explicitly_local_writes_are_allowed() {
     let f = strict().await;
     for &sql in READS {
         let rows = f.pool.fetch_all(sqlx::raw_sql(text(sql))).await;

@@ -14,7 +14,7 @@ INSERT INTO ticket (v) VALUES (1), (1)";
 const TABLES: &[&str] = &["link", "tag", "ticket"];
 
 #[tokio::test]
-async fn writes_are_undone() {
+async fn writes_to_table_keyed_by_unique_index_are_undone() {
     let f = Fixture::new(SCHEMA).await;
     let before = f.dumps(TABLES).await;
     let branches: [&[&str]; 11] = [
@@ -47,7 +47,7 @@ async fn writes_are_undone() {
 
 /// An index that sorts first by name, and later the primary key, arrive while a branch is open.
 #[tokio::test]
-async fn row_locks_outlast_changes_of_the_indexes() {
+async fn row_locks_still_conflict_after_index_changes() {
     let f = Fixture::new(SCHEMA).await;
     let before = f.dumps(TABLES).await;
     let changes = [
@@ -81,7 +81,7 @@ async fn row_locks_outlast_changes_of_the_indexes() {
 }
 
 #[tokio::test]
-async fn an_undo_leaves_rows_alone_that_a_dropped_index_no_longer_tells_apart() {
+async fn undo_is_stuck_if_key_is_no_longer_unique() {
     let f = Fixture::new(SCHEMA).await;
     let insert = "INSERT INTO link VALUES (7, 7, 'same')";
     f.branch(xid(1), &[insert]).await.expect("it runs");
@@ -93,7 +93,7 @@ async fn an_undo_leaves_rows_alone_that_a_dropped_index_no_longer_tells_apart() 
 }
 
 #[tokio::test]
-async fn other_indexes_are_no_keys() {
+async fn nullable_prefix_or_non_unique_index_cannot_replace_primary_key() {
     let f = Fixture::new("").await;
     for (number, columns) in [
         "a INT UNIQUE",

@@ -1,13 +1,13 @@
 //! Tests typical upserts and generated keys on MariaDB and MySQL: a branch gets the same results
 //! and rows as a plain session, and its undo removes all of its changes.
 
-mod stories;
+mod scenarios;
 
 use std::time::Duration;
 
 use sqlx::mysql::{MySqlArguments, MySqlQueryResult};
 
-use self::stories::{ON_MYSQL, STORIES, SqlWithParameters, Story};
+use self::scenarios::{ON_MYSQL, SCENARIOS, Scenario, SqlWithParameters};
 use super::{AtPoolBuilder, Fixture, server::is_mysql, xid};
 use crate::{Error, is_retryable, store::phase_two::finish::PhaseTwoError};
 
@@ -27,18 +27,18 @@ fn allowed(builder: AtPoolBuilder) -> AtPoolBuilder {
     builder.allow_trigger("t", "seen")
 }
 
-async fn tell(story: &Story) {
-    let name = story.name;
-    let plain = Fixture::new(story.setup).await;
-    let f = Fixture::with(story.setup, allowed).await;
+async fn run_scenario(scenario: &Scenario) {
+    let name = scenario.name;
+    let plain = Fixture::new(scenario.setup).await;
+    let f = Fixture::with(scenario.setup, allowed).await;
     let before = f.dump("t").await;
     let mut tx = f.pool.begin_in(xid(1)).await.expect("begin");
-    for &said in story.statements {
-        let expected = bound(said).execute(plain.pool.plain()).await;
-        let expected = expected.unwrap_or_else(|e| panic!("{name}: {}: {e}", said.0));
-        let done = bound(said).execute(&mut tx).await;
-        let done = done.unwrap_or_else(|e| panic!("{name}: {}: {e}", said.0));
-        assert_eq!(result(&done), result(&expected), "{name}: {}", said.0);
+    for &statement in scenario.statements {
+        let expected = bound(statement).execute(plain.pool.plain()).await;
+        let expected = expected.unwrap_or_else(|e| panic!("{name}: {}: {e}", statement.0));
+        let done = bound(statement).execute(&mut tx).await;
+        let done = done.unwrap_or_else(|e| panic!("{name}: {}: {e}", statement.0));
+        assert_eq!(result(&done), result(&expected), "{name}: {}", statement.0);
     }
     tx.commit().await.expect(name);
     assert_eq!(f.dump("t").await, plain.dump("t").await, "{name}");
@@ -47,21 +47,21 @@ async fn tell(story: &Story) {
 }
 
 #[tokio::test]
-async fn a_branch_does_what_a_session_does_and_is_undone() {
-    for story in STORIES {
-        tell(story).await;
+async fn upserts_in_branch_match_plain_session_and_are_undone() {
+    for scenario in SCENARIOS {
+        run_scenario(scenario).await;
     }
 }
 
 #[tokio::test]
-async fn mysql_does_more_than_mariadb() {
-    for story in ON_MYSQL.iter().filter(|_| is_mysql()) {
-        tell(story).await;
+async fn mysql_only_upserts_match_plain_session_and_are_undone() {
+    for scenario in ON_MYSQL.iter().filter(|_| is_mysql()) {
+        run_scenario(scenario).await;
     }
 }
 
 #[tokio::test]
-async fn a_new_row_has_no_name_on_mariadb() {
+async fn row_alias_is_refused_on_mariadb() {
     if is_mysql() {
         return;
     }
@@ -73,7 +73,7 @@ async fn a_new_row_has_no_name_on_mariadb() {
 
 /// What it had put aside is not the next one's.
 #[tokio::test]
-async fn an_upsert_that_fails_leaves_nothing_behind() {
+async fn failed_upsert_leaves_no_captured_images() {
     let f = Fixture::new(
         "CREATE TABLE t (id INT PRIMARY KEY, v INT NOT NULL);
          INSERT INTO t VALUES (1, 1), (2, 2), (3, 3)",
@@ -107,7 +107,7 @@ async fn an_upsert_that_fails_leaves_nothing_behind() {
 
 /// Each has values of its own, but the database hands out the keys of all.
 #[tokio::test]
-async fn several_sessions_upsert_at_once_and_are_undone() {
+async fn concurrent_upserts_are_undone() {
     let f = Fixture::with(
         "CREATE TABLE t (id INT PRIMARY KEY AUTO_INCREMENT, code INT UNIQUE, v INT);
          CREATE TABLE given (code INT PRIMARY KEY, v INT);
@@ -186,7 +186,7 @@ async fn thousands_of_rows_are_upserted() {
 }
 
 #[tokio::test]
-async fn what_mysql_cannot_do_exactly_is_refused_in_words_that_fit() {
+async fn unsupported_inserts_on_mysql_are_refused_with_mysql_advice() {
     if !is_mysql() {
         return;
     }

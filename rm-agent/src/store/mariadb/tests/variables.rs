@@ -169,7 +169,7 @@ async fn global_variables_change_nothing_that_the_agent_does() {
 }
 
 #[tokio::test]
-async fn a_lone_write_commits_whatever_the_global_variables_say() {
+async fn standalone_write_commits_regardless_of_global_variables() {
     let own = server::start();
     let url = server::database_on(&own.base_url).await;
     let f = Fixture::at(url, "CREATE TABLE t (id INT PRIMARY KEY)", |builder| {

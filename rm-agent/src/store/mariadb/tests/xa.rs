@@ -22,7 +22,7 @@ type XaFixture = xa::XaFixture<MySql>;
 const SOON: Duration = Duration::from_secs(60);
 
 #[tokio::test]
-async fn an_order_of_another_agents_kind_is_stuck() {
+async fn order_with_malformed_payload_is_stuck() {
     let g = XaFixture::new().await;
     let odd = ends(&g.f.pool).commit_prepared(key(8), b"odd").await;
     let (reason, ..) = stuck(odd);
@@ -53,7 +53,7 @@ async fn another_agent_ends_a_branch_as_soon_as_it_is_prepared() {
 }
 
 #[tokio::test]
-async fn probes_take_turns_and_remove_what_a_killed_one_has_left() {
+async fn concurrent_detach_probes_clean_up_after_killed_probe() {
     if is_mysql() {
         return; // It needs no probe.
     }
@@ -82,7 +82,7 @@ async fn probes_take_turns_and_remove_what_a_killed_one_has_left() {
 }
 
 #[tokio::test]
-async fn any_agent_and_any_user_ends_it_once_its_session_lets_go() {
+async fn any_agent_or_user_can_end_branch_after_its_session_closes() {
     let g = without_detach().await;
     let (_, database) = g.f.url.rsplit_once('/').expect("a name");
     g.f.execute(&format!(
@@ -123,7 +123,7 @@ async fn any_agent_and_any_user_ends_it_once_its_session_lets_go() {
 }
 
 #[tokio::test]
-async fn the_server_ends_a_silent_session_that_holds_one() {
+async fn server_closes_idle_session_holding_prepared_branch() {
     let g = without_detach().await;
     g.prepare(1, TAKE).await.expect("prepared");
     // As if the agent hung: nothing closes the connection.
@@ -143,7 +143,7 @@ async fn the_server_ends_a_silent_session_that_holds_one() {
 }
 
 #[tokio::test]
-async fn what_a_rollback_would_leave_is_refused_in_xa() {
+async fn xa_refuses_writes_to_non_transactional_tables() {
     let g = XaFixture::new().await;
     g.f.execute("CREATE TABLE loose (note INT) ENGINE = MyISAM")
         .await;
@@ -180,7 +180,7 @@ async fn what_a_rollback_would_leave_is_refused_in_xa() {
 }
 
 #[tokio::test]
-async fn a_session_that_reads_otherwise_is_refused() {
+async fn session_with_unsupported_sql_mode_is_refused() {
     for mode in ["ANSI_QUOTES", "NO_BACKSLASH_ESCAPES"] {
         let options = sqlx::mysql::MySqlPoolOptions::new().after_connect(move |connection, _| {
             Box::pin(async move {
@@ -196,7 +196,7 @@ async fn a_session_that_reads_otherwise_is_refused() {
 }
 
 #[tokio::test]
-async fn a_rollback_that_crosses_with_the_prepare_is_repeated() {
+async fn rollback_racing_with_prepare_is_retried() {
     if is_mysql() {
         return; // Its sessions let go of what they prepare.
     }
@@ -274,7 +274,7 @@ async fn a_rollback_that_leaves_the_row_in_the_fence_locked_is_stuck() {
 }
 
 #[tokio::test]
-async fn what_the_database_refuses_in_the_end_is_a_no() {
+async fn database_error_in_prepare_or_one_phase_commit_votes_no() {
     let g = XaFixture::keeping().await;
     g.f.execute(
         "CREATE TRIGGER full BEFORE INSERT ON accede_fence FOR EACH ROW
@@ -297,7 +297,7 @@ async fn what_the_database_refuses_in_the_end_is_a_no() {
 
 /// What a branch sets for its session does not outlive it.
 #[tokio::test]
-async fn a_session_is_as_before_when_its_branch_has_committed() {
+async fn session_settings_are_restored_after_branch_commits() {
     let g = XaFixture::keeping().await;
     let settings = "SELECT CAST(CONCAT(@@innodb_lock_wait_timeout, ' ', @@wait_timeout) AS CHAR)";
     let fresh = g.f.rows(settings).await;

@@ -87,8 +87,8 @@ impl Concurrent for MySql {
 async fn inspect(connection: &XaConnection, sql: &str) -> Result<Text, Error> {
     let (text, words) = DIALECT.read(sql)?;
     if connection.branch.is_some() && text.writes != Writes::No {
-        let unfit = connection.at.non_transactional().names().await?;
-        if let Some(table) = names_one_of(sql, &words, &unfit) {
+        let unsupported = connection.at.non_transactional().names().await?;
+        if let Some(table) = names_one_of(sql, &words, &unsupported) {
             return Err(Error::Table {
                 table: table.clone(),
                 part: "its storage engine does not support transactions".to_owned(),

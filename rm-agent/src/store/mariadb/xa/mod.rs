@@ -104,7 +104,7 @@ impl XaFacts {
     /// [`Error::Schema`], [`Error::Configuration`] for settings, [`Error::Database`] when the
     /// database cannot be asked.
     pub(super) async fn check(&self, at: &AtPool) -> Result<(), Error> {
-        let look = async {
+        let run_checks = async {
             let pool = at.phase_two();
             let cluster: Option<String> = sqlx::query_scalar(
                 "SELECT /*M!CAST(MAX(VARIABLE_VALUE) AS CHAR)
@@ -115,11 +115,11 @@ impl XaFacts {
             .await
             .map_err(Error::database("checking XA support"))?;
             check_replication(at.resource(), cluster.as_deref())?;
-            check_list(at).await?;
+            check_mysql_support(at).await?;
             start_check::check_fences(pool).await?;
             detach::probe(at).await
         };
-        self.detaches.get_or_try_init(|| look).await?;
+        self.detaches.get_or_try_init(|| run_checks).await?;
         Ok(())
     }
 
@@ -170,7 +170,7 @@ impl XaFacts {
 
 /// On MySQL the list of what is prepared needs a privilege; and whoever prepares a transaction must
 /// let go of it, for nothing is kept for that.
-async fn check_list(at: &AtPool) -> Result<(), Error> {
+async fn check_mysql_support(at: &AtPool) -> Result<(), Error> {
     let failed = || Error::database("checking XA support");
     let mut connection = at.phase_two().acquire().await.map_err(failed())?;
     if at.planner().server(&mut connection).await? == Server::MariaDb {
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_has_two_parts_that_fit_and_is_told_from_foreign_ones() {
+    fn xa_name_fits_length_limits_and_foreign_names_are_rejected() {
         let xid = Xid::from_u64(u64::MAX >> 1).expect("not zero");
         let name = names().of(xid, u64::MAX);
         let text = name.to_string();
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn an_age_begins_when_it_is_seen_first() {
+    fn prepared_transaction_age_starts_when_first_seen() {
         let known = XaFacts::default();
         let age = |names: &[&str]| {
             let names: Vec<String> = names.iter().map(|&name| name.to_owned()).collect();

@@ -31,7 +31,7 @@ struct Slots {
     /// When those were closed whose sessions may not have ended yet.
     closed: BTreeMap<BranchKey, Instant>,
     /// A task looks after them.
-    tended: bool,
+    has_cleanup_task: bool,
 }
 
 impl Slots {
@@ -59,8 +59,8 @@ impl Parked {
         let mut slots = self.0.lock();
         // A number is given once, so there is no former one.
         slots.held.insert(key, slot);
-        if !std::mem::replace(&mut slots.tended, true) {
-            tokio::spawn(tend(Arc::downgrade(&self.0)));
+        if !std::mem::replace(&mut slots.has_cleanup_task, true) {
+            tokio::spawn(close_expired(Arc::downgrade(&self.0)));
         }
     }
 
@@ -71,7 +71,7 @@ impl Parked {
     }
 
     /// Gives a session that was just closed the time to end. MariaDB can lose an order that comes meanwhile.
-    pub(in crate::store::mariadb) async fn handed_over(&self, key: BranchKey) {
+    pub(in crate::store::mariadb) async fn wait_for_handover(&self, key: BranchKey) {
         let closed = self.0.lock().closed.get(&key).copied();
         if let Some(at) = closed {
             sleep(limits::XA_HAND_OVER.saturating_sub(clock::now() - at)).await;
@@ -91,7 +91,7 @@ impl Parked {
 }
 
 /// Closes what nobody came for, as long as there is something.
-async fn tend(slots: Weak<Mutex<Slots>>) {
+async fn close_expired(slots: Weak<Mutex<Slots>>) {
     loop {
         sleep(limits::XA_PARKED / 2).await;
         let Some(slots) = slots.upgrade() else { return };
@@ -103,12 +103,12 @@ async fn tend(slots: Weak<Mutex<Slots>>) {
             .partition(|(_, slot)| waits(slot));
         slots.held = kept;
         slots.note_closed(old.keys().copied());
-        slots.tended = !slots.held.is_empty();
-        let tended = slots.tended;
+        slots.has_cleanup_task = !slots.held.is_empty();
+        let has_cleanup_task = slots.has_cleanup_task;
         drop(slots);
         // Outside of the lock: they are closed.
         drop(old);
-        if !tended {
+        if !has_cleanup_task {
             return;
         }
     }

@@ -102,10 +102,10 @@ impl FinalMessage<'_> {
         end: End,
     ) -> Result<(), (sqlx::Error, bool)> {
         let name = self.name;
-        let lets_go = pool.xa_known().detaches(pool);
+        let is_detached = pool.xa_known().detaches(pool);
         // How many statements come before the one that counts.
         let (before, ends) = match end {
-            End::Prepare if lets_go => {
+            End::Prepare if is_detached => {
                 let prepare = format!("XA END {name}; {PREPARE_DETACHED} {name}; {XA_SETTINGS}");
                 (2, prepare)
             }
@@ -136,7 +136,7 @@ impl FinalMessage<'_> {
         watch.over(sent).await?;
         match end {
             // Before anybody is told, for the order may come at once.
-            End::Prepare if !lets_go => pool.parked().park(self.key, pooled.take()),
+            End::Prepare if !is_detached => pool.parked().park(self.key, pooled.take()),
             End::Prepare | End::CommitOnePhase => {
                 pooled.session().xa = None;
                 pooled.clean();

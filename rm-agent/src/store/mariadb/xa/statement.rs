@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_that_may_write_are_told_from_those_that_only_read() {
+    fn statements_are_classified_as_reads_or_writes() {
         for sql in [
             "",
             "SELECT 1",

@@ -152,7 +152,7 @@ fn describe(
             continue;
         }
         let kind = kinds.get(&entry.name);
-        let mut table = Described {
+        let mut table = TableDescription {
             columns: columns.remove(&entry.name).unwrap_or_default(),
             indexes: indexes.remove(&entry.name).unwrap_or_default(),
             without_rowid: kind.is_some_and(|(_, without)| *without),
@@ -254,13 +254,13 @@ fn unknown_or(
 }
 
 /// What the catalog says about one table.
-struct Described {
+struct TableDescription {
     columns: Vec<ColumnRow>,
     indexes: Vec<IndexRow>,
     without_rowid: bool,
 }
 
-impl Described {
+impl TableDescription {
     /// The columns that an index may look at from the first token on that `starts` accepts: all
     /// whose names appear there, or all of them if the text cannot be read.
     fn columns_from(&self, sql: &str, starts: impl Fn(&Token<'_>) -> bool) -> Vec<usize> {

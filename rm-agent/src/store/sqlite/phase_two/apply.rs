@@ -52,7 +52,7 @@ pub(super) async fn suppress_triggers(
     connection: &mut SqliteConnection,
     tables: &[CurrentTable],
 ) -> Result<SuppressedTriggers, PhaseTwoError> {
-    let mut quieted = Vec::new();
+    let mut suppressed = Vec::new();
     let mut script = String::new();
     for table in tables
         .iter()
@@ -66,11 +66,11 @@ pub(super) async fn suppress_triggers(
                  BEGIN SELECT RAISE(IGNORE); END;",
                 table.name
             );
-            quieted.push(name);
+            suppressed.push(name);
         }
     }
     run(connection, script).await?;
-    Ok(SuppressedTriggers(quieted))
+    Ok(SuppressedTriggers(suppressed))
 }
 
 async fn run(connection: &mut SqliteConnection, script: String) -> Result<(), PhaseTwoError> {
@@ -172,12 +172,12 @@ impl CurrentTable {
             return Ok(());
         };
         let got = self.read(connection, image).await?;
-        let as_wanted = match (&step.target, &got) {
+        let matches_target = match (&step.target, &got) {
             (None, None) => true,
             (Some(target), Some(got)) => is_undone(&self.undo.columns, target, got),
             _ => false,
         };
-        if as_wanted || forced {
+        if matches_target || forced {
             return Ok(());
         }
         Err(PhaseTwoError::stuck(format!(

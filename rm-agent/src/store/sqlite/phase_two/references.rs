@@ -44,7 +44,7 @@ impl References {
                 let table = &tables[step.table];
                 let (current, target) = (step.current.as_ref(), step.target.as_ref());
                 let found = table
-                    .left_behind(current, target)
+                    .orphaned_children(current, target)
                     .and_then(|left| Ok((left, table.without_parent(current, target)?)));
                 let (left, without) = found.map_err(|error| failure(&error))?;
                 queries.extend(left);
@@ -83,7 +83,7 @@ fn differs(columns: &[usize], one: &RowImage, other: Option<&RowImage>) -> bool 
 
 impl CurrentTable {
     /// Rows that reference what the row is now and will not be.
-    fn left_behind(
+    fn orphaned_children(
         &self,
         current: Option<&RowImage>,
         target: Option<&RowImage>,

@@ -10,7 +10,7 @@ use crate::{
     store::phase_two::report::{Report, ReportValue, Row, Table},
 };
 
-fn told(table: &CurrentTable) -> Table<'_> {
+fn report_table(table: &CurrentTable) -> Table<'_> {
     Table {
         name: &table.name,
         undo: &table.undo,
@@ -38,7 +38,11 @@ pub(super) fn stuck(
         } else {
             &[]
         };
-        if !report.describe(&told(table), rows.each_ref().map(Option::as_ref), notes) {
+        if !report.describe(
+            &report_table(table),
+            rows.each_ref().map(Option::as_ref),
+            notes,
+        ) {
             break;
         }
     }
@@ -46,7 +50,7 @@ pub(super) fn stuck(
     in_order.sort_by_key(|step| std::cmp::Reverse(step.row.order));
     for step in in_order {
         let [before, now] = [&step.target, &step.current].map(|image| image.as_ref().map(read));
-        let table = told(&tables[step.table]);
+        let table = report_table(&tables[step.table]);
         if !report.repair(&table, before.as_ref(), now.as_ref()) {
             report.drop_repair();
             break;
@@ -56,12 +60,12 @@ pub(super) fn stuck(
 }
 
 fn read(image: &RowImage) -> Row {
-    let told = image.values.iter().map(|value| {
+    let reported = image.values.iter().map(|value| {
         let literal = Datum::decode(value).map_or_else(|| "?".to_owned(), Datum::literal);
         ReportValue {
             shown: literal.clone(),
             literal,
         }
     });
-    told.collect()
+    reported.collect()
 }

@@ -77,14 +77,14 @@ pub(super) async fn undo(
         for row in std::mem::take(&mut table.undo.rows) {
             let current = table.current(connection, &row).await?;
             let has_more = table.has_new_columns;
-            let aim = UndoTarget::of(
+            let undo_target = UndoTarget::of(
                 &table.undo.columns,
                 &row,
                 current.as_ref(),
                 has_more,
                 forced,
             );
-            let Some(UndoTarget { target, clean }) = aim else {
+            let Some(UndoTarget { target, clean }) = undo_target else {
                 continue;
             };
             if !forced && !clean {
@@ -104,9 +104,9 @@ pub(super) async fn undo(
     }
     steps.sort_by_key(|step| std::cmp::Reverse(step.row.order));
     let references = References::of(connection, &tables, &steps).await?;
-    let quieted = suppress_triggers(connection, &tables).await?;
+    let suppressed = suppress_triggers(connection, &tables).await?;
     apply_all(connection, &tables, steps, forced).await?;
-    quieted.end(connection).await?;
+    suppressed.end(connection).await?;
     references.check(connection).await
 }
 

@@ -19,7 +19,7 @@ fn locks(f: &Fixture) -> Vec<String> {
 }
 
 /// Runs the statements in a branch, rolls it back and compares the tables.
-async fn is_undone(f: &Fixture, number: u64, tables: &[&str], statements: &[&str]) {
+async fn assert_undone(f: &Fixture, number: u64, tables: &[&str], statements: &[&str]) {
     let mut before = Vec::new();
     for table in tables {
         before.push(f.dump(table).await);
@@ -40,7 +40,7 @@ async fn is_undone(f: &Fixture, number: u64, tables: &[&str], statements: &[&str
 }
 
 #[tokio::test]
-async fn locks_are_row_numbers_keys_and_unique_values() {
+async fn row_locks_cover_rowids_keys_and_unique_values() {
     let f = Fixture::new(
         "CREATE TABLE a (id INTEGER PRIMARY KEY, code TEXT UNIQUE COLLATE NOCASE, v);
          INSERT INTO a VALUES (1, 'Ann', 1), (2, NULL, 1);
@@ -97,7 +97,7 @@ async fn locks_are_row_numbers_keys_and_unique_values() {
 
 /// Two values that an index holds for equal are one lock.
 #[tokio::test]
-async fn equal_keys_meet_in_one_lock() {
+async fn keys_that_compare_equal_share_row_lock() {
     let f = Fixture::new(
         "CREATE TABLE users (name TEXT PRIMARY KEY COLLATE NOCASE) WITHOUT ROWID;
          CREATE TABLE t (id INTEGER PRIMARY KEY, v UNIQUE);",
@@ -122,7 +122,7 @@ async fn equal_keys_meet_in_one_lock() {
 
 /// What the application's triggers do, and how they stop, hides nothing.
 #[tokio::test]
-async fn triggers_hide_nothing() {
+async fn changes_made_by_triggers_are_undone() {
     let f = Fixture::new(
         "CREATE TABLE t (id INTEGER PRIMARY KEY, v);
          INSERT INTO t VALUES (1, 1), (2, 2), (3, 3);
@@ -139,11 +139,11 @@ async fn triggers_hide_nothing() {
     )
     .await;
     let tables = ["t", "log"];
-    is_undone(&f, 1, &tables, &["UPDATE t SET v = 7"]).await;
-    is_undone(&f, 2, &tables, &["INSERT INTO t VALUES (5, 'a')"]).await;
-    is_undone(&f, 3, &tables, &["DELETE FROM t WHERE id > 1"]).await;
-    is_undone(&f, 4, &tables, &["INSERT INTO shown VALUES (4, 'seen')"]).await;
-    is_undone(
+    assert_undone(&f, 1, &tables, &["UPDATE t SET v = 7"]).await;
+    assert_undone(&f, 2, &tables, &["INSERT INTO t VALUES (5, 'a')"]).await;
+    assert_undone(&f, 3, &tables, &["DELETE FROM t WHERE id > 1"]).await;
+    assert_undone(&f, 4, &tables, &["INSERT INTO shown VALUES (4, 'seen')"]).await;
+    assert_undone(
         &f,
         5,
         &tables,
@@ -158,7 +158,7 @@ async fn triggers_hide_nothing() {
 }
 
 #[tokio::test]
-async fn what_fails_half_way_leaves_the_branch_a_rollback() {
+async fn branch_can_only_roll_back_after_failed_statement() {
     let f = Fixture::new(
         "CREATE TABLE t (id INTEGER PRIMARY KEY, v UNIQUE);
          INSERT INTO t VALUES (1, 1), (2, 2), (3, 3);",
@@ -192,13 +192,13 @@ async fn what_fails_half_way_leaves_the_branch_a_rollback() {
 }
 
 #[tokio::test]
-async fn savepoints_take_notes_back() {
+async fn savepoint_rollback_discards_captured_changes() {
     let f = Fixture::new(
         "CREATE TABLE t (id INTEGER PRIMARY KEY, v UNIQUE); INSERT INTO t VALUES (1, 1), (2, 2);
          CREATE TABLE u (v); INSERT INTO u VALUES (1);",
     )
     .await;
-    is_undone(
+    assert_undone(
         &f,
         1,
         &["t", "u"],
@@ -231,7 +231,7 @@ async fn savepoints_take_notes_back() {
     .expect("commits");
     assert!(f.registrar.take_events().is_empty());
     // It mends what a failed statement broke, unless that ended the transaction.
-    for (fails, mends) in [
+    for (fails, recovers) in [
         ("INSERT INTO t VALUES (5, 1)", true),
         ("INSERT OR ROLLBACK INTO t VALUES (5, 9)", false),
     ] {
@@ -247,17 +247,17 @@ async fn savepoints_take_notes_back() {
         run(&mut tx, fails).await.expect_err("not unique");
         assert_eq!(
             run(&mut tx, "ROLLBACK TO a").await.is_ok(),
-            mends,
+            recovers,
             "{fails}"
         );
         assert_eq!(
             run(&mut tx, "UPDATE t SET v = 9 WHERE id = 1")
                 .await
                 .is_ok(),
-            mends
+            recovers
         );
-        assert_eq!(tx.commit().await.is_ok(), mends);
-        assert_eq!(f.dump("t").await != before, mends);
+        assert_eq!(tx.commit().await.is_ok(), recovers);
+        assert_eq!(f.dump("t").await != before, recovers);
     }
     f.roll_back(xid(3), 1).await.expect("undone");
     assert_eq!(f.number("SELECT SUM(v) FROM t").await, 3);
@@ -278,7 +278,7 @@ async fn a_deferred_foreign_key_fails_at_the_commit() {
         f.registrar.take_events().last(),
         Some(&super::registrar::Event::Withdrawn(xid(1), 1))
     );
-    is_undone(
+    assert_undone(
         &f,
         2,
         &["child", "parent"],
@@ -311,12 +311,12 @@ async fn rows_that_reference_themselves_are_undone() {
     .into_iter()
     .enumerate()
     {
-        is_undone(&f, number as u64 + 1, &[table], &[sql]).await;
+        assert_undone(&f, number as u64 + 1, &[table], &[sql]).await;
     }
 }
 
 #[tokio::test]
-async fn trees_are_undone() {
+async fn changes_to_self_referencing_tree_are_undone() {
     let f = Fixture::new(
         "CREATE TABLE tree (id INTEGER PRIMARY KEY,
            up INT REFERENCES tree (id) ON DELETE CASCADE ON UPDATE CASCADE);
@@ -332,7 +332,7 @@ async fn trees_are_undone() {
     .into_iter()
     .enumerate()
     {
-        is_undone(&f, number as u64 + 1, &["tree"], &[sql]).await;
+        assert_undone(&f, number as u64 + 1, &["tree"], &[sql]).await;
     }
 }
 
@@ -345,12 +345,12 @@ async fn the_schema_may_change_between_branches() {
         |builder| builder.max_connections(1),
     )
     .await;
-    is_undone(&f, 1, &["t"], &["UPDATE t SET v = 2"]).await;
+    assert_undone(&f, 1, &["t"], &["UPDATE t SET v = 2"]).await;
     f.execute("ALTER TABLE t ADD COLUMN w DEFAULT 'w'").await;
-    is_undone(&f, 2, &["t"], &["UPDATE t SET w = 2"]).await;
+    assert_undone(&f, 2, &["t"], &["UPDATE t SET w = 2"]).await;
     f.execute("DROP TABLE t; CREATE TABLE t (v, id TEXT PRIMARY KEY) WITHOUT ROWID; INSERT INTO t VALUES (1, 2)")
         .await;
-    is_undone(&f, 3, &["t"], &["UPDATE t SET id = 'new'"]).await;
+    assert_undone(&f, 3, &["t"], &["UPDATE t SET id = 'new'"]).await;
     // Between the phases: what the images do not have stays as it is.
     f.registrar.release();
     f.branch(xid(4), &["UPDATE t SET v = 5"])
@@ -398,7 +398,7 @@ async fn vacuum_between_the_phases_overwrites_nothing() {
 }
 
 #[tokio::test]
-async fn triggers_that_run_before_are_found_when_they_write() {
+async fn undo_is_stuck_if_allowed_before_trigger_writes() {
     let f = Fixture::with(
         "CREATE TABLE t (id INTEGER PRIMARY KEY, v); INSERT INTO t VALUES (1, 1);
          CREATE TABLE log (what);
@@ -408,7 +408,7 @@ async fn triggers_that_run_before_are_found_when_they_write() {
         |builder| builder.allow_trigger("t", "checks").allow_trigger("main.U", "writes"),
     )
     .await;
-    is_undone(&f, 1, &["t"], &["UPDATE t SET v = 2"]).await;
+    assert_undone(&f, 1, &["t"], &["UPDATE t SET v = 2"]).await;
     f.branch(xid(2), &["UPDATE u SET v = 2"])
         .await
         .expect("allowed");
@@ -433,7 +433,7 @@ async fn ten_thousand_rows_are_one_branch_and_more_are_refused() {
          INSERT INTO t SELECT i, 'value ' || i FROM n;",
     )
     .await;
-    is_undone(
+    assert_undone(
         &f,
         1,
         &["t"],
@@ -477,7 +477,7 @@ async fn ten_thousand_rows_are_one_branch_and_more_are_refused() {
 
 /// A rollback that meets a branch at work says so in time, and is repeated.
 #[tokio::test]
-async fn a_rollback_waits_for_the_writer_only_so_long() {
+async fn rollback_times_out_waiting_for_write_lock() {
     let f =
         Fixture::new("CREATE TABLE t (id INTEGER PRIMARY KEY); INSERT INTO t VALUES (1);").await;
     f.branch(xid(1), &["DELETE FROM t"]).await.expect("commits");

@@ -63,13 +63,13 @@ async fn victim() {
 }
 
 #[tokio::test]
-async fn a_killed_process_leaves_whole_branches() {
+async fn killed_process_leaves_no_partial_branches() {
     let f = Fixture::new(SETUP).await;
     let before = (f.dump("accounts").await, f.dump("moves").await);
-    let deaths: u64 =
+    let kills: u64 =
         std::env::var("ACCEDE_TEST_KILLS").map_or(5, |text| text.parse().expect("a number"));
     let mut random = StdRng::seed_from_u64(7);
-    for death in 0..deaths.min(50) {
+    for round in 0..kills.min(50) {
         let mut victim = Command::new(std::env::current_exe().expect("a test knows its file"))
             .args([
                 "--exact",
@@ -77,13 +77,13 @@ async fn a_killed_process_leaves_whole_branches() {
                 "--nocapture",
             ])
             .env(DATABASE, &f.url)
-            .env(FIRST, (death * 1_000).to_string())
+            .env(FIRST, (round * 1_000).to_string())
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn()
             .expect("it starts");
-        let said = BufReader::new(victim.stdout.take().expect("it is piped"));
-        let commits = said
+        let output = BufReader::new(victim.stdout.take().expect("it is piped"));
+        let commits = output
             .lines()
             .map_while(Result::ok)
             .filter(|line| line.starts_with("committed"));

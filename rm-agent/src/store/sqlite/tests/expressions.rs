@@ -23,7 +23,7 @@ INSERT INTO leader VALUES (1, 1), (2, 0);"#;
 const TABLES: &[&str] = &["person", "page", "event", "reading", "leader"];
 
 #[tokio::test]
-async fn writes_are_undone() {
+async fn writes_to_table_with_expression_index_are_undone() {
     let f = Fixture::new(SCHEMA).await;
     let before = f.dumps(TABLES).await;
     let branches: [&[&str]; 10] = [
@@ -125,7 +125,7 @@ const INDEPENDENT: &[[&str; 2]] = &[
 ];
 
 #[tokio::test]
-async fn only_changes_of_the_index_exclude_each_other() {
+async fn branches_conflict_only_if_both_affect_expression_index() {
     let conflicts = CONFLICTS.iter().map(|pair| (pair, true));
     for (&[first, second], waits) in conflicts.chain(INDEPENDENT.iter().map(|pair| (pair, false))) {
         let f = Fixture::new(SCHEMA).await;

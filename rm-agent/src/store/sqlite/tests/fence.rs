@@ -16,7 +16,7 @@ use crate::store::{
 /// What is reported as done survives a crash, also where the application's own connections take
 /// that less seriously.
 #[tokio::test]
-async fn what_is_tried_is_durable_whatever_the_pool_says() {
+async fn fenced_transactions_use_synchronous_full_regardless_of_pool() {
     let f = Fixture::new(SETUP).await;
     let options: SqliteConnectOptions = f.url.parse().expect("a URL");
     let pool = AtPool::builder(&f.url)
@@ -25,11 +25,11 @@ async fn what_is_tried_is_durable_whatever_the_pool_says() {
         .build(f.registrar.clone())
         .expect("a pool");
     let patience = Duration::from_secs(5);
-    is_durable(Fences::begin(&pool, patience).await.expect("begins")).await;
-    is_durable(Fences::begin_step(&pool, patience).await.expect("begins")).await;
+    assert_durable(Fences::begin(&pool, patience).await.expect("begins")).await;
+    assert_durable(Fences::begin_step(&pool, patience).await.expect("begins")).await;
 }
 
-async fn is_durable(mut tx: FencedTransaction<Sqlite>) {
+async fn assert_durable(mut tx: FencedTransaction<Sqlite>) {
     let full: i64 = sqlx::query_scalar("PRAGMA synchronous")
         .fetch_one(&mut tx)
         .await
@@ -39,7 +39,7 @@ async fn is_durable(mut tx: FencedTransaction<Sqlite>) {
 }
 
 #[tokio::test]
-async fn open_promises_are_found_without_reading_what_has_ended() {
+async fn query_for_open_promises_uses_index() {
     let f = Fixture::new(SETUP).await;
     let promises = promises::<Sqlite>("account.pay", Duration::from_secs(10), 100);
     let plan = format!("EXPLAIN QUERY PLAN {promises}");

@@ -22,7 +22,7 @@ async fn accounts() -> Fixture {
 }
 
 #[tokio::test]
-async fn an_undo_is_stuck_while_another_table_has_the_name() {
+async fn undo_is_stuck_if_table_was_renamed_and_replaced() {
     for sql in WRITES {
         let f = accounts().await.undone_together();
         let before = f.dump("account").await;
@@ -57,7 +57,7 @@ async fn a_table_that_was_rebuilt_is_undone() {
 }
 
 #[tokio::test]
-async fn a_similar_table_that_gets_the_root_page_is_no_rename() {
+async fn reused_root_page_is_not_mistaken_for_rename() {
     let rebuild = format!(
         "{} INSERT INTO rebuilt SELECT * FROM account; DROP TABLE account;
          ALTER TABLE rebuilt RENAME TO account; VACUUM",
@@ -85,7 +85,7 @@ async fn a_similar_table_that_gets_the_root_page_is_no_rename() {
 }
 
 #[tokio::test]
-async fn a_trigger_that_came_or_changed_later_is_not_skipped() {
+async fn undo_is_stuck_if_trigger_was_added_or_changed() {
     const COPY: &str = "CREATE TRIGGER widen AFTER UPDATE OF balance ON account
         BEGIN UPDATE account SET wide = NEW.balance WHERE id = NEW.id; END";
     for had_one in [false, true] {
@@ -112,7 +112,7 @@ async fn a_trigger_that_came_or_changed_later_is_not_skipped() {
 }
 
 #[tokio::test]
-async fn a_foreign_key_to_a_missing_column_refuses_its_table() {
+async fn table_is_refused_if_foreign_key_references_missing_column() {
     let f = Fixture::new(&format!(
         "{TABLE} CREATE TABLE card (id INTEGER PRIMARY KEY, a INT REFERENCES account (absent))"
     ))
@@ -124,7 +124,7 @@ async fn a_foreign_key_to_a_missing_column_refuses_its_table() {
 
 /// Later versions must read what this one has stored.
 #[tokio::test]
-async fn the_record_names_the_root_page_and_the_triggers() {
+async fn undo_record_stores_root_page_and_trigger_fingerprints() {
     let f = accounts().await;
     f.execute("CREATE TRIGGER t AFTER UPDATE ON account BEGIN SELECT 1; END")
         .await;

@@ -19,7 +19,7 @@ fn is_held(result: Result<(), sqlx::Error>, what: &str) -> bool {
 }
 
 #[tokio::test]
-async fn values_are_those_of_stored_rows_in_any_form() {
+async fn missed_row_lock_matches_any_spelling_of_value() {
     let f = Fixture::new(KINDS).await;
     f.branch(xid(1), &["DELETE FROM kind"])
         .await
@@ -47,7 +47,7 @@ async fn values_are_those_of_stored_rows_in_any_form() {
 }
 
 #[tokio::test]
-async fn parameters_are_told_apart() {
+async fn missed_row_lock_uses_right_parameters() {
     let f = Fixture::new(KINDS).await;
     f.branch(xid(1), &["DELETE FROM kind"])
         .await

@@ -17,7 +17,7 @@ async fn branches_wait_for_each_other() {
         .await
         .expect("a read takes the write lock too");
     let second = f.branch(xid(2), &["UPDATE stock SET count = 7 WHERE product = 1"]);
-    let told = async {
+    let finish_first = async {
         f.registrar.waiting.notified().await;
         sqlx::query("UPDATE stock SET count = 5 WHERE product = 3")
             .execute(&mut first)
@@ -25,7 +25,7 @@ async fn branches_wait_for_each_other() {
             .expect("updates");
         first.commit().await.expect("commits");
     };
-    let (second, ()) = tokio::join!(second, told);
+    let (second, ()) = tokio::join!(second, finish_first);
     second.expect("its turn has come");
     assert!(
         f.registrar

@@ -13,12 +13,12 @@ fn build(url: &str) -> AtPool {
         .expect("lazy")
 }
 
-async fn why(url: &str) -> String {
+async fn check_error(url: &str) -> String {
     build(url).check().await.expect_err(url).to_string()
 }
 
 #[tokio::test]
-async fn databases_that_are_not_fit_are_named() {
+async fn check_explains_why_database_is_unsupported() {
     let folder = folder();
     let url = |name: &str| format!("sqlite://{}", folder.path().join(name).display());
     let make = async |name: &str, sql: &'static str| {
@@ -34,29 +34,29 @@ async fn databases_that_are_not_fit_are_named() {
             .expect("prepared");
         url(name)
     };
-    let error = why(&url("missing.db")).await;
+    let error = check_error(&url("missing.db")).await;
     assert!(error.contains("unable to open"), "{error}");
     let plain = make("plain.db", "CREATE TABLE t (id)").await;
-    let error = why(&plain).await;
+    let error = check_error(&plain).await;
     assert!(error.contains("journal_mode is delete"), "{error}");
     assert!(error.contains("journal_mode = WAL"), "{error}");
-    let error = why("sqlite::memory:").await;
+    let error = check_error("sqlite::memory:").await;
     assert!(error.contains("use a file database"), "{error}");
     let wide = make(
         "wide.db",
         "PRAGMA encoding = 'UTF-16'; PRAGMA journal_mode = WAL; CREATE TABLE t (id)",
     );
-    let error = why(&wide.await).await;
+    let error = check_error(&wide.await).await;
     assert!(error.contains("encoding is UTF-16"), "{error}");
     let empty = make("empty.db", "PRAGMA journal_mode = WAL").await;
-    let error = why(&empty).await;
+    let error = check_error(&empty).await;
     assert!(error.contains("undo_log does not exist"), "{error}");
     assert!(error.contains("accede schema create"), "{error}");
     let other = make(
         "other.db",
         "PRAGMA journal_mode = WAL; CREATE TABLE undo_log (xid TEXT); CREATE TABLE accede_meta (a)",
     );
-    let error = why(&other.await).await;
+    let error = check_error(&other.await).await;
     assert!(error.contains("undo_log.xid has type TEXT"), "{error}");
 
     for url in [plain, empty, url("new.db")] {
@@ -70,21 +70,21 @@ async fn databases_that_are_not_fit_are_named() {
 }
 
 #[tokio::test]
-async fn a_newer_schema_asks_for_an_update() {
+async fn check_rejects_newer_or_incomplete_schema() {
     let f = Fixture::new("UPDATE accede_meta SET schema_version = 2").await;
-    let error = why(&f.url).await;
+    let error = check_error(&f.url).await;
     assert!(error.contains("upgrade the service"), "{error}");
     f.execute("DELETE FROM accede_meta").await;
-    let error = why(&f.url).await;
+    let error = check_error(&f.url).await;
     assert!(error.contains("no row for this schema version"), "{error}");
     f.execute("ALTER TABLE undo_log DROP COLUMN log_created")
         .await;
-    let error = why(&f.url).await;
+    let error = check_error(&f.url).await;
     assert!(error.contains("has no column log_created"), "{error}");
 }
 
 #[tokio::test]
-async fn builders_say_what_is_missing() {
+async fn builder_reports_missing_or_invalid_settings() {
     let registrar = || Arc::new(TestRegistrar::default());
     let error = AtPool::builder("sqlite:///tmp/x.db")
         .build(registrar())
@@ -107,7 +107,7 @@ async fn builders_say_what_is_missing() {
 }
 
 #[tokio::test]
-async fn what_the_application_allows_runs() {
+async fn allowed_triggers_and_functions_are_accepted() {
     let f = Fixture::with(SCHEMA, |builder| {
         builder
             .allow_trigger("guarded", "guard")
@@ -126,7 +126,7 @@ async fn what_the_application_allows_runs() {
 
 /// The table of fences had a column less.
 #[tokio::test]
-async fn a_database_that_an_older_version_prepared_is_noticed_and_mended() {
+async fn schema_of_older_version_is_detected_and_upgraded() {
     let f =
         Fixture::new("DROP INDEX accede_fence_open; ALTER TABLE accede_fence DROP payload").await;
     let error = crate::schema::check(&f.url).await.expect_err("older");
@@ -144,7 +144,7 @@ async fn a_database_that_an_older_version_prepared_is_noticed_and_mended() {
 }
 
 #[tokio::test]
-async fn what_a_trigger_writes_to_a_table_named_like_accedes_is_undone() {
+async fn trigger_write_to_table_with_accede_prefix_is_undone() {
     let f = Fixture::new(
         "CREATE TABLE item (id INTEGER PRIMARY KEY); CREATE TABLE accede_test (id INTEGER PRIMARY KEY);
          CREATE TRIGGER copy AFTER INSERT ON item BEGIN INSERT INTO accede_test VALUES (NEW.id); END",

@@ -49,7 +49,7 @@ fn assert_refused<T: std::fmt::Debug>(result: sqlx::Result<T>, sql: &str) {
 }
 
 #[tokio::test]
-async fn writes_outside_are_refused_and_leave_nothing() {
+async fn writes_outside_global_transaction_are_refused() {
     let f = strict().await;
     let before = f.dump("stock").await;
     for sql in WRITES {
@@ -70,7 +70,7 @@ async fn writes_outside_are_refused_and_leave_nothing() {
 }
 
 #[tokio::test]
-async fn reads_run_and_so_does_whoever_says_that_it_is_outside() {
+async fn reads_and_explicitly_local_writes_are_allowed() {
     let f = strict().await;
     let mut rows = sqlx::query("SELECT product FROM stock WHERE count > ? ORDER BY product")
         .bind(7)
@@ -97,7 +97,7 @@ async fn reads_run_and_so_does_whoever_says_that_it_is_outside() {
 }
 
 #[tokio::test]
-async fn a_connection_that_was_made_to_write_again_does_not_stay_so() {
+async fn query_only_is_restored_after_being_switched_off() {
     let f = strict().await;
     run(&f.pool, "PRAGMA query_only = OFF").await.expect("runs");
     assert_refused(run(&f.pool, TAKE).await, TAKE);
@@ -109,7 +109,7 @@ async fn a_connection_that_was_made_to_write_again_does_not_stay_so() {
 }
 
 #[tokio::test]
-async fn whoever_asks_for_nothing_writes_as_ever() {
+async fn default_pool_allows_writes_outside_global_transaction() {
     let f = Fixture::new(STOCK).await;
     assert_eq!(run(&f.pool, TAKE).await.expect("plain"), 1);
     assert_eq!(f.registrar.take_events(), []);

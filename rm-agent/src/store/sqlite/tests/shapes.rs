@@ -292,7 +292,7 @@ fn cell(text: &str) -> String {
 }
 
 #[tokio::test]
-async fn every_shape_has_its_answer_and_stands_in_the_docs() {
+async fn every_shape_has_expected_result_and_is_documented() {
     let f = Fixture::with(SCHEMA, |builder| {
         let options = sqlx::sqlite::SqlitePoolOptions::new().after_connect(|connection, _| {
             Box::pin(async move {

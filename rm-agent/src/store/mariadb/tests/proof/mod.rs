@@ -9,7 +9,7 @@ use super::server;
 use crate::store::tests::{proof::prove, random};
 
 #[tokio::test]
-async fn what_is_accepted_is_undone_to_the_byte() {
+async fn accepted_random_statements_are_undone_exactly() {
     let name = match server::is_mysql() {
         true => "mysql",
         false => "mariadb",

@@ -45,7 +45,7 @@ const SHAPES: &[(&str, Make)] = &[
     ("REPLACE", replace),
     ("REPLACE … RETURNING", replace_returning),
     ("INSERT IGNORE", fill),
-    ("INSERT … SELECT", insert_select_quietly),
+    ("INSERT … SELECT", insert_select_without_returning),
     ("INSERT … ON DUPLICATE KEY UPDATE", upsert),
     (
         "INSERT … ON DUPLICATE KEY UPDATE … RETURNING",
@@ -413,7 +413,7 @@ fn replace_returning(random: &mut Random, schema: &Schema, table: &Table) -> Str
     insert_returning(random, schema, table).replacen("INSERT", "REPLACE", 1)
 }
 
-fn insert_select_quietly(random: &mut Random, schema: &Schema, table: &Table) -> String {
+fn insert_select_without_returning(random: &mut Random, schema: &Schema, table: &Table) -> String {
     insert_select(random, schema, table).replacen(" RETURNING n, u", "", 1)
 }
 
@@ -433,7 +433,7 @@ fn upsert_returning(random: &mut Random, schema: &Schema, table: &Table) -> Stri
 }
 
 fn upsert_select(random: &mut Random, schema: &Schema, table: &Table) -> String {
-    let select = insert_select_quietly(random, schema, table);
+    let select = insert_select_without_returning(random, schema, table);
     let from = format!("FROM {} ORDER", table.name);
     let select = select.replacen(&from, &format!("FROM {} AS other ORDER", table.name), 1);
     format!(

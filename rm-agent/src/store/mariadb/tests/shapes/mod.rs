@@ -66,9 +66,9 @@ fn shapes() -> Vec<&'static Shape> {
         return mariadb::SHAPES.iter().collect();
     }
     let known = |name| mariadb::SHAPES.iter().any(|(other, ..)| *other == name);
-    assert!(mysql::INSTEAD.iter().all(|(name, _)| known(*name)));
+    assert!(mysql::REPLACEMENTS.iter().all(|(name, _)| known(*name)));
     let on_mysql = |shape: &'static Shape| {
-        let mut instead = mysql::INSTEAD.iter();
+        let mut instead = mysql::REPLACEMENTS.iter();
         match instead.find(|(name, _)| *name == shape.0) {
             Some((_, shapes)) => *shapes,
             None => std::slice::from_ref(shape),
@@ -108,7 +108,7 @@ fn cell(text: &str) -> String {
 }
 
 #[tokio::test]
-async fn every_shape_has_its_answer_and_stands_in_the_docs() {
+async fn every_shape_has_expected_result_and_is_documented() {
     let f = Fixture::new(SCHEMA).await;
     let (_, database) = f.url.rsplit_once('/').expect("a database");
     let database = database.to_owned();

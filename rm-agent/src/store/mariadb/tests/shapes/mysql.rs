@@ -6,7 +6,7 @@ use super::{
 };
 
 /// The name of a shape on MariaDB, and what takes its place.
-pub(super) const INSTEAD: &[(&str, &[Shape])] = &[
+pub(super) const REPLACEMENTS: &[(&str, &[Shape])] = &[
     (
         "INSERT whose keys are expressions, computed defaults, ENUM, FLOAT …",
         &[

@@ -8,6 +8,6 @@ mod world;
 use crate::store::tests::{proof::prove, random};
 
 #[tokio::test]
-async fn what_is_accepted_is_undone_to_the_byte() {
+async fn accepted_random_statements_are_undone_exactly() {
     prove::<world::Files>("", "sqlite").await;
 }

@@ -3,15 +3,15 @@
 /// A statement and its parameters.
 pub(super) type SqlWithParameters = (&'static str, &'static [&'static str]);
 
-pub(super) struct Story {
+pub(super) struct Scenario {
     pub(super) name: &'static str,
     /// Makes the table t.
     pub(super) setup: &'static str,
     pub(super) statements: &'static [SqlWithParameters],
 }
 
-pub(super) const STORIES: &[Story] = &[
-    Story {
+pub(super) const SCENARIOS: &[Scenario] = &[
+    Scenario {
         name: "get or create a tag",
         setup: "CREATE TABLE t (id INT PRIMARY KEY AUTO_INCREMENT, name VARCHAR(20) UNIQUE, n INT);
                 INSERT INTO t VALUES (7, 'old', 1)",
@@ -32,7 +32,7 @@ pub(super) const STORIES: &[Story] = &[
             ),
         ],
     },
-    Story {
+    Scenario {
         name: "count words, one of them twice",
         setup: "CREATE TABLE t (word VARCHAR(20) PRIMARY KEY, n INT NOT NULL);
                 INSERT INTO t VALUES ('the', 5), ('and', 3)",
@@ -48,7 +48,7 @@ pub(super) const STORIES: &[Story] = &[
             ),
         ],
     },
-    Story {
+    Scenario {
         name: "an ORM that assigns every column, the key too",
         setup: "CREATE TABLE t (id BIGINT PRIMARY KEY AUTO_INCREMENT, mail VARCHAR(40) UNIQUE,
                   age INT, changed DATETIME DEFAULT '2020-01-01' ON UPDATE CURRENT_TIMESTAMP);
@@ -69,7 +69,7 @@ pub(super) const STORIES: &[Story] = &[
             ),
         ],
     },
-    Story {
+    Scenario {
         name: "a shopping cart with a key of two columns",
         setup: "CREATE TABLE t (customer INT, product BINARY(4), n DECIMAL(9, 2),
                   PRIMARY KEY (customer, product));
@@ -87,7 +87,7 @@ pub(super) const STORIES: &[Story] = &[
             ("REPLACE INTO t VALUES (1, 'a', 4), (4, 'a', 4)", &[]),
         ],
     },
-    Story {
+    Scenario {
         name: "places in latin1",
         setup: "CREATE TABLE t (name VARCHAR(20) CHARACTER SET latin1 PRIMARY KEY,
                   mayor VARCHAR(20) CHARACTER SET latin1, note TEXT);
@@ -105,7 +105,7 @@ pub(super) const STORIES: &[Story] = &[
             ("REPLACE INTO t (name, mayor) VALUES (?, ?)", &["Zürich", "é"]),
         ],
     },
-    Story {
+    Scenario {
         name: "defaults that are expressions, and a trigger",
         setup: "CREATE TABLE t (id INT PRIMARY KEY AUTO_INCREMENT, code INT UNIQUE, v INT,
                   made VARCHAR(20) DEFAULT (CONCAT('n', 1 + 1)), changes INT NOT NULL DEFAULT 0);
@@ -121,7 +121,7 @@ pub(super) const STORIES: &[Story] = &[
             ("INSERT IGNORE INTO t (code, v) VALUES (1, 7), (7, 7), (2, 7), (8, 7)", &[]),
         ],
     },
-    Story {
+    Scenario {
         name: "seats that people may have taken already",
         setup: "CREATE TABLE t (id INT PRIMARY KEY, seat INT UNIQUE, who VARCHAR(20));
                 INSERT INTO t VALUES (1, 11, 'ann'), (2, 12, 'bob')",
@@ -139,7 +139,7 @@ pub(super) const STORIES: &[Story] = &[
             ),
         ],
     },
-    Story {
+    Scenario {
         name: "settings that may be NULL, and stay as they are",
         setup: "CREATE TABLE t (name VARCHAR(20) PRIMARY KEY, value TEXT, kind ENUM('a', 'b'), bits BIT(3));
                 INSERT INTO t VALUES ('x', NULL, 'a', 5), ('y', '', NULL, NULL)",
@@ -153,7 +153,7 @@ pub(super) const STORIES: &[Story] = &[
             ("INSERT INTO t SET name = ? ON DUPLICATE KEY UPDATE value = 1", &["z"]),
         ],
     },
-    Story {
+    Scenario {
         name: "an order with its lines, then changed by the branch that made them",
         setup: "CREATE TABLE t (id INT UNSIGNED PRIMARY KEY AUTO_INCREMENT, line INT, note VARCHAR(20));
                 INSERT INTO t VALUES (1, 1, 'old')",
@@ -176,7 +176,7 @@ pub(super) const STORIES: &[Story] = &[
             ("REPLACE INTO t VALUES (1, 9, 'again'), (30, 9, 'again')", &[]),
         ],
     },
-    Story {
+    Scenario {
         name: "readings of sensors that come twice",
         setup: "CREATE TABLE t (sensor INT, at DATETIME(3), v DOUBLE, seen TIMESTAMP NULL,
                   PRIMARY KEY (sensor, at), UNIQUE (at, sensor));
@@ -196,8 +196,8 @@ pub(super) const STORIES: &[Story] = &[
 ];
 
 /// What MariaDB does not know, or cannot do without RETURNING.
-pub(super) const ON_MYSQL: &[Story] = &[
-    Story {
+pub(super) const ON_MYSQL: &[Scenario] = &[
+    Scenario {
         name: "keys that are expressions",
         setup:
             "CREATE TABLE t (id BINARY(16) PRIMARY KEY, name VARCHAR(20) COLLATE utf8mb4_general_ci,
@@ -228,7 +228,7 @@ pub(super) const ON_MYSQL: &[Story] = &[
             ),
         ],
     },
-    Story {
+    Scenario {
         name: "keys with members, in a collation of their own",
         setup: "CREATE TABLE t (mood ENUM('sad', 'ok', 'très bien') CHARACTER SET latin1,
                   name VARCHAR(20) COLLATE utf8mb4_bin, days SET('mon', 'tue'), v DECIMAL(5, 1), n INT,
@@ -246,7 +246,7 @@ pub(super) const ON_MYSQL: &[Story] = &[
             ),
         ],
     },
-    Story {
+    Scenario {
         name: "a trigger on UPDATE",
         setup:
             "CREATE TABLE t (id INT PRIMARY KEY AUTO_INCREMENT, code INT UNIQUE, v INT, twice INT);
@@ -259,7 +259,7 @@ pub(super) const ON_MYSQL: &[Story] = &[
             &[],
         )],
     },
-    Story {
+    Scenario {
         name: "a name for the new row",
         setup: "CREATE TABLE t (id INT PRIMARY KEY AUTO_INCREMENT, a INT UNIQUE, b INT);
                 INSERT INTO t VALUES (1, 1, 1), (2, 2, 2)",
