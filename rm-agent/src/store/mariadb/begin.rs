@@ -6,7 +6,7 @@ use crate::{
     store::{transaction::modes::Modes, xa::Ending},
 };
 
-/// Gives the transaction that `message` starts these modes.
+/// Applies `modes` to the transaction that `message` starts.
 fn with_modes(message: String, modes: Modes) -> String {
     const START: &str = "START TRANSACTION";
     if modes == Modes::default() {
@@ -21,14 +21,15 @@ fn with_modes(message: String, modes: Modes) -> String {
 }
 
 impl AtConnection {
-    /// Everything that a branch begins with, in one message.
+    /// Begins a branch's local transaction, with all its settings, in one round trip.
     pub(super) async fn begin_as_branch(&mut self) -> Result<(), sqlx::Error> {
         let branch = self.branch.as_ref().expect("only called for a branch");
         if self.modes.reads_uncommitted() {
             let reason = "a branch cannot use READ UNCOMMITTED; use READ COMMITTED or higher";
             return Err(Error::Configuration(reason.to_owned()).into());
         }
-        // In whole seconds; rather too long than none at all.
+        // The lock timeout is in whole seconds. Use at least one, because zero would not wait at
+        // all.
         let seconds = branch.remaining().as_secs().max(1);
         let checkout = self.pooled.checkouts();
         let row = match (branch.ending, branch.xid) {
@@ -50,7 +51,7 @@ impl AtConnection {
                 send.await?
             }
         };
-        // A lost connection has been replaced by one from the pool.
+        // Read the checkout count again: a lost connection may have been replaced from the pool.
         let checkout = self.pooled.checkouts();
         let unchanged = self.pooled.session().still_checked(checkout);
         self.pooled.session().checked = None;

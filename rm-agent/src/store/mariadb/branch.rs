@@ -26,26 +26,26 @@ use crate::{
     },
 };
 
-/// What a branch keeps for MariaDB.
+/// The MariaDB-specific state of a branch.
 #[derive(Debug, Default)]
 pub(in crate::store) struct MariaDbBranchState {
-    /// What the database said when it began.
+    /// The session details that the database returned when the branch began.
     pub(super) session: Option<Session>,
     /// A statement may have locked rows without changing them.
     pub(super) locks_rows: bool,
-    /// An image may have been put aside that no row took.
+    /// The capture variables may still hold an image that no statement has consumed.
     pub(super) captures: bool,
 }
 
 impl Branch {
-    /// The database has begun it.
+    /// Records that the database has begun the branch's local transaction.
     pub(super) fn begin(&mut self, session: Session) {
         self.begun = Some(clock::now());
         self.backend = session.backend;
         self.own.session = Some(session);
     }
 
-    /// What the database said when it began.
+    /// The session details that the database returned when the branch began.
     pub(super) fn session(&self) -> &Session {
         let session = self.own.session.as_ref();
         session.expect("a branch with changes has begun")
@@ -53,7 +53,7 @@ impl Branch {
 }
 
 impl AtConnection {
-    /// What a branch has done, if that can be undone.
+    /// Returns the branch's row locks and undo record. Fails if its changes cannot be undone.
     pub(super) async fn written(&mut self, branch: &mut Branch) -> Result<Written, Error> {
         let locks = branch.changes.locks();
         if branch.xid.is_none() || branch.changes.is_empty() {
@@ -100,15 +100,15 @@ impl AtConnection {
         committed.map_err(|failed| not_committed(joined.xid, failed))
     }
 
-    /// The database prepares the branch. Others cannot build on its rows meanwhile, but it may have
-    /// built on theirs: hence the row locks.
+    /// Prepares the branch as an XA transaction. Other transactions cannot build on its rows
+    /// meanwhile, but it may have built on their uncommitted AT changes, so it needs row locks.
     pub(super) async fn prepare_beside_at(
         &mut self,
         xid: Xid,
         branch: &Branch,
     ) -> Result<(), sqlx::Error> {
         let row_locks = branch.changes.locks();
-        // What it only locked must stay so.
+        // A branch that locked rows without changing them is prepared too, to keep those locks.
         if row_locks.is_empty() && !branch.own.locks_rows {
             let commit = sqlx::AssertSqlSafe(xa::commit_unwritten(&mut self.pooled));
             sqlx::raw_sql(commit).execute(self.pooled.get()).await?;
@@ -120,8 +120,8 @@ impl AtConnection {
     }
 }
 
-/// The time of a row whose transaction must commit so long after its beginning. It is NULL, which
-/// the table refuses, once that has passed on the database's clock.
+/// The SQL expression for the timestamp of a row whose transaction must commit within `left` of its
+/// start. After that deadline, by the database's clock, it is NULL, which the table rejects.
 pub(super) fn in_time(session: &Session, left: Duration) -> String {
     format!(
         "CASE WHEN SYSDATE(6) >= {began} \
@@ -131,7 +131,7 @@ pub(super) fn in_time(session: &Session, left: Duration) -> String {
     )
 }
 
-/// What a failed message that commits or prepares means. `certain`: it did not.
+/// Converts the error of a commit or prepare message. `certain` means that it had no effect.
 pub(super) fn not_committed(xid: Xid, (error, certain): (sqlx::Error, bool)) -> NotCommitted {
     NotCommitted {
         error: commit_error(xid, error, certain),
@@ -139,7 +139,7 @@ pub(super) fn not_committed(xid: Xid, (error, certain): (sqlx::Error, bool)) -> 
     }
 }
 
-/// What a failed commit message means. `certain`: the local transaction did not
+/// Converts the error of a commit message. `certain` means that the local transaction did not
 /// commit.
 fn commit_error(xid: Xid, error: sqlx::Error, certain: bool) -> Error {
     if !certain {
@@ -151,7 +151,7 @@ fn commit_error(xid: Xid, error: sqlx::Error, certain: bool) -> Error {
     match error_number(&error) {
         Some(codes::BAD_NULL) => Error::GaveUp { xid },
         Some(codes::DUP_ENTRY) => Error::RolledBackMeanwhile { xid },
-        // The savepoint of its beginning is gone.
+        // The savepoint that was set when the branch began no longer exists.
         Some(codes::SP_DOES_NOT_EXIST) => Error::Broken {
             reason: "the database has already rolled it back".to_owned(),
         },
@@ -186,7 +186,7 @@ pub(super) async fn send_commit(
         };
         match step {
             Ok(Some(_)) => ended += 1,
-            // The statement that counts has ended well.
+            // The statement that commits or prepares has succeeded.
             Ok(None) | Err(_) if ended > before => return Ok(()),
             Ok(None) => {
                 let what = "the response ended before the result of the commit";

@@ -18,9 +18,10 @@ use crate::{
     },
 };
 
-/// Zero dates and keys go back as they were; what does not fit is found when the row
-/// is compared. No gaps are locked, so that rollbacks meet no branch of others. MySQL limits the time
-/// of reads alone: what else may hang there are locks of whole tables.
+/// The session settings for phase two. Zero dates and zero keys are restored unchanged; a value
+/// that does not fit is detected when the row is compared. READ COMMITTED takes no gap locks, so
+/// rollbacks do not conflict with other branches. MySQL's statement timeout covers only reads;
+/// other statements can hang there only on table locks, which have their own timeout.
 fn phase_two_settings() -> String {
     format!(
         "SET SESSION {NEUTRAL_SETTINGS}, \
@@ -37,23 +38,23 @@ fn phase_two_settings() -> String {
     )
 }
 
-/// The settings for how long a statement waits for locks of rows and, on MySQL, of tables. They
-/// count whole seconds; MySQL takes one second for none.
+/// The settings that limit how long a statement waits for row locks and, on MySQL, table locks.
+/// They are in whole seconds, and MySQL treats zero as one second.
 pub(super) fn lock_waits(rows: Duration, tables: Duration) -> String {
     let (rows, tables) = (rows.as_secs(), tables.as_secs());
     format!("innodb_lock_wait_timeout = {rows}/*!80000 , lock_wait_timeout = {tables}*/")
 }
 
-/// Prepares a connection that finishes branches.
+/// Sets up a phase-two connection.
 ///
-/// What the branch committed through one node of a Galera cluster another one applies later. Before
-/// it has, it knows neither the rows nor the undo record: so these connections wait for that.
+/// In a Galera cluster, other nodes apply a branch's commit with a delay. Until then they have
+/// neither its rows nor its undo record, so these connections wait for the node to catch up.
 async fn set_up_phase_two(connection: &mut MySqlConnection) -> Result<(), sqlx::Error> {
     let settings = phase_two_settings() + "; SHOW SESSION VARIABLES LIKE 'wsrep_on'";
     let row = session::send(connection, settings).await?;
     let in_cluster: Option<String> = row.map(|row| row.try_get(1)).transpose()?;
     if in_cluster.as_deref() == Some("ON") {
-        // Before it reads or begins, updates or deletes, and inserts.
+        // 7 means: wait before reads and BEGIN, before updates and deletes, and before inserts.
         let wait = sqlx::raw_sql("SET SESSION wsrep_sync_wait = 7");
         wait.execute(connection).await?;
     }

@@ -22,7 +22,7 @@ use crate::{
     },
 };
 
-/// Locks what a deletion of these locked rows reaches, if foreign keys pass it on.
+/// Locks the rows that a foreign key cascade would change when these locked rows are deleted.
 pub(super) async fn lock_cascade(
     connection: &mut MySqlConnection,
     cascade: Option<&Cascade>,
@@ -75,7 +75,7 @@ async fn referencing(
     let keys = RowKeys::of(parent, parents);
     let mut arguments = MySqlArguments::default();
     keys.bind(&mut arguments)?;
-    // In this order, so that only these parents and their children are read and locked.
+    // The join order is forced, so that only these parents and their children are read and locked.
     let joined = |outputs: &str, table: &str, join: &str| {
         let sql = format!(
             "SELECT {outputs} FROM {} AS accede_parent STRAIGHT_JOIN {table} ON {join} \

@@ -27,40 +27,40 @@ use crate::{
     store::tables::own_tables,
 };
 
-/// The name under which an index of character columns stands beside the primary key.
+/// The name of the primary key's index. If the key has text columns, the table also lists it as a
+/// unique index under this name, to lock their collation weights.
 const PRIMARY: &str = "PRIMARY";
 
-/// What keeps AT from writing a table, and what to do about it.
+/// The reason why AT cannot write to a table, and the advice for the user.
 type Obstacle = (String, &'static str);
 
-/// A table with what the application may have to decide about it.
+/// A table's metadata, including the features that the application may have to allow.
 #[derive(Debug)]
 pub(super) struct TableInfo {
     pub(super) table: Arc<Table>,
-    /// Which server keeps it.
     pub(super) server: Server,
-    /// What keeps AT from writing it: the part, and what to do.
+    /// The reason why AT cannot write to the table, if there is one.
     pub(super) obstacle: Option<Obstacle>,
     pub(super) triggers: Vec<Trigger>,
-    /// Names of the columns that an INSERT without a list gives values.
+    /// The columns that an INSERT without a column list assigns.
     pub(super) visible: Vec<String>,
     pub(super) auto_increment: Option<usize>,
     /// Key columns whose default is computed for each row.
     pub(super) computed_defaults: Vec<usize>,
-    /// Columns that an UPDATE sets by itself.
+    /// Columns that every UPDATE sets automatically (`ON UPDATE`).
     pub(super) set_on_update: Vec<usize>,
-    /// All unique indexes, the primary key among them.
+    /// All unique indexes, including the primary key.
     pub(super) unique_keys: Vec<UniqueKey>,
 }
 
-/// A unique index as its definition names it.
+/// A unique index, as it is declared.
 #[derive(Debug)]
 pub(super) struct UniqueKey {
-    /// Columns, and how many characters of them; `None`: all.
+    /// Each column's position and prefix length. `None` means the whole column.
     pub(super) parts: Vec<(usize, Option<u64>)>,
 }
 
-/// A string of the catalog, which shows some of them as blobs.
+/// Reads a string from the catalog, which returns some strings as blobs.
 fn text(row: &MySqlRow, index: usize) -> Result<Option<String>, sqlx::Error> {
     let bytes: Option<Vec<u8>> = row.try_get_unchecked(index)?;
     Ok(bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
@@ -76,7 +76,7 @@ fn position(table: &Table, name: &str) -> Option<usize> {
     columns.position(|column| is_same_column(&column.name, name))
 }
 
-/// The obstacle of a table whose index or foreign key names a column that its images lack.
+/// The obstacle for a table whose index or foreign key uses a column that row images lack.
 fn unknown_column(owner: &str, column: &str) -> Obstacle {
     let part = format!("its {owner} has the column {column}, which is missing or virtual");
     (part, "use a stored column, or use XA mode")
@@ -117,7 +117,7 @@ pub(super) async fn find_table(
     }))
 }
 
-/// Reads a table. `references`: those of its schema.
+/// Reads a table's metadata. `references` holds the foreign keys that reference its schema.
 pub(super) async fn read_table(
     connection: &mut MySqlConnection,
     found: FoundTable,
@@ -176,10 +176,10 @@ pub(super) async fn read_table(
     Ok(info)
 }
 
-/// Columns that an undo must know although the branch did not change them: those behind the
-/// weights of unique indexes; those that foreign keys reference, which need no unique index here;
-/// and those that an UPDATE sets by itself, so that it does not depend on the clock whether an
-/// undo looks at them.
+/// The columns that an undo record holds even if the branch did not change them: the columns of
+/// unique indexes, from which weights are computed; the columns that foreign keys reference, which
+/// need no unique index in MariaDB; and automatically updated columns, so that whether an undo
+/// checks them does not depend on the clock.
 fn always_recorded(table: &Table, info: &TableInfo) -> Vec<usize> {
     let indexed = info.unique_keys.iter().flat_map(|key| &key.parts);
     let referenced = table.incoming.iter().flat_map(|key| &key.columns);
@@ -215,7 +215,7 @@ fn table_obstacle(
     )
 }
 
-/// What the indexes must know of a column.
+/// The properties of a column that are needed to read the indexes.
 struct IndexedColumn {
     class: Class,
     computed_default: bool,
@@ -235,7 +235,7 @@ async fn read_columns(
         if !described.hidden {
             info.visible.push(described.name.to_string());
         }
-        // It may read differently each time, and nothing depends on it.
+        // Skip it: a virtual column may differ on each read, and no unique index depends on it.
         if described.generated == Some(Generated::Virtual) && !is_in_index {
             continue;
         }
@@ -264,7 +264,7 @@ async fn read_columns(
     Ok(known)
 }
 
-/// Read on its own: a sub-query for each column would open every table of the server.
+/// This is a separate query, because a subquery per column would open every table on the server.
 async fn columns_in_unique_indexes(
     connection: &mut MySqlConnection,
     table: &Table,
@@ -302,7 +302,7 @@ async fn read_indexes(
     let promoted = promoted_index(&rows, table, columns)?;
     for row in &rows {
         let mut index = required(row, 0)?;
-        // So its row locks also stay the same if it is declared the primary key later.
+        // This keeps the row locks the same if the index is later declared the primary key.
         if promoted.as_ref() == Some(&index) {
             PRIMARY.clone_into(&mut index);
         }
@@ -344,7 +344,8 @@ async fn read_indexes(
             }),
         }
     }
-    // The primary key's own values are its locks already, unless others are equal to them.
+    // The primary key's values are already row locks. Keep its index only if it locks other values,
+    // such as collation weights.
     let key = table.key.clone();
     table
         .unique
@@ -359,7 +360,7 @@ fn promoted_index(
     table: &Table,
     columns: &[IndexedColumn],
 ) -> Result<Option<String>, sqlx::Error> {
-    // `None` stands for an expression or a prefix.
+    // `None` represents an expression or a prefix.
     let mut indexes: BTreeMap<String, BTreeSet<Option<usize>>> = BTreeMap::new();
     for part in parts {
         let prefix: Option<i64> = part.try_get(2)?;
@@ -379,8 +380,8 @@ fn promoted_index(
     Ok(found.map(|(name, _)| name))
 }
 
-/// Gives row locks to what foreign keys reference, and finds those that the table's own rows rely
-/// on.
+/// Adds row locks for the columns that foreign keys reference, and finds the locks that the table's
+/// own foreign keys depend on.
 async fn lock_references(
     connection: &mut MySqlConnection,
     table: &mut Table,
@@ -405,7 +406,8 @@ async fn lock_references(
         .collect();
     table.lock_referenced(|position| locked.get(&position).copied().unwrap_or(position));
     for key in references::read_outgoing(connection, &table.schema, &table.name).await? {
-        // The lock must have the name that the referenced table gives it, so its spelling counts.
+        // The lock must have the same name as in the referenced table, so use that table's
+        // spelling.
         let parent = columns::read(connection, &key.schema, &key.table).await?;
         let mut parts: Vec<(&str, usize)> = Vec::new();
         for (own, referenced) in &key.columns {
@@ -435,7 +437,8 @@ async fn lock_references(
     Ok(())
 }
 
-/// A column of the images that the table does not have.
+/// Returns the position of the image column for `expression`, adding it if needed. The table itself
+/// has no such column.
 fn weight_column(table: &mut Table, expression: &str) -> usize {
     let name = format!("accede_weight {expression}");
     table.column(&name).unwrap_or_else(|| {

@@ -36,30 +36,31 @@ use crate::{
     store::transaction::cascade,
 };
 
-/// UPDATE or DELETE.
+/// The plan for an UPDATE or DELETE.
 #[derive(Debug)]
 pub(in crate::store) struct ChangePlan {
     kind: WriteKind,
     pub(super) table: Arc<Table>,
-    /// Locks and shows the rows; takes all the user's parameters.
+    /// The query that locks and reads the rows. It takes all the user's parameters.
     locking_sql: String,
-    /// The key columns that an UPDATE assigns, and which output columns show their new values.
+    /// The key columns that an UPDATE assigns, each with the output column that holds its new
+    /// value.
     new_keys: Vec<(usize, usize)>,
-    /// The user's statement around the keys.
+    /// The text of the user's statement before and after the condition on the keys.
     before_keys: String,
     after_keys: String,
-    /// Others are joined to the table: a row of it may come several times.
+    /// The statement joins other tables, so the same row may be returned several times.
     joins: bool,
-    /// How the statement refers to the table, if others are joined to it.
+    /// How the statement refers to the table, if it joins other tables.
     reference: Option<String>,
     /// Whether the user's statement returns rows.
     returns: bool,
-    /// It only adds to columns in escrow, if these parameters are equal.
+    /// Set if the statement only adds to escrow columns, provided these parameter pairs are equal.
     adds_only: Option<Vec<(usize, usize)>>,
     /// How many parameters the user's statement has.
     parameters: usize,
     pub(super) misses: Misses,
-    /// Where foreign keys pass a DELETE on to.
+    /// The foreign key cascade that a DELETE triggers.
     cascade: Option<Cascade>,
 }
 
@@ -97,7 +98,7 @@ impl ChangePlan {
         })
     }
 
-    /// The statement, for these rows only.
+    /// The user's statement, restricted to these rows.
     fn sql(&self, keys: &RowKeys<'_, RowImage>) -> String {
         let condition = keys.condition(self.reference.as_deref());
         format!("{}{condition}{}", self.before_keys, self.after_keys)
@@ -157,7 +158,7 @@ impl ChangePlan {
         Ok(steps)
     }
 
-    /// Reads rows that were updated, and whether the statement only added to them.
+    /// Reads the updated rows, and returns whether the statement only added to escrow columns.
     async fn read(
         &self,
         connection: &mut MySqlConnection,
@@ -172,7 +173,7 @@ impl ChangePlan {
                 return Ok((found, adds_only.is_some()));
             }
         };
-        // The parameters are only known to the database.
+        // The agent cannot read bound parameters, so the query returns them for comparison.
         let shown = |number: usize| {
             equal
                 .iter()
@@ -216,8 +217,8 @@ impl ChangePlan {
         Ok((found, adds_only))
     }
 
-    /// Locks and reads the rows, each once: as they are, and with the keys that they get, if
-    /// the statement assigns some.
+    /// Locks and reads each row once. Returns the current rows and, if the statement assigns key
+    /// columns, the same rows with their new keys.
     async fn lock(
         &self,
         connection: &mut MySqlConnection,
@@ -274,20 +275,20 @@ impl ChangePlan {
     }
 }
 
-/// The user's text, from which the statements are made.
+/// The user's statement, from which the agent's statements are built.
 struct Text<'a> {
     sql: &'a str,
     write: &'a Write,
 }
 
 impl Text<'_> {
-    /// A comment may end a clause, but not what comes behind it here.
+    /// The text of a clause, with a newline so that a trailing comment cannot swallow what follows.
     fn of(&self, clause: &Clause) -> String {
         format!("{}\n", self.sql[clause.span.clone()].trim())
     }
 
-    /// Locks and shows the rows. With the key columns that get new values, and where these
-    /// are shown.
+    /// Builds the query that locks and reads the rows. Also returns the key columns that get new
+    /// values, each with the output column that holds the value.
     fn locking(&self, table: &Table) -> Result<(String, Vec<(usize, usize)>), Error> {
         let write = self.write;
         let reference = write.joins.then_some(write.reference.as_str());
@@ -337,11 +338,12 @@ impl Text<'_> {
         Ok((sql, new_keys))
     }
 
-    /// The user's statement around the keys of the rows that are locked.
+    /// Builds the text before and after the condition that restricts the user's statement to the
+    /// locked rows.
     fn restricted_to_keys(&self, table: &Table) -> (String, String) {
         let write = self.write;
         if write.joins && write.kind == WriteKind::Delete {
-            // The rows are known by now: the other tables need not be looked at again.
+            // The rows are already known, so the joined tables need not be read again.
             let mut conditions: Vec<String> = skip_parameters(write.parameters).collect();
             conditions.push(String::new());
             let name = quote_qualified(&table.schema, &table.name);
@@ -353,12 +355,12 @@ impl Text<'_> {
         }
         let mut conditions = Vec::new();
         match &write.condition {
-            // It says which rows of the other tables belong to a row.
+            // Keep the condition, because it says which rows of the other tables join each row.
             Some(condition) if write.joins => {
                 conditions.push(format!("({})", self.of(condition)));
             }
-            // It held for the rows that are locked now; looked at again it might hold for
-            // others.
+            // Drop the condition: it matched the locked rows, but might match others if evaluated
+            // again.
             Some(condition) => conditions.extend(skip_parameters(condition.parameters)),
             None => {}
         }
@@ -367,7 +369,7 @@ impl Text<'_> {
             after_keys += &format!(" ORDER BY {}", self.of(order));
         }
         if let Some(limit) = &write.limit {
-            // The keys are those that it let through.
+            // Drop the LIMIT: the locking query has already applied it.
             conditions.extend(skip_parameters(limit.parameters));
         }
         if let Some(returning) = &write.returning {
@@ -398,14 +400,14 @@ fn adds_only(write: &Write, table: &Table) -> Option<Vec<(usize, usize)>> {
         .then(|| deltas.equal.clone())
 }
 
-/// The key column that the assignment of this number assigns.
+/// The key column that assignment `number` sets, if it sets one.
 fn assigned_key(write: &Write, table: &Table, number: usize) -> Option<usize> {
     let name = write.assigned.get(number)?;
     let mut key = table.key.iter().copied();
     key.find(|&position| table.columns[position].name.eq_ignore_ascii_case(name))
 }
 
-/// The expression that shows what a key column gets, in the form of images.
+/// The expression that computes a key column's new value, in the format of row images.
 fn new_value(
     table: &Table,
     position: usize,
@@ -426,7 +428,7 @@ fn new_value(
     let Some(names) = &write.values[number].names else {
         return refused("a value that is not made of column names, constants and operators only");
     };
-    // Later assignments see what earlier ones assigned.
+    // An assignment sees the results of earlier ones, which the locking query does not.
     let earlier = write.assigned[..number]
         .iter()
         .map(|name| name.to_lowercase());
@@ -455,7 +457,7 @@ fn new_value(
     }
 }
 
-/// The new value as an image shows it: some numbers are filled up with zeros.
+/// Pads the new value with zeros if the old one was padded (`ZEROFILL`), as an image would be.
 fn with_zerofill(old: &Value, new: Value) -> Value {
     match (old, &new) {
         (Some(old), Some(digits))

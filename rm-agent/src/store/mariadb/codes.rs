@@ -56,15 +56,15 @@ pub(super) const WRONG_VALUE_COUNT_ON_ROW: u16 = 1136;
 pub(super) const XAER_NOTA: u16 = 1397;
 pub(super) const XAER_RMERR: u16 = 1401;
 
-/// The number of an error; `None` if it comes from somewhere else.
+/// The server's error number; `None` if the error did not come from the server.
 pub(super) fn error_number(error: &sqlx::Error) -> Option<u16> {
     let database = error.as_database_error()?;
     let mysql = database.try_downcast_ref::<MySqlDatabaseError>()?;
     Some(mysql.number())
 }
 
-/// Whether a row has changed since the transaction's snapshot (`innodb_snapshot_isolation`): the local
-/// transaction may succeed if it runs again. The SQLSTATE of this error says nothing.
+/// Whether a row has changed since the transaction's snapshot (`innodb_snapshot_isolation`). The
+/// local transaction may then succeed on a retry. This error has no specific SQLSTATE.
 pub(crate) fn has_older_snapshot(error: &sqlx::Error) -> bool {
     error_number(error) == Some(CHECKREAD)
 }

@@ -14,14 +14,14 @@ use crate::store::pool::connection::{self, Poolable};
 
 pub(super) type PooledConnection = connection::PooledConnection<MySql>;
 
-/// What is known of a session in the database.
+/// What the agent knows about a database session.
 #[derive(Clone, Debug, Default)]
 pub(in crate::store) struct SessionState {
-    /// The XA transaction that is open there, if there is one.
+    /// The session's open XA transaction, if any.
     pub(super) xa: Option<XaName>,
-    /// The database refuses writes there.
+    /// The session is read-only.
     pub(super) only_reads: bool,
-    /// What the latest branch knew about the settings, and the loan during which it ran.
+    /// The settings that the latest branch checked, and the number of the checkout in which it ran.
     pub(super) checked: Option<(Session, u32)>,
 }
 
@@ -33,7 +33,7 @@ impl SessionState {
         (checkout <= checked_in + 1).then(|| session.for_next_branch())
     }
 
-    /// The text that commits a transaction that is not a branch.
+    /// The SQL that commits a transaction that is not a branch.
     pub(super) fn commit_text(&mut self) -> &'static str {
         if std::mem::take(&mut self.only_reads) {
             COMMIT_READ_ONLY
@@ -69,7 +69,8 @@ impl Poolable for MySql {
             let whole = format!("XA END {name}; {roll_back}");
             let ended = sqlx::raw_sql(AssertSqlSafe(whole)).execute(&mut *connection);
             match ended.await {
-                // It had ended before, by itself or by its last message.
+                // `XA END` fails if the database or the branch's last message has already ended the
+                // transaction.
                 Err(error) if error_number(&error).is_some() => {
                     let again = sqlx::raw_sql(AssertSqlSafe(roll_back)).execute(connection);
                     again.await.map(drop)

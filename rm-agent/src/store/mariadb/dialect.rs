@@ -59,7 +59,7 @@ impl Dialect for MySql {
         Box::pin(start_check::check_fences(pool.phase_two()))
     }
 
-    /// Only users with the PROCESS privilege get an answer.
+    /// Whether the session waits for a lock. The query needs the PROCESS privilege.
     fn waits(pool: &AtPool, backend: i64) -> BoxFuture<'_, Option<bool>> {
         let query = format!(
             "SELECT CAST(COUNT(*) AS SIGNED) FROM information_schema.INNODB_TRX
@@ -69,10 +69,10 @@ impl Dialect for MySql {
             let fetch = |message: String| {
                 sqlx::raw_sql(sqlx::AssertSqlSafe(message)).fetch_one(pool.phase_two())
             };
-            // It is about this node alone, whatever the others have done meanwhile.
+            // The query concerns only this node, so it need not wait for Galera replication.
             let without_sync = format!("/*M!SET STATEMENT wsrep_sync_wait = 0 FOR*/ {query}");
             let row = match fetch(without_sync).await {
-                // A server that was built without clusters.
+                // The server was built without Galera support.
                 Err(error) if error_number(&error) == Some(codes::UNKNOWN_SYSTEM_VARIABLE) => {
                     fetch(query).await
                 }
@@ -83,7 +83,7 @@ impl Dialect for MySql {
         })
     }
 
-    /// Connections on which a branch is prepared are closed for others, the oldest first.
+    /// Closes the oldest connection that holds a prepared branch, so that other work can connect.
     fn free_connections(pool: &AtPool) {
         pool.parked().close_oldest();
     }

@@ -2,12 +2,11 @@
 
 use super::codes::{self, error_number};
 
-/// Whether a statement that failed like this took back what it did, and nothing else: the
-/// transaction can go on without it.
+/// Whether this error rolled back only the failed statement, so that the transaction can continue.
 pub(super) fn is_statement_level_error(error: &sqlx::Error) -> bool {
     match error_number(error) {
-        // Locks, a full table of locks, an older snapshot: the database rolls back
-        // everything, or may do so.
+        // After a lock timeout, a deadlock, a full lock table or a snapshot conflict, the database
+        // may have rolled back the whole transaction.
         Some(
             codes::CHECKREAD
             | codes::LOCK_WAIT_TIMEOUT
@@ -19,7 +18,7 @@ pub(super) fn is_statement_level_error(error: &sqlx::Error) -> bool {
     }
 }
 
-/// Whether a limit or KILL QUERY stopped a statement, which says nothing about its values.
+/// Whether a resource limit or KILL QUERY stopped the statement, rather than its own values.
 pub(super) fn was_interrupted(error: &sqlx::Error) -> bool {
     matches!(
         error_number(error),
@@ -43,7 +42,7 @@ pub(super) fn was_interrupted(error: &sqlx::Error) -> bool {
 pub(super) fn connection_is_lost(error: &sqlx::Error) -> bool {
     match error {
         sqlx::Error::Io(_) | sqlx::Error::WorkerCrashed => true,
-        // The server stops, or ended the session.
+        // The server is shutting down, or has ended the session.
         error => matches!(
             error_number(error),
             Some(

@@ -16,26 +16,25 @@ use crate::{
     limits,
 };
 
-/// Values above this never fit into an undo record; the database shows what is larger
-/// than its largest message as NULL.
+/// Larger values never fit into an undo record.
 const LARGEST_VALUE: usize = limits::MAX_UNDO_BYTES;
 
-/// The same as the database counts it.
+/// The server's own size limit. It returns larger values as NULL.
 const SERVER_PACKET_LIMIT: &str = "@@max_allowed_packet";
 
 fn class(type_oid: u32) -> Class {
-    // Numbers come from this library's catalog reader, or from a record that was checked.
+    // The number comes from this library's catalog reader or from a validated undo record.
     Class::from_number(type_oid).unwrap_or(Class::Bytes)
 }
 
-/// The output columns of an image. After the values comes whether one is too large,
-/// if that can be.
+/// The output columns of a row image. If a value can be too large, a last column says whether it
+/// is.
 pub(super) fn outputs(table: &Table) -> Vec<String> {
     outputs_as(table, None)
 }
 
-/// The same where other tables have columns of the same names. `reference`: how the
-/// statement refers to the table, quoted.
+/// Like [`outputs`], for a query in which other tables have columns of the same names. `reference`
+/// is the quoted name by which the statement refers to the table.
 pub(super) fn outputs_as(table: &Table, reference: Option<&str>) -> Vec<String> {
     let mut outputs: Vec<String> = table
         .columns
@@ -46,10 +45,10 @@ pub(super) fn outputs_as(table: &Table, reference: Option<&str>) -> Vec<String> 
     outputs
 }
 
-/// The expression that shows a column.
+/// The expression that reads a column for a row image.
 pub(super) fn output(column: &Column, reference: Option<&str>) -> String {
     match (class(column.type_oid), reference) {
-        // The only name in backticks in it is the column's.
+        // The column's name is the only backtick-quoted name in a weight expression.
         (Class::Weight, Some(reference)) => {
             let qualifier = format!("{reference}.`");
             column.type_name.replacen('`', &qualifier, 1)
@@ -65,7 +64,7 @@ pub(super) fn qualified(reference: Option<&str>, name: &str) -> String {
     }
 }
 
-/// Whether its values may be larger than an undo record.
+/// Whether the column's values can be larger than an undo record.
 pub(super) fn may_be_large(column: &Column) -> bool {
     const LARGE: [&str; 9] = [
         "mediumtext",
@@ -122,7 +121,7 @@ pub(super) fn image(row: &MySqlRow, first: usize, table: &Table) -> Result<RowIm
     Ok(RowImage { values })
 }
 
-/// The same; `None` if there is no row, which an outer join shows as NULLs.
+/// Like [`image`], but returns `None` for the NULL row of an outer join.
 pub(super) fn image_or_none(
     row: &MySqlRow,
     first: usize,
@@ -135,7 +134,7 @@ pub(super) fn image_or_none(
     image(row, first, table).map(Some)
 }
 
-/// One value of an image.
+/// Reads one value of a row image.
 pub(super) fn value(row: &MySqlRow, index: usize) -> Result<Value, sqlx::Error> {
     let bytes: Option<Vec<u8>> = row.try_get_unchecked(index)?;
     Ok(bytes.map(Bytes::from))

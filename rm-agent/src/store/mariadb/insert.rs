@@ -45,7 +45,8 @@ use crate::{
 
 pub(super) const ADD_RETURNING: &str = "add RETURNING with the key columns and fetch the rows";
 
-/// What helps where the text does not tell the new rows' keys. `otherwise`: without RETURNING.
+/// The advice for a statement that does not reveal the new rows' keys. `otherwise` is the advice
+/// for servers without RETURNING.
 fn key_advice(server: Server, otherwise: &'static str) -> &'static str {
     match server {
         Server::MariaDb => ADD_RETURNING,
@@ -58,14 +59,14 @@ fn max_rows_per_statement(table: &Table) -> usize {
     (MAX_PARAMETERS / 2) / table.key.len().max(1)
 }
 
-/// An INSERT or REPLACE with the images of its rows.
+/// The plan for an INSERT or REPLACE, including how its row images are captured.
 #[derive(Debug)]
 pub(in crate::store) struct InsertPlan {
     pub(super) table: Arc<Table>,
-    /// The columns that get values if it names none.
+    /// The columns that are assigned if the statement has no column list.
     pub(super) visible: Vec<String>,
     pub(super) misses: Misses,
-    /// REPLACE: deletes the rows that it meets; what is left is an INSERT.
+    /// For REPLACE: deletes the conflicting rows, after which the statement runs as an INSERT.
     replace_plan: Option<ReplacePlan>,
     images: Images,
 }
@@ -119,7 +120,7 @@ impl Images {
     }
 }
 
-/// The row locks of new rows, by which rows that were deleted for them are known.
+/// The row locks of new rows. A deleted row that shares one of them was replaced by a new row.
 type Keys = BTreeSet<Vec<u8>>;
 
 fn add_keys(keys: &mut Keys, table: &Table, row: &RowImage) {
@@ -141,7 +142,7 @@ impl InsertPlan {
         let mut replace_plan = None;
         if let OnConflict::Replace(word) = &parts.conflict {
             replace_plan = Some(ReplacePlan::new(&sql, write, parts, info, cascade)?);
-            // As long as the word that it takes the place of.
+            // The trailing space keeps the length of `REPLACE`, so that all spans stay valid.
             sql.replace_range(word.clone(), "INSERT ");
         }
         let images = match info.server {
@@ -232,14 +233,14 @@ fn add_result(steps: Vec<Step>, earlier: MySqlQueryResult) -> Vec<Step> {
     vec![sqlx::Either::Left(total)]
 }
 
-/// What the text says about the key that the database generates.
+/// Who supplies the `AUTO_INCREMENT` value, according to the statement text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Generated {
-    /// There is none.
+    /// The table has no such column.
     Never,
-    /// In all rows; its position in the table.
+    /// The database generates it for every row. Holds the column's position.
     Always(usize),
-    /// The text gives it.
+    /// The statement supplies it for every row. Holds the column's position.
     Given(usize),
 }
 

@@ -10,32 +10,32 @@ use crate::at::{image::RowImage, mysql::types::Class, table::Table};
 /// The most parameters of one statement in MariaDB's protocol.
 pub(super) const MAX_PARAMETERS: usize = 65_535;
 
-/// From how many keys on it is looked whether they follow each other.
+/// The minimum number of keys for which runs of consecutive keys are looked for.
 const MIN_KEYS_FOR_RUNS: usize = 16;
 
-/// How many keys a run must have on average: each run is two ranges to the database, and each
-/// key without runs is one.
+/// The minimum average length of a run. A run costs the database two ranges, and a single key one.
 const KEYS_PER_RUN: usize = 4;
 
-/// So many rows, or so many keys, that few different texts arise. The last one is repeated.
+/// Rounds up a number of keys or runs, so that there are few distinct statement texts. The last key
+/// or run is repeated as padding.
 pub(super) fn padded(count: usize) -> usize {
     count.next_power_of_two()
 }
 
-/// Rows of a table, for a condition that holds for these and no others.
+/// Builds a condition that selects exactly these rows of a table.
 ///
-/// Where integer keys follow each other without a gap, the condition has their bounds in place of
-/// each: the database takes twice as long to find 1,000 rows by 1,000 keys. A run's last key
-/// stands on its own, so that no scan runs on to the row behind it, which may be another's.
+/// Consecutive integer keys become a range, because the database takes twice as long to find 1,000
+/// rows by 1,000 keys. A run's last key is listed separately, so that the scan does not continue to
+/// the next row, which another transaction may have locked.
 pub(super) struct RowKeys<'a, R> {
     table: &'a Table,
     rows: &'a [R],
-    /// The first and the last key of each run; none: each row by itself.
+    /// The first and last key of each run. If this is empty, each key is listed.
     runs: Vec<(i128, i128)>,
 }
 
 impl<'a, R: Borrow<RowImage>> RowKeys<'a, R> {
-    /// Those of the rows that these images show.
+    /// Takes the keys from these row images.
     pub(super) fn of(table: &'a Table, rows: &'a [R]) -> Self {
         let runs = runs(table, rows).unwrap_or_default();
         Self { table, rows, runs }
@@ -50,8 +50,8 @@ impl<'a, R: Borrow<RowImage>> RowKeys<'a, R> {
         }
     }
 
-    /// The condition. `reference`: how the statement refers to the table, quoted, where other
-    /// tables have columns of the same names.
+    /// Builds the condition. `reference` is the quoted name by which the statement refers to the
+    /// table, needed if other tables have columns of the same names.
     pub(super) fn condition(&self, reference: Option<&str>) -> String {
         if self.rows.is_empty() {
             return "FALSE".to_owned();
@@ -120,7 +120,7 @@ fn bind_integer(arguments: &mut MySqlArguments, number: i128) -> Result<(), sqlx
     added.map_err(sqlx::Error::Encode)
 }
 
-/// The runs of keys that follow each other, if that makes them few.
+/// Groups the keys into runs of consecutive integers, if there are few enough runs.
 fn runs<R: Borrow<RowImage>>(table: &Table, rows: &[R]) -> Option<Vec<(i128, i128)>> {
     let &[position] = &table.key[..] else {
         return None;

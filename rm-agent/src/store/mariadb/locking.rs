@@ -17,14 +17,14 @@ use crate::{
     store::transaction::{lock_check::LockCheck, missed::NamedRows, watch::Watch},
 };
 
-/// A locking read whose rows show their keys in the last columns.
+/// The plan for a locking read, which returns its rows' keys in extra trailing columns.
 #[derive(Debug)]
 pub(in crate::store) struct LockingPlan {
     pub(super) sql: String,
-    /// In the order of their key columns.
+    /// The locked tables, in the order of their key columns in the output.
     pub(super) tables: Vec<Arc<Table>>,
     pub(super) wait: Wait,
-    /// For each of the tables, of which there is at least one.
+    /// One entry per table. There is always at least one.
     pub(super) misses: Vec<Misses>,
 }
 
@@ -71,8 +71,8 @@ impl LockingPlan {
         }
     }
 
-    /// The rows are read and locked; before the user sees them, the coordinator
-    /// says that no other transaction may still undo them.
+    /// Reads and locks the rows. Before the user sees them, the coordinator confirms that no other
+    /// transaction can still undo them.
     pub(super) async fn run(
         &self,
         statement: &Statement,

@@ -44,7 +44,7 @@ fn constraint_failure(error: &sqlx::Error) -> Option<ConstraintFailure> {
 }
 
 impl AtConnection {
-    /// Runs a statement to its end.
+    /// Runs a planned statement to completion.
     pub(super) async fn run_planned(
         &mut self,
         statement: Statement,
@@ -118,7 +118,7 @@ impl AtConnection {
             .await
     }
 
-    /// Runs a write.
+    /// Runs a write, then waits for the row locks of the rows that it missed or conflicted with.
     async fn run_write(
         &mut self,
         statement: &Statement,
@@ -151,7 +151,7 @@ impl AtConnection {
         };
         let named = self.named_locks(statement, &query, table).await?;
         let mut keys = progress.found.missed(named);
-        // IGNORE also leaves out rows whose foreign keys refer to nothing.
+        // An INSERT keeps the shared locks, because IGNORE also skips rows whose parent is missing.
         if matches!(plan, WritePlan::Change(_)) {
             keys.shared.clear();
         }
@@ -160,7 +160,8 @@ impl AtConnection {
             WritePlan::Change(_) if settled && progress.found.rows == 0 => {
                 self.write(statement, plan, progress).await
             }
-            // The database has locked the rows that an INSERT met: they are there still.
+            // An INSERT is not repeated: the database has locked its conflicting rows, so they
+            // still exist.
             _ => Ok(steps),
         }
     }
@@ -208,7 +209,7 @@ impl AtConnection {
         });
         match watch.over(run).await {
             Ok(_) => Ok(named),
-            // The values do not fit the columns.
+            // The statement's values do not fit the columns, so they name no row.
             Err(error) if is_statement_level_error(&error) && !was_interrupted(&error) => {
                 tracing::debug!(%error, query = query.sql, "cannot determine the rows that a statement names");
                 Ok(Vec::new())
@@ -229,8 +230,8 @@ fn named(
 }
 
 impl WritePlan {
-    /// When it has missed something, its table, and the columns that an INSERT without a list gives
-    /// values.
+    /// The plan's detector for missed rows, its table, and the columns that an INSERT without a
+    /// column list assigns.
     fn misses(&self) -> (&Misses, &Table, &[String]) {
         match self {
             Self::Change(plan) => (&plan.misses, &plan.table, &[]),

@@ -29,8 +29,8 @@ use crate::{
     },
 };
 
-/// Writes a row with this key, or locks the one that is there, and shows these columns of it. Not
-/// every server has RETURNING.
+/// Inserts a row with this key or locks the existing one, then selects `columns` from it. MySQL has
+/// no RETURNING.
 pub(super) fn enter(insert: &str, table: &str, key: BranchKey, columns: &str) -> String {
     format!(
         "{insert} ON DUPLICATE KEY UPDATE xid = VALUES(xid); \
@@ -43,7 +43,7 @@ pub(super) fn enter(insert: &str, table: &str, key: BranchKey, columns: &str) ->
 impl OwnTables for MySql {
     type Begun = Session;
 
-    /// Not if someone has changed its engine to MyISAM.
+    /// A table does not roll back if its engine was changed to MyISAM.
     const ALWAYS_ROLLS_BACK: bool = false;
 
     const NOW: &'static str = "SYSDATE(6)";
@@ -100,8 +100,8 @@ impl OwnTables for MySql {
         format!("DELETE FROM {table} WHERE {condition} LIMIT {rows}")
     }
 
-    /// By way of a join: `IN` locks the gaps between the rows, and waits for whoever inserts there.
-    /// So does a scan, which the optimizer prefers for a small table.
+    /// Uses a join, because `IN` locks the gaps between the rows and waits for inserts there. So
+    /// does a table scan, which the optimizer prefers for a small table.
     fn delete_messages(table: &str, rows: &[RowKey]) -> String {
         let select = |row: &RowKey| {
             let message_id = Self::message_id(&row.message_id);
@@ -129,8 +129,8 @@ impl OwnTables for MySql {
         in_time(&begun.own, left)
     }
 
-    /// One that is there is locked at once and exclusively, so that two of us never wait for each
-    /// other.
+    /// An existing row is locked exclusively from the start, so that two agents cannot deadlock on
+    /// it.
     fn enter(insert: String, table: &str, key: BranchKey) -> String {
         enter(&insert, table, key, "status")
     }
@@ -144,8 +144,9 @@ impl OwnTables for MySql {
         format!("({})", branches.join(" OR "))
     }
 
-    /// Those of other users are seen with the PROCESS privilege only. A replica's connection looks
-    /// like one endless command: `Binlog Dump`, or `Binlog Dump GTID` on MySQL with GTIDs.
+    /// Statements of other users are visible only with the PROCESS privilege. A replica's
+    /// connection is ignored, because it looks like one endless command: `Binlog Dump`, or
+    /// `Binlog Dump GTID` on MySQL with GTIDs.
     fn nobody_is_older(column: &str) -> String {
         format!(
             "{column} < SYSDATE(6) - INTERVAL
@@ -206,7 +207,8 @@ impl OwnTables for MySql {
         of: &'c MySqlPool,
         patience: Duration,
     ) -> BoxFuture<'c, Result<Begun<Self>, Error>> {
-        // In whole seconds; rather too long than none at all.
+        // The lock timeout is in whole seconds. Use at least one, because zero would not wait at
+        // all.
         let message = session::begin(patience.as_secs().max(1));
         Box::pin(async move {
             let begin = pooled.first(of, |connection, _| {
@@ -238,7 +240,7 @@ impl OwnTables for MySql {
         })
     }
 
-    /// The connection must not go on without autocommit, and to switch that on commits.
+    /// The connection must be left with autocommit on, and switching it on also commits.
     fn commit_fenced(is_try: bool) -> &'static str {
         if is_try {
             session::COMMIT
@@ -247,7 +249,7 @@ impl OwnTables for MySql {
         }
     }
 
-    /// The settings of connections that finish branches are this library's own: they are closed.
+    /// Closes the connection, because resetting it would lose this library's phase-two settings.
     fn give_back(pooled: &mut PooledConnection) -> BoxFuture<'_, ()> {
         Box::pin(pooled.close())
     }
@@ -259,7 +261,7 @@ impl OwnTables for MySql {
     fn failure_of_handler(error: &sqlx::Error) -> PhaseTwoError {
         let reason = error.to_string();
         match (error_number(error), failure(error)) {
-            // The handler's own statement took too long, which need not be the database's fault.
+            // The handler's own statement timed out, which is not necessarily the database's fault.
             (Some(codes::STATEMENT_TIMEOUT | codes::QUERY_TIMEOUT), _)
             | (_, PhaseTwoError::Stuck { .. }) => PhaseTwoError::Failed { reason },
             (_, other) => other,

@@ -32,7 +32,7 @@ use crate::store::{
     tables::own_tables::OwnTables as _,
 };
 
-/// What the database said, as phase two takes it.
+/// Classifies a database error for phase two.
 pub(super) fn failure(error: &sqlx::Error) -> PhaseTwoError {
     let reason = error.to_string();
     let Some(number) = error_number(error) else {
@@ -43,7 +43,7 @@ pub(super) fn failure(error: &sqlx::Error) -> PhaseTwoError {
         codes::LOCK_WAIT_TIMEOUT | codes::LOCK_DEADLOCK => PhaseTwoError::Failed {
             reason: "a local transaction holds locks on the rows; the agent will retry".to_owned(),
         },
-        // Rights, tables, columns, values, constraints.
+        // Errors about privileges, tables, columns, values or constraints need an operator.
         codes::DBACCESS_DENIED
         | codes::ACCESS_DENIED
         | codes::BAD_NULL
@@ -67,27 +67,27 @@ pub(super) fn failure(error: &sqlx::Error) -> PhaseTwoError {
     }
 }
 
-/// Whether the database says that it can write for nobody at present. A server that answers is no
-/// better off than one that does not.
+/// Whether the error means that the database currently accepts no writes from any client. That is
+/// treated like a server that does not respond.
 const fn is_outage(number: u16) -> bool {
     matches!(
         number,
-        // It takes no further sessions, or none from here.
+        // The server accepts no more sessions, or none from this host or user.
         codes::CON_COUNT_ERROR | codes::HOST_IS_BLOCKED | codes::CANT_CREATE_THREAD | codes::TOO_MANY_USER_CONNECTIONS | codes::USER_LIMIT_REACHED
-        // It stops, or ended the session.
+        // The server is shutting down, or has ended the session.
         | codes::SERVER_SHUTDOWN | codes::CONNECTION_KILLED | codes::CLIENT_INTERACTION_TIMEOUT
-        // It may only read: another server takes over, or a person repairs it.
+        // The server is read-only, during a failover or a repair.
         | codes::OPTION_PREVENTS_STATEMENT | codes::CANT_EXECUTE_IN_READ_ONLY_TRANSACTION | codes::READ_ONLY_MODE
-        // Its disk, a table's space or its memory is full.
+        // The disk, a tablespace or the memory is full.
         | codes::DISK_FULL | codes::OUTOFMEMORY | codes::OUT_OF_RESOURCES | codes::RECORD_FILE_FULL
-        // The node has no part in its Galera cluster, or lost it in the middle of a commit.
+        // The node is not in its Galera cluster, or left it during a commit.
         | codes::UNKNOWN_COM | codes::ERROR_DURING_COMMIT
-        // It hangs: waits for rows end much sooner.
+        // The server hangs: a wait for a row lock would have timed out much earlier.
         | codes::STATEMENT_TIMEOUT | codes::QUERY_TIMEOUT
     )
 }
 
-/// Sends a message that begins with START TRANSACTION; the row that it shows.
+/// Sends a message that begins with START TRANSACTION, and returns its last row.
 pub(super) async fn open(
     pooled: &mut PooledConnection,
     message: String,
@@ -110,8 +110,8 @@ pub(super) async fn open(
     }
 }
 
-/// The same as [`failure`] for a statement that finds no row locked by a branch: if it waited too
-/// long, then mostly for the node of a Galera cluster to apply what others have committed.
+/// Like [`failure`], for a statement that cannot wait for a branch's rows. Its lock timeout usually
+/// means that a Galera node is behind in applying other nodes' commits.
 pub(super) fn lock_wait_failure(error: &sqlx::Error) -> PhaseTwoError {
     match error_number(error) {
         Some(codes::LOCK_WAIT_TIMEOUT) => PhaseTwoError::Unavailable {
@@ -146,7 +146,7 @@ impl PhaseTwo for MySql {
     }
 }
 
-/// A connection that is closed unless it is declared clean.
+/// Acquires a phase-two connection, which is closed on drop unless it is marked clean.
 async fn phase_two_connection(pool: &AtPool) -> Result<PooledConnection, PhaseTwoError> {
     let connection = pool.phase_two().acquire().await;
     let mut pooled = PooledConnection::new(connection.map_err(|error| failure(&error))?);
@@ -174,13 +174,13 @@ pub(crate) async fn roll_back(
     if result.is_ok() {
         pooled.clean();
     } else {
-        // The connection is closed: its settings are this library's own.
+        // Close the connection, because resetting it would lose this library's phase-two settings.
         pooled.close().await;
     }
     result
 }
 
-/// Does all but the last message, which it returns.
+/// Runs the rollback up to its last message, which it returns for the caller to send.
 async fn roll_back_inside(
     pool: &AtPool,
     pooled: &mut PooledConnection,
@@ -188,10 +188,10 @@ async fn roll_back_inside(
     was_done: bool,
     policy: UndoPolicy,
 ) -> Result<String, PhaseTwoError> {
-    // Waits for a branch that is committing at this moment: its undo row's key is taken
-    // until its transaction ends. A row of ours makes it fail later. One that is there
-    // is locked at once and exclusively, so that two of us never wait for each other;
-    // the token tells a new row from an old one.
+    // The insert waits for a branch that is committing right now, whose undo row holds the key
+    // until its transaction ends. If the marker is inserted, a later commit of the branch fails. An
+    // existing row is locked exclusively from the start, so that two agents cannot deadlock on it.
+    // The token distinguishes the new row from an existing one.
     let token = rand::random::<u128>().to_be_bytes();
     let (xid, branch) = (key.xid_column(), key.branch_column());
     let insert = format!(
@@ -219,7 +219,7 @@ async fn roll_back_inside(
     Ok(mark_undone(&[key]))
 }
 
-/// Notes that these branches are undone, for a repeat to find, and commits.
+/// The SQL that marks these branches as undone, so that a repeat does nothing, and commits.
 fn mark_undone(branches: &[BranchKey]) -> String {
     format!(
         "UPDATE undo_log FORCE INDEX (PRIMARY) \

@@ -46,27 +46,28 @@ use crate::{
 
 use checks::{check_obstacle, check_reached, check_write, deletes, update_of};
 
-/// How one statement text runs.
+/// How a statement is run.
 #[derive(Debug)]
 pub(in crate::store) enum Plan {
-    /// Untouched.
+    /// The statement runs unchanged.
     Read,
-    /// With the keys of the locked rows in its last columns.
+    /// The statement also returns the keys of the locked rows, in trailing columns.
     Locking(LockingPlan),
-    /// With images of the changed rows.
+    /// The agent captures images of the changed rows.
     Write(WritePlan),
-    /// The same, for a write that assigns a column which is referenced with an ON UPDATE action.
+    /// Like `Write`, for a write that assigns a column which is referenced with an ON UPDATE
+    /// action.
     WriteReferenced(WritePlan, Cascade),
 }
 
-/// A write with its images.
+/// The plan for a write and the capture of its row images.
 #[derive(Debug)]
 pub(in crate::store) enum WritePlan {
     Change(ChangePlan),
     Insert(InsertPlan),
 }
 
-/// Plans statements and remembers the plans.
+/// Plans statements and caches the plans.
 #[derive(Debug)]
 pub(super) struct Planner {
     allowed: Allowed,
@@ -74,15 +75,16 @@ pub(super) struct Planner {
     tables: MetadataCache<TableName, Arc<TableInfo>>,
     /// Tables, and views that call nothing that may write.
     harmless: MetadataCache<TableName, ()>,
-    /// By the referenced schema.
+    /// Foreign keys, by the schema that they reference.
     references: MetadataCache<String, Arc<References>>,
-    /// The connections on which those three are renewed.
+    /// The pool on which `tables`, `harmless` and `references` are renewed in the background.
     background: Option<MySqlPool>,
     renewal: Renewal,
-    /// Tables with triggers that are not allowed. What an undo does is known only when the branch
-    /// commits.
+    /// Tables with triggers that the application has not allowed. They are checked again at commit,
+    /// because only then is it known which triggers the undo would fire.
     guarded: Mutex<HashMap<FullName, Arc<TableInfo>>>,
-    /// Numbers of tables by their name; images of one branch meet by them.
+    /// A stable number for each table name, by which a branch matches up the images of the same
+    /// table.
     numbers: Mutex<HashMap<FullName, u32>>,
     server: OnceLock<Server>,
 }
@@ -91,7 +93,7 @@ pub(super) struct Planner {
 struct Age {
     /// When the planning began.
     began: Instant,
-    /// When the oldest answer that it relies on was read.
+    /// When the oldest metadata that the plan relies on was read.
     oldest: Instant,
 }
 
@@ -120,7 +122,7 @@ pub(super) fn refuse(part: impl Into<String>, advice: impl Into<String>) -> Erro
 }
 
 impl Planner {
-    /// `background`: the connections on which metadata is renewed before it expires.
+    /// `background` is the pool on which metadata is renewed before it expires.
     pub(super) fn new(allowed: Allowed, background: Option<MySqlPool>) -> Arc<Self> {
         Arc::new(Self {
             allowed,
@@ -136,7 +138,7 @@ impl Planner {
         })
     }
 
-    /// Which server it is; asked once.
+    /// Whether the server is MariaDB or MySQL. It is queried only once.
     pub(super) async fn server(&self, connection: &mut MySqlConnection) -> Result<Server, Error> {
         if let Some(server) = self.server.get() {
             return Ok(*server);
@@ -146,17 +148,17 @@ impl Planner {
         Ok(*self.server.get_or_init(|| server))
     }
 
-    /// Whether it is known to be this one.
+    /// Whether the server is already known to be of this kind.
     pub(super) fn is_on(&self, server: Server) -> bool {
         self.server.get() == Some(&server)
     }
 
-    /// The remembered plan of a text, if it is fresh. Needs no connection.
+    /// The cached plan for a statement, if it has not expired. Needs no connection.
     pub(super) fn cached_plan(&self, sql: &str) -> Option<Arc<Plan>> {
         self.plans.peek(sql)
     }
 
-    /// Plans a statement. Reads the catalog over `connection` for what is not remembered.
+    /// Plans a statement. Metadata that is not cached is read over `connection`.
     pub(super) async fn plan(
         self: &Arc<Self>,
         sql: &str,
@@ -240,7 +242,7 @@ impl Planner {
         })
     }
 
-    /// Reads and checks the tables that foreign keys pass this effect on to.
+    /// Reads and checks the tables to which foreign keys cascade this effect.
     async fn cascade(
         &self,
         table: &Arc<Table>,
@@ -282,8 +284,8 @@ impl Planner {
     }
 }
 
-/// Reads whole rows and locks them: the newest ones, whatever the transaction's
-/// snapshot shows.
+/// The query that reads and locks whole rows. It sees their latest versions, regardless of the
+/// transaction's snapshot.
 pub(super) fn read_sql(table: &Table, condition: &str) -> String {
     format!(
         "SELECT {} FROM {} WHERE {condition} {NO_LIMIT} FOR UPDATE",
@@ -292,7 +294,7 @@ pub(super) fn read_sql(table: &Table, condition: &str) -> String {
     )
 }
 
-/// Takes parameters that a statement does not need: always true.
+/// Terms that are always true, and consume parameters that a statement does not need.
 pub(super) fn consume_parameters(parameters: usize) -> Vec<&'static str> {
     vec!["ISNULL(?) >= 0"; parameters]
 }

@@ -15,7 +15,7 @@ use crate::{
     store::{dialect::Steps, xa::pool::XaState},
 };
 
-/// What a pool keeps for MariaDB.
+/// The MariaDB-specific part of a pool.
 pub(in crate::store) struct MariaDbPoolState {
     database: String,
     planner: Arc<Planner>,
@@ -81,7 +81,8 @@ impl AtPool {
             None => {
                 let mut connection = self.acquire_for(kind).await?;
                 match self.planner().plan(sql, connection.get()).await {
-                    // It may be harmless all the same: the database sees to that.
+                    // The statement may still be harmless. Run it in a read-only transaction, where
+                    // the database decides.
                     Err(_) if matches!(kind, Kind::ReadOnly) => return Ok(false),
                     plan => plan?,
                 }

@@ -4,15 +4,15 @@ use sqlx::{MySqlConnection, Row as _};
 
 use crate::error::Error;
 
-/// Bytes from which on a record is written shorter, which costs the database more.
+/// The size from which a record is sent as base64, which is shorter than hex but slower to decode.
 const LARGE: usize = 1024 * 1024;
 
-/// More than the rest of the message takes.
+/// An upper bound for the size of the rest of the commit message.
 const MESSAGE_OVERHEAD: usize = 4 * 1024;
 
 const BASE64: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 
-/// The record as an expression.
+/// The undo record as an SQL expression.
 pub(super) fn literal(record: &[u8]) -> String {
     let mut text = String::with_capacity(length(record));
     if record.len() < LARGE {
@@ -43,7 +43,7 @@ pub(super) fn literal(record: &[u8]) -> String {
     text
 }
 
-/// How long that is.
+/// The length of the result of [`literal`].
 fn length(record: &[u8]) -> usize {
     match record.len() {
         bytes if bytes < LARGE => 2 * bytes + 3,
@@ -51,13 +51,13 @@ fn length(record: &[u8]) -> usize {
     }
 }
 
-/// Whether the database takes a message with this record. Found out before it is sent: else the
-/// database would close the connection, and nobody would know whether the branch has committed.
+/// Checks that a message with this record fits into `max_allowed_packet`. Otherwise the database
+/// would close the connection, and the outcome of the commit would be unknown.
 pub(super) async fn check_fits(
     connection: &mut MySqlConnection,
     record: &[u8],
 ) -> Result<(), Error> {
-    // No server has less in use.
+    // In practice, no server has a limit this low.
     if record.len() < LARGE / 4 {
         return Ok(());
     }

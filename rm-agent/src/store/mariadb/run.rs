@@ -14,7 +14,7 @@ use crate::{
     store::transaction::missed::NamedRows,
 };
 
-/// Reads the images of the rows that a query shows.
+/// Runs a query, and reads each row as an image.
 pub(super) async fn read_images(
     connection: &mut MySqlConnection,
     statement: Statement,
@@ -38,12 +38,12 @@ pub(super) fn row_error(table: &Table, reason: &str) -> sqlx::Error {
     .into()
 }
 
-/// How far a write has come.
+/// How far a write has progressed.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
-    /// The database has changed rows, so that an error leaves changes of which no record was kept.
+    /// The database has changed rows, so an error from now on leaves changes that are not recorded.
     pub(super) wrote: bool,
-    /// Rows that it found, if it looked for any, or else that it made or changed.
+    /// The rows that the statement matched or, for an insert, that it inserted or changed.
     pub(super) found: NamedRows,
 }
 

@@ -54,7 +54,7 @@ pub(crate) async fn create(url: &str) -> Result<(), Error> {
         .map_err(Error::database("creating the tables"))
 }
 
-/// Checks that this library's tables are there and as they should be.
+/// Checks that this library's tables exist and have the expected definitions.
 pub(crate) async fn check(url: &str) -> Result<(), Error> {
     let pool = connect(url).await?;
     let checked = match start_check::check(&pool).await {
@@ -65,7 +65,7 @@ pub(crate) async fn check(url: &str) -> Result<(), Error> {
     checked
 }
 
-/// Who else can read or write this library's tables.
+/// Lists the other roles that can read or write this library's tables.
 pub(crate) async fn other_roles(url: &str) -> Result<Vec<OtherRole>, Error> {
     let pool = connect(url).await?;
     let found = roles::others(&pool).await;
@@ -73,7 +73,7 @@ pub(crate) async fn other_roles(url: &str) -> Result<Vec<OtherRole>, Error> {
     found.map_err(Error::database("reading the privileges of other roles"))
 }
 
-/// Which statements each table takes.
+/// Reports which kinds of statement AT supports on each table.
 pub(crate) async fn tables(url: &str) -> Result<Vec<TableSupport>, Error> {
     let pool = connect(url).await?;
     let tables = Samples::read(&pool, COLUMNS).await?;

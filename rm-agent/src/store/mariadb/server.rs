@@ -9,14 +9,15 @@ use sqlx::{MySqlConnection, Row as _};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::store) enum Server {
     MariaDb,
-    /// It has no RETURNING, and lets any session end a prepared transaction.
+    /// MySQL has no RETURNING, and lets any session end a prepared transaction.
     MySql,
 }
 
 impl Server {
-    /// Asks which one it is.
+    /// Queries the server's version to find out its kind.
     pub(super) async fn of(connection: &mut MySqlConnection) -> Result<Self, sqlx::Error> {
-        // Answered by the server itself, whatever a proxy says in front of it.
+        // The server answers this query itself, whereas a proxy may report its own version on
+        // connecting.
         let row = sqlx::raw_sql("SELECT VERSION() LIMIT 1")
             .fetch_one(connection)
             .await?;

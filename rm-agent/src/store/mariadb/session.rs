@@ -8,7 +8,8 @@ use sqlx::{Executor as _, MySqlConnection, Row as _, mysql::MySqlRow};
 use super::{Branch, xa::XaName};
 use crate::error::Error;
 
-/// Settings with which statements or values read otherwise than this library expects.
+/// SQL modes that change how statements are parsed or values are read, in ways that AT cannot
+/// handle.
 const UNSUPPORTED_MODES: &[&str] = &[
     "ANSI_QUOTES",
     "NO_BACKSLASH_ESCAPES",
@@ -27,12 +28,12 @@ pub(super) const NEUTRAL_SETTINGS: &str = "sql_select_limit = 184467440737095516
 /// transaction uncommitted.
 pub(super) const AUTOCOMMIT: &str = "SET SESSION autocommit = 1, completion_type = 'NO_CHAIN'";
 
-/// What the database said when the branch began.
+/// The session details that the database returned when the branch began.
 #[derive(Clone, Debug)]
 pub(in crate::store) struct Session {
-    /// By the database's clock, as an SQL expression.
+    /// When the branch began by the database's clock, as an SQL expression.
     pub(super) began: Cow<'static, str>,
-    /// The session's number in the database.
+    /// The session's `CONNECTION_ID()`.
     pub(super) backend: Option<i64>,
     /// The step between generated keys.
     pub(super) increment: u64,
@@ -55,21 +56,22 @@ const BEGAN: &str = "@accede_began";
 /// The variable that carries a before image to RETURNING.
 pub(super) const CAPTURED: &str = "@accede_before";
 
-/// Empties it, and those in which images wait on MySQL.
+/// The assignments that clear [`CAPTURED`] and the variables that collect before images on MySQL.
 pub(super) const EMPTY_CAPTURE: &str =
     "@accede_before = NULL, @accede_met = '', @accede_met_more = '', @accede_met_most = ''";
 
-/// Set when a branch begins: gone if the database rolled its local transaction back.
+/// The savepoint that is set when a branch begins. It disappears if the database rolls back the
+/// local transaction.
 const BEGIN_SAVEPOINT: &str = "accede_begun";
 
-/// The setting of a session that refuses writes, by its name on each server.
+/// The name of the read-only session variable, which differs between MariaDB and MySQL.
 macro_rules! only_reads {
     () => {
         "/*M!tx_read_only*//*!80000 transaction_read_only*/"
     };
 }
 
-/// Ends a transaction and resets what it set for itself.
+/// Rolls back a transaction and resets the session settings that it changed.
 pub(super) const ROLLBACK: &str = concat!(
     "ROLLBACK AND NO CHAIN NO RELEASE; \
      SET SESSION innodb_lock_wait_timeout = DEFAULT, autocommit = 1, ",
@@ -77,38 +79,38 @@ pub(super) const ROLLBACK: &str = concat!(
     " = DEFAULT"
 );
 
-/// Opens a local transaction in which the database refuses writes. The session refuses them as
-/// well, for a statement may end the transaction behind our back, and then write.
+/// Opens a read-only local transaction. The session is made read-only too, because a statement
+/// could end the transaction without the agent noticing, and then write.
 pub(super) const BEGIN_READ_ONLY: &str =
     concat!("SET SESSION ", only_reads!(), " = 1; START TRANSACTION");
 
 /// Commits a transaction that is not a branch, whatever the session's `completion_type`.
 pub(super) const COMMIT_PLAIN: &str = "COMMIT AND NO CHAIN NO RELEASE";
 
-/// The same after [`BEGIN_READ_ONLY`].
+/// Like [`COMMIT_PLAIN`], for a transaction that began with [`BEGIN_READ_ONLY`].
 pub(super) const COMMIT_READ_ONLY: &str = concat!(
     "COMMIT AND NO CHAIN NO RELEASE; SET SESSION ",
     only_reads!(),
     " = DEFAULT"
 );
 
-/// Commits what began as a branch: to switch autocommit on does that.
+/// Commits a transaction that began as a branch, by switching autocommit on.
 ///
-/// Nothing may follow what commits in its message. Else a node of a Galera cluster, which finds out
-/// then that another one was first, may say that all went well although it rolled back.
+/// This must be the last statement of its message. Otherwise a Galera node that detects a conflict
+/// during the commit may report success although it rolled back.
 pub(super) const COMMIT: &str = "SET SESSION innodb_lock_wait_timeout = DEFAULT, autocommit = 1";
 
-/// The same, for a local transaction outside of any that wrote: fails at once if it is not the
-/// one that began.
+/// Like [`COMMIT`], for a local transaction that writes no undo record. It fails before committing
+/// if the database has rolled back the transaction since it began.
 pub(super) const COMMIT_IF_STILL_OPEN: &str = "RELEASE SAVEPOINT accede_begun; \
      SET SESSION innodb_lock_wait_timeout = DEFAULT, autocommit = 1";
 
-/// What an XA transaction sets for itself goes back to the default.
+/// Resets the session settings that an XA transaction changed.
 pub(super) const XA_SETTINGS: &str =
     "SET SESSION innodb_lock_wait_timeout = DEFAULT, wait_timeout = DEFAULT";
 
-/// Commits a branch, whose undo record `insert` writes. Fails at once if the local
-/// transaction is not the one that the branch began.
+/// The message that writes a branch's undo record with `insert` and commits. It fails before
+/// writing if the database has rolled back the transaction since it began.
 pub(super) fn commit(insert: &str) -> String {
     format!("{STILL_OPEN}{insert}; {COMMIT}")
 }
@@ -116,7 +118,7 @@ pub(super) fn commit(insert: &str) -> String {
 /// Fails if the database has rolled back the local transaction since it began.
 pub(super) const STILL_OPEN: &str = "RELEASE SAVEPOINT accede_begun; ";
 
-/// Opens a local transaction on a connection of phase two, and runs `first` in it.
+/// The message that opens a local transaction on a phase-two connection and runs `first` in it.
 pub(super) fn begin_phase_two(first: &str) -> String {
     format!("START TRANSACTION; SET SESSION autocommit = 0; SAVEPOINT {BEGIN_SAVEPOINT}; {first}")
 }
@@ -124,8 +126,8 @@ pub(super) fn begin_phase_two(first: &str) -> String {
 /// How many statements of [`commit`] come before the one that commits.
 pub(super) const BEFORE_COMMIT: usize = 2;
 
-/// Empties the variable if an earlier statement, which failed, may have left something there,
-/// and expects the next one to leave something.
+/// Clears the capture variables if a failed statement may have left an image in them, and marks
+/// them as in use by the next statement.
 pub(super) async fn empty_capture(
     connection: &mut MySqlConnection,
     branch: &mut Branch,
@@ -137,7 +139,7 @@ pub(super) async fn empty_capture(
     Ok(())
 }
 
-/// Sends statements as one message; the row that one of them shows.
+/// Sends statements as one message, and returns the last row that they produce.
 pub(super) async fn send(
     connection: &mut MySqlConnection,
     message: String,
@@ -150,7 +152,7 @@ pub(super) async fn send(
     Ok(shown)
 }
 
-/// Asks what the session is like; [`read`] takes the row.
+/// Queries the session's settings. [`read`] parses the row.
 const READ_SETTINGS: &str = "SELECT CAST(@@session.sql_mode AS CHAR), \
      CAST(/*M!@@session.tx_isolation*//*!80000 @@session.transaction_isolation*/ AS CHAR), \
      CAST(@@session.time_zone AS CHAR), CAST(@@session.foreign_key_checks + 0 AS CHAR), \
@@ -159,8 +161,8 @@ const READ_SETTINGS: &str = "SELECT CAST(@@session.sql_mode AS CHAR), \
      CAST(@@global.innodb_flush_log_at_trx_commit AS CHAR), \
      CAST(CONNECTION_ID() AS CHAR) LIMIT 1";
 
-/// Opens the local transaction of a branch: one message, whose row [`read`] takes. Without
-/// autocommit, no statement is on its own if the database rolls all back.
+/// The message that opens a branch's local transaction. [`read`] parses its row. Autocommit is off,
+/// so that no later statement commits by itself if the database rolls the transaction back.
 pub(super) fn begin(lock_timeout_s: u64) -> String {
     format!(
         "SET SESSION innodb_lock_wait_timeout = {lock_timeout_s}, autocommit = 0, \
@@ -168,7 +170,7 @@ pub(super) fn begin(lock_timeout_s: u64) -> String {
     )
 }
 
-/// The same in a session whose settings are known to be suitable. It returns no row.
+/// Like [`begin`], for a session whose settings are known to be suitable. It returns no row.
 pub(super) fn begin_unchecked(lock_timeout_s: u64) -> String {
     format!(
         "SET SESSION innodb_lock_wait_timeout = {lock_timeout_s}, autocommit = 0, \
@@ -176,8 +178,8 @@ pub(super) fn begin_unchecked(lock_timeout_s: u64) -> String {
     )
 }
 
-/// [`begin`] for a branch that the database prepares, which takes no statement any more once it has
-/// rolled all back.
+/// Like [`begin`], for a branch that will be prepared. Autocommit can stay on, because an XA
+/// transaction rejects all statements once the database has rolled it back.
 pub(super) fn begin_beside_at(lock_timeout_s: u64, name: &XaName) -> String {
     format!(
         "SET SESSION innodb_lock_wait_timeout = {lock_timeout_s}, {EMPTY_CAPTURE}; {READ_SETTINGS}; \
@@ -185,7 +187,7 @@ pub(super) fn begin_beside_at(lock_timeout_s: u64, name: &XaName) -> String {
     )
 }
 
-/// What the database said when the branch began, if its images hold in such a session.
+/// Parses the session's settings. Fails if they would make row images unreliable.
 pub(super) fn read(row: &MySqlRow, database: &str) -> Result<Session, Error> {
     let value = |index: usize| -> Result<String, Error> {
         let found: Option<String> = row
@@ -247,7 +249,7 @@ fn check_flush(setting: &str) -> Result<(), Error> {
     )))
 }
 
-/// Opens the local transaction of a branch of XA: one message, whose row [`read_xa`] takes.
+/// The message that opens an XA branch's local transaction. [`read_xa`] parses its row.
 pub(super) fn begin_xa(lock_timeout_s: u64, name: &XaName) -> String {
     format!(
         "SET SESSION innodb_lock_wait_timeout = {lock_timeout_s}; \
@@ -257,7 +259,7 @@ pub(super) fn begin_xa(lock_timeout_s: u64, name: &XaName) -> String {
     )
 }
 
-/// What the database said when the branch began, if its words can be told apart in such a session.
+/// Parses the session's settings. Fails if they are not durable, or change how SQL is tokenized.
 pub(super) fn read_xa(row: &MySqlRow) -> Result<Session, Error> {
     let value = |index: usize| -> Result<String, Error> {
         row.try_get(index)

@@ -20,14 +20,14 @@ const COLUMNS: &[(&str, &str, &str, &str)] = &[
     ("accede_meta", "schema_version", "int", "NO"),
 ];
 
-/// The same for fences.
+/// Like [`COLUMNS`], for the fence table.
 const FENCE_COLUMNS: &[(&str, &str, &str, &str)] = &[
     ("accede_fence", "xid", "bigint", "NO"),
     ("accede_fence", "branch_id", "int", "NO"),
     ("accede_fence", "status", "smallint", "NO"),
     ("accede_fence", "resource", "varchar", "NO"),
     ("accede_fence", "created", "datetime", "NO"),
-    // An older version made the table without it.
+    // Older versions created the table without this column.
     ("accede_fence", "payload", "mediumblob", "YES"),
 ];
 
@@ -167,7 +167,7 @@ async fn check_server(pool: &MySqlPool) -> Result<(), Error> {
 fn check_server_version(version: &str) -> Result<(), Error> {
     let (name, oldest) = match Server::read(version) {
         Server::MariaDb => ("MariaDB", [10, 6, 0]),
-        // The first that detaches a prepared XA transaction from its session.
+        // The first version that detaches a prepared XA transaction from its session.
         Server::MySql => ("MySQL", [8, 0, 29]),
     };
     let numbers: Vec<u32> = version
@@ -184,8 +184,8 @@ fn check_server_version(version: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// Whether the user has the privilege for the whole database, by itself, by an active role or by
-/// PUBLIC. Only SHOW GRANTS tells it of all three.
+/// Whether the user has the TRIGGER privilege on the whole database: directly, through an active
+/// role or through PUBLIC. Only SHOW GRANTS covers all three.
 async fn sees_triggers(pool: &MySqlPool) -> Result<bool, Error> {
     let grants = sqlx::raw_sql("/*M!SET STATEMENT sql_quote_show_create = 1 FOR*/ SHOW GRANTS")
         .fetch_all(pool)
@@ -209,7 +209,7 @@ async fn sees_triggers(pool: &MySqlPool) -> Result<bool, Error> {
     Ok(false)
 }
 
-/// The databases, as a pattern of LIKE, whose triggers somebody sees who was granted this.
+/// The databases whose triggers this grant makes visible, as a LIKE pattern.
 fn triggers_of(grant: &str) -> Option<String> {
     let (privileges, place) = grant.strip_prefix("GRANT ")?.split_once(" ON ")?;
     if !privileges

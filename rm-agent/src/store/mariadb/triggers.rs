@@ -18,7 +18,7 @@ pub(super) struct Trigger {
 }
 
 impl Trigger {
-    /// `events`: as the catalog names them.
+    /// `events` is the trigger's event list, as the catalog spells it.
     pub(super) fn new(name: String, events: &str) -> Self {
         let known = [("INSERT", INSERT), ("DELETE", DELETE), ("UPDATE", UPDATE)];
         let named = known.iter().filter(|(word, _)| events.contains(word));
@@ -28,25 +28,25 @@ impl Trigger {
         }
     }
 
-    /// Whether one of these changes fires it.
+    /// Whether any of these events fires the trigger.
     pub(super) fn may_fire(&self, events: Events) -> bool {
         self.events & events != 0
     }
 }
 
-/// What a statement does itself, and what its undo does, as far as the text tells; [`by_undo`]
-/// knows the rest.
+/// The events that a statement and its undo cause, as far as the text shows. [`by_undo`] finds the
+/// rest.
 pub(super) fn by_statement(write: &Write) -> Events {
     let conflict = write.insert.as_ref().map(|insert| &insert.conflict);
     match (write.kind, conflict) {
         (WriteKind::Update, _) => UPDATE,
         (_, Some(OnConflict::Update(_))) => INSERT | DELETE | UPDATE,
-        // An undo takes back the one by the other.
+        // The undo of an INSERT is a DELETE, and the reverse.
         _ => INSERT | DELETE,
     }
 }
 
-/// What the undo of these rows does.
+/// The events that the undo of these rows causes.
 pub(super) fn by_undo(undo: &UndoTable, info: &TableInfo) -> Events {
     let parts = info.unique_keys.iter().flat_map(|key| &key.parts);
     let is_unique = |name: &str| {
@@ -68,7 +68,7 @@ pub(super) fn by_undo(undo: &UndoTable, info: &TableInfo) -> Events {
             }
             _ => false,
         });
-    // They may have exchanged their values: then one of them leaves the table for a moment.
+    // The rows may have swapped unique values. The undo then deletes one and inserts it again.
     let others = if moved.count() > 1 {
         INSERT | DELETE
     } else {

@@ -27,11 +27,11 @@ use crate::{
     },
 };
 
-/// What a branch keeps for SQLite.
+/// The SQLite-specific state of a branch.
 #[derive(Debug, Default)]
 pub(in crate::store) struct SqliteBranchState(Option<Begun>);
 
-/// What the database said when the branch began.
+/// The session details and the catalog as of the start of the branch.
 #[derive(Debug)]
 pub(super) struct Begun {
     pub(super) session: Session,
@@ -63,7 +63,8 @@ impl AtConnection {
         Ok(())
     }
 
-    /// The notes belong to the transaction, so the database takes them back with the rows.
+    /// Updates the capture state after a rollback to a savepoint. The capture log is part of the
+    /// transaction, so the database has rolled it back along with the rows.
     pub(super) async fn follow_savepoint(
         &mut self,
         command: &SavepointCommand,
@@ -72,9 +73,10 @@ impl AtConnection {
             return Ok(());
         };
         let session = &mut branch.own.begun().session;
-        // Tables that were watched since then are watched no more.
+        // The rollback has dropped the capture triggers that were created after the savepoint.
         session.capture = Capture::read(self.pooled.get()).await?;
-        // What was changed and taken back stays in the count; it goes on from what is left.
+        // `total_changes()` still counts the rolled-back changes, so recompute the baseline from
+        // the log.
         let logged = match session.capture.log_root {
             Some(_) => format!(
                 "(SELECT COUNT(*) + COUNT(*) FILTER (WHERE k NOT IN ({NEW_KEY}, {CONFLICTING})) FROM temp.{LOG})"
@@ -102,7 +104,7 @@ impl AtConnection {
         .await
     }
 
-    /// Runs a statement to its end.
+    /// Runs a planned statement to completion.
     pub(super) async fn run_planned(
         &mut self,
         statement: Statement,
@@ -134,8 +136,8 @@ impl AtConnection {
             let connection = self.pooled.get();
             session.capture.watch(connection, catalog, table).await?;
         }
-        // Only recursive triggers hear of rows that REPLACE removes; there are no others
-        // on these tables that it could make recursive.
+        // The rows that REPLACE deletes fire triggers only if recursive triggers are on. That is
+        // safe, because these tables have no application triggers that could then recurse.
         let switch = replaces && !session.recursive_triggers;
         if switch {
             self.pooled.session().poisoned = true;
@@ -153,7 +155,7 @@ impl AtConnection {
         result
     }
 
-    /// What a branch has changed in the end.
+    /// Returns the row locks and the undo record for the branch's net changes.
     pub(super) async fn written(&mut self, branch: &mut Branch) -> Result<Written, Error> {
         let begun = branch.own.begun();
         if begun.session.capture.log_root.is_none() {
@@ -230,12 +232,12 @@ impl AtConnection {
     }
 }
 
-/// The database's time at which so much has passed.
+/// The database's time, in milliseconds, at which `left` has passed since `began_ms`.
 pub(super) fn until(began_ms: i64, left: Duration) -> i64 {
     began_ms.saturating_add(i64::try_from(left.as_millis()).unwrap_or(i64::MAX))
 }
 
-/// What the refusal of a row in `undo_log` or `accede_fence` means.
+/// Converts the error of a failed insert into `undo_log` or `accede_fence`.
 pub(super) fn undo_error(xid: Xid, error: sqlx::Error) -> Error {
     match error_number(&error) {
         Some(NOT_NULL) => Error::GaveUp { xid },
@@ -247,7 +249,7 @@ pub(super) fn undo_error(xid: Xid, error: sqlx::Error) -> Error {
     }
 }
 
-/// What a branch's failed COMMIT means.
+/// Converts the error of a branch's failed COMMIT.
 pub(super) fn commit_error(xid: Xid, error: sqlx::Error) -> NotCommitted {
     let certain = error_number(&error) == Some(FOREIGN_KEY);
     let error = if certain {

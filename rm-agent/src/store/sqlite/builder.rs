@@ -12,8 +12,8 @@ use crate::{
     store::pool::builder::{Connections, Settings},
 };
 
-/// What this library's own connections are like: commits are durable, and the database
-/// itself waits for its write lock for a moment only, so that a wait can be ended.
+/// The options for this library's own connections. Commits are durable, and SQLite waits only
+/// briefly for the write lock, so that the agent can cancel a wait.
 fn own(options: &SqliteConnectOptions) -> SqliteConnectOptions {
     options
         .clone()

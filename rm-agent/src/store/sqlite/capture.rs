@@ -17,29 +17,29 @@ use crate::{
     limits,
 };
 
-/// The temporary table.
+/// The capture log: the temporary table that the triggers write to.
 pub(super) const LOG: &str = "accede_log";
-/// The constraint that bounds it.
+/// The constraint that limits the number of rows in the log.
 pub(super) const LOG_LIMIT: &str = "accede_rows";
-/// A row that an INSERT made: its key.
+/// The kind of log entry that holds the key of an inserted row.
 pub(super) const INSERTED: i64 = 0;
-/// A row that a DELETE is about to remove: all of it.
+/// The kind of log entry that holds a whole row before a DELETE.
 pub(super) const DELETED: i64 = 1;
-/// A row that an UPDATE is about to change: all of it.
+/// The kind of log entry that holds a whole row before an UPDATE.
 pub(super) const UPDATED: i64 = 2;
-/// The key that it will have then.
+/// The kind of log entry that holds the key that an updated row will have.
 pub(super) const NEW_KEY: i64 = 3;
-/// The row that has this key, if it is another one, and has to go: all of it.
+/// The kind of log entry that holds another whole row which has that new key, and must be replaced.
 pub(super) const CONFLICTING: i64 = 4;
 
-/// What a connection notes.
+/// The capture log and triggers that exist on a connection.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Capture {
-    /// For which version of the schema, if for any.
+    /// The schema version for which the triggers were created, if there are any.
     pub(super) version: Option<i64>,
     /// The root page of the temporary table.
     pub(super) log_root: Option<i64>,
-    /// Root pages of the tables that are watched.
+    /// The root pages of the tables that have capture triggers.
     watched: BTreeSet<i64>,
 }
 
@@ -53,7 +53,7 @@ fn parse_name(name: &str) -> Option<(i64, i64)> {
 }
 
 impl Capture {
-    /// What the connection notes already.
+    /// Reads which capture triggers the connection already has.
     pub(super) async fn read(connection: &mut SqliteConnection) -> Result<Self, sqlx::Error> {
         let found = sqlx::query(
             "SELECT name, COALESCE(rootpage, 0) FROM temp.sqlite_schema \
@@ -74,7 +74,7 @@ impl Capture {
         Ok(capture)
     }
 
-    /// Watches a table from now on.
+    /// Creates the capture triggers for a table, unless they exist.
     pub(super) async fn watch(
         &mut self,
         connection: &mut SqliteConnection,
@@ -90,13 +90,13 @@ impl Capture {
             script = format!(
                 "CREATE TEMP TABLE {LOG} (seq INTEGER PRIMARY KEY \
                  CONSTRAINT {LOG_LIMIT} CHECK (seq <= {}), t, k, {});\n",
-                // An update writes two or three.
+                // An update writes two or three log entries.
                 3 * limits::MAX_ROWS_PER_BRANCH,
                 columns.join(", ")
             );
         }
-        // Before the change: a foreign key of the table to itself may change the same row
-        // again before the triggers come that run after it.
+        // Deletes and updates are logged by BEFORE triggers, because a self-referencing foreign key
+        // may change the same row again before AFTER triggers run.
         for (event, statements) in [
             (
                 "AFTER INSERT",
@@ -142,13 +142,13 @@ fn all(table: &TableInfo) -> Vec<usize> {
     (0..table.columns.len()).collect()
 }
 
-/// Begins to write so many columns.
+/// The start of an INSERT into the log, for this number of value columns.
 fn insert(columns: usize) -> String {
     let targets: Vec<String> = (0..columns).map(|c| format!("c{c}")).collect();
     format!("INSERT INTO {LOG} (t, k, {})", targets.join(", "))
 }
 
-/// Writes these columns of a row.
+/// The statement that logs these columns of a row.
 fn log_row(table: &TableInfo, kind: i64, reference: &str, columns: &[usize]) -> String {
     let values: Vec<String> = columns
         .iter()
@@ -162,7 +162,7 @@ fn log_row(table: &TableInfo, kind: i64, reference: &str, columns: &[usize]) -> 
     )
 }
 
-/// Writes the row that has the key which another one is about to get.
+/// The statement that logs the row whose key an updated row is about to take.
 fn log_conflicting(table: &TableInfo) -> String {
     let (mut same, mut differs) = (Vec::new(), Vec::new());
     for (&position, collation) in table.key.iter().zip(&table.collations) {

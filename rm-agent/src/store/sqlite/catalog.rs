@@ -24,23 +24,23 @@ use crate::{
 
 pub(super) use read::read;
 
-/// The one database of a connection that branches write.
+/// The only database of a connection that branches may write to.
 pub(super) const SCHEMA: &str = "main";
 
 /// All tables at one version of the schema.
 #[derive(Debug)]
 pub(super) struct Catalog {
-    /// `PRAGMA schema_version`: every change of the schema changes it.
+    /// `PRAGMA schema_version`, which every schema change increments.
     pub(super) version: i64,
-    /// By the root pages of the tables and of their indexes.
+    /// The tables, by their own root pages and those of their indexes.
     roots: HashMap<i64, Arc<TableInfo>>,
-    /// By their names in small letters.
+    /// The tables, by lowercase name.
     names: HashMap<String, Arc<TableInfo>>,
     /// Triggers of views.
     pub(super) view_triggers: Vec<Trigger>,
     /// The root page of `sqlite_sequence`, if there is one.
     pub(super) sequence: Option<i64>,
-    /// The most columns of an image.
+    /// The number of columns in the widest row image.
     pub(super) widest: usize,
     /// Functions that are part of SQLite.
     pub(super) functions: HashSet<String>,
@@ -53,7 +53,7 @@ impl Catalog {
         self.roots.get(&root)
     }
 
-    /// The table of this name, whatever the case of its letters.
+    /// Looks up a table by name, ignoring case.
     pub(super) fn by_name(&self, name: &str) -> Option<&Arc<TableInfo>> {
         self.names.get(&name.to_ascii_lowercase())
     }
@@ -77,7 +77,7 @@ pub(super) struct Column {
     pub(super) name: Arc<str>,
     /// Computed by the database; never written.
     pub(super) generated: bool,
-    /// It is the row number, and has no name of the application's.
+    /// The column is the rowid, which the table does not declare.
     pub(super) hidden: bool,
     pub(super) affinity: Affinity,
 }
@@ -86,15 +86,15 @@ pub(super) struct Column {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Trigger {
     pub(super) name: String,
-    /// The table or view, in small letters.
+    /// The trigger's table or view, in lowercase.
     pub(super) table: String,
-    /// A hash of its definition.
+    /// A hash of the trigger's definition.
     pub(super) fingerprint: u64,
-    /// It runs before the row changes.
+    /// The trigger runs before the row changes.
     pub(super) before: bool,
-    /// Its statements may remove rows that are in the way of others.
+    /// The trigger's statements may delete conflicting rows (REPLACE).
     pub(super) replaces: bool,
-    /// Names that it has, in small letters.
+    /// All names that appear in the trigger's definition, in lowercase.
     pub(super) words: HashSet<String>,
 }
 
@@ -107,7 +107,7 @@ pub(super) struct Incoming {
     pub(super) child_columns: Vec<String>,
     /// Positions of the referenced columns in the image.
     pub(super) columns: Vec<usize>,
-    /// How they are compared.
+    /// The collations of the referenced columns.
     pub(super) collations: Vec<Collation>,
     /// A delete changes the referencing rows.
     pub(super) delete_changes: bool,
@@ -130,18 +130,18 @@ pub(in crate::store) struct TableInfo {
     pub(super) root: i64,
     pub(super) name: Arc<str>,
     pub(super) without_rowid: bool,
-    /// The columns of an image. The first is the hidden row number if rows have one
-    /// under no other name.
+    /// The columns of an image. The first is the hidden rowid, if no declared column is an alias
+    /// for it.
     pub(super) columns: Vec<Column>,
-    /// What tells rows apart: the row number, or the primary key of a table WITHOUT
-    /// ROWID. Positions in `columns`.
+    /// The positions in `columns` that identify a row: the rowid, or the primary key of a WITHOUT
+    /// ROWID table.
     pub(super) key: Vec<usize>,
     /// The declared primary key.
     primary: Vec<usize>,
-    /// How the columns of `key` are compared.
+    /// The collations of the columns of `key`.
     pub(super) collations: Vec<Collation>,
-    /// The same for row locks: a column for each part of the key and of each unique
-    /// index, whose values are in canonical form.
+    /// The table as row locks see it: a column for each part of the key and of each unique index,
+    /// with values in canonical form.
     locks: Table,
     /// Where the columns of `locks` come from. Without a collation the value stays as it is,
     /// because an expression can tell 1 from 1.0.
@@ -149,28 +149,28 @@ pub(in crate::store) struct TableInfo {
     pub(super) incoming: Vec<Incoming>,
     pub(super) outgoing: Vec<Outgoing>,
     pub(super) triggers: Vec<Trigger>,
-    /// Its constraints may remove rows that are in the way of others.
+    /// The table's constraints may delete conflicting rows (ON CONFLICT REPLACE).
     pub(super) replaces: bool,
-    /// What keeps AT from writing it: the part, and what to do.
+    /// The reason why AT cannot write to the table, and the advice for the user.
     pub(super) obstacle: Option<(String, &'static str)>,
 }
 
 impl TableInfo {
-    /// Qualified and quoted.
+    /// The table's name, qualified and quoted.
     pub(super) fn qualified(&self) -> String {
         quote_qualified(SCHEMA, &self.name)
     }
 
-    /// Whether a row that is removed may change others of the table. SQLite itself leaves
-    /// references without their rows where REPLACE meets that.
+    /// Whether deleting a row may change other rows of the same table. If REPLACE does that, SQLite
+    /// itself leaves dangling references.
     pub(super) fn cascades_to_itself(&self) -> bool {
         let name = self.qualified();
         let mut incoming = self.incoming.iter();
         incoming.any(|reference| reference.delete_changes && reference.child == name)
     }
 
-    /// The same with some of its columns only, which hold the key, for reading and
-    /// writing its rows.
+    /// A copy with only the columns at `positions`, for reading and writing rows. They must include
+    /// the key.
     pub(super) fn with_columns(
         &self,
         positions: &[usize],
@@ -199,7 +199,7 @@ impl TableInfo {
         }
     }
 
-    /// How the columns of a unique index, or of the key, are compared.
+    /// The collations of the unique index, or the key, that has these columns.
     fn collations_of(&self, columns: &[usize]) -> Vec<Collation> {
         let indexes = self.locks.unique.iter().map(|index| &index.columns);
         let found = indexes.chain([&self.locks.key]).find(|index| {
@@ -215,7 +215,7 @@ impl TableInfo {
         columns.iter().map(collation).collect()
     }
 
-    /// All that a unique index holds for equal, the same for each row.
+    /// Converts an image so that all values which a unique index treats as equal become identical.
     fn canonical(&self, image: &RowImage) -> RowImage {
         let value = |&(column, collation): &(usize, Option<Collation>)| match collation {
             Some(collation) => collation.canonical(&image.values[column]),
@@ -238,7 +238,7 @@ impl TableInfo {
         keys.add(&self.locks, before.as_ref(), after.as_ref());
     }
 
-    /// Adds the lock of a row that others must leave as it is.
+    /// Adds a shared lock on a row that other transactions must not change.
     pub(super) fn rely_on(&self, keys: &mut LockKeys, image: &RowImage) {
         let key = primary_key(&self.locks, &self.canonical(image));
         keys.shared.insert(key);
@@ -249,7 +249,7 @@ impl TableInfo {
         named_keys(&self.locks, &self.canonical(image))
     }
 
-    /// The columns of each unique index, and how they are compared there.
+    /// The columns of each unique index, with their collations in that index.
     pub(super) fn unique_columns(&self) -> impl Iterator<Item = Vec<(usize, Collation)>> {
         let indexes = self.locks.unique.iter();
         let part = |&position: &usize| {
@@ -259,7 +259,7 @@ impl TableInfo {
         indexes.map(move |index| index.columns.iter().map(part).collect())
     }
 
-    /// The locks of its unique indexes on expressions, one for each.
+    /// The locks of the table's unique indexes on expressions. Each such index has a single lock.
     pub(super) fn expression_locks(&self) -> LockKeys {
         let indexes = self.locks.unique.iter();
         let whole = indexes.filter(|index| index.columns.is_empty());
@@ -269,7 +269,7 @@ impl TableInfo {
         }
     }
 
-    /// Tells the rows of the table apart; `key` has the values of its key columns.
+    /// The bytes that identify a row of the table. `key` holds the values of its key columns.
     pub(super) fn identity(&self, key: &[crate::at::image::Value]) -> Vec<u8> {
         let mut identity = Vec::new();
         for (value, collation) in key.iter().zip(&self.collations) {

@@ -23,30 +23,31 @@ use crate::{
     store::planning::allowed::Allowed,
 };
 
-/// What must be undone, and the rows to lock.
+/// A branch's undo record and row locks.
 #[derive(Debug)]
 pub(super) struct NetChanges {
     pub(super) record: UndoRecord,
     pub(super) locks: RowLocks,
-    /// Rows that were noted, and changes that they tell of.
+    /// The number of entries in the capture log. `events` counts the row changes that they
+    /// describe.
     logged: i64,
     events: i64,
 }
 
 impl NetChanges {
-    /// Whether nothing has changed in the end.
+    /// Whether the branch has no net changes.
     pub(super) fn is_empty(&self) -> bool {
         self.record.tables.is_empty()
     }
 
-    /// Whether the connection changed more rows than were noted, so that the undo would
-    /// not be complete. `changed`: all rows, those of the notes among them.
+    /// Whether the connection changed more rows than were captured, so that the undo would be
+    /// incomplete. `changed` counts all changed rows, including the log's own.
     pub(super) fn misses(&self, changed: i64) -> bool {
         changed - self.logged > self.events
     }
 }
 
-/// A row on its way to its net change.
+/// A changed row, while its net change is being computed.
 struct Changed {
     order: u32,
     before: Option<RowImage>,
@@ -58,7 +59,7 @@ fn failed() -> impl FnOnce(sqlx::Error) -> Error {
     Error::database("reading the branch's changes")
 }
 
-/// Reads the notes and the rows as they are now.
+/// Computes the net changes from the capture log and the current rows.
 pub(super) async fn net(
     connection: &mut SqliteConnection,
     catalog: &Catalog,
@@ -138,11 +139,13 @@ async fn read_log(
             }
             std::collections::btree_map::Entry::Occupied(mut entry) => {
                 let row = entry.get_mut();
-                // A key that it had for a while was free only if nobody takes it back.
+                // Lock intermediate unique values too: each was free only if no other transaction's
+                // undo reclaims it.
                 if before.is_some() && before != row.before {
                     table.add_locks(locks, row.before.as_ref(), before.as_ref());
                 }
-                // An inserted row goes when all that came to reference it has gone.
+                // An inserted row keeps its position when it is updated, so that the undo deletes
+                // it only after all rows that came to reference it.
                 if row.before.is_some() || kind == DELETED || kind == INSERTED {
                     row.order = order;
                 }
@@ -169,7 +172,7 @@ fn check_bytes(bytes: usize) -> Result<(), Error> {
     Ok(())
 }
 
-/// The rows of a table that were changed or deleted last, so many, as they were before.
+/// The before images of the last `rows` rows of a table that were updated or deleted.
 pub(super) async fn last_changed(
     connection: &mut SqliteConnection,
     table: &TableInfo,
@@ -190,14 +193,15 @@ pub(super) async fn last_changed(
     images.map_err(failed())
 }
 
-/// The noted rows of a table that are there now, by their keys.
+/// Reads the current state of a table's logged rows that still exist, by key.
 async fn read_now(
     connection: &mut SqliteConnection,
     table: &TableInfo,
 ) -> Result<BTreeMap<Vec<u8>, RowImage>, sqlx::Error> {
     let kinds = [DELETED, UPDATED, CONFLICTING].map(|kind| kind.to_string());
     let kinds = kinds.join(", ");
-    // Whole rows have their key where its columns are, keys alone at the beginning.
+    // A whole-row entry has its key at the key columns' positions. A key-only entry has it at the
+    // start.
     let keys = |columns: Vec<usize>, condition: String| {
         let columns: Vec<String> = columns
             .iter()
@@ -249,7 +253,8 @@ fn finish(
     for (identity, Changed { order, before }) in rows {
         let after = now.remove(&identity);
         if before == after {
-            // The application was told that the row is there.
+            // The row is unchanged, but the application saw that it exists, so it needs a shared
+            // lock.
             if let Some(row) = &after {
                 table.rely_on(locks, row);
             }

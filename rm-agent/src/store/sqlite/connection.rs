@@ -8,19 +8,19 @@ use crate::store::pool::connection::{self, Poolable};
 
 pub(super) type PooledConnection = connection::PooledConnection<Sqlite>;
 
-/// What is known of a connection.
+/// What the agent knows about a connection.
 #[derive(Debug, Default)]
 pub(in crate::store) struct Session {
-    /// As long as a transaction may be open that writes.
+    /// Held while a write transaction may be open.
     pub(super) write_permit: Option<WritePermit>,
-    /// A setting is not as it was.
+    /// A setting was changed and not restored, so the connection must not be reused.
     pub(super) poisoned: bool,
 }
 
 impl Poolable for Sqlite {
     type Session = Session;
 
-    /// ON CONFLICT ROLLBACK makes it do so.
+    /// ON CONFLICT ROLLBACK ends the transaction without the agent's involvement.
     const ENDS_BY_ITSELF: bool = true;
 
     fn is_poisoned(session: &Session) -> bool {

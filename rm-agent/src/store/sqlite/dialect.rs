@@ -30,11 +30,11 @@ impl Dialect for Sqlite {
     type Plan = Plan;
     type Settings = ();
 
-    /// A branch only waits where it takes the write lock.
+    /// A branch waits only when it takes the write lock, never in a statement.
     const STATEMENTS_WAIT: bool = false;
 
     fn read_url(url: &str) -> Result<Options<Self>, String> {
-        // Without a scheme the driver would take anything for a file.
+        // Without a scheme, the driver would treat any string as a file name.
         let options = if url.starts_with("sqlite:") {
             SqliteConnectOptions::from_str(url).map_err(|error| error.to_string())
         } else {
@@ -58,7 +58,7 @@ impl Dialect for Sqlite {
         Box::pin(start_check::check_fences(pool.phase_two()))
     }
 
-    /// Where a branch waits it has no session yet, and is not asked about.
+    /// A branch waits only before it has a session, so there is nothing to query.
     fn waits(_: &AtPool, _: i64) -> BoxFuture<'_, Option<bool>> {
         Box::pin(std::future::ready(None))
     }
@@ -101,7 +101,7 @@ impl Dialect for Sqlite {
         Box::pin(connection.begin_as_branch())
     }
 
-    /// A text is planned as a whole, and refused if it has several statements.
+    /// A query is planned as a whole, and is refused if it has several statements.
     fn split(_: &str) -> Option<Vec<&str>> {
         None
     }
@@ -117,7 +117,7 @@ impl Dialect for Sqlite {
         Box::pin(connection.follow_savepoint(command))
     }
 
-    /// The schema is certain only in a transaction.
+    /// The schema is stable only inside a transaction, so the transaction begins before planning.
     fn plans_first(_: &AtPool) -> bool {
         false
     }
@@ -141,7 +141,7 @@ impl Dialect for Sqlite {
         Box::pin(async move { Ok(connection.run_planned(statement, plan).await?) })
     }
 
-    /// The rows that a branch changed are counted in the end: this one is not among them.
+    /// Excludes the agent's own row from the count of changed rows that is checked at commit.
     fn after_own_row(connection: &mut AtConnection) {
         let begun = connection.own_branch().own.begun();
         begun.session.total_changes += 1;

@@ -18,7 +18,7 @@ pub(super) fn fingerprint(sql: &str) -> u64 {
     first.fold(0, |number, &byte| number << 8 | u64::from(byte))
 }
 
-/// What a branch records of a table.
+/// The identity that a branch records for a table.
 pub(super) fn of(table: &TableInfo) -> Arc<str> {
     let triggers = table.triggers.iter().map(|t| t.fingerprint.to_string());
     let parts: Vec<String> = [table.root.to_string()]
@@ -34,7 +34,8 @@ fn recorded(undo: &UndoTable) -> Option<(i64, Vec<&str>)> {
     Some((parts.next()?.parse().ok()?, parts.collect()))
 }
 
-/// Another table with the recorded root page and columns. The branch's table may have been renamed to it.
+/// Another table with the recorded root page and columns. The branch's table may have been renamed
+/// to it.
 pub(super) fn at_old_root<'c>(catalog: &'c Catalog, undo: &UndoTable) -> Option<&'c TableInfo> {
     let (root, _) = recorded(undo)?;
     let (now, old) = (catalog.by_name(&undo.name)?, catalog.by_root(root)?);
@@ -43,7 +44,7 @@ pub(super) fn at_old_root<'c>(catalog: &'c Catalog, undo: &UndoTable) -> Option<
     (old.root == root && now.root != root && has_columns).then_some(&**old)
 }
 
-/// Which trigger has changed since the branch, if that would make its undo wrong.
+/// Describes a trigger that was added or changed since the branch, if it would make the undo wrong.
 pub(super) fn changed_trigger(catalog: &Catalog, undo: &UndoTable) -> Option<String> {
     let now = catalog.by_name(&undo.name)?;
     let (_, seen) = recorded(undo)?;
@@ -58,7 +59,8 @@ pub(super) fn changed_trigger(catalog: &Catalog, undo: &UndoTable) -> Option<Str
 mod tests {
     use super::*;
 
-    /// Undo records hold it. These are the first bytes of SHA-256's published test vector.
+    /// Undo records store fingerprints. These are the first bytes of SHA-256's published test
+    /// vector.
     #[test]
     fn trigger_fingerprint_is_stable() {
         assert_eq!(fingerprint("abc"), 0xba78_16bf_8f01_cfea);

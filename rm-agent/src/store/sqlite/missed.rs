@@ -28,7 +28,7 @@ use crate::{
     store::transaction::missed::{ConstraintFailure, Misses, NamedRows},
 };
 
-/// The table that a statement names as what it writes.
+/// The table that a statement names as its target.
 #[derive(Debug)]
 pub(in crate::store) struct Target {
     table: Arc<TableInfo>,
@@ -51,9 +51,9 @@ impl Target {
 #[derive(Debug)]
 struct Query {
     sql: String,
-    /// The columns that it shows first.
+    /// The columns whose values the statement gives. The query returns them first.
     given: Vec<usize>,
-    /// The keys of rows that are there come behind them.
+    /// The query also returns the keys of existing rows that have those values.
     finds: bool,
 }
 
@@ -81,7 +81,8 @@ impl Query {
         if !has_key && known.is_empty() && !refers {
             return None;
         }
-        // A row that has the value may be another one than the statement looks for, and be it again.
+        // A row that has the unique value now may have been changed from the row that the statement
+        // looks for, and an undo may change it back. So its key is needed too.
         let finds = which == RowSelection::Sought && !has_key || which == RowSelection::Met;
         let mut outputs: Vec<String> = named.given.iter().map(|c| format!("accede_c{c}")).collect();
         let mut from = "accede_named".to_owned();
@@ -111,7 +112,7 @@ impl Query {
         })
     }
 
-    /// The row locks of a row that it shows.
+    /// The row locks for one row of the query's result.
     fn keys(&self, row: &SqliteRow, table: &TableInfo) -> Result<LockKeys, sqlx::Error> {
         let keys = |columns: &[usize], first: usize| {
             let mut values = vec![None; table.columns.len()];
@@ -129,8 +130,8 @@ impl Query {
 }
 
 impl AtConnection {
-    /// Runs a statement that changes rows of these tables. If it has missed something, waits until
-    /// nobody may undo why.
+    /// Runs a statement that changes rows of these tables. If it missed rows, waits until no other
+    /// transaction can undo the change that caused the miss.
     pub(super) async fn run_write(
         &mut self,
         statement: &Statement,
@@ -188,7 +189,7 @@ impl AtConnection {
         written
     }
 
-    /// The last rows of a table that were there and have been changed.
+    /// The last `rows` existing rows of a table that the branch updated or deleted.
     async fn found(&mut self, table: &TableInfo, rows: usize) -> Result<NamedRows, Error> {
         let mut found = NamedRows::default();
         if rows > 0 {
@@ -233,8 +234,8 @@ fn names_an_index(error: &sqlx::Error) -> bool {
     error.is_some_and(|error| error.message().contains("failed: index '"))
 }
 
-/// Whether a statement that has written some rows may have missed others. No more than a look at
-/// its words: most need not be read for that.
+/// Whether a statement that has written some rows may have missed others. This is only a keyword
+/// search, which saves parsing most statements.
 fn names_several(sql: &str) -> bool {
     let has = |word: &[u8]| {
         let mut parts = sql.as_bytes().windows(word.len());

@@ -67,7 +67,7 @@ pub type AtPoolConnection = super::transaction::AtPoolConnection<Sqlite>;
 /// A savepoint in an [`AtTransaction`], which can be rolled back on its own.
 pub type AtSavepoint<'t> = super::transaction::savepoint::AtSavepoint<'t, Sqlite>;
 
-/// SQLite's extended number of an error; `None` if it comes from somewhere else.
+/// SQLite's extended error code; `None` if the error did not come from SQLite.
 pub(crate) fn error_number(error: &sqlx::Error) -> Option<i32> {
     let database = error.as_database_error()?;
     database
@@ -88,7 +88,7 @@ const NOT_UNIQUE: [i32; 3] = [1555, 2067, 2579];
 const FOREIGN_KEY: i32 = 787;
 /// `SQLITE_CONSTRAINT_CHECK`.
 const CHECK: i32 = 275;
-/// The low byte of all errors of constraints.
+/// `SQLITE_CONSTRAINT`, the low byte of every constraint error.
 const CONSTRAINT: i32 = 19;
 
 /// The local transaction that a handler receives on SQLite.

@@ -24,7 +24,7 @@ use crate::{
 };
 
 impl OwnTables for Sqlite {
-    /// The time of its beginning by the database's clock, in milliseconds since 1970.
+    /// When the transaction began by the database's clock, in milliseconds since 1970.
     type Begun = i64;
 
     const NOW: &'static str = NOW;
@@ -85,8 +85,8 @@ impl OwnTables for Sqlite {
         format!("(xid, branch_id) IN (VALUES {})", values.join(", "))
     }
 
-    /// A branch that could still run into a row has begun before it was written, which the write lock
-    /// of the branch does not allow.
+    /// Always true. Only a branch that began before the row was written could still conflict with
+    /// it, and such a branch would have held the write lock and kept the row from being written.
     fn nobody_is_older(_: &str) -> String {
         "TRUE".to_owned()
     }

@@ -35,7 +35,7 @@ use crate::{
 /// The database's clock, in milliseconds since 1970.
 pub(super) const NOW: &str = "CAST(unixepoch('subsec') * 1000 AS INTEGER)";
 
-/// What the database said, as phase two takes it.
+/// Classifies a database error for phase two.
 pub(super) fn failure(error: &sqlx::Error) -> PhaseTwoError {
     let reason = error.to_string();
     if session::is_locked(error) {
@@ -46,10 +46,10 @@ pub(super) fn failure(error: &sqlx::Error) -> PhaseTwoError {
     }
     match error_number(error).map(|number| number & 0xff) {
         None => PhaseTwoError::of_driver(error),
-        // An error of the disk, the disk is full, the file cannot be opened.
+        // An I/O error, a full disk, or a file that cannot be opened.
         Some(10 | 13 | 14) => PhaseTwoError::Unavailable { reason },
-        // An SQL error (a table or column is gone, a trigger's RAISE), a read-only
-        // database, constraints, types.
+        // An SQL error (a missing table or column, or a trigger's RAISE), a read-only database, a
+        // constraint violation, or a type mismatch.
         Some(1 | 8 | CONSTRAINT | 20) => PhaseTwoError::stuck(format!(
             "the database rejected the undo: {reason}; fix the cause and repair with retry, \
              or restore the rows manually and repair with accept"
@@ -79,7 +79,7 @@ pub(super) async fn begin(pool: &AtPool) -> Result<PooledConnection, PhaseTwoErr
     Ok(pooled)
 }
 
-/// Ends it: durable when it returns.
+/// Commits the transaction durably.
 pub(super) async fn commit(mut pooled: PooledConnection) -> Result<(), PhaseTwoError> {
     let committed = sqlx::raw_sql("COMMIT").execute(pooled.get()).await;
     match committed {
@@ -116,7 +116,7 @@ impl PhaseTwo for Sqlite {
     }
 }
 
-/// Commits work that went well, and rolls back any other.
+/// Commits if `done` is a success, and rolls back otherwise.
 async fn end<T>(
     mut pooled: PooledConnection,
     done: Result<T, PhaseTwoError>,
@@ -171,8 +171,8 @@ async fn roll_back_inside(
     was_done: bool,
     policy: UndoPolicy,
 ) -> Result<(), PhaseTwoError> {
-    // A branch that commits at this moment has the write lock, so it has ended by now.
-    // A row of ours makes one that has not yet begun to fail later.
+    // A branch that was committing held the write lock, so it has ended by now. If the branch has
+    // not begun yet, the marker row makes it fail later.
     let row = sqlx::query(
         "SELECT rollback_info, log_status FROM main.undo_log WHERE xid = ? AND branch_id = ?",
     )
@@ -199,7 +199,7 @@ async fn roll_back_inside(
     mark(pooled, key, UNDONE).await
 }
 
-/// Leaves a row that holds nothing to undo.
+/// Writes a marker row with this status and no undo record to `undo_log`.
 async fn mark(
     pooled: &mut PooledConnection,
     key: BranchKey,

@@ -26,7 +26,7 @@ impl Allowed {
         allowed.any(|(t, name)| same_name(t, table) && trigger.name.eq_ignore_ascii_case(name))
     }
 
-    /// Whether others may change the column while a branch can be undone.
+    /// Whether other writers may change the column while a branch can still be undone.
     pub(super) fn merges(&self, table: &TableInfo, column: &str) -> bool {
         let mut merges = self.merges.iter();
         merges.any(|(t, name)| same_name(t, table) && name.eq_ignore_ascii_case(column))
@@ -38,16 +38,16 @@ fn same_name(name: &str, table: &TableInfo) -> bool {
     table.name.eq_ignore_ascii_case(name)
 }
 
-/// What to do with a statement.
+/// How a statement is run.
 #[derive(Debug)]
 pub(in crate::store) enum Plan {
-    /// Changes nothing: runs untouched.
+    /// The statement changes nothing, and runs unchanged.
     Read,
-    /// Changes rows of these tables, by itself, by triggers or by foreign keys.
+    /// The statement changes rows of these tables, directly or through triggers or foreign keys.
     Write {
         tables: Vec<Arc<TableInfo>>,
-        /// It may remove rows that are in the way of others, of which triggers hear only
-        /// if they are recursive.
+        /// The statement may delete conflicting rows, which fires triggers only if they are
+        /// recursive.
         replaces: bool,
         target: OnceLock<Option<Target>>,
     },
@@ -67,11 +67,11 @@ const HARMLESS: &[&str] = &[
     "snippet",
 ];
 
-/// Built-in functions that change something all the same.
+/// Built-in functions that have side effects.
 const HARMFUL: &[&str] = &["load_extension", "fts3_tokenizer", "optimize"];
 
-/// Plans a statement on a connection whose open transaction sees `catalog`.
-/// `log_root`: where its notes are.
+/// Plans a statement on a connection whose open transaction sees `catalog`. `log_root` is the root
+/// page of the connection's capture log.
 pub(super) async fn plan(
     connection: &mut SqliteConnection,
     catalog: &Catalog,
@@ -110,8 +110,9 @@ fn refuse(part: impl Into<String>, advice: impl Into<String>) -> Error {
     refused(Unsupported::new(part, advice))
 }
 
-/// By the first word: true if there is nothing to look into, an error if it may not run.
-/// Some PRAGMAs take effect as soon as the database reads them.
+/// Classifies a statement by its first word: true if it is harmless, false if its bytecode must be
+/// inspected, and an error if it may not run. This comes first, because some PRAGMAs take effect as
+/// soon as they are parsed.
 fn starts_harmlessly(tokens: &[Token<'_>]) -> Result<bool, Error> {
     let word = match tokens.first() {
         None => return Ok(true),
@@ -147,16 +148,17 @@ fn starts_harmlessly(tokens: &[Token<'_>]) -> Result<bool, Error> {
     })
 }
 
-/// What is looked at in the program of a statement, its triggers and foreign keys.
+/// The relevant parts of the bytecode of a statement, including its triggers and foreign key
+/// actions.
 #[derive(Debug, Default)]
 struct Program {
-    /// Databases that it writes.
+    /// The databases that the statement writes to.
     databases: BTreeSet<i64>,
-    /// What it opens for writing or clears: database and root page.
+    /// The database and root page of each b-tree that the statement opens for writing or clears.
     written: BTreeSet<(i64, i64)>,
     functions: BTreeSet<String>,
     virtual_write: bool,
-    /// Operations that write something else than rows.
+    /// An operation that changes something other than rows.
     other: Option<String>,
 }
 
@@ -170,7 +172,8 @@ impl Program {
                 "Transaction" if number("p2")? != 0 => {
                     program.databases.insert(number("p1")?);
                 }
-                // The page is in a register in programs that make tables.
+                // This flag means that the root page is in a register, as in statements that create
+                // tables.
                 "OpenWrite" if number("p5")? & 0x10 != 0 => program.other = Some(operation),
                 "OpenWrite" => {
                     program.written.insert((number("p3")?, number("p2")?));
@@ -217,7 +220,7 @@ impl Program {
                 "run it outside global transactions",
             ));
         }
-        // What this library notes itself.
+        // Ignore the writes to this library's own capture log.
         if let Some(root) = log_root {
             self.written.remove(&(1, root));
             if !self.written.iter().any(|(database, _)| *database == 1) {
@@ -332,8 +335,8 @@ impl Program {
     }
 }
 
-/// Recursive triggers hear of rows that REPLACE removes, so there must be none that
-/// would not run otherwise.
+/// Capturing the rows that REPLACE deletes needs recursive triggers. So there must be no
+/// application trigger, which could then fire when it otherwise would not.
 fn check_replace(tables: &[Arc<TableInfo>], trigger: Option<&Trigger>) -> Result<(), Error> {
     let advice = "use INSERT … ON CONFLICT DO UPDATE, or DELETE and INSERT";
     if let Some(trigger) = trigger {
@@ -357,8 +360,8 @@ fn check_replace(tables: &[Arc<TableInfo>], trigger: Option<&Trigger>) -> Result
     Ok(())
 }
 
-/// Triggers of views that the statement may write to: whose names it, or a trigger that
-/// may run, has. Rather too many than too few.
+/// The triggers of the views that the statement may write to: views named in the statement or in a
+/// trigger that may run. The result may include too many, but never too few.
 fn involved_views<'a>(
     catalog: &'a Catalog,
     tables: &[Arc<TableInfo>],

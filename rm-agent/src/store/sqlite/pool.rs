@@ -17,11 +17,11 @@ use crate::{
     store::{dialect::Steps, planning::allowed::Allowed, pool::cache::ConnectionCache},
 };
 
-/// What a pool keeps for SQLite.
+/// The SQLite-specific part of a pool.
 pub(in crate::store) struct SqlitePoolState {
-    /// Lends connections to branches.
+    /// The connections for branches.
     pub(super) branches: Arc<ConnectionCache<Sqlite>>,
-    /// Lends connections to those who may only read.
+    /// The connections for read-only work.
     pub(super) reads: Arc<ConnectionCache<Sqlite>>,
     pub(super) allowed: Allowed,
     pub(super) catalog: Mutex<Option<Arc<Catalog>>>,
@@ -78,7 +78,8 @@ impl AtPool {
         })
     }
 
-    /// What only reads stays so, whatever the schema.
+    /// Whether the statement only reads. That holds for any schema, so a cached plan of any version
+    /// will do.
     async fn only_reads(&self, statement: &Statement, kind: Kind) -> Result<bool, sqlx::Error> {
         let sql = statement.sql.as_str();
         let known = self.own().catalog.lock().clone();
@@ -87,7 +88,7 @@ impl AtPool {
         }
         let mut pooled = self.acquire_for(kind).await?;
         pooled.mark_dirty();
-        // One snapshot, so that the version is that of all else.
+        // Use one snapshot, so that the version matches everything else that is read.
         sqlx::raw_sql("BEGIN").execute(pooled.get()).await?;
         let version: i64 = sqlx::query("PRAGMA schema_version")
             .fetch_one(pooled.get())

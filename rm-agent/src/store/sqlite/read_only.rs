@@ -10,15 +10,15 @@ use sqlx_core::ext::async_stream::TryAsyncStream;
 use super::{AtPool, Statement, Step};
 use crate::context::Kind;
 
-/// Said before each use, as the one before may have said otherwise.
+/// Sent before each use of a connection, because its previous user may have switched it off.
 pub(super) const QUERY_ONLY: &str = "PRAGMA query_only = ON";
 pub(super) const BEGIN: &str = "PRAGMA query_only = ON; BEGIN";
 
-/// `SQLITE_READONLY` itself. Its extended numbers are about the file.
+/// The primary code `SQLITE_READONLY`. Its extended codes report problems with the file.
 pub(super) const READ_ONLY: i32 = 8;
 
 impl AtPool {
-    /// A lone statement.
+    /// Runs a single statement on a read-only connection.
     pub(super) fn read(&self, statement: Statement) -> BoxStream<'_, Result<Step, sqlx::Error>> {
         let steps = TryAsyncStream::new(move |steps| async move {
             let mut pooled = self.acquire_for(Kind::ReadOnly).await?;

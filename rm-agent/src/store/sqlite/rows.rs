@@ -34,7 +34,7 @@ pub(super) fn value(row: &SqliteRow, index: usize) -> Result<Value, sqlx::Error>
     })
 }
 
-/// `width` values from `start` on.
+/// Reads `width` values, starting at column `start`.
 pub(super) fn values(
     row: &SqliteRow,
     start: usize,
@@ -45,7 +45,7 @@ pub(super) fn values(
         .collect()
 }
 
-/// Binds a value; returns the expression that stands for it.
+/// Binds a value, and returns its placeholder expression.
 pub(super) fn bind(
     arguments: &mut SqliteArguments,
     value: &Value,
@@ -73,7 +73,7 @@ pub(super) fn bind(
     Ok(expression)
 }
 
-/// The columns of an image.
+/// The column list of a row image, with `prefix` before each name.
 pub(super) fn columns(table: &TableInfo, prefix: &str) -> String {
     let names: Vec<String> = (0..table.columns.len())
         .map(|position| format!("{prefix}{}", name(table, position)))
@@ -81,12 +81,12 @@ pub(super) fn columns(table: &TableInfo, prefix: &str) -> String {
     names.join(", ")
 }
 
-/// A column's name. The hidden row number is not a column, and its name is not quoted.
+/// A column's quoted name.
 pub(super) fn name(table: &TableInfo, position: usize) -> String {
     quote(&table.columns[position].name)
 }
 
-/// The condition that holds for one row, whose key has these values.
+/// The condition that selects the row whose key has these values.
 pub(super) fn key_condition(
     table: &TableInfo,
     key: &[Value],
@@ -97,7 +97,7 @@ pub(super) fn key_condition(
         let value = bind(arguments, value)?;
         let name = name(table, position);
         terms.push(if table.without_rowid {
-            // The index's collation may be another one than the column's.
+            // The index's collation may differ from the column's.
             format!("{name} COLLATE {} = {value}", collation.name())
         } else {
             format!("{name} = {value}")

@@ -32,8 +32,8 @@ const SQL: &str = concat!(
     include_str!("../../../migrations/sqlite/0007_accede_outbox_checks.sql"),
 );
 
-/// Whether an older version made the table of fences, without a column that is needed now. SQLite
-/// cannot add one only where it is missing.
+/// Detects a fence table that an older version created without the `payload` column. SQLite has no
+/// `ADD COLUMN IF NOT EXISTS`.
 const MADE_WITHOUT_PAYLOAD: &str = "SELECT COUNT(*) FROM sqlite_schema WHERE name = 'accede_fence' \
      AND NOT EXISTS (SELECT 1 FROM pragma_table_info('accede_fence') WHERE name = 'payload')";
 
@@ -75,7 +75,7 @@ pub(crate) async fn create(url: &str) -> Result<(), Error> {
         .map_err(Error::database("creating the tables"))
 }
 
-/// Checks that this library's tables are there and as they should be.
+/// Checks that this library's tables exist and have the expected definitions.
 pub(crate) async fn check(url: &str) -> Result<(), Error> {
     let pool = connect(options(url)?).await?;
     let checked = match start_check::check(&pool).await {
@@ -86,7 +86,7 @@ pub(crate) async fn check(url: &str) -> Result<(), Error> {
     checked
 }
 
-/// Which statements each table takes.
+/// Reports which kinds of statement AT supports on each table.
 pub(crate) async fn tables(url: &str) -> Result<Vec<TableSupport>, Error> {
     let pool = connect(options(url)?).await?;
     let tables = Samples::read(&pool, COLUMNS).await?;

@@ -12,22 +12,22 @@ use super::{
     write_queue::WritePermit,
 };
 
-/// What the database said when the branch began.
+/// The session details that the database returned when the branch began.
 #[derive(Clone, Debug)]
 pub(super) struct Session {
-    /// By the database's clock, in milliseconds since 1970.
+    /// When the branch began by the database's clock, in milliseconds since 1970.
     pub(super) began_ms: i64,
-    /// The version of the schema, which nobody else can change before the branch ends.
+    /// The schema version. No other connection can change it before the branch ends.
     pub(super) version: i64,
-    /// The connection's own setting.
+    /// Whether the connection already has `PRAGMA recursive_triggers` on.
     pub(super) recursive_triggers: bool,
-    /// How many rows the connection has changed before.
+    /// How many rows the connection changed before the branch.
     pub(super) total_changes: i64,
-    /// What the connection notes.
+    /// The connection's capture log and triggers.
     pub(super) capture: Capture,
 }
 
-/// The turn of a transaction did not come in time.
+/// A transaction timed out in the pool's write queue.
 #[derive(Debug, thiserror::Error)]
 #[error("other transactions in this process hold the database's write lock")]
 struct NotMyTurn;
@@ -41,8 +41,8 @@ pub(super) fn is_locked(error: &sqlx::Error) -> bool {
     timed_out_in_queue || is_busy(error)
 }
 
-/// Takes the database's write lock from users of other pools, waiting for it as long as
-/// `remaining` says.
+/// Takes the database's write lock, which other pools or processes may hold. Waits until
+/// `remaining` returns zero.
 pub(super) async fn lock(
     pooled: &mut PooledConnection,
     write_permit: Option<WritePermit>,
@@ -55,7 +55,7 @@ pub(super) async fn lock(
     pooled.session().write_permit = Some(write_permit);
     loop {
         pooled.mark_dirty();
-        // The connection itself tries for a moment.
+        // Each attempt waits briefly inside SQLite, for its busy timeout.
         match sqlx::raw_sql("BEGIN IMMEDIATE").execute(pooled.get()).await {
             Err(error) if is_busy(&error) => {
                 if remaining().is_zero() {
@@ -68,8 +68,7 @@ pub(super) async fn lock(
     }
 }
 
-/// Begins a branch. A connection whose notes are about another version of the schema
-/// is replaced.
+/// Begins a branch. A connection whose capture triggers are for another schema version is replaced.
 pub(super) async fn begin(
     pooled: &mut PooledConnection,
     pool: &AtPool,

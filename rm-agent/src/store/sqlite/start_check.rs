@@ -7,7 +7,7 @@ use crate::{
     store::pool::start_check::{self, failed, in_time, missing},
 };
 
-/// The oldest SQLite that has all that is used here: the time with its fractions.
+/// The oldest supported SQLite version: the first with `unixepoch('subsec')`.
 const OLDEST: [u32; 2] = [3, 42];
 
 /// Every column that this library uses, its type, its place in the primary key, and
@@ -23,14 +23,14 @@ const COLUMNS: &[(&str, &str, &str, i64, bool)] = &[
     ("accede_meta", "schema_version", "INTEGER", 0, true),
 ];
 
-/// The same for fences.
+/// Like [`COLUMNS`], for the fence table.
 const FENCE_COLUMNS: &[(&str, &str, &str, i64, bool)] = &[
     ("accede_fence", "xid", "INTEGER", 1, true),
     ("accede_fence", "branch_id", "INTEGER", 2, true),
     ("accede_fence", "status", "INTEGER", 0, true),
     ("accede_fence", "resource", "TEXT", 0, true),
     ("accede_fence", "created", "INTEGER", 0, true),
-    // An older version made the table without it.
+    // Older versions created the table without this column.
     ("accede_fence", "payload", "BLOB", 0, false),
 ];
 

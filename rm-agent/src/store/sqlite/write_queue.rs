@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Who may write next.
+/// Decides which connection of a pool may write next.
 #[derive(Clone, Debug)]
 pub(super) struct WriteQueue {
     /// Held by the one branch that waits for `writer`.
@@ -28,7 +28,7 @@ impl WriteQueue {
         }
     }
 
-    /// The turn of a branch; `None` if it does not come in time.
+    /// Acquires the permit for a branch; `None` on a timeout.
     pub(super) async fn acquire_for_branch(&self, max_wait: Duration) -> Option<WritePermit> {
         let both = async {
             let _next = self.branch.acquire().await.ok()?;
@@ -37,7 +37,7 @@ impl WriteQueue {
         tokio::time::timeout(max_wait, both).await.ok().flatten()
     }
 
-    /// The turn of a connection that finishes branches; `None` if it does not come in time.
+    /// Acquires the permit for phase-two work; `None` on a timeout.
     pub(super) async fn acquire_for_phase_two(&self, max_wait: Duration) -> Option<WritePermit> {
         let write_permit = Arc::clone(&self.writer).acquire_owned();
         tokio::time::timeout(max_wait, write_permit)

@@ -10,7 +10,7 @@ use crate::at::{
     table::{Column, Equality},
 };
 
-/// How a generated column is kept.
+/// How a generated column is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::store::mariadb) enum Generated {
     Stored,
@@ -26,21 +26,21 @@ pub(in crate::store::mariadb) struct ColumnDescription {
     pub(super) class: Option<Class>,
     pub(super) signature: String,
     pub(in crate::store::mariadb) generated: Option<Generated>,
-    /// An INSERT without a list gives it no value.
+    /// The column is invisible: an INSERT without a column list does not assign it.
     pub(super) hidden: bool,
     pub(super) auto_increment: bool,
-    /// Every UPDATE of a row sets it, unless it assigns it.
+    /// Every UPDATE of a row sets the column automatically, unless the statement assigns it.
     pub(in crate::store::mariadb) set_on_update: bool,
-    /// Its default is computed for each row.
+    /// The column's default is computed for each row.
     pub(super) computed_default: bool,
-    /// It is the first one of an index.
+    /// The column is the first of some index.
     pub(in crate::store::mariadb) leads_index: bool,
-    /// It is part of the primary key, or of the unique index that takes its place.
+    /// The column is part of the primary key, or of the unique index that replaces it.
     pub(super) in_key: bool,
 }
 
 impl ColumnDescription {
-    /// One of this name, of a type that is supported or not.
+    /// A test column with this name. `class` is `None` for an unsupported type.
     #[cfg(test)]
     pub(in crate::store::mariadb) fn of(name: &str, class: Option<Class>) -> Self {
         Self {
@@ -58,14 +58,14 @@ impl ColumnDescription {
         }
     }
 
-    /// As images show it; `None` for types that are not supported.
+    /// The column as it appears in row images; `None` if its type is not supported.
     pub(in crate::store::mariadb) fn column(&self) -> Option<Column> {
         let class = (self.class?, self.signature.as_str());
         Some(column(&self.name, class, self.generated.is_some()))
     }
 }
 
-/// The columns of a table in their order; empty if there is none of that name.
+/// Reads a table's columns in order. The result is empty if the table does not exist.
 pub(in crate::store::mariadb) async fn read(
     connection: &mut MySqlConnection,
     schema: &str,
@@ -94,7 +94,8 @@ pub(in crate::store::mariadb) async fn read(
             generated: if extra.contains("VIRTUAL GENERATED") {
                 Some(Generated::Virtual)
             } else {
-                // DEFAULT_GENERATED is something else.
+                // Match both words: `DEFAULT_GENERATED` marks a computed default, not a generated
+                // column.
                 extra
                     .contains("STORED GENERATED")
                     .then_some(Generated::Stored)
@@ -111,7 +112,7 @@ pub(in crate::store::mariadb) async fn read(
     Ok(columns)
 }
 
-/// A column of images.
+/// Creates a column of a row image.
 pub(super) fn column(name: &str, (class, signature): (Class, &str), generated: bool) -> Column {
     Column {
         name: name.into(),

@@ -50,8 +50,11 @@ impl Query {
         Self(self.0.replacen('?', &literal, 1))
     }
 
+    /// Runs the query until no table is left out.
+    ///
     /// # Errors
-    /// A retryable one if a table stays locked by DDL.
+    ///
+    /// Returns a retryable error if a table stays locked by DDL.
     pub(in crate::store::mariadb) async fn fetch_all(
         self,
         connection: &mut MySqlConnection,
@@ -123,7 +126,7 @@ async fn pause(began: std::time::Instant, warning: &str) -> Result<(), sqlx::Err
     Ok(())
 }
 
-/// The warning as an error. It has the SQLSTATE of a deadlock, so that callers retry.
+/// A skipped-table warning as an error. It has a deadlock's SQLSTATE, so that callers retry.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct Skipped(String);

@@ -30,13 +30,13 @@ pub(in crate::store::mariadb) struct References {
 struct Reference {
     /// The referenced table.
     parent: String,
-    /// The referencing columns, and those that they reference, as the key spells them.
+    /// Pairs of referencing and referenced columns, spelled as in the foreign key.
     columns: Vec<(Arc<str>, Arc<str>)>,
-    /// `None` if the key was dropped since, or may not be seen.
+    /// `None` if the key has since been dropped, or is hidden from this user.
     rule: Option<Rule>,
 }
 
-/// What `REFERENTIAL_CONSTRAINTS` says of a foreign key.
+/// A foreign key's row in `REFERENTIAL_CONSTRAINTS`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Rule {
     parent: String,
@@ -47,9 +47,11 @@ struct Rule {
 }
 
 impl References {
-    /// `information_schema` cannot look foreign keys up by the referenced table: it opens every table.
-    /// Those of the system, with all their views, take by far the longest and reference nobody's; a join
-    /// would open everything once more for each row.
+    /// Reads all foreign keys that reference `schema`.
+    ///
+    /// `information_schema` cannot look them up by the referenced table, so it opens every table.
+    /// The system schemas are excluded: with their many views they take by far the longest, and
+    /// they reference no application table. A join would open everything again for each row.
     pub(in crate::store::mariadb) async fn read(
         connection: &mut MySqlConnection,
         schema: &str,
@@ -113,10 +115,12 @@ impl References {
         Ok(known.eq(&rules))
     }
 
-    /// The keys that reference a table, with the positions of the referenced columns among `columns`.
+    /// The keys that reference a table, with the positions of the referenced columns among
+    /// `columns`.
     ///
     /// # Errors
-    /// Which key references a column that is not among them.
+    ///
+    /// Names the key that references a column which is not in `columns`.
     pub(in crate::store::mariadb) fn to(
         &self,
         table: &str,
@@ -174,12 +178,12 @@ impl Reference {
     }
 }
 
-/// A foreign key of a table.
+/// A foreign key, seen from the table that declares it.
 pub(in crate::store::mariadb) struct OutgoingReference {
     /// The referenced table.
     pub(in crate::store::mariadb) schema: String,
     pub(in crate::store::mariadb) table: String,
-    /// Its own columns and those that they reference, as the key spells them.
+    /// Pairs of referencing and referenced columns, spelled as in the foreign key.
     pub(in crate::store::mariadb) columns: Vec<(String, String)>,
 }
 

@@ -5,10 +5,10 @@ use sqlx::MySqlConnection;
 use super::{query, required};
 use crate::at::statement::TableName;
 
-/// What a name in a FROM clause stands for.
+/// The kind of object that a name in a FROM clause refers to.
 #[derive(Debug)]
 pub(in crate::store::mariadb) enum Relation {
-    /// It does not exist, or the user has no privilege on it.
+    /// The object does not exist, or the user has no privilege on it.
     Unknown,
     Table,
     View(View),
@@ -17,9 +17,9 @@ pub(in crate::store::mariadb) enum Relation {
 #[derive(Debug)]
 pub(in crate::store::mariadb) struct View {
     pub(in crate::store::mariadb) schema: String,
-    /// It is not in the connection's database.
+    /// The view is not in the connection's database.
     pub(in crate::store::mariadb) is_foreign: bool,
-    /// Empty if the user may not see it.
+    /// Empty if the user is not allowed to see the definition.
     pub(in crate::store::mariadb) definition: String,
 }
 

@@ -41,48 +41,49 @@ use crate::{
     },
 };
 
-/// Where images wait, and from how many bytes on they go over to the next one: to add to a text
-/// copies it, so that a single one would take a hundred times as long for 10,000 large rows.
+/// The variables that collect before images, each with the size at which its content moves to the
+/// next. Appending to a string copies it, so a single variable would be a hundred times slower for
+/// 10,000 large rows.
 const CAPTURE_VARIABLES: [(&str, usize); 3] = [
     ("@accede_met", 16 * 1024),
     ("@accede_met_more", 1024 * 1024),
     ("@accede_met_most", usize::MAX),
 ];
 
-/// Behind the image of a row whose key is not the one that the text gives the new row.
+/// Follows the image of a conflicting row whose primary key differs from that of the new row.
 const OTHER_KEY_MARKER: &str = "*";
 
-/// Set before a statement that may have to run again.
+/// The savepoint that is set before a statement that may have to run again.
 const RETRY_SAVEPOINT: &str = "accede_tried";
 
-/// An INSERT that changes or leaves out the rows that it meets.
+/// The plan for an INSERT that updates conflicting rows or skips their new values.
 #[derive(Debug)]
 pub(super) struct ConflictingInsert {
     sql: String,
     table: Arc<Table>,
     rows: NamedRows,
-    /// It changes rows that it meets, and puts them aside.
+    /// The statement updates conflicting rows, and saves their before images.
     updates: bool,
-    /// It may give a row that it meets the key that the text has for the new one.
+    /// The statement may assign the new row's key to a conflicting row.
     moves: bool,
 }
 
 type Rows = BTreeMap<Vec<Value>, RowImage>;
 
-/// What a run of the statement did.
+/// The outcome of running the statement once.
 struct Run {
     steps: Vec<Step>,
-    /// The first key that the database made.
+    /// The first key that the database generated.
     first: u64,
     /// How many rows are new.
     inserted: usize,
-    /// Rows that it met, as they were then.
+    /// The before images of the conflicting rows.
     conflicting: Vec<RowImage>,
-    /// One of them had another key than the text gave the new row.
+    /// A conflicting row had a different primary key than the new row.
     has_other_key: bool,
 }
 
-/// Rows before and after the statement: all that it made or changed, and maybe others.
+/// Rows before and after the statement: all that it inserted or changed, and possibly others.
 struct RowStates {
     before: Rows,
     after: Rows,
@@ -143,8 +144,9 @@ impl ConflictingInsert {
         let mut run = self.insert(connection, statement, progress).await?;
         let all_or_none = run.inserted == 0 || run.inserted == self.rows.rows;
         let mut states = None;
-        // What IGNORE left out may be any of the rows that the text names. And where a row was met
-        // by another value than its key, others may have inserted one under the text's key since.
+        // Two cases need a second run. IGNORE may have skipped any of the rows in the text. And if
+        // a row conflicted on another unique value, another session may have inserted a row with
+        // the text's key since.
         if !may_retry || all_or_none || self.updates && !run.has_other_key {
             states = self
                 .read_states(connection, statement, &run, increment, None)
@@ -198,7 +200,8 @@ impl ConflictingInsert {
         })
     }
 
-    /// The images that were put aside, in their order, and whether one is of another key.
+    /// Returns the saved before images in order, and whether any has a different key than its new
+    /// row.
     async fn take_captured(
         &self,
         connection: &mut MySqlConnection,
@@ -232,8 +235,8 @@ impl ConflictingInsert {
         rows.map(|row| (key(&self.table, &row), row)).collect()
     }
 
-    /// Reads what the statement did. `existing`: rows that the text names and that were there before, if
-    /// that is known. `None` if the rows are not as many more as were made.
+    /// Reads the rows before and after the statement. `existing` holds the rows with the text's
+    /// keys that existed before, if known. Returns `None` if the row counts do not add up.
     async fn read_states(
         &self,
         connection: &mut MySqlConnection,
@@ -251,7 +254,7 @@ impl ConflictingInsert {
         let mut before = existing.unwrap_or_default();
         for row in &run.conflicting {
             let key = key(&self.table, row);
-            // It may have been made by this very statement.
+            // The conflicting row may have been inserted by this same statement.
             if !(knows && after.contains_key(&key)) {
                 before.entry(key).or_insert_with(|| row.clone());
             }
@@ -278,7 +281,8 @@ impl ConflictingInsert {
             let now = after.remove(&key);
             changes.push((Some(row), now));
         }
-        // An undo begins with the last one: what is new has to go before others get their values back.
+        // An undo runs in reverse order, and must delete new rows before it restores the values of
+        // others.
         changes.sort_by_key(|(_, now)| now.is_some());
         changes.extend(after.into_values().map(|row| (None, Some(row))));
         let mut times: BTreeMap<Vec<Value>, usize> = BTreeMap::new();
@@ -287,7 +291,7 @@ impl ConflictingInsert {
         }
         for (before, after) in changes {
             let stays = before == after;
-            // IGNORE did nothing with a row that was there.
+            // IGNORE left an existing row untouched.
             if stays && !self.updates {
                 continue;
             }
@@ -302,8 +306,8 @@ impl ConflictingInsert {
     }
 }
 
-/// The assignment that puts a row's image aside and changes nothing: to a column that the user
-/// assigns as well, so that it has no effect on what counts as changed.
+/// Builds the assignment that saves a row's before image and changes nothing. It assigns a column
+/// that the user also assigns, so that it does not affect which columns count as changed.
 fn capture_assignment(write: &Write, parts: &InsertParts, info: &TableInfo) -> String {
     let table = &*info.table;
     let own = parts.own.iter().map(|own| match own {
@@ -314,9 +318,10 @@ fn capture_assignment(write: &Write, parts: &InsertParts, info: &TableInfo) -> S
         let name = &table.columns[position].name;
         assigned.iter().any(|n| n.eq_ignore_ascii_case(name))
     });
-    // Where a generated key is assigned, the database looks whether it made that one.
+    // Avoid the generated key: if it is assigned, the database checks whether it generated that
+    // value.
     let position = fit.min_by_key(|&position| info.auto_increment == Some(position));
-    // Unknown names are the database's to refuse.
+    // If no assigned name is known, use any column. The database will reject the statement.
     let column = &table.columns[position.unwrap_or(table.key[0])];
     let column = format!("{}.{}", write.reference, quote(&column.name));
     let same_key = table.key.iter().map(|&position| {
@@ -330,7 +335,7 @@ fn capture_assignment(write: &Write, parts: &InsertParts, info: &TableInfo) -> S
         same_key.join(" AND ")
     );
     let [(first, enough), more @ ..] = CAPTURE_VARIABLES;
-    // Conditions are looked at in their order. What is too large is NULL from then on.
+    // CASE evaluates its conditions in order. A variable that grows too large stays NULL.
     let mut steps =
         format!("WHEN LENGTH({first} := CONCAT({first}, {image}, ';')) < {enough} THEN {column}");
     let mut full = first;

@@ -41,13 +41,13 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct ReplacePlan {
     table: Arc<Table>,
-    /// Locks and shows the rows; takes all the user's parameters.
+    /// The query that locks and reads the conflicting rows. It takes all the user's parameters.
     locking_sql: String,
-    /// Where foreign keys pass the deletion on to.
+    /// The foreign key cascade that the deletion triggers.
     cascade: Option<Cascade>,
 }
 
-/// What was deleted.
+/// The conflicting rows that a REPLACE deleted.
 #[derive(Debug)]
 pub(super) struct DeletedRows {
     pub(super) rows: Vec<RowImage>,
@@ -156,7 +156,7 @@ impl ReplacePlan {
     }
 }
 
-/// One row of the text.
+/// One row of the VALUES list.
 struct Row<'a> {
     sql: &'a str,
     row: &'a [Cell],
@@ -164,14 +164,16 @@ struct Row<'a> {
     info: &'a TableInfo,
 }
 
-/// A comparison of a column with its new value, which may be a cell.
+/// A comparison of a column with its new value. `place` is that value's position in the row, if
+/// any.
 struct Term {
     place: Option<usize>,
     text: String,
 }
 
 impl Row<'_> {
-    /// Which rows hold one of its unique values. Takes its parameters in their order.
+    /// The condition that selects the rows which share a unique value with this one. It takes the
+    /// row's parameters in order.
     fn condition(&self) -> Result<String, Error> {
         let mut indexes = Vec::new();
         for key in &self.info.unique_keys {
@@ -209,7 +211,7 @@ impl Row<'_> {
         Ok(format!("({})", all.join(" AND ")))
     }
 
-    /// Takes the parameters of cells that no index looks at.
+    /// Consumes the parameters of values that are in no unique index.
     fn skipped(&self, places: Range<usize>) -> Vec<String> {
         let parameters = places.map(|place| self.row[place].parameters).sum();
         consume_parameters(parameters)
@@ -218,7 +220,7 @@ impl Row<'_> {
             .collect()
     }
 
-    /// The terms of one index; `None` if the new row meets nothing there.
+    /// The comparisons for one index; `None` if the new row cannot conflict in it.
     fn terms(&self, key: &UniqueKey) -> Result<Option<Vec<Term>>, Error> {
         let table = &*self.info.table;
         let mut terms = Vec::with_capacity(key.parts.len());
@@ -250,7 +252,7 @@ impl Row<'_> {
                 None => None,
             };
             let Some(value) = value else {
-                // The next generated key meets no row.
+                // A newly generated key conflicts with no row.
                 if self.info.auto_increment == Some(position) {
                     return Ok(None);
                 }
@@ -277,7 +279,7 @@ impl Row<'_> {
     }
 }
 
-/// Compares a column, or so many characters of it, as its index does.
+/// Compares a column, or its prefix, in the same way as its index.
 fn comparison(table: &Table, (position, prefix): (usize, Option<u64>), value: &str) -> String {
     let column = &table.columns[position];
     let name = quote(&column.name);

@@ -40,16 +40,17 @@ use crate::{
 pub(super) struct Returned {
     sql: String,
     table: Arc<Table>,
-    /// Two more output columns: the image that was put aside, and NULL in its place.
+    /// There are two more output columns: one reads the saved before image, and one resets its
+    /// variable.
     captures: bool,
-    /// RETURNING shows what an UPDATE would set by itself even where it does not change the
-    /// row: what became of it is read. Columns that do not tell whether it changed.
+    /// Automatically updated columns. RETURNING shows new values for them even if the row did not
+    /// change, so they cannot show whether it did, and the row is read again.
     auto_updated: Vec<usize>,
-    /// How the user gets a result, if no rows were asked for.
+    /// Produces the user's result, if the statement had no RETURNING of its own.
     tally: Option<TallyPlan>,
 }
 
-/// A row that was met or inserted, before the statement and as RETURNING shows it.
+/// A conflicting or inserted row: its before image, and the image that RETURNING returned.
 type ImagePair = (Option<RowImage>, RowImage);
 
 impl Returned {
@@ -148,7 +149,7 @@ impl Returned {
                 if self.tally.is_some() {
                     tally.add(table, before.as_ref(), &after, &self.auto_updated);
                 }
-                // Where it met a row and left it as it was, it did nothing.
+                // A conflicting row that stayed the same does not count as found.
                 let stayed = |before: &RowImage| is_same(before, &after, &self.auto_updated);
                 if !before.as_ref().is_some_and(stayed) {
                     progress.found.add(table, before.as_ref().or(Some(&after)));
@@ -160,7 +161,7 @@ impl Returned {
                     return Ok(());
                 }
                 branch.changes.record(table, before, Some(after), false)?;
-                // The next row may meet this one under its new key.
+                // The next row may conflict with this one under its new key.
                 branch.changes.end_statement()?;
                 Ok(())
             })
@@ -176,7 +177,7 @@ impl Returned {
 }
 
 impl Returned {
-    /// Reads what became of rows, and records it.
+    /// Reads the final state of these rows, and records their changes.
     async fn record(
         &self,
         connection: &mut MySqlConnection,
@@ -207,9 +208,10 @@ fn assigns(write: &Write, table: &Table, position: usize) -> bool {
     write.assigned.iter().any(|n| n.eq_ignore_ascii_case(name))
 }
 
-/// Whether it may give a row that it meets another key.
+/// Whether the statement may change the primary key of a conflicting row.
 pub(super) fn assigns_key(write: &Write, parts: &InsertParts, table: &Table) -> bool {
-    // The row was mostly met by this very value. If not, its key changes, which is recorded.
+    // `key = VALUES(key)` is allowed: the row usually conflicted on that same value. Otherwise its
+    // key changes, and that is recorded.
     let keeps = |position: &&usize| {
         let name = &table.columns[**position].name;
         let mut own = parts.own.iter();
@@ -219,7 +221,7 @@ pub(super) fn assigns_key(write: &Write, parts: &InsertParts, table: &Table) -> 
     key.any(|&position| assigns(write, table, position))
 }
 
-/// A row's image as one text, which [`read_image`] takes; NULL if it is too large.
+/// The expression that encodes a row's image as one string for [`read_image`]; NULL if too large.
 pub(super) fn image_text(reference: &str, table: &Table) -> String {
     let parts = table.columns.iter().map(|column| {
         let value = images::output(column, Some(reference));
@@ -229,14 +231,14 @@ pub(super) fn image_text(reference: &str, table: &Table) -> String {
     format!("CONCAT_WS(',', {})", parts.join(", "))
 }
 
-/// The assignment that puts a row's image aside and changes nothing.
+/// Builds the assignment that saves a row's before image and changes nothing.
 fn capture(reference: &str, info: &TableInfo) -> Result<String, Error> {
     let table = &*info.table;
     let qualified = |name: &str| format!("{reference}.{}", quote(name));
     let position = unchanged_column(info)?;
     let column = qualified(&table.columns[position].name);
     let same = match Class::from_number(table.columns[position].type_oid) {
-        // As a number it loses nothing.
+        // Assigning the value as a number loses nothing.
         Some(Class::Number) => format!("CAST({column} + 0 AS UNSIGNED)"),
         _ => column.clone(),
     };
@@ -246,8 +248,8 @@ fn capture(reference: &str, info: &TableInfo) -> Result<String, Error> {
     ))
 }
 
-/// A column that can be assigned to itself without any effect: part of the key, since what
-/// lies beneath a NULL would change; best a number.
+/// A column that can be assigned to itself without any effect, preferably a number. It must be a
+/// key column, because in a nullable column the bytes stored under a NULL would change.
 pub(super) fn unchanged_column(info: &TableInfo) -> Result<usize, Error> {
     let table = &*info.table;
     let rank = |&position: &usize| {
@@ -271,13 +273,13 @@ pub(super) fn unchanged_column(info: &TableInfo) -> Result<usize, Error> {
     })
 }
 
-/// The image that was put aside for this row; `None` if the row is new.
+/// The saved before image of this row; `None` if the row is new.
 fn captured(row: &MySqlRow, table: &Table) -> Result<Option<RowImage>, sqlx::Error> {
     let text: Option<Vec<u8>> = row.try_get_unchecked(row.len().saturating_sub(2))?;
     text.map(|text| read_image(&text, table)).transpose()
 }
 
-/// The image in such a text.
+/// Decodes a string that [`image_text`] produced.
 pub(super) fn read_image(text: &[u8], table: &Table) -> Result<RowImage, sqlx::Error> {
     let malformed = || row_error(table, "its before image has an unknown format");
     let mut values: Vec<Value> = Vec::with_capacity(table.columns.len());

@@ -29,17 +29,17 @@ use crate::{
 
 #[derive(Debug)]
 pub(super) struct TallyPlan {
-    /// Which column is assigned to itself.
+    /// The column that the no-op UPDATE assigns to itself.
     column: String,
     generated: Generated,
-    /// The driver is told the key of a row that was met, also if it stays as it was.
+    /// The driver gets the key of a conflicting row even if that row did not change.
     reports_conflicting_key: bool,
 }
 
-/// What an INSERT did so far, as MariaDB counts it.
+/// The rows that an INSERT has affected so far, counted as MariaDB counts them.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
-    /// By key: the row, and how often it counts.
+    /// Each row by its key, with its contribution to the affected-row count.
     rows: BTreeMap<Vec<Value>, (RowImage, u32)>,
     first_new: Option<RowImage>,
     last_new: Option<RowImage>,
@@ -47,15 +47,15 @@ pub(super) struct Tally {
     last_conflicting: Option<RowImage>,
 }
 
-/// Whether a row stayed as it was. Columns in `ignored` do not tell.
+/// Whether a row is unchanged, apart from the `ignored` columns.
 pub(super) fn is_same(before: &RowImage, after: &RowImage, ignored: &[usize]) -> bool {
     let mut columns = 0..before.values.len();
     columns.all(|c| ignored.contains(&c) || before.values[c] == after.values[c])
 }
 
 impl Tally {
-    /// A new row counts once, a changed one twice, and one that was met and stayed as it was
-    /// once: the driver asks for rows that were found. Columns in `ignored` do not tell.
+    /// Counts a row. A new row counts once and a changed row twice. An unchanged conflicting row
+    /// counts once, because the driver asks for found rows. The `ignored` columns are not compared.
     pub(super) fn add(
         &mut self,
         table: &Table,
@@ -109,7 +109,7 @@ impl TallyPlan {
         })
     }
 
-    /// The key that the driver is told.
+    /// The value that the driver gets as the last insert id.
     fn key(&self, tally: &Tally) -> Option<u64> {
         let conflicting = if self.reports_conflicting_key {
             &tally.last_conflicting

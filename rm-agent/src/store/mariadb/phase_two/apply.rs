@@ -27,21 +27,22 @@ use crate::{
     limits::UNDO_STATEMENT_ROWS,
 };
 
-/// Bytes from which on a message of several statements takes no further one.
+/// The size at which a multi-statement message takes no further statement.
 const MESSAGE_BYTES: usize = 256 * 1024;
 
-/// Why a row could not be changed back.
+/// Why a row could not be restored.
 enum Failure {
-    /// Another row is in the way; it may be one that has its turn later.
+    /// Another row conflicts with this one. A later step may restore that row and resolve the
+    /// conflict.
     Obstructed(PhaseTwoError),
-    /// Anything else.
+    /// Any other error. A retry within this undo would not help.
     Final(PhaseTwoError),
 }
 
 impl From<sqlx::Error> for Failure {
     fn from(error: sqlx::Error) -> Self {
         match error_number(&error) {
-            // A unique value, a foreign key on either side.
+            // A duplicate unique value, or a foreign key violation in either direction.
             Some(
                 codes::DUP_ENTRY
                 | codes::NO_REFERENCED_ROW
@@ -60,8 +61,8 @@ impl From<PhaseTwoError> for Failure {
     }
 }
 
-/// Applies the steps, which are in the order of their undoing. A statement that fails
-/// leaves nothing behind, so each is tried again until what is in its way has gone.
+/// Applies the steps, which are in undo order. A failed statement has no effect, so a blocked step
+/// is retried until its conflict is gone.
 pub(super) async fn apply_all(
     connection: &mut MySqlConnection,
     planner: &Planner,
@@ -70,7 +71,7 @@ pub(super) async fn apply_all(
     forced: bool,
 ) -> Result<(), PhaseTwoError> {
     let (mut waiting, mut done) = (steps, Vec::new());
-    // Why foreign keys came to be ignored, and how many steps were done until then.
+    // The error that made the undo ignore foreign keys, and how many steps were done before that.
     let mut ignored = None;
     while !waiting.is_empty() {
         let before = waiting.len();
@@ -92,7 +93,8 @@ pub(super) async fn apply_all(
                 Some(Failure::Obstructed(error)) => {
                     first.get_or_insert(error);
                     left.extend(steps.pop_front());
-                    // Others may have the same in their way.
+                    // The next steps may be blocked by the same row, so start again with small
+                    // messages.
                     max_steps = 1;
                 }
                 Some(Failure::Final(error)) => return Err(error),
@@ -107,7 +109,7 @@ pub(super) async fn apply_all(
                 return Err(error);
             }
         }
-        // What one row waits for often stands right behind it.
+        // A blocked row often depends on the next one, so retry in reverse order.
         left.reverse();
         waiting = left;
     }
@@ -126,8 +128,8 @@ pub(super) async fn apply_all(
     Ok(())
 }
 
-/// Rows that exchanged unique values block each other. One can leave, and come back as a new row with
-/// the same bytes, while foreign keys are ignored.
+/// Rows that swapped unique values block each other. This deletes one of them, to be inserted again
+/// later with the same values, while foreign keys are ignored.
 async fn park_one(
     connection: &mut MySqlConnection,
     tables: &[CurrentTable],
@@ -138,7 +140,7 @@ async fn park_one(
             continue;
         };
         let table = &tables[step.table];
-        // It would come back without what those columns hold.
+        // Inserting the row again would lose the values of its unsupported columns.
         if table.has_unknown() {
             continue;
         }
@@ -164,7 +166,7 @@ async fn park_one(
     Ok(false)
 }
 
-/// How many of these steps can be done by one message.
+/// The leading steps that fit into one message.
 fn in_one_message<'a>(
     tables: &[CurrentTable],
     steps: &'a [Step],
@@ -180,7 +182,7 @@ fn in_one_message<'a>(
     let mut bytes = 0;
     let fits = |step: &&Step| {
         bytes += step.target.as_ref().map_or(0, RowImage::size);
-        // Those that only go can be looked at together.
+        // Guarded steps can share a reference check only if all of them delete from the same table.
         let is_alike = if guarded {
             step.table == first.table && step.target.is_none() && first.target.is_none()
         } else {
@@ -192,7 +194,7 @@ fn in_one_message<'a>(
     &steps[..count.max(1)]
 }
 
-/// Does these steps in their order, by one message. How many were done, and what stopped them.
+/// Applies these steps in order, in one message. Returns how many succeeded, and the first failure.
 async fn apply_several(
     connection: &mut MySqlConnection,
     tables: &[CurrentTable],
@@ -212,7 +214,8 @@ async fn apply_several(
             .await
         {
             Ok(()) => {}
-            // It may be one that another of them takes along, so they go one by one.
+            // Another step of this batch may delete the referencing row, so apply the steps one at
+            // a time.
             Err(Failure::Obstructed(_)) => {
                 let done = tables[first.table].apply(connection, first, keys).await;
                 return (usize::from(done.is_ok()), done.err());
@@ -222,7 +225,8 @@ async fn apply_several(
     }
     let mut message = String::new();
     let mut sent = 0;
-    // Far below the usual `max_allowed_packet`: a server that gets more closes the connection.
+    // Stay far below the usual `max_allowed_packet`. The server closes the connection if it is
+    // exceeded.
     for step in steps {
         if message.len() > MESSAGE_BYTES {
             break;
@@ -247,7 +251,7 @@ async fn apply_several(
             return (count, Some(failure));
         }
     }
-    // The rest of the answer, so that the next statement finds its own.
+    // Drain the response, so that the next statement reads its own.
     while let Ok(Some(_)) = results.try_next().await {}
     (sent, None)
 }
@@ -268,7 +272,7 @@ impl CurrentTable {
         self.execute(connection, sql, values, keys).await
     }
 
-    /// Whether all rows are as they should be.
+    /// Verifies that every row matches its target after the undo.
     async fn check(
         &self,
         connection: &mut MySqlConnection,
@@ -310,7 +314,7 @@ impl CurrentTable {
         Ok(())
     }
 
-    /// Runs a statement that changes this one row.
+    /// Runs a statement that must change exactly one row.
     async fn execute(
         &self,
         connection: &mut MySqlConnection,
@@ -334,7 +338,7 @@ impl CurrentTable {
         .into())
     }
 
-    /// The statement that does a step.
+    /// Builds the statement that applies a step.
     fn statement(&self, step: &Step, values: &mut Values) -> Result<String, Failure> {
         Ok(match (&step.current, &step.target) {
             (Some(current), Some(target)) => self.update(current, target, values)?,
@@ -355,7 +359,7 @@ impl CurrentTable {
         })
     }
 
-    /// The foreign keys that would change other rows by this step.
+    /// The foreign keys whose actions would change other rows if this step were applied.
     fn guards<'a>(&'a self, step: &'a Step) -> impl Iterator<Item = &'a IncomingKey> {
         let would_change = move |key: &&IncomingKey| match (&step.current, &step.target) {
             (None, _) => false,
@@ -372,8 +376,8 @@ impl CurrentTable {
         self.incoming().iter().filter(would_change)
     }
 
-    /// Whether rows reference these ones by a foreign key that would change them. All steps have the
-    /// same guards.
+    /// Fails if other rows reference these rows through a foreign key that would change them. All
+    /// steps must have the same guards.
     async fn check_references(
         &self,
         connection: &mut MySqlConnection,

@@ -21,7 +21,8 @@ use crate::{
     },
 };
 
-/// Undoes those of these branches that can be undone so, and says which. Durable when it returns.
+/// Undoes the branches that are suitable for a batch, and returns their keys. The result is
+/// durable.
 pub(super) async fn roll_back_batch(
     pool: &AtPool,
     branches: &[BranchKey],

@@ -22,7 +22,7 @@ use crate::at::{
     table::IncomingKey,
 };
 
-/// Whether the foreign keys hold that these rows of a table may have broken.
+/// Whether all foreign keys that these steps could have violated still hold.
 pub(super) async fn all_hold(
     connection: &mut MySqlConnection,
     planner: &Planner,
@@ -55,7 +55,7 @@ pub(super) async fn all_hold(
     Ok(true)
 }
 
-/// Finds one of these rows that references what is not there.
+/// The query that finds one of these rows whose parent is missing.
 fn without_parent(
     table: &CurrentTable,
     key: &OutgoingReference,
@@ -78,8 +78,8 @@ fn without_parent(
     Ok(Statement::own(sql, arguments))
 }
 
-/// Finds a row that references what one of these rows was and is no more; `None` if all of them have
-/// what this key references.
+/// The query that finds a row which references a value that these steps removed; `None` if they
+/// removed no value that this key references.
 fn orphaned_children(
     table: &CurrentTable,
     key: &IncomingKey,
@@ -128,15 +128,16 @@ fn orphaned_children(
 }
 
 fn loses_value(was: &CurrentRow, target: Option<&RowImage>, position: usize) -> bool {
-    // Columns that the images do not have stay as they are.
+    // Columns that are not in the images do not change.
     target.is_none_or(|target| {
         let value = target.values.get(position);
         value.is_some_and(|value| value != was.value(position))
     })
 }
 
-/// Finds a row `c` for which the condition holds and whose parent is not there. `same`: the columns of
-/// the parent and of the child. A join reads the parents one by one; a sub-query might lock them all.
+/// The query that finds a row `c` which matches the condition and has no parent. `same` pairs the
+/// parent's columns with the child's. A join reads the parents one by one, whereas a subquery might
+/// lock them all.
 fn orphans(child: &str, parent: &str, same: &[(String, String)], condition: &str) -> String {
     let terms = same
         .iter()

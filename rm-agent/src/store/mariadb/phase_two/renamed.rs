@@ -68,7 +68,7 @@ async fn table_with_rows(
     Ok(None)
 }
 
-/// The other tables of the schema that have all of these columns, the same key, and may be read.
+/// The schema's other readable tables that have all of these columns and the same key.
 async fn similar_tables(
     connection: &mut MySqlConnection,
     table: &Table,

@@ -20,16 +20,17 @@ use crate::at::{
     merge::UndoTarget,
 };
 
-/// One row that must change.
+/// The undo of one row.
 pub(super) struct Step {
     pub(super) table: usize,
     pub(super) row: UndoRow,
     pub(super) current: Option<CurrentRow>,
-    /// What it has to be: as before the branch, with what others changed and may.
+    /// The row's state after the undo: its before image, plus the permitted changes of other
+    /// writers.
     pub(super) target: Option<RowImage>,
-    /// It left for a moment, and comes back with all that it held.
+    /// The complete row, while it is temporarily deleted to resolve a unique-key conflict.
     pub(super) parked: Option<CurrentRow>,
-    /// The same as [`current`](Self::current) showed it.
+    /// The value of [`current`](Self::current) before the row was temporarily deleted.
     pub(super) was: Option<CurrentRow>,
 }
 
@@ -53,7 +54,8 @@ pub(super) async fn undo(
     let mut of = None;
     for undo in record.tables {
         let name = (Arc::clone(&undo.schema), Arc::clone(&undo.name));
-        // It has one part for rows that changed and one for others.
+        // A table can have two consecutive parts in the record, one for updated rows and one for
+        // the rest. Read its columns only once.
         if of.as_ref() != Some(&name) {
             columns = columns::read(connection, &name.0, &name.1)
                 .await
@@ -104,8 +106,8 @@ pub(super) async fn undo(
     apply_all(connection, planner, &mut tables, steps, forced).await
 }
 
-/// Tells tables which foreign keys reference them, if that matters to their steps. The rows are locked
-/// by now, so a key that is added later cannot make others reference them.
+/// Loads the incoming foreign keys of the tables whose steps could trigger them. The rows are
+/// already locked, so no row can start to reference them through a key that is added later.
 async fn read_references(
     connection: &mut MySqlConnection,
     planner: &Planner,
@@ -131,7 +133,7 @@ async fn read_references(
     Ok(())
 }
 
-/// Whether its change may meet a foreign key that changes other rows.
+/// Whether the step could trigger a foreign key action on other rows.
 fn may_trigger_actions(table: &CurrentTable, step: &Step) -> bool {
     match (&step.current, &step.target) {
         (Some(_), None) => true,

@@ -27,37 +27,37 @@ use crate::at::{
 /// How many rows one statement reads.
 pub(super) const ROWS_PER_READ: usize = 256;
 
-/// What a read does at a row that somebody else has locked.
+/// What a locking read does when another transaction has locked a row.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum OnLocked {
     Wait,
     Fail,
 }
 
-/// A table of the undo record, as it is now.
+/// A table of the undo record, with its current definition.
 pub(super) struct CurrentTable {
     pub(super) undo: UndoTable,
     /// The columns of the images, then the [rest](Self::rest).
     whole: Table,
-    /// The same with hashes in the place of large values of the rest, which are only compared.
+    /// Like `whole`, but with hashes for the large columns of the rest, which are only compared.
     table: Table,
-    /// Qualified and quoted.
+    /// The table's name, qualified and quoted.
     pub(super) name: String,
-    /// Columns of types that cannot be shown came since.
+    /// Columns of unsupported types were added after the branch ran.
     has_unknown: bool,
-    /// Columns that an UPDATE sets by itself, unless it assigns them.
+    /// Columns that an UPDATE sets automatically, unless it assigns them.
     set_on_update: Vec<Arc<str>>,
     /// Columns that foreign keys may reference.
     leads_index: Vec<Arc<str>>,
-    /// Foreign keys that reference it, once they were asked for.
+    /// The foreign keys that reference the table, once they have been loaded.
     incoming: Option<Vec<IncomingKey>>,
 }
 
-/// A row as it is now.
+/// The current state of a row.
 #[derive(Clone)]
 pub(super) struct CurrentRow {
     pub(super) image: RowImage,
-    /// What the images do not show of it, and others must find as it was.
+    /// The values of the columns that the images lack. The undo must not change them.
     pub(super) rest: Vec<Value>,
 }
 
@@ -86,8 +86,8 @@ fn column(undo: &UndoColumn) -> Column {
 }
 
 impl CurrentTable {
-    /// Compares what the record says with the columns as they are now. What it can do without is left
-    /// out of it.
+    /// Compares the undo record's columns with the current ones. Outdated columns that the undo
+    /// does not need are removed from the record.
     pub(super) fn new(
         mut undo: UndoTable,
         now: &[ColumnDescription],
@@ -102,7 +102,7 @@ impl CurrentTable {
         };
         let has_new = now.iter().any(is_new);
         outdated::leave_out(&mut undo, has_new, |known| {
-            // Weights are not columns; they follow from those that are.
+            // Weights are computed from real columns, and are not in the catalog.
             if known.type_oid == Class::Weight as u32 {
                 return ColumnStatus::AsBefore;
             }
@@ -162,24 +162,25 @@ impl CurrentTable {
         })
     }
 
-    /// Columns that the images do not have, because they came later or because the branch did not
-    /// change them, without generated ones.
+    /// The non-generated columns that the images lack, because they were added later or the branch
+    /// did not change them.
     pub(super) fn rest(&self) -> &[Column] {
         &self.whole.columns[self.undo.columns.len()..]
     }
 
-    /// Whether there are more columns than the images and the rest have.
+    /// Whether the table has columns of unsupported types, which neither the images nor the rest
+    /// hold.
     pub(super) fn has_unknown(&self) -> bool {
         self.has_unknown
     }
 
-    /// Whether a row holds something that its image does not show.
+    /// Whether the table has columns that the images lack.
     pub(super) fn has_more(&self) -> bool {
         self.has_unknown || !self.rest().is_empty()
     }
 
-    /// Whether a row that the branch changed is gone, and cannot be made again: its record holds
-    /// only some of its columns.
+    /// Whether a row that the branch updated is gone and cannot be inserted again, because the undo
+    /// record holds only some of its columns.
     pub(super) fn is_lost(&self, step: &Step) -> bool {
         let changed = step.row.before.is_some() && step.row.after.is_some();
         changed && step.current.is_none() && step.parked.is_none() && self.has_more()
@@ -190,17 +191,17 @@ impl CurrentTable {
         (0..self.undo.columns.len()).filter(|&position| !self.undo.columns[position].generated)
     }
 
-    /// Columns that an UPDATE sets by itself, unless it assigns them.
+    /// Columns that an UPDATE sets automatically, unless it assigns them.
     pub(super) fn set_on_update(&self) -> impl Iterator<Item = &str> {
         self.set_on_update.iter().map(|name| &**name)
     }
 
-    /// With which images of its rows are read and bound.
+    /// The definition that is used to read and bind the table's row images.
     pub(super) fn table(&self) -> &Table {
         &self.table
     }
 
-    /// Whether foreign keys may reference a column that differs.
+    /// Whether the two images differ in a column that a foreign key could reference.
     pub(super) fn changes_referenced(&self, now: &RowImage, target: &RowImage) -> bool {
         self.written().any(|position| {
             let name = &self.undo.columns[position].name;
@@ -208,7 +209,7 @@ impl CurrentTable {
         })
     }
 
-    /// Reads, if it is not known, which foreign keys reference it.
+    /// Loads the foreign keys that reference the table, unless they are already loaded.
     pub(super) async fn read_incoming(
         &mut self,
         connection: &mut MySqlConnection,
@@ -221,19 +222,19 @@ impl CurrentTable {
         Ok(())
     }
 
-    /// `references`: those of its schema.
+    /// Sets the table's incoming foreign keys from those that reference its schema.
     pub(super) fn set_incoming(&mut self, references: &References) -> Result<(), PhaseTwoError> {
         let keys = references.to(&self.undo.name, &self.table.columns);
         self.incoming = Some(keys.map_err(|what| changed(&self.name, &what))?);
         Ok(())
     }
 
-    /// Foreign keys that reference it, as far as they were asked for.
+    /// The foreign keys that reference the table; empty if they have not been loaded.
     pub(super) fn incoming(&self) -> &[IncomingKey] {
         self.incoming.as_deref().unwrap_or_default()
     }
 
-    /// Reads the rows with the keys of these images, locked, by their keys.
+    /// Locks and reads the rows that have the keys of these images, and returns them by key.
     pub(super) async fn lock_rows(
         &self,
         connection: &mut MySqlConnection,
@@ -243,7 +244,7 @@ impl CurrentTable {
         self.read(connection, &self.table, rows, locked).await
     }
 
-    /// A row with all that it holds, so that it can leave and come back.
+    /// Reads a row with all its values, so that it can be deleted and inserted again.
     pub(super) async fn read_whole(
         &self,
         connection: &mut MySqlConnection,
@@ -279,7 +280,8 @@ impl CurrentTable {
             for mut image in rows {
                 let rest = image.values.split_off(self.undo.columns.len());
                 let key = self.undo.key_of(&image);
-                // The key's index was dropped, and a write by key would hit somebody else's row.
+                // The key's index was dropped, so a write by key would also change an unrelated
+                // row.
                 if by_key.insert(key, CurrentRow { image, rest }).is_some() {
                     return Err(changed(&self.name, "its key is no longer unique"));
                 }
@@ -330,13 +332,13 @@ mod tests {
     #[test]
     fn columns_missing_from_undo_record_are_tracked_separately() {
         const INT: Option<Class> = Some(Class::Signed);
-        let whole = table(&["id", "v"], &[("id", INT), ("v", INT)]).expect("as it was");
+        let whole = table(&["id", "v"], &[("id", INT), ("v", INT)]).expect("unchanged");
         assert!(!whole.has_more() && !whole.has_unknown());
         let more = table(&["id"], &[("v", INT), ("id", INT), ("w", INT)]).expect("narrow");
         let rest: Vec<&str> = more.rest().iter().map(|column| &*column.name).collect();
         assert_eq!(rest, ["v", "w"]);
         assert!(more.has_more() && !more.has_unknown());
-        // A row that holds such a value cannot come back.
+        // A row with a column of an unsupported type cannot be inserted again.
         let unknown = table(&["id"], &[("id", INT), ("v", None)]).expect("narrow");
         assert!(unknown.has_more() && unknown.has_unknown() && unknown.rest().is_empty());
         for (now, reason) in [
@@ -348,7 +350,7 @@ mod tests {
                 "the type of its column id changed",
             ),
         ] {
-            let error = table(&["id"], now).err().expect("it is not as it was");
+            let error = table(&["id"], now).err().expect("the table has changed");
             assert!(error.contains(reason), "{error}");
         }
     }

@@ -16,18 +16,18 @@ use crate::{
     store::tables::own_tables::OwnTables as _,
 };
 
-/// Whether the database looks at foreign keys when a row changes.
+/// Whether the database enforces foreign keys when a row changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ForeignKeys {
     Checked,
-    /// They neither refuse anything nor change other rows. This holds for one statement at a time, so
-    /// that the session is as before whatever happens.
+    /// Foreign keys neither reject the change nor cascade. This is set per statement, so that no
+    /// failure can leave the session changed.
     Ignored,
 }
 
 impl ForeignKeys {
-    /// The statement, told so. MariaDB takes a setting in front of it, MySQL a hint behind its first
-    /// word; each skips the other's.
+    /// Applies this mode to a statement. MariaDB takes a prefix, and MySQL a hint after the first
+    /// word. Each ignores the other's syntax.
     pub(super) fn apply_to(self, sql: &str) -> String {
         match (self, sql.split_once(' ')) {
             (Self::Ignored, Some((word, rest))) => format!(
@@ -39,16 +39,16 @@ impl ForeignKeys {
     }
 }
 
-/// Where the values of a statement go.
+/// How a statement receives its values.
 pub(super) enum Values {
-    /// They are its parameters.
+    /// As bound parameters.
     Bound(MySqlArguments),
-    /// They are in its text: a message of several statements has no parameters.
+    /// As literals, because a multi-statement message cannot have parameters.
     Inline,
 }
 
 impl Values {
-    /// How the statement refers to the value.
+    /// Adds a value, and returns its placeholder or literal.
     fn add(&mut self, type_oid: u32, value: &Value) -> Result<String, sqlx::Error> {
         match self {
             Self::Bound(arguments) => {
@@ -67,7 +67,7 @@ impl Values {
     }
 }
 
-/// A text that the database takes as it takes the parameter.
+/// The literal that is equivalent to binding this value as a parameter.
 fn literal(type_oid: u32, value: &Value) -> Result<String, sqlx::Error> {
     let Some(bytes) = value else {
         return Ok("NULL".to_owned());
@@ -86,7 +86,7 @@ fn literal(type_oid: u32, value: &Value) -> Result<String, sqlx::Error> {
             Ok(format!("'{text}'"))
         }
         (Some(Class::Text | Class::Bytes | Class::Weight) | None, _) => Ok(MySql::bytes(bytes)),
-        // Bytes alone are not JSON.
+        // A binary string is not valid JSON, so it needs a character set.
         (Some(Class::Json), _) => Ok(format!("_utf8mb4 {}", MySql::bytes(bytes))),
         _ => Err(sqlx::Error::Encode(
             "the undo record holds an invalid value".into(),
@@ -95,8 +95,8 @@ fn literal(type_oid: u32, value: &Value) -> Result<String, sqlx::Error> {
 }
 
 impl CurrentTable {
-    /// Assigns every column that the images have, and those to themselves that would get a
-    /// value from `ON UPDATE CURRENT_TIMESTAMP`.
+    /// Builds an UPDATE of every column in the images. Other columns with
+    /// `ON UPDATE CURRENT_TIMESTAMP` are assigned to themselves, so that they keep their values.
     pub(super) fn update(
         &self,
         current: &CurrentRow,
@@ -123,7 +123,7 @@ impl CurrentTable {
         ))
     }
 
-    /// `parked`: what the row was before it left for a moment.
+    /// Builds an INSERT. `parked` is the complete row, if the undo deleted it temporarily.
     pub(super) fn insert(
         &self,
         parked: Option<&CurrentRow>,
@@ -158,7 +158,7 @@ impl CurrentTable {
         Ok(format!("DELETE FROM {} WHERE {condition}", self.name))
     }
 
-    /// The condition that a row has the key of this one.
+    /// The condition that selects the row with this image's key.
     fn is_row(&self, image: &RowImage, values: &mut Values) -> Result<String, sqlx::Error> {
         let mut condition = String::new();
         for &position in &self.table().key {
@@ -203,7 +203,7 @@ mod tests {
             assert_eq!(written(class, value).expect("a value"), text);
         }
         assert_eq!(literal(Class::Text as u32, &None).expect("a value"), "NULL");
-        // Of a damaged record.
+        // Values that only a corrupt undo record could hold.
         for (class, value) in [
             (Class::Signed, &b"1 OR 1"[..]),
             (Class::Decimal, b"1' OR '1"),

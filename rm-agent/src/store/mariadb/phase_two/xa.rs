@@ -97,11 +97,11 @@ impl XaPhaseTwo for AtPool {
     }
 }
 
-/// What there is of a branch that could not be ended.
+/// The state of a branch that could not be ended.
 enum BranchState {
-    /// It is prepared, in the hands of another session.
+    /// The branch is prepared, and another session holds it.
     Prepared,
-    /// It is not; the status of its row in `accede_fence`, if there is one.
+    /// The branch is not prepared. Holds the status of its row in `accede_fence`, if there is one.
     Gone(Option<i16>),
 }
 
@@ -122,7 +122,8 @@ pub(crate) async fn commit_prepared(
         }
         let mut pooled = acquire_connection(pool).await?;
         match read_state(&mut pooled, pool, key, &name).await? {
-            // A session that ends hands it over, for which it may leave the list.
+            // The transaction can be missing from the list briefly, while its session ends and
+            // hands it over.
             BranchState::Gone(None) if !gone => gone = true,
             BranchState::Gone(status) => return commit_missing(key, &name.to_string(), status),
             BranchState::Prepared => gone = false,
@@ -141,7 +142,7 @@ pub(crate) async fn roll_back_prepared(
     orders::roll_back(pool, key, payload, policy).await
 }
 
-/// Prepares a branch that may be open. Durable when it returns, as its refusal is.
+/// Prepares a branch that may have been kept open. Both success and refusal are durable.
 pub(crate) async fn prepare_open(
     pool: &AtPool,
     key: BranchKey,
@@ -150,7 +151,8 @@ pub(crate) async fn prepare_open(
     orders::prepare_open(pool, key, payload).await
 }
 
-/// Commits a branch that may be open in one phase. Durable when it returns, as its refusal is.
+/// Commits, in one phase, a branch that may have been kept open. Both success and refusal are
+/// durable.
 pub(crate) async fn commit_open(
     pool: &AtPool,
     key: BranchKey,
@@ -172,12 +174,13 @@ impl FindsBranches for AtPool {
     }
 }
 
-/// A branch that is looked for.
+/// The state of the search for one branch in the database.
 pub(in crate::store) struct BranchLookup {
     pool: AtPool,
     key: BranchKey,
     name: XaName,
-    /// The database has reported its rollback, but its row in `accede_fence` was still locked.
+    /// The database reported the rollback as done, but the branch's row in `accede_fence` was still
+    /// locked.
     is_rollback_in_doubt: bool,
 }
 
@@ -199,7 +202,8 @@ impl BranchSearch for BranchLookup {
 
     async fn roll_back(&mut self) -> Result<bool, PhaseTwoError> {
         let ended = end(&self.pool, self.key, "ROLLBACK", &self.name).await?;
-        // The lock may also be that of another agent which bars the branch. Barring it here tells.
+        // The lock could also belong to another agent that is barring the branch. Trying to bar it
+        // here distinguishes the two cases.
         self.is_rollback_in_doubt |= ended == End::Unconfirmed;
         Ok(ended == End::Done)
     }
@@ -268,17 +272,17 @@ async fn name(pool: &AtPool, key: BranchKey, payload: &[u8]) -> Result<XaName, P
     }
 }
 
-/// What came of a commit or rollback.
+/// The result of `XA COMMIT` or `XA ROLLBACK`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum End {
     Done,
-    /// No session can end it, or only another one.
+    /// The transaction does not exist, or another session holds it.
     NotFound,
-    /// The database has reported a success that its row in `accede_fence` does not show.
+    /// The database reported success, but the branch's row in `accede_fence` contradicts that.
     Unconfirmed,
 }
 
-/// False if it is not found.
+/// Commits a prepared transaction. Returns false if it is not found.
 async fn commit(pool: &AtPool, key: BranchKey, name: &XaName) -> Result<bool, PhaseTwoError> {
     match end(pool, key, "COMMIT", name).await? {
         End::Unconfirmed => Err(unconfirmed_error("COMMIT", name)),
@@ -286,7 +290,7 @@ async fn commit(pool: &AtPool, key: BranchKey, name: &XaName) -> Result<bool, Ph
     }
 }
 
-/// Ends a prepared transaction by `verb`.
+/// Ends a prepared transaction. `verb` is `COMMIT` or `ROLLBACK`.
 async fn end(
     pool: &AtPool,
     key: BranchKey,
@@ -302,7 +306,7 @@ async fn end(
                 pooled.clean();
                 return Ok(End::Done);
             }
-            // It is closed, and the others are asked.
+            // Close the parked connection, and try from another session.
             Err(error) => {
                 tracing::debug!(%name, %error, "a parked session failed to end the prepared transaction")
             }
@@ -311,12 +315,12 @@ async fn end(
     }
     pool.parked().wait_for_handover(key).await;
     let mut pooled = acquire_connection(pool).await?;
-    // Whoever has prepared it may not have detached it, and then MariaDB's answer can be wrong. After a
-    // commit the branch's row is visible; after a rollback it is not locked.
+    // If the preparing session did not detach the transaction, MariaDB can report a false success.
+    // So check the branch's row: it is visible after a commit, and unlocked after a rollback.
     let commits = verb == "COMMIT";
     let lock = if commits { "" } else { " FOR UPDATE NOWAIT" };
     let message = format!("XA {verb} {name}; {}{lock}", read_status(key));
-    // A connection that was at hand may be gone: sent twice, it finds what it did.
+    // An idle connection may have been lost. Resending is safe, because the message is idempotent.
     let send = pooled.first(pool.phase_two(), |connection, _| {
         Box::pin(sqlx::raw_sql(AssertSqlSafe(message.clone())).fetch_all(connection))
     });
@@ -333,7 +337,7 @@ async fn end(
     Ok(ended)
 }
 
-/// Looks for a branch in the list of what is prepared, then for its row.
+/// Looks for a branch among the prepared transactions, then for its row in `accede_fence`.
 async fn read_state(
     pooled: &mut PooledConnection,
     pool: &AtPool,
@@ -392,7 +396,7 @@ impl Listed {
         })
     }
 
-    /// If it is of this cluster and database.
+    /// The transaction's XID and name, if it belongs to this cluster and database.
     fn name(&self, names: &Names) -> Option<(accede_proto::Xid, XaName)> {
         match self.format {
             1 => names.read(&self.transaction, &self.branch),
@@ -401,7 +405,7 @@ impl Listed {
     }
 }
 
-/// Whether it is prepared, in whose hands ever.
+/// Whether the transaction is prepared, regardless of which session holds it.
 async fn is_listed(
     pooled: &mut PooledConnection,
     pool: &AtPool,
@@ -425,16 +429,16 @@ async fn listed(pooled: &mut PooledConnection) -> Result<Vec<Listed>, PhaseTwoEr
     listed.map_err(|error| failure(&error))
 }
 
-/// Makes sure that a branch which is not prepared never will be. The status of its row; `None` if
-/// an agent prepares it at this moment, or has done so.
+/// Ensures that a branch which is not prepared never will be. Returns the status of its fence row,
+/// or `None` if an agent is preparing the branch or has prepared it.
 async fn bar(
     pooled: &mut PooledConnection,
     pool: &AtPool,
     key: BranchKey,
 ) -> Result<Option<i16>, PhaseTwoError> {
-    // One that is there is locked at once and exclusively, so that two of us never wait for each
-    // other, and left as it is. One whose transaction has not ended is not waited for: whoever
-    // waits for a key keeps its neighbours out.
+    // An existing row is left unchanged, and is locked exclusively from the start so that two
+    // agents cannot deadlock on it. An uncommitted row is not waited for, because waiting for a key
+    // blocks inserts of neighboring keys.
     let insert = format!(
         "/*M!SET STATEMENT innodb_lock_wait_timeout = 0 FOR*/ \
          INSERT INTO accede_fence (xid, branch_id, status, resource, created) \
@@ -458,7 +462,8 @@ async fn bar(
     let rows = match answer {
         Ok(rows) => rows,
         Err(error) => {
-            // The settings of connections that finish branches are this library's own.
+            // Close the connection, because resetting it would lose this library's phase-two
+            // settings.
             pooled.close().await;
             return match error_number(&error) {
                 Some(codes::LOCK_WAIT_TIMEOUT | codes::LOCK_NOWAIT | codes::LOCK_DEADLOCK) => {
@@ -478,15 +483,16 @@ async fn bar(
     }
 }
 
-/// Prepared transactions of this cluster in this database, at most `limit` of those that were seen
-/// first before `older_than`, and how many the server has. It knows no limit, and no ages.
+/// Lists up to `limit` prepared transactions of this cluster and database that were first seen at
+/// least `older_than` ago, and counts all on the server. The server itself has no maximum for them,
+/// and does not know their ages.
 pub(crate) async fn prepared(
     pool: &AtPool,
     older_than: Duration,
     limit: usize,
 ) -> Result<PreparedTransactions, PhaseTwoError> {
     let names = match pool.xa_known().names(pool).await {
-        // Without a cluster, nothing is ours.
+        // A database that belongs to no cluster has no prepared branches.
         Err(Error::Configuration(_)) => return Ok(PreparedTransactions::default()),
         _ => self::names(pool).await?,
     };

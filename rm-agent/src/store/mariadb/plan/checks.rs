@@ -38,7 +38,7 @@ impl Allowed {
         triggers.filter(move |trigger| !is_allowed(trigger))
     }
 
-    /// Whether these changes of a table fire no trigger that may write elsewhere.
+    /// Fails if these events fire a trigger of the table that the application has not allowed.
     pub(super) fn check_triggers(&self, info: &TableInfo, events: Events) -> Result<(), Error> {
         let mut unknown = self.unknown_triggers(info);
         match unknown.find(|trigger| trigger.may_fire(events)) {
@@ -56,7 +56,7 @@ impl Allowed {
     }
 }
 
-/// Whether a write of this table can be undone.
+/// Fails unless this write can be undone.
 pub(super) fn check_write(allowed: &Allowed, write: &Write, info: &TableInfo) -> Result<(), Error> {
     check_obstacle(info)?;
     if info.server == Server::MySql && write.returning.is_some() {
@@ -80,8 +80,8 @@ pub(super) fn check_write(allowed: &Allowed, write: &Write, info: &TableInfo) ->
     }
 }
 
-/// Whether what a foreign key does to this table can be undone. The undo fires its triggers, and
-/// newer versions of MySQL can be configured to fire them for the cascade too.
+/// Fails unless a cascade's effect on this table can be undone. The undo fires the table's
+/// triggers, and newer versions of MySQL can be configured to fire them for the cascade too.
 pub(super) fn check_reached(
     allowed: &Allowed,
     info: &TableInfo,
@@ -96,19 +96,19 @@ pub(super) fn check_reached(
     allowed.check_triggers(info, events)
 }
 
-/// Whether it is a DELETE or a REPLACE.
+/// Whether the write is a DELETE or a REPLACE.
 pub(super) fn deletes(write: &Write) -> bool {
     let conflict = write.insert.as_ref().map(|insert| &insert.conflict);
     write.kind == WriteKind::Delete || matches!(conflict, Some(OnConflict::Replace(_)))
 }
 
-/// What an UPDATE or an upsert assigns.
+/// The columns that an UPDATE or an upsert assigns, as a cascade's effect.
 pub(super) fn update_of(write: &Write, table: &Table) -> Option<Effect> {
     let names = assigned(write, table).map(|position| Arc::clone(&table.columns[position].name));
     (!write.assigned.is_empty()).then(|| Effect::Update(names.collect()))
 }
 
-/// The positions of the assigned columns. An unknown column is the database's to refuse.
+/// The positions of the assigned columns. Unknown columns are skipped, for the database to reject.
 fn assigned(write: &Write, table: &Table) -> impl Iterator<Item = usize> {
     write.assigned.iter().filter_map(|name| {
         let mut columns = table.columns.iter();

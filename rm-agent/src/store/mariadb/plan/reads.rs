@@ -41,7 +41,8 @@ impl Planner {
         Ok(())
     }
 
-    /// `place`: where they are called, if not in the statement itself.
+    /// Refuses functions that may write. `place` names the view that calls them, for the error
+    /// message.
     fn check_functions(&self, uses: &Uses, server: Server, place: &str) -> Result<(), Error> {
         let unknown = |name: &&String| {
             !is_harmless_on_server(name, server == Server::MySql)
@@ -59,7 +60,7 @@ impl Planner {
         }
     }
 
-    /// If it is a view, checks it and all views below it.
+    /// If `name` is a view, checks that view and all views that it reads.
     pub(super) async fn check_relation(
         &self,
         name: &TableName,
@@ -67,7 +68,8 @@ impl Planner {
         connection: &mut MySqlConnection,
     ) -> Result<(), Error> {
         let mut seen = HashSet::new();
-        // With each name, the view that certainly reads a table or view of that name.
+        // Each name comes with the view that reads it, if the name is certain to be a table or
+        // view.
         let mut pending: Vec<(TableName, Option<String>)> = vec![(name.clone(), None)];
         while let Some((table, reader)) = pending.pop() {
             let found = views::relation(connection, &table).await;
@@ -77,7 +79,8 @@ impl Planner {
                 reader,
             ) {
                 (Relation::View(view), _) => view,
-                // The outer view may run with its definer's privileges, and this may be a view too.
+                // The outer view may run with its definer's privileges, and the hidden object may
+                // be a view too.
                 (Relation::Unknown, Some(reader)) => {
                     let schema = table.schema.as_deref().unwrap_or_default();
                     let part = format!("the view {reader} reads {name}, which");

@@ -13,7 +13,7 @@ use crate::{
 };
 
 impl Planner {
-    /// Forgets everything about tables, after one of them proved to have changed.
+    /// Clears all cached metadata, after a table turned out to have changed.
     pub(in crate::store::mariadb) fn forget(&self) {
         self.plans.forget();
         self.tables.forget();
@@ -45,7 +45,7 @@ impl Planner {
         schema: &str,
         since: Instant,
     ) -> Result<(Arc<References>, Instant), sqlx::Error> {
-        // Without a pool, this is a check that plans every table once: they all share a scan.
+        // A planner without a pool only checks each table once, so all tables can share one scan.
         let is_recent = |read: Instant| read >= since || self.background.is_none();
         if let Some(known) = self
             .references
@@ -112,7 +112,8 @@ impl Planner {
         Ok((Arc::new(info), began.min(scanned)))
     }
 
-    /// An answer that cannot be renewed expires, and the statement that needs it then reports why.
+    /// Renews the metadata that is in use. An entry that cannot be renewed expires, and the next
+    /// statement that needs it reports the error.
     async fn renew_on(&self, pool: &MySqlPool) -> Result<(), Error> {
         let since = clock::now();
         let acquired = pool.acquire().await;

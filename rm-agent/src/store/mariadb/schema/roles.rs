@@ -7,7 +7,7 @@ use sqlx::{AssertSqlSafe, MySqlPool, Row as _};
 
 use crate::{schema::OtherRole, store::tables::own_tables::all_names};
 
-/// Grantee, privilege, database and table; the last two are empty for all.
+/// The query for grantee, privilege, database and table. An empty database or table means all.
 fn grants() -> String {
     let of_tables = |view: &str| {
         format!(
@@ -63,7 +63,7 @@ pub(super) async fn others(pool: &MySqlPool) -> sqlx::Result<Vec<OtherRole>> {
 }
 
 fn other_role(grantee: &str, places: &BTreeMap<String, BTreeSet<String>>) -> OtherRole {
-    // A role of MariaDB has no host.
+    // A MariaDB role has no host.
     let (role, from) = match grantee.rsplit_once('@').unwrap_or((grantee, "")) {
         ("PUBLIC", "") => ("PUBLIC", "PUBLIC".to_owned()),
         (role, "") => (role, quoted(role)),
@@ -85,7 +85,7 @@ fn other_role(grantee: &str, places: &BTreeMap<String, BTreeSet<String>>) -> Oth
     }
 }
 
-/// `'user'@'host'` as `CURRENT_USER()` writes it.
+/// Converts `'user'@'host'` to the format of `CURRENT_USER()`.
 fn account(grantee: &str) -> String {
     let inner = grantee
         .strip_prefix('\'')

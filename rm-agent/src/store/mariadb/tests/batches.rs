@@ -20,7 +20,7 @@ async fn many_rows_with_gaps_are_changed_and_undone() {
         "UPDATE t SET v = v + 1, w = 1 WHERE id % 7 = 0",
         "DELETE FROM t WHERE id BETWEEN 300 AND 500",
     ];
-    // MySQL does not tell which rows are new.
+    // MySQL cannot report which rows an INSERT … SELECT added, so the agent refuses it there.
     let copied = if server::is_mysql() { 0 } else { 699 };
     if copied > 0 {
         statements.push("INSERT INTO t (id, v) SELECT id + 10000, v FROM t WHERE id < 700");
@@ -42,7 +42,8 @@ async fn many_rows_with_gaps_are_changed_and_undone() {
     assert_eq!(f.dump("t").await, before);
 }
 
-/// Others may hold it, and wait for what this branch holds.
+/// Another transaction may hold an adjacent row while it waits for this branch, which would
+/// deadlock.
 #[tokio::test]
 async fn batch_update_does_not_lock_adjacent_rows() {
     for level in ["READ COMMITTED", "REPEATABLE READ"] {
@@ -68,8 +69,10 @@ async fn batch_update_does_not_lock_adjacent_rows() {
         let sql = format!("UPDATE t SET v = v + 1 WHERE id IN ({})", ids.join(", "));
         f.branch(xid(1), &[&sql])
             .await
-            .expect("nobody is waited for");
-        f.roll_back(xid(1), 1).await.expect("nor here");
+            .expect("the branch does not wait");
+        f.roll_back(xid(1), 1)
+            .await
+            .expect("the undo does not wait");
         other.close().await.expect("closed");
     }
 }

@@ -14,7 +14,8 @@ use crate::{
     },
 };
 
-/// Schema scripts create tables in any order, and then the server keeps the key's own spelling.
+/// Schema scripts create tables in any order. If the child comes first, the server keeps the
+/// foreign key's own spelling of the referenced column.
 const COUNTRIES: &str = "
 SET foreign_key_checks = 0;
 CREATE TABLE city (id INT PRIMARY KEY, code VARCHAR(8),
@@ -82,7 +83,7 @@ async fn first_use_of_table_reads_current_foreign_keys() {
     assert_eq!(f.dump("city").await, before);
 }
 
-/// On its own server, because a scan of the shared one can take longer than a renewal may.
+/// Uses its own server, because scanning the shared one can take longer than a renewal may.
 #[tokio::test]
 async fn metadata_is_renewed_outside_of_branches_and_in_time() {
     let own = server::start();
@@ -91,7 +92,8 @@ async fn metadata_is_renewed_outside_of_branches_and_in_time() {
          CREATE TABLE child (id INT PRIMARY KEY, p INT,
            FOREIGN KEY (p) REFERENCES parent (id) ON DELETE CASCADE)";
     let f = Fixture::at(url, tables, |builder| builder.max_connections(1)).await;
-    // How many catalog queries the application's connection has run before this branch.
+    // Runs a branch, and returns how many catalog queries the application's connection ran before
+    // it.
     let statements = async || {
         let mut tx = f.pool.begin_plain().await?;
         let status = sqlx::raw_sql("SHOW SESSION STATUS LIKE 'Com_show_warnings'");
@@ -106,8 +108,8 @@ async fn metadata_is_renewed_outside_of_branches_and_in_time() {
     let mut total = statements().await.expect("accepted");
     assert!(total > 0);
     let mut pace = tokio::time::interval(METADATA_RECHECK / 100);
-    // Only renewals let branches go on for this long without the catalog. After one that was late, as
-    // on a loaded machine, the wait starts again.
+    // Branches can go this long without reading the catalog only if it is renewed in the
+    // background. If a renewal is late, as on a loaded machine, the wait starts again.
     let renewed = async {
         let mut last_read = clock::now();
         while clock::now() - last_read < METADATA_RECHECK + METADATA_RECHECK / 5 {
@@ -162,7 +164,7 @@ async fn while_locked(f: &Fixture, table: &str, work: impl Future<Output = ()>) 
     tokio::join!(rename, meanwhile).0.expect("renamed");
 }
 
-/// On its own server, because the lock would stop the scans of other tests. MySQL skips no tables.
+/// Uses its own server, because the lock would block other tests' scans. MySQL never skips tables.
 #[tokio::test]
 async fn a_table_that_is_locked_by_ddl_is_not_overlooked() {
     if server::is_mysql() {

@@ -23,7 +23,7 @@ use crate::{
 
 const COMMIT_TIMEOUT: Duration = COMMIT_SILENCE.saturating_mul(4);
 
-/// An error packet, as a proxy sends it that has lost its server or has tried another one.
+/// An error packet, as sent by a proxy that has lost its server or retried on another one.
 fn error_packet(number: u16) -> Vec<u8> {
     let payload = [&[0xff], &number.to_le_bytes()[..], b"#HY000from a proxy"].concat();
     let length = u8::try_from(payload.len()).expect("it is short");
@@ -68,7 +68,7 @@ async fn proxy_error_during_commit_makes_outcome_unknown() {
     );
 }
 
-/// As after a KILL QUERY that arrives between two statements of the message.
+/// Simulates a KILL QUERY that arrives between two statements of the commit message.
 #[tokio::test]
 async fn a_commit_whose_response_stops_halfway_ends_as_unknown() {
     const OK_AND_MORE_RESULTS: [u8; 11] = [7, 0, 0, 1, 0, 0, 0, 0x09, 0, 0, 0];
@@ -125,7 +125,7 @@ async fn kill_query_during_commit_never_reports_wrong_outcome() {
     }
 }
 
-/// As after a deadlock that the handler has ignored.
+/// Simulates a deadlock that the handler has ignored.
 #[tokio::test]
 async fn a_handlers_transaction_that_the_database_rolled_back_does_not_commit() {
     let f = Fixture::new("CREATE TABLE t (id INT PRIMARY KEY)").await;

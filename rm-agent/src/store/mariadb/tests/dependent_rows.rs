@@ -1,8 +1,8 @@
 use super::{Fixture, xid};
 use crate::store::phase_two::finish::PhaseTwoError;
 
-/// Rows that wait for each other go back without foreign keys. Those of others stay, and hold what
-/// they reference.
+/// Rows that reference each other are undone with foreign key checks off. Other writers' rows must
+/// still stay unchanged, and block the deletion of the rows that they reference.
 #[tokio::test]
 async fn undo_of_cyclic_rows_does_not_change_or_orphan_other_rows() {
     let f = Fixture::new(
@@ -25,7 +25,7 @@ async fn undo_of_cyclic_rows_does_not_change_or_orphan_other_rows() {
     )
     .await
     .expect("commit");
-    // Written without row locks.
+    // A plain write, which takes no row locks in the coordinator.
     f.execute("INSERT INTO person VALUES (8, 2)").await;
     let after = dumps().await;
     match f.roll_back(xid(1), 1).await {
@@ -34,9 +34,16 @@ async fn undo_of_cyclic_rows_does_not_change_or_orphan_other_rows() {
     }
     assert_eq!(dumps().await, after, "nothing was undone");
     f.execute("DELETE FROM person WHERE id = 8").await;
-    f.roll_back(xid(1), 1).await.expect("free to go");
+    f.roll_back(xid(1), 1)
+        .await
+        .expect("nothing references the rows now");
     assert_eq!(dumps().await, before);
-    let mut finishing = f.pool.phase_two().acquire().await.expect("one is free");
+    let mut finishing = f
+        .pool
+        .phase_two()
+        .acquire()
+        .await
+        .expect("a connection is free");
     let checks: i64 = sqlx::query_scalar("SELECT @@foreign_key_checks")
         .fetch_one(&mut *finishing)
         .await

@@ -111,7 +111,7 @@ async fn undo_keeps_other_writers_changes_to_merge_columns() {
         .await
         .expect("readable");
     assert_eq!(found, [(10, "theirs".to_owned()), (20, "b".to_owned())]);
-    // Any other column is somebody else's.
+    // Another writer's change to any other column is a dirty write.
     f.registrar.release();
     f.branch(xid(2), &["UPDATE t SET v = 0 WHERE id = 1"])
         .await

@@ -28,7 +28,7 @@ async fn query_for_open_promises_uses_index() {
     assert_eq!(index.as_deref(), Some("accede_fence_open"));
 }
 
-/// The application's next statement on the connection of a step commits by itself, as ever.
+/// After a saga step, the application's next statement on that connection must autocommit as usual.
 #[tokio::test]
 async fn saga_step_restores_session_settings() {
     let f = Fixture::with("", |builder| builder.max_connections(1)).await;

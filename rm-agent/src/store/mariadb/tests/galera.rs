@@ -25,9 +25,9 @@ use crate::store::phase_two::ledger;
 
 const LIBRARY: &str = "/usr/lib/galera/libgalera_smm.so";
 
-// Both begin with the same files and know it, so nothing has to be copied when the second joins.
-// It may not do so before the first has founded the cluster, which the first line of the input says.
-// A node that is cut off may never end by itself.
+// Starts two nodes with identical data and state files, so that the second needs no state transfer.
+// The second must not join before the first has bootstrapped the cluster, which the first line on
+// stdin signals. The nodes are killed, because a disconnected node may never shut down.
 const SCRIPT: &str = r#"
 dir=$PWD first= second=
 trap 'kill -KILL $first $second; rm -rf "$dir"' EXIT
@@ -59,11 +59,11 @@ read -r _ || true
 
 struct Cluster {
     base_urls: [String; 2],
-    /// Keeps the pipe open.
+    /// Keeps the script's stdin open. The script stops the nodes when it closes.
     _script: Child,
 }
 
-/// One for all tests, which take turns: they hold it up.
+/// One cluster for all tests. They run one at a time, because they pause its nodes.
 static CLUSTER: Mutex<Option<Cluster>> = Mutex::const_new(None);
 
 async fn ready(base_url: &str) -> MySqlConnection {
@@ -133,12 +133,16 @@ impl TwoNodes {
         })
     }
 
-    /// Keeps a node from applying what the other one commits, as a long batch job does that it has
-    /// to apply first.
+    /// Keeps a node from applying the other node's commits, as a long batch job ahead of them
+    /// would.
     async fn pause_node(&self, node: usize) -> PausedNode {
         let pools = [self.first.pool.plain(), self.second.plain()];
-        // It has applied everything up to here.
-        let mut connection = pools[node].acquire().await.expect("one is free").detach();
+        // First wait until the node has applied all earlier commits.
+        let mut connection = pools[node]
+            .acquire()
+            .await
+            .expect("a connection is free")
+            .detach();
         for sql in [
             "SET SESSION wsrep_sync_wait = 1",
             "SELECT COUNT(*) FROM job",
@@ -167,7 +171,8 @@ struct PausedNode {
 }
 
 impl PausedNode {
-    /// Lets the node go on as soon as the task waits there in such a statement, or has ended.
+    /// Resumes the node once the task has ended, or waits there in a statement that starts with
+    /// `statement`.
     async fn resume_when_waiting<T>(mut self, task: &JoinHandle<T>, statement: &str) {
         let look = format!(
             "SELECT COUNT(*) FROM information_schema.PROCESSLIST
@@ -186,7 +191,7 @@ impl PausedNode {
         self.connection
             .execute("UNLOCK TABLES")
             .await
-            .expect("lets go");
+            .expect("unlocked");
     }
 }
 
@@ -207,7 +212,10 @@ async fn rollback_waits_for_undo_record_to_replicate() {
     paused
         .resume_when_waiting(&undone, "START TRANSACTION")
         .await;
-    undone.await.expect("ran").expect("it is not lost");
+    undone
+        .await
+        .expect("ran")
+        .expect("the undo record is found");
     assert_eq!(dump(nodes.second.plain(), "stock").await, before);
 }
 
@@ -254,7 +262,7 @@ async fn a_commit_order_leaves_no_undo_record_behind() {
     });
     paused.resume_when_waiting(&deleted, "SELECT xid").await;
     assert_eq!(deleted.await.expect("ran"), Ok(Vec::new()));
-    // On a connection that waits, too.
+    // Check on a phase-two connection, which also waits for replication.
     let left: i64 = sqlx::query_scalar("SELECT COUNT(*) FROM undo_log")
         .fetch_one(nodes.second.phase_two())
         .await
@@ -262,8 +270,8 @@ async fn a_commit_order_leaves_no_undo_record_behind() {
     assert_eq!(left, 0);
 }
 
-/// The node learns at the commit that another one was first. One time in four it said that all went
-/// well, when something followed the commit in its message.
+/// The node detects the conflict only at commit. When another statement followed the commit in its
+/// message, the node wrongly reported success one time in four.
 #[tokio::test]
 async fn a_conflict_at_the_commit_runs_the_branch_again() {
     let Some(nodes) = TwoNodes::new().await else {
@@ -272,7 +280,10 @@ async fn a_conflict_at_the_commit_runs_the_branch_again() {
     for number in 1..=8 {
         let paused = nodes.pause_node(0).await;
         let other = sqlx::query("UPDATE stock SET count = ? WHERE product = 1").bind(number * 10);
-        other.execute(nodes.second.plain()).await.expect("is first");
+        other
+            .execute(nodes.second.plain())
+            .await
+            .expect("commits first");
         let pool = nodes.first.pool.clone();
         let attempts = Arc::new(AtomicU32::new(0));
         let counted = attempts.clone();
@@ -290,10 +301,7 @@ async fn a_conflict_at_the_commit_runs_the_branch_again() {
             .await
         }));
         paused.resume_when_waiting(&taken, session::COMMIT).await;
-        taken
-            .await
-            .expect("ran")
-            .expect("the second is late enough");
+        taken.await.expect("ran").expect("the retry succeeds");
         let count: i64 = sqlx::query_scalar("SELECT count FROM stock WHERE product = 1")
             .fetch_one(nodes.first.pool.plain())
             .await

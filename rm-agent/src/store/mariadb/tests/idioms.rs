@@ -5,7 +5,7 @@ use futures_util::FutureExt as _;
 use super::{Fixture, xid};
 use crate::store::mariadb::AtTransaction;
 
-/// "Get or create": the key of the row, whether it is new or was met.
+/// "Get or create": the last insert id is the row's key, whether the row is new or already existed.
 #[tokio::test]
 async fn upsert_reports_key_of_conflicting_row_as_last_insert_id() {
     let f = Fixture::new(
@@ -36,7 +36,7 @@ async fn session(tx: &mut AtTransaction) -> i64 {
         .expect("readable")
 }
 
-/// The driver may have lost its place in the answer, and would panic.
+/// The driver may have lost its position in the response, and would panic if it were reused.
 #[tokio::test]
 async fn connection_with_unread_response_is_closed() {
     let f = Fixture::with("CREATE TABLE t (id INT PRIMARY KEY)", |builder| {
@@ -56,7 +56,7 @@ async fn connection_with_unread_response_is_closed() {
             let mut tx = begin().await;
             let first = session(&mut tx).await;
             let cut = sqlx::query(sql).execute(&mut tx).now_or_never();
-            // On a busy machine the answer to a quick statement may be there at once.
+            // On a busy machine, a quick statement may complete on its first poll.
             if cut.is_some() {
                 assert!(in_branch, "it sleeps");
                 tx.rollback().await.expect("rolled back");

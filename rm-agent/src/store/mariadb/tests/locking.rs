@@ -4,7 +4,8 @@ use sqlx::Row as _;
 
 use super::{Fixture, is_held, server, suite::run, xid};
 
-/// Both keys have the same name, and one of them is text that ignores case.
+/// The keys of `author` and `book` have the same name, and that of `author` is case-insensitive
+/// text.
 const SCHEMA: &str = "
 CREATE TABLE author (id VARCHAR(9) PRIMARY KEY, name VARCHAR(9), mentor VARCHAR(9));
 CREATE TABLE book (id INT PRIMARY KEY, author VARCHAR(9), sold INT);

@@ -24,7 +24,7 @@ async fn undo_is_stuck_if_table_was_renamed_and_replaced() {
     }
 }
 
-/// As pt-online-schema-change and gh-ost do it.
+/// This is how pt-online-schema-change and gh-ost migrate a table.
 #[tokio::test]
 async fn a_table_that_was_replaced_by_its_copy_is_undone() {
     let f = Fixture::new(ACCOUNT).await;
@@ -70,7 +70,8 @@ async fn an_undo_does_not_cascade_through_a_foreign_key_that_was_just_added() {
     assert_eq!(f.number("SELECT COUNT(*) FROM card").await, 1);
 }
 
-/// Every undo has the same text, and runs on the same connection.
+/// Every undo has the same SQL text and runs on the same connection, so it reuses prepared
+/// statements.
 #[tokio::test]
 async fn a_column_is_restored_exactly_after_each_change_of_its_type() {
     let f = Fixture::with(ACCOUNT, |builder| builder.phase_two_connections(1)).await;

@@ -14,7 +14,7 @@ CREATE TABLE kind (
 INSERT INTO kind VALUES (7, -5, 18446744073709551615, 1.5, '2024-01-05 10:00', '2024-01-05 10:00',
   '2024-01-05', 'Ann', 'Ann', 'Bär', 'ab', 'paid', '1', 'a,c', 1999, '::1', 'abcdef', '');";
 
-/// Columns with the same value in another form, and with another value.
+/// For each column: the stored value in another spelling, and a different value.
 const VALUES: &[(&str, &str, &str)] = &[
     ("id", "7", "8"),
     ("small", "-5", "5"),
@@ -53,13 +53,13 @@ async fn missed_row_lock_matches_any_spelling_of_value() {
     };
     for &(column, same, other) in VALUES {
         if column == "address" && server::is_mysql() {
-            continue; // It has no type for them.
+            continue; // MySQL has no INET6 type.
         }
         for (value, held) in [(same, true), (other, false)] {
             let literal = format!("{column} = '{value}'");
             let found = delete(literal.clone(), &[]).await;
             assert_eq!(is_held(found, &literal), held, "{literal}");
-            // Other parameters stand before it and behind it.
+            // The same value as a parameter, between other parameters.
             let condition = format!("note <> ? AND {column} = ? AND note <> ?");
             let found = delete(condition, &["x", value, "y"]).await;
             assert_eq!(is_held(found, column), held, "{column}: {value}");
@@ -146,7 +146,7 @@ async fn large_insert_ignore_waits_for_locked_duplicate() {
     }
     let mut tx = f.pool.begin_in(xid(2)).await.expect("begin");
     let found = query.execute(&mut tx).await.map(drop);
-    assert!(is_held(found, "one of them may vanish"));
+    assert!(is_held(found, "one duplicate row may still be undone"));
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@ use super::{Fixture, server, xid};
 use crate::{at::codec::UndoRecord, store::tests::stuck};
 
 impl Fixture {
-    /// What a query shows in its only column, as texts.
+    /// The values of a single-column query, as strings.
     async fn texts(&self, sql: &'static str) -> Vec<String> {
         sqlx::query_scalar(sql)
             .fetch_all(self.pool.plain())
@@ -12,13 +12,14 @@ impl Fixture {
             .expect("readable")
     }
 
-    /// The names of the columns of each part of the only record, and its bytes: plain and stored.
+    /// The column names of each part of the only undo record, and its uncompressed and stored
+    /// sizes.
     async fn record(&self) -> (Vec<String>, usize, usize) {
         let stored: Vec<u8> = sqlx::query_scalar("SELECT rollback_info FROM undo_log")
             .fetch_one(self.pool.plain())
             .await
             .expect("one record");
-        let record = UndoRecord::decode(&stored).expect("its own");
+        let record = UndoRecord::decode(&stored).expect("a valid record");
         let names = record.tables.iter().map(|table| {
             let names = table.columns.iter().map(|column| column.name.to_string());
             names.collect::<Vec<_>>().join(" ")
@@ -27,7 +28,8 @@ impl Fixture {
     }
 }
 
-/// They leave for a moment so that the others can pass, and come back with all that they held.
+/// The undo deletes a row temporarily to free its unique value, and must insert it with all its
+/// columns.
 #[tokio::test]
 async fn undo_of_swapped_unique_values_keeps_unrecorded_columns() {
     let f = Fixture::new(
@@ -77,7 +79,7 @@ async fn undo_restores_auto_updated_columns() {
     assert_ne!(f.dump("t").await, before);
     f.roll_back(xid(1), 1).await.expect("undone");
     assert_eq!(f.dump("t").await, before);
-    // The branch itself left them as they were.
+    // This branch assigns the automatically updated columns to themselves, so they do not change.
     f.registrar.release();
     f.branch(
         xid(2),
@@ -110,7 +112,7 @@ async fn repair_statement_keeps_auto_updated_columns() {
     assert_eq!(f.dump("t").await, before);
 }
 
-/// The record does not know it.
+/// The undo record does not know the new column.
 #[tokio::test]
 async fn undo_keeps_auto_updated_column_added_after_branch() {
     let f =
@@ -129,7 +131,7 @@ async fn undo_keeps_auto_updated_column_added_after_branch() {
     assert_eq!(rows, ["1 2026-01-01 00:00:00.000000"]);
 }
 
-/// In MariaDB they need no unique index.
+/// In MariaDB, a referenced column needs no unique index.
 #[tokio::test]
 async fn referenced_columns_are_always_recorded() {
     let f = Fixture::new(
@@ -151,7 +153,8 @@ async fn referenced_columns_are_always_recorded() {
     .await
     .expect("commit");
     assert_eq!(f.record().await.0, ["id code grp"]);
-    // One leaves for a moment, so that the other gets its value. No child goes with it.
+    // One parent is deleted temporarily to free its unique value. That must not cascade to its
+    // child.
     f.roll_back(xid(1), 1).await.expect("undone");
     assert_eq!(f.dump("parent").await, before);
     assert_eq!(f.dump("child").await.len(), 2);
@@ -179,7 +182,7 @@ async fn undo_does_not_cascade_to_rows_added_after_branch() {
     f.roll_back(xid(1), 1).await.expect("undone");
 }
 
-/// The numbers in docs/guides/at.md.
+/// Checks the sizes that docs/guides/at.md quotes.
 #[tokio::test]
 async fn a_wide_row_leaves_a_small_record() {
     let columns: Vec<String> = (0..40)
@@ -201,9 +204,9 @@ async fn a_wide_row_leaves_a_small_record() {
             .await
             .expect("commit");
         let (_, plain, stored) = f.record().await;
-        // It holds the name of the database, too.
+        // The record also holds the database's name, whose length varies.
         bytes.push(plain - f.pool.database().len());
-        assert_eq!(stored < plain, full, "only the whole one is compressed");
+        assert_eq!(stored < plain, full, "only full images are compressed");
         f.roll_back(xid(1), 1).await.expect("undone");
     }
     // MySQL writes `int` where MariaDB writes `int(11)`, for each of the two columns.

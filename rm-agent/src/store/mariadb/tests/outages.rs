@@ -31,7 +31,8 @@ async fn server_wide_write_errors_count_as_outage() {
             "{number}: {found:?}"
         );
     }
-    // Others hold locks; a row was never read; a foreign key is in the way.
+    // A lock timeout, a deadlock and a storage engine error are retried. A foreign key error is
+    // stuck.
     for number in [1205, 1213, 1030] {
         let found = classify(number).await;
         assert!(
@@ -43,8 +44,8 @@ async fn server_wide_write_errors_count_as_outage() {
     assert!(matches!(found, PhaseTwoError::Stuck { .. }), "{found:?}");
 }
 
-/// As a server is while another one takes over from it. What is unavailable is asked again without
-/// end, what fails only so many times.
+/// A server is read-only during a failover. An unavailable database is retried indefinitely,
+/// whereas a failure is retried only a limited number of times.
 #[tokio::test]
 async fn rollback_succeeds_once_server_is_no_longer_read_only() {
     let server = server::start();
@@ -54,7 +55,7 @@ async fn rollback_succeeds_once_server_is_no_longer_read_only() {
     f.branch(xid(1), &["UPDATE stock SET count = 0"])
         .await
         .expect("commits");
-    // Root may write all the same.
+    // The agent needs its own user, because root can write to a read-only server.
     let (_, name) = f.url.rsplit_once('/').expect("a database");
     f.execute(&format!(
         "CREATE USER agent@'%'; GRANT ALL ON {name}.* TO agent@'%'"

@@ -68,7 +68,7 @@ async fn primary_key_update_with_surrounding_parameters_is_undone() {
     assert_eq!(f.dump("stock").await, before);
 }
 
-/// A comment ends with its line, not with what the agent puts there.
+/// A line comment must not swallow the text that the agent appends to its clause.
 #[tokio::test]
 async fn statements_with_comments_between_clauses_are_undone() {
     let f = Fixture::new(STOCK).await;
@@ -108,8 +108,8 @@ async fn statements_with_comments_between_clauses_are_undone() {
     assert_eq!(rows.len(), 1);
 }
 
-/// A row that another transaction commits between the locking read and the UPDATE is not
-/// reached by it, whatever the isolation level.
+/// The UPDATE must not change a row that another transaction commits after the locking read, at any
+/// isolation level.
 #[tokio::test]
 async fn row_images_are_exact_with_concurrent_writers() {
     for level in ["REPEATABLE READ", "READ COMMITTED"] {
@@ -159,7 +159,8 @@ async fn row_images_are_exact_with_concurrent_writers() {
         for task in tasks {
             task.await.expect("no panic");
         }
-        // Undone in the reverse order of their commits, all is as it was.
+        // Undoing the branches in the reverse order of their commits must restore the original
+        // rows.
         let done: Vec<_> = f
             .registrar
             .events()

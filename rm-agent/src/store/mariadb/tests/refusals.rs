@@ -15,7 +15,7 @@ async fn allowed_triggers_and_functions_are_accepted() {
         .expect("allowed");
 }
 
-/// Each trigger notes what fires it.
+/// Each trigger writes a row to `note` when it fires.
 #[tokio::test]
 async fn write_is_refused_only_if_it_or_its_undo_fires_trigger() {
     let f = Fixture::new(
@@ -53,12 +53,12 @@ async fn write_is_refused_only_if_it_or_its_undo_fires_trigger() {
         &["DELETE FROM made WHERE id = 1"],
         &["UPDATE changed SET v = 2"],
         &["INSERT INTO changed VALUES (1, 2) ON DUPLICATE KEY UPDATE v = 2"],
-        // What is undone is the sum of both: a change.
+        // The net change of these two statements is an update, so the undo is an UPDATE.
         &[
             "DELETE FROM changed WHERE id = 1",
             "INSERT INTO changed VALUES (1, 9)",
         ],
-        // One of them leaves the table for a moment when they are undone.
+        // The rows swap unique values, so the undo deletes one and inserts it again.
         &[
             "UPDATE made SET place = 9 WHERE id = 1",
             "UPDATE made SET place = 1 WHERE id = 2",
@@ -69,7 +69,7 @@ async fn write_is_refused_only_if_it_or_its_undo_fires_trigger() {
     .enumerate()
     {
         let error = f.branch(xid(20 + number as u64), refused).await;
-        let error = error.expect_err("it fires one").to_string();
+        let error = error.expect_err("a trigger would fire").to_string();
         assert!(
             error.contains("may write to other rows"),
             "{refused:?}: {error}"
@@ -151,8 +151,8 @@ async fn check_reports_missing_tables_and_database_name() {
     );
 }
 
-/// Whoever does not see triggers would not notice what they write. This user has a password, which
-/// MySQL wants to get by TLS.
+/// An agent that cannot see triggers would miss their writes. This user has a password, which MySQL
+/// accepts only over TLS.
 #[tokio::test]
 async fn a_user_without_the_trigger_privilege_is_refused() {
     let f = Fixture::new("").await;
@@ -162,14 +162,18 @@ async fn a_user_without_the_trigger_privilege_is_refused() {
     ))
     .await;
     let url = f.url.replace("root@", &format!("blind_{name}:a%20b@"));
-    let error = crate::schema::check(&url).await.expect_err("blind");
+    let error = crate::schema::check(&url)
+        .await
+        .expect_err("no TRIGGER privilege");
     assert!(error.to_string().contains("cannot see triggers"), "{error}");
     f.execute(&format!("GRANT TRIGGER ON {name}.* TO blind_{name}@'%'"))
         .await;
-    crate::schema::check(&url).await.expect("it sees them");
+    crate::schema::check(&url)
+        .await
+        .expect("TRIGGER is granted");
 }
 
-/// The privilege may come from a role that is active when somebody connects, or from PUBLIC.
+/// The privilege may come from a role that is active on connecting, or from PUBLIC.
 #[tokio::test]
 async fn trigger_privilege_from_role_or_public_is_accepted() {
     let f = Fixture::new("").await;
@@ -190,24 +194,22 @@ async fn trigger_privilege_from_role_or_public_is_accepted() {
     let of = if server::is_mysql() { "TO" } else { "FOR" };
     let active = format!("SET DEFAULT ROLE works_{name} {of} by_role_{name}@'%'");
     f.execute(&active).await;
-    check("by_role")
-        .await
-        .expect("a role of its role sees them");
-    let error = check("by_all").await.expect_err("blind");
+    check("by_role").await.expect("a nested role has TRIGGER");
+    let error = check("by_all").await.expect_err("no TRIGGER privilege");
     assert!(error.to_string().contains("triggers"), "{error}");
-    // Servers before 10.11 know no PUBLIC.
+    // Servers before 10.11 have no PUBLIC role.
     let grant = format!("GRANT TRIGGER ON {name}.* TO PUBLIC");
     let grant = sqlx::raw_sql(sqlx::AssertSqlSafe(grant));
     if grant.execute(f.pool.plain()).await.is_ok() {
-        check("by_all").await.expect("everybody sees them");
+        check("by_all").await.expect("PUBLIC has TRIGGER");
     }
 }
 
-/// The table of fences had a column less.
+/// Older versions created the fence table without its `payload` column.
 #[tokio::test]
 async fn schema_of_older_version_is_detected_and_upgraded() {
     if server::is_mysql() {
-        return; // No version prepared one without that column.
+        return; // On MySQL, the table has always had that column.
     }
     let f = Fixture::new("ALTER TABLE accede_fence DROP payload").await;
     let error = crate::schema::check(&f.url).await.expect_err("older");
@@ -219,7 +221,7 @@ async fn schema_of_older_version_is_detected_and_upgraded() {
     assert!(error.contains("accede schema create"), "{error}");
     f.pool.check_fences().await.expect_err("older");
     for _ in 0..2 {
-        crate::schema::create(&f.url).await.expect("mended");
+        crate::schema::create(&f.url).await.expect("upgraded");
         crate::schema::check(&f.url).await.expect("fits");
     }
 }

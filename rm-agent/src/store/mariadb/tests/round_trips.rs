@@ -15,12 +15,13 @@ use crate::{
     store::phase_two::finish::PhaseTwo as _,
 };
 
-/// What a transaction of this one statement costs: plainly, and as a branch.
+/// The round trips of a transaction with this one statement: as a plain transaction, and as a
+/// branch.
 async fn trips(f: &Fixture, setup: &str, sql: &'static str) -> (usize, usize) {
     let (url, counter) = proxy::start(&f.url).await;
     let pool = AtPool::builder(&url)
         .resource("test-db")
-        // Without the question whether an idle connection is still there.
+        // Disable the ping of idle connections, which would add a round trip.
         .pool_options(
             sqlx::mysql::MySqlPoolOptions::new()
                 .max_connections(1)
@@ -34,7 +35,7 @@ async fn trips(f: &Fixture, setup: &str, sql: &'static str) -> (usize, usize) {
         for (kind, count) in counts.iter_mut().enumerate() {
             f.execute(setup).await;
             f.registrar.release();
-            // The driver looks at a connection that comes back.
+            // Wait for the driver's ping of the returned connection, so that it is not counted.
             while pool.plain().size() > 0 && pool.plain().num_idle() == 0 {
                 tokio::task::yield_now().await;
             }
@@ -61,11 +62,12 @@ async fn a_branch_needs_two_round_trips_more_or_three_for_a_replace() {
     )
     .await;
     let setup = "TRUNCATE t; INSERT INTO t VALUES (7, 1), (8, 2)";
-    // More than the three of a plain transaction, on MariaDB and on MySQL, which refuses some.
+    // The round trips beyond the three of a plain transaction, on MariaDB and on MySQL. `None`
+    // means that the statement is refused on MySQL.
     let expected = [
         ("INSERT IGNORE INTO t (id) VALUES (9), (? + 10)", 1, Some(2)),
-        // One more for the row lock of the key that is taken.
-        // MySQL runs it again, because a part of its rows is there.
+        // One more to find the row lock of the duplicate key. On MySQL the statement runs twice,
+        // because only some of its rows exist.
         ("INSERT IGNORE INTO t (id) VALUES (9), (?)", 2, Some(6)),
         ("INSERT INTO t (v) SELECT v FROM t WHERE id = ?", 1, None),
         (
@@ -83,14 +85,14 @@ async fn a_branch_needs_two_round_trips_more_or_three_for_a_replace() {
             1,
             Some(2),
         ),
-        // One more for the rows that it deletes.
+        // REPLACE needs one more round trip if it has rows to delete.
         ("REPLACE INTO t (id) VALUES (? + 10)", 2, Some(2)),
         ("REPLACE INTO t (id) VALUES (?)", 3, Some(3)),
         ("UPDATE t SET id = id + 10 WHERE id = ?", 2, Some(2)),
         ("UPDATE t SET v = v + 1 WHERE id = ?", 2, Some(2)),
         ("DELETE FROM t WHERE id = ?", 1, Some(1)),
         ("INSERT INTO t (v) VALUES (?)", 1, Some(1)),
-        // A foreign key costs none.
+        // A foreign key adds no round trip.
         ("INSERT INTO child (p) VALUES (?)", 1, Some(1)),
         ("INSERT INTO t (v) VALUES (?) RETURNING id", 0, None),
         ("SELECT v FROM t WHERE id = ? FOR UPDATE", 0, Some(0)),
@@ -110,14 +112,14 @@ async fn a_branch_needs_two_round_trips_more_or_three_for_a_replace() {
     assert_eq!(counted, expected);
 }
 
-/// What the undo of a branch of this one statement costs.
+/// The round trips needed to undo a branch with this one statement.
 async fn trips_of_rollback(f: &Fixture, setup: &str, sql: &'static str) -> usize {
     let (url, counter) = proxy::start(&f.url).await;
     let pool = AtPool::builder(&url)
         .resource("test-db")
         .build(f.registrar.clone())
         .expect("a pool");
-    // The driver looks at a connection that comes back.
+    // Waits for the driver's ping of each returned connection.
     let settled = async || {
         while pool.phase_two().num_idle() < pool.phase_two().size() as usize {
             tokio::task::yield_now().await;
@@ -125,7 +127,7 @@ async fn trips_of_rollback(f: &Fixture, setup: &str, sql: &'static str) -> usize
     };
     let release = 1;
     let mut count = 0;
-    // The first two rounds learn who references the table and prepare the statements.
+    // The first two rounds load the table's incoming foreign keys and prepare the statements.
     for round in 0..3 {
         f.execute(setup).await;
         f.registrar.release();
@@ -150,11 +152,11 @@ async fn a_rollback_needs_six_or_seven_round_trips() {
     let f = Fixture::new("CREATE TABLE t (id INT PRIMARY KEY AUTO_INCREMENT, v INT);").await;
     let setup = "TRUNCATE t; TRUNCATE undo_log; INSERT INTO t VALUES (7, 1), (8, 2)";
     for (sql, trips) in [
-        // Its record; the columns; the rows, locked; their changes; the rows once more; the end.
+        // Read the undo record, read the columns, lock the rows, restore them, verify them, commit.
         ("UPDATE t SET v = v + 1 WHERE id = 7", 6),
         ("UPDATE t SET v = v + 1", 6),
         ("DELETE FROM t WHERE id = 7", 6),
-        // To remove a row, it also checks for new foreign keys.
+        // An undo that deletes a row also checks for new foreign keys.
         ("INSERT INTO t (v) VALUES (3)", 7),
     ] {
         assert_eq!(trips_of_rollback(&f, setup, sql).await, trips, "{sql}");
@@ -188,14 +190,17 @@ async fn batch_rollback_shares_round_trips_and_restores_lock_timeout() {
         settled().await;
         trips = counter.take();
     }
-    // The driver looks at a connection that comes back, and at one that has been idle for a while.
+    // The driver pings a connection when it is returned, and also if it has been idle for a while.
     assert!((7 + 1..=7 + 2).contains(&trips), "{trips}");
     let patience = sqlx::query_scalar("SELECT CAST(@@innodb_lock_wait_timeout AS UNSIGNED)");
-    let seconds: u64 = patience.fetch_one(pool.phase_two()).await.expect("told");
+    let seconds: u64 = patience
+        .fetch_one(pool.phase_two())
+        .await
+        .expect("readable");
     assert_eq!(seconds, PHASE_TWO_LOCK_TIMEOUT.as_secs());
 }
 
-/// Each pool reads descriptions again and again, so it must be cheap.
+/// Each pool renews table metadata regularly, so reading it must be cheap.
 #[tokio::test]
 async fn reading_table_metadata_does_not_open_system_tables() {
     let f = Fixture::new(
@@ -205,7 +210,12 @@ async fn reading_table_metadata_does_not_open_system_tables() {
            FOREIGN KEY (c) REFERENCES parent (code) ON UPDATE CASCADE);",
     )
     .await;
-    let mut connection = f.pool.plain().acquire().await.expect("one is free");
+    let mut connection = f
+        .pool
+        .plain()
+        .acquire()
+        .await
+        .expect("a connection is free");
     let name = TableName {
         schema: None,
         name: "parent".to_owned(),
@@ -225,7 +235,8 @@ async fn reading_table_metadata_does_not_open_system_tables() {
         let found = read_table(&mut connection, found, &references, Server::MariaDb).await;
         assert_eq!(found.expect("readable").table.incoming.len(), 2);
     }
-    // Every view of the system that is opened makes some.
+    // Opening a system view creates temporary tables, so their number shows whether any were
+    // opened.
     let made = used[1] - used[0];
     assert!(made < 30, "{made} temporary tables");
 }

@@ -16,8 +16,8 @@ async fn counts(f: &Fixture) -> Vec<(i64, i64)> {
         .expect("readable")
 }
 
-/// A second savepoint takes the name of the first one, which is gone with that; one that is
-/// released takes the later ones along.
+/// A savepoint replaces an earlier one of the same name. Rolling back to a savepoint removes all
+/// later ones.
 #[tokio::test]
 async fn savepoint_statements_follow_mariadb_semantics() {
     let f = Fixture::new(STOCK).await;
@@ -48,7 +48,7 @@ async fn savepoint_statements_follow_mariadb_semantics() {
     assert_eq!(counts(&f).await, [(1, 10), (2, 20), (3, 30)]);
 }
 
-/// As in MariaDB itself.
+/// A branch behaves like a plain MariaDB transaction here.
 #[tokio::test]
 async fn failed_statement_rolls_back_only_itself() {
     let f = Fixture::new(STOCK).await;
@@ -77,13 +77,13 @@ async fn failed_statement_rolls_back_only_itself() {
         sqlx::query("DELETE FROM stock WHERE product = 2")
             .execute(&mut tx)
             .await
-            .expect("it goes on");
+            .expect("the transaction continues");
         if kind == "plain" {
             tx.rollback().await.expect("rollback");
             continue;
         }
         tx.commit().await.expect("commit");
-        // Row 2 went with its name.
+        // Three row locks: row 1, the deleted row 2, and its unique name.
         let events = f.registrar.events();
         assert!(
             events.contains(&Event::Registered(xid(1), 1, 3)),
@@ -99,7 +99,7 @@ async fn failed_statement_rolls_back_only_itself() {
 async fn transaction_can_only_roll_back_after_deadlock() {
     let f = Fixture::new(STOCK).await;
     let mut other = f.pool.plain().begin().await.expect("begin");
-    // It has changed more, so that the branch is the victim.
+    // The other transaction changes more rows, so that the database picks the branch as the victim.
     for sql in [
         "INSERT INTO stock WITH RECURSIVE many (n) AS \
          (SELECT 100 UNION ALL SELECT n + 1 FROM many WHERE n < 200) SELECT n, n, NULL FROM many",
@@ -134,8 +134,8 @@ async fn transaction_can_only_roll_back_after_deadlock() {
     assert_eq!(counts(&f).await, [(1, 10), (2, 20), (3, 30)]);
 }
 
-/// Whatever makes the database roll back behind the agent's back: what came later is not
-/// committed without what came before.
+/// If the database rolls back without the agent noticing, later statements must not commit without
+/// the earlier ones.
 #[tokio::test]
 async fn a_branch_that_the_database_rolled_back_cannot_commit() {
     let f = Fixture::new(STOCK).await;
@@ -146,7 +146,7 @@ async fn a_branch_that_the_database_rolled_back_cannot_commit() {
     sqlx::raw_sql("ROLLBACK")
         .execute(tx.connection())
         .await
-        .expect("behind its back");
+        .expect("a rollback that bypasses the agent");
     sqlx::query("UPDATE stock SET count = 0 WHERE product = 2")
         .execute(&mut tx)
         .await
@@ -164,7 +164,8 @@ async fn a_branch_that_the_database_rolled_back_cannot_commit() {
     );
 }
 
-/// The driver then waits for the response to a statement that it has not sent.
+/// After a missing parameter, the driver waits for the response to a statement that it has not
+/// sent.
 #[tokio::test]
 async fn rollback_does_not_hang_after_missing_parameter() {
     let f = Fixture::new(STOCK).await;

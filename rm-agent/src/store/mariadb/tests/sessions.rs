@@ -19,7 +19,7 @@ async fn one_connection() -> Fixture {
     Fixture::with(TABLE, |builder| builder.max_connections(1)).await
 }
 
-/// Only a branch that skips the check sets the variable.
+/// Only a branch that skips the check sets `@accede_began`.
 #[tokio::test]
 async fn consecutive_branches_skip_session_check() {
     let f = one_connection().await;

@@ -10,7 +10,7 @@ use crate::store::phase_two::{
     ledger,
 };
 
-/// MariaDB's process list does not depend on it.
+/// MariaDB's process list does not depend on the performance schema.
 #[tokio::test]
 async fn only_mysql_needs_the_performance_schema() {
     let own = server::start_with("--performance-schema=OFF");

@@ -26,7 +26,7 @@ const WRITES: &[&str] = &[
     "CALL commits()",
     "PREPARE hidden FROM 'DELETE FROM stock'; EXECUTE hidden",
     "SELECT * FROM stock WHERE product = 1 FOR UPDATE",
-    // These would commit by themselves.
+    // These statements would commit implicitly.
     "TRUNCATE stock",
     "CREATE TABLE more (id INT)",
     "ALTER TABLE stock ADD COLUMN more INT",
@@ -42,7 +42,7 @@ const READS: &[&str] = &[
     "SELECT count FROM stock LOCK IN SHARE MODE",
 ];
 
-/// All that may have been written.
+/// The rows and table names that any of the writes could change.
 async fn all(f: &Fixture) -> Vec<String> {
     let mut all = f.dump("stock").await;
     all.extend(f.dump("notes").await);
@@ -84,10 +84,13 @@ async fn writes_outside_global_transaction_are_refused() {
 
         let mut tx = f.pool.xa().begin().await.expect("begins");
         let error = tx.execute(sqlx::raw_sql(text(sql))).await;
-        assert!(is_refused(&error.expect_err(sql)), "{sql}, in one of XA");
+        assert!(
+            is_refused(&error.expect_err(sql)),
+            "{sql}, in an XA transaction"
+        );
         tx.rollback().await.expect("it has written nothing");
     }
-    // Prepared, which the connection remembers.
+    // A prepared statement stays cached on the connection, and must be refused each time.
     const TAKE: &str = "UPDATE stock SET count = count - ?";
     for _ in 0..2 {
         let error = sqlx::query(TAKE).bind(1).execute(&f.pool).await;
@@ -100,7 +103,7 @@ async fn writes_outside_global_transaction_are_refused() {
             .expect("plain");
         tx.rollback().await.expect("rolls back");
     }
-    // Whoever ends the transaction gets no other that may write.
+    // A query that ends the read-only transaction still cannot write afterward.
     for sql in [
         "SELECT 1; INSERT INTO stock VALUES (5, 5)",
         "COMMIT; INSERT INTO stock VALUES (5, 5)",
@@ -137,7 +140,7 @@ async fn reads_and_explicitly_local_writes_are_allowed() {
         tx.commit().await.expect("commits");
     }
     const TAKE: &str = "UPDATE stock SET count = count - 1";
-    // On connections that only read before.
+    // These writes reuse connections that were read-only before.
     for _ in 0..2 {
         let mut tx = f.pool.begin_plain().await.expect("begins");
         sqlx::query(TAKE).execute(&mut tx).await.expect("plain");

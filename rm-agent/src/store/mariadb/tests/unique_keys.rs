@@ -45,7 +45,8 @@ async fn writes_to_table_keyed_by_unique_index_are_undone() {
     }
 }
 
-/// An index that sorts first by name, and later the primary key, arrive while a branch is open.
+/// While a branch can still be undone, the test adds an index that sorts first by name, and then a
+/// primary key.
 #[tokio::test]
 async fn row_locks_still_conflict_after_index_changes() {
     let f = Fixture::new(SCHEMA).await;

@@ -71,7 +71,7 @@ async fn row_alias_is_refused_on_mariadb() {
     assert!(error.to_string().contains("uses a row alias"), "{error}");
 }
 
-/// What it had put aside is not the next one's.
+/// The images that the failed statement saved must not be attributed to the next one.
 #[tokio::test]
 async fn failed_upsert_leaves_no_captured_images() {
     let f = Fixture::new(
@@ -105,7 +105,7 @@ async fn failed_upsert_leaves_no_captured_images() {
     assert_eq!(f.dump("t").await, before);
 }
 
-/// Each has values of its own, but the database hands out the keys of all.
+/// Each session uses its own unique values, but all share the `AUTO_INCREMENT` sequence.
 #[tokio::test]
 async fn concurrent_upserts_are_undone() {
     let f = Fixture::with(
@@ -149,7 +149,7 @@ async fn concurrent_upserts_are_undone() {
                 panic!("one branch is done");
             };
             while let Err(error) = f.roll_back(id, done).await {
-                // Another session waits for the rows while it holds some.
+                // Retry: another session holds some of the rows while it waits for others.
                 let is_blocked = matches!(&error, PhaseTwoError::Failed { .. });
                 assert!(is_blocked, "{number}, {round}: {error:?}");
             }
@@ -160,7 +160,7 @@ async fn concurrent_upserts_are_undone() {
     assert_eq!((f.dump("t").await, f.dump("given").await), before);
 }
 
-/// As many as a branch may change.
+/// The statement changes nearly as many rows as a branch may.
 #[tokio::test]
 async fn thousands_of_rows_are_upserted() {
     let f = Fixture::new("CREATE TABLE t (id INT PRIMARY KEY, v INT, note VARCHAR(200))").await;

@@ -21,7 +21,7 @@ INSERT INTO other VALUES (1, 1), (2, 1), (3, 3);";
 
 const NAMES: [&str; 3] = ["parent", "child", "other"];
 
-/// Each with a query that counts what it has done, and that count.
+/// Each write, with the FROM clause of a query that counts its effect, and the expected count.
 const WRITES: [(&str, &str, i64); 6] = [
     (
         "UPDATE parent SET v = 1 WHERE id > 0",
@@ -64,7 +64,7 @@ async fn writes_are_undone(f: &Fixture, limited: &Fixture, first: u64) {
     }
 }
 
-/// A pool whose sessions for the application begin with these settings.
+/// A pool whose application sessions start with these settings.
 async fn with_session(f: &Fixture, settings: String) -> Fixture {
     let options = MySqlPoolOptions::new().after_connect(move |connection, _| {
         let set = sqlx::raw_sql(sqlx::AssertSqlSafe(format!("SET SESSION {settings}")));

@@ -29,7 +29,7 @@ async fn order_with_malformed_payload_is_stuck() {
     assert!(reason.contains("3 bytes"), "{reason}");
 }
 
-/// As on a MariaDB whose probe fails.
+/// Simulates a MariaDB server on which the detach probe fails.
 async fn without_detach() -> XaFixture {
     let g = XaFixture::new().await;
     // MySQL always detaches.
@@ -39,7 +39,7 @@ async fn without_detach() -> XaFixture {
     g
 }
 
-/// No session has to end first, so no order can cross with that.
+/// A detached transaction does not wait for its session to end, so no order can race with that.
 #[tokio::test]
 async fn another_agent_ends_a_branch_as_soon_as_it_is_prepared() {
     let g = XaFixture::new().await;
@@ -55,7 +55,7 @@ async fn another_agent_ends_a_branch_as_soon_as_it_is_prepared() {
 #[tokio::test]
 async fn concurrent_detach_probes_clean_up_after_killed_probe() {
     if is_mysql() {
-        return; // It needs no probe.
+        return; // MySQL needs no probe.
     }
     let g = XaFixture::new().await;
     let id =
@@ -98,8 +98,8 @@ async fn any_agent_or_user_can_end_branch_after_its_session_closes() {
             true => g.commit_by(&other, number).await,
             false => g.roll_back_by(&other, number, UndoPolicy::Check).await,
         };
-        // The session that prepared it keeps it from others, but in MySQL, which neither takes it
-        // for lost nor bars it.
+        // On MariaDB, the preparing session still holds the transaction. The other agent must
+        // neither treat it as lost nor bar it.
         if !is_mysql() {
             let early = end().await;
             assert!(
@@ -107,7 +107,7 @@ async fn any_agent_or_user_can_end_branch_after_its_session_closes() {
                 "{early:?}"
             );
         }
-        // It is closed after a while.
+        // The parked connection is closed after a while.
         let handed_over = async {
             while let Err(error) = end().await {
                 assert!(matches!(error, PhaseTwoError::Failed { .. }), "{error}");
@@ -126,9 +126,9 @@ async fn any_agent_or_user_can_end_branch_after_its_session_closes() {
 async fn server_closes_idle_session_holding_prepared_branch() {
     let g = without_detach().await;
     g.prepare(1, TAKE).await.expect("prepared");
-    // As if the agent hung: nothing closes the connection.
+    // Simulate a hung agent, which never closes the parked connection.
     let silent = g.f.pool.parked().take(key(1));
-    assert_eq!(silent.is_none(), is_mysql(), "it lets go at once");
+    assert_eq!(silent.is_none(), is_mysql(), "only MariaDB parks it");
     let other = g.f.another(&g.f.url, |builder| builder);
     let handed_over = async {
         while let Err(error) = g.commit_by(&other, 1).await {
@@ -159,7 +159,7 @@ async fn xa_refuses_writes_to_non_transactional_tables() {
     run(&mut tx, "SELECT * FROM loose")
         .await
         .expect("reading is fine");
-    // Statements that the database refuses are nothing to the others.
+    // A rejected statement does not affect the rest of the branch.
     for sql in [
         "XA END 'mine'",
         "CREATE TABLE made (id INT)",
@@ -171,7 +171,7 @@ async fn xa_refuses_writes_to_non_transactional_tables() {
     tx.commit().await.expect("prepared");
     g.commit(1).await.expect("committed");
     assert_eq!(g.stock().await, ["1,10", "2,5"]);
-    // Outside of a global transaction, the table is the application's business.
+    // Outside a global transaction, the application may write to the table.
     let mut tx = g.xa.begin().await.expect("begins");
     run(&mut tx, "INSERT INTO loose VALUES (1)")
         .await
@@ -198,7 +198,7 @@ async fn session_with_unsupported_sql_mode_is_refused() {
 #[tokio::test]
 async fn rollback_racing_with_prepare_is_retried() {
     if is_mysql() {
-        return; // Its sessions let go of what they prepare.
+        return; // MySQL's sessions detach from the transactions that they prepare.
     }
     let g = XaFixture::new().await;
     let name = g.name(1).await;
@@ -233,7 +233,7 @@ async fn rollback_racing_with_prepare_is_retried() {
     assert_eq!(g.stock().await, BEFORE);
 }
 
-/// No test can time the server's own race. A transaction without the branch's row looks the same.
+/// No test can time the server's own race, but a transaction without a fence row looks the same.
 #[tokio::test]
 async fn a_commit_that_leaves_no_row_in_the_fence_is_stuck() {
     let g = XaFixture::new().await;
@@ -246,7 +246,8 @@ async fn a_commit_that_leaves_no_row_in_the_fence_is_stuck() {
     );
 }
 
-/// A transaction that the server has hidden keeps its row locked, as this other session does.
+/// A transaction that the server has hidden keeps its fence row locked. Another session simulates
+/// that.
 #[tokio::test]
 async fn a_rollback_that_leaves_the_row_in_the_fence_locked_is_stuck() {
     let g = XaFixture::new().await;
@@ -286,16 +287,16 @@ async fn database_error_in_prepare_or_one_phase_commit_votes_no() {
         let why = refused(g.end_patiently(&g.f.pool, number, end).await);
         assert!(why.contains("no room"), "{why}");
     }
-    assert!(g.fences().await.is_empty(), "it is certain without a bar");
+    assert!(g.fences().await.is_empty(), "no barring row is needed");
     assert_eq!(g.stock().await, BEFORE);
-    // Its connection serves others again.
+    // The failed branch's connection can be used again.
     g.f.execute("DROP TRIGGER full").await;
     g.open(3).await;
     let ended = g.end_patiently(&g.f.pool, 3, End::CommitOnePhase).await;
     assert_eq!(ended, Ok(Ended::Finished));
 }
 
-/// What a branch sets for its session does not outlive it.
+/// The session settings of a branch must not outlive it.
 #[tokio::test]
 async fn session_settings_are_restored_after_branch_commits() {
     let g = XaFixture::keeping().await;

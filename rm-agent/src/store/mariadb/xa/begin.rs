@@ -10,7 +10,7 @@ use crate::store::mariadb::{
     session::{self, XA_SETTINGS},
 };
 
-/// Opens it by a message that ends in `XA START`; the row that the message shows.
+/// Opens the transaction with a message that ends in `XA START`, and returns that message's row.
 pub(in crate::store::mariadb) async fn begin(
     pool: &AtPool,
     pooled: &mut PooledConnection,
@@ -21,7 +21,8 @@ pub(in crate::store::mariadb) async fn begin(
     let names = pool.xa_known().names(pool).await?;
     let mut name = names.of(xid, 0);
     let begin = pooled.first(pool.sqlx_pool(), |connection, _| {
-        // A connection that was lost may still hold the former one.
+        // Use a new name for each attempt, because a lost connection may still hold the previous
+        // one.
         name = names.of(xid, rand::random());
         Box::pin(session::send(connection, message(&name)))
     });
@@ -30,7 +31,7 @@ pub(in crate::store::mariadb) async fn begin(
     Ok(row)
 }
 
-/// The text that ends one that has written nothing.
+/// The SQL that commits a transaction which has written nothing.
 pub(in crate::store::mariadb) fn commit_unwritten(pooled: &mut PooledConnection) -> String {
     match pooled.session().xa.take() {
         Some(name) => format!("XA END {name}; XA COMMIT {name} ONE PHASE; {XA_SETTINGS}"),

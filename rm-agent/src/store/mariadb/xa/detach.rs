@@ -23,18 +23,20 @@ use crate::{
     },
 };
 
-/// MySQL skips the first part.
+/// Prepares a transaction and detaches it from the session. MySQL ignores the prefix.
 pub(super) const PREPARE_DETACHED: &str =
     "/*M!SET STATEMENT pseudo_slave_mode = 1 FOR*/ XA PREPARE";
 
-/// Prepares a transaction in one session, and rolls it back in another while the first still lives.
+/// Prepares a transaction in one session, and rolls it back in another while the first is still
+/// open.
 ///
 /// # Errors
-/// [`Error::Database`] when the probe cannot be made.
+///
+/// [`Error::Database`] if the probe cannot run.
 pub(super) async fn probe(at: &AtPool) -> Result<bool, Error> {
     let failed = || Error::database("probing how XA transactions are prepared");
     let database = read_meta(at.phase_two()).await?.database_id.simple();
-    // Out of the pool, so that no state of the probe goes back there.
+    // Detach the connections from the pool, so that no session state of the probe returns to it.
     let mut one = at.phase_two().acquire().await.map_err(failed())?.detach();
     if at.planner().server(&mut one).await? == Server::MySql {
         return Ok(true);
@@ -55,13 +57,14 @@ pub(super) async fn probe(at: &AtPool) -> Result<bool, Error> {
     Ok(found.is_ok())
 }
 
-/// The inner error says why the server does not let go.
+/// Runs the probe. The inner error says why the server did not detach the transaction.
 async fn hand_over(
     one: &mut MySqlConnection,
     other: &mut MySqlConnection,
     name: &str,
 ) -> sqlx::Result<sqlx::Result<()>> {
-    // Agents take turns with one name, so that each can remove what a killed one has left prepared.
+    // All agents use the same name, under a lock, so that each can remove a prepared transaction
+    // that a killed agent left behind.
     let wait = limits::XA_PROBE_WAIT.as_secs();
     let turn = format!("SELECT 1 FROM DUAL WHERE GET_LOCK({name}, {wait})");
     sqlx::raw_sql(AssertSqlSafe(turn))

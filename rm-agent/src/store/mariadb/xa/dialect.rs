@@ -50,7 +50,8 @@ impl Concurrent for MySql {
         done.rows_affected()
     }
 
-    /// The database cannot be asked; whatever might have written counts as having done so.
+    /// MariaDB cannot report whether a transaction wrote, so the agent relies on its own
+    /// classification of the statements that may write.
     fn has_written(_: &mut PooledConnection) -> BoxFuture<'_, Result<bool, sqlx::Error>> {
         Box::pin(std::future::ready(Ok(false)))
     }
@@ -83,7 +84,7 @@ impl Concurrent for MySql {
     }
 }
 
-/// Refuses, in a branch, tables that keep what they were told whatever becomes of it.
+/// Classifies a statement. In a branch, it refuses writes that name a non-transactional table.
 async fn inspect(connection: &XaConnection, sql: &str) -> Result<Text, Error> {
     let (text, words) = DIALECT.read(sql)?;
     if connection.branch.is_some() && text.writes != Writes::No {
@@ -101,7 +102,7 @@ async fn inspect(connection: &XaConnection, sql: &str) -> Result<Text, Error> {
     Ok(text)
 }
 
-/// The lock timeout, what the session is like and XA START in one message.
+/// Sets the lock timeout, reads the session's settings and runs XA START, in one message.
 async fn begin_branch(connection: &mut XaConnection) -> Result<(), sqlx::Error> {
     let XaConnection {
         at, pooled, branch, ..
@@ -110,7 +111,7 @@ async fn begin_branch(connection: &mut XaConnection) -> Result<(), sqlx::Error> 
     let xid = branch
         .xid
         .expect("XA has no branch outside of a transaction");
-    // In whole seconds; rather too long than none at all.
+    // The lock timeout is in whole seconds. Use at least one, because zero would not wait at all.
     let seconds = branch.remaining().as_secs().max(1);
     let row = begin(at, pooled, xid, |name| session::begin_xa(seconds, name)).await?;
     let row = row.ok_or(sqlx::Error::RowNotFound)?;

@@ -37,8 +37,8 @@ use crate::{
     store::{phase_two::ledger::read_meta, xa::name},
 };
 
-/// The database's name for a prepared transaction, as its statements take it: letters, digits,
-/// colons and the quotes around its two parts.
+/// The name of a prepared transaction as XA statements take it: two quoted parts that consist of
+/// letters, digits and colons.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct XaName {
     text: String,
@@ -52,18 +52,18 @@ impl fmt::Display for XaName {
 }
 
 impl XaName {
-    /// What tells it from other branches of its transaction.
+    /// The token that distinguishes this branch from the others of its global transaction.
     pub(super) fn token(&self) -> u64 {
         self.token
     }
 }
 
-/// What makes names.
+/// Builds and parses the names of prepared transactions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Names {
-    /// What those of this cluster begin with.
+    /// The prefix of a name's first part, which identifies the cluster.
     cluster: String,
-    /// What their second part begins with: which of the server's databases it is.
+    /// The prefix of a name's second part, which identifies the database on the server.
     database: String,
 }
 
@@ -76,7 +76,7 @@ impl Names {
         }
     }
 
-    /// Whose prepared transaction of this database has these two parts in its name.
+    /// Parses the two parts of a name; `None` if they are not of this cluster and database.
     pub(super) fn read(&self, transaction: &[u8], branch: &[u8]) -> Option<(Xid, XaName)> {
         let text = |part| std::str::from_utf8(part).ok();
         let xid = name::transaction_of(&self.cluster, text(transaction)?)?;
@@ -90,19 +90,21 @@ impl Names {
 /// What a pool has found out about XA in its database.
 #[derive(Debug, Default)]
 pub(in crate::store) struct XaFacts {
-    /// Set once XA is found usable: whether a session lets go of what it prepares.
+    /// Whether a session detaches from the transactions that it prepares. Set once XA is found
+    /// usable.
     detaches: OnceCell<bool>,
     names: OnceCell<Names>,
-    /// When a sweep saw a prepared transaction first: the database does not know its age.
+    /// When a sweep first saw each prepared transaction. The database does not record their ages.
     seen: Mutex<HashMap<String, Instant>>,
 }
 
 impl XaFacts {
-    /// Looks, the first time, whether XA can be used here.
+    /// Checks, on first use, that the database supports XA.
     ///
     /// # Errors
-    /// [`Error::Schema`], [`Error::Configuration`] for settings, [`Error::Database`] when the
-    /// database cannot be asked.
+    ///
+    /// [`Error::Schema`] for missing tables, [`Error::Configuration`] for unsuitable settings, and
+    /// [`Error::Database`] if a query fails.
     pub(super) async fn check(&self, at: &AtPool) -> Result<(), Error> {
         let run_checks = async {
             let pool = at.phase_two();
@@ -128,17 +130,18 @@ impl XaFacts {
         at.planner().is_on(Server::MySql) || self.detaches.get() == Some(&true)
     }
 
-    /// As on a MariaDB whose probe fails.
+    /// Simulates a MariaDB server on which the detach probe fails.
     #[cfg(test)]
     pub(super) fn never_detach(&self) {
         self.detaches.set(false).expect("XA was not used yet");
     }
 
-    /// What makes names of prepared transactions.
+    /// Returns the builder for the names of prepared transactions.
     ///
     /// # Errors
-    /// [`Error::Configuration`] as long as no agent has tied the database to its cluster;
-    /// [`Error::Schema`] and [`Error::Database`] when that cannot be read.
+    ///
+    /// [`Error::Configuration`] until an agent has tied the database to its cluster;
+    /// [`Error::Schema`] or [`Error::Database`] if the cluster's id cannot be read.
     pub(super) async fn names(&self, at: &AtPool) -> Result<&Names, Error> {
         let read = async {
             let meta = read_meta(at.phase_two()).await?;
@@ -150,7 +153,8 @@ impl XaFacts {
         self.names.get_or_try_init(|| read).await
     }
 
-    /// How long ago each of these was seen first. What is not among them any more is forgotten.
+    /// How long ago each of these transactions was first seen. Transactions not in `names` are
+    /// forgotten.
     pub(super) fn ages(&self, names: &[String]) -> Vec<Duration> {
         let now = clock::now();
         let mut seen = self.seen.lock();
@@ -168,8 +172,8 @@ impl XaFacts {
     }
 }
 
-/// On MySQL the list of what is prepared needs a privilege; and whoever prepares a transaction must
-/// let go of it, for nothing is kept for that.
+/// On MySQL, checks that the user may list prepared transactions, and that sessions detach from
+/// them. The agent does not park connections on MySQL.
 async fn check_mysql_support(at: &AtPool) -> Result<(), Error> {
     let failed = || Error::database("checking XA support");
     let mut connection = at.phase_two().acquire().await.map_err(failed())?;
@@ -197,7 +201,8 @@ async fn check_mysql_support(at: &AtPool) -> Result<(), Error> {
     }
 }
 
-/// Galera certifies a transaction when it commits, too late for one that is prepared.
+/// Refuses Galera, which checks for conflicts at commit. That is too late for a prepared
+/// transaction.
 fn check_replication(resource: &str, wsrep: Option<&str>) -> Result<(), Error> {
     match wsrep {
         Some("ON" | "1") => Err(Error::Configuration(format!(
@@ -266,7 +271,7 @@ mod tests {
         };
         assert_eq!(age(&["a"]), [Duration::ZERO]);
         assert_eq!(age(&["a", "b"]).len(), 2);
-        // Gone and back: it begins again.
+        // A transaction that disappears is forgotten, so its age restarts if it returns.
         age(&["b"]);
         assert!(known.seen.lock().contains_key("b"));
         assert!(!known.seen.lock().contains_key("a"));

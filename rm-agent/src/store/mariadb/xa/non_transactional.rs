@@ -30,10 +30,11 @@ impl NonTransactional {
         })
     }
 
-    /// Their names in lowercase.
+    /// The tables' names, in lowercase.
     ///
     /// # Errors
-    /// [`Error::Database`] when the database cannot be asked.
+    ///
+    /// [`Error::Database`] if the query fails.
     pub(super) async fn names(self: &Arc<Self>) -> Result<Arc<[String]>, Error> {
         if let Some((names, _)) = self.names.get(&()) {
             return Ok(names);

@@ -18,16 +18,16 @@ use crate::{
     },
 };
 
-/// The local transaction of such a branch.
+/// The local transaction of a branch that was kept open.
 #[derive(Debug)]
 pub(in crate::store) struct Local {
     pub(super) pooled: PooledConnection,
     pub(super) name: XaName,
-    /// What the database said when it began.
+    /// The session details that the database returned when the branch began.
     pub(super) session: Session,
-    /// When its answer was received.
+    /// When the response to the begin message arrived.
     pub(super) begun: Instant,
-    /// When its registration was sent, and how long after that it may be prepared.
+    /// When the branch's registration was sent. It may be prepared for up to `give_up` after that.
     pub(super) sent: Instant,
     pub(super) give_up: Duration,
 }
@@ -41,8 +41,8 @@ impl Local {
     ) -> Vote {
         let (sent, give_up) = match end {
             End::Prepare => (self.sent, self.give_up),
-            // No deadline counts any more, but a message that hangs for very long must not come to
-            // anything: what bars the branch does not stay for ever.
+            // The registration's deadline no longer applies. But a long-delayed message must still
+            // fail, because the row that bars the branch is eventually purged.
             End::CommitOnePhase => (clock::now(), limits::XA_ONE_PHASE_WITHIN),
         };
         let last = FinalMessage {
@@ -65,7 +65,7 @@ impl Local {
         Vote::No(why)
     }
 
-    /// Whether it is certain.
+    /// Rolls back, and returns whether the rollback is confirmed.
     pub(in crate::store::mariadb) async fn roll_back(&mut self) -> bool {
         self.pooled.roll_back().await.is_ok()
     }

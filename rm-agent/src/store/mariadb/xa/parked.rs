@@ -20,17 +20,17 @@ use crate::{
     store::{mariadb::connection::PooledConnection, phase_two::finish::BranchKey},
 };
 
-/// Connections that wait for the order of the branch that is prepared on them. They belong to the
-/// pool, so there are never more than it has.
+/// Connections that each hold a prepared branch and wait for its phase-two order. They count
+/// against the pool, so their number is bounded by its size.
 #[derive(Debug, Default)]
 pub(in crate::store::mariadb) struct Parked(Arc<Mutex<Slots>>);
 
 #[derive(Debug, Default)]
 struct Slots {
     held: BTreeMap<BranchKey, Slot>,
-    /// When those were closed whose sessions may not have ended yet.
+    /// When each recently closed connection was closed. Its session may not have ended yet.
     closed: BTreeMap<BranchKey, Instant>,
-    /// A task looks after them.
+    /// A task that closes expired connections is running.
     has_cleanup_task: bool,
 }
 
@@ -44,20 +44,20 @@ impl Slots {
 
 #[derive(Debug)]
 struct Slot {
-    /// Not clean: it is closed when it is dropped.
+    /// The connection is marked dirty, so dropping it closes it.
     pooled: PooledConnection,
     since: Instant,
 }
 
 impl Parked {
-    /// Keeps a connection for a branch's order, for a while.
+    /// Keeps a connection for a limited time, until the branch's phase-two order arrives.
     pub(in crate::store::mariadb) fn park(&self, key: BranchKey, pooled: PooledConnection) {
         let slot = Slot {
             pooled,
             since: clock::now(),
         };
         let mut slots = self.0.lock();
-        // A number is given once, so there is no former one.
+        // Branch numbers are never reused, so this replaces no entry.
         slots.held.insert(key, slot);
         if !std::mem::replace(&mut slots.has_cleanup_task, true) {
             tokio::spawn(close_expired(Arc::downgrade(&self.0)));
@@ -70,7 +70,8 @@ impl Parked {
         slot.map(|slot| slot.pooled)
     }
 
-    /// Gives a session that was just closed the time to end. MariaDB can lose an order that comes meanwhile.
+    /// Waits until the branch's recently closed session has had time to end. MariaDB can lose a
+    /// commit or rollback that arrives earlier.
     pub(in crate::store::mariadb) async fn wait_for_handover(&self, key: BranchKey) {
         let closed = self.0.lock().closed.get(&key).copied();
         if let Some(at) = closed {
@@ -78,7 +79,7 @@ impl Parked {
         }
     }
 
-    /// Closes the one that has waited longest.
+    /// Closes the connection that has been parked longest.
     pub(in crate::store::mariadb) fn close_oldest(&self) {
         let mut slots = self.0.lock();
         let oldest = slots.held.iter().min_by_key(|(_, slot)| slot.since);
@@ -90,7 +91,7 @@ impl Parked {
     }
 }
 
-/// Closes what nobody came for, as long as there is something.
+/// Closes connections whose order did not arrive in time. Runs until no connection is parked.
 async fn close_expired(slots: Weak<Mutex<Slots>>) {
     loop {
         sleep(limits::XA_PARKED / 2).await;
@@ -106,7 +107,7 @@ async fn close_expired(slots: Weak<Mutex<Slots>>) {
         slots.has_cleanup_task = !slots.held.is_empty();
         let has_cleanup_task = slots.has_cleanup_task;
         drop(slots);
-        // Outside of the lock: they are closed.
+        // Dropping closes the connections, so do it outside the lock.
         drop(old);
         if !has_cleanup_task {
             return;

@@ -27,8 +27,8 @@ use crate::{
     },
 };
 
-/// Register, write the fence's row, prepare: rule by rule so that a cancelled or failed step
-/// leaves the coordinator knowing the truth.
+/// Registers the branch, writes its fence row and prepares it. The steps are ordered so that the
+/// coordinator learns the true outcome even if one is canceled or fails.
 pub(in crate::store::mariadb) async fn prepare(
     pool: &AtPool,
     pooled: &mut PooledConnection,
@@ -82,19 +82,20 @@ pub(in crate::store::mariadb) async fn prepare(
     outcome.settle(pooled, prepared).await
 }
 
-/// The last message of a branch.
+/// The message that prepares a branch or commits it in one phase.
 pub(super) struct FinalMessage<'b> {
     pub(super) key: BranchKey,
     pub(super) name: &'b XaName,
-    /// The session's number in the database.
+    /// The session's `CONNECTION_ID()`.
     pub(super) backend: Option<i64>,
-    /// The time of the fence's row, which is refused when it is too late.
+    /// The SQL expression for the fence row's timestamp. It makes the insert fail after the
+    /// deadline.
     pub(super) created: String,
 }
 
 impl FinalMessage<'_> {
-    /// Sends it. On an error: whether the branch certainly did not end so; then it is still to be
-    /// rolled back.
+    /// Sends the message. An error comes with whether the message certainly had no effect, in which
+    /// case the branch must still be rolled back.
     pub(super) async fn send(
         self,
         pool: &AtPool,
@@ -103,13 +104,14 @@ impl FinalMessage<'_> {
     ) -> Result<(), (sqlx::Error, bool)> {
         let name = self.name;
         let is_detached = pool.xa_known().detaches(pool);
-        // How many statements come before the one that counts.
+        // `before` counts the statements that precede the one which prepares or commits.
         let (before, ends) = match end {
             End::Prepare if is_detached => {
                 let prepare = format!("XA END {name}; {PREPARE_DETACHED} {name}; {XA_SETTINGS}");
                 (2, prepare)
             }
-            // A session that nobody hears of any more must not keep what it prepared.
+            // If the agent stops responding, the server must end the session to release the
+            // transaction.
             End::Prepare => {
                 let silence = limits::XA_SESSION_SILENCE.as_secs().max(1);
                 let prepare = format!(
@@ -135,7 +137,8 @@ impl FinalMessage<'_> {
         let watch = Watch::new(pool, Some(self.key.xid), self.backend);
         watch.over(sent).await?;
         match end {
-            // Before anybody is told, for the order may come at once.
+            // Park the connection before reporting success, because the order may arrive
+            // immediately.
             End::Prepare if !is_detached => pool.parked().park(self.key, pooled.take()),
             End::Prepare | End::CommitOnePhase => {
                 pooled.session().xa = None;

@@ -25,23 +25,23 @@ pub(super) const DIALECT: Dialect = Dialect {
         "RELEASE",
         "ROLLBACK",
     ],
-    // Locks of a SELECT must last as well.
+    // A locking SELECT counts as a write, because its locks must be kept too.
     writing: &[
         "INSERT", "UPDATE", "DELETE", "CALL", "EXECUTE", "SHARE", "INTO",
     ],
-    // What an INSERT's triggers did remains although IGNORE left its row out.
+    // INSERT's row count proves nothing: its triggers' writes remain even if IGNORE skips the row.
     counted: &["UPDATE", "DELETE"],
     uncounted: &["CALL", "EXECUTE"],
     calls,
 };
 
-/// Words that a bracket follows although they call nothing.
+/// Keywords that can precede a parenthesis without being a function call.
 const NO_CALLS: [&str; 22] = [
     "IN", "AND", "OR", "XOR", "NOT", "WHERE", "FROM", "JOIN", "ON", "USING", "EXISTS", "VALUES",
     "AS", "SELECT", "UNION", "ALL", "ANY", "SOME", "BY", "OVER", "THEN", "ELSE",
 ];
 
-/// Whether something is called that is none of the database's own harmless functions.
+/// Whether the statement calls a function other than the database's harmless built-in ones.
 fn calls(sql: &str, statement: &[Token]) -> bool {
     statement.windows(2).enumerate().any(|(place, pair)| {
         let [name, bracket] = pair else { return false };
@@ -81,7 +81,7 @@ fn control(sql: &str, words: &[Token]) -> Option<&'static str> {
     (word(0, "ROLLBACK") && !to_savepoint).then_some("ROLLBACK")
 }
 
-/// Which of these tables, in small letters, the text may name.
+/// The first of these tables that the statement may name. `tables` must be in lowercase.
 pub(super) fn names_one_of<'t>(
     sql: &str,
     tokens: &[Token],

@@ -23,7 +23,7 @@ use crate::{
     store::{sqlite::identity, tables::own_tables},
 };
 
-/// Names of the row number. A column of the same name hides it.
+/// The names of the rowid. A declared column of the same name shadows each.
 const ROW_NUMBER: [&str; 3] = ["rowid", "_rowid_", "oid"];
 
 /// An entry of `sqlite_schema`.
@@ -35,11 +35,11 @@ struct Entry {
     sql: Option<String>,
 }
 
-/// A column of a table, as `table_xinfo` has it.
+/// A column of a table, as `table_xinfo` reports it.
 struct ColumnRow {
     name: String,
     declared: String,
-    /// Its place in the primary key, from 1.
+    /// The column's position in the primary key, starting at 1.
     key: i64,
     hidden: i64,
 }
@@ -137,7 +137,7 @@ pub(in crate::store::sqlite) async fn read(
     })
 }
 
-/// Puts together what the catalog says about each table.
+/// Combines the catalog's rows into a description of each table.
 fn describe(
     entries: &[Entry],
     kinds: &HashMap<String, (String, bool)>,
@@ -147,7 +147,7 @@ fn describe(
 ) -> Vec<TableInfo> {
     let mut tables = Vec::new();
     for entry in entries {
-        // What has no root page is virtual or a view.
+        // Virtual tables and views have no root page.
         if entry.kind != "table" || entry.root == 0 || entry.name.starts_with("sqlite_") {
             continue;
         }
@@ -225,13 +225,14 @@ async fn read_indexes(
     .await
 }
 
-/// Triggers by their texts. One that cannot be read counts as the most that it may be.
+/// Parses the triggers' definitions. For a definition that cannot be tokenized, the worst is
+/// assumed.
 fn read_triggers(entries: &[Entry]) -> Vec<Trigger> {
     let mut triggers = Vec::new();
     for entry in entries.iter().filter(|entry| entry.kind == "trigger") {
         let tokens = tokenize(entry.sql.as_deref().unwrap_or_default());
         let known = tokens.as_deref().unwrap_or_default();
-        // CREATE TRIGGER name, then when.
+        // The timing keyword follows `CREATE TRIGGER name`.
         let when = known.get(3);
         let after = when.is_some_and(|t| t.is_word("AFTER") || t.is_word("INSTEAD"));
         triggers.push(Trigger {
@@ -253,7 +254,7 @@ fn unknown_or(
     tokens.as_deref().map_or(true, test)
 }
 
-/// What the catalog says about one table.
+/// The catalog's rows for one table.
 struct TableDescription {
     columns: Vec<ColumnRow>,
     indexes: Vec<IndexRow>,
@@ -261,8 +262,8 @@ struct TableDescription {
 }
 
 impl TableDescription {
-    /// The columns that an index may look at from the first token on that `starts` accepts: all
-    /// whose names appear there, or all of them if the text cannot be read.
+    /// The columns that an index may depend on: those named in `sql` from the first token that
+    /// `starts` accepts, or all columns if the text cannot be tokenized.
     fn columns_from(&self, sql: &str, starts: impl Fn(&Token<'_>) -> bool) -> Vec<usize> {
         let tokens = tokenize(sql).unwrap_or_default();
         let rest = tokens.iter().skip_while(|token| !starts(token));
@@ -341,7 +342,7 @@ impl TableDescription {
         table
     }
 
-    /// The declared primary key, behind so many hidden columns.
+    /// The positions of the declared primary key's columns, offset by `hidden` leading columns.
     fn primary(&self, hidden: usize) -> Vec<usize> {
         let mut primary: Vec<(i64, usize)> = self
             .columns
@@ -354,8 +355,8 @@ impl TableDescription {
         primary.into_iter().map(|(_, position)| position).collect()
     }
 
-    /// The column that is the row number itself: a single key column of type INTEGER
-    /// without an index of its own.
+    /// The column that is an alias for the rowid: a single key column of type INTEGER without an
+    /// index of its own.
     fn row_number_column(&self) -> Option<&str> {
         let mut key = self.columns.iter().filter(|column| column.key > 0);
         let (Some(column), None) = (key.next(), key.next()) else {
@@ -372,7 +373,7 @@ impl TableDescription {
         for row in &self.indexes {
             indexes.entry(&row.index).or_default().push(row);
         }
-        // A hidden row number is not a column that an index names.
+        // An index never names the hidden rowid, so offset the positions by it.
         let hidden = table.columns.len() - self.columns.len();
         let position = |name: &str| {
             let mut columns = self.columns.iter();
@@ -388,7 +389,7 @@ impl TableDescription {
                 let collation = Collation::named(&row.collation);
                 match (column, collation) {
                     (Some(column), Some(collation)) => sources.push((column, collation)),
-                    // An expression.
+                    // This part of the index is an expression.
                     (None, Some(_)) if row.column.is_none() => {}
                     (None, Some(_)) => {
                         let part = format!("{name} has a column that the table lacks");
@@ -454,8 +455,7 @@ impl TableDescription {
 }
 
 impl TableInfo {
-    /// Where row locks find a column's value in the form that this collation has for all equal
-    /// ones.
+    /// The position in `locks` of this column's value, in the canonical form of this collation.
     pub(super) fn lock_value(&mut self, column: usize, collation: Collation) -> usize {
         self.source((column, Some(collation)))
     }

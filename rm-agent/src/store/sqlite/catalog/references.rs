@@ -24,15 +24,15 @@ struct KeyRow {
 struct Referenced {
     qualified: String,
     name: Arc<str>,
-    /// Quoted, in the order of the foreign key.
+    /// The referenced columns, quoted, in the order of the foreign key.
     columns: Vec<String>,
     /// The name under which both ends lock the referenced values.
     index: Arc<str>,
-    /// The parts of the foreign key in the order of that lock, and how they are compared.
+    /// The parts of the foreign key in the order of that lock, with their collations.
     locked: Vec<(usize, Collation)>,
 }
 
-/// Adds all foreign keys to the tables at their ends.
+/// Adds each foreign key to both its referencing and its referenced table.
 pub(super) async fn add(
     connection: &mut SqliteConnection,
     tables: &mut [TableInfo],
@@ -62,7 +62,7 @@ pub(super) async fn add(
     Ok(())
 }
 
-/// The columns of each foreign key stand together, in its order.
+/// Reads all foreign keys. The columns of each key are consecutive and in order.
 async fn read(connection: &mut SqliteConnection) -> Result<Vec<KeyRow>, sqlx::Error> {
     rows(
         connection,
@@ -84,10 +84,11 @@ async fn read(connection: &mut SqliteConnection) -> Result<Vec<KeyRow>, sqlx::Er
     .await
 }
 
-/// `None` if the referenced columns are not there, which SQLite does not check when it creates a table.
+/// Adds a foreign key to the referenced table. Returns `None` if the referenced columns do not
+/// exist, which SQLite does not check when it creates a table.
 fn add_incoming(parent: &mut TableInfo, key: &[KeyRow]) -> Option<Referenced> {
     let position = |row: &KeyRow| position_of(parent, row.to.as_ref()?);
-    // Without names it references the primary key.
+    // A foreign key without a column list references the primary key.
     let columns: Vec<usize> = match key[0].to {
         Some(_) => key.iter().map(position).collect::<Option<_>>()?,
         None => parent.primary.clone(),
@@ -97,7 +98,7 @@ fn add_incoming(parent: &mut TableInfo, key: &[KeyRow]) -> Option<Referenced> {
     }
     let collations = parent.collations_of(&columns);
     let name = |part: usize| Arc::clone(&parent.columns[columns[part]].name);
-    // By name, so that the order in which a foreign key lists its columns does not count.
+    // Sort by name, so that the order in which a foreign key lists its columns does not matter.
     let mut order: Vec<usize> = (0..columns.len()).collect();
     order.sort_by_key(|&part| name(part));
     let names: Vec<Arc<str>> = order.iter().map(|&part| name(part)).collect();
@@ -137,7 +138,7 @@ fn add_incoming(parent: &mut TableInfo, key: &[KeyRow]) -> Option<Referenced> {
     Some(referenced)
 }
 
-/// `None` if the referencing columns are not there.
+/// Adds a foreign key to the referencing table. Returns `None` if its columns do not exist.
 fn add_outgoing(child: &mut TableInfo, key: &[KeyRow], referenced: Referenced) -> Option<()> {
     let position = |row: &KeyRow| position_of(child, &row.from);
     let columns: Vec<usize> = key.iter().map(position).collect::<Option<_>>()?;

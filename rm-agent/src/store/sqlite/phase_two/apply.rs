@@ -18,11 +18,12 @@ use super::{
 };
 use crate::at::{image::RowImage, merge::is_undone};
 
-/// Why a row could not be changed back.
+/// Why a row could not be restored.
 enum Failure {
-    /// Another row is in the way; it may be one that has its turn later.
+    /// Another row conflicts with this one. A later step may restore that row and resolve the
+    /// conflict.
     Obstructed(PhaseTwoError),
-    /// Anything else.
+    /// Any other error. A retry within this undo would not help.
     Final(PhaseTwoError),
 }
 
@@ -41,13 +42,13 @@ impl From<PhaseTwoError> for Failure {
     }
 }
 
-/// What keeps the application's AFTER triggers from running on this connection.
+/// The temporary triggers that keep the application's AFTER triggers from running on this
+/// connection.
 pub(super) struct SuppressedTriggers(Vec<String>);
 
-/// Keeps the triggers of these tables from running: what they wrote when the branch ran
-/// is undone as rows of its own. A temporary trigger comes first, and ends the work on
-/// the row without taking the change back. That it does is seen from what each
-/// statement changes.
+/// Keeps the AFTER triggers of these tables from running, because their writes during the branch
+/// are undone as separate rows. A temporary trigger runs first, and stops further triggers without
+/// reverting the change. Each statement's change count verifies that this worked.
 pub(super) async fn suppress_triggers(
     connection: &mut SqliteConnection,
     tables: &[CurrentTable],
@@ -82,7 +83,7 @@ async fn run(connection: &mut SqliteConnection, script: String) -> Result<(), Ph
 }
 
 impl SuppressedTriggers {
-    /// Lets them run again.
+    /// Lets the application's triggers run again.
     pub(super) async fn end(self, connection: &mut SqliteConnection) -> Result<(), PhaseTwoError> {
         let drops = self
             .0
@@ -92,8 +93,8 @@ impl SuppressedTriggers {
     }
 }
 
-/// Applies the steps, which are in the order of their undoing. A statement that fails
-/// leaves nothing behind, so each is tried again until what is in its way has gone.
+/// Applies the steps, which are in undo order. A failed statement has no effect, so a blocked step
+/// is retried until its conflict is gone.
 pub(super) async fn apply_all(
     connection: &mut SqliteConnection,
     tables: &[CurrentTable],
@@ -120,15 +121,15 @@ pub(super) async fn apply_all(
         {
             return Err(error);
         }
-        // What one row waits for often stands right behind it.
+        // A blocked row often depends on the next one, so retry in reverse order.
         left.reverse();
         steps = left;
     }
     Ok(())
 }
 
-/// Rows that exchanged unique values block each other. One can leave, and come back as
-/// a new row with the same values.
+/// Rows that swapped unique values block each other. This deletes one of them, to be inserted again
+/// later with the same values.
 async fn park_one(
     connection: &mut SqliteConnection,
     tables: &[CurrentTable],
@@ -139,7 +140,8 @@ async fn park_one(
             continue;
         };
         let table = &tables[step.table];
-        // It would come back without what its new columns hold.
+        // Inserting the row again would lose the values of columns that were added after the
+        // branch.
         if table.has_new_columns {
             continue;
         }
@@ -194,7 +196,7 @@ impl CurrentTable {
         (0..self.undo.columns.len()).filter(|&position| !self.undo.columns[position].generated)
     }
 
-    /// Runs a statement that changes this one row and no other.
+    /// Runs a statement that must change exactly one row.
     async fn execute(
         &self,
         connection: &mut SqliteConnection,
@@ -252,7 +254,8 @@ impl CurrentTable {
             values.push(bind(&mut arguments, &target.values[position])?);
             names.push(rows::name(&self.table, position));
         }
-        // Whatever the constraints would do by themselves: no other row goes.
+        // OR ABORT overrides the constraints' own conflict clauses, so that no other row is
+        // deleted.
         let sql = format!(
             "INSERT OR ABORT INTO {} ({}) VALUES ({})",
             self.name,

@@ -13,7 +13,8 @@ use super::{
 };
 use crate::at::image::RowImage;
 
-/// Remembers, for these connections, whether the application's enforce foreign keys.
+/// Records whether the application's connections enforce foreign keys, then switches enforcement
+/// off on this phase-two connection.
 pub(in crate::store::sqlite) const SETTINGS: &str = "\
 CREATE TEMP TABLE accede_settings AS SELECT foreign_keys FROM pragma_foreign_keys;
 PRAGMA foreign_keys = OFF;";
@@ -28,7 +29,7 @@ struct Query {
 }
 
 impl References {
-    /// What these steps may break.
+    /// Builds the queries for the foreign keys that these steps could violate.
     pub(super) async fn of(
         connection: &mut SqliteConnection,
         tables: &[CurrentTable],
@@ -54,7 +55,7 @@ impl References {
         Ok(Self(queries))
     }
 
-    /// Looks whether they hold.
+    /// Runs the queries, and fails if a foreign key is violated.
     pub(super) async fn check(
         self,
         connection: &mut SqliteConnection,
@@ -72,7 +73,7 @@ impl References {
     }
 }
 
-/// Whether these columns of the one row have values that the other one does not have.
+/// Whether these columns of `one` are all non-NULL, and `other` is missing or differs in them.
 fn differs(columns: &[usize], one: &RowImage, other: Option<&RowImage>) -> bool {
     let has_all = columns
         .iter()
@@ -82,7 +83,7 @@ fn differs(columns: &[usize], one: &RowImage, other: Option<&RowImage>) -> bool 
 }
 
 impl CurrentTable {
-    /// Rows that reference what the row is now and will not be.
+    /// The queries for rows that reference a value which this step removes.
     fn orphaned_children(
         &self,
         current: Option<&RowImage>,
@@ -124,7 +125,7 @@ impl CurrentTable {
         Ok(queries)
     }
 
-    /// Whether the row will reference one that is not there.
+    /// The queries that check whether the restored row references a missing parent.
     fn without_parent(
         &self,
         current: Option<&RowImage>,

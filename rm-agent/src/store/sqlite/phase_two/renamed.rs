@@ -54,8 +54,8 @@ async fn has_moved_row(
     Ok(false)
 }
 
-/// Deleted rows leave nothing to look for. What remains is that `named` was created after `candidate`,
-/// and is empty although that one is not.
+/// A branch that only deleted rows leaves none to look for. The remaining evidence of a rename is
+/// that `named` was created after `candidate`, and is empty while `candidate` is not.
 async fn is_new_and_empty(
     connection: &mut SqliteConnection,
     named: &str,

@@ -21,7 +21,8 @@ fn report_table(table: &CurrentTable) -> Table<'_> {
     }
 }
 
-/// Describes the steps at `mismatches`; its statement repairs all rows of the branch.
+/// Builds the error that describes the steps at `mismatches`. Its repair statement covers all rows
+/// of the branch.
 pub(super) fn stuck(
     tables: &[CurrentTable],
     steps: &[Step],

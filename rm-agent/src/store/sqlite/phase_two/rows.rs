@@ -27,23 +27,24 @@ use crate::at::{
     table::quote_qualified,
 };
 
-/// A table of the undo record, as it is now.
+/// A table of the undo record, with its current definition.
 pub(super) struct CurrentTable {
     pub(super) undo: UndoTable,
-    /// With the columns of the images only.
+    /// The current definition, restricted to the columns of the images.
     pub(super) table: TableInfo,
-    /// Qualified and quoted.
+    /// The table's name, qualified and quoted.
     pub(super) name: String,
-    /// There are columns that the images do not have.
+    /// The table has columns that the images lack.
     pub(super) has_new_columns: bool,
 }
 
-/// One row that must change.
+/// The undo of one row.
 pub(super) struct Step {
     pub(super) table: usize,
     pub(super) row: UndoRow,
     pub(super) current: Option<RowImage>,
-    /// What it has to be: as before the branch, with what others changed and may.
+    /// The row's state after the undo: its before image, plus the permitted changes of other
+    /// writers.
     pub(super) target: Option<RowImage>,
 }
 
@@ -145,7 +146,7 @@ impl CurrentTable {
         }
         let (mut incoming, mut outgoing) = (Vec::new(), Vec::new());
         for reference in &now.outgoing {
-            // Those of new columns are as they were.
+            // Skip foreign keys on new columns, because the undo does not change those.
             let columns: Option<Vec<usize>> = reference.columns.iter().map(known).collect();
             if let Some(columns) = columns {
                 let mut reference = reference.clone();
@@ -173,7 +174,7 @@ impl CurrentTable {
         })
     }
 
-    /// The row with the key of this one, as it is now.
+    /// Reads the current row that has this undo row's key.
     async fn current(
         &self,
         connection: &mut SqliteConnection,
@@ -185,7 +186,7 @@ impl CurrentTable {
         self.read(connection, image).await
     }
 
-    /// The row with the key of this image, as it is now.
+    /// Reads the current row that has this image's key.
     pub(super) async fn read(
         &self,
         connection: &mut SqliteConnection,

@@ -9,7 +9,7 @@ fn own(error: &sqlx::Error) -> &Error {
     Error::from_sqlx(error).unwrap_or_else(|| panic!("{error}"))
 }
 
-/// The row locks of the newest registration, as people read them.
+/// The row locks of the latest registration, in readable form.
 fn locks(f: &Fixture) -> Vec<String> {
     let last = f.registrar.last().expect("a branch has registered");
     last.row_locks
@@ -72,7 +72,8 @@ async fn row_locks_cover_rowids_keys_and_unique_values() {
                 "main.b sqlite_autoindex_b_2 (0.5)",
             ],
         ),
-        // The row leaves the partial index with the same name, and stays in the other one.
+        // Row 1 leaves the partial index, which locks its name there. Its primary key entry does
+        // not change.
         (
             "UPDATE c SET state = 'shut'",
             vec!["main.c (1)", "main.c (2)", "main.c c_open ('p')"],
@@ -95,7 +96,7 @@ async fn row_locks_cover_rowids_keys_and_unique_values() {
     }
 }
 
-/// Two values that an index holds for equal are one lock.
+/// Two values that an index treats as equal have the same row lock.
 #[tokio::test]
 async fn keys_that_compare_equal_share_row_lock() {
     let f = Fixture::new(
@@ -120,7 +121,7 @@ async fn keys_that_compare_equal_share_row_lock() {
     }
 }
 
-/// What the application's triggers do, and how they stop, hides nothing.
+/// Every change is captured, whatever the application's triggers write and however they end.
 #[tokio::test]
 async fn changes_made_by_triggers_are_undone() {
     let f = Fixture::new(
@@ -179,7 +180,7 @@ async fn branch_can_only_roll_back_after_failed_statement() {
             .await
             .expect("inserts");
         sqlx::query(sql).execute(&mut tx).await.expect_err(sql);
-        // Whatever is left of the transaction: nothing more runs.
+        // No further statement runs, whether or not SQLite has rolled back the transaction.
         let error = sqlx::query("DELETE FROM t")
             .execute(&mut tx)
             .await
@@ -215,7 +216,7 @@ async fn savepoint_rollback_discards_captured_changes() {
         ],
     )
     .await;
-    // All is taken back: there is no branch.
+    // If all changes are rolled back, no branch is registered.
     f.registrar.release();
     f.registrar.take_events();
     f.branch(
@@ -230,7 +231,8 @@ async fn savepoint_rollback_discards_captured_changes() {
     .await
     .expect("commits");
     assert!(f.registrar.take_events().is_empty());
-    // It mends what a failed statement broke, unless that ended the transaction.
+    // A rollback to a savepoint recovers from a failed statement, unless that ended the
+    // transaction.
     for (fails, recovers) in [
         ("INSERT INTO t VALUES (5, 1)", true),
         ("INSERT OR ROLLBACK INTO t VALUES (5, 9)", false),
@@ -290,7 +292,7 @@ async fn a_deferred_foreign_key_fails_at_the_commit() {
     .await;
 }
 
-/// A foreign key of a table to itself changes a row again while it is being changed.
+/// A self-referencing foreign key changes a row again while the statement is changing it.
 #[tokio::test]
 async fn rows_that_reference_themselves_are_undone() {
     let f = Fixture::new(
@@ -336,8 +338,8 @@ async fn changes_to_self_referencing_tree_are_undone() {
     }
 }
 
-/// Connections keep their notes from branch to branch; after a change of the schema they
-/// are of no use.
+/// Connections keep their capture triggers between branches, and a schema change makes those
+/// outdated.
 #[tokio::test]
 async fn the_schema_may_change_between_branches() {
     let f = Fixture::with(
@@ -351,7 +353,7 @@ async fn the_schema_may_change_between_branches() {
     f.execute("DROP TABLE t; CREATE TABLE t (v, id TEXT PRIMARY KEY) WITHOUT ROWID; INSERT INTO t VALUES (1, 2)")
         .await;
     assert_undone(&f, 3, &["t"], &["UPDATE t SET id = 'new'"]).await;
-    // Between the phases: what the images do not have stays as it is.
+    // A column that is added between the two phases keeps its value.
     f.registrar.release();
     f.branch(xid(4), &["UPDATE t SET v = 5"])
         .await
@@ -359,7 +361,7 @@ async fn the_schema_may_change_between_branches() {
     f.execute("ALTER TABLE t ADD COLUMN w DEFAULT 'w'").await;
     f.roll_back(xid(4), 1).await.expect("undone");
     assert_eq!(f.number("SELECT v FROM t WHERE w = 'w'").await, 1);
-    // A new row with it would be lost.
+    // Deleting the inserted row would lose the value of a column that was added later.
     f.registrar.release();
     f.branch(xid(5), &["INSERT INTO t (v, id) VALUES (1, 'mine')"])
         .await
@@ -373,8 +375,8 @@ async fn the_schema_may_change_between_branches() {
     );
 }
 
-/// VACUUM may give rows without a key of their own other numbers: nothing of somebody
-/// else's is touched then.
+/// VACUUM may renumber the rowids of a table without an INTEGER PRIMARY KEY. The undo must not then
+/// change an unrelated row.
 #[tokio::test]
 async fn vacuum_between_the_phases_overwrites_nothing() {
     let f = Fixture::new(
@@ -463,7 +465,7 @@ async fn ten_thousand_rows_are_one_branch_and_more_are_refused() {
             ],
         )
         .await;
-    error.expect("what came and went needs no room");
+    error.expect("intermediate values are not recorded");
     f.registrar.release();
     let error = f
         .branch(
@@ -475,7 +477,7 @@ async fn ten_thousand_rows_are_one_branch_and_more_are_refused() {
     assert!(matches!(own(&error), Error::TooLarge { .. }), "{error}");
 }
 
-/// A rollback that meets a branch at work says so in time, and is repeated.
+/// A rollback that is blocked by a running branch fails in bounded time, and succeeds on a retry.
 #[tokio::test]
 async fn rollback_times_out_waiting_for_write_lock() {
     let f =

@@ -12,9 +12,9 @@ use sqlx::Row as _;
 
 use super::{AtPool, BranchKey, Fixture, UndoPolicy, phase_two, registrar::TestRegistrar, xid};
 
-/// Tells the process that dies where its database is.
+/// The environment variable that gives the victim process its database URL.
 const DATABASE: &str = "ACCEDE_TEST_SQLITE_VICTIM";
-/// And from which number on its transactions are its own.
+/// The environment variable that gives the victim process the start of its range of XIDs.
 const FIRST: &str = "ACCEDE_TEST_SQLITE_FIRST";
 
 const SETUP: &str = "
@@ -25,7 +25,8 @@ CREATE TRIGGER note AFTER UPDATE ON accounts BEGIN
 WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 20)
 INSERT INTO accounts SELECT i, 1000 FROM n;";
 
-/// No test by itself: the process that is killed. It says when a branch has committed.
+/// Not a real test: this is the process that gets killed. It prints a line for each committed
+/// branch.
 #[tokio::test]
 async fn victim() {
     let Ok(url) = std::env::var(DATABASE) else {
@@ -91,7 +92,7 @@ async fn killed_process_leaves_no_partial_branches() {
         let seen = commits.take(wanted).count();
         victim.kill().expect("it runs");
         victim.wait().expect("it ended");
-        assert_eq!(seen, wanted, "it ended by itself");
+        assert_eq!(seen, wanted, "the victim exited before it was killed");
     }
     let rows = sqlx::query("SELECT xid FROM undo_log WHERE log_status = 0 ORDER BY xid DESC")
         .fetch_all(f.pool.plain())

@@ -34,7 +34,7 @@ async fn writes_to_table_with_expression_index_are_undone() {
         &["UPDATE OR REPLACE person SET email = 'bob@X' WHERE id = 1"],
         &["INSERT INTO person VALUES (9, 'ANN@X', 1) \
            ON CONFLICT (lower(email)) DO UPDATE SET seen = seen + 1"],
-        // Neither row can go back while the other holds its value.
+        // Neither row can be restored while the other holds its old value.
         &[
             "UPDATE person SET email = NULL WHERE id = 1",
             "UPDATE person SET email = 'ANN@x' WHERE id = 2",
@@ -58,9 +58,9 @@ async fn writes_to_table_with_expression_index_are_undone() {
     }
 }
 
-/// The first statement can still be undone when the second one runs.
+/// Conflicting pairs of statements. The first can still be undone when the second runs.
 const CONFLICTS: &[[&str; 2]] = &[
-    // The second takes a value that the first one's undo needs.
+    // The second statement takes a value that the undo of the first needs.
     [
         "DELETE FROM person WHERE id = 1",
         "INSERT INTO person VALUES (9, 'aNN@x', 0)",
@@ -93,7 +93,7 @@ const CONFLICTS: &[[&str; 2]] = &[
         "UPDATE leader SET active = 0 WHERE id = 1",
         "UPDATE leader SET active = 1 WHERE id = 2",
     ],
-    // The second finds a value taken that the first one's undo frees.
+    // The second statement conflicts with a value that the undo of the first would free.
     [
         "INSERT INTO person VALUES (8, 'Eve@x', 0)",
         "INSERT INTO person VALUES (9, 'eve@x', 0)",

@@ -13,8 +13,8 @@ use crate::store::{
     tests::tcc::SETUP,
 };
 
-/// What is reported as done survives a crash, also where the application's own connections take
-/// that less seriously.
+/// Work that is reported as done must survive a crash, even if the application's own connections
+/// use a weaker `synchronous` setting.
 #[tokio::test]
 async fn fenced_transactions_use_synchronous_full_regardless_of_pool() {
     let f = Fixture::new(SETUP).await;

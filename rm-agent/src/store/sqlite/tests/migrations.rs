@@ -40,7 +40,7 @@ async fn undo_is_stuck_if_table_was_renamed_and_replaced() {
     }
 }
 
-/// SQLite's manual recommends this for what ALTER TABLE cannot do.
+/// SQLite's manual recommends rebuilding a table for changes that ALTER TABLE cannot make.
 #[tokio::test]
 async fn a_table_that_was_rebuilt_is_undone() {
     let f = accounts().await;
@@ -122,7 +122,7 @@ async fn table_is_refused_if_foreign_key_references_missing_column() {
     assert!(error.to_string().contains("card"), "{error}");
 }
 
-/// Later versions must read what this one has stored.
+/// Later versions must be able to read this stored format.
 #[tokio::test]
 async fn undo_record_stores_root_page_and_trigger_fingerprints() {
     let f = accounts().await;

@@ -26,7 +26,7 @@ async fn branches_wait_for_each_other() {
         first.commit().await.expect("commits");
     };
     let (second, ()) = tokio::join!(second, finish_first);
-    second.expect("its turn has come");
+    second.expect("the second branch gets the write lock");
     assert!(
         f.registrar
             .take_all_events()

@@ -124,7 +124,7 @@ async fn allowed_triggers_and_functions_are_accepted() {
     assert!(error.as_database_error().is_some(), "{error}");
 }
 
-/// The table of fences had a column less.
+/// Older versions created the fence table without its `payload` column.
 #[tokio::test]
 async fn schema_of_older_version_is_detected_and_upgraded() {
     let f =
@@ -138,7 +138,7 @@ async fn schema_of_older_version_is_detected_and_upgraded() {
     assert!(error.contains("accede schema create"), "{error}");
     f.pool.check_fences().await.expect_err("older");
     for _ in 0..2 {
-        crate::schema::create(&f.url).await.expect("mended");
+        crate::schema::create(&f.url).await.expect("upgraded");
         crate::schema::check(&f.url).await.expect("fits");
     }
 }

@@ -14,7 +14,7 @@ INSERT INTO stock VALUES (1, 100), (2, 100);";
 
 const TAKE: &str = "UPDATE stock SET count = count - 1 WHERE product = 1";
 
-/// Whatever changes something: rows, the schema, or nothing this time.
+/// Statements that write rows or the schema, including one that matches no row.
 const WRITES: [&str; 12] = [
     TAKE,
     "UPDATE stock SET count = 0 WHERE product = 7",
@@ -61,7 +61,7 @@ async fn writes_outside_global_transaction_are_refused() {
             .await
             .expect("it can still read");
         assert_eq!(count, 2);
-        tx.commit().await.expect("there is nothing to lose");
+        tx.commit().await.expect("nothing was written");
     }
     assert_refused(f.pool.run(|tx| Box::pin(run(tx, TAKE))).await, TAKE);
     assert_eq!(f.dump("stock").await, before);
@@ -77,7 +77,7 @@ async fn reads_and_explicitly_local_writes_are_allowed() {
         .fetch(&f.pool);
     let first = rows.next().await.expect("two").expect("readable");
     assert_eq!(first.get::<i64, _>(0), 1);
-    // Half-way: the only connection is free again.
+    // Dropping the stream halfway must free the only connection.
     drop(rows);
     assert_refused(run(&f.pool, TAKE).await, TAKE);
 

@@ -62,7 +62,7 @@ enum ShapeResult {
 }
 use ShapeResult::{Refused, Runs, Undone};
 
-/// What it is called, statements of that shape, and the answer to each of them.
+/// Each shape's name, its expected result, and sample statements that must all have that result.
 const SHAPES: &[(&str, ShapeResult, &[&str])] = &[
     (
         "INSERT of one or more rows, including DEFAULT VALUES, INSERT … SELECT and RETURNING",
@@ -268,8 +268,8 @@ async fn dump(f: &Fixture) -> Vec<Vec<String>> {
     tables
 }
 
-/// Runs one statement alone in a branch: the refusal, or nothing. Either way the
-/// transaction can go on.
+/// Runs one statement in its own branch, and returns the refusal, if any. The transaction must be
+/// able to commit either way.
 async fn run(f: &Fixture, number: u64, sql: &str) -> Option<Error> {
     let mut tx = f.pool.begin_in(xid(number)).await.expect("begin");
     let text = sqlx::AssertSqlSafe(sql.to_owned());

@@ -5,9 +5,9 @@ use super::super::server;
 /// A column type.
 pub(super) struct Kind {
     pub(super) sql: &'static str,
-    /// Whether it can be in a primary key.
+    /// Whether the type can be part of a primary key.
     pub(super) key: bool,
-    /// Some of its values, as SQL.
+    /// Sample values, as SQL.
     pub(super) values: &'static [&'static str],
 }
 
@@ -34,7 +34,7 @@ const ONLY_MARIADB: &[&str] = &[
     "VARCHAR(9) COLLATE utf8mb4_nopad_bin",
 ];
 
-/// All of them. Keys come with enough values that rows rarely share one.
+/// All column types. Key types have enough values that rows rarely share one.
 pub(super) const KINDS: &[Kind] = &[
     key(
         "INT",
@@ -268,7 +268,7 @@ pub(super) const KINDS: &[Kind] = &[
 ];
 
 impl Kind {
-    /// Whether the server that is tested has it.
+    /// Whether the server under test has this type.
     pub(super) fn is_known(&self) -> bool {
         !(server::is_mysql() && ONLY_MARIADB.contains(&self.sql))
     }

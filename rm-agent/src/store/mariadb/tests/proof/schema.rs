@@ -20,24 +20,24 @@ const COLUMN_NAMES: &[&str] = &[
     "VALUES",
 ];
 
-/// A column with a generated type.
+/// A column with a random type.
 pub(super) struct Column {
-    /// In backticks.
+    /// The name, quoted in backticks.
     pub(super) name: String,
     pub(super) kind: &'static Kind,
 }
 
-/// A table. Besides its generated columns it has `n int`, `s varchar` and `u int`.
+/// A random table. Besides its random columns it has `n int`, `s varchar` and `u int`.
 pub(super) struct Table {
-    /// As the catalog has it.
+    /// The unquoted name, as in the catalog.
     pub(super) plain_name: &'static str,
-    /// In backticks.
+    /// The name, quoted in backticks.
     pub(super) name: String,
     pub(super) key: Vec<Column>,
     pub(super) columns: Vec<Column>,
-    /// Its key also has a part that the database fills.
+    /// The primary key includes an `AUTO_INCREMENT` column.
     pub(super) serial: bool,
-    /// It has a column that references the first table's key.
+    /// The table has a column that references the first table's key.
     pub(super) references: bool,
 }
 
@@ -98,7 +98,7 @@ impl Table {
             let _ = write!(sql, "{} {}", column.name, column.kind.sql);
             let value = column.kind.value(random.below(9));
             if random.once_in(3) && !value.contains("REPEAT") && !value.starts_with("ST_") {
-                // MySQL wants brackets around the defaults of large types.
+                // MySQL requires parentheses around the defaults of large types.
                 let _ = write!(sql, " DEFAULT ({value})");
             }
             sql.push_str(", ");
@@ -141,7 +141,7 @@ impl Table {
         sql
     }
 
-    /// Names of the columns that an INSERT gives values.
+    /// The names of the columns that an INSERT assigns.
     pub(super) fn insert_columns(&self) -> Vec<&str> {
         let mut names: Vec<&str> = self.key.iter().map(|c| c.name.as_str()).collect();
         names.extend(self.columns.iter().map(|c| c.name.as_str()));
@@ -152,7 +152,7 @@ impl Table {
         names
     }
 
-    /// The names of its key's columns.
+    /// The names of the primary key's columns.
     pub(super) fn key_names(&self) -> Vec<&str> {
         let serial = self.serial.then_some("id");
         serial
@@ -162,7 +162,7 @@ impl Table {
     }
 }
 
-/// The tables of one round, and how to make them.
+/// The tables of one round, and the SQL that creates them.
 pub(super) struct Schema {
     pub(super) tables: Vec<Table>,
     pub(super) create: String,

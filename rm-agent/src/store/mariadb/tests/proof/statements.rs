@@ -7,7 +7,7 @@ use super::{
 };
 use crate::store::tests::proof::Statement;
 
-/// The statements of a branch.
+/// Generates the statements of a branch.
 pub(super) fn branch(random: &mut Random, schema: &Schema) -> Vec<Statement> {
     (0..1 + random.below(5))
         .map(|_| any(random, schema))
@@ -16,7 +16,7 @@ pub(super) fn branch(random: &mut Random, schema: &Schema) -> Vec<Statement> {
 
 type Make = fn(&mut Random, &Schema, &Table) -> String;
 
-/// Every shape and how to make one.
+/// Each statement shape, with its generator.
 const SHAPES: &[(&str, Make)] = &[
     ("INSERT", insert),
     ("INSERT of several rows", insert_rows),
@@ -54,7 +54,7 @@ const SHAPES: &[(&str, Make)] = &[
     ("INSERT … SELECT … ON DUPLICATE KEY UPDATE", upsert_select),
 ];
 
-/// Any statement.
+/// Generates a statement of a random shape.
 fn any(random: &mut Random, schema: &Schema) -> Statement {
     let table = random.pick(&schema.tables);
     if random.once_in(10) {
@@ -319,7 +319,8 @@ fn update_key(random: &mut Random, schema: &Schema, table: &Table) -> String {
             )
         }
         _ if table.serial => match server::is_mysql() {
-            // Its next keys would be higher ones, also after a rollback, and in one copy only.
+            // On MySQL, raising the id would advance `AUTO_INCREMENT` even after a rollback, in one
+            // copy only.
             true => "n = 1".to_owned(),
             false => format!("id = id + {}", 10 + random.below(9)),
         },

@@ -24,7 +24,7 @@ use crate::{
     },
 };
 
-/// Time stands still, so that both copies get the same one.
+/// Freezes the session's clock, so that both copies get the same timestamps.
 const TIME: &str = "SET SESSION timestamp = 1767225600.5";
 
 /// A value as the database sends it.
@@ -45,7 +45,7 @@ async fn fill_copy(connection: &mut MySqlConnection, schema: &Schema, fill: &[St
         .await
         .unwrap_or_else(|error| panic!("{}: {error}", schema.create));
     for sql in fill {
-        // Some do not fit, in both copies the same.
+        // Some statements fail, in the same way in both copies.
         let _ = run_raw(connection, sql).await;
     }
 }
@@ -116,8 +116,8 @@ impl World for Databases {
         effect(&mut self.shadow, statement).await
     }
 
-    /// An upsert tells of two rows where it updated one, and the server can do an UPDATE in place of a
-    /// REPLACE by an equal row.
+    /// Allows row counts to differ: an upsert reports two rows for each that it updated, and the
+    /// server can optimize a REPLACE by an equal row into an UPDATE.
     fn is_alike(sql: &str, here: &Effect<Value>, there: &Effect<Value>) -> bool {
         let upsert = sql.contains("ON DUPLICATE KEY UPDATE");
         let (least, most) = if upsert {
@@ -137,19 +137,21 @@ impl World for Databases {
         let theirs = there.as_ref().err();
         match (here, there) {
             (Err(here), Err(there)) if class(here) == class(there) && own.is_none() => true,
-            // MySQL reads no table that a statement changes. The agent reads the rows first.
+            // MySQL rejects a subquery on the table being changed, but the agent reads the rows
+            // separately.
             _ if theirs.and_then(error_number) == Some(1093) => true,
-            // Which of two rows meets the other one first is not defined.
+            // Row order is undefined, so a constraint violation may occur in only one copy.
             (Ok(_), Err(error)) | (Err(error), Ok(_)) if class(error).as_deref() == Some("23") => {
                 true
             }
-            // Strict mode does not look at the condition of the locking read. Or the agent went on, and
-            // met something else.
+            // Strict mode does not apply to the condition of the agent's locking read, so the agent
+            // succeeds or fails later with another error.
             (_, Err(error)) if class(error).as_deref() == Some("22") && own.is_none() => true,
-            // Two of its rows met each other.
+            // Two rows of the statement conflicted with each other.
             (Err(_), _) if matches!(own, Some(Error::RowsMoved { .. })) => true,
-            // It has run, but its rows were not found again, or a REPLACE met another row by a value
-            // that compares inexactly (a large BIT): the branch is broken, and says so.
+            // The statement ran, but the agent did not find its rows, or a REPLACE matched another
+            // row by a value that compares inexactly (a large BIT). The branch is then broken, and
+            // reports that.
             (Err(error), Ok(_)) => ["not found by", "none of the new rows replaces it"]
                 .iter()
                 .any(|reason| error.to_string().contains(reason)),
@@ -179,7 +181,7 @@ impl World for Databases {
     }
 }
 
-/// References go before what they reference.
+/// Drops the tables, children before their parents.
 async fn drop_tables(connection: &mut MySqlConnection, schema: &Schema) {
     for table in schema.tables.iter().rev() {
         let sql = format!("DROP TABLE IF EXISTS {}", table.name);
@@ -187,7 +189,8 @@ async fn drop_tables(connection: &mut MySqlConnection, schema: &Schema) {
     }
 }
 
-/// The kind of a database's error: which constraint is violated first is not defined.
+/// The class of an error's SQLSTATE. Only that is compared, because constraints fail in no fixed
+/// order.
 fn class(error: &sqlx::Error) -> Option<String> {
     sql_state(error).map(|state| state[..2].to_owned())
 }
@@ -200,7 +203,7 @@ async fn effect<'c>(
     let text = AssertSqlSafe(statement.sql.clone());
     let mut steps = match statement.parameters {
         Some((one, two)) => executor.fetch_many(sqlx::query(text).bind(one).bind(two)),
-        // MySQL prepares no BEGIN.
+        // MySQL cannot run BEGIN as a prepared statement.
         None if statement.shape == CONTROL => executor.fetch_many(sqlx::raw_sql(text)),
         None => executor.fetch_many(sqlx::query(text)),
     };

@@ -57,10 +57,10 @@ enum ShapeResult {
 }
 use ShapeResult::{Refused, Runs, Undone};
 
-/// What it is called, the answer, and statements of that shape that all get it.
+/// A shape's name, its expected result, and sample statements that must all have that result.
 type Shape = (&'static str, ShapeResult, &'static [&'static str]);
 
-/// All shapes of the server that is tested.
+/// All shapes for the server under test.
 fn shapes() -> Vec<&'static Shape> {
     if !server::is_mysql() {
         return mariadb::SHAPES.iter().collect();
@@ -85,8 +85,8 @@ async fn dump(f: &Fixture) -> Vec<Vec<String>> {
     tables
 }
 
-/// Runs one statement alone in a branch: the refusal, or nothing. Either way the
-/// transaction can go on.
+/// Runs one statement in its own branch, and returns the refusal, if any. The transaction must be
+/// able to commit either way.
 async fn run(f: &Fixture, number: u64, sql: &str) -> Option<Error> {
     let mut tx = f.pool.begin_in(xid(number)).await.expect("begin");
     let text = sqlx::AssertSqlSafe(sql.to_owned());

@@ -5,7 +5,7 @@ use super::{
     ShapeResult::{Refused, Runs, Undone},
 };
 
-/// The name of a shape on MariaDB, and what takes its place.
+/// The name of a shape on MariaDB, and the shapes that replace it on MySQL.
 pub(super) const REPLACEMENTS: &[(&str, &[Shape])] = &[
     (
         "INSERT whose keys are expressions, computed defaults, ENUM, FLOAT …",

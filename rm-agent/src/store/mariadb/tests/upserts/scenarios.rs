@@ -5,7 +5,7 @@ pub(super) type SqlWithParameters = (&'static str, &'static [&'static str]);
 
 pub(super) struct Scenario {
     pub(super) name: &'static str,
-    /// Makes the table t.
+    /// The SQL that creates the table `t`.
     pub(super) setup: &'static str,
     pub(super) statements: &'static [SqlWithParameters],
 }
@@ -61,7 +61,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
                  changed = VALUES(changed)",
                 &[],
             ),
-            // Met by its mail, it gets the new key.
+            // This row conflicts on `mail`, not on its primary key.
             (
                 "INSERT INTO t (id, mail, age, changed) VALUES (?, ?, 7, '2021-01-01') \
                  ON DUPLICATE KEY UPDATE changed = VALUES(changed), age = VALUES(age)",
@@ -195,7 +195,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     },
 ];
 
-/// What MariaDB does not know, or cannot do without RETURNING.
+/// Scenarios that MariaDB does not support, or that the agent refuses there without RETURNING.
 pub(super) const ON_MYSQL: &[Scenario] = &[
     Scenario {
         name: "keys that are expressions",

@@ -3,7 +3,7 @@
 /// A declared column type. Any column but a STRICT one takes any value.
 pub(super) struct Kind {
     pub(super) sql: &'static str,
-    /// Also in STRICT tables: values that fit, by their places in [`VALUES`].
+    /// For types that STRICT tables allow: the positions in [`VALUES`] of the values that fit.
     pub(super) strict: Option<&'static [usize]>,
 }
 
@@ -18,7 +18,7 @@ const fn strict(sql: &'static str, values: &'static [usize]) -> Kind {
     }
 }
 
-/// One of each affinity, and more.
+/// Column types that cover every affinity, some more than once.
 pub(super) const KINDS: &[Kind] = &[
     strict("INTEGER", &[0, 1, 2, 3, 4, 5, 6]),
     strict("INT", &[0, 1, 2, 3, 4, 5, 6]),
@@ -38,7 +38,7 @@ pub(super) const KINDS: &[Kind] = &[
     kind("BIGINT UNSIGNED"),
 ];
 
-/// Values, as SQL.
+/// Sample values, as SQL.
 pub(super) const VALUES: &[&str] = &[
     "1",
     "2",

@@ -23,9 +23,9 @@ const COLUMN_NAMES: &[&str] = &[
     "rowid",
 ];
 
-/// A column with a generated type.
+/// A column with a random type.
 pub(super) struct Column {
-    /// Quoted.
+    /// The quoted name.
     pub(super) name: String,
     kind: &'static Kind,
     strict: bool,
@@ -40,36 +40,36 @@ impl Column {
     }
 }
 
-/// How its rows are told apart.
+/// How a table's rows are identified.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Key {
-    /// The row number, which the table has no name for.
+    /// By the rowid alone, without a primary key.
     None,
     /// `id INTEGER PRIMARY KEY`.
     Integer,
-    /// The same, and numbers are never given twice.
+    /// Like `Integer`, with `AUTOINCREMENT`, so that ids are never reused.
     Autoincrement,
-    /// Some columns beside the row number.
+    /// By a primary key of random columns, in addition to the rowid.
     Columns,
-    /// Some columns instead of a row number.
+    /// By a primary key of random columns, without a rowid.
     WithoutRowid,
 }
 
-/// A table. Besides its generated columns it has `n INT`, `s TEXT` and `u`.
+/// A random table. Besides its random columns it has `n INT`, `s TEXT` and `u`.
 pub(super) struct Table {
-    /// As the catalog has it.
+    /// The unquoted name, as in the catalog.
     pub(super) plain_name: &'static str,
-    /// Quoted.
+    /// The quoted name.
     pub(super) name: String,
     pub(super) key: Key,
     pub(super) key_columns: Vec<Column>,
     pub(super) columns: Vec<Column>,
     pub(super) strict: bool,
-    /// It has a column that references the first table's `u`.
+    /// The table has a column that references the first table's `u`.
     pub(super) references: bool,
-    /// It has a column that references its own `u`.
+    /// The table has a column that references its own `u`.
     pub(super) refers_to_itself: bool,
-    /// It has triggers that write the table `audit` and itself.
+    /// The table has triggers that write to `audit` and to the table itself.
     pub(super) triggers: bool,
 }
 
@@ -126,7 +126,8 @@ impl Table {
             }
             sql.push_str(", ");
         }
-        // What a constraint replaces, recursive triggers would have to hear of.
+        // The agent refuses REPLACE on tables with triggers, because capturing it needs recursive
+        // triggers.
         let conflict = if !self.triggers && random.once_in(4) {
             " ON CONFLICT REPLACE"
         } else {
@@ -228,7 +229,7 @@ impl Table {
         );
     }
 
-    /// Names of the columns that an INSERT gives values.
+    /// The names of the columns that an INSERT assigns.
     pub(super) fn insert_columns(&self) -> Vec<&str> {
         let columns = self.key_columns.iter().chain(&self.columns);
         let mut names: Vec<&str> = columns.map(|c| c.name.as_str()).collect();
@@ -243,7 +244,7 @@ impl Table {
     }
 }
 
-/// The tables of one round, and how to make them.
+/// The tables of one round, and the SQL that creates them.
 pub(super) struct Schema {
     pub(super) tables: Vec<Table>,
     pub(super) create: String,

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::store::tests::proof::Statement;
 
-/// The statements of a branch.
+/// Generates the statements of a branch.
 pub(super) fn branch(random: &mut Random, schema: &Schema) -> Vec<Statement> {
     (0..1 + random.below(5))
         .map(|_| any(random, schema))
@@ -15,7 +15,7 @@ pub(super) fn branch(random: &mut Random, schema: &Schema) -> Vec<Statement> {
 
 type Make = fn(&mut Random, &Schema, &Table) -> String;
 
-/// Every shape and how to make one.
+/// Each statement shape, with its generator.
 const SHAPES: &[(&str, Make)] = &[
     ("INSERT", insert),
     ("INSERT of several rows", insert_rows),
@@ -47,7 +47,7 @@ const SHAPES: &[(&str, Make)] = &[
     ("PRAGMA", pragma),
 ];
 
-/// Any statement.
+/// Generates a statement of a random shape.
 fn any(random: &mut Random, schema: &Schema) -> Statement {
     let table = random.pick(&schema.tables);
     let &(shape, make) = random.pick(SHAPES);
@@ -360,7 +360,7 @@ fn select(_: &mut Random, _: &Schema, table: &Table) -> String {
     format!("SELECT *, typeof(s) FROM {}", table.name)
 }
 
-/// It is there to be refused.
+/// A statement that the agent must refuse.
 fn pragma(_: &mut Random, _: &Schema, _: &Table) -> String {
     "PRAGMA defer_foreign_keys = ON".to_owned()
 }

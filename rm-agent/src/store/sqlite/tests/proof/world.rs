@@ -51,7 +51,7 @@ impl World for Files {
                 .await
                 .unwrap_or_else(|error| panic!("{}: {error}", schema.create));
             for sql in &fill {
-                // Some do not fit, in both copies the same.
+                // Some statements fail, in the same way in both copies.
                 let _ = run_raw(&mut connection, sql).await;
             }
             copies.push(connection);
@@ -101,7 +101,8 @@ impl World for Files {
         }
     }
 
-    /// A deferred foreign key: the shadow's are looked at when all has run.
+    /// A deferred foreign key fails late, because the shadow copy checks it only after all
+    /// statements.
     fn is_found_late(error: &sqlx::Error) -> bool {
         error_number(error) == Some(FOREIGN_KEY)
     }
@@ -117,7 +118,8 @@ impl World for Files {
         tables
     }
 
-    /// Numbers that AUTOINCREMENT has given are never taken back; plain SQL does so.
+    /// Copies the AUTOINCREMENT counters to the shadow: an undo never resets them, but a plain
+    /// rollback does.
     async fn align(&mut self) {
         let there = "SELECT COUNT(*) FROM sqlite_schema WHERE name = 'sqlite_sequence'";
         if self.live.number(there).await == 0 {
@@ -150,7 +152,7 @@ impl World for Files {
     }
 }
 
-/// The kind of a database's error: which constraint is violated first is not defined.
+/// An error's primary code. Only that is compared, because constraints fail in no fixed order.
 fn class(error: &sqlx::Error) -> Option<i32> {
     error_number(error).map(|number| number & 0xff)
 }
@@ -180,7 +182,7 @@ async fn effect<'c>(
         }
     }
     effect.rows.sort();
-    // What the connection did before is of no interest.
+    // SQLite repeats the row count and last rowid of earlier statements, so discard those.
     if statement.shape == "SELECT" {
         effect.affected = 0;
     }
