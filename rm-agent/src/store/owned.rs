@@ -1,7 +1,7 @@
 //! A macro for transaction types that dereference to their connection.
 
 /// Lets `&mut *tx` hand on the connection in a field.
-macro_rules! hands_on {
+macro_rules! deref_to_connection {
     ($type:ident $(<$life:lifetime>)?: $field:tt, $connection:ident, $database:ident) => {
         impl<DB: $database> std::ops::Deref for $type<$($life,)? DB> {
             type Target = $connection<DB>;

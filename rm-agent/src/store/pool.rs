@@ -56,10 +56,10 @@ struct Inner<DB: Dialect> {
     /// Lends connections to the application.
     connection_cache: Arc<ConnectionCache<DB>>,
     /// Lends connections to steps of sagas.
-    stepper: Arc<ConnectionCache<DB>>,
+    step_cache: Arc<ConnectionCache<DB>>,
     phase_two: Pool<DB>,
     /// Lends the same connections to what finishes branches.
-    finisher: Arc<ConnectionCache<DB>>,
+    phase_two_cache: Arc<ConnectionCache<DB>>,
     registrar: Arc<dyn Registrar>,
     lock_wait: Duration,
     pool_settings: PoolSettings,
@@ -117,8 +117,8 @@ impl<DB: Dialect> AtPool<DB> {
         let inner = Inner {
             resource,
             connection_cache: connections.application,
-            stepper: connections.steps,
-            finisher: ConnectionCache::private(connections.phase_two.clone(), true),
+            step_cache: connections.steps,
+            phase_two_cache: ConnectionCache::private(connections.phase_two.clone(), true),
             phase_two: connections.phase_two,
             registrar,
             lock_wait,
@@ -164,7 +164,7 @@ impl<DB: Dialect> AtPool<DB> {
 
     /// The few connections on which steps of sagas are done.
     pub(crate) fn steps(&self) -> &Pool<DB> {
-        self.inner.stepper.pool()
+        self.inner.step_cache.pool()
     }
 
     /// Is told of messages that are written in its local transactions.
@@ -179,7 +179,7 @@ impl<DB: Dialect> AtPool<DB> {
 
     /// One of those that finish branches, which comes back to them by itself.
     pub(super) async fn acquire_for_phase_two(&self) -> Result<PooledConnection<DB>, sqlx::Error> {
-        self.inner.finisher.acquire_connection().await
+        self.inner.phase_two_cache.acquire_connection().await
     }
 
     /// What the database's dialect keeps here.
@@ -349,7 +349,7 @@ impl<DB: Dialect> AtPool<DB> {
 
     /// One of those for steps of sagas.
     pub(super) async fn acquire_for_step(&self) -> Result<PooledConnection<DB>, Error> {
-        self.acquire_from(&self.inner.stepper).await
+        self.acquire_from(&self.inner.step_cache).await
     }
 
     /// One of these.

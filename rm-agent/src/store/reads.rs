@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_keeps_what_none_of_its_reads_saw() {
+    fn first_snapshot_sees_only_what_all_noted_snapshots_see() {
         let reads = Reads::default();
         reads.note(xid(1), snapshot("5:20:5,12,17"));
         reads.note(xid(1), snapshot("3:15:3,12"));

@@ -59,7 +59,7 @@ use crate::{
 #[derive(Debug)]
 pub struct AtTransaction<DB: Dialect>(pub(super) AtConnection<DB>);
 
-hands_on!(AtTransaction: 0, AtConnection, Dialect);
+deref_to_connection!(AtTransaction: 0, AtConnection, Dialect);
 
 impl<DB: Dialect> AtTransaction<DB> {
     /// Returns the XID of the global transaction, or `None` if this is not a branch.
@@ -217,11 +217,11 @@ impl<DB: Dialect> AtConnection<DB> {
         statement: Statement<DB>,
     ) -> Result<Steps<'_, DB>, sqlx::Error> {
         if self.autocommits {
-            return self.start_alone(statement).await;
+            return self.start_autocommit(statement).await;
         }
         self.roll_back_dropped().await?;
         if self.branch.is_none() {
-            return self.start_plainly(statement).await;
+            return self.start_non_branch(statement).await;
         }
         if let Some(command) = DB::read_savepoint(statement.sql.as_str()) {
             let done = self.run_savepoint(command).await?;
@@ -263,7 +263,7 @@ impl<DB: Dialect> AtConnection<DB> {
     }
 
     /// Runs a statement that is not looked at.
-    async fn start_plainly(
+    async fn start_non_branch(
         &mut self,
         statement: Statement<DB>,
     ) -> Result<Steps<'_, DB>, sqlx::Error> {

@@ -134,7 +134,7 @@ pub(crate) async fn claim_cluster<DB: OwnTables>(
     cluster_id: [u8; 16],
 ) -> Result<(), Error> {
     let cluster_id = Uuid::from_bytes(cluster_id);
-    tie(pool, "cluster_id IS NULL", cluster_id).await?;
+    set_cluster(pool, "cluster_id IS NULL", cluster_id).await?;
     match read_meta(pool).await?.cluster_id {
         Some(found) if found != cluster_id => Err(Error::OtherCluster {
             found,
@@ -150,13 +150,18 @@ pub(crate) async fn hand_over<DB: OwnTables>(
     from: Uuid,
     to: Uuid,
 ) -> Result<(), Error> {
-    tie(pool, &format!("cluster_id = '{from}'"), to).await?;
+    set_cluster(pool, &format!("cluster_id = '{from}'"), to).await?;
     claim_cluster(pool, to.into_bytes()).await
 }
 
-async fn tie<DB: OwnTables>(pool: &Pool<DB>, condition: &str, to: Uuid) -> Result<(), Error> {
+async fn set_cluster<DB: OwnTables>(
+    pool: &Pool<DB>,
+    condition: &str,
+    to: Uuid,
+) -> Result<(), Error> {
     let update = format!("UPDATE accede_meta SET cluster_id = '{to}' WHERE {condition}");
-    let tied = DB::look(pool, update).await;
-    tied.map(drop)
+    let updated = DB::look(pool, update).await;
+    updated
+        .map(drop)
         .map_err(Error::database("binding the database to its cluster"))
 }

@@ -21,7 +21,7 @@ const IN_USE_FOR: Duration = limits::METADATA_RECHECK.saturating_mul(2);
 #[derive(Debug)]
 pub(in crate::store) struct MetadataCache<K, V> {
     most: usize,
-    answers: Mutex<HashMap<K, CacheEntry<V>>>,
+    entries: Mutex<HashMap<K, CacheEntry<V>>>,
 }
 
 #[derive(Debug)]
@@ -38,7 +38,7 @@ impl<K: Eq + Hash, V: Clone> MetadataCache<K, V> {
     pub(in crate::store) fn new(most: usize) -> Self {
         Self {
             most,
-            answers: Mutex::default(),
+            entries: Mutex::default(),
         }
     }
 
@@ -51,12 +51,12 @@ impl<K: Eq + Hash, V: Clone> MetadataCache<K, V> {
         K: Borrow<Q>,
         Q: Eq + Hash + ?Sized,
     {
-        let mut answers = self.answers.lock();
-        let answer = answers.get_mut(key)?;
-        answer.used = clock::now();
-        let age = answer.used.saturating_duration_since(answer.read);
-        let renews = age >= RENEW_AFTER && !std::mem::replace(&mut answer.is_renewed, true);
-        (!renews && age < limits::METADATA_RECHECK).then(|| (answer.value.clone(), answer.read))
+        let mut entries = self.entries.lock();
+        let entry = entries.get_mut(key)?;
+        entry.used = clock::now();
+        let age = entry.used.saturating_duration_since(entry.read);
+        let renews = age >= RENEW_AFTER && !std::mem::replace(&mut entry.is_renewed, true);
+        (!renews && age < limits::METADATA_RECHECK).then(|| (entry.value.clone(), entry.read))
     }
 
     /// The answer, if it is fresh, for a caller that would not renew it.
@@ -65,19 +65,19 @@ impl<K: Eq + Hash, V: Clone> MetadataCache<K, V> {
         K: Borrow<Q>,
         Q: Eq + Hash + ?Sized,
     {
-        let answers = self.answers.lock();
-        let answer = answers.get(key)?;
-        let age = clock::now().saturating_duration_since(answer.read);
-        (age < limits::METADATA_RECHECK).then(|| answer.value.clone())
+        let entries = self.entries.lock();
+        let entry = entries.get(key)?;
+        let age = clock::now().saturating_duration_since(entry.read);
+        (age < limits::METADATA_RECHECK).then(|| entry.value.clone())
     }
 
     /// Keeps an answer that was `read` at this time. Forgets all others first when it is full.
     pub(in crate::store) fn insert(&self, key: K, value: V, read: Instant) {
-        let mut answers = self.answers.lock();
-        if answers.len() >= self.most {
-            answers.clear();
+        let mut entries = self.entries.lock();
+        if entries.len() >= self.most {
+            entries.clear();
         }
-        answers.insert(
+        entries.insert(
             key,
             CacheEntry {
                 value,
@@ -94,26 +94,26 @@ impl<K: Eq + Hash, V: Clone> MetadataCache<K, V> {
         K: Clone,
     {
         let now = clock::now();
-        let answers = self.answers.lock();
-        let used = answers
+        let entries = self.entries.lock();
+        let used = entries
             .iter()
-            .filter(|(_, answer)| now.saturating_duration_since(answer.used) < IN_USE_FOR);
+            .filter(|(_, entry)| now.saturating_duration_since(entry.used) < IN_USE_FOR);
         used.map(|(key, _)| key.clone()).collect()
     }
 
     /// Replaces an answer without counting that as a use. Returns false if it was forgotten or read
     /// again meanwhile, because then `value` may be outdated.
     pub(in crate::store) fn renew(&self, key: &K, value: V, read: Instant) -> bool {
-        let mut answers = self.answers.lock();
-        let Some(answer) = answers.get_mut(key).filter(|answer| answer.read < read) else {
+        let mut entries = self.entries.lock();
+        let Some(entry) = entries.get_mut(key).filter(|entry| entry.read < read) else {
             return false;
         };
-        (answer.value, answer.read, answer.is_renewed) = (value, read, false);
+        (entry.value, entry.read, entry.is_renewed) = (value, read, false);
         true
     }
 
     pub(in crate::store) fn forget(&self) {
-        self.answers.lock().clear();
+        self.entries.lock().clear();
     }
 }
 
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn only_one_caller_renews_an_answer_before_it_expires() {
+    fn only_one_caller_renews_an_entry_before_it_expires() {
         let cache = aged(RENEW_AFTER);
         assert_eq!(cache.peek(&()), Some(7));
         assert!(cache.get(&()).is_none());
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renewal_replaces_only_an_older_answer() {
+    fn renewal_replaces_only_an_older_entry() {
         let cache = aged(RENEW_AFTER);
         assert_eq!(cache.in_use(), [()]);
         assert!(!cache.renew(&(), 8, clock::now() - limits::METADATA_RECHECK));
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_was_not_renewed_expires() {
+    fn entry_expires_unless_renewed() {
         let cache = aged(limits::METADATA_RECHECK);
         assert!(cache.get(&()).is_none());
         assert!(cache.get(&()).is_none());

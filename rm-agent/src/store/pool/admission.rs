@@ -54,14 +54,14 @@ pub(in crate::store) struct Admission {
     several: bool,
     /// Grows whenever a place becomes free.
     freed: AtomicU64,
-    /// Whether `kept` says anything.
-    keeps: AtomicBool,
-    kept: Mutex<Kept>,
+    /// Whether `reservation` says anything.
+    is_reserving: AtomicBool,
+    reservation: Mutex<Reservation>,
 }
 
 /// A place that is left free for transactions with a branch.
 #[derive(Debug, Default)]
-struct Kept {
+struct Reservation {
     until: Option<Instant>,
     /// It was taken out of those that are free.
     taken: bool,
@@ -71,7 +71,7 @@ struct Kept {
 #[derive(Debug)]
 pub(in crate::store) struct Permit {
     permit: Option<OwnedSemaphorePermit>,
-    places: Arc<Admission>,
+    admission: Arc<Admission>,
 }
 
 impl Admission {
@@ -81,15 +81,15 @@ impl Admission {
             free: Arc::new(Semaphore::new(count.clamp(1, Semaphore::MAX_PERMITS))),
             several: count > 1,
             freed: AtomicU64::new(0),
-            keeps: AtomicBool::new(false),
-            kept: Mutex::default(),
+            is_reserving: AtomicBool::new(false),
+            reservation: Mutex::default(),
         })
     }
 
     fn new_permit(self: &Arc<Self>, permit: OwnedSemaphorePermit) -> Permit {
         Permit {
             permit: Some(permit),
-            places: Arc::clone(self),
+            admission: Arc::clone(self),
         }
     }
 
@@ -115,7 +115,7 @@ impl Admission {
             // connections at once.
             let now = self.freed.load(Ordering::Relaxed);
             if now == freed {
-                self.keep_none();
+                self.cancel_reservation();
             }
             freed = now;
         }
@@ -124,15 +124,15 @@ impl Admission {
     /// A transaction with a branch had to wait: a place is left free from now on, for a while.
     pub(in crate::store) fn reserve_permit(&self) {
         if self.several {
-            self.kept.lock().until = Some(clock::now() + limits::PLACE_KEPT);
-            self.keeps.store(true, Ordering::Relaxed);
+            self.reservation.lock().until = Some(clock::now() + limits::PLACE_KEPT);
+            self.is_reserving.store(true, Ordering::Relaxed);
         }
     }
 
-    fn keep_none(&self) {
-        let kept = std::mem::take(&mut *self.kept.lock());
-        self.keeps.store(false, Ordering::Relaxed);
-        if kept.taken {
+    fn cancel_reservation(&self) {
+        let reservation = std::mem::take(&mut *self.reservation.lock());
+        self.is_reserving.store(false, Ordering::Relaxed);
+        if reservation.taken {
             self.free.add_permits(1);
         }
     }
@@ -140,18 +140,18 @@ impl Admission {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let places = &self.places;
-        places.freed.fetch_add(1, Ordering::Relaxed);
-        if !places.keeps.load(Ordering::Relaxed) {
+        let admission = &self.admission;
+        admission.freed.fetch_add(1, Ordering::Relaxed);
+        if !admission.is_reserving.load(Ordering::Relaxed) {
             return;
         }
-        let mut kept = places.kept.lock();
-        let lasts = kept.until.is_some_and(|until| clock::now() < until);
-        if !lasts {
-            drop(kept);
-            return places.keep_none();
+        let mut reservation = admission.reservation.lock();
+        let is_active = reservation.until.is_some_and(|until| clock::now() < until);
+        if !is_active {
+            drop(reservation);
+            return admission.cancel_reservation();
         }
-        if !std::mem::replace(&mut kept.taken, true)
+        if !std::mem::replace(&mut reservation.taken, true)
             && let Some(permit) = self.permit.take()
         {
             permit.forget();
@@ -168,43 +168,46 @@ mod tests {
     const SOON: Duration = Duration::from_secs(20);
 
     #[tokio::test]
-    async fn one_place_is_kept_once_somebody_had_to_wait() {
-        let places = Admission::new(2);
-        let both = [places.take_free(), places.take_free()];
-        assert!(both.iter().all(Option::is_some) && places.take_free().is_none());
-        places.reserve_permit();
+    async fn reserved_permit_is_withheld_until_waiters_stall() {
+        let admission = Admission::new(2);
+        let both = [admission.take_free(), admission.take_free()];
+        assert!(both.iter().all(Option::is_some) && admission.take_free().is_none());
+        admission.reserve_permit();
         drop(both);
-        let one = places.take_free();
-        assert!(one.is_some() && places.take_free().is_none());
+        let one = admission.take_free();
+        assert!(one.is_some() && admission.take_free().is_none());
         // Who has it may wait for another one.
-        assert!(places.take(SOON).await.is_some(), "it is kept no longer");
+        assert!(admission.take(SOON).await.is_some(), "it is kept no longer");
         drop(one);
     }
 
     #[tokio::test]
-    async fn the_only_place_is_never_kept() {
-        let places = Admission::new(1);
-        places.reserve_permit();
+    async fn only_permit_of_a_pool_is_never_reserved() {
+        let admission = Admission::new(1);
+        admission.reserve_permit();
         for _ in 0..3 {
-            drop(places.take_free().expect("free"));
+            drop(admission.take_free().expect("free"));
         }
     }
 
     #[tokio::test]
-    async fn who_comes_first_is_served_first() {
-        let places = Admission::new(1);
-        let only = places.take_free();
-        let mut first = std::pin::pin!(places.take(SOON));
+    async fn permits_are_granted_in_fifo_order() {
+        let admission = Admission::new(1);
+        let only = admission.take_free();
+        let mut first = std::pin::pin!(admission.take(SOON));
         assert!((&mut first).now_or_never().is_none());
         drop(only);
-        assert!(places.take_free().is_none(), "somebody waits for it");
+        assert!(admission.take_free().is_none(), "somebody waits for it");
         drop(first.await.expect("its turn"));
-        let _only = places.take_free().expect("free");
-        assert!(places.take(Duration::ZERO).await.is_none(), "not in time");
+        let _only = admission.take_free().expect("free");
+        assert!(
+            admission.take(Duration::ZERO).await.is_none(),
+            "not in time"
+        );
     }
 
     #[test]
-    fn a_transaction_is_known_by_its_branch() {
+    fn has_branch_is_true_only_for_noted_transactions() {
         let [one, two] = [1 << 40, (1 << 40) + 1].map(|n| Xid::from_u64(n).expect("not zero"));
         note_branch(one);
         assert!(has_branch(Some(one)) && !has_branch(Some(two)) && !has_branch(None));

@@ -42,7 +42,7 @@ pub(in crate::store) struct Settings<DB: Dialect> {
     /// Of the application's connections.
     pub(in crate::store) pool: PoolOptions<DB>,
     /// They are the application's own.
-    own_pool: bool,
+    has_custom_options: bool,
     phase_two_connections: u32,
     step_connections: u32,
     pub(in crate::store) allowed: Allowed,
@@ -103,7 +103,7 @@ impl<DB: Dialect> AtPoolBuilder<DB> {
                 })
                 .max_connections(limits::POOL_CONNECTIONS)
                 .acquire_timeout(limits::POOL_ACQUIRE_TIMEOUT),
-            own_pool: false,
+            has_custom_options: false,
             phase_two_connections: limits::PHASE_TWO_CONNECTIONS,
             step_connections: limits::STEP_CONNECTIONS,
             allowed: Allowed::default(),
@@ -146,7 +146,7 @@ impl<DB: Dialect> AtPoolBuilder<DB> {
     /// hooks in these options run. This costs one extra round trip.
     pub fn pool_options(mut self, options: PoolOptions<DB>) -> Self {
         self.settings.pool = options;
-        self.settings.own_pool = true;
+        self.settings.has_custom_options = true;
         self
     }
 
@@ -284,7 +284,7 @@ impl<DB: Dialect> Settings<DB> {
         &mut self,
         set_up: fn(&mut DB::Connection) -> BoxFuture<'_, Result<(), sqlx::Error>>,
     ) {
-        if !self.own_pool {
+        if !self.has_custom_options {
             let pool = self.pool.clone();
             self.pool = pool.after_connect(move |connection, _| set_up(connection));
         }
@@ -293,20 +293,20 @@ impl<DB: Dialect> Settings<DB> {
     /// The application's connections.
     pub(in crate::store) fn application(&self, options: Options<DB>) -> Arc<ConnectionCache<DB>> {
         let pool = self.pool.clone().connect_lazy_with(options);
-        ConnectionCache::new(pool, !self.own_pool)
+        ConnectionCache::new(pool, !self.has_custom_options)
     }
 
     /// Others like them, none of which is opened before it is needed.
     pub(in crate::store) fn idle(&self, options: Options<DB>) -> Arc<ConnectionCache<DB>> {
         let pool = self.pool.clone().min_connections(0);
-        ConnectionCache::new(pool.connect_lazy_with(options), !self.own_pool)
+        ConnectionCache::new(pool.connect_lazy_with(options), !self.has_custom_options)
     }
 
     /// Those on which steps of sagas are done.
     pub(in crate::store) fn steps(&self, options: Options<DB>) -> Arc<ConnectionCache<DB>> {
         let pool = self.pool.clone().min_connections(0);
         let pool = pool.max_connections(self.step_connections);
-        ConnectionCache::private(pool.connect_lazy_with(options), !self.own_pool)
+        ConnectionCache::private(pool.connect_lazy_with(options), !self.has_custom_options)
     }
 
     /// The settings of those that finish branches.

@@ -30,24 +30,24 @@ use crate::{clock, error::Error, limits};
 pub(in crate::store) struct ConnectionCache<DB: Poolable> {
     pool: Pool<DB>,
     /// Off when the application has settings of its own for connections that are given back.
-    keeps: bool,
+    is_enabled: bool,
     /// The application takes connections of the pool, too.
     is_shared: bool,
     /// For transactions that have no branch yet.
-    places: Arc<Admission>,
+    admission: Arc<Admission>,
     idle_connections: Mutex<IdleConnections<DB>>,
 }
 
 struct IdleConnections<DB: Poolable> {
     /// The one used last is at the end, and is taken first.
-    kept: Vec<Kept<DB>>,
+    cached: Vec<CachedConnection<DB>>,
     /// Transactions that wait for a connection of the pool.
     waiting: usize,
-    /// A task looks after `kept`.
-    tended: bool,
+    /// A task looks after `cached`.
+    has_reaper: bool,
 }
 
-struct Kept<DB: Poolable> {
+struct CachedConnection<DB: Poolable> {
     connection: PoolConnection<DB>,
     session: DB::Session,
     checkouts: u32,
@@ -55,25 +55,25 @@ struct Kept<DB: Poolable> {
 }
 
 impl<DB: Poolable> ConnectionCache<DB> {
-    pub(in crate::store) fn new(pool: Pool<DB>, keeps: bool) -> Arc<Self> {
-        Self::of(pool, keeps, true)
+    pub(in crate::store) fn new(pool: Pool<DB>, is_enabled: bool) -> Arc<Self> {
+        Self::of(pool, is_enabled, true)
     }
 
     /// For a pool that only the agent uses.
-    pub(in crate::store) fn private(pool: Pool<DB>, keeps: bool) -> Arc<Self> {
-        Self::of(pool, keeps, false)
+    pub(in crate::store) fn private(pool: Pool<DB>, is_enabled: bool) -> Arc<Self> {
+        Self::of(pool, is_enabled, false)
     }
 
-    fn of(pool: Pool<DB>, keeps: bool, is_shared: bool) -> Arc<Self> {
+    fn of(pool: Pool<DB>, is_enabled: bool, is_shared: bool) -> Arc<Self> {
         let idle_connections = IdleConnections {
-            kept: Vec::new(),
+            cached: Vec::new(),
             waiting: 0,
-            tended: false,
+            has_reaper: false,
         };
         Arc::new(Self {
-            places: Admission::new(pool.options().get_max_connections()),
+            admission: Admission::new(pool.options().get_max_connections()),
             pool,
-            keeps,
+            is_enabled,
             is_shared,
             idle_connections: Mutex::new(idle_connections),
         })
@@ -90,18 +90,18 @@ impl<DB: Poolable> ConnectionCache<DB> {
     pub(in crate::store) async fn acquire_connection(
         self: &Arc<Self>,
     ) -> Result<PooledConnection<DB>, sqlx::Error> {
-        let kept = {
+        let cached = {
             let mut idle_connections = self.idle_connections.lock();
-            let kept = idle_connections.kept.pop();
-            idle_connections.waiting += usize::from(kept.is_none());
-            kept
+            let cached = idle_connections.cached.pop();
+            idle_connections.waiting += usize::from(cached.is_none());
+            cached
         };
-        if let Some(kept) = kept {
+        if let Some(cached) = cached {
             return Ok(PooledConnection::acquired(
                 self,
-                kept.connection,
-                kept.session,
-                kept.checkouts,
+                cached.connection,
+                cached.session,
+                cached.checkouts,
             ));
         }
         let _waiting = Waiting(self);
@@ -127,17 +127,17 @@ impl<DB: Poolable> ConnectionCache<DB> {
         if has_branch(xid) {
             let pooled = self.acquire_connection().await?;
             if clock::now().saturating_duration_since(began) >= limits::BLOCKED_AFTER {
-                self.places.reserve_permit();
+                self.admission.reserve_permit();
             }
             return Ok(pooled);
         }
-        let (permit, pooled) = match self.places.take_free() {
+        let (permit, pooled) = match self.admission.take_free() {
             Some(permit) => (permit, self.acquire_connection().await?),
             None => {
                 let within = self.pool.options().get_acquire_timeout();
                 self.idle_connections.lock().waiting += 1;
                 let waiting = Waiting(self);
-                let permit = self.places.take(within).await;
+                let permit = self.admission.take(within).await;
                 drop(waiting);
                 let permit = permit.ok_or(sqlx::Error::PoolTimedOut)?;
                 let left = within.saturating_sub(clock::now().saturating_duration_since(began));
@@ -163,13 +163,13 @@ impl<DB: Poolable> ConnectionCache<DB> {
         resource: &Arc<str>,
     ) -> Result<PooledConnection<DB>, Error> {
         match acquired {
-            Err(sqlx::Error::PoolTimedOut) => Err(self.why_none(resource).await),
+            Err(sqlx::Error::PoolTimedOut) => Err(self.timeout_error(resource).await),
             acquired => acquired.map_err(Error::database("acquiring a connection")),
         }
     }
 
     /// Why there was none in time. The pool itself only says that time is up.
-    async fn why_none(&self, resource: &Arc<str>) -> Error {
+    async fn timeout_error(&self, resource: &Arc<str>) -> Error {
         let most = self.pool.options().get_max_connections();
         let reason = if self.pool.size() >= most {
             format!("all {most} are in use; end transactions sooner, or raise max_connections")
@@ -200,7 +200,7 @@ impl<DB: Poolable> ConnectionCache<DB> {
             // sqlx cannot take it back without one.
             return drop(connection.detach());
         };
-        if !self.keeps || checkouts >= limits::LOANS {
+        if !self.is_enabled || checkouts >= limits::LOANS {
             return self.give_back(connection);
         }
         let mut idle_connections = self.idle_connections.lock();
@@ -209,14 +209,14 @@ impl<DB: Poolable> ConnectionCache<DB> {
             drop(idle_connections);
             return self.give_back(connection);
         }
-        idle_connections.kept.push(Kept {
+        idle_connections.cached.push(CachedConnection {
             connection,
             session,
             checkouts,
             since: clock::now(),
         });
-        if !std::mem::replace(&mut idle_connections.tended, true) {
-            runtime.spawn(tend(Arc::downgrade(self)));
+        if !std::mem::replace(&mut idle_connections.has_reaper, true) {
+            runtime.spawn(reap_idle_connections(Arc::downgrade(self)));
         }
     }
 
@@ -231,33 +231,34 @@ impl<DB: Poolable> ConnectionCache<DB> {
     fn give_back_unused(&self) -> bool {
         let now = clock::now();
         let mut idle_connections = self.idle_connections.lock();
-        let unused = |kept: &Kept<DB>| now.duration_since(kept.since) >= limits::AT_HAND;
+        let unused =
+            |cached: &CachedConnection<DB>| now.duration_since(cached.since) >= limits::AT_HAND;
         let count = idle_connections
-            .kept
+            .cached
             .iter()
-            .take_while(|kept| unused(kept))
+            .take_while(|cached| unused(cached))
             .count();
-        let unused: Vec<Kept<DB>> = idle_connections.kept.drain(..count).collect();
-        idle_connections.tended = !idle_connections.kept.is_empty();
-        let tended = idle_connections.tended;
+        let unused: Vec<CachedConnection<DB>> = idle_connections.cached.drain(..count).collect();
+        idle_connections.has_reaper = !idle_connections.cached.is_empty();
+        let has_reaper = idle_connections.has_reaper;
         drop(idle_connections);
-        for kept in unused {
-            self.give_back(kept.connection);
+        for cached in unused {
+            self.give_back(cached.connection);
         }
-        tended
+        has_reaper
     }
 }
 
 impl<DB: Poolable> Drop for ConnectionCache<DB> {
     fn drop(&mut self) {
         // Perhaps without a runtime; closed like the idle ones of a pool that is dropped.
-        for kept in self.idle_connections.get_mut().kept.drain(..) {
-            drop(kept.connection.detach());
+        for cached in self.idle_connections.get_mut().cached.drain(..) {
+            drop(cached.connection.detach());
         }
     }
 }
 
-async fn tend<DB: Poolable>(connection_cache: Weak<ConnectionCache<DB>>) {
+async fn reap_idle_connections<DB: Poolable>(connection_cache: Weak<ConnectionCache<DB>>) {
     loop {
         tokio::time::sleep(limits::AT_HAND).await;
         match connection_cache.upgrade() {

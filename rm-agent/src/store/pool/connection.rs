@@ -222,7 +222,7 @@ impl<DB: Poolable> PooledConnection<DB> {
         let resumed = if self.is_closed() {
             let reason = "its connection is closed".to_owned();
             return Err(Error::Broken { reason });
-        } else if self.can_go_on() {
+        } else if self.can_send() {
             return Ok(());
         } else if DB::is_poisoned(&self.session) {
             Err("it left a setting changed".to_owned())
@@ -253,7 +253,7 @@ impl<DB: Poolable> PooledConnection<DB> {
     }
 
     /// Whether the driver can send something else.
-    fn can_go_on(&self) -> bool {
+    fn can_send(&self) -> bool {
         (DB::CONTINUES || !self.interrupted) && !DB::is_poisoned(&self.session)
     }
 
@@ -275,7 +275,7 @@ impl<DB: Poolable> PooledConnection<DB> {
     /// # Errors
     /// When the connection broke; then the database rolls back by itself.
     pub(in crate::store) async fn roll_back(&mut self) -> Result<(), sqlx::Error> {
-        if !self.can_go_on() {
+        if !self.can_send() {
             self.close().await;
             return Ok(());
         }

@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_former_value_stays_as_it_was() {
+    fn old_reference_keeps_its_value_after_renewal() {
         let newest = Replaceable::<Cell<u8>>::default();
         let former = newest.get();
         former.set(1);

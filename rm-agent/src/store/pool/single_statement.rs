@@ -25,32 +25,32 @@ impl<DB: Dialect> AtPool<DB> {
             Either::Right(statement) => statement,
         };
         let steps = match kind {
-            Kind::Plain => self.run_alone(statement, kind).await?,
+            Kind::Plain => self.run_in_own_transaction(statement, kind).await?,
             Kind::ReadOnly => {
-                let run = self.run_alone(statement, kind).await;
+                let run = self.run_in_own_transaction(statement, kind).await;
                 run.map_err(|error| self.name_refusal(error, true))?
             }
-            Kind::Checked(_) | Kind::Branch(_) => self.run_patiently(&statement, kind).await?,
+            Kind::Checked(_) | Kind::Branch(_) => self.run_with_retries(&statement, kind).await?,
         };
         Ok(stream::iter(steps.into_iter().map(Ok)).boxed())
     }
 
     /// Runs it again when it was refused for a passing reason.
-    async fn run_patiently(
+    async fn run_with_retries(
         &self,
         statement: &Statement<DB>,
         kind: Kind,
     ) -> Result<Vec<Step<DB>>, sqlx::Error> {
         let mut retry = Retry::new(kind.patience(self.lock_wait()));
         loop {
-            match self.run_alone(statement.clone(), kind).await {
+            match self.run_in_own_transaction(statement.clone(), kind).await {
                 Err(error) if retry.may_retry(&error) => retry.pause(Some(&error)).await,
                 result => return result,
             }
         }
     }
 
-    async fn run_alone(
+    async fn run_in_own_transaction(
         &self,
         statement: Statement<DB>,
         kind: Kind,

@@ -54,7 +54,9 @@ pub(in crate::store) fn order(number: u64, action: Action, attempt: u32) -> Orde
     }
 }
 
-pub(super) async fn an_agent_serves_its_database<DB: TestDatabase>() {
+pub(super) async fn agent_registers_branches_and_executes_commit_and_rollback_orders<
+    DB: TestDatabase,
+>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let mut coordinator = Coordinator::start().await;
     let agent = serve::<DB>(&f.url, &coordinator).await;

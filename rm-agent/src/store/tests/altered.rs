@@ -17,14 +17,14 @@ const DROP_NOTE: &str = "ALTER TABLE stock DROP COLUMN note";
 const RENAME_NOTE: &str = "ALTER TABLE stock RENAME COLUMN note TO remark";
 
 /// What a branch did, what then happened to the table, and the column that the undo misses.
-type Story = (
+type Case = (
     &'static [On],
     &'static str,
     &'static str,
     Option<&'static str>,
 );
 
-const STORIES: &[Story] = &[
+const CASES: &[Case] = &[
     (ALL, UPDATE, DROP_NOTE, None),
     (ALL, UPDATE, RENAME_NOTE, None),
     (ALL, INSERT, DROP_NOTE, None),
@@ -80,9 +80,9 @@ const STORIES: &[Story] = &[
 ];
 
 /// Each story has a table of its own. Its twin, which no branch has touched, shows how it shall be.
-pub(super) async fn an_undo_does_without_columns_that_it_does_not_need<DB: TestDatabase>() {
+pub(super) async fn undo_tolerates_altered_columns_unless_it_needs_them<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("").await;
-    let own = STORIES.iter().filter(|story| story.0.contains(&DB::ON));
+    let own = CASES.iter().filter(|case| case.0.contains(&DB::ON));
     for (number, (_, statement, alter, missing)) in own.enumerate() {
         let (table, twin) = (format!("stock{number}"), format!("twin{number}"));
         let name = format!("{statement}; {alter}");

@@ -18,13 +18,13 @@ async fn branches<DB: TestDatabase>(
 }
 
 /// Those that were undone. After an error, none were.
-async fn together<DB: TestDatabase>(f: &Fixture<DB>, keys: &[BranchKey]) -> Vec<BranchKey> {
+async fn undo_batch<DB: TestDatabase>(f: &Fixture<DB>, keys: &[BranchKey]) -> Vec<BranchKey> {
     let mut undone = DB::roll_back_batch(&f.pool, keys).await.unwrap_or_default();
     undone.sort_unstable();
     undone
 }
 
-pub(super) async fn many_branches_are_undone_at_once<DB: TestDatabase>() {
+pub(super) async fn many_branches_are_undone_in_one_batch<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let before = f.dump("stock").await;
     let mut statements = vec![
@@ -39,17 +39,17 @@ pub(super) async fn many_branches_are_undone_at_once<DB: TestDatabase>() {
         branch: 1,
     };
     let asked = [&keys[..], &[never_committed]].concat();
-    assert_eq!(together(&f, &asked).await, keys);
+    assert_eq!(undo_batch(&f, &asked).await, keys);
     assert_eq!(f.dump("stock").await, before);
     // A repeat finds the markers, also when the rows look as if the branches had just run.
     f.execute(&statements[0]).await;
     let changed = f.dump("stock").await;
-    assert_eq!(together(&f, &keys).await, []);
+    assert_eq!(undo_batch(&f, &keys).await, []);
     f.roll_back(xid(1), 1).await.expect("it was undone");
     assert_eq!(f.dump("stock").await, changed);
 }
 
-pub(super) async fn branches_of_all_kinds_are_undone_at_once<DB: TestDatabase>() {
+pub(super) async fn batched_undo_handles_mixed_inserts_updates_and_deletes<DB: TestDatabase>() {
     let touched = match DB::ON {
         On::MariaDb => "DATETIME(6) ON UPDATE CURRENT_TIMESTAMP(6)",
         On::Postgres | On::Sqlite => "INTEGER",
@@ -97,7 +97,7 @@ pub(super) async fn branches_of_all_kinds_are_undone_at_once<DB: TestDatabase>()
         f.branch(xid, statements).await.expect("commit");
         keys.push(BranchKey { xid, branch: 1 });
     }
-    let undone = together(&f, &keys).await;
+    let undone = undo_batch(&f, &keys).await;
     // PostgreSQL takes only the simple ones.
     assert!(undone == keys || DB::ON == On::Postgres, "{undone:?}");
     for key in keys {
@@ -108,13 +108,13 @@ pub(super) async fn branches_of_all_kinds_are_undone_at_once<DB: TestDatabase>()
     assert_eq!(f.dumps(&["orders", "line"]).await, before);
 }
 
-pub(super) async fn a_changed_row_keeps_only_its_own_branch_from_being_undone<DB: TestDatabase>() {
+pub(super) async fn dirty_write_makes_only_its_own_branch_of_a_batch_stuck<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let change = |n| format!("UPDATE stock SET count = 0 WHERE product = {n}");
     let keys = branches(&f, &[1, 2, 3].map(change)).await;
     f.execute("UPDATE stock SET count = 7 WHERE product = 2")
         .await;
-    assert!(!together(&f, &keys).await.contains(&keys[1]));
+    assert!(!undo_batch(&f, &keys).await.contains(&keys[1]));
     for key in &keys {
         let undone = roll_back_as_agents_do(&f.pool, *key, true).await;
         let is_stuck = matches!(undone, Err(PhaseTwoError::Stuck { .. }));
@@ -123,11 +123,11 @@ pub(super) async fn a_changed_row_keeps_only_its_own_branch_from_being_undone<DB
     assert_eq!(f.stock().await, ["1,10,a", "2,7,b", "3,30,"]);
 }
 
-pub(super) async fn branches_of_one_row_are_not_undone_at_once<DB: TestDatabase>() {
+pub(super) async fn branches_that_share_a_row_are_not_undone_in_one_batch<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let set = |count| format!("UPDATE stock SET count = {count} WHERE product = 1");
     let keys = branches(&f, &[11, 12].map(set)).await;
-    assert!(!together(&f, &keys).await.contains(&keys[0]));
+    assert!(!undo_batch(&f, &keys).await.contains(&keys[0]));
     for key in keys.iter().rev() {
         roll_back_as_agents_do(&f.pool, *key, true)
             .await
@@ -136,18 +136,18 @@ pub(super) async fn branches_of_one_row_are_not_undone_at_once<DB: TestDatabase>
     assert_eq!(f.stock().await[0], "1,10,a");
 }
 
-pub(super) async fn a_locked_row_is_not_waited_for<DB: Server>() {
+pub(super) async fn batched_undo_skips_a_branch_whose_row_is_locked<DB: Server>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let keys = branches(&f, &["INSERT INTO stock VALUES (4, 40, 'd')"]).await;
     let mut other = f.pool.begin_plain().await.expect("begins");
     let lock = "SELECT * FROM stock WHERE product = 4 FOR UPDATE";
     run(&mut other, lock).await.expect("locks");
     assert_eq!(
-        together(&f, &keys).await,
+        undo_batch(&f, &keys).await,
         [],
         "a locked row is not a row that is gone"
     );
     other.rollback().await.expect("lets go");
-    assert_eq!(together(&f, &keys).await, keys);
+    assert_eq!(undo_batch(&f, &keys).await, keys);
     assert_eq!(f.stock().await.len(), 3);
 }

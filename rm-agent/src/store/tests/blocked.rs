@@ -57,7 +57,7 @@ pub(in crate::store) async fn told_while_waiting<DB: Server>(
     assert!(f.registrar.take_all_events().iter().filter(blocked).count() >= times);
 }
 
-pub(super) async fn a_statement_that_waits_for_a_lock_is_told_again_and_again<DB: Server>() {
+pub(super) async fn statement_waiting_for_a_lock_is_reported_as_blocked_repeatedly<DB: Server>() {
     let f = fixture::<DB>(|builder| builder).await;
     told_while_waiting(&f, UPDATE, UPDATE, 3).await;
     let locking = "SELECT * FROM stock WHERE product = 1 FOR UPDATE";
@@ -65,7 +65,7 @@ pub(super) async fn a_statement_that_waits_for_a_lock_is_told_again_and_again<DB
     told_while_waiting(&f, UPDATE, locking, 1).await;
 }
 
-pub(super) async fn a_slow_statement_does_not_stand_still<DB: Server>() {
+pub(super) async fn slow_statement_is_not_reported_as_blocked<DB: Server>() {
     let f = fixture::<DB>(|builder| builder).await;
     // On a busy machine the question may take too long, which counts as waiting.
     for number in 2..22 {
@@ -79,7 +79,7 @@ pub(super) async fn a_slow_statement_does_not_stand_still<DB: Server>() {
     panic!("it was always told");
 }
 
-pub(super) async fn without_an_answer_a_slow_statement_counts_as_one_that_waits<DB: Server>() {
+pub(super) async fn slow_statement_counts_as_blocked_if_the_lock_query_times_out<DB: Server>() {
     let f = fixture::<DB>(|builder| builder.phase_two_connections(1)).await;
     let busy = f.pool.phase_two().acquire().await.expect("its only one");
     f.branch(xid(3), &[&slow::<DB>()]).await.expect("slow");
@@ -88,7 +88,7 @@ pub(super) async fn without_an_answer_a_slow_statement_counts_as_one_that_waits<
     assert!(events.contains(&Event::Blocked(xid(3))), "{events:?}");
 }
 
-pub(super) async fn waiting_for_a_connection_is_standing_still<DB: Server>() {
+pub(super) async fn branch_waiting_for_a_connection_is_reported_as_blocked<DB: Server>() {
     let f = fixture::<DB>(|builder| builder.max_connections(1)).await;
     let id = xid(4);
     let busy = f.pool.plain().acquire().await.expect("the only one");
@@ -127,7 +127,7 @@ pub(super) async fn waiting_for_a_connection_is_standing_still<DB: Server>() {
     assert_eq!(f.registrar.take_all_events(), []);
 }
 
-pub(super) async fn who_must_let_go_is_run_again_or_told_so<DB: Server>() {
+pub(super) async fn holder_blocked_refusal_is_retried_or_returned_as_retryable<DB: Server>() {
     let f = fixture::<DB>(|builder| builder).await;
     let blocked = RefusalCode::HolderBlocked;
     f.registrar.answer(ScriptedResponse::Refuse(blocked));

@@ -14,7 +14,9 @@ use crate::{
     store::phase_two::finish::{PhaseTwo, UndoPolicy},
 };
 
-pub(super) async fn without_a_global_transaction_nothing_differs<DB: TestDatabase>() {
+pub(super) async fn plain_transaction_registers_nothing_and_writes_no_undo_record<
+    DB: TestDatabase,
+>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let mut tx = f.pool.begin().await.expect("begins");
     assert_eq!(tx.xid(), None);
@@ -27,7 +29,9 @@ pub(super) async fn without_a_global_transaction_nothing_differs<DB: TestDatabas
     assert_eq!(f.undo_rows().await, 0);
 }
 
-pub(super) async fn a_branch_registers_writes_its_undo_record_and_is_done<DB: TestDatabase>() {
+pub(super) async fn branch_commit_registers_writes_undo_record_and_reports_done<
+    DB: TestDatabase,
+>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let mut tx = f.pool.begin_in(xid(1)).await.expect("begins");
     assert_eq!(tx.xid(), Some(xid(1)));
@@ -52,7 +56,7 @@ pub(super) async fn a_branch_registers_writes_its_undo_record_and_is_done<DB: Te
     assert_eq!(f.undo_rows().await, 1);
 }
 
-pub(super) async fn what_changes_nothing_registers_nothing<DB: TestDatabase>() {
+pub(super) async fn branch_without_changes_is_not_registered<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     f.branch(xid(20), &[]).await.expect("empty");
     f.branch(
@@ -71,7 +75,7 @@ pub(super) async fn what_changes_nothing_registers_nothing<DB: TestDatabase>() {
     assert_eq!(f.undo_rows().await, 0);
 }
 
-pub(super) async fn the_users_returning_list_comes_first<DB: TestDatabase>() {
+pub(super) async fn user_returning_columns_precede_image_columns<DB: TestDatabase>() {
     if !DB::accepts("RETURNING") {
         return;
     }
@@ -108,7 +112,7 @@ pub(super) async fn a_refused_branch_is_rolled_back<DB: TestDatabase>() {
     assert_eq!(f.undo_rows().await, 0);
 }
 
-pub(super) async fn passing_refusals_are_repeated_others_are_not<DB: TestDatabase>() {
+pub(super) async fn only_transient_refusals_are_retried<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let passing = [RefusalCode::HolderRollingBack, RefusalCode::Overloaded];
     f.registrar.answer(ScriptedResponse::Refuse(passing[0]));
@@ -163,7 +167,7 @@ pub(super) async fn a_late_commit_is_refused_by_the_database<DB: TestDatabase>()
     assert_eq!(f.dump("stock").await, before);
 }
 
-pub(super) async fn a_lone_statement_is_a_branch<DB: TestDatabase>() {
+pub(super) async fn write_executed_on_the_pool_is_its_own_branch<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     inside(xid(1), async {
         run(&f.pool, "UPDATE stock SET count = 1 WHERE product = 1")
@@ -177,7 +181,7 @@ pub(super) async fn a_lone_statement_is_a_branch<DB: TestDatabase>() {
     assert_eq!(f.registrar.done_branches(xid(1)), [1]);
 }
 
-pub(super) async fn row_locks_of_unique_values_meet_across_rows<DB: TestDatabase>() {
+pub(super) async fn replaced_unique_value_stays_locked_for_other_rows<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     f.branch(xid(1), &["UPDATE stock SET code = 'z' WHERE product = 1"])
         .await
@@ -189,7 +193,7 @@ pub(super) async fn row_locks_of_unique_values_meet_across_rows<DB: TestDatabase
     f.roll_back(xid(1), 1).await.expect("the code is free");
 }
 
-pub(super) async fn a_local_lock_is_waited_for_within_the_patience<DB: TestDatabase>() {
+pub(super) async fn local_lock_wait_times_out_after_lock_wait<DB: TestDatabase>() {
     let f = Fixture::<DB>::with(STOCK, |builder| builder.lock_wait(Duration::from_secs(1))).await;
     let mut holder = f.pool.begin_plain().await.expect("begins");
     run(&mut holder, "DELETE FROM stock WHERE product = 1")
@@ -206,7 +210,7 @@ pub(super) async fn a_local_lock_is_waited_for_within_the_patience<DB: TestDatab
     assert!(!is_retryable(&error));
 }
 
-pub(super) async fn for_update_asks_for_the_locks_while_it_holds_the_rows<DB: Server>() {
+pub(super) async fn select_for_update_checks_global_row_locks<DB: Server>() {
     let f = Fixture::<DB>::new(STOCK).await;
     f.branch(xid(40), &["UPDATE stock SET count = 5 WHERE product = 1"])
         .await

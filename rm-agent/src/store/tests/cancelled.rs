@@ -8,7 +8,7 @@ use super::{
     Fixture, STOCK, TestDatabase, key, own, proxy,
     registrar::{Event, ScriptedResponse},
     run,
-    xa::{SOON, Server, assert_tells_the_truth},
+    xa::{SOON, Server, assert_doomed_or_withdrawn},
     xid,
 };
 use crate::{
@@ -35,7 +35,7 @@ pub(in crate::store) async fn roll_back<DB: TestDatabase>(f: &Fixture<DB>, numbe
 }
 
 /// What the coordinator heard of a branch that was dropped after so many polls, or had ended by then.
-pub(super) fn assert_fits(events: &[Event], is_dropped: bool, times: usize) {
+pub(super) fn assert_events_match_outcome(events: &[Event], is_dropped: bool, times: usize) {
     match events {
         [] => assert!(is_dropped),
         [Event::Registered(..), Event::Done(..)] => {}
@@ -47,7 +47,7 @@ pub(super) fn assert_fits(events: &[Event], is_dropped: bool, times: usize) {
     }
 }
 
-pub(super) async fn a_branch_dropped_anywhere_tells_the_truth<DB: TestDatabase>() {
+pub(super) async fn branch_dropped_at_any_poll_reports_its_real_outcome<DB: TestDatabase>() {
     let f = Fixture::<DB>::with(STOCK, |builder| builder.max_connections(2)).await;
     let mut finished = 0;
     for times in 0.. {
@@ -62,7 +62,7 @@ pub(super) async fn a_branch_dropped_anywhere_tells_the_truth<DB: TestDatabase>(
             ],
         );
         let result = polled(times, branch).await;
-        assert_fits(&f.registrar.take_events(), result.is_none(), times);
+        assert_events_match_outcome(&f.registrar.take_events(), result.is_none(), times);
         // No connection goes back with an open transaction: the rows are free.
         roll_back(&f, number).await;
         assert_eq!(f.stock().await, ROWS, "after {times} polls");
@@ -86,7 +86,7 @@ pub(super) async fn a_branch_dropped_anywhere_tells_the_truth<DB: TestDatabase>(
     }
 }
 
-pub(super) async fn a_statement_dropped_half_way_leaves_only_rollback<DB: TestDatabase>() {
+pub(super) async fn branch_can_only_roll_back_after_a_canceled_statement<DB: TestDatabase>() {
     let f = Fixture::<DB>::with(STOCK, |builder| builder.allow_function("sleep")).await;
     let mut tx = f.pool.begin_in(xid(1)).await.expect("begins");
     run(&mut tx, "UPDATE stock SET count = 1")
@@ -103,7 +103,7 @@ pub(super) async fn a_statement_dropped_half_way_leaves_only_rollback<DB: TestDa
 }
 
 /// Where a failed statement takes back more than itself, or the database does not say what.
-pub(super) async fn a_failed_statement_leaves_only_rollback<DB: TestDatabase>() {
+pub(super) async fn branch_can_only_roll_back_after_a_failed_statement<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let mut tx = f.pool.begin_in(xid(1)).await.expect("begins");
     run(&mut tx, "UPDATE stock SET count = 1")
@@ -137,7 +137,7 @@ pub(super) async fn a_commit_dropped_while_it_registers_is_withdrawn<DB: TestDat
     assert_eq!(f.stock().await, ROWS);
 }
 
-pub(super) async fn a_commit_whose_answer_is_lost_is_doomed<DB: Server>() {
+pub(super) async fn branch_is_doomed_if_its_commit_response_is_lost<DB: Server>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let (url, trips) = proxy::start(&f.url).await;
     let pool = f.another(&url, |builder| builder);
@@ -149,9 +149,9 @@ pub(super) async fn a_commit_whose_answer_is_lost_is_doomed<DB: Server>() {
     .await
     .expect("updates");
     // The database does what it is told, and nobody hears of it.
-    trips.lose_answers(true);
+    trips.drop_responses(true);
     let error = tx.commit().await.expect_err("nobody knows");
-    trips.lose_answers(false);
+    trips.drop_responses(false);
     assert!(
         matches!(own(&error), Error::CommitUnknown { .. }),
         "{error}"
@@ -164,11 +164,11 @@ pub(super) async fn a_commit_whose_answer_is_lost_is_doomed<DB: Server>() {
     assert_eq!(f.stock().await, ROWS);
 }
 
-pub(super) async fn a_commit_whose_session_is_ended_leaves_nothing<DB: Server>() {
+pub(super) async fn session_terminated_during_commit_leaves_no_changes<DB: Server>() {
     let f = Fixture::<DB>::new(STOCK).await;
     f.execute(&DB::dies_on_insert("undo_log", "1 = 1")).await;
     let broken = f.branch(xid(1), &["UPDATE stock SET count = 0"]).await;
-    assert_tells_the_truth(&f, &broken.expect_err("broken"));
+    assert_doomed_or_withdrawn(&f, &broken.expect_err("broken"));
     f.execute(&DB::survives("undo_log")).await;
     roll_back(&f, 1).await;
     assert_eq!(f.stock().await, ROWS);

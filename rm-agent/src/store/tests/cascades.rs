@@ -113,7 +113,7 @@ pub(super) async fn deletes_are_undone_through_every_kind_of_foreign_key<DB: Tes
     .await;
 }
 
-pub(super) async fn new_keys_are_undone_through_every_kind_of_foreign_key<DB: TestDatabase>() {
+pub(super) async fn key_updates_are_undone_through_every_kind_of_foreign_key<DB: TestDatabase>() {
     let upsert = match DB::ON {
         On::MariaDb => {
             "INSERT INTO person VALUES (2, 'x', 'x'), (4, 'di', 'x') \
@@ -249,7 +249,7 @@ pub(super) async fn rows_that_a_cascade_changed_are_locked<DB: TestDatabase>() {
     f.branch(xid(3), &elsewhere).await.expect("not reached");
 }
 
-pub(super) async fn a_savepoint_takes_a_cascade_back<DB: TestDatabase>() {
+pub(super) async fn rollback_to_savepoint_discards_cascaded_changes<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(FORUM).await;
     let before = f.dumps(TABLES).await;
     let statements = [
@@ -267,7 +267,7 @@ pub(super) async fn a_savepoint_takes_a_cascade_back<DB: TestDatabase>() {
 }
 
 /// A writer holds a new child uncommitted while the DELETE starts, so the DELETE waits for it.
-pub(super) async fn a_cascade_misses_no_row_that_is_added_meanwhile<DB: TestDatabase>() {
+pub(super) async fn cascade_records_a_concurrently_inserted_child_row<DB: TestDatabase>() {
     let waiting = match DB::ON {
         On::Postgres => {
             "SELECT count(*) FROM pg_stat_activity \
@@ -297,7 +297,7 @@ pub(super) async fn a_cascade_misses_no_row_that_is_added_meanwhile<DB: TestData
     }
 }
 
-pub(super) async fn a_large_cascade_is_undone_and_a_larger_one_refused<DB: TestDatabase>() {
+pub(super) async fn cascade_is_undone_at_the_row_limit_and_refused_above_it<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(FORUM).await;
     let posts: Vec<String> = (1..MAX_ROWS_PER_BRANCH)
         .map(|number| format!("({}, 3, NULL)", 100 + number))
@@ -342,7 +342,7 @@ pub(super) async fn a_cascade_into_a_table_that_cannot_be_undone_is_refused<DB: 
     f.branch(xid(1), &same).await.expect("the key stays");
 }
 
-pub(super) async fn the_check_lists_what_each_table_takes<DB: TestDatabase>() {
+pub(super) async fn schema_check_lists_supported_writes_per_table<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(&format!("{FORUM}{KEYLESS}")).await;
     let tables = schema::tables(&f.url).await.expect("checked");
     let show = |table: &schema::TableSupport| {

@@ -186,21 +186,21 @@ where
     assert_eq!(left, versions().await, "{level}: what was not consumed");
 }
 
-pub(super) async fn images_hold_at_read_committed<DB: Server>()
+pub(super) async fn concurrent_row_images_are_consistent_at_read_committed<DB: Server>()
 where
     i32: for<'q> Encode<'q, DB> + Type<DB>,
 {
     images_hold_at::<DB>("READ COMMITTED").await;
 }
 
-pub(super) async fn images_hold_at_repeatable_read<DB: Server>()
+pub(super) async fn concurrent_row_images_are_consistent_at_repeatable_read<DB: Server>()
 where
     i32: for<'q> Encode<'q, DB> + Type<DB>,
 {
     images_hold_at::<DB>("REPEATABLE READ").await;
 }
 
-pub(super) async fn images_hold_at_serializable<DB: Server>()
+pub(super) async fn concurrent_row_images_are_consistent_at_serializable<DB: Server>()
 where
     i32: for<'q> Encode<'q, DB> + Type<DB>,
 {

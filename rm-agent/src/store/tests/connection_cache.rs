@@ -34,7 +34,7 @@ async fn fixture<DB: TestDatabase>() -> Fixture<DB> {
     Fixture::with(STOCK, |builder| builder.max_connections(1)).await
 }
 
-pub(super) async fn the_next_transaction_needs_no_trip_for_its_connection<DB: Server>() {
+pub(super) async fn reusing_a_cached_connection_costs_no_round_trip<DB: Server>() {
     let f = fixture::<DB>().await;
     let (url, trips) = proxy::start(&f.url).await;
     let pool = f.another(&url, |builder| builder.max_connections(1));
@@ -47,7 +47,7 @@ pub(super) async fn the_next_transaction_needs_no_trip_for_its_connection<DB: Se
     assert_eq!(least, 3, "BEGIN, UPDATE, COMMIT");
 }
 
-pub(super) async fn a_connection_goes_back_to_its_pool_when_nobody_uses_it<DB: TestDatabase>() {
+pub(super) async fn idle_cached_connection_returns_to_the_pool<DB: TestDatabase>() {
     let f = fixture::<DB>().await;
     transaction(&f.pool).await;
     let unused = async {
@@ -58,7 +58,7 @@ pub(super) async fn a_connection_goes_back_to_its_pool_when_nobody_uses_it<DB: T
     timeout(SOON, unused).await.expect("given back");
 }
 
-pub(super) async fn others_of_the_pool_have_their_turn<DB: TestDatabase>() {
+pub(super) async fn busy_connection_cache_does_not_starve_the_plain_pool<DB: TestDatabase>() {
     let f = fixture::<DB>().await;
     let stop = Arc::new(AtomicBool::new(false));
     let busy = {
@@ -77,7 +77,7 @@ pub(super) async fn others_of_the_pool_have_their_turn<DB: TestDatabase>() {
     busy.await.expect("no panic");
 }
 
-pub(super) async fn a_transaction_that_waits_for_a_connection_is_served<DB: TestDatabase>() {
+pub(super) async fn all_transactions_waiting_for_one_connection_complete<DB: TestDatabase>() {
     let f = fixture::<DB>().await;
     let all = join_all((0..40).map(|_| transaction(&f.pool)));
     let all = timeout(SOON, all).await;
@@ -85,7 +85,7 @@ pub(super) async fn a_transaction_that_waits_for_a_connection_is_served<DB: Test
     assert_eq!(f.stock().await[0], "1,50,a");
 }
 
-pub(super) async fn settings_of_the_application_see_every_connection_come_back<DB: Server>() {
+pub(super) async fn application_release_hook_runs_after_every_transaction<DB: Server>() {
     let f = fixture::<DB>().await;
     let came_back = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&came_back);

@@ -19,25 +19,25 @@ const ALL: &[On] = &[Postgres, MariaDb, Sqlite];
 
 /// What the second transaction meets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Meets {
+enum Expected {
     /// It is refused as long as the first one may be undone, and runs then.
     Waits,
     /// The same, but then the database refuses its statement.
-    WaitsInVain,
+    WaitsThenFails,
     /// Nothing of the first one.
-    Nothing,
+    NoConflict,
 }
 
-use Meets::{Nothing, Waits, WaitsInVain};
+use Expected::{NoConflict, Waits, WaitsThenFails};
 
-struct Story {
+struct Case {
     name: &'static str,
     on: &'static [On],
     schema: &'static str,
     tables: &'static [&'static str],
     first: &'static [&'static str],
     second: &'static [&'static str],
-    meets: Meets,
+    expected: Expected,
 }
 
 const CUSTOMERS: &str = "
@@ -53,107 +53,107 @@ CREATE TABLE account (id INT PRIMARY KEY, email VARCHAR(20), seen INT, deleted I
 CREATE UNIQUE INDEX account_email ON account (email) WHERE deleted IS NULL;
 INSERT INTO account VALUES (1, 'a@x', 0, NULL), (2, 'b@x', 0, NULL), (3, 'c@x', 0, 1);";
 
-const STORIES: &[Story] = &[
-    Story {
+const CASES: &[Case] = &[
+    Case {
         name: "a row refers to one that may vanish",
         on: ALL,
         schema: CUSTOMERS,
         tables: PURCHASES,
         first: &["INSERT INTO customer VALUES (7, 'new', 0)"],
         second: &["INSERT INTO purchase VALUES (20, 7, 'c')"],
-        meets: WaitsInVain,
+        expected: WaitsThenFails,
     },
-    Story {
+    Case {
         name: "a row is made to refer to one that may vanish",
         on: ALL,
         schema: CUSTOMERS,
         tables: PURCHASES,
         first: &["INSERT INTO customer VALUES (7, 'new', 0)"],
         second: &["UPDATE purchase SET customer = 7 WHERE id = 10"],
-        meets: WaitsInVain,
+        expected: WaitsThenFails,
     },
-    Story {
+    Case {
         name: "a row goes to which one referred that may come back",
         on: ALL,
         schema: CUSTOMERS,
         tables: PURCHASES,
         first: &["DELETE FROM purchase WHERE id = 10"],
         second: &["DELETE FROM customer WHERE id = 1"],
-        meets: WaitsInVain,
+        expected: WaitsThenFails,
     },
-    Story {
+    Case {
         name: "a row goes to which one may refer again",
         on: ALL,
         schema: CUSTOMERS,
         tables: PURCHASES,
         first: &["UPDATE purchase SET customer = 3 WHERE id = 10"],
         second: &["DELETE FROM customer WHERE id = 1"],
-        meets: WaitsInVain,
+        expected: WaitsThenFails,
     },
-    Story {
+    Case {
         name: "a key changes to which a row may refer again",
         on: ALL,
         schema: CUSTOMERS,
         tables: PURCHASES,
         first: &["UPDATE purchase SET customer = NULL WHERE id = 10"],
         second: &["UPDATE customer SET id = 9 WHERE id = 1"],
-        meets: WaitsInVain,
+        expected: WaitsThenFails,
     },
-    Story {
+    Case {
         name: "rows refer to one whose other columns change",
         on: ALL,
         schema: CUSTOMERS,
         tables: PURCHASES,
         first: &["UPDATE customer SET visits = visits + 1 WHERE id = 3"],
         second: &["INSERT INTO purchase VALUES (20, 3, 'c')"],
-        meets: Nothing,
+        expected: NoConflict,
     },
-    Story {
+    Case {
         name: "two rows refer to the same one",
         on: ALL,
         schema: CUSTOMERS,
         tables: PURCHASES,
         first: &["INSERT INTO purchase VALUES (20, 3, 'c')"],
         second: &["INSERT INTO purchase VALUES (21, 3, 'd')"],
-        meets: Nothing,
+        expected: NoConflict,
     },
-    Story {
+    Case {
         name: "a row changes that refers to one, and its customer, too",
         on: ALL,
         schema: CUSTOMERS,
         tables: PURCHASES,
         first: &["UPDATE purchase SET note = 'x' WHERE id = 10"],
         second: &["UPDATE customer SET name = 'x' WHERE id = 1"],
-        meets: Nothing,
+        expected: NoConflict,
     },
-    Story {
+    Case {
         name: "the value of a row that left a partial index is taken",
         on: &[Postgres, Sqlite],
         schema: SOFT_DELETED,
         tables: &["account"],
         first: &["UPDATE account SET deleted = 5 WHERE id = 1"],
         second: &["INSERT INTO account VALUES (9, 'a@x', 0, NULL)"],
-        meets: WaitsInVain,
+        expected: WaitsThenFails,
     },
-    Story {
+    Case {
         name: "a row comes back into a partial index whose value was freed",
         on: &[Postgres, Sqlite],
         schema: SOFT_DELETED,
         tables: &["account"],
         first: &["UPDATE account SET email = 'z@x' WHERE id = 1"],
         second: &["UPDATE account SET deleted = NULL, email = 'a@x' WHERE id = 3"],
-        meets: WaitsInVain,
+        expected: WaitsThenFails,
     },
-    Story {
+    Case {
         name: "other columns change in a table with a partial index",
         on: &[Postgres, Sqlite],
         schema: SOFT_DELETED,
         tables: &["account"],
         first: &["UPDATE account SET seen = 1 WHERE id = 1"],
         second: &["UPDATE account SET seen = 1, deleted = 2 WHERE id = 2"],
-        meets: Nothing,
+        expected: NoConflict,
     },
-    Story {
+    Case {
         name: "two users are seen whose names are unique but for their case",
         on: &[Postgres],
         schema: "
@@ -163,9 +163,9 @@ INSERT INTO person VALUES (1, 'a@x', 0), (2, 'b@x', 0);",
         tables: &["person"],
         first: &["UPDATE person SET seen = 1 WHERE id = 1"],
         second: &["UPDATE person SET seen = 1 WHERE id = 2"],
-        meets: Nothing,
+        expected: NoConflict,
     },
-    Story {
+    Case {
         name: "two users get new names that are unique but for their case",
         on: &[Postgres],
         schema: "
@@ -175,9 +175,9 @@ INSERT INTO member VALUES (1, 'a@x'), (2, 'b@x');",
         tables: &["member"],
         first: &["UPDATE member SET email = 'C@x' WHERE id = 1"],
         second: &["UPDATE member SET email = 'd@x' WHERE id = 2"],
-        meets: Nothing,
+        expected: NoConflict,
     },
-    Story {
+    Case {
         name: "a name is taken that was freed in another case",
         on: &[Postgres],
         schema: "
@@ -187,9 +187,9 @@ INSERT INTO guest VALUES (1, 'Ann@x'), (2, 'b@x');",
         tables: &["guest"],
         first: &["UPDATE guest SET email = 'C@x' WHERE id = 1"],
         second: &["INSERT INTO guest VALUES (3, 'aNN@x')"],
-        meets: WaitsInVain,
+        expected: WaitsThenFails,
     },
-    Story {
+    Case {
         name: "two rooms are booked for the same time",
         on: &[Postgres],
         schema: "
@@ -200,9 +200,9 @@ INSERT INTO booking VALUES (1, 1, '[1,5)');",
         tables: &["booking"],
         first: &["INSERT INTO booking VALUES (2, 2, '[1,5)')"],
         second: &["INSERT INTO booking VALUES (3, 3, '[1,5)')"],
-        meets: Nothing,
+        expected: NoConflict,
     },
-    Story {
+    Case {
         name: "a room is booked whose booking was moved",
         on: &[Postgres],
         schema: "
@@ -212,9 +212,9 @@ INSERT INTO stay VALUES (1, 1, '[1,5)');",
         tables: &["stay"],
         first: &["UPDATE stay SET during = '[7,9)' WHERE id = 1"],
         second: &["INSERT INTO stay VALUES (2, 1, '[2,4)')"],
-        meets: WaitsInVain,
+        expected: WaitsThenFails,
     },
-    Story {
+    Case {
         name: "rows have keys of types whose values have several forms",
         on: &[Postgres],
         schema: "
@@ -226,9 +226,9 @@ INSERT INTO tag VALUES ('a', '{x}', '1 day', '10:00+00', '{\"a\": 1}', '[1,2]', 
         tables: &["tag"],
         first: &["UPDATE tag SET note = 'x' WHERE name = 'A' AND span = '24 hours'"],
         second: &["UPDATE tag SET note = 'x' WHERE name = 'B'"],
-        meets: Nothing,
+        expected: NoConflict,
     },
-    Story {
+    Case {
         name: "rows have paths for keys",
         on: &[Postgres],
         schema: "
@@ -238,9 +238,9 @@ INSERT INTO branch VALUES ('a.b', ''), ('a.c', '');",
         tables: &["branch"],
         first: &["UPDATE branch SET note = 'x' WHERE path = 'a.b'"],
         second: &["UPDATE branch SET note = 'x' WHERE path = 'a.c'"],
-        meets: Nothing,
+        expected: NoConflict,
     },
-    Story {
+    Case {
         name: "a key is taken again in another form",
         on: &[Postgres],
         schema: "
@@ -249,9 +249,9 @@ INSERT INTO label VALUES ('a', '1 day'), ('b', '2 days');",
         tables: &["label"],
         first: &["DELETE FROM label WHERE name = 'a'"],
         second: &["INSERT INTO label VALUES ('c', '24 hours')"],
-        meets: WaitsInVain,
+        expected: WaitsThenFails,
     },
-    Story {
+    Case {
         name: "a reference has another type than the key",
         on: &[Postgres],
         schema: "
@@ -262,7 +262,7 @@ INSERT INTO owner VALUES (1, 10, 'a'), (2, 20, 'b');",
         tables: &["owner", "pet"],
         first: &["INSERT INTO owner VALUES (-3, 30000, 'c')"],
         second: &["INSERT INTO pet VALUES (1, -3, NULL, NULL)"],
-        meets: WaitsInVain,
+        expected: WaitsThenFails,
     },
 ];
 
@@ -271,51 +271,49 @@ fn is_held(error: &sqlx::Error) -> bool {
     matches!(refused, Some(Error::Refused(refused)) if refused.code == RefusalCode::LockWaitTimedOut)
 }
 
-pub(super) async fn transactions_whose_rows_are_tied_together_wait_for_each_other<
-    DB: TestDatabase,
->() {
+pub(super) async fn transactions_wait_only_if_constraints_link_their_rows<DB: TestDatabase>() {
     let f = &Fixture::<DB>::new("").await;
     let mut schemas = Vec::new();
-    let own = STORIES
+    let own = CASES
         .iter()
-        .chain(missed::STORIES)
-        .filter(|story| story.on.contains(&DB::ON))
-        .filter(|story| story.second.iter().all(|sql| DB::accepts(sql)));
-    for (number, story) in own.enumerate() {
-        if !schemas.contains(&story.schema) {
-            f.execute(story.schema).await;
-            schemas.push(story.schema);
+        .chain(missed::CASES)
+        .filter(|case| case.on.contains(&DB::ON))
+        .filter(|case| case.second.iter().all(|sql| DB::accepts(sql)));
+    for (number, case) in own.enumerate() {
+        if !schemas.contains(&case.schema) {
+            f.execute(case.schema).await;
+            schemas.push(case.schema);
         }
         let number = 2 * number as u64 + 1;
-        play_one(f, story, xid(number), xid(number + 1)).await;
+        run_case(f, case, xid(number), xid(number + 1)).await;
     }
 }
 
-async fn play_one<DB: TestDatabase>(f: &Fixture<DB>, story: &Story, first: Xid, second: Xid) {
-    let name = story.name;
+async fn run_case<DB: TestDatabase>(f: &Fixture<DB>, case: &Case, first: Xid, second: Xid) {
+    let name = case.name;
     let undo = async |xid| {
         let undone = f.roll_back(xid, 1).await;
         undone.unwrap_or_else(|error| panic!("{name}: {error:?}"));
         f.registrar.end(xid);
     };
-    let before = f.dumps(story.tables).await;
-    let begun = f.branch(first, story.first).await;
+    let before = f.dumps(case.tables).await;
+    let begun = f.branch(first, case.first).await;
     begun.unwrap_or_else(|error| panic!("{name}: {error}"));
-    let met = f.branch(second, story.second).await;
-    match (story.meets, met) {
-        (Nothing, Ok(())) => {
+    let result = f.branch(second, case.second).await;
+    match (case.expected, result) {
+        (NoConflict, Ok(())) => {
             undo(first).await;
             undo(second).await;
         }
-        (Waits | WaitsInVain, Err(error)) if is_held(&error) => {
+        (Waits | WaitsThenFails, Err(error)) if is_held(&error) => {
             undo(first).await;
-            let again = f.branch(second, story.second).await;
-            assert_eq!(again.is_ok(), story.meets == Waits, "{name}: {again:?}");
+            let again = f.branch(second, case.second).await;
+            assert_eq!(again.is_ok(), case.expected == Waits, "{name}: {again:?}");
             if again.is_ok() {
                 undo(second).await;
             }
         }
-        (meets, met) => panic!("{name}: {met:?} in place of {meets:?}"),
+        (expected, result) => panic!("{name}: {result:?} in place of {expected:?}"),
     }
-    assert_eq!(f.dumps(story.tables).await, before, "{name}");
+    assert_eq!(f.dumps(case.tables).await, before, "{name}");
 }

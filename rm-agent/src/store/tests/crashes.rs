@@ -85,18 +85,18 @@ enum Notification {
 }
 
 /// A registrar that a dead agent cannot reach.
-struct Mortal {
+struct CrashableRegistrar {
     inner: Arc<TestRegistrar>,
     dead: Arc<AtomicBool>,
 }
 
-impl Mortal {
+impl CrashableRegistrar {
     fn alive(&self) -> bool {
         !self.dead.load(Ordering::SeqCst)
     }
 }
 
-impl Registrar for Mortal {
+impl Registrar for CrashableRegistrar {
     fn register(&self, registration: Registration) -> BoxFuture<'_, Result<Registered, Refused>> {
         if self.alive() {
             self.inner.register(registration)
@@ -140,7 +140,7 @@ async fn write<DB: Server>(
     pool: AtPool<DB>,
     agent: u64,
     seed: u64,
-    tell: mpsc::UnboundedSender<Notification>,
+    sender: mpsc::UnboundedSender<Notification>,
 ) where
     i64: for<'q> Encode<'q, DB> + Type<DB>,
     i32: for<'q> Encode<'q, DB> + Type<DB>,
@@ -150,7 +150,7 @@ async fn write<DB: Server>(
     let mut random = StdRng::seed_from_u64(seed);
     loop {
         let xid = xid(NEXT.fetch_add(1, Ordering::SeqCst));
-        let _ = tell.send(Notification::Begun(xid, agent));
+        let _ = sender.send(Notification::Begun(xid, agent));
         let amount = random.random_range(1..50_i64);
         let from = random.random_range(1..=ACCOUNTS);
         let to = random.random_range(1..=ACCOUNTS);
@@ -174,7 +174,7 @@ async fn write<DB: Server>(
         let commits = whole && random.random_range(0..3) > 0;
         let adds = commits.then(|| vec![(from, -amount), (to, amount)]);
         let (ended, end) = oneshot::channel();
-        let _ = tell.send(Notification::Decided(xid, adds, ended));
+        let _ = sender.send(Notification::Decided(xid, adds, ended));
         let _ = end.await;
     }
 }
@@ -209,8 +209,8 @@ struct Coordinator<DB: Server> {
 }
 
 impl<DB: Server> Coordinator<DB> {
-    async fn hear(&mut self, told: Notification) {
-        match told {
+    async fn handle(&mut self, notification: Notification) {
+        match notification {
             Notification::Begun(xid, agent) => {
                 self.open.entry(agent).or_default().insert(xid);
             }
@@ -283,7 +283,7 @@ fn start_agent<DB: Server>(
     f: &Fixture<DB>,
     level: &'static str,
     number: u64,
-    tell: &mpsc::UnboundedSender<Notification>,
+    sender: &mpsc::UnboundedSender<Notification>,
 ) -> (Runtime, Arc<AtomicBool>)
 where
     i64: for<'q> Encode<'q, DB> + Type<DB>,
@@ -295,11 +295,11 @@ where
         .build()
         .expect("a runtime");
     let dead = Arc::new(AtomicBool::new(false));
-    let registrar = Arc::new(Mortal {
+    let registrar = Arc::new(CrashableRegistrar {
         inner: f.registrar.clone(),
         dead: dead.clone(),
     });
-    let (url, tell) = (f.url.clone(), tell.clone());
+    let (url, sender) = (f.url.clone(), sender.clone());
     runtime.spawn(async move {
         let pool = AtPool::<DB>::builder(&url)
             .resource("test-db")
@@ -309,7 +309,7 @@ where
             .expect("a pool");
         for writer in 0..WRITERS {
             let seed = number * 100 + writer;
-            tokio::spawn(write(pool.clone(), number, seed, tell.clone()));
+            tokio::spawn(write(pool.clone(), number, seed, sender.clone()));
         }
     });
     (runtime, dead)
@@ -330,7 +330,7 @@ where
         ))
         .await;
     }
-    let (tell, mut heard) = mpsc::unbounded_channel();
+    let (sender, mut receiver) = mpsc::unbounded_channel();
     let mut coordinator = Coordinator {
         pool: f.pool.clone(),
         registrar: f.registrar.clone(),
@@ -340,20 +340,20 @@ where
     };
     let mut random = StdRng::seed_from_u64(7);
     let mut agents: Vec<_> = (0..2)
-        .map(|number| (number, start_agent(&f, level, number, &tell)))
+        .map(|number| (number, start_agent(&f, level, number, &sender)))
         .collect();
     for number in 2..deaths + 2 {
         // Lives for so many messages of all agents.
         for _ in 0..random.random_range(50..200) {
-            let told = heard.recv().await.expect("some agent lives");
-            coordinator.hear(told).await;
+            let notification = receiver.recv().await.expect("some agent lives");
+            coordinator.handle(notification).await;
         }
         let (victim, (runtime, dead)) = agents.remove(0);
         dead.store(true, Ordering::SeqCst);
         runtime.shutdown_background();
-        let _ = tell.send(Notification::Died(victim));
+        let _ = sender.send(Notification::Died(victim));
         if number < deaths {
-            agents.push((number, start_agent(&f, level, number, &tell)));
+            agents.push((number, start_agent(&f, level, number, &sender)));
         } else if agents.is_empty() {
             break;
         }
@@ -361,16 +361,16 @@ where
     for (number, (runtime, dead)) in agents {
         dead.store(true, Ordering::SeqCst);
         runtime.shutdown_background();
-        let _ = tell.send(Notification::Died(number));
+        let _ = sender.send(Notification::Died(number));
     }
-    drop(tell);
-    while let Some(told) = heard.recv().await {
-        coordinator.hear(told).await;
+    drop(sender);
+    while let Some(notification) = receiver.recv().await {
+        coordinator.handle(notification).await;
     }
     // What a dying writer began in its last moment.
     let agents: Vec<u64> = coordinator.open.keys().copied().collect();
     for agent in agents {
-        coordinator.hear(Notification::Died(agent)).await;
+        coordinator.handle(Notification::Died(agent)).await;
     }
     let [rolled_back, committed, cut_off] = coordinator.counts;
     println!(
@@ -397,7 +397,7 @@ where
     assert_eq!(f.number(left).await, 0);
 }
 
-pub(super) async fn agents_may_die_at_any_moment_at_read_committed<DB: Server>()
+pub(super) async fn balances_survive_agent_crashes_at_read_committed<DB: Server>()
 where
     i64: for<'q> Encode<'q, DB> + Type<DB>,
     i32: for<'q> Encode<'q, DB> + Type<DB>,
@@ -405,7 +405,7 @@ where
     agents_die_at::<DB>("READ COMMITTED").await;
 }
 
-pub(super) async fn agents_may_die_at_any_moment_at_repeatable_read<DB: Server>()
+pub(super) async fn balances_survive_agent_crashes_at_repeatable_read<DB: Server>()
 where
     i64: for<'q> Encode<'q, DB> + Type<DB>,
     i32: for<'q> Encode<'q, DB> + Type<DB>,
@@ -413,7 +413,7 @@ where
     agents_die_at::<DB>("REPEATABLE READ").await;
 }
 
-pub(super) async fn agents_may_die_at_any_moment_at_serializable<DB: Server>()
+pub(super) async fn balances_survive_agent_crashes_at_serializable<DB: Server>()
 where
     i64: for<'q> Encode<'q, DB> + Type<DB>,
     i32: for<'q> Encode<'q, DB> + Type<DB>,

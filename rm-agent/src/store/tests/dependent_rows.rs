@@ -13,7 +13,7 @@ const SERVERS: &[On] = &[Postgres, MariaDb];
 /// Databases that look at foreign keys when a statement ends, not row by row.
 const BY_STATEMENT: &[On] = &[Postgres, Sqlite];
 
-struct Story {
+struct Case {
     name: &'static str,
     on: &'static [On],
     schema: &'static str,
@@ -100,36 +100,36 @@ CREATE TABLE price (id INT PRIMARY KEY, currency VARCHAR(9), amount INT,
 INSERT INTO currency VALUES (1, 'EUR'), (2, 'USD');
 INSERT INTO price VALUES (1, 'EUR', 5), (2, 'EUR', 7), (3, 'USD', 9);";
 
-const STORIES: &[Story] = &[
-    Story {
+const CASES: &[Case] = &[
+    Case {
         name: "a company signs up with its owner",
         on: SERVERS,
         schema: COMPANIES,
         tables: &["company", "person"],
         statements: SIGN_UP,
     },
-    Story {
+    Case {
         name: "a company signs up with its owner, in a file",
         on: &[Sqlite],
         schema: COMPANIES_OF_SQLITE,
         tables: &["company", "person"],
         statements: SIGN_UP,
     },
-    Story {
+    Case {
         name: "a company closes",
         on: SERVERS,
         schema: COMPANIES,
         tables: &["company", "person"],
         statements: CLOSED,
     },
-    Story {
+    Case {
         name: "a company closes, in a file",
         on: &[Sqlite],
         schema: COMPANIES_OF_SQLITE,
         tables: &["company", "person"],
         statements: CLOSED,
     },
-    Story {
+    Case {
         name: "an owner hands over and leaves",
         on: SERVERS,
         schema: COMPANIES,
@@ -141,7 +141,7 @@ const STORIES: &[Story] = &[
             "UPDATE company SET name = 'eve and co' WHERE id = 1",
         ],
     },
-    Story {
+    Case {
         name: "two cards exchange their places",
         on: ALL,
         schema: BOARD,
@@ -152,7 +152,7 @@ const STORIES: &[Story] = &[
             "UPDATE card SET place = 2 WHERE id = 1",
         ],
     },
-    Story {
+    Case {
         name: "the last card comes first",
         on: ALL,
         schema: BOARD,
@@ -164,7 +164,7 @@ const STORIES: &[Story] = &[
             "UPDATE card SET title = 'first' WHERE id = 4",
         ],
     },
-    Story {
+    Case {
         name: "a card is put between others",
         on: ALL,
         schema: BOARD,
@@ -176,7 +176,7 @@ const STORIES: &[Story] = &[
             "INSERT INTO remark VALUES (9, 5)",
         ],
     },
-    Story {
+    Case {
         name: "a new card takes part in an exchange",
         on: ALL,
         schema: BOARD,
@@ -189,7 +189,7 @@ const STORIES: &[Story] = &[
             "UPDATE card SET title = 'seen'",
         ],
     },
-    Story {
+    Case {
         name: "an exchange is given up in the middle and made with another card",
         on: ALL,
         schema: BOARD,
@@ -205,14 +205,14 @@ const STORIES: &[Story] = &[
             "RELEASE SAVEPOINT half",
         ],
     },
-    Story {
+    Case {
         name: "a whole tree is deleted by one statement",
         on: BY_STATEMENT,
         schema: TREE,
         tables: &["category"],
         statements: &["DELETE FROM category"],
     },
-    Story {
+    Case {
         name: "a whole tree is deleted from its leaves on",
         on: ALL,
         schema: TREE,
@@ -224,7 +224,7 @@ const STORIES: &[Story] = &[
             "DELETE FROM category",
         ],
     },
-    Story {
+    Case {
         name: "a tree comes with its leaves first",
         on: BY_STATEMENT,
         schema: TREE,
@@ -233,7 +233,7 @@ const STORIES: &[Story] = &[
             "INSERT INTO category VALUES (13, 12, 'z'), (12, 11, 'y'), (11, 1, 'x'), (14, 11, 'w')",
         ],
     },
-    Story {
+    Case {
         name: "a tree is built and its root hung below a leaf's place",
         on: ALL,
         schema: TREE,
@@ -246,7 +246,7 @@ const STORIES: &[Story] = &[
             "UPDATE category SET parent = 3 WHERE id = 11",
         ],
     },
-    Story {
+    Case {
         name: "a root that is its own parent comes and goes",
         on: ALL,
         schema: TREE,
@@ -257,7 +257,7 @@ const STORIES: &[Story] = &[
             "UPDATE category SET parent = 1 WHERE id = 1",
         ],
     },
-    Story {
+    Case {
         name: "two employees come who stand in for each other",
         on: ALL,
         schema: DEPUTIES,
@@ -268,28 +268,28 @@ const STORIES: &[Story] = &[
             "UPDATE employee SET deputy = 4 WHERE id = 3",
         ],
     },
-    Story {
+    Case {
         name: "two employees come at once who stand in for each other",
         on: BY_STATEMENT,
         schema: DEPUTIES,
         tables: &["employee"],
         statements: &["INSERT INTO employee VALUES (3, 4, 'eve'), (4, 3, 'joe')"],
     },
-    Story {
+    Case {
         name: "two employees leave who stand in for each other",
         on: ALL,
         schema: DEPUTIES,
         tables: &["employee"],
         statements: &["UPDATE employee SET deputy = NULL", "DELETE FROM employee"],
     },
-    Story {
+    Case {
         name: "two employees leave at once who stand in for each other",
         on: BY_STATEMENT,
         schema: DEPUTIES,
         tables: &["employee"],
         statements: &["DELETE FROM employee"],
     },
-    Story {
+    Case {
         name: "two guests exchange seats by way of a third one's name",
         on: ALL,
         schema: SEATS,
@@ -300,7 +300,7 @@ const STORIES: &[Story] = &[
             "UPDATE seat SET guest = 2 WHERE id = 1",
         ],
     },
-    Story {
+    Case {
         name: "two guests exchange seats by way of one who comes for that",
         on: ALL,
         schema: SEATS,
@@ -313,7 +313,7 @@ const STORIES: &[Story] = &[
             "DELETE FROM guest WHERE id = 9",
         ],
     },
-    Story {
+    Case {
         name: "a song moves within a list where each follows another",
         on: ALL,
         schema: PLAYLIST,
@@ -326,7 +326,7 @@ const STORIES: &[Story] = &[
             "UPDATE song SET follows = 3 WHERE id = 2",
         ],
     },
-    Story {
+    Case {
         name: "a song in the middle of such a list is replaced",
         on: ALL,
         schema: PLAYLIST,
@@ -338,7 +338,7 @@ const STORIES: &[Story] = &[
             "UPDATE song SET follows = 9 WHERE id = 3",
         ],
     },
-    Story {
+    Case {
         name: "a currency is replaced while its prices have none",
         on: ALL,
         schema: CURRENCIES,
@@ -350,7 +350,7 @@ const STORIES: &[Story] = &[
             "UPDATE price SET currency = 'EUR' WHERE currency IS NULL",
         ],
     },
-    Story {
+    Case {
         name: "two currencies exchange their codes while prices stay",
         on: ALL,
         schema: CURRENCIES,
@@ -363,7 +363,7 @@ const STORIES: &[Story] = &[
             "UPDATE price SET currency = 'EUR'",
         ],
     },
-    Story {
+    Case {
         name: "a currency goes and comes back under its key with another code",
         on: ALL,
         schema: CURRENCIES,
@@ -378,36 +378,36 @@ const STORIES: &[Story] = &[
     },
 ];
 
-pub(super) async fn what_was_done_step_by_step_is_taken_back<DB: TestDatabase>() {
-    play(&Fixture::<DB>::new("").await).await;
+pub(super) async fn changes_to_interdependent_rows_are_undone<DB: TestDatabase>() {
+    run_cases(&Fixture::<DB>::new("").await).await;
 }
 
-pub(super) async fn agents_take_it_back_as_well<DB: TestDatabase>() {
-    play(&Fixture::<DB>::new("").await.undone_together()).await;
+pub(super) async fn changes_to_interdependent_rows_are_undone_in_batches<DB: TestDatabase>() {
+    run_cases(&Fixture::<DB>::new("").await.undone_together()).await;
 }
 
 /// Plays all stories of a database, and tells of all that do not end well.
-async fn play<DB: TestDatabase>(f: &Fixture<DB>) {
+async fn run_cases<DB: TestDatabase>(f: &Fixture<DB>) {
     let mut schemas = Vec::new();
     let mut failures = Vec::new();
-    let own = STORIES.iter().filter(|story| story.on.contains(&DB::ON));
-    for (number, story) in own.enumerate() {
-        if !schemas.contains(&story.schema) {
-            f.execute(story.schema).await;
-            schemas.push(story.schema);
+    let own = CASES.iter().filter(|case| case.on.contains(&DB::ON));
+    for (number, case) in own.enumerate() {
+        if !schemas.contains(&case.schema) {
+            f.execute(case.schema).await;
+            schemas.push(case.schema);
         }
         let xid = xid(number as u64 + 1);
-        let before = f.dumps(story.tables).await;
-        let committed = f.branch(xid, story.statements).await;
-        committed.unwrap_or_else(|error| panic!("{}: {error}", story.name));
-        let after = f.dumps(story.tables).await;
-        assert_ne!(after, before, "{}: it changes something", story.name);
+        let before = f.dumps(case.tables).await;
+        let committed = f.branch(xid, case.statements).await;
+        committed.unwrap_or_else(|error| panic!("{}: {error}", case.name));
+        let after = f.dumps(case.tables).await;
+        assert_ne!(after, before, "{}: it changes something", case.name);
         match f.roll_back(xid, 1).await {
-            Ok(()) => assert_eq!(f.dumps(story.tables).await, before, "{}", story.name),
+            Ok(()) => assert_eq!(f.dumps(case.tables).await, before, "{}", case.name),
             Err(error) => {
-                failures.push(format!("{}: {error:?}", story.name));
-                let now = f.dumps(story.tables).await;
-                assert_eq!(now, after, "{}: nothing is undone by halves", story.name);
+                failures.push(format!("{}: {error:?}", case.name));
+                let now = f.dumps(case.tables).await;
+                assert_eq!(now, after, "{}: nothing is undone by halves", case.name);
             }
         }
         f.registrar.end(xid);

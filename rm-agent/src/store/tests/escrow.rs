@@ -49,7 +49,7 @@ fn delta(column: &str, delta: i64, value: i64, upper: i64) -> ColumnDelta {
     }
 }
 
-pub(super) async fn what_others_added_meanwhile_stays<DB: Server>() {
+pub(super) async fn escrow_undo_keeps_additions_of_other_transactions<DB: Server>() {
     let f = fixture::<DB>().await;
     f.branch(xid(1), &[TAKE]).await.expect("commits");
     assert_eq!(f.locks(), (0, 1));
@@ -67,7 +67,7 @@ pub(super) async fn what_others_added_meanwhile_stays<DB: Server>() {
     assert_eq!(f.left_and_sold().await, ["10,0", "20,0"]);
 }
 
-pub(super) async fn who_adds_nothing_is_in_nobodys_way<DB: Server>() {
+pub(super) async fn zero_escrow_delta_does_not_conflict<DB: Server>() {
     let f = fixture::<DB>().await;
     let add = |number: i32| format!("UPDATE stock SET count = count + {number} WHERE product = 1");
     f.branch(xid(1), &[&add(5)]).await.expect("commits");
@@ -83,7 +83,7 @@ pub(super) async fn who_adds_nothing_is_in_nobodys_way<DB: Server>() {
     assert_eq!(f.left_and_sold().await[0], "10,0");
 }
 
-pub(super) async fn a_row_in_escrow_that_is_found_is_not_missed<DB: Server>() {
+pub(super) async fn escrow_row_that_was_found_is_not_checked_as_missing<DB: Server>() {
     let f = fixture::<DB>().await;
     let take = [
         "UPDATE stock SET count = count - 1 WHERE product IN (1, 1)",
@@ -93,7 +93,7 @@ pub(super) async fn a_row_in_escrow_that_is_found_is_not_missed<DB: Server>() {
     f.branch(xid(2), &take).await.expect("nobody waits");
 }
 
-pub(super) async fn a_row_that_looks_undone_is_undone_all_the_same<DB: Server>() {
+pub(super) async fn escrow_delta_is_undone_even_if_the_row_matches_its_before_image<DB: Server>() {
     let f = fixture::<DB>().await;
     for (number, sign) in [(1, '-'), (2, '+')] {
         let add = format!("UPDATE stock SET count = count {sign} 3 WHERE product = 1");
@@ -103,7 +103,7 @@ pub(super) async fn a_row_that_looks_undone_is_undone_all_the_same<DB: Server>()
     assert_eq!(f.left_and_sold().await[0], "13,0");
 }
 
-pub(super) async fn any_other_write_takes_the_row_for_itself<DB: Server>() {
+pub(super) async fn non_additive_write_locks_an_escrow_row_exclusively<DB: Server>() {
     for statements in [
         &["UPDATE stock SET count = 5 WHERE product = 1"][..],
         &["UPDATE stock SET count = count - 1, note = 'x' WHERE product = 1"],
@@ -120,7 +120,7 @@ pub(super) async fn any_other_write_takes_the_row_for_itself<DB: Server>() {
     }
 }
 
-pub(super) async fn several_additions_are_one_change<DB: Server>() {
+pub(super) async fn escrow_additions_in_one_branch_merge_into_one_delta<DB: Server>() {
     let f = fixture::<DB>().await;
     let more = "UPDATE stock SET count = count + 1";
     f.branch(xid(1), &[TAKE, more, "SAVEPOINT s", TAKE, "ROLLBACK TO s"])
@@ -133,7 +133,7 @@ pub(super) async fn several_additions_are_one_change<DB: Server>() {
     assert_eq!(f.left_and_sold().await, ["10,0", "20,0"]);
 }
 
-pub(super) async fn the_bounds_of_a_column_in_escrow_hold<DB: Server>() {
+pub(super) async fn escrow_bounds_are_enforced<DB: Server>() {
     let f = fixture::<DB>().await;
     let more = "UPDATE stock SET count = count + 91 WHERE product = 1";
     let error = f.branch(xid(1), &[more]).await.expect_err("101");
@@ -150,7 +150,7 @@ pub(super) async fn the_bounds_of_a_column_in_escrow_hold<DB: Server>() {
     assert_eq!(f.locks(), (1, 0));
 }
 
-pub(super) async fn an_addition_that_cannot_be_taken_back_is_stuck<DB: Server>() {
+pub(super) async fn escrow_undo_is_stuck_if_the_row_is_gone_or_would_overflow<DB: Server>() {
     for (foreign, part) in [
         ("DELETE FROM stock WHERE product = 1", "now (no row)"),
         (

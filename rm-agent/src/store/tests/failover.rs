@@ -23,7 +23,7 @@ impl<DB: TestDatabase> Fixture<DB> {
     }
 }
 
-pub(super) async fn no_statement_of_the_relay_hits_a_reused_id<DB: TestDatabase>() {
+pub(super) async fn relay_ignores_outbox_rows_whose_id_was_reused<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("").await;
     let mut tx = f.pool.begin_plain().await.expect("begins");
     for body in ["1", "2", "3"] {
@@ -70,7 +70,7 @@ pub(super) async fn no_statement_of_the_relay_hits_a_reused_id<DB: TestDatabase>
     );
 }
 
-pub(super) async fn no_statement_of_a_reader_hits_a_reused_id<DB: TestDatabase>() {
+pub(super) async fn broker_reader_ignores_parked_rows_whose_id_was_reused<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("").await;
     let message = MessageDelivery::from(Message::new("letter", "1").into_wire());
     f.pool

@@ -33,7 +33,7 @@ pub(in crate::store) trait TestDatabase: Servable {
     const ON: On;
 
     /// The URL of a database that is not there.
-    const AWAY: &'static str;
+    const UNREACHABLE_URL: &'static str;
     /// Ends the session that runs it, as an operator would. Empty where there are no sessions.
     const END_SESSION: &'static str = "";
     /// The types of long texts and of bytes.

@@ -30,7 +30,7 @@ fn is_held(error: &sqlx::Error) -> bool {
     matches!(own(error), Error::Refused(refused) if refused.code == RefusalCode::LockWaitTimedOut)
 }
 
-pub(super) async fn a_checked_write_looks_at_its_rows_and_leaves_nothing_behind<
+pub(super) async fn checked_write_checks_row_locks_without_undo_record_or_locks<
     DB: TestDatabase,
 >() {
     let f = Fixture::<DB>::new(STOCK).await;
@@ -49,7 +49,7 @@ pub(super) async fn a_checked_write_looks_at_its_rows_and_leaves_nothing_behind<
     assert_eq!((f.undo_rows().await, f.registrar.held_locks()), (0, 0));
 }
 
-pub(super) async fn rows_that_may_still_be_undone_are_not_written<DB: TestDatabase>() {
+pub(super) async fn checked_write_is_refused_while_its_rows_can_be_undone<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     f.branch(xid(1), &[TAKE]).await.expect("commits");
     let held = global_lock(run(&f.pool, TAKE)).await;
@@ -61,7 +61,7 @@ pub(super) async fn rows_that_may_still_be_undone_are_not_written<DB: TestDataba
     assert_eq!(f.left().await, [98, 100]);
 }
 
-pub(super) async fn rows_that_may_still_be_undone_are_not_seen<DB: Server>() {
+pub(super) async fn checked_locking_read_is_refused_while_its_rows_can_be_undone<DB: Server>() {
     const READ: &str = "SELECT count FROM stock WHERE product = 1 FOR UPDATE";
     let f = Fixture::<DB>::new(STOCK).await;
     f.branch(xid(1), &[TAKE]).await.expect("commits");
@@ -74,7 +74,7 @@ pub(super) async fn rows_that_may_still_be_undone_are_not_seen<DB: Server>() {
     seen.expect("free");
 }
 
-pub(super) async fn whoever_is_in_the_way_of_an_undo_lets_go_and_runs_again<DB: TestDatabase>() {
+pub(super) async fn checked_write_that_blocks_an_undo_rolls_back_and_retries<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let in_the_way = || {
         let code = RefusalCode::HolderRollingBack;
@@ -95,7 +95,9 @@ pub(super) async fn whoever_is_in_the_way_of_an_undo_lets_go_and_runs_again<DB: 
     assert_eq!(f.left().await, [98, 100], "rolled back");
 }
 
-pub(super) async fn the_scope_of_a_check_ends_where_it_should<DB: TestDatabase>() {
+pub(super) async fn global_lock_skips_plain_transactions_spawned_tasks_and_branches<
+    DB: TestDatabase,
+>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let unchecked = global_lock(async {
         let mut plain = f.pool.begin_plain().await?;
@@ -129,7 +131,7 @@ pub(super) async fn the_scope_of_a_check_ends_where_it_should<DB: TestDatabase>(
     ));
 }
 
-pub(super) async fn a_check_waits_as_long_as_it_is_told<DB: TestDatabase>() {
+pub(super) async fn lock_check_uses_the_shorter_of_scope_and_pool_timeouts<DB: TestDatabase>() {
     let patience = Duration::from_secs(20);
     let f = Fixture::<DB>::with(STOCK, |builder| builder.lock_wait(patience)).await;
     let limit = || f.registrar.last_check().expect("asked").wait_limit;
@@ -146,7 +148,7 @@ pub(super) async fn a_check_waits_as_long_as_it_is_told<DB: TestDatabase>() {
     assert!(limit() < patience, "the pool's is the most");
 }
 
-pub(super) async fn a_check_sees_all_writes_and_reads_ask_nothing<DB: TestDatabase>() {
+pub(super) async fn global_lock_checks_every_write_but_no_plain_read<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let unseen = global_lock(run(&f.pool, "DROP TABLE stock")).await;
     let error = unseen.expect_err("its rows are not known");
@@ -162,7 +164,7 @@ pub(super) async fn a_check_sees_all_writes_and_reads_ask_nothing<DB: TestDataba
 }
 
 /// The check is given up with the future, and the rows are free again.
-pub(super) async fn a_dropped_check_rolls_back<DB: TestDatabase>() {
+pub(super) async fn canceled_lock_check_rolls_back_the_write<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     f.registrar.answer(ScriptedResponse::Never);
     let pool = f.pool.clone();
@@ -175,7 +177,7 @@ pub(super) async fn a_dropped_check_rolls_back<DB: TestDatabase>() {
     assert_eq!(f.left().await, [99, 100]);
 }
 
-pub(super) async fn what_a_savepoint_took_back_is_not_checked<DB: TestDatabase>() {
+pub(super) async fn rows_rolled_back_to_a_savepoint_are_not_lock_checked<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let mut tx = f.pool.begin_checked().await.expect("begins");
     run(&mut tx, TAKE).await.expect("runs");
@@ -189,7 +191,7 @@ pub(super) async fn what_a_savepoint_took_back_is_not_checked<DB: TestDatabase>(
 }
 
 /// It will not be undone by its inverse, so others' additions are in its way.
-pub(super) async fn a_checked_addition_takes_the_row_for_itself<DB: Server>() {
+pub(super) async fn checked_escrow_addition_checks_the_exclusive_row_lock<DB: Server>() {
     let f = Fixture::<DB>::with(STOCK, |b| b.escrow_column("stock", "count", 0..=1_000)).await;
     let free = global_lock(run(&f.pool, TAKE)).await;
     free.expect("free");

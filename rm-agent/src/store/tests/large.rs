@@ -42,7 +42,7 @@ pub(in crate::store) fn table<DB: TestDatabase>() -> String {
 }
 
 /// One with a file of 9 MB.
-pub(super) async fn a_file_comes_gets_a_name_and_goes<DB: TestDatabase>()
+pub(super) async fn insert_update_and_delete_of_a_large_row_are_undone<DB: TestDatabase>()
 where
     Vec<u8>: for<'q> Encode<'q, DB> + Type<DB>,
 {
@@ -70,7 +70,7 @@ where
 }
 
 /// They are 40 MB in all.
-pub(super) async fn documents_get_a_status_however_long_they_are<DB: TestDatabase>() {
+pub(super) async fn small_update_of_large_rows_fits_in_the_undo_record<DB: TestDatabase>() {
     let (f, [text, _]) = (Fixture::<DB>::new("").await, DB::LONG);
     f.execute(&format!(
         "CREATE TABLE document (id INT PRIMARY KEY, status VARCHAR(20), body {text});

@@ -9,7 +9,7 @@ use crate::{Error, limits};
 
 const LONG: Duration = Duration::from_secs(600);
 
-pub(super) async fn one_of_many_gets_a_lease_and_tokens_grow<DB: TestDatabase>() {
+pub(super) async fn one_contender_gets_the_lease_and_tokens_increase<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("").await;
     for token in 1..=3 {
         let asked = join_all((0..6).map(|_| f.pool.lease("job", LONG))).await;
@@ -25,7 +25,7 @@ pub(super) async fn one_of_many_gets_a_lease_and_tokens_grow<DB: TestDatabase>()
     }
 }
 
-pub(super) async fn names_of_leases_are_text_and_compared_exactly<DB: TestDatabase>() {
+pub(super) async fn lease_names_are_validated_and_compared_exactly<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("").await;
     let longest = "x".repeat(limits::MAX_LEASE_NAME_BYTES);
     let mut held = Vec::new();
@@ -50,7 +50,7 @@ pub(super) async fn names_of_leases_are_text_and_compared_exactly<DB: TestDataba
     }
 }
 
-pub(super) async fn a_holder_hears_that_its_lease_went_to_another<DB: TestDatabase>() {
+pub(super) async fn holder_detects_that_its_lease_was_taken_over<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("").await;
     let first = f.pool.lease("job", limits::MIN_LEASE_TERM).await;
     let first = first.expect("asked").expect("free");
@@ -102,7 +102,7 @@ pub(super) async fn a_former_holder_is_fenced_even_after_an_undo<DB: TestDatabas
     tx.commit().await.expect("commits");
 }
 
-pub(super) async fn segments_of_a_sequence_do_not_overlap<DB: TestDatabase>() {
+pub(super) async fn concurrent_sequence_reservations_do_not_overlap<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("").await;
     let taken = join_all((0..8).map(|_| f.pool.take_numbers("invoice", 10))).await;
     let mut ends: Vec<u64> = taken.into_iter().map(|last| last.expect("taken")).collect();

@@ -22,7 +22,7 @@ use crate::{
 
 impl TestDatabase for MySql {
     const ON: On = On::MariaDb;
-    const AWAY: &'static str = "mysql://x@127.0.0.1:1/x";
+    const UNREACHABLE_URL: &'static str = "mysql://x@127.0.0.1:1/x";
     const END_SESSION: &'static str = "KILL CONNECTION_ID()";
     const SLOW: &'static str = "SLEEP(0.3) = 0";
 

@@ -94,7 +94,7 @@ pub(super) async fn a_message_of_a_branch_waits_for_the_global_decision<DB: Test
     assert_eq!(f.stock().await, ["1,0,a", "2,20,b", "3,30,"]);
 }
 
-pub(super) async fn a_glance_misses_no_row_between_sent_ones_and_sends_no_branch<
+pub(super) async fn fast_read_skips_only_sent_rows_and_holds_back_branch_messages<
     DB: TestDatabase,
 >() {
     let f = Fixture::<DB>::new("").await;
@@ -124,7 +124,7 @@ pub(super) async fn a_glance_misses_no_row_between_sent_ones_and_sends_no_branch
 }
 
 /// Its undo record tells what becomes of the message, so it has one although it changed no row.
-pub(super) async fn a_branch_that_only_publishes_is_one<DB: TestDatabase>() {
+pub(super) async fn transaction_that_only_publishes_registers_as_a_branch<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("").await;
     let mut tx = f.pool.begin_in(xid(1)).await.expect("begins");
     let message = placed(7).header("from", "Köln's \"shop\"");
@@ -145,7 +145,7 @@ pub(super) async fn a_branch_that_only_publishes_is_one<DB: TestDatabase>() {
     assert_eq!(f.outbox().await, [("7".to_owned(), Disposition::Drop)]);
 }
 
-pub(super) async fn operators_see_and_drop_messages<DB: TestDatabase>() {
+pub(super) async fn operator_can_list_and_drop_messages<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("").await;
     for branch in [None, Some(xid(1))] {
         let mut tx = match branch {
@@ -206,7 +206,7 @@ pub(super) async fn operators_see_and_drop_messages<DB: TestDatabase>() {
     );
 }
 
-pub(super) async fn messages_go_with_their_local_transaction_and_savepoint<DB: TestDatabase>() {
+pub(super) async fn messages_roll_back_with_their_transaction_or_savepoint<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     for is_branch in [false, true] {
         let begin = async || match is_branch {
@@ -254,31 +254,31 @@ pub(super) async fn a_message_of_a_try_waits_for_its_confirm<DB: TestDatabase>()
         let committed = f.pool.commit_tried(&mut tx, tried).await;
         committed.map_err(|not| not.error).expect("tried");
     }
-    let fates = async || {
+    let dispositions = async || {
         let outbox = f.outbox().await;
         outbox
             .into_iter()
             .map(|(_, disposition)| disposition)
             .collect::<Vec<_>>()
     };
-    assert_eq!(fates().await, [Disposition::Wait, Disposition::Wait]);
+    assert_eq!(dispositions().await, [Disposition::Wait, Disposition::Wait]);
     f.execute("UPDATE accede_fence SET status = branch_id WHERE xid <> 0")
         .await;
     assert_eq!(
-        fates().await,
+        dispositions().await,
         [Disposition::Send, Disposition::Send],
         "confirmed"
     );
     f.execute("UPDATE accede_fence SET status = 2").await;
     assert_eq!(
-        fates().await,
+        dispositions().await,
         [Disposition::Drop, Disposition::Drop],
         "cancelled"
     );
 }
 
 /// Others see at once what a step did, and its compensation can send another message.
-pub(super) async fn a_message_of_a_step_waits_for_nothing<DB: TestDatabase>() {
+pub(super) async fn saga_step_message_is_sent_without_waiting_for_the_decision<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("").await;
     let begun = f.pool.begin_step(limits::LOCK_WAIT).await;
     let mut tx = begun.expect("begins");
@@ -293,7 +293,7 @@ pub(super) async fn a_message_of_a_step_waits_for_nothing<DB: TestDatabase>() {
 }
 
 /// Markers are purged after a while, and without them it would look like that of a committed one.
-pub(super) async fn a_message_that_was_taken_back_goes_with_its_marker<DB: TestDatabase>() {
+pub(super) async fn rolled_back_message_is_purged_with_its_marker<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("").await;
     for number in 1..=2 {
         let mut tx = f.pool.begin_in(xid(number)).await.expect("begins");
@@ -345,7 +345,7 @@ pub(super) async fn a_message_can_be_written_by_plain_sql<DB: TestDatabase>() {
     }
 }
 
-pub(super) async fn what_could_never_be_delivered_is_refused_at_once<DB: TestDatabase>() {
+pub(super) async fn publish_rejects_invalid_and_oversized_messages<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("").await;
     let mut tx = f.pool.begin_in(xid(1)).await.expect("begins");
     let long = "x".repeat(limits::MAX_MESSAGE_BYTES + 1);
@@ -368,7 +368,7 @@ pub(super) async fn what_could_never_be_delivered_is_refused_at_once<DB: TestDat
     assert_eq!(f.outbox().await.len(), 1);
 }
 
-pub(super) async fn one_at_a_time_sends<DB: TestDatabase>() {
+pub(super) async fn relay_lease_has_one_holder_at_a_time<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("").await;
     let (one, two) = (
         &LeaseCandidate::new("it's me", None),
@@ -388,7 +388,7 @@ pub(super) async fn one_at_a_time_sends<DB: TestDatabase>() {
     assert!(!lease(one, SOON).await);
 }
 
-pub(super) async fn a_prepared_message_is_not_seen<DB: Server>() {
+pub(super) async fn xa_message_is_invisible_until_the_branch_commits<DB: Server>() {
     let g = XaFixture::<DB>::new().await;
     for (number, commits) in [(1, true), (2, false)] {
         let mut tx = g.xa.begin_in(xid(number)).await.expect("begins");
@@ -405,7 +405,7 @@ pub(super) async fn a_prepared_message_is_not_seen<DB: Server>() {
 }
 
 /// Those who write do not wait for the one who sends, nor it for them.
-pub(super) async fn senders_and_writers_do_not_wait_for_each_other<DB: Server>() {
+pub(super) async fn relay_and_publishers_do_not_block_each_other<DB: Server>() {
     let f = Fixture::<DB>::new("").await;
     let write = async |number| {
         let mut tx = f.pool.begin_plain().await.expect("begins");

@@ -51,12 +51,12 @@ INSERT INTO stock VALUES (1, 10, 'a'), (2, 20, 'b'), (3, 30, NULL);";
 use xa::{beside_at, interrupted, open, prepared};
 
 /// Makes tests of promises, for one database.
-macro_rules! promises {
-    ($database:ident: $($file:ident { $($(#[$note:meta])* $promise:ident),* $(,)? })*) => {$($(
+macro_rules! shared_tests {
+    ($database:ident: $($file:ident { $($(#[$note:meta])* $test:ident),* $(,)? })*) => {$($(
         #[tokio::test]
         $(#[$note])*
-        async fn $promise() {
-            super::$file::$promise::<sqlx::$database>().await;
+        async fn $test() {
+            super::$file::$test::<sqlx::$database>().await;
         }
     )*)*};
 }
@@ -64,142 +64,142 @@ macro_rules! promises {
 /// What every database promises.
 macro_rules! everywhere {
     ($database:ident) => {
-        promises! { $database:
-            agent { an_agent_serves_its_database }
+        shared_tests! { $database:
+            agent { agent_registers_branches_and_executes_commit_and_rollback_orders }
             branch {
-                without_a_global_transaction_nothing_differs,
-                a_branch_registers_writes_its_undo_record_and_is_done,
-                what_changes_nothing_registers_nothing,
-                the_users_returning_list_comes_first,
+                plain_transaction_registers_nothing_and_writes_no_undo_record,
+                branch_commit_registers_writes_undo_record_and_reports_done,
+                branch_without_changes_is_not_registered,
+                user_returning_columns_precede_image_columns,
                 a_refused_branch_is_rolled_back,
-                passing_refusals_are_repeated_others_are_not,
+                only_transient_refusals_are_retried,
                 a_late_commit_is_refused_by_the_database,
-                a_lone_statement_is_a_branch,
-                row_locks_of_unique_values_meet_across_rows,
-                a_local_lock_is_waited_for_within_the_patience,
+                write_executed_on_the_pool_is_its_own_branch,
+                replaced_unique_value_stays_locked_for_other_rows,
+                local_lock_wait_times_out_after_lock_wait,
             }
             cancelled {
-                a_branch_dropped_anywhere_tells_the_truth,
-                a_statement_dropped_half_way_leaves_only_rollback,
+                branch_dropped_at_any_poll_reports_its_real_outcome,
+                branch_can_only_roll_back_after_a_canceled_statement,
                 a_commit_dropped_while_it_registers_is_withdrawn,
             }
             cascades {
                 deletes_are_undone_through_every_kind_of_foreign_key,
-                new_keys_are_undone_through_every_kind_of_foreign_key,
+                key_updates_are_undone_through_every_kind_of_foreign_key,
                 rows_that_a_cascade_changed_are_locked,
-                a_savepoint_takes_a_cascade_back,
+                rollback_to_savepoint_discards_cascaded_changes,
                 generated_cascades_are_undone,
-                the_check_lists_what_each_table_takes,
+                schema_check_lists_supported_writes_per_table,
             }
             global_lock {
-                a_checked_write_looks_at_its_rows_and_leaves_nothing_behind,
-                rows_that_may_still_be_undone_are_not_written,
-                whoever_is_in_the_way_of_an_undo_lets_go_and_runs_again,
-                the_scope_of_a_check_ends_where_it_should,
-                a_check_waits_as_long_as_it_is_told,
-                a_check_sees_all_writes_and_reads_ask_nothing,
-                a_dropped_check_rolls_back,
-                what_a_savepoint_took_back_is_not_checked,
+                checked_write_checks_row_locks_without_undo_record_or_locks,
+                checked_write_is_refused_while_its_rows_can_be_undone,
+                checked_write_that_blocks_an_undo_rolls_back_and_retries,
+                global_lock_skips_plain_transactions_spawned_tasks_and_branches,
+                lock_check_uses_the_shorter_of_scope_and_pool_timeouts,
+                global_lock_checks_every_write_but_no_plain_read,
+                canceled_lock_check_rolls_back_the_write,
+                rows_rolled_back_to_a_savepoint_are_not_lock_checked,
             }
             leases {
-                one_of_many_gets_a_lease_and_tokens_grow,
-                names_of_leases_are_text_and_compared_exactly,
-                a_holder_hears_that_its_lease_went_to_another,
+                one_contender_gets_the_lease_and_tokens_increase,
+                lease_names_are_validated_and_compared_exactly,
+                holder_detects_that_its_lease_was_taken_over,
                 a_former_holder_is_fenced_even_after_an_undo,
-                segments_of_a_sequence_do_not_overlap,
+                concurrent_sequence_reservations_do_not_overlap,
             }
             connection_cache {
-                a_connection_goes_back_to_its_pool_when_nobody_uses_it,
-                others_of_the_pool_have_their_turn,
-                a_transaction_that_waits_for_a_connection_is_served,
+                idle_cached_connection_returns_to_the_pool,
+                busy_connection_cache_does_not_starve_the_plain_pool,
+                all_transactions_waiting_for_one_connection_complete,
             }
             messages {
                 a_message_of_a_branch_waits_for_the_global_decision,
-                a_branch_that_only_publishes_is_one,
-                a_glance_misses_no_row_between_sent_ones_and_sends_no_branch,
-                messages_go_with_their_local_transaction_and_savepoint,
-                a_message_of_a_step_waits_for_nothing,
+                transaction_that_only_publishes_registers_as_a_branch,
+                fast_read_skips_only_sent_rows_and_holds_back_branch_messages,
+                messages_roll_back_with_their_transaction_or_savepoint,
+                saga_step_message_is_sent_without_waiting_for_the_decision,
                 a_message_of_a_try_waits_for_its_confirm,
                 a_message_can_be_written_by_plain_sql,
-                what_could_never_be_delivered_is_refused_at_once,
-                one_at_a_time_sends,
-                operators_see_and_drop_messages,
-                a_message_that_was_taken_back_goes_with_its_marker,
+                publish_rejects_invalid_and_oversized_messages,
+                relay_lease_has_one_holder_at_a_time,
+                operator_can_list_and_drop_messages,
+                rolled_back_message_is_purged_with_its_marker,
             }
             outbox_rows {
-                the_table_refuses_what_cannot_be_sent,
-                an_older_table_migrates_and_its_bad_rows_stop_no_others,
+                outbox_constraints_reject_unsendable_rows,
+                old_outbox_migrates_and_its_invalid_rows_block_no_others,
             }
             receiving {
                 a_position_is_stored_for_each_subscription,
                 a_message_takes_effect_once,
                 a_nested_transaction_of_a_handler_commits_nothing,
-                a_message_comes_again_if_its_global_transaction_rolls_back,
-                a_message_that_nobody_can_read_is_stuck,
-                an_ignored_error_loses_no_message,
-                only_what_is_old_is_forgotten,
+                message_is_handled_again_after_its_global_transaction_rolls_back,
+                undecodable_message_is_stuck,
+                handler_that_ignores_an_sql_error_loses_no_message,
+                only_expired_inbox_and_unsettled_rows_are_deleted,
                 parked_messages_wait_for_the_first_of_their_key,
             }
             failover {
-                no_statement_of_the_relay_hits_a_reused_id,
-                no_statement_of_a_reader_hits_a_reused_id,
+                relay_ignores_outbox_rows_whose_id_was_reused,
+                broker_reader_ignores_parked_rows_whose_id_was_reused,
             }
-            relay { an_agent_sends_what_was_written }
+            relay { relay_sends_in_key_order_and_handles_refusals }
             resumed {
-                a_savepoint_takes_back_a_write_canceled_at_any_poll,
+                savepoint_rolls_back_a_write_canceled_at_any_poll,
                 a_transaction_continues_after_a_read_canceled_at_any_poll,
                 a_transaction_continues_after_a_prepare_canceled_at_any_poll,
                 an_acquired_connection_continues_after_a_read_canceled_at_any_poll,
             }
             rollback {
-                a_branch_is_undone_once,
-                commits_delete_the_records,
-                rows_that_others_changed_are_reported_with_their_repair,
-                an_operator_may_force_or_accept,
-                a_lost_or_damaged_record_is_stuck,
-                an_undo_never_cascades_to_rows_of_others,
-                listed_columns_keep_what_others_wrote,
-                two_rollbacks_at_once_and_many_branches_do_not_deadlock,
+                repeated_rollback_undoes_a_branch_only_once,
+                commit_deletes_undo_records,
+                dirty_write_is_reported_with_difference_and_repair_statement,
+                operator_can_force_an_undo_or_accept_a_dirty_write,
+                rollback_is_stuck_if_the_undo_record_is_missing_or_corrupt,
+                undo_never_cascades_to_rows_of_other_writers,
+                undo_keeps_other_writers_values_in_merge_columns,
+                concurrent_duplicate_rollbacks_do_not_deadlock,
                 leftovers_are_listed_and_markers_purged,
                 a_database_belongs_to_one_cluster,
-                a_database_that_is_away_is_unavailable,
+                unreachable_database_is_reported_as_unavailable,
             }
             savepoints {
-                what_came_after_a_savepoint_is_dropped_with_its_locks,
-                a_failure_inside_a_savepoint_is_taken_back,
-                a_statement_dropped_half_way_is_taken_back_with_its_savepoint,
+                savepoint_rollback_discards_later_changes_and_their_locks,
+                savepoint_rollback_recovers_from_a_failed_statement,
+                savepoint_rollback_recovers_from_a_canceled_statement,
             }
-            altered { an_undo_does_without_columns_that_it_does_not_need }
-            constraints { transactions_whose_rows_are_tied_together_wait_for_each_other }
-            large { a_file_comes_gets_a_name_and_goes }
-            pairs { two_transactions_end_as_in_one_database }
+            altered { undo_tolerates_altered_columns_unless_it_needs_them }
+            constraints { transactions_wait_only_if_constraints_link_their_rows }
+            large { insert_update_and_delete_of_a_large_row_are_undone }
+            pairs { random_transaction_pairs_match_serial_execution }
             saga {
-                steps_take_effect_once_and_are_taken_back,
-                what_a_step_writes_beside_its_transaction_is_refused,
+                saga_steps_take_effect_once_and_are_compensated,
+                saga_step_write_outside_its_own_transaction_is_refused,
             }
             tcc {
-                effects_come_once,
-                orders_without_a_try,
-                failed_tries_leave_nothing,
-                dropped_tries_leave_nothing,
-                handlers_fail,
-                arguments_have_versions,
-                all_at_once,
+                tcc_confirm_and_cancel_take_effect_once,
+                tcc_without_a_try_cancel_bars_it_and_confirm_is_stuck,
+                failed_tcc_try_leaves_no_changes,
+                dropped_tcc_try_rolls_back_and_withdraws_its_branch,
+                tcc_handler_failures_are_classified_and_rolled_back,
+                tcc_upgrades_old_arguments_and_rejects_newer_or_malformed_ones,
+                concurrent_tcc_calls_take_effect_once_without_deadlock,
                 fences_of_ended_branches_are_purged_and_tries_stay,
             }
             three_phase {
-                three_phases,
-                promises_are_taken_back,
-                goes_by_the_table,
-                open_promises_are_found,
+                three_phase_commit_tolerates_repeated_and_reordered_orders,
+                three_phase_abort_undoes_a_promise_and_bars_a_late_one,
+                three_phase_participant_without_orders_follows_the_decision_table,
+                only_unfinished_three_phase_promises_are_listed,
             }
             batched_undo {
-                many_branches_are_undone_at_once,
-                branches_of_all_kinds_are_undone_at_once,
-                a_changed_row_keeps_only_its_own_branch_from_being_undone,
-                branches_of_one_row_are_not_undone_at_once,
+                many_branches_are_undone_in_one_batch,
+                batched_undo_handles_mixed_inserts_updates_and_deletes,
+                dirty_write_makes_only_its_own_branch_of_a_batch_stuck,
+                branches_that_share_a_row_are_not_undone_in_one_batch,
             }
-            dependent_rows { what_was_done_step_by_step_is_taken_back }
+            dependent_rows { changes_to_interdependent_rows_are_undone }
         }
     };
 }
@@ -207,130 +207,130 @@ macro_rules! everywhere {
 /// What databases promise that are servers.
 macro_rules! on_servers {
     ($database:ident) => {
-        promises! { $database:
+        shared_tests! { $database:
             blocked {
-                a_statement_that_waits_for_a_lock_is_told_again_and_again,
-                a_slow_statement_does_not_stand_still,
-                without_an_answer_a_slow_statement_counts_as_one_that_waits,
-                waiting_for_a_connection_is_standing_still,
-                who_must_let_go_is_run_again_or_told_so,
+                statement_waiting_for_a_lock_is_reported_as_blocked_repeatedly,
+                slow_statement_is_not_reported_as_blocked,
+                slow_statement_counts_as_blocked_if_the_lock_query_times_out,
+                branch_waiting_for_a_connection_is_reported_as_blocked,
+                holder_blocked_refusal_is_retried_or_returned_as_retryable,
             }
             branch {
-                for_update_asks_for_the_locks_while_it_holds_the_rows,
+                select_for_update_checks_global_row_locks,
             }
             cancelled {
-                a_commit_whose_answer_is_lost_is_doomed,
-                a_commit_whose_session_is_ended_leaves_nothing,
+                branch_is_doomed_if_its_commit_response_is_lost,
+                session_terminated_during_commit_leaves_no_changes,
             }
             cascades {
                 cascades_compare_values_as_the_foreign_key_does,
-                a_cascade_misses_no_row_that_is_added_meanwhile,
-                a_large_cascade_is_undone_and_a_larger_one_refused,
+                cascade_records_a_concurrently_inserted_child_row,
+                cascade_is_undone_at_the_row_limit_and_refused_above_it,
                 a_cascade_into_a_table_that_cannot_be_undone_is_refused,
             }
             concurrent {
-                images_hold_at_read_committed,
-                images_hold_at_repeatable_read,
-                images_hold_at_serializable,
+                concurrent_row_images_are_consistent_at_read_committed,
+                concurrent_row_images_are_consistent_at_repeatable_read,
+                concurrent_row_images_are_consistent_at_serializable,
             }
             crashes {
-                agents_may_die_at_any_moment_at_read_committed,
-                agents_may_die_at_any_moment_at_repeatable_read,
-                agents_may_die_at_any_moment_at_serializable,
+                balances_survive_agent_crashes_at_read_committed,
+                balances_survive_agent_crashes_at_repeatable_read,
+                balances_survive_agent_crashes_at_serializable,
             }
             escrow {
-                what_others_added_meanwhile_stays,
-                who_adds_nothing_is_in_nobodys_way,
-                a_row_in_escrow_that_is_found_is_not_missed,
-                a_row_that_looks_undone_is_undone_all_the_same,
-                any_other_write_takes_the_row_for_itself,
-                several_additions_are_one_change,
-                the_bounds_of_a_column_in_escrow_hold,
-                an_addition_that_cannot_be_taken_back_is_stuck,
+                escrow_undo_keeps_additions_of_other_transactions,
+                zero_escrow_delta_does_not_conflict,
+                escrow_row_that_was_found_is_not_checked_as_missing,
+                escrow_delta_is_undone_even_if_the_row_matches_its_before_image,
+                non_additive_write_locks_an_escrow_row_exclusively,
+                escrow_additions_in_one_branch_merge_into_one_delta,
+                escrow_bounds_are_enforced,
+                escrow_undo_is_stuck_if_the_row_is_gone_or_would_overflow,
                 a_column_that_cannot_be_in_escrow_is_refused,
             }
             global_lock {
-                rows_that_may_still_be_undone_are_not_seen,
-                a_checked_addition_takes_the_row_for_itself,
+                checked_locking_read_is_refused_while_its_rows_can_be_undone,
+                checked_escrow_addition_checks_the_exclusive_row_lock,
             }
             connection_cache {
-                the_next_transaction_needs_no_trip_for_its_connection,
-                settings_of_the_application_see_every_connection_come_back,
+                reusing_a_cached_connection_costs_no_round_trip,
+                application_release_hook_runs_after_every_transaction,
             }
             messages {
-                a_prepared_message_is_not_seen,
-                senders_and_writers_do_not_wait_for_each_other,
+                xa_message_is_invisible_until_the_branch_commits,
+                relay_and_publishers_do_not_block_each_other,
             }
-            relay { a_late_commit_is_not_overtaken_on_a_later_page }
+            relay { relay_keeps_key_order_when_a_message_commits_late }
             resumed {
-                a_savepoint_of_xa_takes_back_a_write_canceled_at_any_poll,
+                xa_savepoint_rolls_back_a_write_canceled_at_any_poll,
                 an_unknown_savepoint_does_not_let_xa_commit_a_canceled_write,
             }
             narrow {
-                what_others_wrote_beside_a_branch_stays,
-                what_others_wrote_over_a_branch_is_stuck,
-                whole_images_find_every_change_of_others,
-                a_row_that_others_deleted_is_not_made_up,
-                what_a_trigger_changed_is_recorded_too,
-                a_trigger_that_meddles_with_the_undo_is_noticed,
+                undo_keeps_other_writers_changes_to_unrecorded_columns,
+                undo_is_stuck_after_a_dirty_write_to_a_recorded_column,
+                full_images_detect_a_dirty_write_to_any_column,
+                deleted_row_is_not_recreated_from_a_partial_image,
+                columns_changed_by_a_trigger_are_recorded_and_undone,
+                undo_is_stuck_if_a_trigger_changes_the_restored_row,
             }
             rollback {
-                a_locked_row_is_tried_again_later,
-                a_pool_of_one_connection_cannot_block_a_rollback,
+                undo_of_a_locked_row_fails_and_succeeds_on_retry,
+                exhausted_application_pool_does_not_block_a_rollback,
             }
             savepoints { several_statements_in_one_text_run_or_are_refused_together }
             small_pools {
-                all_customers_of_hot_rows_are_served_by_two_connections,
-                all_customers_of_hot_rows_are_served_by_one_connection,
+                contended_transactions_all_complete_with_two_connections,
+                contended_transactions_all_complete_with_one_connection,
             }
-            large { documents_get_a_status_however_long_they_are }
-            batched_undo { a_locked_row_is_not_waited_for }
-            tcc { a_lost_session_is_not_known, a_try_costs_two_trips_and_an_end_too }
+            large { small_update_of_large_rows_fits_in_the_undo_record }
+            batched_undo { batched_undo_skips_a_branch_whose_row_is_locked }
+            tcc { tcc_try_with_a_lost_session_has_an_unknown_outcome, each_tcc_phase_adds_two_round_trips }
             beside_at {
-                beside_at_a_prepared_branch_holds_its_rows,
-                beside_at_xa_builds_on_nothing_undecided,
-                beside_at_xa_can_repeat_a_passing_refusal,
-                beside_at_savepoints_take_locks_back,
-                beside_at_locks_last_and_reads_are_not_branches,
+                xa_beside_at_takes_row_locks_without_an_undo_record,
+                xa_beside_at_is_refused_rows_of_an_undecided_at_branch,
+                xa_beside_at_can_retry_after_a_transient_refusal,
+                xa_beside_at_savepoint_rollback_discards_row_locks,
+                xa_beside_at_prepares_locking_reads_but_not_plain_reads,
             }
             interrupted {
-                a_late_prepare_fails,
+                xa_prepare_fails_after_rollback_deadline_or_refusal,
                 a_prepare_whose_connection_breaks_is_doomed_or_withdrawn,
-                a_branch_of_xa_dropped_anywhere_tells_the_truth,
-                a_statement_of_xa_dropped_half_way_leaves_only_rollback,
-                a_statement_of_xa_dropped_half_way_leaves_a_savepoint,
-                a_deadlock_and_a_lock_time_out_leave_xa_a_rollback,
+                xa_branch_dropped_at_any_poll_reports_its_real_outcome,
+                xa_branch_can_only_roll_back_after_a_canceled_statement,
+                xa_savepoint_rollback_recovers_from_a_canceled_statement,
+                xa_branch_can_only_roll_back_after_a_deadlock_or_lock_timeout,
             }
             open {
-                the_only_branch_of_xa_commits_in_one_phase_however_often,
-                one_phase_costs_as_much_as_a_local_transaction,
-                another_branch_makes_an_open_one_prepare,
-                a_rollback_reaches_an_open_branch,
-                an_open_branch_whose_session_is_gone_is_a_no,
-                an_agent_without_its_session_bars_an_open_branch,
-                agents_that_end_an_open_branch_at_once_agree,
-                open_neighbours_do_not_meet,
-                an_open_branch_that_waits_for_too_long_is_prepared,
-                whoever_needs_the_connection_of_an_open_branch_gets_it,
-                a_shutdown_prepares_what_is_open,
-                the_deadline_counts_for_the_vote_and_not_for_the_only_branch,
-                an_answer_that_is_lost_is_found_in_the_database,
-                a_foreign_fence_is_nobodys_guess,
-                an_open_branch_that_dies_in_the_last_message_is_a_no,
+                xa_one_phase_commit_is_idempotent,
+                xa_one_phase_commit_needs_no_extra_round_trips,
+                prepare_order_prepares_an_open_xa_branch_idempotently,
+                rollback_order_rolls_back_an_open_xa_branch,
+                open_xa_branch_with_a_lost_session_votes_no,
+                agent_that_does_not_hold_an_open_xa_branch_bars_it,
+                agents_racing_to_commit_an_open_xa_branch_agree,
+                open_xa_branches_commit_while_adjacent_branches_are_barred,
+                open_xa_branch_is_prepared_if_no_order_arrives_in_time,
+                open_xa_branch_yields_its_connection_to_a_waiting_task,
+                shutdown_prepares_open_xa_branches,
+                xa_deadline_applies_to_prepare_but_not_to_one_phase_commit,
+                xa_outcome_is_read_from_the_database_after_a_lost_response,
+                xa_order_is_stuck_on_an_unknown_fence_status,
+                open_xa_branch_terminated_while_ending_votes_no,
             }
             prepared {
-                a_prepared_branch_commits_however_often,
-                a_prepared_branch_rolls_back_however_often,
-                what_only_read_is_not_a_branch_of_xa,
-                statements_run_untouched_and_control_is_refused,
-                xa_costs_three_trips_and_one_in_phase_two,
-                outside_of_a_global_transaction_xa_is_a_plain_one,
-                xa_repeats_what_failed_for_a_passing_reason,
-                xa_needs_a_cluster_and_fences,
-                fences_of_ended_branches_of_xa_go,
-                fences_of_neighbours_do_not_meet,
-                prepared_branches_leave_connections_to_others,
-                foreign_prepared_transactions_are_nobodys_business,
+                commit_of_a_prepared_xa_branch_is_idempotent,
+                rollback_of_a_prepared_xa_branch_is_idempotent,
+                xa_transaction_without_writes_or_locks_is_not_a_branch,
+                xa_runs_statements_unchanged_but_refuses_transaction_control,
+                xa_takes_three_round_trips_in_phase_one_and_one_in_phase_two,
+                xa_transaction_outside_a_global_transaction_is_plain,
+                xa_run_retries_after_a_transient_refusal,
+                xa_requires_a_bound_cluster_and_the_fence_table,
+                fences_of_ended_xa_branches_are_purged,
+                xa_fences_with_adjacent_keys_do_not_block_each_other,
+                prepared_xa_branches_do_not_exhaust_the_pool,
+                foreign_prepared_transactions_are_ignored,
             }
         }
     };

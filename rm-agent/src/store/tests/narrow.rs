@@ -18,7 +18,7 @@ impl<DB: Server> Fixture<DB> {
     }
 }
 
-pub(super) async fn what_others_wrote_beside_a_branch_stays<DB: Server>() {
+pub(super) async fn undo_keeps_other_writers_changes_to_unrecorded_columns<DB: Server>() {
     let f = Fixture::<DB>::new(STOCK).await;
     f.branch(
         xid(1),
@@ -42,7 +42,7 @@ pub(super) async fn what_others_wrote_beside_a_branch_stays<DB: Server>() {
     );
 }
 
-pub(super) async fn what_others_wrote_over_a_branch_is_stuck<DB: Server>() {
+pub(super) async fn undo_is_stuck_after_a_dirty_write_to_a_recorded_column<DB: Server>() {
     for column in ["count = 5", "code = 'z'"] {
         let f = Fixture::<DB>::new(STOCK).await;
         f.branch(xid(1), &[EMPTY]).await.expect("commits");
@@ -59,7 +59,7 @@ pub(super) async fn what_others_wrote_over_a_branch_is_stuck<DB: Server>() {
     }
 }
 
-pub(super) async fn whole_images_find_every_change_of_others<DB: Server>() {
+pub(super) async fn full_images_detect_a_dirty_write_to_any_column<DB: Server>() {
     let f = Fixture::<DB>::with(STOCK, |builder| builder.full_images()).await;
     f.branch(xid(1), &[EMPTY]).await.expect("commits");
     f.execute("UPDATE stock SET note = 'theirs' WHERE product = 1")
@@ -73,7 +73,7 @@ pub(super) async fn whole_images_find_every_change_of_others<DB: Server>() {
     assert_eq!(f.whole_stock().await[0], "1,a,10,1,one,20");
 }
 
-pub(super) async fn a_row_that_others_deleted_is_not_made_up<DB: Server>() {
+pub(super) async fn deleted_row_is_not_recreated_from_a_partial_image<DB: Server>() {
     let f = Fixture::<DB>::new(STOCK).await;
     f.branch(xid(1), &[EMPTY]).await.expect("commits");
     f.execute("DELETE FROM stock WHERE product = 1").await;
@@ -90,7 +90,7 @@ pub(super) async fn a_row_that_others_deleted_is_not_made_up<DB: Server>() {
     assert_eq!(f.whole_stock().await.len(), 2);
 }
 
-pub(super) async fn what_a_trigger_changed_is_recorded_too<DB: Server>() {
+pub(super) async fn columns_changed_by_a_trigger_are_recorded_and_undone<DB: Server>() {
     let f = Fixture::<DB>::with(STOCK, |builder| builder.allow_trigger("stock", "touch")).await;
     f.execute(DB::TOUCH).await;
     let before = f.dump("stock").await;
@@ -102,7 +102,7 @@ pub(super) async fn what_a_trigger_changed_is_recorded_too<DB: Server>() {
 }
 
 /// It changes columns that the record does not hold.
-pub(super) async fn a_trigger_that_meddles_with_the_undo_is_noticed<DB: Server>() {
+pub(super) async fn undo_is_stuck_if_a_trigger_changes_the_restored_row<DB: Server>() {
     let f = Fixture::<DB>::new(STOCK).await;
     f.branch(xid(1), &[EMPTY]).await.expect("commits");
     f.execute(DB::TOUCH).await;

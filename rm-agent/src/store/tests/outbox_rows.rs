@@ -63,7 +63,7 @@ fn unsendable<DB: TestDatabase>() -> Vec<(&'static str, String, &'static str)> {
     rows
 }
 
-pub(super) async fn the_table_refuses_what_cannot_be_sent<DB: TestDatabase>() {
+pub(super) async fn outbox_constraints_reject_unsendable_rows<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("").await;
     for (column, value, word) in unsendable::<DB>() {
         let refused = f.try_execute(&insert::<DB>(column, &value)).await;
@@ -104,7 +104,7 @@ pub(super) async fn the_table_refuses_what_cannot_be_sent<DB: TestDatabase>() {
     assert_eq!(defects, [None; 10]);
 }
 
-pub(super) async fn an_older_table_migrates_and_its_bad_rows_stop_no_others<DB: TestDatabase>() {
+pub(super) async fn old_outbox_migrates_and_its_invalid_rows_block_no_others<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("DROP TABLE accede_outbox").await;
     let all = schema::print(&f.url).expect("a known scheme");
     let (before, _) = all

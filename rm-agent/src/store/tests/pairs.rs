@@ -238,7 +238,7 @@ async fn run_all<DB: TestDatabase>(
     Ok(counts)
 }
 
-pub(super) async fn two_transactions_end_as_in_one_database<DB: TestDatabase>() {
+pub(super) async fn random_transaction_pairs_match_serial_execution<DB: TestDatabase>() {
     let (mut url, _folder) = DB::create().await;
     if DB::ON == On::MariaDb {
         // A connection that gives a statement up before it prepares the next one waits for 40 ms.
@@ -282,24 +282,24 @@ pub(super) async fn two_transactions_end_as_in_one_database<DB: TestDatabase>() 
 }
 
 /// How the second transaction fared while the first was not decided.
-enum Met {
+enum RunOutcome {
     /// It ran, and each of its statements changed so many rows.
     Ran(Vec<u64>),
     /// It was kept waiting.
-    PooledConnection,
+    Blocked,
     /// The database or this library refused a statement.
     Failed,
 }
 
-fn met(result: Result<Vec<u64>, sqlx::Error>) -> Result<Met, String> {
+fn outcome(result: Result<Vec<u64>, sqlx::Error>) -> Result<RunOutcome, String> {
     match result {
-        Ok(counts) => Ok(Met::Ran(counts)),
+        Ok(counts) => Ok(RunOutcome::Ran(counts)),
         Err(error) => match Error::from_sqlx(&error) {
-            Some(Error::Refused(_)) => Ok(Met::PooledConnection),
+            Some(Error::Refused(_)) => Ok(RunOutcome::Blocked),
             Some(Error::Table { .. } | Error::Statement { .. } | Error::Row { .. }) => {
-                Ok(Met::Failed)
+                Ok(RunOutcome::Failed)
             }
-            None if sql_state(&error).is_some() => Ok(Met::Failed),
+            None if sql_state(&error).is_some() => Ok(RunOutcome::Failed),
             _ => Err(format!("{error}")),
         },
     }
@@ -345,27 +345,27 @@ impl<'a, DB: TestDatabase> Pair<'a, DB> {
     }
 
     /// Runs one of them as a branch.
-    async fn run(&self, which: usize) -> Result<Met, String> {
+    async fn run(&self, which: usize) -> Result<RunOutcome, String> {
         let texts = self.texts[which].iter().map(|sql| self.names.live(sql));
         let texts: Vec<String> = texts.collect();
         let result = run_all(self.f, Some(self.xids[which]), &texts).await;
         if result.is_err() {
             self.f.registrar.end(self.xids[which]);
         }
-        met(result)
+        outcome(result)
     }
 
     /// Chooses statements until they run or are kept waiting: most break a constraint by
     /// themselves, and what failed has left nothing.
-    async fn choose(&mut self, which: usize, random: &mut Random) -> Result<Met, String> {
+    async fn choose(&mut self, which: usize, random: &mut Random) -> Result<RunOutcome, String> {
         for _ in 0..ATTEMPTS {
             self.texts[which] = transaction(random, Constraints::of(DB::ON));
             match self.run(which).await? {
-                Met::Failed => {}
-                met => return Ok(met),
+                RunOutcome::Failed => {}
+                outcome => return Ok(outcome),
             }
         }
-        Ok(Met::Failed)
+        Ok(RunOutcome::Failed)
     }
 
     async fn end(&self, which: usize) -> Result<(), String> {
@@ -385,11 +385,11 @@ impl<'a, DB: TestDatabase> Pair<'a, DB> {
         random: &mut Random,
         counts: &mut Counts,
     ) -> Result<Option<Vec<u64>>, String> {
-        if !matches!(self.choose(0, random).await?, Met::Ran(_)) {
+        if !matches!(self.choose(0, random).await?, RunOutcome::Ran(_)) {
             self.texts[0].clear();
         }
         let changed = match self.choose(1, random).await? {
-            Met::Ran(changed) => {
+            RunOutcome::Ran(changed) => {
                 counts.independent += 1;
                 // They can end in any order.
                 let order = if random.once_in(2) { [0, 1] } else { [1, 0] };
@@ -398,18 +398,18 @@ impl<'a, DB: TestDatabase> Pair<'a, DB> {
                 }
                 Some(changed)
             }
-            Met::PooledConnection => {
+            RunOutcome::Blocked => {
                 counts.waited += 1;
                 self.end(0).await?;
                 let again = self.run(1).await?;
                 self.end(1).await?;
                 match again {
-                    Met::Ran(changed) => Some(changed),
-                    Met::Failed => None,
-                    Met::PooledConnection => return Err("the second waits for nobody".to_owned()),
+                    RunOutcome::Ran(changed) => Some(changed),
+                    RunOutcome::Failed => None,
+                    RunOutcome::Blocked => return Err("the second waits for nobody".to_owned()),
                 }
             }
-            Met::Failed => {
+            RunOutcome::Failed => {
                 counts.failed += 1;
                 self.end(0).await?;
                 None

@@ -18,7 +18,7 @@ use crate::{
 
 impl TestDatabase for Postgres {
     const ON: On = On::Postgres;
-    const AWAY: &'static str = "postgres://x@127.0.0.1:1/x";
+    const UNREACHABLE_URL: &'static str = "postgres://x@127.0.0.1:1/x";
     const END_SESSION: &'static str = "SELECT pg_terminate_backend(pg_backend_pid())";
     const LONG: [&'static str; 2] = ["text", "bytea"];
     const SLOW: &'static str = "pg_sleep(0.3) IS NOT NULL";
@@ -114,7 +114,7 @@ impl Server for Postgres {
 
 everywhere!(Postgres);
 on_servers!(Postgres);
-promises! { Postgres:
-    cancelled { a_failed_statement_leaves_only_rollback }
-    dependent_rows { agents_take_it_back_as_well }
+shared_tests! { Postgres:
+    cancelled { branch_can_only_roll_back_after_a_failed_statement }
+    dependent_rows { changes_to_interdependent_rows_are_undone_in_batches }
 }

@@ -15,8 +15,8 @@ use tokio::{
 #[derive(Default)]
 pub(in crate::store) struct RoundTrips {
     count: AtomicUsize,
-    loses_answers: AtomicBool,
-    last_words: Mutex<Option<Vec<u8>>>,
+    drops_responses: AtomicBool,
+    final_response: Mutex<Option<Vec<u8>>>,
     stays_open: AtomicBool,
 }
 
@@ -27,26 +27,26 @@ impl RoundTrips {
     }
 
     /// From now on a connection ends when the server answers on it; the client hears nothing.
-    pub(in crate::store) fn lose_answers(&self, yes: bool) {
-        self.loses_answers.store(yes, Ordering::SeqCst);
+    pub(in crate::store) fn drop_responses(&self, yes: bool) {
+        self.drops_responses.store(yes, Ordering::SeqCst);
     }
 
     /// The next time the server answers, the client hears this in its place, and the connection
     /// ends.
-    pub(in crate::store) fn answer_by(&self, words: Vec<u8>) {
-        *self.last_words.lock() = Some(words);
+    pub(in crate::store) fn answer_by(&self, bytes: Vec<u8>) {
+        *self.final_response.lock() = Some(bytes);
     }
 
     /// The same, but the connection stays open, and the client hears nothing more.
-    pub(in crate::store) fn fall_silent_after(&self, words: Vec<u8>) {
+    pub(in crate::store) fn fall_silent_after(&self, bytes: Vec<u8>) {
         self.stays_open.store(true, Ordering::SeqCst);
-        self.answer_by(words);
+        self.answer_by(bytes);
     }
 
     /// What the client hears in place of the server's answer, as the last thing.
-    fn last_words(&self) -> Option<Vec<u8>> {
-        let loses = self.loses_answers.load(Ordering::SeqCst);
-        self.last_words.lock().take().or(loses.then(Vec::new))
+    fn final_response(&self) -> Option<Vec<u8>> {
+        let loses = self.drops_responses.load(Ordering::SeqCst);
+        self.final_response.lock().take().or(loses.then(Vec::new))
     }
 }
 
@@ -78,7 +78,7 @@ pub(in crate::store) async fn start(url: &str) -> (String, Arc<RoundTrips>) {
             tokio::spawn(async move {
                 let to_client = pump(server_read, client_write, || {
                     server_spoke.store(true, Ordering::SeqCst);
-                    trips.last_words()
+                    trips.final_response()
                 });
                 let _open = to_client.await;
                 if trips.stays_open.swap(false, Ordering::SeqCst) {
@@ -94,12 +94,12 @@ pub(in crate::store) async fn start(url: &str) -> (String, Arc<RoundTrips>) {
 async fn pump(
     mut from: tokio::net::tcp::OwnedReadHalf,
     mut to: tokio::net::tcp::OwnedWriteHalf,
-    last_words: impl Fn() -> Option<Vec<u8>>,
+    final_response: impl Fn() -> Option<Vec<u8>>,
 ) -> tokio::net::tcp::OwnedWriteHalf {
     let mut buffer = vec![0; 64 * 1024];
     while let Ok(length @ 1..) = from.read(&mut buffer).await {
-        if let Some(words) = last_words() {
-            let _ = to.write_all(&words).await;
+        if let Some(bytes) = final_response() {
+            let _ = to.write_all(&bytes).await;
             break;
         }
         if to.write_all(&buffer[..length]).await.is_err() {

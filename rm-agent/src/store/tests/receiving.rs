@@ -200,7 +200,9 @@ impl<DB: TestDatabase> Taking<DB> {
 }
 
 /// That a message was received is a change of the branch that opens it.
-pub(super) async fn a_message_comes_again_if_its_global_transaction_rolls_back<DB: TestDatabase>() {
+pub(super) async fn message_is_handled_again_after_its_global_transaction_rolls_back<
+    DB: TestDatabase,
+>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let handlers = EnvelopeHandlers {
         topic: "order.placed",
@@ -249,7 +251,7 @@ pub(super) async fn a_message_comes_again_if_its_global_transaction_rolls_back<D
     assert_eq!(receive().await, "1,9,a");
 }
 
-pub(super) async fn a_message_that_nobody_can_read_is_stuck<DB: TestDatabase>() {
+pub(super) async fn undecodable_message_is_stuck<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let (subscriber, calls) = subscribe(&f, 0);
     for (payload, part) in [
@@ -267,7 +269,7 @@ pub(super) async fn a_message_that_nobody_can_read_is_stuck<DB: TestDatabase>() 
 }
 
 /// PostgreSQL has rolled the work back by then; the others go on without that statement.
-pub(super) async fn an_ignored_error_loses_no_message<DB: TestDatabase>() {
+pub(super) async fn handler_that_ignores_an_sql_error_loses_no_message<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let received = subscribe(&f, 0)
         .0
@@ -280,7 +282,7 @@ pub(super) async fn an_ignored_error_loses_no_message<DB: TestDatabase>() {
     );
 }
 
-pub(super) async fn only_what_is_old_is_forgotten<DB: TestDatabase>() {
+pub(super) async fn only_expired_inbox_and_unsettled_rows_are_deleted<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let received = subscribe(&f, 0)
         .0

@@ -57,7 +57,7 @@ async fn answer(connection: &Connection, tag: u64, outcomes: Vec<Option<Code>>) 
 
 /// What is refused for now comes again, with the later ones of its key behind it, and what is refused for
 /// good holds back its key.
-pub(super) async fn an_agent_sends_what_was_written<DB: TestDatabase>() {
+pub(super) async fn relay_sends_in_key_order_and_handles_refusals<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("").await;
     let mut tx = f.pool.begin_plain().await.expect("begins");
     for (topic, body) in [
@@ -117,7 +117,7 @@ pub(super) async fn an_agent_sends_what_was_written<DB: TestDatabase>() {
 }
 
 /// The first of a key commits behind the relay's back, and the second lands on a page that is still to come.
-pub(super) async fn a_late_commit_is_not_overtaken_on_a_later_page<DB: Server>() {
+pub(super) async fn relay_keeps_key_order_when_a_message_commits_late<DB: Server>() {
     let f = Fixture::<DB>::new("").await;
     let write = async |body| {
         let mut tx = f.pool.begin_plain().await.expect("begins");

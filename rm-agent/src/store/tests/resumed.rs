@@ -55,7 +55,7 @@ async fn check_and_reset<DB: TestDatabase>(f: &Fixture<DB>, result: &Result<(), 
     f.registrar.release();
 }
 
-pub(super) async fn a_savepoint_takes_back_a_write_canceled_at_any_poll<DB: TestDatabase>() {
+pub(super) async fn savepoint_rolls_back_a_write_canceled_at_any_poll<DB: TestDatabase>() {
     for (is_branch, tries_more) in [(true, false), (true, true), (false, false)] {
         let f = Fixture::<DB>::new(STOCK).await;
         at_every_poll(async |times| {
@@ -146,7 +146,7 @@ pub(super) async fn an_acquired_connection_continues_after_a_read_canceled_at_an
     .await;
 }
 
-pub(super) async fn a_savepoint_of_xa_takes_back_a_write_canceled_at_any_poll<DB: Server>()
+pub(super) async fn xa_savepoint_rolls_back_a_write_canceled_at_any_poll<DB: Server>()
 where
     i64: for<'q> sqlx::Encode<'q, DB> + sqlx::Type<DB>,
 {

@@ -14,7 +14,7 @@ use crate::{
     },
 };
 
-pub(super) async fn a_branch_is_undone_once<DB: TestDatabase>() {
+pub(super) async fn repeated_rollback_undoes_a_branch_only_once<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let before = f.dump("stock").await;
     f.branch(
@@ -40,7 +40,7 @@ pub(super) async fn a_branch_is_undone_once<DB: TestDatabase>() {
     assert_eq!(f.undo_rows().await, 1);
 }
 
-pub(super) async fn commits_delete_the_records<DB: TestDatabase>() {
+pub(super) async fn commit_deletes_undo_records<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     for number in 1..=3 {
         f.registrar.release();
@@ -58,7 +58,9 @@ pub(super) async fn commits_delete_the_records<DB: TestDatabase>() {
     assert_eq!(f.undo_rows().await, 0);
 }
 
-pub(super) async fn rows_that_others_changed_are_reported_with_their_repair<DB: TestDatabase>() {
+pub(super) async fn dirty_write_is_reported_with_difference_and_repair_statement<
+    DB: TestDatabase,
+>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let before = f.dump("stock").await;
     f.branch(
@@ -87,7 +89,7 @@ pub(super) async fn rows_that_others_changed_are_reported_with_their_repair<DB: 
     again.expect("all rows are as before");
 }
 
-pub(super) async fn an_operator_may_force_or_accept<DB: TestDatabase>() {
+pub(super) async fn operator_can_force_an_undo_or_accept_a_dirty_write<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let before = f.dump("stock").await;
     for (number, policy) in [(1, UndoPolicy::Forced), (2, UndoPolicy::AcceptCurrent)] {
@@ -116,7 +118,7 @@ pub(super) async fn an_operator_may_force_or_accept<DB: TestDatabase>() {
     }
 }
 
-pub(super) async fn a_lost_or_damaged_record_is_stuck<DB: TestDatabase>() {
+pub(super) async fn rollback_is_stuck_if_the_undo_record_is_missing_or_corrupt<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let (reason, ..) = stuck(f.roll_back(xid(1), 1).await);
     assert!(reason.contains("undo record is missing"), "{reason}");
@@ -139,7 +141,7 @@ pub(super) async fn a_lost_or_damaged_record_is_stuck<DB: TestDatabase>() {
     );
 }
 
-pub(super) async fn an_undo_never_cascades_to_rows_of_others<DB: TestDatabase>() {
+pub(super) async fn undo_never_cascades_to_rows_of_other_writers<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(
         "CREATE TABLE parent (id INTEGER PRIMARY KEY);
          CREATE TABLE child (id INTEGER PRIMARY KEY, p INTEGER,
@@ -178,7 +180,7 @@ pub(super) async fn an_undo_never_cascades_to_rows_of_others<DB: TestDatabase>()
     assert!(f.dump("parent").await.is_empty());
 }
 
-pub(super) async fn listed_columns_keep_what_others_wrote<DB: TestDatabase>() {
+pub(super) async fn undo_keeps_other_writers_values_in_merge_columns<DB: TestDatabase>() {
     let f = Fixture::<DB>::with(STOCK, |builder| builder.merge_column("stock", "code")).await;
     f.branch(xid(1), &["UPDATE stock SET count = 0 WHERE product = 1"])
         .await
@@ -189,7 +191,7 @@ pub(super) async fn listed_columns_keep_what_others_wrote<DB: TestDatabase>() {
     assert_eq!(f.stock().await[0], "1,10,theirs");
 }
 
-pub(super) async fn two_rollbacks_at_once_and_many_branches_do_not_deadlock<DB: TestDatabase>() {
+pub(super) async fn concurrent_duplicate_rollbacks_do_not_deadlock<DB: TestDatabase>() {
     let rows: Vec<String> = (1..=40).map(|id| format!("({id}, 0)")).collect();
     let f = Fixture::<DB>::new(&format!(
         "CREATE TABLE t (id INTEGER PRIMARY KEY, v INTEGER); INSERT INTO t VALUES {};",
@@ -263,9 +265,9 @@ pub(super) async fn a_database_belongs_to_one_cluster<DB: TestDatabase>() {
     assert_eq!(again.database_id, meta.database_id);
 }
 
-pub(super) async fn a_database_that_is_away_is_unavailable<DB: TestDatabase>() {
+pub(super) async fn unreachable_database_is_reported_as_unavailable<DB: TestDatabase>() {
     let registrar = std::sync::Arc::new(super::registrar::TestRegistrar::default());
-    let builder = AtPool::<DB>::builder(DB::AWAY)
+    let builder = AtPool::<DB>::builder(DB::UNREACHABLE_URL)
         .resource("gone")
         .acquire_timeout(Duration::from_millis(100));
     let pool = builder.build(registrar);
@@ -280,7 +282,7 @@ pub(super) async fn a_database_that_is_away_is_unavailable<DB: TestDatabase>() {
     );
 }
 
-pub(super) async fn a_locked_row_is_tried_again_later<DB: Server>() {
+pub(super) async fn undo_of_a_locked_row_fails_and_succeeds_on_retry<DB: Server>() {
     let f = Fixture::<DB>::new(STOCK).await;
     f.branch(xid(1), &["UPDATE stock SET count = 1"])
         .await
@@ -301,7 +303,7 @@ pub(super) async fn a_locked_row_is_tried_again_later<DB: Server>() {
     f.roll_back(xid(1), 1).await.expect("free");
 }
 
-pub(super) async fn a_pool_of_one_connection_cannot_block_a_rollback<DB: Server>() {
+pub(super) async fn exhausted_application_pool_does_not_block_a_rollback<DB: Server>() {
     let f = Fixture::<DB>::with(STOCK, |builder| builder.max_connections(1)).await;
     f.branch(xid(1), &["UPDATE stock SET count = 0 WHERE product = 1"])
         .await

@@ -40,7 +40,7 @@ const DONE: (bool, UndoPolicy) = (true, UndoPolicy::Check);
 struct Take {
     account: i64,
     #[serde(default)]
-    trouble: Option<String>,
+    fault: Option<String>,
 }
 
 /// Takes five from an account, and returns what the step before returned, and one.
@@ -64,11 +64,11 @@ impl<DB: TestDatabase> SagaStep for Taking<DB> {
         step: StepInput<Take>,
     ) -> Result<serde_json::Value, HandlerError> {
         let runs = self.runs.fetch_add(1, Ordering::Relaxed) + 1;
-        knows_and_cannot_join(step.xid());
+        assert_xid_is_set_but_not_joinable(step.xid());
         let account = step.input.account;
         let take = format!("UPDATE account SET free = free - 5 WHERE id = {account}");
         run(&mut *tx, &take).await?;
-        match step.input.trouble.as_deref() {
+        match step.input.fault.as_deref() {
             Some("definite") => return Err(HandlerError::definite("not enough money")),
             Some("retry") if runs == 1 => return Err(HandlerError::retry("come back")),
             Some("panic") if runs == 1 => panic!("oh no"),
@@ -84,8 +84,8 @@ impl<DB: TestDatabase> SagaStep for Taking<DB> {
         tx: &mut FencedTransaction<DB>,
         step: StepInput<Take>,
     ) -> Result<(), HandlerError> {
-        knows_and_cannot_join(step.xid());
-        if step.input.trouble.as_deref() == Some("no way back") {
+        assert_xid_is_set_but_not_joinable(step.xid());
+        if step.input.fault.as_deref() == Some("no way back") {
             return Err(HandlerError::definite("the money is spent"));
         }
         // What it returned says which run it was; only one can be compensated.
@@ -98,7 +98,7 @@ impl<DB: TestDatabase> SagaStep for Taking<DB> {
     }
 }
 
-fn knows_and_cannot_join(xid: Xid) {
+fn assert_xid_is_set_but_not_joinable(xid: Xid) {
     use accede_link::context::{current_xid, joinable};
     assert_eq!((current_xid(), joinable()), (Some(xid), None));
 }
@@ -172,20 +172,20 @@ fn ran(result: &'static str) -> Result<Ended, PhaseTwoError> {
     Ok(Ended::Ran(result.as_bytes().into()))
 }
 
-pub(super) async fn steps_take_effect_once_and_are_taken_back<DB: TestDatabase>() {
+pub(super) async fn saga_steps_take_effect_once_and_are_compensated<DB: TestDatabase>() {
     let Fixture {
         pool, registrar, ..
     } = &Fixture::<DB>::new(SETUP).await;
-    once_and_back(pool).await;
-    barred(pool).await;
-    trouble(pool).await;
-    at_once(pool).await;
-    stands_still(pool, registrar).await;
-    has_its_own_connections(pool).await;
+    check_idempotence(pool).await;
+    check_late_step_is_barred(pool).await;
+    check_failures(pool).await;
+    check_concurrent_orders(pool).await;
+    check_blocked_step_is_reported(pool, registrar).await;
+    check_separate_pools(pool).await;
 }
 
 /// A step takes effect once and returns the same each time, and so does its compensation.
-async fn once_and_back<DB: TestDatabase>(pool: &AtPool<DB>) {
+async fn check_idempotence<DB: TestDatabase>(pool: &AtPool<DB>) {
     let f = Served::new(pool);
     let input = r#"{"account":1}"#;
     for _ in 0..2 {
@@ -209,7 +209,7 @@ async fn once_and_back<DB: TestDatabase>(pool: &AtPool<DB>) {
 }
 
 /// A compensation without a step does nothing, and bars the step.
-async fn barred<DB: TestDatabase>(pool: &AtPool<DB>) {
+async fn check_late_step_is_barred<DB: TestDatabase>(pool: &AtPool<DB>) {
     let f = Served::new(pool);
     let input = r#"{"account":2}"#;
     for _ in 0..2 {
@@ -223,41 +223,41 @@ async fn barred<DB: TestDatabase>(pool: &AtPool<DB>) {
 }
 
 /// What goes wrong leaves nothing behind.
-async fn trouble<DB: TestDatabase>(pool: &AtPool<DB>) {
-    for (branch, trouble, expected) in [
+async fn check_failures<DB: TestDatabase>(pool: &AtPool<DB>) {
+    for (branch, fault, expected) in [
         (21, "definite", "not enough money"),
         (22, "large", "16386 bytes, but the limit is 16384"),
     ] {
         let f = Served::new(pool);
-        let input = format!(r#"{{"account":3,"trouble":"{trouble}"}}"#);
+        let input = format!(r#"{{"account":3,"fault":"{fault}"}}"#);
         let Ok(Ended::Refused(why)) = f.run(branch, &input).await else {
-            panic!("{trouble}: it cannot be done");
+            panic!("{fault}: it cannot be done");
         };
         assert!(why.contains(expected), "{why}");
-        assert_eq!(f.free(3).await, 100, "{trouble}");
+        assert_eq!(f.free(3).await, 100, "{fault}");
         f.compensate(branch, CHECK, &input)
             .await
             .expect("nothing to do");
-        assert_eq!(f.free(3).await, 100, "{trouble}");
+        assert_eq!(f.free(3).await, 100, "{fault}");
     }
-    for (branch, trouble, expected) in [(23, "retry", "come back"), (24, "panic", "oh no")] {
+    for (branch, fault, expected) in [(23, "retry", "come back"), (24, "panic", "oh no")] {
         let f = Served::new(pool);
-        let input = format!(r#"{{"account":3,"trouble":"{trouble}"}}"#);
+        let input = format!(r#"{{"account":3,"fault":"{fault}"}}"#);
         let failed = f.run(branch, &input).await.expect_err("the first attempt");
         assert!(failed.to_string().contains(expected), "{failed}");
         assert!(matches!(failed, PhaseTwoError::Failed { .. }));
-        assert_eq!(f.run(branch, &input).await, ran("42"), "{trouble}");
+        assert_eq!(f.run(branch, &input).await, ran("42"), "{fault}");
         f.compensate(branch, DONE, &input)
             .await
             .expect("compensated");
-        assert_eq!(f.free(3).await, 100, "{trouble}");
+        assert_eq!(f.free(3).await, 100, "{fault}");
     }
     let f = Served::new(pool);
     let Ok(Ended::Refused(why)) = f.run(25, r#"{"account":"three"}"#).await else {
         panic!("nobody can read that");
     };
     assert!(why.contains("cannot be read"), "{why}");
-    let input = r#"{"account":3,"trouble":"no way back"}"#;
+    let input = r#"{"account":3,"fault":"no way back"}"#;
     assert_eq!(f.run(26, input).await, ran("41"));
     let stuck = f.compensate(26, DONE, input).await.expect_err("stuck");
     assert!(matches!(&stuck, PhaseTwoError::Stuck { reason, .. } if reason.contains("spent")));
@@ -265,7 +265,7 @@ async fn trouble<DB: TestDatabase>(pool: &AtPool<DB>) {
 }
 
 /// The same step ordered of two at once, and a compensation beside it.
-async fn at_once<DB: TestDatabase>(pool: &AtPool<DB>) {
+async fn check_concurrent_orders<DB: TestDatabase>(pool: &AtPool<DB>) {
     let f = Served::new(pool);
     let input = r#"{"account":4}"#;
     let (one, two) = tokio::join!(f.run(31, input), f.run(31, input));
@@ -290,7 +290,10 @@ async fn at_once<DB: TestDatabase>(pool: &AtPool<DB>) {
 }
 
 /// A step that waits for a row says so: who holds it may wait for this transaction.
-async fn stands_still<DB: TestDatabase>(pool: &AtPool<DB>, registrar: &TestRegistrar) {
+async fn check_blocked_step_is_reported<DB: TestDatabase>(
+    pool: &AtPool<DB>,
+    registrar: &TestRegistrar,
+) {
     let f = Served::new(pool);
     let _ = registrar.take_all_events();
     // What was told before does not count.
@@ -300,12 +303,12 @@ async fn stands_still<DB: TestDatabase>(pool: &AtPool<DB>, registrar: &TestRegis
         .expect("begins");
     let hold = "UPDATE account SET frozen = frozen WHERE id = 2";
     run(&mut holder, hold).await.expect("locks");
-    let told = async {
+    let release = async {
         let reported = tokio::time::timeout(Duration::from_secs(120), registrar.waiting.notified());
         reported.await.expect("the wait is reported");
         AtPool::<DB>::roll_back(&mut holder).await;
     };
-    let (ended, ()) = tokio::join!(f.run(61, r#"{"account":2}"#), told);
+    let (ended, ()) = tokio::join!(f.run(61, r#"{"account":2}"#), release);
     assert_eq!(ended, ran("41"));
     let blocked = Event::Blocked(key(61).xid);
     assert!(registrar.take_all_events().contains(&blocked));
@@ -313,7 +316,7 @@ async fn stands_still<DB: TestDatabase>(pool: &AtPool<DB>, registrar: &TestRegis
 
 /// Branches that hold all connections, and perhaps wait for the step's transaction, keep no step from
 /// its end; nor do steps keep a compensation from it.
-async fn has_its_own_connections<DB: TestDatabase>(pool: &AtPool<DB>) {
+async fn check_separate_pools<DB: TestDatabase>(pool: &AtPool<DB>) {
     let f = Served::new(pool);
     let input = r#"{"account":1}"#;
     let application = all_of(pool.plain()).await;
@@ -324,7 +327,7 @@ async fn has_its_own_connections<DB: TestDatabase>(pool: &AtPool<DB>) {
     assert_eq!(f.run(72, input).await, ran("42"));
 }
 
-pub(super) async fn what_a_step_writes_beside_its_transaction_is_refused<DB: TestDatabase>() {
+pub(super) async fn saga_step_write_outside_its_own_transaction_is_refused<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(SETUP).await;
     let step = Some(TransactionContext::of_step(xid(77)));
     let write = "UPDATE account SET free = free - 5 WHERE id = 1";

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{Fixture, STOCK, TestDatabase, inside, own, registrar::Event, run, xa::Server, xid};
 use crate::Error;
 
-pub(super) async fn what_came_after_a_savepoint_is_dropped_with_its_locks<DB: TestDatabase>() {
+pub(super) async fn savepoint_rollback_discards_later_changes_and_their_locks<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let before = f.dump("stock").await;
     let mut tx = f.pool.begin_in(xid(1)).await.expect("begins");
@@ -39,7 +39,7 @@ pub(super) async fn what_came_after_a_savepoint_is_dropped_with_its_locks<DB: Te
     assert_eq!(f.dump("stock").await, before);
 }
 
-pub(super) async fn a_failure_inside_a_savepoint_is_taken_back<DB: TestDatabase>() {
+pub(super) async fn savepoint_rollback_recovers_from_a_failed_statement<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     for is_branch in [false, true] {
         let mut tx = match is_branch {
@@ -69,9 +69,7 @@ pub(super) async fn a_failure_inside_a_savepoint_is_taken_back<DB: TestDatabase>
     }
 }
 
-pub(super) async fn a_statement_dropped_half_way_is_taken_back_with_its_savepoint<
-    DB: TestDatabase,
->() {
+pub(super) async fn savepoint_rollback_recovers_from_a_canceled_statement<DB: TestDatabase>() {
     let f = Fixture::<DB>::with(STOCK, |builder| builder.allow_function("sleep")).await;
     let mut tx = f.pool.begin_in(xid(1)).await.expect("begins");
     run(&mut tx, "UPDATE stock SET count = 11 WHERE product = 1")

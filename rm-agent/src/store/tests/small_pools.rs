@@ -70,10 +70,10 @@ async fn all_buy<DB: Server>(connections: u32, first: u64) {
     assert_eq!(f.dump("item").await.len(), CUSTOMERS as usize);
 }
 
-pub(super) async fn all_customers_of_hot_rows_are_served_by_two_connections<DB: Server>() {
+pub(super) async fn contended_transactions_all_complete_with_two_connections<DB: Server>() {
     all_buy::<DB>(2, FIRST).await;
 }
 
-pub(super) async fn all_customers_of_hot_rows_are_served_by_one_connection<DB: Server>() {
+pub(super) async fn contended_transactions_all_complete_with_one_connection<DB: Server>() {
     all_buy::<DB>(1, FIRST + CUSTOMERS).await;
 }

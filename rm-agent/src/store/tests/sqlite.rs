@@ -22,7 +22,7 @@ pub(in crate::store) fn folder() -> TempDir {
 
 impl TestDatabase for Sqlite {
     const ON: On = On::Sqlite;
-    const AWAY: &'static str = "sqlite:///nowhere/shop.db";
+    const UNREACHABLE_URL: &'static str = "sqlite:///nowhere/shop.db";
     const SLOW: &'static str = "(WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n
         WHERE i < 300000) SELECT MAX(i) FROM n) > 0";
 
@@ -84,4 +84,4 @@ impl TestDatabase for Sqlite {
 }
 
 everywhere!(Sqlite);
-promises! { Sqlite: cancelled { a_failed_statement_leaves_only_rollback } }
+shared_tests! { Sqlite: cancelled { branch_can_only_roll_back_after_a_failed_statement } }

@@ -83,7 +83,7 @@ enum Fault {
     Database,
     Panic,
     /// Its session ends, and it does not notice.
-    Cut,
+    SessionLost,
     /// It never ends.
     Hangs,
 }
@@ -113,7 +113,7 @@ impl<DB: TestDatabase> FreezeAction<DB> {
                 Ok(())
             }
             Some(Fault::Panic) => panic!("as planned"),
-            Some(Fault::Cut) => {
+            Some(Fault::SessionLost) => {
                 let _ = run(tx, DB::END_SESSION).await;
                 Ok(())
             }
@@ -289,7 +289,7 @@ const CANCELLED: i64 = 2;
 const BARRED: i64 = 3;
 
 /// Effects come once, in either direction, and never in both.
-pub(super) async fn effects_come_once<DB: TestDatabase>() {
+pub(super) async fn tcc_confirm_and_cancel_take_effect_once<DB: TestDatabase>() {
     let Fixture {
         pool, registrar, ..
     } = &Fixture::<DB>::new(SETUP).await;
@@ -338,7 +338,7 @@ pub(super) async fn effects_come_once<DB: TestDatabase>() {
 }
 
 /// A cancel without a try does nothing, and bars a late one; a confirm without a try is stuck.
-pub(super) async fn orders_without_a_try<DB: TestDatabase>() {
+pub(super) async fn tcc_without_a_try_cancel_bars_it_and_confirm_is_stuck<DB: TestDatabase>() {
     let Fixture {
         pool, registrar, ..
     } = &Fixture::<DB>::new(SETUP).await;
@@ -357,8 +357,8 @@ pub(super) async fn orders_without_a_try<DB: TestDatabase>() {
         "{late:?}"
     );
     assert_eq!(f.money().await, (100, 0));
-    let told = registrar.take_events();
-    assert_eq!(told.last(), Some(&Event::Withdrawn(xid(1), 1)));
+    let events = registrar.take_events();
+    assert_eq!(events.last(), Some(&Event::Withdrawn(xid(1), 1)));
 
     for order in [f.confirm(key(2)).await, f.cancel(key(3), true).await] {
         assert!(is_stuck(&order, "no trace of its try"), "{order:?}");
@@ -382,7 +382,7 @@ pub(super) async fn orders_without_a_try<DB: TestDatabase>() {
 }
 
 /// A try that does not come through leaves nothing, here and at the coordinator.
-pub(super) async fn failed_tries_leave_nothing<DB: TestDatabase>() {
+pub(super) async fn failed_tcc_try_leaves_no_changes<DB: TestDatabase>() {
     let Fixture {
         pool, registrar, ..
     } = &Fixture::<DB>::new(SETUP).await;
@@ -414,8 +414,8 @@ pub(super) async fn failed_tries_leave_nothing<DB: TestDatabase>() {
         .await
         .expect_err("late");
     assert!(matches!(late.accede(), Error::GaveUp { .. }), "{late:?}");
-    let told = registrar.take_events();
-    assert_eq!(told.last(), Some(&Event::Withdrawn(xid(3), 1)));
+    let events = registrar.take_events();
+    assert_eq!(events.last(), Some(&Event::Withdrawn(xid(3), 1)));
 
     let long = Freeze {
         note: "x".repeat(limits::MAX_PAYLOAD_BYTES),
@@ -451,7 +451,7 @@ pub(super) async fn failed_tries_leave_nothing<DB: TestDatabase>() {
 }
 
 /// A future that is dropped half-way leaves no local transaction, and tells the coordinator.
-pub(super) async fn dropped_tries_leave_nothing<DB: TestDatabase>() {
+pub(super) async fn dropped_tcc_try_rolls_back_and_withdraws_its_branch<DB: TestDatabase>() {
     let Fixture {
         pool, registrar, ..
     } = &Fixture::<DB>::new(SETUP).await;
@@ -486,7 +486,7 @@ pub(super) async fn dropped_tries_leave_nothing<DB: TestDatabase>() {
 }
 
 /// What handlers run into is told apart, and leaves nothing half-done.
-pub(super) async fn handlers_fail<DB: TestDatabase>() {
+pub(super) async fn tcc_handler_failures_are_classified_and_rolled_back<DB: TestDatabase>() {
     let Fixture {
         pool, registrar, ..
     } = &Fixture::<DB>::new(SETUP).await;
@@ -526,7 +526,9 @@ pub(super) async fn handlers_fail<DB: TestDatabase>() {
 }
 
 /// Arguments of other versions, and what is none.
-pub(super) async fn arguments_have_versions<DB: TestDatabase>() {
+pub(super) async fn tcc_upgrades_old_arguments_and_rejects_newer_or_malformed_ones<
+    DB: TestDatabase,
+>() {
     let Fixture {
         pool, registrar, ..
     } = &Fixture::<DB>::new(SETUP).await;
@@ -565,7 +567,7 @@ pub(super) async fn arguments_have_versions<DB: TestDatabase>() {
 }
 
 /// Everybody at once: nobody deadlocks, each branch ends one way with one effect.
-pub(super) async fn all_at_once<DB: TestDatabase>() {
+pub(super) async fn concurrent_tcc_calls_take_effect_once_without_deadlock<DB: TestDatabase>() {
     let Fixture {
         pool, registrar, ..
     } = &Fixture::<DB>::new(SETUP).await;
@@ -628,12 +630,12 @@ pub(super) async fn all_at_once<DB: TestDatabase>() {
 }
 
 /// The session ends before the commit: the coordinator hears that nobody knows.
-pub(super) async fn a_lost_session_is_not_known<DB: TestDatabase>() {
+pub(super) async fn tcc_try_with_a_lost_session_has_an_unknown_outcome<DB: TestDatabase>() {
     let Fixture {
         pool, registrar, ..
     } = &Fixture::<DB>::new(SETUP).await;
     let f = Served::new(pool, registrar);
-    f.fault(Fault::Cut);
+    f.fault(Fault::SessionLost);
     let lost = f
         .freeze
         .call_in(xid(1), five_of(1))
@@ -643,15 +645,15 @@ pub(super) async fn a_lost_session_is_not_known<DB: TestDatabase>() {
         matches!(lost.accede(), Error::CommitUnknown { .. }),
         "{lost:?}"
     );
-    let told = registrar.take_events();
-    assert_eq!(told.last(), Some(&Event::Doomed(xid(1), 1)));
+    let events = registrar.take_events();
+    assert_eq!(events.last(), Some(&Event::Doomed(xid(1), 1)));
     f.cancel(key(1), false)
         .await
         .expect("empty: it did not commit");
     assert_eq!(f.money().await, (100, 0));
 
     f.freeze.call_in(xid(2), five_of(1)).await.expect("tried");
-    f.fault(Fault::Cut);
+    f.fault(Fault::SessionLost);
     let lost = f.confirm(key(2)).await;
     assert!(
         matches!(
@@ -665,7 +667,7 @@ pub(super) async fn a_lost_session_is_not_known<DB: TestDatabase>() {
     assert_eq!(f.money().await, (95, 0));
 }
 
-pub(super) async fn a_try_costs_two_trips_and_an_end_too<DB: TestDatabase>() {
+pub(super) async fn each_tcc_phase_adds_two_round_trips<DB: TestDatabase>() {
     let base = Fixture::<DB>::new(SETUP).await;
     let (url, trips) = proxy::start(&base.url).await;
     let pool = base.another(&url, |builder| builder.max_connections(1));

@@ -135,7 +135,7 @@ impl<DB: TestDatabase> Served<DB> {
             |column: &str, id: u32| format!("SELECT {column} FROM account WHERE id = {id}");
         let sql = [column("free", 1), column("frozen", 1), column("frozen", 2)];
         match numbers(self.pool.plain(), &sql.join(" UNION ALL ")).await[..] {
-            [free, frozen, heard] => (free, frozen, heard),
+            [free, frozen, pre_commits] => (free, frozen, pre_commits),
             ref other => panic!("{other:?}"),
         }
     }
@@ -160,7 +160,7 @@ impl<DB: TestDatabase> Served<DB> {
     }
 
     /// A branch in this phase.
-    async fn bring(&self, number: u64, phase: Phase) {
+    async fn advance_to(&self, number: u64, phase: Phase) {
         if phase == Phase::Working {
             return;
         }
@@ -180,17 +180,17 @@ fn is_stuck<T>(result: &Result<T, PhaseTwoError>, words: &str) -> bool {
 }
 
 /// A promise, the news of its commit and its commit, each ordered twice.
-pub(super) async fn three_phases<DB: TestDatabase>() {
+pub(super) async fn three_phase_commit_tolerates_repeated_and_reordered_orders<DB: TestDatabase>() {
     let Fixture {
         pool, registrar, ..
     } = &Fixture::<DB>::new(SETUP).await;
     let f = Served::new(pool, registrar);
     f.promise(1).await;
     assert_eq!((f.money().await, f.status(1).await), ((95, 5, 0), vec![0]));
-    let told = [Event::Registered(xid(1), 1, 0), Event::Done(xid(1), 1)];
-    assert_eq!(registrar.take_events(), told);
-    let heard = f.order(1, Job::PreCommit).await;
-    assert_eq!(heard, Ok(Ended::PreCommitted));
+    let events = [Event::Registered(xid(1), 1, 0), Event::Done(xid(1), 1)];
+    assert_eq!(registrar.take_events(), events);
+    let ended = f.order(1, Job::PreCommit).await;
+    assert_eq!(ended, Ok(Ended::PreCommitted));
     assert_eq!((f.money().await, f.status(1).await), ((95, 5, 1), vec![4]));
     for _ in 0..2 {
         assert_eq!(f.order(1, Job::Commit).await, Ok(Ended::Finished));
@@ -214,7 +214,7 @@ pub(super) async fn three_phases<DB: TestDatabase>() {
 }
 
 /// A no, a promise that is taken back, and one that comes after its rollback.
-pub(super) async fn promises_are_taken_back<DB: TestDatabase>() {
+pub(super) async fn three_phase_abort_undoes_a_promise_and_bars_a_late_one<DB: TestDatabase>() {
     let Fixture {
         pool, registrar, ..
     } = &Fixture::<DB>::new(SETUP).await;
@@ -252,7 +252,9 @@ pub(super) async fn promises_are_taken_back<DB: TestDatabase>() {
 }
 
 /// Every cell of the table of what a participant may do alone.
-pub(super) async fn goes_by_the_table<DB: TestDatabase>() {
+pub(super) async fn three_phase_participant_without_orders_follows_the_decision_table<
+    DB: TestDatabase,
+>() {
     let Fixture {
         pool, registrar, ..
     } = &Fixture::<DB>::new(SETUP).await;
@@ -261,11 +263,11 @@ pub(super) async fn goes_by_the_table<DB: TestDatabase>() {
     for phase in Phase::ALL {
         for knows in Knows::ALL {
             number += 1;
-            f.bring(number, phase).await;
+            f.advance_to(number, phase).await;
             let (before, status) = (f.money().await, f.status(number).await);
             let done = f.alone(number, knows).await;
             let (after, now) = (f.money().await, f.status(number).await);
-            let (free, frozen, heard) = before;
+            let (free, frozen, pre_commits) = before;
             let cell = format!("{phase:?} and {knows:?}: {done:?}");
             // Nobody asks about what has no trace: it is as one that was barred.
             let phase = match phase {
@@ -274,9 +276,9 @@ pub(super) async fn goes_by_the_table<DB: TestDatabase>() {
             };
             let allowed = may(phase, knows);
             let expected = match allowed {
-                May::PreCommit => ((free, frozen, heard + 1), vec![4]),
-                May::Commit => ((free, frozen - 5, heard), vec![1]),
-                May::Abort => ((free + 5, frozen - 5, heard), vec![2]),
+                May::PreCommit => ((free, frozen, pre_commits + 1), vec![4]),
+                May::Commit => ((free, frozen - 5, pre_commits), vec![1]),
+                May::Abort => ((free + 5, frozen - 5, pre_commits), vec![2]),
                 May::Choose | May::Ask | May::Rest | May::Never => (before, status),
             };
             assert_eq!((after, now), expected, "{cell}");
@@ -289,7 +291,7 @@ pub(super) async fn goes_by_the_table<DB: TestDatabase>() {
 }
 
 /// The promises that are looked after: those that are open, with what they were called with.
-pub(super) async fn open_promises_are_found<DB: TestDatabase>() {
+pub(super) async fn only_unfinished_three_phase_promises_are_listed<DB: TestDatabase>() {
     let Fixture {
         pool, registrar, ..
     } = &Fixture::<DB>::new(SETUP).await;
@@ -301,7 +303,7 @@ pub(super) async fn open_promises_are_found<DB: TestDatabase>() {
         Phase::Aborted,
     ];
     for (number, phase) in (1..).zip(phases) {
-        f.bring(number, phase).await;
+        f.advance_to(number, phase).await;
     }
     let mut found = f.promises(2).await;
     found.sort_by_key(|promise| promise.key);

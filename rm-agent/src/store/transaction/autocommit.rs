@@ -25,7 +25,7 @@ use crate::{
 #[derive(Debug)]
 pub struct AtPoolConnection<DB: Dialect>(AtConnection<DB>);
 
-hands_on!(AtPoolConnection: 0, AtConnection, Dialect);
+deref_to_connection!(AtPoolConnection: 0, AtConnection, Dialect);
 
 impl<DB: Dialect> AtPoolConnection<DB> {
     pub(in crate::store) fn of(AtTransaction(mut connection): AtTransaction<DB>) -> Self {
@@ -91,7 +91,7 @@ impl<DB: Dialect> AtConnection<DB> {
     }
 
     /// Boxed, because it is recursive and would enlarge the futures of all transactions.
-    pub(super) fn start_alone(
+    pub(super) fn start_autocommit(
         &mut self,
         statement: Statement<DB>,
     ) -> BoxFuture<'_, Result<Steps<'_, DB>, sqlx::Error>> {
@@ -104,7 +104,7 @@ impl<DB: Dialect> AtConnection<DB> {
             let is_locking = matches!(kind, Kind::Branch(_) | Kind::Checked(_));
             let mut retry = Retry::new(kind.patience(self.pool.lock_wait()));
             loop {
-                match self.run_alone(statement.clone()).await {
+                match self.run_in_own_transaction(statement.clone()).await {
                     Err(error) if is_locking && retry.may_retry(&error) => {
                         retry.pause(Some(&error)).await;
                     }
@@ -114,7 +114,10 @@ impl<DB: Dialect> AtConnection<DB> {
         })
     }
 
-    async fn run_alone(&mut self, statement: Statement<DB>) -> Result<Vec<Step<DB>>, sqlx::Error> {
+    async fn run_in_own_transaction(
+        &mut self,
+        statement: Statement<DB>,
+    ) -> Result<Vec<Step<DB>>, sqlx::Error> {
         let one = self.one_transaction().await?;
         let steps = async { one.0.start(statement).await?.try_collect().await }.await;
         match steps {

@@ -90,9 +90,9 @@ impl<DB: Dialect> Branch<DB> {
 
     /// After this error, the application may read again, and its earlier reads of these rows no longer count.
     pub(in crate::store) fn note_failure(&self, pool: &AtPool<DB>, error: &sqlx::Error) {
-        let was_told = matches!(Error::from_sqlx(error), Some(Error::StaleRead { .. }));
+        let is_stale_read = matches!(Error::from_sqlx(error), Some(Error::StaleRead { .. }));
         let reads_again = is_retryable(error) && self.basis.is_renewed_by_retry();
-        if let Some(xid) = self.xid.filter(|_| was_told || reads_again) {
+        if let Some(xid) = self.xid.filter(|_| is_stale_read || reads_again) {
             pool.first_reads().note_retry(xid, &self.basis);
         }
     }

@@ -49,7 +49,7 @@ impl<DB: Dialect> LockCheck<'_, DB> {
         let mut parts: Vec<_> = std::iter::once(0..rows.len()).collect();
         while let Some(part) = parts.pop() {
             let keys: BTreeSet<LockKey> = rows[part.clone()].iter().flatten().cloned().collect();
-            match self.ask(keys).await {
+            match self.check_exclusive(keys).await {
                 Ok(()) => {}
                 Err(Error::Refused(refused)) if self.wait == Wait::Skip && is_held(&refused) => {
                     if part.len() == 1 {
@@ -68,7 +68,7 @@ impl<DB: Dialect> LockCheck<'_, DB> {
 
     /// Asks about all that a local transaction has changed or relies on.
     pub(in crate::store) async fn all(&self, locks: RowLocks) -> Result<(), Error> {
-        self.ask(locks.exclusive).await?;
+        self.check_exclusive(locks.exclusive).await?;
         if let Some(check) = self.request(locks.shared)? {
             self.pool.registrar().check_shared_locks(check).await?;
         }
@@ -76,7 +76,7 @@ impl<DB: Dialect> LockCheck<'_, DB> {
     }
 
     /// Asks about these rows.
-    async fn ask(&self, keys: impl IntoIterator<Item = LockKey>) -> Result<(), Error> {
+    async fn check_exclusive(&self, keys: impl IntoIterator<Item = LockKey>) -> Result<(), Error> {
         if let Some(check) = self.request(keys.into_iter().collect())? {
             self.pool.registrar().check_locks(check).await?;
         }

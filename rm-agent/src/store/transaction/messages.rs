@@ -18,7 +18,7 @@ impl<DB: OwnTables> AtConnection<DB> {
     pub(crate) async fn write_message(&mut self, row: NewRow<'_>) -> Result<(), sqlx::Error> {
         self.roll_back_dropped().await?;
         if self.branch.is_none() {
-            return self.write_message_plainly(row).await;
+            return self.write_message_non_branch(row).await;
         }
         if self.usable()? == State::Idle {
             self.begin_branch().await?;
@@ -44,7 +44,7 @@ impl<DB: OwnTables> AtConnection<DB> {
 
     /// A message is mostly the last thing that a transaction writes, so it waits for the COMMIT's round
     /// trip. Inside a savepoint it does not: its failure must not outlast that.
-    async fn write_message_plainly(&mut self, row: NewRow<'_>) -> Result<(), sqlx::Error> {
+    async fn write_message_non_branch(&mut self, row: NewRow<'_>) -> Result<(), sqlx::Error> {
         self.begin_non_branch().await?;
         let is_small = self.deferred.len() + row.message.body.len() <= DEFERRED_MESSAGE_BYTES;
         if is_small && self.savepoints.is_empty() && !self.only_reads() {

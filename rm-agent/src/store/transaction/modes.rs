@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_spellings_of_all_databases_are_read_and_nothing_else() {
+    fn parse_accepts_begin_syntax_of_all_databases_and_rejects_other_sql() {
         let serializable = Some(LEVELS[3]);
         for (statement, isolation, read_only) in [
             ("BEGIN", None, false),

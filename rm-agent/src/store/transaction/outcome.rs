@@ -26,7 +26,7 @@ pub(crate) struct Outcome {
     branch: u32,
     /// The message that commits may have left.
     pub(crate) sent: bool,
-    told: bool,
+    reported: bool,
 }
 
 impl std::fmt::Debug for Outcome {
@@ -45,7 +45,7 @@ impl Outcome {
             xid,
             branch,
             sent: false,
-            told: false,
+            reported: false,
         }
     }
 
@@ -87,31 +87,31 @@ impl Outcome {
     }
 
     pub(crate) fn done(mut self) {
-        self.told = true;
+        self.reported = true;
         admission::note_branch(self.xid);
         self.registrar.done(self.xid, self.branch);
     }
 
     pub(crate) fn withdrawn(mut self) {
-        self.told = true;
+        self.reported = true;
         self.registrar.withdrawn(self.xid, self.branch);
     }
 
     /// An order's answer tells it.
     pub(crate) fn reported_by_order(mut self) {
-        self.told = true;
+        self.reported = true;
         self.registrar.over(self.xid, self.branch);
     }
 
     pub(crate) fn doomed(mut self, detail: String) {
-        self.told = true;
+        self.reported = true;
         self.registrar.doomed(self.xid, self.branch, detail);
     }
 }
 
 impl Drop for Outcome {
     fn drop(&mut self) {
-        match (self.told, self.sent) {
+        match (self.reported, self.sent) {
             (true, _) => {}
             // Its connection is rolled back or closed; it can never commit.
             (false, false) => self.registrar.withdrawn(self.xid, self.branch),

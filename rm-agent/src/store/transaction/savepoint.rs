@@ -39,7 +39,7 @@ impl<DB: Dialect> Drop for AtSavepoint<'_, DB> {
     }
 }
 
-hands_on!(AtSavepoint<'_>: transaction, AtConnection, Dialect);
+deref_to_connection!(AtSavepoint<'_>: transaction, AtConnection, Dialect);
 
 impl<DB: Dialect> AtSavepoint<'_, DB> {
     /// Releases the savepoint and keeps its changes as part of the transaction.

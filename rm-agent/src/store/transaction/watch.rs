@@ -68,7 +68,7 @@ impl<P: Watched> Watch<P> {
             tokio::select! {
                 biased;
                 output = &mut work => return output,
-                () = self.look(xid) => {}
+                () = self.report_if_blocked(xid) => {}
             }
         }
     }
@@ -88,8 +88,8 @@ impl<P: Watched> Watch<P> {
         stream::unfold((self, steps), next).boxed()
     }
 
-    async fn look(&self, xid: Xid) {
-        if self.stands_still().await {
+    async fn report_if_blocked(&self, xid: Xid) {
+        if self.is_blocked().await {
             tracing::debug!(%xid, resource = self.pool.resource(), "branch is blocked in the database");
             self.pool.registrar().blocked(xid);
         }
@@ -98,13 +98,13 @@ impl<P: Watched> Watch<P> {
     /// Whether the branch waits for a lock, and is not just slow. What cannot be found out counts
     /// as a wait: telling the coordinator in vain makes others run again, not telling it may let
     /// both wait until their timeouts.
-    async fn stands_still(&self) -> bool {
+    async fn is_blocked(&self) -> bool {
         let Some(backend) = self.backend else {
             return true;
         };
         let ask = async {
             // One question at a time: the few connections are there to finish branches.
-            let _turn = self.pool.questions().acquire().await.ok()?;
+            let _permit = self.pool.questions().acquire().await.ok()?;
             self.pool.waits(backend).await
         };
         !matches!(

@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn there_is_room_for_so_many() {
+    async fn claims_and_open_branches_count_against_the_limit() {
         let kept = KeptOpen::<u8>::default();
         assert!(kept.claim(key(1, 1).xid).is_none(), "off unless allowed");
         kept.allow(2);
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_order_waits_for_the_branch_that_is_on_its_way() {
+    async fn order_waits_for_a_branch_that_is_still_registering() {
         let kept = Arc::new(KeptOpen::<u8>::default());
         kept.allow(2);
         let claim = kept.claim(key(1, 1).xid).expect("room");
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_oldest_goes_first() {
+    async fn take_older_returns_the_oldest_open_branch_first() {
         let kept = KeptOpen::<u8>::default();
         kept.allow(2);
         assert!(kept.tend() && !kept.tend());

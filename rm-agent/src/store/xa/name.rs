@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_says_which_branch_it_is_and_only_ours_do() {
+    fn branch_names_round_trip_and_foreign_names_are_rejected() {
         let xid = Xid::from_u64(0x1234_5678_9abc).expect("not zero");
         let key = BranchKey { xid, branch: 7 };
         let name = of_branch("accede:00ff:", key);
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_tied_database_has_names() {
+    fn name_prefix_requires_a_database_bound_to_a_cluster() {
         let mut meta = Meta {
             database_id: Uuid::nil(),
             cluster_id: None,

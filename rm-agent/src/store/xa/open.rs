@@ -86,7 +86,7 @@ impl<L> Open<L> {
     }
 
     /// Prepares it without an order, as it would have been without being kept open.
-    async fn end_alone<P: KeepsOpen<Local = L>>(mut self, pool: &P) {
+    async fn prepare_without_order<P: KeepsOpen<Local = L>>(mut self, pool: &P) {
         let prepare = pool.end_local(self.key, &mut self.local, End::Prepare);
         match prepare.await {
             Vote::Yes => self.outcome.done(),
@@ -193,7 +193,7 @@ async fn tend<P: KeepsOpen>(pool: P) {
         while let Some((open, claim)) = pool.kept_open().take_older(patience) {
             let pool = pool.clone();
             tokio::spawn(async move {
-                open.end_alone(&pool).await;
+                open.prepare_without_order(&pool).await;
                 drop(claim);
             });
             if patience.is_zero() {
@@ -211,7 +211,7 @@ async fn tend<P: KeepsOpen>(pool: P) {
 pub(in crate::store) async fn end_all<P: KeepsOpen>(pool: &P) {
     pool.kept_open().allow(0);
     while let Some((open, claim)) = pool.kept_open().take_older(Duration::ZERO) {
-        open.end_alone(pool).await;
+        open.prepare_without_order(pool).await;
         drop(claim);
     }
 }

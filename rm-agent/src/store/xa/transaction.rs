@@ -45,7 +45,7 @@ use crate::{
 #[derive(Debug)]
 pub struct XaTransaction<DB: Concurrent>(pub(in crate::store) XaConnection<DB>);
 
-hands_on!(XaTransaction: 0, XaConnection, Concurrent);
+deref_to_connection!(XaTransaction: 0, XaConnection, Concurrent);
 
 impl<DB: Concurrent> XaTransaction<DB> {
     /// Returns the XID of the global transaction, or `None` if this is not a branch.

@@ -70,7 +70,7 @@ pub(crate) trait InboxTables: OwnTables {
     async fn answer(tx: &mut AtConnection<Self>, id: Uuid) -> sqlx::Result<Option<Vec<u8>>>;
 }
 
-macro_rules! notes {
+macro_rules! impl_inbox_tables {
     ($($database:ident: $id:literal, $second:literal, $insert:literal, $unless_taken:literal;)*) => {$(
         #[async_trait]
         impl InboxTables for sqlx::$database {
@@ -108,7 +108,7 @@ macro_rules! notes {
     )*};
 }
 
-notes! {
+impl_inbox_tables! {
     Postgres: "$1::uuid", "$2", "INSERT", " ON CONFLICT DO NOTHING";
     MySql: "?", "?", "INSERT IGNORE", "";
     Sqlite: "?", "?", "INSERT", " ON CONFLICT DO NOTHING";

@@ -33,15 +33,15 @@ impl LeaseCandidate {
 #[async_trait]
 pub(crate) trait Leases {
     /// Takes or keeps a lease for this long by the database's clock. False: somebody else has it.
-    async fn apply_for_lease(&self, applicant: &LeaseCandidate, term: Duration) -> DbResult<bool>;
+    async fn apply_for_lease(&self, candidate: &LeaseCandidate, term: Duration) -> DbResult<bool>;
 }
 
 #[async_trait]
 impl<DB: OwnTables> Leases for AtPool<DB> {
-    async fn apply_for_lease(&self, applicant: &LeaseCandidate, term: Duration) -> DbResult<bool> {
-        let (owner, name) = (applicant.owner, DB::text(&applicant.name));
+    async fn apply_for_lease(&self, candidate: &LeaseCandidate, term: Duration) -> DbResult<bool> {
+        let (owner, name) = (candidate.owner, DB::text(&candidate.name));
         let (now, until) = (DB::NOW, DB::after(term));
-        let (table, row, make) = match applicant.subscription.as_deref().map(DB::text) {
+        let (table, row, make) = match candidate.subscription.as_deref().map(DB::text) {
             None => ("accede_relay", "only_row".to_owned(), String::new()),
             Some(subscription) => {
                 let make = format!(

@@ -164,7 +164,7 @@ fn decoded<DB: OwnTables, T: prost::Message + Default>(
 }
 
 /// Words for people in a statement. They may quote a message, and no message may make the statement fail.
-fn words<DB: OwnTables>(text: &str) -> String {
+fn text_literal<DB: OwnTables>(text: &str) -> String {
     let end = text.floor_char_boundary(accede_rules::limits::MAX_TEXT_BYTES);
     DB::text(&text[..end].replace('\0', " "))
 }

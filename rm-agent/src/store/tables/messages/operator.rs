@@ -13,7 +13,7 @@ use super::{
     outbox::{Disposition, disposition},
     parked,
     row::{self, COLUMNS},
-    select, text, words,
+    select, text, text_literal,
 };
 use crate::{
     error::{Error, failed_while},
@@ -196,18 +196,18 @@ pub(crate) async fn repair_messages<DB: InboxTables>(
     repair: &Repair,
 ) -> sqlx::Result<()> {
     let subscription = &found.subscription;
-    let (table, afresh) = match subscription.is_empty() {
+    let (table, reset) = match subscription.is_empty() {
         true => ("accede_outbox", "problem = NULL".to_owned()),
         false => ("accede_parked", format!("failures = 0, due = {}", DB::NOW)),
     };
-    let row = still_there(pool, table, found).await?.matches::<DB>();
+    let row = find_listed_row(pool, table, found).await?.matches::<DB>();
     let Repair::Drop {
         by,
         reason,
         compensate,
     } = repair
     else {
-        let retried = DB::finish(pool, format!("UPDATE {table} SET {afresh} WHERE {row}")).await;
+        let retried = DB::finish(pool, format!("UPDATE {table} SET {reset} WHERE {row}")).await;
         return Ok(
             retried.map_err(|error| failed_while("retrying the message", error.to_string()))?
         );
@@ -219,8 +219,8 @@ pub(crate) async fn repair_messages<DB: InboxTables>(
     // The note keeps a repeat from taking effect. If it is there, the message has taken effect after all.
     let id = Uuid::from_slice(&message.message_id).unwrap_or_default();
     if subscription.is_empty() || DB::note(&mut tx, id, subscription).await? {
-        let values =
-            [&message.id(), &message.topic, subscription, by, reason].map(|text| words::<DB>(text));
+        let values = [&message.id(), &message.topic, subscription, by, reason]
+            .map(|text| text_literal::<DB>(text));
         let record = format!(
             "INSERT INTO accede_dropped (message_id, topic, subscription, dropped_by, reason) VALUES ({})",
             values.join(", ")
@@ -235,7 +235,7 @@ pub(crate) async fn repair_messages<DB: InboxTables>(
 }
 
 /// The row of a message that was listed, perhaps before a failover.
-async fn still_there<DB: InboxTables>(
+async fn find_listed_row<DB: InboxTables>(
     pool: &AtPool<DB>,
     table: &str,
     found: &WaitingMessage,

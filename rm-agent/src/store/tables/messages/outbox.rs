@@ -7,7 +7,7 @@ use super::{
     DbResult, RowKey, delete, finds, missing,
     refusal::WriteError,
     row::{self, COLUMNS},
-    select, text, words,
+    select, text, text_literal,
 };
 use crate::{
     error::Error,
@@ -242,7 +242,7 @@ impl<DB: OwnTables> Outbox for AtPool<DB> {
     }
 
     async fn set_aside(&self, row: &RowKey, problem: &str) -> DbResult {
-        let (problem, row) = (words::<DB>(problem), row.matches::<DB>());
+        let (problem, row) = (text_literal::<DB>(problem), row.matches::<DB>());
         DB::finish(
             self,
             format!("UPDATE accede_outbox SET problem = {problem} WHERE {row}"),

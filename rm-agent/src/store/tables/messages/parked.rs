@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use prost::Message as _;
 use uuid::Uuid;
 
-use super::{DbResult, RowKey, count, decoded, select, text, words};
+use super::{DbResult, RowKey, count, decoded, select, text, text_literal};
 use crate::{
     limits::PARKED_BATCH,
     store::{pool::AtPool, tables::own_tables::OwnTables},
@@ -64,14 +64,14 @@ pub(crate) trait Parked {
         &self,
         subscription: &str,
         message: &MessageDelivery,
-        setback: &ParkReason,
+        reason: &ParkReason,
     ) -> DbResult;
 
     /// Some that are due and the first of their keys; or the one of this [`key_id`].
     async fn due(&self, subscription: &str, key: Option<&str>) -> DbResult<Vec<Due>>;
 
     /// Another attempt has failed.
-    async fn park_again(&self, row: &RowKey, setback: &ParkReason) -> DbResult;
+    async fn park_again(&self, row: &RowKey, reason: &ParkReason) -> DbResult;
 
     /// It has taken effect.
     async fn unpark(&self, row: RowKey) -> DbResult;
@@ -95,19 +95,19 @@ impl<DB: OwnTables> Parked for AtPool<DB> {
         &self,
         subscription: &str,
         message: &MessageDelivery,
-        setback: &ParkReason,
+        reason: &ParkReason,
     ) -> DbResult {
         let insert = format!(
             "INSERT INTO accede_parked (subscription, message_id, topic, key_id, delivery, failures, problem, due) \
              VALUES ({}, '{}', {}, '{}', {}, {}, {}, {}) {}",
             DB::text(subscription),
             message.id(),
-            words::<DB>(&message.topic),
+            text_literal::<DB>(&message.topic),
             key_id(message),
             DB::bytes(&message.encode_to_vec()),
-            setback.failures,
-            words::<DB>(&setback.problem),
-            setback.due::<DB>(),
+            reason.failures,
+            text_literal::<DB>(&reason.problem),
+            reason.due::<DB>(),
             DB::unless_taken("due"),
         );
         DB::finish(self, insert).await
@@ -135,12 +135,12 @@ impl<DB: OwnTables> Parked for AtPool<DB> {
         select(self, ask, read).await
     }
 
-    async fn park_again(&self, row: &RowKey, setback: &ParkReason) -> DbResult {
+    async fn park_again(&self, row: &RowKey, reason: &ParkReason) -> DbResult {
         let note = format!(
             "UPDATE accede_parked SET failures = {}, problem = {}, due = {} WHERE {}",
-            setback.failures,
-            words::<DB>(&setback.problem),
-            setback.due::<DB>(),
+            reason.failures,
+            text_literal::<DB>(&reason.problem),
+            reason.due::<DB>(),
             row.matches::<DB>(),
         );
         DB::finish(self, note).await

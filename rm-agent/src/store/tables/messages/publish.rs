@@ -13,7 +13,7 @@ use crate::store::{
 };
 
 /// Those of sqlx.
-macro_rules! publishes {
+macro_rules! impl_publish {
     ($($connection:ident: $database:ident),*) => {$(
         impl Publish for $connection {
             async fn publish(&mut self, message: Message) -> Result<MessageId, sqlx::Error> {
@@ -26,12 +26,12 @@ macro_rules! publishes {
     )*};
 }
 
-publishes!(PgConnection: Postgres, MySqlConnection: MySql, SqliteConnection: Sqlite);
+impl_publish!(PgConnection: Postgres, MySqlConnection: MySql, SqliteConnection: Sqlite);
 
 impl<DB: OwnTables> Publish for AtConnection<DB> {
     async fn publish(&mut self, message: Message) -> Result<MessageId, sqlx::Error> {
         if self.autocommits {
-            return self.publish_alone(message).await;
+            return self.publish_autocommit(message).await;
         }
         let sender = self.xid().map(|xid| (xid, None));
         self.write_message(NewRow::new(&message, sender)?).await?;
@@ -41,7 +41,10 @@ impl<DB: OwnTables> Publish for AtConnection<DB> {
 }
 
 impl<DB: OwnTables> AtConnection<DB> {
-    fn publish_alone(&mut self, message: Message) -> BoxFuture<'_, Result<MessageId, sqlx::Error>> {
+    fn publish_autocommit(
+        &mut self,
+        message: Message,
+    ) -> BoxFuture<'_, Result<MessageId, sqlx::Error>> {
         Box::pin(async move {
             let one = self.one_transaction().await?;
             let id = one.0.publish(message).await?;

@@ -2,10 +2,10 @@
 //! so the first transaction must be decided first.
 
 use super::{
-    ALL, CUSTOMERS,
-    Meets::{Nothing, Waits, WaitsInVain},
+    ALL, CUSTOMERS, Case,
+    Expected::{NoConflict, Waits, WaitsThenFails},
     On::{MariaDb, Postgres, Sqlite},
-    PURCHASES, Story,
+    PURCHASES,
 };
 
 const USERS: &str = "
@@ -31,35 +31,35 @@ CREATE TABLE keyed (shop INT, name TEXT COLLATE NOCASE, note TEXT, PRIMARY KEY (
   WITHOUT ROWID;
 INSERT INTO keyed VALUES (1, 'ann', ''), (1, 'bob', '');";
 
-pub(super) const STORIES: &[Story] = &[
-    Story {
+pub(super) const CASES: &[Case] = &[
+    Case {
         name: "a key is taken by a row that may vanish",
         on: ALL,
         schema: USERS,
         tables: &["app_user"],
         first: &["INSERT INTO app_user VALUES (5, 'e@x', 0)"],
         second: &["INSERT INTO app_user VALUES (5, 'f@x', 0)"],
-        meets: Waits,
+        expected: Waits,
     },
-    Story {
+    Case {
         name: "a unique value is taken by a row that may vanish",
         on: ALL,
         schema: USERS,
         tables: &["app_user"],
         first: &["INSERT INTO app_user VALUES (5, 'e@x', 0)"],
         second: &["UPDATE app_user SET email = 'e@x' WHERE id = 1"],
-        meets: Waits,
+        expected: Waits,
     },
-    Story {
+    Case {
         name: "get or create finds what may vanish",
         on: &[Postgres, Sqlite],
         schema: USERS,
         tables: &["app_user"],
         first: &["INSERT INTO app_user VALUES (5, 'e@x', 0)"],
         second: &["INSERT INTO app_user VALUES (5, 'f@x', 0) ON CONFLICT DO NOTHING"],
-        meets: Waits,
+        expected: Waits,
     },
-    Story {
+    Case {
         name: "get or create finds one of several that may vanish",
         on: &[Postgres, Sqlite],
         schema: USERS,
@@ -68,9 +68,9 @@ pub(super) const STORIES: &[Story] = &[
         second: &[
             "INSERT INTO app_user (email, id) VALUES ('b@x', 2), ('e@x', 7) ON CONFLICT DO NOTHING",
         ],
-        meets: Waits,
+        expected: Waits,
     },
-    Story {
+    Case {
         name: "get or create by a query finds what may vanish",
         on: &[Postgres, Sqlite],
         schema: USERS,
@@ -79,63 +79,63 @@ pub(super) const STORIES: &[Story] = &[
         second: &[
             "INSERT INTO app_user SELECT id + 4, 'g@x', 1 FROM app_user WHERE id = 1 ON CONFLICT DO NOTHING",
         ],
-        meets: Waits,
+        expected: Waits,
     },
-    Story {
+    Case {
         name: "get or create finds what may vanish",
         on: &[MariaDb],
         schema: USERS,
         tables: &["app_user"],
         first: &["INSERT INTO app_user VALUES (5, 'e@x', 0)"],
         second: &["INSERT IGNORE INTO app_user VALUES (5, 'f@x', 0)"],
-        meets: Waits,
+        expected: Waits,
     },
-    Story {
+    Case {
         name: "get or create finds one of several that may vanish",
         on: &[MariaDb],
         schema: USERS,
         tables: &["app_user"],
         first: &["INSERT INTO app_user VALUES (5, 'e@x', 0)"],
         second: &["INSERT IGNORE INTO app_user (email, id) VALUES ('b@x', 2), ('e@x', 7)"],
-        meets: Waits,
+        expected: Waits,
     },
-    Story {
+    Case {
         name: "get or create finds what may vanish",
         on: &[Sqlite],
         schema: USERS,
         tables: &["app_user"],
         first: &["INSERT INTO app_user VALUES (5, 'e@x', 0)"],
         second: &["INSERT OR IGNORE INTO app_user VALUES (5, 'f@x', 0)"],
-        meets: Waits,
+        expected: Waits,
     },
-    Story {
+    Case {
         name: "a row is not found that may come back",
         on: ALL,
         schema: USERS,
         tables: &["app_user"],
         first: &["DELETE FROM app_user WHERE id = 2"],
         second: &["UPDATE app_user SET visits = 7 WHERE id = 2"],
-        meets: Waits,
+        expected: Waits,
     },
-    Story {
+    Case {
         name: "a row is not found by the name that it may get back",
         on: ALL,
         schema: USERS,
         tables: &["app_user"],
         first: &["UPDATE app_user SET email = 'z@x' WHERE id = 2"],
         second: &["DELETE FROM app_user WHERE email = 'b@x'"],
-        meets: Waits,
+        expected: Waits,
     },
-    Story {
+    Case {
         name: "a row is not as expected, and may be again",
         on: ALL,
         schema: USERS,
         tables: &["app_user"],
         first: &["UPDATE app_user SET visits = 9 WHERE id = 2"],
         second: &["UPDATE app_user SET visits = 1 WHERE id IN (2, 9) AND visits = 0"],
-        meets: Waits,
+        expected: Waits,
     },
-    Story {
+    Case {
         name: "a row cannot be locked that may come back",
         on: &[Postgres, MariaDb],
         schema: USERS,
@@ -145,9 +145,9 @@ pub(super) const STORIES: &[Story] = &[
             "SELECT visits FROM app_user WHERE id = 2 FOR UPDATE",
             "UPDATE app_user SET visits = 7 WHERE id = 1",
         ],
-        meets: Waits,
+        expected: Waits,
     },
-    Story {
+    Case {
         name: "get or create finds what stays",
         on: &[Postgres, Sqlite],
         schema: USERS,
@@ -156,9 +156,9 @@ pub(super) const STORIES: &[Story] = &[
         second: &[
             "INSERT INTO app_user VALUES (1, 'x@x', 0), (6, 'f@x', 0) ON CONFLICT DO NOTHING",
         ],
-        meets: Nothing,
+        expected: NoConflict,
     },
-    Story {
+    Case {
         name: "rows are not found that were never there",
         on: ALL,
         schema: USERS,
@@ -169,45 +169,45 @@ pub(super) const STORIES: &[Story] = &[
             "DELETE FROM app_user WHERE visits = 77",
             "UPDATE app_user SET visits = 7 WHERE id = 1",
         ],
-        meets: Nothing,
+        expected: NoConflict,
     },
-    Story {
+    Case {
         name: "one of several is not there, and the other one was referred to",
         on: ALL,
         schema: CUSTOMERS,
         tables: PURCHASES,
         first: &["INSERT INTO purchase VALUES (20, 3, 'c')"],
         second: &["UPDATE customer SET visits = 7 WHERE id IN (3, 99)"],
-        meets: Nothing,
+        expected: NoConflict,
     },
-    Story {
+    Case {
         name: "get or create finds what stays",
         on: &[MariaDb],
         schema: USERS,
         tables: &["app_user"],
         first: &["INSERT INTO app_user VALUES (5, 'e@x', 0)"],
         second: &["INSERT IGNORE INTO app_user VALUES (1, 'x@x', 0), (6, 'f@x', 0)"],
-        meets: Nothing,
+        expected: NoConflict,
     },
-    Story {
+    Case {
         name: "NULLs are not taken",
         on: &[MariaDb],
         schema: USERS,
         tables: &["app_user"],
         first: &["INSERT INTO app_user VALUES (5, NULL, 0)"],
         second: &["INSERT IGNORE INTO app_user VALUES (6, NULL, 0), (1, NULL, 0)"],
-        meets: Nothing,
+        expected: NoConflict,
     },
-    Story {
+    Case {
         name: "NULLs are not taken",
         on: &[Postgres, Sqlite],
         schema: USERS,
         tables: &["app_user"],
         first: &["INSERT INTO app_user VALUES (5, NULL, 0)"],
         second: &["INSERT INTO app_user VALUES (6, NULL, 0), (1, NULL, 0) ON CONFLICT DO NOTHING"],
-        meets: Nothing,
+        expected: NoConflict,
     },
-    Story {
+    Case {
         name: "an upsert leaves a row as it is that may vanish",
         on: &[MariaDb],
         schema: USERS,
@@ -216,9 +216,9 @@ pub(super) const STORIES: &[Story] = &[
         second: &[
             "INSERT INTO app_user VALUES (5, 'f@x', 9) ON DUPLICATE KEY UPDATE visits = visits",
         ],
-        meets: Waits,
+        expected: Waits,
     },
-    Story {
+    Case {
         name: "an upsert changes a row that may vanish",
         on: &[MariaDb],
         schema: USERS,
@@ -227,9 +227,9 @@ pub(super) const STORIES: &[Story] = &[
         second: &[
             "INSERT INTO app_user VALUES (5, 'f@x', 9) ON DUPLICATE KEY UPDATE visits = visits + 1",
         ],
-        meets: Waits,
+        expected: Waits,
     },
-    Story {
+    Case {
         name: "an upsert changes a row that may vanish",
         on: &[Postgres, Sqlite],
         schema: USERS,
@@ -238,36 +238,36 @@ pub(super) const STORIES: &[Story] = &[
         second: &[
             "INSERT INTO app_user VALUES (5, 'f@x', 9) ON CONFLICT (id) DO UPDATE SET visits = 7",
         ],
-        meets: Waits,
+        expected: Waits,
     },
-    Story {
+    Case {
         name: "a row is replaced that may vanish",
         on: &[MariaDb, Sqlite],
         schema: USERS,
         tables: &["app_user"],
         first: &["INSERT INTO app_user VALUES (5, 'e@x', 0)"],
         second: &["REPLACE INTO app_user VALUES (7, 'e@x', 9)"],
-        meets: Waits,
+        expected: Waits,
     },
-    Story {
+    Case {
         name: "a row with a key of several columns may come back",
         on: ALL,
         schema: TEAMS,
         tables: &["team"],
         first: &["DELETE FROM team WHERE team = 1 AND person = 'Ann'"],
         second: &["UPDATE team SET role = 'x' WHERE person = 'Ann' AND team IN (1, 3)"],
-        meets: Waits,
+        expected: Waits,
     },
-    Story {
+    Case {
         name: "one row of several keys may come back",
         on: &[Postgres, MariaDb],
         schema: TEAMS,
         tables: &["team"],
         first: &["DELETE FROM team WHERE team = 1 AND person = 'Ann'"],
         second: &["DELETE FROM team WHERE (team, person) IN ((3, 'Bob'), (1, 'Ann'))"],
-        meets: Waits,
+        expected: Waits,
     },
-    Story {
+    Case {
         name: "other rows of a key may come back",
         on: ALL,
         schema: TEAMS,
@@ -277,45 +277,45 @@ pub(super) const STORIES: &[Story] = &[
             "DELETE FROM team WHERE team = 2 AND person = 'Bob'",
             "UPDATE team SET role = 'x' WHERE team = 2 AND person = 'Ann'",
         ],
-        meets: Nothing,
+        expected: NoConflict,
     },
-    Story {
+    Case {
         name: "a row may come back whose key has other letters",
         on: &[MariaDb],
         schema: TEAMS,
         tables: &["team"],
         first: &["DELETE FROM team WHERE team = 1 AND person = 'Ann'"],
         second: &["UPDATE team SET role = 'x' WHERE team = 1 AND person = 'aNN'"],
-        meets: Waits,
+        expected: Waits,
     },
-    Story {
+    Case {
         name: "some of several rows may come back",
         on: ALL,
         schema: USERS,
         tables: &["app_user"],
         first: &["DELETE FROM app_user WHERE id = 2"],
         second: &["UPDATE app_user SET visits = 7 WHERE id IN (1, 2, 3)"],
-        meets: Waits,
+        expected: Waits,
     },
-    Story {
+    Case {
         name: "one of several names may come back",
         on: ALL,
         schema: USERS,
         tables: &["app_user"],
         first: &["UPDATE app_user SET email = 'x@x' WHERE id = 2"],
         second: &["DELETE FROM app_user WHERE email IN ('a@x', 'b@x')"],
-        meets: Waits,
+        expected: Waits,
     },
-    Story {
+    Case {
         name: "several rows are there that are looked for",
         on: ALL,
         schema: USERS,
         tables: &["app_user"],
         first: &["DELETE FROM app_user WHERE id = 2"],
         second: &["UPDATE app_user SET visits = 7 WHERE id IN (1, 3)"],
-        meets: Nothing,
+        expected: NoConflict,
     },
-    Story {
+    Case {
         name: "a row has a key for a while that may be taken back",
         on: ALL,
         schema: USERS,
@@ -325,45 +325,45 @@ pub(super) const STORIES: &[Story] = &[
             "UPDATE app_user SET id = 1 WHERE id = 3",
             "DELETE FROM app_user WHERE id = 1",
         ],
-        meets: WaitsInVain,
+        expected: WaitsThenFails,
     },
-    Story {
+    Case {
         name: "the row may come back to which one is to refer",
         on: ALL,
         schema: CUSTOMERS,
         tables: PURCHASES,
         first: &["DELETE FROM customer WHERE id = 3"],
         second: &["INSERT INTO purchase VALUES (20, 3, 'c')"],
-        meets: Waits,
+        expected: Waits,
     },
-    Story {
+    Case {
         name: "a row is left out as the one may come back to which it is to refer",
         on: &[MariaDb],
         schema: CUSTOMERS,
         tables: PURCHASES,
         first: &["DELETE FROM customer WHERE id = 3"],
         second: &["INSERT IGNORE INTO purchase VALUES (20, 3, 'c')"],
-        meets: Waits,
+        expected: Waits,
     },
-    Story {
+    Case {
         name: "a row is to refer to another one, which may come back",
         on: ALL,
         schema: CUSTOMERS,
         tables: PURCHASES,
         first: &["DELETE FROM customer WHERE id = 3"],
         second: &["UPDATE purchase SET customer = 3 WHERE id = 10"],
-        meets: Waits,
+        expected: Waits,
     },
-    Story {
+    Case {
         name: "the row may vanish that refers to another one",
         on: ALL,
         schema: CUSTOMERS,
         tables: PURCHASES,
         first: &["INSERT INTO purchase VALUES (20, 3, 'c')"],
         second: &["DELETE FROM customer WHERE id = 3"],
-        meets: Waits,
+        expected: Waits,
     },
-    Story {
+    Case {
         name: "some of the rows may vanish that an INSERT meets",
         on: &[MariaDb],
         schema: USERS,
@@ -373,27 +373,27 @@ pub(super) const STORIES: &[Story] = &[
             "INSERT IGNORE INTO app_user (id, email) SELECT id + 4, 'it''s ?1' FROM app_user \
              WHERE id = 1",
         ],
-        meets: Waits,
+        expected: Waits,
     },
-    Story {
+    Case {
         name: "a row of an array may come back",
         on: &[Postgres],
         schema: USERS,
         tables: &["app_user"],
         first: &["DELETE FROM app_user WHERE id = 2"],
         second: &["UPDATE app_user SET visits = 7 WHERE id = ANY (ARRAY[1, 2])"],
-        meets: Waits,
+        expected: Waits,
     },
-    Story {
+    Case {
         name: "all rows of an array are there",
         on: &[Postgres],
         schema: USERS,
         tables: &["app_user"],
         first: &["DELETE FROM app_user WHERE id = 2"],
         second: &["UPDATE app_user SET visits = 7 WHERE id = ANY ('{1, 3}')"],
-        meets: Nothing,
+        expected: NoConflict,
     },
-    Story {
+    Case {
         name: "an INSERT looks first whether the row is there",
         on: ALL,
         schema: USERS,
@@ -403,9 +403,9 @@ pub(super) const STORIES: &[Story] = &[
             "INSERT INTO app_user SELECT * FROM (SELECT 5, 'f@x', 0) AS new \
              WHERE NOT EXISTS (SELECT 1 FROM app_user WHERE id = 5)",
         ],
-        meets: Waits,
+        expected: Waits,
     },
-    Story {
+    Case {
         name: "an INSERT looks for a row that nobody has touched",
         on: ALL,
         schema: USERS,
@@ -416,9 +416,9 @@ pub(super) const STORIES: &[Story] = &[
              WHERE NOT EXISTS (SELECT 1 FROM app_user WHERE id = 3)",
             "UPDATE app_user SET visits = 1 WHERE id = 3",
         ],
-        meets: Nothing,
+        expected: NoConflict,
     },
-    Story {
+    Case {
         name: "a row is met that is not as expected",
         on: &[Postgres, Sqlite],
         schema: USERS,
@@ -428,96 +428,96 @@ pub(super) const STORIES: &[Story] = &[
             "INSERT INTO app_user VALUES (9, 'b@x', 5) ON CONFLICT (email) \
              DO UPDATE SET visits = excluded.visits WHERE app_user.visits < 50",
         ],
-        meets: Waits,
+        expected: Waits,
     },
-    Story {
+    Case {
         name: "a row is met that is to stay as it is",
         on: &[MariaDb],
         schema: USERS,
         tables: &["app_user"],
         first: &["INSERT INTO app_user VALUES (5, 'e@x', 0)"],
         second: &["INSERT INTO app_user VALUES (5, 'f@x', 0) ON DUPLICATE KEY UPDATE id = id"],
-        meets: Waits,
+        expected: Waits,
     },
-    Story {
+    Case {
         name: "a generated key does not matter",
         on: &[MariaDb],
         schema: VISITORS,
         tables: &["visitor"],
         first: &["INSERT INTO visitor (email, visits) VALUES ('e@x', 0)"],
         second: &["INSERT IGNORE INTO visitor SET visits = 1, email = 'E@X'"],
-        meets: Waits,
+        expected: Waits,
     },
-    Story {
+    Case {
         name: "generated keys are never taken",
         on: &[MariaDb],
         schema: VISITORS,
         tables: &["visitor"],
         first: &["INSERT INTO visitor (email, visits) VALUES ('e@x', 0)"],
         second: &["INSERT IGNORE INTO visitor VALUES (NULL, 'f@x', 0), (NULL, 'a@x', 0)"],
-        meets: Nothing,
+        expected: NoConflict,
     },
-    Story {
+    Case {
         name: "a generated key does not matter",
         on: &[Sqlite],
         schema: NUMBERED,
         tables: &["numbered"],
         first: &["INSERT INTO numbered (email) VALUES ('e@x')"],
         second: &["INSERT OR IGNORE INTO numbered (email) VALUES ('E@X')"],
-        meets: Waits,
+        expected: Waits,
     },
-    Story {
+    Case {
         name: "a number is looked for as a text",
         on: &[Sqlite],
         schema: NUMBERED,
         tables: &["numbered"],
         first: &["DELETE FROM numbered WHERE id = 2"],
         second: &["UPDATE numbered SET note = 'x' WHERE id = '2'"],
-        meets: Waits,
+        expected: Waits,
     },
-    Story {
+    Case {
         name: "a unique number is looked for in another form",
         on: &[Sqlite],
         schema: NUMBERED,
         tables: &["numbered"],
         first: &["DELETE FROM numbered WHERE id = 2"],
         second: &["UPDATE numbered SET note = 'x' WHERE code = '2e1'"],
-        meets: Waits,
+        expected: Waits,
     },
-    Story {
+    Case {
         name: "a row is not as expected that is known by its name",
         on: ALL,
         schema: USERS,
         tables: &["app_user"],
         first: &["UPDATE app_user SET visits = 9 WHERE id = 2"],
         second: &["UPDATE app_user SET visits = 1 WHERE email = 'b@x' AND visits = 0"],
-        meets: Waits,
+        expected: Waits,
     },
-    Story {
+    Case {
         name: "a row is not as expected that has another name",
         on: &[Sqlite],
         schema: NUMBERED,
         tables: &["numbered"],
         first: &["UPDATE numbered SET note = 'x' WHERE id = 2"],
         second: &["UPDATE numbered SET note = 'y' WHERE email = 'B@x' AND note = ''"],
-        meets: Waits,
+        expected: Waits,
     },
-    Story {
+    Case {
         name: "a row without a number may come back",
         on: &[Sqlite],
         schema: KEYED,
         tables: &["keyed"],
         first: &["DELETE FROM keyed WHERE name = 'ann'"],
         second: &["INSERT OR IGNORE INTO keyed VALUES (1, 'bob', ''), (1, 'c', '')"],
-        meets: Nothing,
+        expected: NoConflict,
     },
-    Story {
+    Case {
         name: "a row without a number may come back",
         on: &[Sqlite],
         schema: KEYED,
         tables: &["keyed"],
         first: &["DELETE FROM keyed WHERE name = 'ann'"],
         second: &["UPDATE keyed SET note = 'x' WHERE shop = 1 AND name = 'ANN'"],
-        meets: Waits,
+        expected: Waits,
     },
 ];

@@ -20,7 +20,9 @@ impl<DB: Server> XaFixture<DB> {
     }
 }
 
-pub(in crate::store::tests) async fn beside_at_a_prepared_branch_holds_its_rows<DB: Server>() {
+pub(in crate::store::tests) async fn xa_beside_at_takes_row_locks_without_an_undo_record<
+    DB: Server,
+>() {
     let g = XaFixture::<DB>::new().await;
     g.prepare_beside_at(1, "UPDATE stock SET count = count - 1")
         .await
@@ -43,7 +45,9 @@ pub(in crate::store::tests) async fn beside_at_a_prepared_branch_holds_its_rows<
     assert_eq!(g.f.undo_rows().await, 0, "nothing was recorded");
 }
 
-pub(in crate::store::tests) async fn beside_at_xa_builds_on_nothing_undecided<DB: Server>() {
+pub(in crate::store::tests) async fn xa_beside_at_is_refused_rows_of_an_undecided_at_branch<
+    DB: Server,
+>() {
     let g = XaFixture::<DB>::new().await;
     g.f.branch(xid(1), &[TAKE])
         .await
@@ -64,7 +68,9 @@ pub(in crate::store::tests) async fn beside_at_xa_builds_on_nothing_undecided<DB
     assert_eq!(g.stock().await, TAKEN, "taken once");
 }
 
-pub(in crate::store::tests) async fn beside_at_xa_can_repeat_a_passing_refusal<DB: Server>() {
+pub(in crate::store::tests) async fn xa_beside_at_can_retry_after_a_transient_refusal<
+    DB: Server,
+>() {
     let g = XaFixture::<DB>::new().await;
     let passing = RefusalCode::HolderRollingBack;
     g.f.registrar.answer(ScriptedResponse::Refuse(passing));
@@ -73,7 +79,9 @@ pub(in crate::store::tests) async fn beside_at_xa_can_repeat_a_passing_refusal<D
     g.prepare_beside_at(1, TAKE).await.expect("prepared");
 }
 
-pub(in crate::store::tests) async fn beside_at_savepoints_take_locks_back<DB: Server>() {
+pub(in crate::store::tests) async fn xa_beside_at_savepoint_rollback_discards_row_locks<
+    DB: Server,
+>() {
     let g = XaFixture::<DB>::new().await;
     let mut tx = g.xa.begin_beside_at_in(xid(1)).await.expect("begins");
     let unseen = run(&mut tx, "TRUNCATE heap").await;
@@ -94,7 +102,9 @@ pub(in crate::store::tests) async fn beside_at_savepoints_take_locks_back<DB: Se
     assert_eq!(g.stock().await, TAKEN);
 }
 
-pub(in crate::store::tests) async fn beside_at_locks_last_and_reads_are_not_branches<DB: Server>() {
+pub(in crate::store::tests) async fn xa_beside_at_prepares_locking_reads_but_not_plain_reads<
+    DB: Server,
+>() {
     let g = XaFixture::<DB>::new().await;
     for sql in [
         "SELECT count FROM stock",

@@ -4,20 +4,22 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::{BEFORE, SOON, Server, TAKE, XaFixture, assert_tells_the_truth};
+use super::{BEFORE, SOON, Server, TAKE, XaFixture, assert_doomed_or_withdrawn};
 use crate::{
     Error, RefusalCode,
     cancel_points::polled,
     is_retryable,
     store::tests::{
-        cancelled::assert_fits,
+        cancelled::assert_events_match_outcome,
         own,
         registrar::{Event, ScriptedResponse},
         run, xid,
     },
 };
 
-pub(in crate::store::tests) async fn a_late_prepare_fails<DB: Server>() {
+pub(in crate::store::tests) async fn xa_prepare_fails_after_rollback_deadline_or_refusal<
+    DB: Server,
+>() {
     let g = XaFixture::<DB>::new().await;
     let mut tx = g.xa.begin_in(xid(1)).await.expect("begins");
     run(&mut tx, TAKE).await.expect("updates");
@@ -64,12 +66,12 @@ pub(in crate::store::tests) async fn a_prepare_whose_connection_breaks_is_doomed
     let session = DB::read_int(&session.expect("reads"), 0).expect("a number");
     DB::terminate(g.f.pool.plain(), session).await;
     let error = tx.commit().await.expect_err("broken");
-    assert_tells_the_truth(&g.f, &error);
+    assert_doomed_or_withdrawn(&g.f, &error);
     // In the middle of it.
     g.f.execute(&DB::dies_on_insert("accede_fence", "1 = 1"))
         .await;
     let error = g.prepare(2, TAKE).await.expect_err("broken");
-    assert_tells_the_truth(&g.f, &error);
+    assert_doomed_or_withdrawn(&g.f, &error);
     g.f.execute(&DB::survives("accede_fence")).await;
     for number in [1, 2] {
         g.roll_back(number).await.expect("barred");
@@ -78,7 +80,7 @@ pub(in crate::store::tests) async fn a_prepare_whose_connection_breaks_is_doomed
     assert_eq!(g.stock().await, BEFORE);
 }
 
-pub(in crate::store::tests) async fn a_statement_of_xa_dropped_half_way_leaves_only_rollback<
+pub(in crate::store::tests) async fn xa_branch_can_only_roll_back_after_a_canceled_statement<
     DB: Server,
 >() {
     let g = XaFixture::<DB>::new().await;
@@ -98,7 +100,9 @@ pub(in crate::store::tests) async fn a_statement_of_xa_dropped_half_way_leaves_o
     assert_eq!(g.stock().await, BEFORE);
 }
 
-pub(in crate::store::tests) async fn a_branch_of_xa_dropped_anywhere_tells_the_truth<DB: Server>() {
+pub(in crate::store::tests) async fn xa_branch_dropped_at_any_poll_reports_its_real_outcome<
+    DB: Server,
+>() {
     let g = XaFixture::<DB>::with(|builder| builder.max_connections(2)).await;
     g.xa.check().await.expect("can be used");
     let mut finished = 0;
@@ -106,7 +110,7 @@ pub(in crate::store::tests) async fn a_branch_of_xa_dropped_anywhere_tells_the_t
         let number = times as u64 + 1;
         g.f.registrar.take_events();
         let result = polled(times, g.prepare(number, TAKE)).await;
-        assert_fits(&g.f.registrar.take_events(), result.is_none(), times);
+        assert_events_match_outcome(&g.f.registrar.take_events(), result.is_none(), times);
         g.roll_back_patiently(number).await;
         assert_eq!(g.prepared().await, 0, "after {times} polls");
         // No connection went back with an open transaction: the row is free.
@@ -123,7 +127,7 @@ pub(in crate::store::tests) async fn a_branch_of_xa_dropped_anywhere_tells_the_t
     }
 }
 
-pub(in crate::store::tests) async fn a_statement_of_xa_dropped_half_way_leaves_a_savepoint<
+pub(in crate::store::tests) async fn xa_savepoint_rollback_recovers_from_a_canceled_statement<
     DB: Server,
 >() {
     let g = XaFixture::<DB>::new().await;
@@ -159,7 +163,7 @@ pub(in crate::store::tests) async fn a_statement_of_xa_dropped_half_way_leaves_a
     assert_eq!(g.stock().await, ["1,9", "2,20"]);
 }
 
-pub(in crate::store::tests) async fn a_deadlock_and_a_lock_time_out_leave_xa_a_rollback<
+pub(in crate::store::tests) async fn xa_branch_can_only_roll_back_after_a_deadlock_or_lock_timeout<
     DB: Server,
 >() {
     let g = XaFixture::<DB>::with(|builder| builder.lock_wait(Duration::from_secs(1))).await;

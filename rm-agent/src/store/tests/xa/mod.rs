@@ -205,7 +205,7 @@ impl<DB: Server> XaFixture<DB> {
 
 /// A session that could still say that it was ended has not committed; of one that broke nobody
 /// knows.
-pub(super) fn assert_tells_the_truth(f: &Fixture<impl TestDatabase>, error: &sqlx::Error) {
+pub(super) fn assert_doomed_or_withdrawn(f: &Fixture<impl TestDatabase>, error: &sqlx::Error) {
     use super::registrar::Event::{Doomed, Registered, Withdrawn};
 
     match (&f.registrar.take_events()[..], Error::from_sqlx(error)) {

@@ -33,10 +33,10 @@ async fn branch<DB: Server>(pool: &AtPool<DB>, number: u64, sql: &str) -> Result
 impl<DB: Server> XaFixture<DB> {
     /// With a pool that keeps branches open.
     pub(in crate::store) async fn keeping() -> Self {
-        let ground = Self::new().await;
-        *ground.f.registrar.keeps_open.lock() = true;
-        ground.f.pool.kept_open().allow(usize::MAX);
-        ground
+        let fixture = Self::new().await;
+        *fixture.f.registrar.keeps_open.lock() = true;
+        fixture.f.pool.kept_open().allow(usize::MAX);
+        fixture
     }
 
     /// Another agent, which keeps no branches open.
@@ -112,9 +112,7 @@ pub(in crate::store) fn refused(ended: Result<Ended, PhaseTwoError>) -> String {
     }
 }
 
-pub(in crate::store::tests) async fn the_only_branch_of_xa_commits_in_one_phase_however_often<
-    DB: Server,
->() {
+pub(in crate::store::tests) async fn xa_one_phase_commit_is_idempotent<DB: Server>() {
     let g = &XaFixture::<DB>::keeping().await;
     g.open(1).await;
     assert_eq!(g.left().await, 10);
@@ -133,7 +131,7 @@ pub(in crate::store::tests) async fn the_only_branch_of_xa_commits_in_one_phase_
     branch(&g.f.pool, 2, "SELECT 1").await.expect("reads");
 }
 
-pub(in crate::store::tests) async fn one_phase_costs_as_much_as_a_local_transaction<DB: Server>() {
+pub(in crate::store::tests) async fn xa_one_phase_commit_needs_no_extra_round_trips<DB: Server>() {
     let g = &XaFixture::<DB>::keeping().await;
     let (url, trips) = proxy::start(&g.f.url).await;
     let pool = g.another_keeping(&url, 4);
@@ -149,7 +147,9 @@ pub(in crate::store::tests) async fn one_phase_costs_as_much_as_a_local_transact
     assert_eq!(least_after, 1, "the fence's row and COMMIT");
 }
 
-pub(in crate::store::tests) async fn another_branch_makes_an_open_one_prepare<DB: Server>() {
+pub(in crate::store::tests) async fn prepare_order_prepares_an_open_xa_branch_idempotently<
+    DB: Server,
+>() {
     let g = &XaFixture::<DB>::keeping().await;
     g.open(1).await;
     for pool in [&g.f.pool, &g.f.pool, &g.another()] {
@@ -168,7 +168,7 @@ pub(in crate::store::tests) async fn another_branch_makes_an_open_one_prepare<DB
     assert_eq!(g.left().await, 8);
 }
 
-pub(in crate::store::tests) async fn a_rollback_reaches_an_open_branch<DB: Server>() {
+pub(in crate::store::tests) async fn rollback_order_rolls_back_an_open_xa_branch<DB: Server>() {
     let g = &XaFixture::<DB>::keeping().await;
     g.open(1).await;
     g.roll_back(1).await.expect("rolled back");
@@ -181,7 +181,7 @@ pub(in crate::store::tests) async fn a_rollback_reaches_an_open_branch<DB: Serve
     g.f.execute(TAKE).await;
 }
 
-pub(in crate::store::tests) async fn an_open_branch_whose_session_is_gone_is_a_no<DB: Server>() {
+pub(in crate::store::tests) async fn open_xa_branch_with_a_lost_session_votes_no<DB: Server>() {
     let g = &XaFixture::<DB>::keeping().await;
     for (number, end) in [(1, End::CommitOnePhase), (2, End::Prepare)] {
         let session = g.open(number).await;
@@ -202,7 +202,7 @@ pub(in crate::store::tests) async fn an_open_branch_whose_session_is_gone_is_a_n
     assert_eq!(g.fences().await, [3, 3, 3]);
 }
 
-pub(in crate::store::tests) async fn an_agent_without_its_session_bars_an_open_branch<
+pub(in crate::store::tests) async fn agent_that_does_not_hold_an_open_xa_branch_bars_it<
     DB: Server,
 >() {
     let g = &XaFixture::<DB>::keeping().await;
@@ -221,7 +221,7 @@ pub(in crate::store::tests) async fn an_agent_without_its_session_bars_an_open_b
     assert_eq!(g.left().await, 10);
 }
 
-pub(in crate::store::tests) async fn agents_that_end_an_open_branch_at_once_agree<DB: Server>() {
+pub(in crate::store::tests) async fn agents_racing_to_commit_an_open_xa_branch_agree<DB: Server>() {
     let g = &XaFixture::<DB>::keeping().await;
     let elsewhere = g.another();
     let mut taken = 0;
@@ -253,7 +253,9 @@ pub(in crate::store::tests) async fn agents_that_end_an_open_branch_at_once_agre
 }
 
 /// The rows that bar some never keep others from ending.
-pub(in crate::store::tests) async fn open_neighbours_do_not_meet<DB: Server>() {
+pub(in crate::store::tests) async fn open_xa_branches_commit_while_adjacent_branches_are_barred<
+    DB: Server,
+>() {
     let g = &XaFixture::<DB>::keeping().await;
     let elsewhere = g.another();
     for number in 10..22 {
@@ -279,7 +281,7 @@ pub(in crate::store::tests) async fn open_neighbours_do_not_meet<DB: Server>() {
     assert_eq!(g.fences().await, [1, 3].repeat(12));
 }
 
-pub(in crate::store::tests) async fn an_open_branch_that_waits_for_too_long_is_prepared<
+pub(in crate::store::tests) async fn open_xa_branch_is_prepared_if_no_order_arrives_in_time<
     DB: Server,
 >() {
     let g = &XaFixture::<DB>::keeping().await;
@@ -298,7 +300,7 @@ pub(in crate::store::tests) async fn an_open_branch_that_waits_for_too_long_is_p
     assert!(g.f.registrar.events().contains(&Event::Done(xid(1), 1)));
 }
 
-pub(in crate::store::tests) async fn whoever_needs_the_connection_of_an_open_branch_gets_it<
+pub(in crate::store::tests) async fn open_xa_branch_yields_its_connection_to_a_waiting_task<
     DB: Server,
 >() {
     let g = &XaFixture::<DB>::keeping().await;
@@ -315,7 +317,7 @@ pub(in crate::store::tests) async fn whoever_needs_the_connection_of_an_open_bra
     assert_eq!(pool.kept_open().len(), 0);
 }
 
-pub(in crate::store::tests) async fn a_shutdown_prepares_what_is_open<DB: Server>() {
+pub(in crate::store::tests) async fn shutdown_prepares_open_xa_branches<DB: Server>() {
     let g = &XaFixture::<DB>::keeping().await;
     g.open(1).await;
     end_all(&g.f.pool).await;
@@ -330,7 +332,7 @@ pub(in crate::store::tests) async fn a_shutdown_prepares_what_is_open<DB: Server
     }
 }
 
-pub(in crate::store::tests) async fn the_deadline_counts_for_the_vote_and_not_for_the_only_branch<
+pub(in crate::store::tests) async fn xa_deadline_applies_to_prepare_but_not_to_one_phase_commit<
     DB: Server,
 >() {
     let g = &XaFixture::<DB>::keeping().await;
@@ -344,7 +346,9 @@ pub(in crate::store::tests) async fn the_deadline_counts_for_the_vote_and_not_fo
     assert_eq!(g.one_phase(&g.f.pool, 2).await, Ok(Ended::Finished));
 }
 
-pub(in crate::store::tests) async fn an_answer_that_is_lost_is_found_in_the_database<DB: Server>() {
+pub(in crate::store::tests) async fn xa_outcome_is_read_from_the_database_after_a_lost_response<
+    DB: Server,
+>() {
     let g = &XaFixture::<DB>::keeping().await;
     let (url, trips) = proxy::start(&g.f.url).await;
     for (number, end, ended) in [
@@ -353,14 +357,14 @@ pub(in crate::store::tests) async fn an_answer_that_is_lost_is_found_in_the_data
     ] {
         let pool = g.another_keeping(&url, 4);
         branch(&pool, number, TAKE).await.expect("kept open");
-        trips.lose_answers(true);
+        trips.drop_responses(true);
         // The database does what it is told, and nobody hears of it.
-        let unheard = g.end(&pool, number, end).await;
+        let lost = g.end(&pool, number, end).await;
         assert!(
-            matches!(unheard, Err(PhaseTwoError::Unavailable { .. })),
-            "{unheard:?}"
+            matches!(lost, Err(PhaseTwoError::Unavailable { .. })),
+            "{lost:?}"
         );
-        trips.lose_answers(false);
+        trips.drop_responses(false);
         assert_eq!(g.end_patiently(&pool, number, end).await, Ok(ended));
     }
     assert_eq!(g.left().await, 9);
@@ -370,7 +374,7 @@ pub(in crate::store::tests) async fn an_answer_that_is_lost_is_found_in_the_data
     assert_eq!(g.left().await, 8);
 }
 
-pub(in crate::store::tests) async fn a_foreign_fence_is_nobodys_guess<DB: Server>() {
+pub(in crate::store::tests) async fn xa_order_is_stuck_on_an_unknown_fence_status<DB: Server>() {
     let g = &XaFixture::<DB>::keeping().await;
     g.open(1).await;
     refused(g.one_phase(&g.another(), 1).await);
@@ -382,9 +386,7 @@ pub(in crate::store::tests) async fn a_foreign_fence_is_nobodys_guess<DB: Server
     }
 }
 
-pub(in crate::store::tests) async fn an_open_branch_that_dies_in_the_last_message_is_a_no<
-    DB: Server,
->() {
+pub(in crate::store::tests) async fn open_xa_branch_terminated_while_ending_votes_no<DB: Server>() {
     let g = &XaFixture::<DB>::keeping().await;
     g.f.execute(&DB::dies_on_insert("accede_fence", "NEW.status = 1"))
         .await;

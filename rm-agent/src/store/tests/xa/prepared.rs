@@ -20,7 +20,7 @@ use crate::{
     },
 };
 
-pub(in crate::store::tests) async fn a_prepared_branch_commits_however_often<DB: Server>() {
+pub(in crate::store::tests) async fn commit_of_a_prepared_xa_branch_is_idempotent<DB: Server>() {
     let g = XaFixture::<DB>::new().await;
     g.prepare(1, TAKE).await.expect("prepared");
     assert_eq!(
@@ -46,7 +46,7 @@ pub(in crate::store::tests) async fn a_prepared_branch_commits_however_often<DB:
     assert_eq!(g.stock().await, TAKEN);
 }
 
-pub(in crate::store::tests) async fn a_prepared_branch_rolls_back_however_often<DB: Server>() {
+pub(in crate::store::tests) async fn rollback_of_a_prepared_xa_branch_is_idempotent<DB: Server>() {
     let g = XaFixture::<DB>::new().await;
     g.prepare(1, TAKE).await.expect("prepared");
     for _ in 0..3 {
@@ -68,7 +68,9 @@ pub(in crate::store::tests) async fn a_prepared_branch_rolls_back_however_often<
     assert!(reason.contains(&g.name(7).await), "{reason}");
 }
 
-pub(in crate::store::tests) async fn what_only_read_is_not_a_branch_of_xa<DB: Server>() {
+pub(in crate::store::tests) async fn xa_transaction_without_writes_or_locks_is_not_a_branch<
+    DB: Server,
+>() {
     let g = XaFixture::<DB>::new().await;
     g.f.execute(DB::NOTE).await;
     for sql in [
@@ -103,7 +105,9 @@ pub(in crate::store::tests) async fn what_only_read_is_not_a_branch_of_xa<DB: Se
     assert_eq!(g.f.dump("heap").await.len(), 3);
 }
 
-pub(in crate::store::tests) async fn statements_run_untouched_and_control_is_refused<DB: Server>() {
+pub(in crate::store::tests) async fn xa_runs_statements_unchanged_but_refuses_transaction_control<
+    DB: Server,
+>() {
     let g = XaFixture::<DB>::new().await;
     let mut tx = g.xa.begin_in(xid(1)).await.expect("begins");
     for sql in [
@@ -138,7 +142,9 @@ pub(in crate::store::tests) async fn statements_run_untouched_and_control_is_ref
     assert_eq!(g.stock().await, ["1,10", "2,5"]);
 }
 
-pub(in crate::store::tests) async fn xa_costs_three_trips_and_one_in_phase_two<DB: Server>() {
+pub(in crate::store::tests) async fn xa_takes_three_round_trips_in_phase_one_and_one_in_phase_two<
+    DB: Server,
+>() {
     let g = XaFixture::<DB>::new().await;
     let (url, trips) = proxy::start(&g.f.url).await;
     let pool = g.f.another(&url, |builder| builder);
@@ -164,7 +170,7 @@ pub(in crate::store::tests) async fn xa_costs_three_trips_and_one_in_phase_two<D
     assert_eq!(reading, 3 + asks);
 }
 
-pub(in crate::store::tests) async fn outside_of_a_global_transaction_xa_is_a_plain_one<
+pub(in crate::store::tests) async fn xa_transaction_outside_a_global_transaction_is_plain<
     DB: Server,
 >() {
     let g = XaFixture::<DB>::new().await;
@@ -186,7 +192,7 @@ pub(in crate::store::tests) async fn outside_of_a_global_transaction_xa_is_a_pla
     assert_eq!(of_task, Some(xid(9)));
 }
 
-pub(in crate::store::tests) async fn xa_repeats_what_failed_for_a_passing_reason<DB: Server>() {
+pub(in crate::store::tests) async fn xa_run_retries_after_a_transient_refusal<DB: Server>() {
     let g = XaFixture::<DB>::new().await;
     let passing = RefusalCode::HolderRollingBack;
     g.f.registrar.answer(ScriptedResponse::Refuse(passing));
@@ -201,7 +207,7 @@ pub(in crate::store::tests) async fn xa_repeats_what_failed_for_a_passing_reason
     assert_eq!(g.stock().await, TAKEN);
 }
 
-pub(in crate::store::tests) async fn xa_needs_a_cluster_and_fences<DB: Server>() {
+pub(in crate::store::tests) async fn xa_requires_a_bound_cluster_and_the_fence_table<DB: Server>() {
     let f = Fixture::<DB>::new(super::STOCK).await;
     let error = prepare(&f.pool.xa(), 1, TAKE).await.expect_err("no name");
     assert!(
@@ -223,7 +229,7 @@ pub(in crate::store::tests) async fn xa_needs_a_cluster_and_fences<DB: Server>()
     assert!(found.await.expect("none").is_empty());
 }
 
-pub(in crate::store::tests) async fn fences_of_ended_branches_of_xa_go<DB: Server>() {
+pub(in crate::store::tests) async fn fences_of_ended_xa_branches_are_purged<DB: Server>() {
     let g = XaFixture::<DB>::new().await;
     g.prepare(1, TAKE).await.expect("prepared");
     g.commit(1).await.expect("committed");
@@ -238,7 +244,9 @@ pub(in crate::store::tests) async fn fences_of_ended_branches_of_xa_go<DB: Serve
 }
 
 /// Branches that cross with the rollbacks of their neighbours never wait for each other.
-pub(in crate::store::tests) async fn fences_of_neighbours_do_not_meet<DB: Server>() {
+pub(in crate::store::tests) async fn xa_fences_with_adjacent_keys_do_not_block_each_other<
+    DB: Server,
+>() {
     let g = XaFixture::<DB>::with(|builder| builder.max_connections(8)).await;
     let products: Vec<String> = (100..160).map(|id| format!("({id}, 1)")).collect();
     let products = products.join(", ");
@@ -270,7 +278,7 @@ pub(in crate::store::tests) async fn fences_of_neighbours_do_not_meet<DB: Server
     assert_eq!(g.fences().await.len(), 120);
 }
 
-pub(in crate::store::tests) async fn prepared_branches_leave_connections_to_others<DB: Server>() {
+pub(in crate::store::tests) async fn prepared_xa_branches_do_not_exhaust_the_pool<DB: Server>() {
     let g = XaFixture::<DB>::with(|builder| builder.max_connections(2)).await;
     for number in 1..6 {
         let sql = format!("INSERT INTO stock VALUES ({number} + 10, 1)");
@@ -283,9 +291,7 @@ pub(in crate::store::tests) async fn prepared_branches_leave_connections_to_othe
 }
 
 /// What a pool's own names for prepared transactions are not.
-pub(in crate::store::tests) async fn foreign_prepared_transactions_are_nobodys_business<
-    DB: Server,
->() {
+pub(in crate::store::tests) async fn foreign_prepared_transactions_are_ignored<DB: Server>() {
     let g = XaFixture::<DB>::new().await;
     g.prepare(1, TAKE).await.expect("prepared");
     let ours = g.name(1).await;
