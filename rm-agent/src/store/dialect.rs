@@ -42,49 +42,50 @@ use crate::{
     registrar::{Registered, RowLocks},
 };
 
-/// What a statement yields.
+/// One item of a statement's output: a query result or a row.
 pub(super) type Step<DB> = Either<<DB as Database>::QueryResult, <DB as Database>::Row>;
-/// The same, as it comes.
+/// A statement's output as a stream.
 pub(super) type Steps<'c, DB> = BoxStream<'c, Result<Step<DB>, sqlx::Error>>;
-/// What came of a lone statement, or the statement, if it needs a local transaction of its own.
+/// The output of a statement executed on the pool, or the statement itself if it needs its own
+/// local transaction.
 pub(super) type DirectResult<'c, DB> = Either<Steps<'c, DB>, Statement<DB>>;
-/// How a connection is made.
+/// The database's connection options.
 pub(super) type Options<DB> = <<DB as Database>::Connection as Connection>::Options;
 
-/// What sqlx does by types of each database.
+/// The sqlx operations that are implemented separately for each database's types.
 ///
-/// Nothing generic here may have a bound on `Executor`: that sends the compiler into a circle in the
-/// generic functions of users.
+/// No generic code here may have a bound on `Executor`: that causes a cycle in trait resolution in
+/// users' generic functions.
 pub(super) trait Driver: Database<Arguments: IntoArguments<Self> + Clone + Sync> {
     /// Runs a statement.
     fn fetch_many(connection: &mut Self::Connection, statement: Statement<Self>)
     -> Steps<'_, Self>;
-    /// The same on any connection of a pool.
+    /// Runs a statement on any connection of a pool.
     fn fetch_on_pool(pool: &Pool<Self>, statement: Statement<Self>) -> Steps<'_, Self>;
-    /// Sends a text of this library, which may have several statements.
+    /// Runs the agent's own SQL text, which may contain several statements.
     fn send(
         connection: &mut Self::Connection,
         text: String,
     ) -> BoxFuture<'_, Result<Self::QueryResult, sqlx::Error>>;
-    /// The same, for the rows that it shows.
+    /// Like [`send`](Self::send), but returns the rows.
     fn ask(
         connection: &mut Self::Connection,
         text: String,
     ) -> BoxFuture<'_, Result<Vec<Self::Row>, sqlx::Error>>;
-    /// Reads a number of such a row.
+    /// Reads an integer column of a row from [`ask`](Self::ask).
     ///
     /// # Errors
-    /// When it is something else.
+    /// Fails if the column has another type.
     fn read_int(row: &Self::Row, column: usize) -> Result<i64, sqlx::Error>;
-    /// Reads a text of such a row.
+    /// Reads a text column of a row from [`ask`](Self::ask).
     ///
     /// # Errors
-    /// When it is something else.
+    /// Fails if the column has another type.
     fn read_text(row: &Self::Row, column: usize) -> Result<Option<String>, sqlx::Error>;
-    /// Reads bytes of such a row.
+    /// Reads a binary column of a row from [`ask`](Self::ask).
     ///
     /// # Errors
-    /// When it is something else.
+    /// Fails if the column has another type.
     fn read_bytes(row: &Self::Row, column: usize) -> Result<Option<Vec<u8>>, sqlx::Error>;
     /// Prepares a statement of the application.
     fn prepare_with<'c>(
@@ -160,7 +161,7 @@ macro_rules! driver {
 
 driver!(Postgres, MySql, Sqlite);
 
-/// What a branch has done when it ends.
+/// The row locks and the undo record of a branch that is about to commit.
 pub(super) struct Written {
     pub(super) locks: RowLocks,
     /// The undo record, as it is stored; `None` if there is nothing to undo.
@@ -168,7 +169,8 @@ pub(super) struct Written {
 }
 
 impl Written {
-    /// A branch that only publishes needs an undo record too, which tells the fate of its messages.
+    /// Adds an empty undo record to a branch that only publishes, because the record determines
+    /// whether its messages are sent.
     pub(super) fn with_messages(mut self, publishes: bool) -> Self {
         if publishes && self.record.is_none() {
             self.record = Some(codec::pack(UndoRecord::default().encode()));
@@ -177,7 +179,7 @@ impl Written {
     }
 
     /// # Errors
-    /// [`Error::TooLarge`] if the record of what is to be undone is.
+    /// [`Error::TooLarge`] if the undo record exceeds the size limit.
     pub(super) fn new(locks: RowLocks, record: Option<&UndoRecord>) -> Result<Self, Error> {
         let Some(record) = record else {
             return Ok(Self {
@@ -202,7 +204,7 @@ impl Written {
     }
 }
 
-/// A branch that the coordinator has taken, and what is written for it.
+/// A branch that the coordinator has registered, with its undo record.
 pub(super) struct Joined {
     pub(super) xid: Xid,
     pub(super) registered: Registered,
@@ -211,11 +213,10 @@ pub(super) struct Joined {
     pub(super) record: Vec<u8>,
 }
 
-/// A statement of a branch failed.
+/// The failure of a statement in a branch.
 pub(super) struct Failed {
     pub(super) error: sqlx::Error,
-    /// The database took back what the statement did, and nothing else, and nothing was recorded
-    /// of it.
+    /// The database rolled back only this statement, and none of its changes were recorded.
     pub(super) alone: bool,
 }
 
@@ -236,31 +237,32 @@ impl From<Error> for Failed {
 
 /// A database that the engine can work with.
 pub(super) trait Dialect: Poolable + Driver {
-    /// What a pool keeps for it.
+    /// The dialect's state in a pool.
     type Pool: Send + Sync;
-    /// What a branch keeps for it.
+    /// The dialect's state in a branch.
     type Branch: Default + Send + Sync;
-    /// How a statement of a branch runs.
+    /// The plan for running a statement in a branch.
     type Plan: Send + Sync;
-    /// What the builder of a pool keeps for it.
+    /// The dialect's settings in a pool builder.
     type Settings: Default + std::fmt::Debug + Send + Sync;
 
-    /// A statement may wait for locks of others.
+    /// Whether a statement can wait for the locks of other transactions.
     const STATEMENTS_WAIT: bool = true;
-    /// A new savepoint takes the name of an older one away.
+    /// Whether a new savepoint replaces an older one with the same name.
     const SAVEPOINTS_REPLACE: bool = false;
-    /// An undo cannot switch constraints off, so the record says how each row came to be.
+    /// Whether the undo record holds each row's history, which an undo needs if it cannot disable
+    /// constraints.
     const KEEPS_HISTORIES: bool = false;
 
-    // --- its pool
+    // --- pools
 
-    /// Reads a URL.
+    /// Parses a database URL.
     ///
     /// # Errors
-    /// Why it cannot be used.
+    /// A description of what is wrong with the URL.
     fn read_url(url: &str) -> Result<Options<Self>, String>;
 
-    /// Makes the pools of connections.
+    /// Creates the connection pools.
     ///
     /// # Errors
     /// [`Error::Configuration`].
@@ -272,35 +274,38 @@ pub(super) trait Dialect: Poolable + Driver {
     /// Checks that the database can be used.
     fn check(pool: &AtPool<Self>) -> BoxFuture<'_, Result<(), Error>>;
 
-    /// Checks that it can keep fences.
+    /// Checks that the database can store fences.
     fn check_fences(pool: &AtPool<Self>) -> BoxFuture<'_, Result<(), Error>>;
 
-    /// Asks it whether this session waits for a lock. `None`: it did not say.
+    /// Asks the database whether the session `backend` is waiting for a lock. Returns `None` if
+    /// there is no answer.
     fn waits(pool: &AtPool<Self>, backend: i64) -> BoxFuture<'_, Option<bool>>;
 
-    /// Who lends a connection for this kind of work, if not the application's lender.
+    /// The connection cache for this kind of transaction, or `None` for the application's default
+    /// cache.
     fn connection_cache(_: &AtPool<Self>, _: Kind) -> Option<&Arc<ConnectionCache<Self>>> {
         None
     }
 
-    /// A transaction has waited for a connection for a while.
+    /// Called when a transaction has waited a while for a connection, so that the dialect can
+    /// release connections that it holds.
     fn free_connections(_: &AtPool<Self>) {}
 
-    /// Runs a lone statement, if it needs no local transaction of its own; else gives it back.
+    /// Runs a statement executed on the pool, or returns it if it needs its own local transaction.
     fn run_direct(
         pool: &AtPool<Self>,
         statement: Statement<Self>,
         kind: Kind,
     ) -> BoxFuture<'_, Result<DirectResult<'_, Self>, sqlx::Error>>;
 
-    /// Whether a statement outside of any global transaction needs a local one all the same.
+    /// Whether a statement needs a local transaction even outside a global transaction.
     fn needs_transaction(_: &AtPool<Self>, _: &Statement<Self>) -> bool {
         false
     }
 
-    // --- a local transaction
+    // --- local transactions
 
-    /// Opens one that is not a branch.
+    /// Begins a local transaction that is not a branch.
     fn begin_non_branch<'c>(
         pooled: &'c mut PooledConnection<Self>,
         pool: &'c AtPool<Self>,
@@ -308,7 +313,7 @@ pub(super) trait Dialect: Poolable + Driver {
         modes: Modes,
     ) -> BoxFuture<'c, Result<(), sqlx::Error>>;
 
-    /// Opens that of a branch, and notes when it began and who runs it.
+    /// Begins a branch's local transaction, and records its start time and database session.
     fn begin(connection: &mut AtConnection<Self>) -> BoxFuture<'_, Result<(), sqlx::Error>>;
 
     /// Makes a branch record the changes of statements that do not go through the agent.
@@ -323,25 +328,25 @@ pub(super) trait Dialect: Poolable + Driver {
         Box::pin(std::future::ready(Err(refusal.into())))
     }
 
-    /// The text that commits one without an undo record.
+    /// The SQL that commits a local transaction without an undo record.
     fn commit_text(_: &mut PooledConnection<Self>, _is_branch: bool) -> &'static str {
         "COMMIT"
     }
 
     // --- statements of a branch
 
-    /// The single statements of a text, if it has several.
+    /// Splits SQL text into its statements, if it has more than one.
     fn split(sql: &str) -> Option<Vec<&str>>;
 
-    /// A command about a savepoint.
+    /// Parses a savepoint command, or returns `None` for any other statement.
     fn read_savepoint(sql: &str) -> Option<SavepointCommand>;
 
-    /// A name as statements hold it, whatever its letters.
+    /// Quotes an identifier, which may contain any characters.
     fn quote(name: &str) -> String {
         table::quote(name)
     }
 
-    /// A command about a savepoint has taken effect.
+    /// Called after a savepoint command has succeeded.
     fn after_savepoint<'c>(
         _: &'c mut AtConnection<Self>,
         _: &'c SavepointCommand,
@@ -363,15 +368,15 @@ pub(super) trait Dialect: Poolable + Driver {
     /// Whether the statement changes and locks nothing.
     fn only_reads(plan: &Self::Plan) -> bool;
 
-    /// Notes in the branch's basis what the next statement may build on.
+    /// Records in the branch's basis which earlier reads the next statement may depend on.
     fn note_statement(_: &mut AtConnection<Self>, _: &Statement<Self>, _: &Self::Plan) {}
 
-    /// Takes the snapshot that the basis needs, ahead of that statement.
+    /// Takes the snapshot that the basis needs, before the next statement runs.
     fn take_snapshot(_: &mut AtConnection<Self>) -> BoxFuture<'_, Result<(), sqlx::Error>> {
         Box::pin(std::future::ready(Ok(())))
     }
 
-    /// Whether names may mean other tables after it.
+    /// Whether table names may resolve differently after the statement.
     fn changes_names(_: &Self::Plan) -> bool {
         false
     }
@@ -383,12 +388,12 @@ pub(super) trait Dialect: Poolable + Driver {
         plan: &'c Self::Plan,
     ) -> BoxFuture<'c, Result<Vec<Step<Self>>, Failed>>;
 
-    /// A message or a token was written, which is not one of the branch's changes.
+    /// Called after writing a message or a fencing token, which is not one of the branch's changes.
     fn after_own_row(_: &mut AtConnection<Self>) {}
 
     // --- the end of a branch
 
-    /// Adds to the branch's changes what the database has captured.
+    /// Adds the changes that the database has captured to those of the branch.
     fn collect<'c>(
         _: &'c mut AtConnection<Self>,
         _: &'c mut Branch<Self>,
@@ -396,14 +401,14 @@ pub(super) trait Dialect: Poolable + Driver {
         Box::pin(std::future::ready(Ok(())))
     }
 
-    /// What a branch has done, when it wants to commit.
+    /// Builds the row locks and the undo record of a branch that is about to commit.
     fn written<'c>(
         connection: &'c mut AtConnection<Self>,
         branch: &'c mut Branch<Self>,
     ) -> BoxFuture<'c, Result<Written, Error>>;
 
-    /// Writes the undo record and commits, durably, unless the branch was barred or its time is over
-    /// on the database's own clock. Notes in `outcome` from when on it may have committed.
+    /// Writes the undo record and commits durably, unless the branch was barred or its deadline has
+    /// passed on the database's clock. Marks `outcome` as soon as the commit may have taken effect.
     fn commit<'c>(
         connection: &'c mut AtConnection<Self>,
         branch: &'c Branch<Self>,
@@ -411,8 +416,8 @@ pub(super) trait Dialect: Poolable + Driver {
         outcome: &'c mut Outcome,
     ) -> BoxFuture<'c, Result<(), NotCommitted>>;
 
-    /// Prepares a branch of XA that runs beside those of AT. Where there is no XA, nobody can ask for
-    /// one.
+    /// Prepares an XA branch that runs alongside AT branches. The default is unreachable, because a
+    /// database without XA offers no way to begin such a branch.
     fn prepare<'c>(
         _: &'c mut AtConnection<Self>,
         _: Xid,
@@ -424,39 +429,39 @@ pub(super) trait Dialect: Poolable + Driver {
 
     // --- errors
 
-    /// What the caller is told of an error.
+    /// Converts a database error into the error that the caller sees.
     fn explain(error: sqlx::Error) -> sqlx::Error;
 
-    /// Whether a statement that failed like this took back what it did, and nothing else.
+    /// Whether this error rolled back only the failed statement, rather than the transaction.
     fn is_statement_level_error(_: &sqlx::Error) -> bool {
         false
     }
 
-    /// Whether the database refused a write in a transaction that may only read. `alone`: nobody
-    /// asked for a transaction.
+    /// Whether the database refused a write in a read-only transaction. `alone` means that the
+    /// statement ran without an explicit transaction.
     fn refuses_write(error: &sqlx::Error, alone: bool) -> bool;
 
-    /// Forgets what is known of tables, if the error says that they have changed.
+    /// Clears the cached table metadata if the error shows that a table has changed.
     fn learn(_: &AtPool<Self>, _: &sqlx::Error) {}
 }
 
-/// One in which several transactions can write at the same time. Such a one can prepare them, too.
+/// A database that supports concurrent write transactions, and can also prepare them.
 pub(super) trait Concurrent: Dialect {
-    /// What a pool finds out about XA in its database.
+    /// The facts about the database's XA support that a pool caches.
     type XaFacts: Default + Send + Sync + 'static;
     /// A branch's local transaction that is kept open.
     type Local: Send + 'static;
 
-    /// What a pool keeps for XA.
+    /// Returns the pool's XA state.
     fn xa(pool: &AtPool<Self>) -> &XaState<Self>;
 
-    /// Checks, the first time, that XA can be used.
+    /// Checks on first use that the database supports XA.
     fn check_xa(pool: &AtPool<Self>) -> BoxFuture<'_, Result<(), Error>>;
 
-    /// Opens the local transaction of a branch, and notes when it began and who runs it.
+    /// Begins an XA branch's local transaction, and records its start time and database session.
     fn begin_xa(connection: &mut XaConnection<Self>) -> BoxFuture<'_, Result<(), sqlx::Error>>;
 
-    /// Looks at a text before it runs.
+    /// Classifies SQL text before it runs.
     fn inspect<'c>(
         connection: &'c mut XaConnection<Self>,
         sql: &'c str,
@@ -465,14 +470,14 @@ pub(super) trait Concurrent: Dialect {
     /// How many rows a statement has changed.
     fn rows_affected(done: &Self::QueryResult) -> u64;
 
-    /// Asks the database whether anything was written after all, by a function for example.
+    /// Asks the database whether the transaction has written unnoticed, for example in a function.
     fn has_written(pooled: &mut PooledConnection<Self>)
     -> BoxFuture<'_, Result<bool, sqlx::Error>>;
 
-    /// The text that commits a local transaction that has written nothing.
+    /// The SQL that commits a local transaction that has written nothing.
     fn commit_unwritten(pooled: &mut PooledConnection<Self>) -> String;
 
-    /// Registers a branch, writes the row of its fence and prepares it, or keeps it open.
+    /// Registers a branch and writes its fence row, then prepares the branch or keeps it open.
     fn prepare_xa<'c>(
         pool: &'c AtPool<Self>,
         pooled: &'c mut PooledConnection<Self>,
@@ -481,7 +486,7 @@ pub(super) trait Concurrent: Dialect {
         locks: RowLocks,
     ) -> BoxFuture<'c, Result<(), Error>>;
 
-    /// Ends a branch that was kept open. Whatever comes of it, its connection is free then, or
+    /// Ends a branch that was kept open. Whatever the outcome, its connection is then released or
     /// closed.
     fn end_local<'c>(
         pool: &'c AtPool<Self>,
@@ -490,6 +495,6 @@ pub(super) trait Concurrent: Dialect {
         end: End,
     ) -> BoxFuture<'c, Vote>;
 
-    /// Rolls one back; whether that is certain.
+    /// Rolls back a branch that was kept open. Returns whether the rollback is certain.
     fn roll_back_local(local: &mut Self::Local) -> BoxFuture<'_, bool>;
 }

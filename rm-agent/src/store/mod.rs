@@ -32,7 +32,7 @@ pub use xa::{
     transaction::{XaConnection, XaTransaction},
 };
 
-/// What an application chose for its work on a database.
+/// The application's settings for a pool that apply to all databases.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct PoolSettings {
     /// Undo records hold every column.

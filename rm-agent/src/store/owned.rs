@@ -1,6 +1,6 @@
 //! A macro for transaction types that dereference to their connection.
 
-/// Lets `&mut *tx` hand on the connection in a field.
+/// Implements `Deref` and `DerefMut`, so that `&mut *tx` yields the connection in a field.
 macro_rules! deref_to_connection {
     ($type:ident $(<$life:lifetime>)?: $field:tt, $connection:ident, $database:ident) => {
         impl<DB: $database> std::ops::Deref for $type<$($life,)? DB> {

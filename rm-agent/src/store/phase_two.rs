@@ -9,22 +9,22 @@ pub(super) mod report;
 use super::phase_two::finish::{BranchKey, PhaseTwoError, UNDOABLE, UndoPolicy};
 use crate::at::codec::UndoRecord;
 
-/// What an order to roll back still has to do, once nobody else can change the branch's row in
-/// `undo_log`.
+/// The work that remains for a rollback order, once it has locked the branch's row in `undo_log`.
 pub(super) enum Verdict {
     /// Nothing: the branch was undone before, or never committed here.
     Nothing,
-    /// An operator said that the rows stay as they are; only the branch's row is marked as undone.
+    /// An operator accepted the current rows, so only the undo record is marked as undone.
     KeepRows,
-    /// The rows are brought back, and then the branch's row is marked as undone.
+    /// Restore the rows, then mark the undo record as undone.
     Undo(UndoRecord),
 }
 
-/// Judges by the branch's row in `undo_log`: its status and its record. `None` if there was no row
-/// before this order. `was_done`: the branch reported its local commit, so there must be one.
+/// Decides what to do from the status and the record in the branch's `undo_log` row. `row` is
+/// `None` if there was no row before this order. `was_done` means that the branch reported its
+/// local commit, so the row must exist.
 ///
 /// # Errors
-/// Stuck, if the record is gone or damaged.
+/// Stuck, if the record is missing or damaged.
 pub(super) fn judge(
     key: BranchKey,
     row: Option<(i16, &[u8])>,

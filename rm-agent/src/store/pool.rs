@@ -53,19 +53,20 @@ pub struct AtPool<DB: Dialect> {
 
 struct Inner<DB: Dialect> {
     resource: Arc<str>,
-    /// Lends connections to the application.
+    /// Connections for the application.
     connection_cache: Arc<ConnectionCache<DB>>,
-    /// Lends connections to steps of sagas.
+    /// Connections for saga steps.
     step_cache: Arc<ConnectionCache<DB>>,
     phase_two: Pool<DB>,
-    /// Lends the same connections to what finishes branches.
+    /// A cache over the connections of `phase_two`.
     phase_two_cache: Arc<ConnectionCache<DB>>,
     registrar: Arc<dyn Registrar>,
     lock_wait: Duration,
     pool_settings: PoolSettings,
-    /// Turns at asking the database whether a statement waits.
+    /// Limits concurrent queries about whether a statement is waiting for a lock.
     questions: Semaphore,
-    /// A message was written here, which the relay need not find by itself.
+    /// Wakes the relay when this process writes a message, so that it need not wait for its next
+    /// poll.
     written: Notify,
     reads: Reads,
     own: DB::Pool,
@@ -151,7 +152,8 @@ impl<DB: Dialect> AtPool<DB> {
         self.sqlx_pool()
     }
 
-    /// The same for the agent itself, which must take connections from it in `suspend`.
+    /// Like [`plain`](Self::plain), but without the warning. The agent must acquire connections
+    /// from this pool inside `suspend`.
     pub(crate) fn sqlx_pool(&self) -> &Pool<DB> {
         self.inner.connection_cache.pool()
     }
@@ -162,27 +164,27 @@ impl<DB: Dialect> AtPool<DB> {
         stream::poll_fn(move |cx| sync_scope(None, || steps.poll_next_unpin(cx))).boxed()
     }
 
-    /// The few connections on which steps of sagas are done.
+    /// The small pool on which saga steps run.
     pub(crate) fn steps(&self) -> &Pool<DB> {
         self.inner.step_cache.pool()
     }
 
-    /// Is told of messages that are written in its local transactions.
+    /// Notified when a local transaction of this pool writes a message.
     pub(super) fn written(&self) -> &Notify {
         &self.inner.written
     }
 
-    /// The few connections that finish branches.
+    /// The small pool on which phase two runs.
     pub(crate) fn phase_two(&self) -> &Pool<DB> {
         &self.inner.phase_two
     }
 
-    /// One of those that finish branches, which comes back to them by itself.
+    /// Acquires a phase-two connection, which returns to its cache when dropped.
     pub(super) async fn acquire_for_phase_two(&self) -> Result<PooledConnection<DB>, sqlx::Error> {
         self.inner.phase_two_cache.acquire_connection().await
     }
 
-    /// What the database's dialect keeps here.
+    /// The dialect's state in this pool.
     pub(super) fn own(&self) -> &DB::Pool {
         &self.inner.own
     }
@@ -209,13 +211,14 @@ impl<DB: Dialect> AtPool<DB> {
         self.inner.pool_settings.requires_transaction
     }
 
-    /// Whether a transaction waits for a connection.
+    /// Whether a transaction is waiting for a connection.
     pub(super) fn has_waiters(&self) -> bool {
         self.inner.connection_cache.has_waiters()
     }
 
-    /// Calls the database's refusal by its name: a write in a local transaction that may only read,
-    /// because it is outside of any global one. `alone`: nobody asked for a transaction.
+    /// Converts the database's refusal of a write into [`Error::WriteOutsideTransaction`], for a
+    /// transaction that is read-only because it is outside a global one. `alone` means that the
+    /// statement ran without an explicit transaction.
     pub(super) fn name_refusal(&self, error: sqlx::Error, alone: bool) -> sqlx::Error {
         if !DB::refuses_write(&error, alone) {
             return error;
@@ -235,12 +238,12 @@ impl<DB: Dialect> AtPool<DB> {
         DB::check(self).await
     }
 
-    /// Checks that the database can keep fences.
+    /// Checks that the database can store fences.
     pub(crate) async fn check_fences(&self) -> Result<(), Error> {
         DB::check_fences(self).await
     }
 
-    /// What a local transaction is that begins now.
+    /// The kind of local transaction that the current task would begin.
     pub(super) fn kind(&self) -> Kind {
         Kind::of_task_in(self.inner.pool_settings.requires_transaction)
     }
@@ -315,12 +318,12 @@ impl<DB: Dialect> AtPool<DB> {
         self.begin_as(Kind::Plain, Ending::Recorded).await
     }
 
-    /// How long a local transaction that begins now waits for locks.
+    /// The lock wait timeout for a local transaction that begins now.
     pub(super) fn patience(&self) -> Duration {
         self.kind().patience(self.lock_wait())
     }
 
-    /// A connection for a branch, or for work outside of any transaction.
+    /// Acquires a connection for a branch, or for work outside a global transaction.
     pub(super) async fn acquire_for(
         &self,
         kind: Kind,
@@ -339,7 +342,8 @@ impl<DB: Dialect> AtPool<DB> {
         Ok(Watch::new(self, xid, None).over(acquire_connection).await?)
     }
 
-    /// A connection of the application's, for work that ends with a row of this library's own.
+    /// Acquires one of the application's connections, for work that ends by writing a row to
+    /// Accede's tables.
     pub(super) async fn acquire_connection(&self) -> Result<PooledConnection<DB>, Error> {
         let connection_cache =
             DB::connection_cache(self, Kind::Checked(None)).unwrap_or(&self.inner.connection_cache);
@@ -347,12 +351,12 @@ impl<DB: Dialect> AtPool<DB> {
             .await
     }
 
-    /// One of those for steps of sagas.
+    /// Acquires a connection for a saga step.
     pub(super) async fn acquire_for_step(&self) -> Result<PooledConnection<DB>, Error> {
         self.acquire_from(&self.inner.step_cache).await
     }
 
-    /// One of these.
+    /// Acquires a connection from this cache, and explains a timeout.
     async fn acquire_from(
         &self,
         connection_cache: &Arc<ConnectionCache<DB>>,
@@ -363,7 +367,8 @@ impl<DB: Dialect> AtPool<DB> {
             .await
     }
 
-    /// Waits for a connection. When that takes long, one that is only kept makes room.
+    /// Waits for a connection. During a long wait, periodically asks the dialect to release
+    /// connections that it merely holds.
     async fn free_connections_during<T>(&self, acquire_connection: impl Future<Output = T>) -> T {
         let mut acquire_connection = std::pin::pin!(acquire_connection);
         loop {

@@ -15,12 +15,12 @@ use sqlx::SqlStr;
 
 use crate::limits;
 
-/// Tells which of the database's transactions had ended at some moment.
+/// Identifies the database's transactions that had ended at some moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Snapshot {
-    /// None from this id on had ended.
+    /// No transaction with this id or a higher one had ended.
     pub(super) unassigned: i64,
-    /// Nor had these.
+    /// The transactions with lower ids that were still running.
     pub(super) running: Vec<i64>,
 }
 
@@ -35,7 +35,7 @@ impl Snapshot {
         })
     }
 
-    /// Sees only what both see.
+    /// Combines two snapshots into one that sees only the transactions that both see.
     fn earlier(mut self, other: Self) -> Self {
         self.unassigned = self.unassigned.min(other.unassigned);
         self.running.extend(other.running);
@@ -49,20 +49,21 @@ impl Snapshot {
 /// The hashes of row locks that must not have been undone after a snapshot.
 pub(super) type Check = (Snapshot, Vec<i64>);
 
-/// What is known of one global transaction.
+/// The read history of one global transaction.
 #[derive(Debug)]
 struct Reader {
-    /// From before its first read.
+    /// The snapshot from before the transaction's first read.
     first: Snapshot,
-    /// The rows of its local transactions that have failed retryably. It reads these again, but may
-    /// still hold old values of all others.
+    /// The rows of its local transactions that failed with a retryable error. The application reads
+    /// these again, but may still hold old values of all other rows.
     retried: HashSet<i64>,
-    /// From before its first read after the last such failure.
+    /// The snapshot from before the first read after the last such failure.
     again: Option<Snapshot>,
 }
 
-/// The reads of the global transactions that have used a pool most recently. The agent is not told
-/// when one ends, so the older of two generations is dropped when the newer is full.
+/// The reads of the global transactions that have used a pool most recently. The agent does not
+/// learn when a transaction ends, so it keeps two generations and drops the older when the newer is
+/// full.
 #[derive(Debug, Default)]
 pub(crate) struct Reads(Mutex<[HashMap<Xid, Reader>; 2]>);
 
@@ -80,7 +81,7 @@ impl Reads {
         self.with(xid, |reader| reader.first.clone())
     }
 
-    /// The snapshot that covers a further read, unless that needs a new one.
+    /// The snapshot that covers the transaction's next read, or `None` if a new one is needed.
     pub(super) fn current(&self, xid: Xid) -> Option<Snapshot> {
         self.with(xid, |reader| match reader.retried.is_empty() {
             true => Some(reader.first.clone()),
@@ -112,7 +113,8 @@ impl Reads {
         newer.insert(xid, reader);
     }
 
-    /// A local transaction has failed, and the application will read its rows again.
+    /// Records that a local transaction has failed, and that the application will read its rows
+    /// again.
     pub(super) fn note_retry(&self, xid: Xid, basis: &Basis) {
         if !basis.follows_reads {
             for generation in &mut *self.0.lock() {
@@ -126,7 +128,7 @@ impl Reads {
         }
     }
 
-    /// What must hold for a local transaction with this basis to commit.
+    /// The stale-read checks that a local transaction with this basis must pass in order to commit.
     pub(super) fn checks(&self, xid: Option<Xid>, basis: &Basis) -> Vec<Check> {
         let split = |reader: &mut Reader| {
             let (retried, others) = basis
@@ -154,22 +156,23 @@ impl Reads {
 /// How many of a local transaction's queries are kept.
 const QUERIES: usize = 64;
 
-/// What the statements of one local transaction may have built on.
+/// The reads that a local transaction's statements may depend on.
 #[derive(Debug, Default)]
 pub(super) struct Basis {
-    /// From before its own first read.
+    /// The snapshot from before the local transaction's first read.
     pub(super) snapshot: Option<Snapshot>,
-    /// Its next statement reads rows that it does not lock, so it needs that snapshot.
+    /// The next statement reads rows without locking them, so it needs `snapshot`.
     pub(super) reads: bool,
-    /// The application gets such rows, and may use them in later local transactions.
+    /// Unlocked rows are returned to the application, which may use them in later local
+    /// transactions.
     pub(super) returns: bool,
-    /// It does more than insert rows and add to values, as `SET n = n + 1` does.
+    /// The transaction does more than insert rows and increment values (`SET n = n + 1`).
     pub(super) builds_on_reads: bool,
     /// The global transaction had read before the local one began.
     pub(super) follows_reads: bool,
-    /// The hashes of the row locks that it has been checked for.
+    /// The hashes of the row locks that were checked for stale reads.
     pub(super) keys: Vec<i64>,
-    /// The names of the tables whose values it overwrites. One that is not known is empty.
+    /// The names of the tables whose values the transaction overwrites. An unknown name is empty.
     pub(super) assigned: BTreeSet<Arc<str>>,
     queries: Vec<SqlStr>,
 }
@@ -185,8 +188,8 @@ impl Basis {
         }
     }
 
-    /// Whether running the local transaction again replaces what it has built on: it queries each
-    /// table that it overwrites, or nothing was read before it.
+    /// Whether a retry of the local transaction repeats the reads that it depends on: it queries
+    /// each table that it overwrites, or nothing was read before it.
     pub(super) fn is_renewed_by_retry(&self) -> bool {
         let is_queried = |table: &Arc<str>| {
             let is_separator = |c: char| !c.is_alphanumeric() && c != '_';

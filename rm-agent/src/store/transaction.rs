@@ -118,15 +118,16 @@ pub struct AtConnection<DB: Dialect> {
     pub(super) state: State,
     pub(super) branch: Option<Branch<DB>>,
     pub(super) savepoints: Savepoints,
-    /// Its last failure was a passing one.
+    /// Whether the last failure was transient.
     pub(super) retryable: bool,
-    /// The relay is to be woken after its commit.
+    /// Whether to wake the relay after the commit.
     pub(super) has_published: bool,
-    /// Statements that write messages, and are not sent yet.
+    /// Statements that write messages and have not been sent yet.
     deferred: String,
     kind: Kind,
     pub(super) modes: Modes,
-    /// It comes from [`AtPool::acquire`] and has no transaction, so each statement commits.
+    /// The connection comes from [`AtPool::acquire`] and has no transaction, so each statement
+    /// commits.
     pub(super) autocommits: bool,
 }
 
@@ -176,17 +177,18 @@ impl<DB: Dialect> AtConnection<DB> {
         self.branch.as_ref().and_then(|branch| branch.xid)
     }
 
-    /// Outside of any global transaction, in a pool that requires one for writes.
+    /// Whether the transaction is read-only because the pool requires a global transaction for
+    /// writes and there is none.
     fn only_reads(&self) -> bool {
         matches!(self.kind, Kind::ReadOnly)
     }
 
-    /// The connection, for what neither writes nor locks.
+    /// Returns the connection, for statements that neither write nor lock.
     pub(super) fn connection(&mut self) -> &mut DB::Connection {
         self.pooled.get()
     }
 
-    /// The same for the application's calls, which may follow a canceled one.
+    /// Returns the connection for a call by the application, which may follow a canceled call.
     fn pooled(&mut self) -> &mut PooledConnection<DB> {
         self.pooled.note_interruption(&self.state);
         &mut self.pooled
@@ -198,20 +200,20 @@ impl<DB: Dialect> AtConnection<DB> {
         resumed.map_err(|error| broken_by(&mut self.state, error))
     }
 
-    /// What it keeps if it is a branch, of which alone this is asked.
+    /// Returns the branch state. Must be called only on a branch.
     pub(super) fn own_branch(&mut self) -> &mut Branch<DB> {
         self.branch.as_mut().expect("only called for a branch")
     }
 
-    /// Looks after the waits of this branch's statements.
+    /// Creates a watch that reports when this branch's statements are blocked.
     pub(super) fn watch(&self) -> Watch<AtPool<DB>> {
         let branch = self.branch.as_ref().expect("only called for a branch");
         let xid = branch.xid.filter(|_| DB::STATEMENTS_WAIT);
         Watch::new(&self.pool, xid, branch.backend)
     }
 
-    /// Runs one statement. What is under way when the future is dropped leaves
-    /// the transaction fit for a rollback only.
+    /// Runs one statement. If the future is dropped midway, the transaction can only be rolled
+    /// back.
     pub(super) async fn start(
         &mut self,
         statement: Statement<DB>,
@@ -262,7 +264,7 @@ impl<DB: Dialect> AtConnection<DB> {
         }
     }
 
-    /// Runs a statement that is not looked at.
+    /// Runs a statement outside a branch, without analyzing it.
     async fn start_non_branch(
         &mut self,
         statement: Statement<DB>,
@@ -294,7 +296,7 @@ impl<DB: Dialect> AtConnection<DB> {
         let state = &mut self.state;
         let steps = watch.watch_steps(self.pooled.fetch_many(statement));
         let steps = steps.inspect_err(|error| {
-            // A COMMIT may then be a silent rollback.
+            // After such an error, a COMMIT may silently roll back.
             if !DB::is_statement_level_error(error) {
                 *state = State::Broken(error.to_string());
             }
@@ -302,7 +304,7 @@ impl<DB: Dialect> AtConnection<DB> {
         steps.boxed()
     }
 
-    /// Runs the statements of one text. None of them runs if one is refused.
+    /// Runs the statements of a multi-statement text. None of them runs if one is refused.
     async fn run_pieces(
         &mut self,
         pieces: Vec<Statement<DB>>,
@@ -316,7 +318,8 @@ impl<DB: Dialect> AtConnection<DB> {
                 let was = self.usable()?;
                 let plan = self.plan(piece, &was).await?;
                 self.state = was;
-                // What follows may mean other tables.
+                // Later statements cannot be planned yet, because their names may resolve to other
+                // tables.
                 if DB::changes_names(&plan) {
                     break;
                 }
@@ -330,7 +333,7 @@ impl<DB: Dialect> AtConnection<DB> {
         Ok(steps)
     }
 
-    /// Plans a statement of a branch that was in this state. On a refusal it is so again.
+    /// Plans a statement of a branch. If the statement is refused, restores the state `was`.
     async fn plan(
         &mut self,
         statement: &Statement<DB>,
@@ -342,7 +345,7 @@ impl<DB: Dialect> AtConnection<DB> {
             Ok(plan) => Ok(plan),
             Err(error) => match Error::from_sqlx(&error) {
                 None | Some(Error::Database { .. }) => Err(self.fail_with(error)),
-                // Refused before it ran: the transaction may go on without it.
+                // The statement was refused before it ran, so the transaction can continue.
                 Some(_) => {
                     self.state = was.clone();
                     Err(error)
@@ -351,8 +354,8 @@ impl<DB: Dialect> AtConnection<DB> {
         }
     }
 
-    /// A pooled connection may have died since it was last used; while nothing has happened on it
-    /// (`idle`), another one takes its place.
+    /// Plans a statement. The connection may have died while in the pool, and is replaced if no
+    /// work has been done on it yet (`idle`).
     async fn plan_renewing(
         &mut self,
         statement: &Statement<DB>,
@@ -374,7 +377,7 @@ impl<DB: Dialect> AtConnection<DB> {
         }
     }
 
-    /// The state of one that can go on. Until it has another one, it is under way.
+    /// Checks that the transaction can continue, marks it busy, and returns its previous state.
     fn usable(&mut self) -> Result<State, sqlx::Error> {
         match std::mem::replace(&mut self.state, State::Busy) {
             usable @ (State::Idle | State::Open) => Ok(usable),
@@ -401,7 +404,8 @@ impl<DB: Dialect> AtConnection<DB> {
         Ok(())
     }
 
-    /// Some databases can only be asked about tables in an open transaction.
+    /// Begins the branch early for databases that can read table metadata only in an open
+    /// transaction.
     async fn begin_if_needed_to_plan(&mut self) -> Result<(), sqlx::Error> {
         if self.state == State::Idle && !DB::plans_first(&self.pool) {
             self.state = State::Busy;
@@ -411,7 +415,7 @@ impl<DB: Dialect> AtConnection<DB> {
         Ok(())
     }
 
-    /// Begins a branch, and sees to it that its wait is noticed.
+    /// Begins a branch, and reports to the coordinator if the BEGIN blocks.
     pub(super) async fn begin_branch(&mut self) -> Result<(), sqlx::Error> {
         let watch = Watch::new(&self.pool, self.xid(), None);
         let begun = watch.over(DB::begin(self)).await;
@@ -426,7 +430,8 @@ impl<DB: Dialect> AtConnection<DB> {
         .into()
     }
 
-    /// A call was dropped half-way, and the driver may be amid its answer.
+    /// Marks the transaction as broken by a canceled call, whose response the driver may have read
+    /// only in part.
     pub(super) fn mark_cancelled(&mut self) -> sqlx::Error {
         self.pooled.interrupt();
         self.mark_broken(CANCELLED)
@@ -444,7 +449,8 @@ impl<DB: Dialect> AtConnection<DB> {
     }
 }
 
-/// Only a rollback is possible from now on. Says what the caller is told.
+/// Marks the transaction as broken, so that it can only roll back. Returns the error for the
+/// caller.
 pub(super) fn fail_with<DB: Dialect>(
     state: &mut State,
     retryable: &mut bool,
@@ -456,7 +462,8 @@ pub(super) fn fail_with<DB: Dialect>(
     error
 }
 
-/// The same for a connection that could not be resumed. Later calls repeat the reason.
+/// Marks the transaction as broken because its connection could not be resumed. Later calls repeat
+/// the reason.
 pub(super) fn broken_by(state: &mut State, error: Error) -> sqlx::Error {
     if let Error::Broken { reason } = &error {
         *state = State::Broken(reason.clone());

@@ -9,9 +9,9 @@ use uuid::Uuid;
 
 use crate::store::{pool::AtPool, tables::own_tables::OwnTables};
 
-/// The status of a row whose branch is not finished yet, in each of the tables.
+/// The status of an unfinished branch's row, in both `undo_log` and `accede_fence`.
 pub(in crate::store) const LIVE: i16 = 0;
-/// The status of a fence whose branch has heard that the commit is decided, but not committed yet.
+/// The status of a fence whose branch is pre-committed: its commit is decided but not yet done.
 pub(in crate::store) const PRE_COMMITTED: i16 = 4;
 /// `log_status` of a record that can be undone.
 pub(in crate::store) const UNDOABLE: i16 = LIVE;
@@ -28,7 +28,7 @@ pub(crate) struct BranchKey {
 }
 
 impl BranchKey {
-    /// As a row of ours names it.
+    /// Builds a key from the `xid` and `branch_id` columns of one of Accede's tables.
     pub(in crate::store) fn read(xid: i64, branch: i64) -> Option<Self> {
         Some(Self {
             xid: Xid::from_u64(u64::try_from(xid).ok()?)?,
@@ -46,40 +46,41 @@ impl BranchKey {
     }
 }
 
-/// How to undo rows that are not as the branch left them.
+/// How an undo treats rows that have changed since the branch wrote them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum UndoPolicy {
-    /// Do not: report them.
+    /// Report the rows instead of undoing them.
     Check,
-    /// Bring them to their state before the branch all the same; an operator said so.
+    /// Restore their before images anyway, at an operator's request.
     Forced,
-    /// Keep all rows as they are and drop the record; an operator said so.
+    /// Keep all rows as they are and drop the record, at an operator's request.
     AcceptCurrent,
 }
 
 /// Why a branch was not finished.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PhaseTwoError {
-    /// The database cannot be reached; nobody's fault, try again.
+    /// The database is unreachable, through no fault of the branch. Retry.
     #[error("the database cannot be reached: {reason}")]
     Unavailable {
-        /// What the connection said.
+        /// The connection error.
         reason: String,
     },
-    /// May work later.
+    /// The attempt failed, but a retry may succeed.
     #[error("{reason}")]
     Failed {
-        /// What was in the way.
+        /// The cause of the failure.
         reason: String,
     },
-    /// Will not work by itself; a person must look.
+    /// Retrying does not help; the branch needs manual repair.
     #[error("{reason}")]
     Stuck {
-        /// What is in the way and what can be done.
+        /// The cause and the possible remedies.
         reason: String,
-        /// Per row and column: before, after, now. Empty if that is not the problem.
+        /// The before, after and current values of each row and column. Empty unless the cause is a
+        /// dirty write.
         difference: String,
-        /// SQL that brings the rows to their state before the branch, if known.
+        /// SQL that restores the rows' before images, if known.
         repair_statement: String,
     },
 }
@@ -93,7 +94,7 @@ impl PhaseTwoError {
         }
     }
 
-    /// Of an error that the database itself has not spoken of.
+    /// Classifies an error that comes from the driver rather than from the database.
     pub(crate) fn of_driver(error: &sqlx::Error) -> Self {
         let reason = error.to_string();
         match error {
@@ -108,13 +109,13 @@ impl PhaseTwoError {
     }
 }
 
-/// A table with a row for each branch, in which leftovers are looked for.
+/// A table with one row per branch, which is scanned for leftover rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Ledger {
     pub(in crate::store) table: &'static str,
     /// The column that is [`LIVE`] until the branch is finished.
     pub(in crate::store) status: &'static str,
-    /// The column with the row's time.
+    /// The column with the row's timestamp.
     pub(in crate::store) time: &'static str,
 }
 
@@ -133,12 +134,12 @@ impl Ledger {
     };
 }
 
-/// What a row of a ledger is.
+/// The kind of a leftover row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LeftoverKind {
-    /// A record that something is still owed to: it can be undone, or was tried.
+    /// The row of an unfinished branch: an undo record, or a fence that is tried or pre-committed.
     Undo,
-    /// A marker or defence row, which holds nothing to undo.
+    /// A marker for a finished branch or against a late commit, which holds nothing to undo.
     Marker,
 }
 
@@ -152,27 +153,27 @@ impl LeftoverKind {
     }
 }
 
-/// A row of a ledger that is older than it should get.
+/// A row of a ledger that is older than expected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Leftover {
     pub(crate) key: BranchKey,
     pub(crate) kind: LeftoverKind,
-    /// By the database's clock.
+    /// Measured by the database's clock.
     pub(crate) age: Duration,
 }
 
 /// The prepared transactions of a database.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PreparedTransactions {
-    /// The oldest of this cluster, of those that are older than they should get.
+    /// The oldest of this cluster's prepared transactions that exceed the age threshold.
     pub(crate) old: Vec<PreparedTransaction>,
-    /// All of this cluster in this database.
+    /// The number of this cluster's prepared transactions in this database.
     pub(crate) ours: u64,
-    /// How old the oldest of these is.
+    /// The age of this cluster's oldest prepared transaction.
     pub(crate) oldest: Duration,
-    /// All of the server, also those of other programs.
+    /// The number of prepared transactions on the server, including those of other programs.
     pub(crate) used: u64,
-    /// How many the server takes; 0: it takes none, or knows no such limit.
+    /// The server's limit on prepared transactions; 0 if it allows none or has no such limit.
     pub(crate) most: u64,
 }
 
@@ -180,59 +181,60 @@ pub(crate) struct PreparedTransactions {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PreparedTransaction {
     pub(crate) xid: Xid,
-    /// Its number, where the name tells it.
+    /// The branch number, if the name contains it.
     pub(crate) branch: Option<u32>,
-    /// The database's name for it.
+    /// The name of the prepared transaction in the database.
     pub(crate) name: String,
-    /// By the database's clock, or since it was seen first.
+    /// Measured by the database's clock, or from when the agent first saw the transaction.
     pub(crate) age: Duration,
 }
 
-/// Whose database this is.
+/// The identity of a database and of the cluster that owns it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Meta {
-    /// Made when the tables were created.
+    /// Generated when the tables were created.
     pub(crate) database_id: Uuid,
-    /// The cluster that it belongs to, once an agent has connected.
+    /// The cluster that owns the database, set when an agent first connects.
     pub(crate) cluster_id: Option<Uuid>,
 }
 
-/// What is to be done with a branch.
+/// The work that an order asks for on a branch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Job {
-    /// Delete its undo record, commit what it prepared, or confirm it.
+    /// Delete the undo record, commit the prepared transaction, or confirm the branch.
     Commit,
-    /// Note that its commit is decided: 3PC only.
+    /// Record that the commit is decided: 3PC only.
     PreCommit,
-    /// Undo it, roll back what it prepared, cancel or compensate it.
+    /// Undo, cancel or compensate the branch, or roll back its prepared transaction.
     RollBack { was_done: bool, policy: UndoPolicy },
-    /// Do a step of a saga.
+    /// Run a saga step.
     Run,
-    /// Prepare what is kept open: XA only.
+    /// Prepare a branch that is kept open: XA only.
     Prepare,
-    /// Commit what is kept open in one phase: XA only.
+    /// Commit a branch that is kept open in one phase: XA only.
     CommitOnePhase,
 }
 
-/// What came of work that did not fail.
+/// The result of a job that did not fail.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Ended {
     /// The branch is finished.
     Finished,
-    /// It has heard that the commit is decided.
+    /// The branch has recorded that the commit is decided.
     PreCommitted,
-    /// The step is done and returned this.
+    /// The saga step has run and returned this output.
     Ran(Bytes),
-    /// The step cannot be done, and did nothing; what was kept open is rolled back.
+    /// The saga step was refused and had no effect, or the branch that was kept open is rolled
+    /// back.
     Refused(String),
-    /// What was kept open is prepared.
+    /// The branch that was kept open is prepared.
     Prepared,
 }
 
-/// A database whose branches are finished here.
+/// A database on which this agent runs phase two.
 pub(crate) trait PhaseTwo: OwnTables {
-    /// Durably undoes one branch. `was_done`: it reported its local commit, so its undo record must be
-    /// there. A repeat finds that it was undone, and does nothing.
+    /// Durably undoes one branch. `was_done` means that the branch reported its local commit, so
+    /// its undo record must exist. A repeated call finds the branch undone and does nothing.
     fn roll_back(
         pool: &AtPool<Self>,
         branch: BranchKey,
@@ -240,30 +242,30 @@ pub(crate) trait PhaseTwo: OwnTables {
         policy: UndoPolicy,
     ) -> BoxFuture<'_, Result<(), PhaseTwoError>>;
 
-    /// Durably undoes those of these branches that need neither patience nor explanations, in one
-    /// local transaction, and says which.
+    /// Durably undoes, in one local transaction, those branches that need neither a lock wait nor
+    /// an error report. Returns the branches that were undone.
     fn roll_back_batch<'a>(
         pool: &'a AtPool<Self>,
         branches: &'a [BranchKey],
     ) -> BoxFuture<'a, Result<Vec<BranchKey>, PhaseTwoError>>;
 
-    /// What ends branches that the database has prepared, if it prepares any.
+    /// Returns the XA implementation of phase two, if the database supports XA.
     fn prepares(_: &AtPool<Self>) -> Option<&dyn XaPhaseTwo> {
         None
     }
 }
 
-/// What ends branches that the database has prepared, or that are kept open for that.
+/// Phase two for XA branches that are prepared or kept open.
 pub(crate) trait XaPhaseTwo: Send + Sync {
-    /// Keeps so many branches open from now on; fewer, where the pool has too few connections for
-    /// that and other work.
+    /// Sets how many branches may be kept open. The limit is lowered if the pool would have too few
+    /// connections left for other work.
     fn keep_open(&self, most: usize);
 
-    /// Keeps none open any more, and prepares those that are.
+    /// Stops keeping branches open, and prepares those that are open.
     fn end_open(&self) -> BoxFuture<'_, ()>;
 
-    /// It is another database than before, or another cluster's: prepared transactions get other
-    /// names.
+    /// Called when the database was replaced or has moved to another cluster, which changes the
+    /// names of prepared transactions.
     fn reset_identity(&self);
 
     /// Durably commits a branch, which was registered with this payload.
@@ -281,23 +283,24 @@ pub(crate) trait XaPhaseTwo: Send + Sync {
         policy: UndoPolicy,
     ) -> BoxFuture<'a, Result<(), PhaseTwoError>>;
 
-    /// Prepares a branch that was kept open, or bars it where it is gone. Durable, as a refusal is.
+    /// Prepares a branch that was kept open, or bars it if its session is gone. Both results are
+    /// durable.
     fn prepare_open<'a>(
         &'a self,
         branch: BranchKey,
         payload: &'a [u8],
     ) -> BoxFuture<'a, Result<Ended, PhaseTwoError>>;
 
-    /// Commits a branch that was kept open in one phase, or bars it where it is gone. Durable, as a
-    /// refusal is.
+    /// Commits a branch that was kept open in one phase, or bars it if its session is gone. Both
+    /// results are durable.
     fn commit_open<'a>(
         &'a self,
         branch: BranchKey,
         payload: &'a [u8],
     ) -> BoxFuture<'a, Result<Ended, PhaseTwoError>>;
 
-    /// What there is of prepared transactions: at most `limit` of ours that are older than
-    /// `older_than`.
+    /// Counts the prepared transactions, and lists at most `limit` of this cluster's that are older
+    /// than `older_than`.
     fn prepared(
         &self,
         older_than: Duration,

@@ -13,22 +13,22 @@ use crate::{
     store::phase_two::finish::BranchKey,
 };
 
-/// A row by its schema, its table and its key.
+/// Identifies a row by its schema, table and key.
 type RowName = (Arc<str>, Arc<str>, Vec<Value>);
 
 pub(in crate::store) struct Joined {
-    /// Those whose rows are in the record.
+    /// The branches whose rows are in the record.
     pub(in crate::store) branches: Vec<BranchKey>,
     pub(in crate::store) record: UndoRecord,
     rows: HashSet<RowName>,
-    /// Above the order of every row so far.
+    /// Greater than the `order` of every row added so far.
     next_order: u32,
 }
 
 impl Joined {
-    /// Of rows with an XID, a branch and a record. It leaves out the records that cannot be read, that
-    /// have too many rows, or that share a row with another one. Those are undone alone, which also
-    /// tells what is wrong with them.
+    /// Combines the records in rows of XID, branch and undo record. Skips a record that cannot be
+    /// decoded, has too many rows, or shares a row with another record. Such a record is undone on
+    /// its own, which also reports what is wrong with it.
     pub(in crate::store) fn of<R: Row>(found: &[R]) -> Self
     where
         for<'r> (i64, i64, Vec<u8>): FromRow<'r, R>,

@@ -35,8 +35,8 @@ pub(crate) async fn delete_undo<DB: OwnTables>(
     Ok(Vec::from_iter(missing))
 }
 
-/// Rows at least `older_than` old, in key order from the key after `after`, at most
-/// `limit`.
+/// Returns at most `limit` rows that are at least `older_than` old, in key order, starting after
+/// the key `after`.
 pub(crate) async fn leftovers<DB: OwnTables>(
     pool: &Pool<DB>,
     ledger: Ledger,
@@ -59,7 +59,8 @@ pub(crate) async fn leftovers<DB: OwnTables>(
         limit.min(limits::PHASE_TWO_BATCH),
     );
     let rows = match DB::look(pool, ask).await {
-        // Databases of older versions do not have the table, and need it only for what keeps fences.
+        // A database from an older version has no fence table, and needs one only for modes that
+        // use fences.
         Err(error) if ledger == Ledger::FENCES && DB::is_no_table(&error) => return Ok(Vec::new()),
         rows => rows.map_err(|error| DB::failure(&error))?,
     };
@@ -79,8 +80,8 @@ pub(crate) async fn leftovers<DB: OwnTables>(
     Ok(found.into_iter().flatten().collect())
 }
 
-/// Deletes markers and defence rows (never undo records) of transactions that
-/// have ended. Rows that an older local transaction may still run into stay.
+/// Deletes the markers (never the undo records) of transactions that have ended. A marker stays
+/// while an older local transaction, which it may have to block, is still open.
 pub(crate) async fn purge_markers<DB: OwnTables>(
     pool: &AtPool<DB>,
     ledger: Ledger,
@@ -128,7 +129,7 @@ pub(crate) async fn read_meta<DB: OwnTables>(pool: &Pool<DB>) -> Result<Meta, Er
     })
 }
 
-/// Ties the database to a cluster, unless it belongs to another one already.
+/// Binds the database to a cluster, unless it already belongs to another one.
 pub(crate) async fn claim_cluster<DB: OwnTables>(
     pool: &Pool<DB>,
     cluster_id: [u8; 16],
@@ -144,7 +145,7 @@ pub(crate) async fn claim_cluster<DB: OwnTables>(
     }
 }
 
-/// Hands the database from one cluster to another, unless it belongs to neither.
+/// Moves the database from one cluster to another. Fails if it belongs to neither.
 pub(crate) async fn hand_over<DB: OwnTables>(
     pool: &Pool<DB>,
     from: Uuid,

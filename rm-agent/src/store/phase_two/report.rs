@@ -9,36 +9,36 @@ use crate::{
     store::phase_two::finish::PhaseTwoError,
 };
 
-/// A row of which only some columns were recorded cannot be made again.
+/// Why a deleted row cannot be recreated if only some of its columns were recorded.
 pub(in crate::store) const LOST: &str =
     "columns that the branch did not change were lost with the row";
 
-/// A table of the undo record, as texts need it.
+/// A table of the undo record, with what a report needs to describe it.
 pub(in crate::store) struct Table<'a> {
-    /// Qualified and quoted.
+    /// The qualified and quoted name.
     pub(in crate::store) name: &'a str,
     pub(in crate::store) undo: &'a UndoTable,
     pub(in crate::store) quote: fn(&str) -> String,
-    /// Columns of which people are not told.
+    /// Whether a column is left out of the reported difference.
     pub(in crate::store) is_hidden: fn(&UndoColumn) -> bool,
-    /// What an INSERT needs to give values to all columns.
+    /// The clause that an INSERT needs in order to give values to all columns.
     pub(in crate::store) overriding: &'static str,
-    /// Columns that an UPDATE sets by itself, unless it assigns them.
+    /// Columns that the database sets on every UPDATE that does not assign them.
     pub(in crate::store) set_on_update: Vec<&'a str>,
 }
 
 /// A value of a row.
 pub(in crate::store) struct ReportValue {
-    /// As people read it.
+    /// The value formatted for display.
     pub(in crate::store) shown: String,
-    /// As SQL has it.
+    /// The value as an SQL literal.
     pub(in crate::store) literal: String,
 }
 
 /// All values of a row.
 pub(in crate::store) type Row = Vec<ReportValue>;
 
-/// What people are told. Ends when it has become long.
+/// The report for the operator, which is limited in size.
 #[derive(Default)]
 pub(in crate::store) struct Report {
     difference: String,
@@ -46,8 +46,8 @@ pub(in crate::store) struct Report {
 }
 
 impl Report {
-    /// Adds how a row was before the branch, after it, and is now. `false` if there is no room for
-    /// another one.
+    /// Adds a row's before image, after image and current values. Returns false if the report is
+    /// full.
     pub(in crate::store) fn describe(
         &mut self,
         table: &Table<'_>,
@@ -85,8 +85,8 @@ impl Report {
         out.len() <= limits::MAX_REPORT_BYTES
     }
 
-    /// Adds the statement that makes a row what it was before the branch. `false` if there is no
-    /// room for it.
+    /// Adds the statement that restores a row's before image. Returns false if the statement does
+    /// not fit.
     pub(in crate::store) fn repair(
         &mut self,
         table: &Table<'_>,
@@ -145,18 +145,19 @@ impl Report {
         out.len() <= limits::MAX_REPORT_BYTES
     }
 
-    /// Half of a repair would be worse than none.
+    /// Discards the repair statements, because a partial repair would be worse than none.
     pub(in crate::store) fn drop_repair(&mut self) {
         self.repair.clear();
     }
 
-    /// Ends the report where the database failed to show a row.
+    /// Ends the report early because a row could not be read.
     pub(in crate::store) fn give_up(&mut self, error: &PhaseTwoError) {
         let _ = writeln!(self.difference, "not all rows can be shown: {error}");
         self.drop_repair();
     }
 
-    /// `mismatches`: how many rows were changed by others.
+    /// Turns the report into an error. `mismatches` is the number of rows that other writers
+    /// changed.
     pub(in crate::store) fn stuck(mut self, mismatches: usize) -> PhaseTwoError {
         let end = self
             .difference

@@ -13,19 +13,19 @@ use crate::{
 /// The lists that the builder of a pool collects. A table is named as `schema.table` or `table`.
 #[derive(Clone, Debug, Default)]
 pub(in crate::store) struct Allowed {
-    /// Tables and triggers.
+    /// Pairs of table and trigger.
     pub(in crate::store) triggers: BTreeSet<(String, String)>,
-    /// Functions of triggers, as `schema.function` or `function`.
+    /// Trigger functions, as `schema.function` or `function`.
     pub(in crate::store) trigger_functions: BTreeSet<String>,
     pub(in crate::store) functions: BTreeSet<String>,
-    /// Tables and columns that others may change while a branch can be undone.
+    /// Pairs of table and column that other writers may change while a branch can be undone.
     pub(in crate::store) merges: BTreeSet<(String, String)>,
     /// Tables and columns that several transactions may add to at the same time.
     pub(in crate::store) escrow: BTreeMap<(String, String), Bounds>,
 }
 
 impl Allowed {
-    /// Notes what the builder's lists say of the table's columns.
+    /// Marks the table's columns that are listed for merging or escrow.
     pub(in crate::store) fn mark_columns(&self, table: &mut Table) {
         let names = [table.display_name(), table.name.to_string()];
         for column in &mut table.columns {
@@ -40,7 +40,7 @@ impl Allowed {
     }
 }
 
-/// What is listed for escrow must be fit for it.
+/// Checks that the columns listed for escrow are suitable for it.
 pub(in crate::store) fn check_escrow(table: &Table) -> Result<(), Error> {
     let listed = (0..table.columns.len()).filter(|&c| table.columns[c].escrow.is_some());
     for position in listed {
@@ -56,7 +56,7 @@ pub(in crate::store) fn check_escrow(table: &Table) -> Result<(), Error> {
     Ok(())
 }
 
-/// The table cannot be written in a branch, because of this `part` of it.
+/// Builds the error for a table that a branch cannot write because of `part`.
 pub(in crate::store) fn table_refusal(
     table: &Table,
     part: String,
@@ -69,7 +69,7 @@ pub(in crate::store) fn table_refusal(
     }
 }
 
-/// Adds to the refusal of a table that the statement does not name it, but reaches it from `table`.
+/// Extends a table's refusal to say that the statement reaches it through a cascade from `table`.
 pub(in crate::store) fn through_cascade(table: &Table, mut refusal: Error) -> Error {
     if let Error::Table { part, .. } = &mut refusal {
         let table = table.display_name();

@@ -13,11 +13,12 @@ use crate::{clock, limits};
 
 const RENEW_AFTER: Duration = limits::METADATA_RECHECK.saturating_sub(Duration::from_secs(1));
 
-/// A cached plan asks for the answers that it rests on only when it expires itself.
+/// Spans two expiry periods, because a cached plan looks up the entries that it depends on only
+/// when it expires itself.
 const IN_USE_FOR: Duration = limits::METADATA_RECHECK.saturating_mul(2);
 
-/// Answers of the catalog, each for [`METADATA_RECHECK`](limits::METADATA_RECHECK) after it was
-/// read.
+/// Catalog data, with each entry valid for [`METADATA_RECHECK`](limits::METADATA_RECHECK) after it
+/// was read.
 #[derive(Debug)]
 pub(in crate::store) struct MetadataCache<K, V> {
     most: usize,
@@ -29,12 +30,12 @@ struct CacheEntry<V> {
     value: V,
     read: Instant,
     used: Instant,
-    /// A caller has been told to read it again.
+    /// A caller has already been asked to renew this entry.
     is_renewed: bool,
 }
 
 impl<K: Eq + Hash, V: Clone> MetadataCache<K, V> {
-    /// `most`: how many answers it holds.
+    /// Creates a cache that holds at most `most` entries.
     pub(in crate::store) fn new(most: usize) -> Self {
         Self {
             most,
@@ -42,10 +43,12 @@ impl<K: Eq + Hash, V: Clone> MetadataCache<K, V> {
         }
     }
 
-    /// The answer, if it is fresh, and when it was read. The caller reads the catalog otherwise.
+    /// Returns a fresh entry and the time when it was read. On `None`, the caller reads the
+    /// catalog.
     ///
-    /// Shortly before an answer expires, one caller gets `None`, and renews it while the others
-    /// still use it. If it expired instead, all of them would wait for the catalog at the same time.
+    /// Shortly before an entry expires, one caller gets `None` and renews the entry while the
+    /// others still use it. If it expired instead, all of them would wait for the catalog at the
+    /// same time.
     pub(in crate::store) fn get<Q>(&self, key: &Q) -> Option<(V, Instant)>
     where
         K: Borrow<Q>,
@@ -59,7 +62,7 @@ impl<K: Eq + Hash, V: Clone> MetadataCache<K, V> {
         (!renews && age < limits::METADATA_RECHECK).then(|| (entry.value.clone(), entry.read))
     }
 
-    /// The answer, if it is fresh, for a caller that would not renew it.
+    /// Returns a fresh entry to a caller that will not renew it.
     pub(in crate::store) fn peek<Q>(&self, key: &Q) -> Option<V>
     where
         K: Borrow<Q>,
@@ -71,7 +74,7 @@ impl<K: Eq + Hash, V: Clone> MetadataCache<K, V> {
         (age < limits::METADATA_RECHECK).then(|| entry.value.clone())
     }
 
-    /// Keeps an answer that was `read` at this time. Forgets all others first when it is full.
+    /// Stores a value that was read at the time `read`. A full cache is cleared first.
     pub(in crate::store) fn insert(&self, key: K, value: V, read: Instant) {
         let mut entries = self.entries.lock();
         if entries.len() >= self.most {
@@ -88,7 +91,7 @@ impl<K: Eq + Hash, V: Clone> MetadataCache<K, V> {
         );
     }
 
-    /// The keys that were asked for recently, whose answers are worth [renewing](Self::renew).
+    /// The keys that were looked up recently, whose entries are worth [renewing](Self::renew).
     pub(in crate::store) fn in_use(&self) -> Vec<K>
     where
         K: Clone,
@@ -101,8 +104,8 @@ impl<K: Eq + Hash, V: Clone> MetadataCache<K, V> {
         used.map(|(key, _)| key.clone()).collect()
     }
 
-    /// Replaces an answer without counting that as a use. Returns false if it was forgotten or read
-    /// again meanwhile, because then `value` may be outdated.
+    /// Replaces an entry without counting that as a use. Returns false if the entry was removed or
+    /// read again meanwhile, because then `value` may be outdated.
     pub(in crate::store) fn renew(&self, key: &K, value: V, read: Instant) -> bool {
         let mut entries = self.entries.lock();
         let Some(entry) = entries.get_mut(key).filter(|entry| entry.read < read) else {

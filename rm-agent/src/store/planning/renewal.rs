@@ -1,7 +1,8 @@
-//! Renews cached metadata in the background, so that no branch reads the catalog while it holds locks.
+//! Renews cached metadata in the background, so that no branch reads the catalog while it holds
+//! locks.
 //!
-//! Expiry does not depend on this. If a renewal fails or is late, the answers expire as usual, and the
-//! next statement reads the catalog itself.
+//! Expiry does not depend on this. If a renewal fails or is late, the entries expire as usual, and
+//! the next statement reads the catalog itself.
 
 use std::{
     sync::{Arc, Weak},
@@ -15,8 +16,9 @@ use tokio::{
 
 use crate::{clock, limits};
 
-/// A round has one second before [`MetadataCache::get`](super::metadata_cache::MetadataCache::get)
-/// asks a caller.
+/// Leaves each round one second to finish before
+/// [`MetadataCache::get`](super::metadata_cache::MetadataCache::get) makes a caller renew the
+/// entry.
 const PERIOD: Duration = limits::METADATA_RECHECK.saturating_sub(Duration::from_secs(2));
 
 /// A slow catalog must not be read without a break.
@@ -24,12 +26,12 @@ const SHORTEST_PAUSE: Duration = Duration::from_secs(1);
 
 /// The owner of caches that are renewed in the background.
 pub(in crate::store) trait RenewsMetadata: Send + Sync + 'static {
-    /// Reads the answers that are in use again, on a connection that is not the application's. Returns
-    /// false if none is in use.
+    /// Reads the entries that are in use again, on a connection that is not the application's.
+    /// Returns false if none is in use.
     fn renew(&self) -> impl Future<Output = bool> + Send;
 }
 
-/// Runs at most one task that renews.
+/// Ensures that at most one renewal task runs.
 #[derive(Debug)]
 pub(in crate::store) struct Renewal(Arc<Semaphore>);
 

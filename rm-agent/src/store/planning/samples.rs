@@ -33,7 +33,8 @@ impl Samples {
                 .collect::<Result<Vec<_>, sqlx::Error>>()
         };
         let mut columns = read.await.map_err(Error::database("listing the tables"))?;
-        // Where there are schemas, a name does not tell, so the query leaves Accede's tables out.
+        // In a database with schemas, the name alone does not identify Accede's tables, so the
+        // query itself excludes them.
         columns.retain(|((schema, table), ..)| schema.is_some() || !own_tables::is_own(table));
         let tables = columns.chunk_by(|a, b| a.0 == b.0).map(|columns| {
             let (schema, table) = &columns[0].0;
@@ -57,7 +58,7 @@ impl Samples {
         Ok(tables.collect())
     }
 
-    /// `planned`: what the planner said of each statement.
+    /// Summarizes `planned`, the planner's result for each sample statement.
     pub(in crate::store) fn judge(
         self,
         planned: Vec<Result<(), Error>>,
@@ -75,7 +76,7 @@ impl Samples {
     }
 }
 
-/// Why a write to the table `written` is refused. Other errors are passed on.
+/// Extracts the reason why a write to the table `written` is refused. Other errors are propagated.
 pub(in crate::store) fn refusal(
     written: &str,
     planned: Result<(), Error>,

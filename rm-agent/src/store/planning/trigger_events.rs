@@ -8,14 +8,15 @@ pub(in crate::store) const INSERT: Events = 4;
 pub(in crate::store) const DELETE: Events = 8;
 pub(in crate::store) const UPDATE: Events = 16;
 
-/// What the undo of these rows does, as long as none of them is in another one's way.
+/// The events that undoing these rows fires, provided that the rows do not conflict with each
+/// other.
 pub(in crate::store) fn by_undo(undo: &UndoTable) -> Events {
     let rows = undo.rows.iter();
     let of_row = rows.map(|row| undoing(row.before.is_some(), row.after.is_some()));
     of_row.fold(0, |all, events| all | events)
 }
 
-/// What undoes the change of a row that existed before it, after it, or both.
+/// The event that undoes a change, given whether the row existed before and after it.
 pub(in crate::store) fn undoing(before: bool, after: bool) -> Events {
     match (before, after) {
         (true, true) => UPDATE,

@@ -26,48 +26,48 @@ use tokio::{
 
 use crate::{clock, limits};
 
-/// Transactions that have a branch of this process, each at a place that its name tells. One that
-/// lost it to another one waits among those that have none, which costs it time and nothing else.
-/// None needs to be taken out: names are never used again.
+/// A lossy hash table of the transactions that have a branch in this process, indexed by XID. A
+/// transaction whose slot was overwritten queues with those that have no branch, which only costs
+/// it time. Entries need no removal, because XIDs are never reused.
 static WITH_BRANCH: [AtomicU64; 4096] = [const { AtomicU64::new(0) }; 4096];
 
 fn slot(xid: Xid) -> &'static AtomicU64 {
-    // Spreads names that follow each other; the upper twelve bits are an index.
+    // Spreads consecutive XIDs over the table; the upper twelve bits are the index.
     let mixed = xid.as_u64().wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 52;
     &WITH_BRANCH[usize::try_from(mixed).unwrap_or_default()]
 }
 
-/// The transaction has a branch now, and holds row locks.
+/// Records that the transaction now has a branch, and so holds row locks.
 pub(in crate::store) fn note_branch(xid: Xid) {
     slot(xid).store(xid.as_u64(), Ordering::Relaxed);
 }
 
-/// Whether others may wait for this transaction.
+/// Whether the transaction has a branch, so that others may be waiting for its row locks.
 pub(in crate::store) fn has_branch(xid: Option<Xid>) -> bool {
     xid.is_some_and(|xid| slot(xid).load(Ordering::Relaxed) == xid.as_u64())
 }
 
-/// The places of one pool, as many as it has connections.
+/// The permits of one pool, one for each connection.
 #[derive(Debug)]
 pub(in crate::store) struct Admission {
     free: Arc<Semaphore>,
     several: bool,
-    /// Grows whenever a place becomes free.
+    /// Incremented whenever a permit is released.
     freed: AtomicU64,
-    /// Whether `reservation` says anything.
+    /// Whether `reservation` is active, readable without its lock.
     is_reserving: AtomicBool,
     reservation: Mutex<Reservation>,
 }
 
-/// A place that is left free for transactions with a branch.
+/// The reservation of one permit for transactions that have a branch.
 #[derive(Debug, Default)]
 struct Reservation {
     until: Option<Instant>,
-    /// It was taken out of those that are free.
+    /// The permit has been removed from the semaphore.
     taken: bool,
 }
 
-/// A place that a transaction without a branch has.
+/// The permit that a transaction without a branch holds while it uses a connection.
 #[derive(Debug)]
 pub(in crate::store) struct Permit {
     permit: Option<OwnedSemaphorePermit>,
@@ -93,13 +93,13 @@ impl Admission {
         }
     }
 
-    /// A free place, if there is one and nobody waits for it.
+    /// Takes a permit if one is free and no task is waiting for it.
     pub(in crate::store) fn take_free(self: &Arc<Self>) -> Option<Permit> {
         let permit = Arc::clone(&self.free).try_acquire_owned();
         permit.ok().map(|permit| self.new_permit(permit))
     }
 
-    /// Waits for one, first come, first served. `None`: there was none in time.
+    /// Waits for a permit in FIFO order. Returns `None` on timeout.
     pub(in crate::store) async fn take(self: &Arc<Self>, within: Duration) -> Option<Permit> {
         let began = clock::now();
         let mut free = std::pin::pin!(Arc::clone(&self.free).acquire_owned());
@@ -111,8 +111,8 @@ impl Admission {
                 Err(_) if left <= limits::PLACE_LOOK => return None,
                 Err(_) => {}
             }
-            // A task that has the others may itself wait for the one that is kept: it may need two
-            // connections at once.
+            // Cancel the reservation if no permit was released. A task that holds the other permits
+            // may need two connections at the same time, and so be waiting for the reserved one.
             let now = self.freed.load(Ordering::Relaxed);
             if now == freed {
                 self.cancel_reservation();
@@ -121,7 +121,7 @@ impl Admission {
         }
     }
 
-    /// A transaction with a branch had to wait: a place is left free from now on, for a while.
+    /// Reserves one permit for a while. Called after a transaction with a branch had to wait.
     pub(in crate::store) fn reserve_permit(&self) {
         if self.several {
             self.reservation.lock().until = Some(clock::now() + limits::PLACE_KEPT);
@@ -176,8 +176,11 @@ mod tests {
         drop(both);
         let one = admission.take_free();
         assert!(one.is_some() && admission.take_free().is_none());
-        // Who has it may wait for another one.
-        assert!(admission.take(SOON).await.is_some(), "it is kept no longer");
+        // The holder of one permit may be waiting for a second one.
+        assert!(
+            admission.take(SOON).await.is_some(),
+            "the reservation is canceled"
+        );
         drop(one);
     }
 
@@ -197,8 +200,11 @@ mod tests {
         let mut first = std::pin::pin!(admission.take(SOON));
         assert!((&mut first).now_or_never().is_none());
         drop(only);
-        assert!(admission.take_free().is_none(), "somebody waits for it");
-        drop(first.await.expect("its turn"));
+        assert!(
+            admission.take_free().is_none(),
+            "the permit goes to the waiter"
+        );
+        drop(first.await.expect("acquired in time"));
         let _only = admission.take_free().expect("free");
         assert!(
             admission.take(Duration::ZERO).await.is_none(),

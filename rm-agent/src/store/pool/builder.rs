@@ -36,12 +36,12 @@ impl<DB: Dialect> std::fmt::Debug for AtPoolBuilder<DB> {
     }
 }
 
-/// What its connections are made with.
+/// The settings with which a pool's connections are created.
 #[derive(Debug)]
 pub(in crate::store) struct Settings<DB: Dialect> {
-    /// Of the application's connections.
+    /// The options for the application's pool.
     pub(in crate::store) pool: PoolOptions<DB>,
-    /// They are the application's own.
+    /// Whether the application supplied `pool` itself.
     has_custom_options: bool,
     phase_two_connections: u32,
     step_connections: u32,
@@ -57,7 +57,7 @@ pub(in crate::store) struct Connections<DB: Dialect> {
     pub(in crate::store) own: DB::Pool,
 }
 
-/// Asks connections whether they live if they were not used for a while.
+/// Pool options that ping a connection only if it has been idle for a while.
 fn tested_when_idle<DB: Dialect>() -> PoolOptions<DB> {
     PoolOptions::new()
         .test_before_acquire(false)
@@ -290,26 +290,26 @@ impl<DB: Dialect> Settings<DB> {
         }
     }
 
-    /// The application's connections.
+    /// Creates the cache of the application's connections.
     pub(in crate::store) fn application(&self, options: Options<DB>) -> Arc<ConnectionCache<DB>> {
         let pool = self.pool.clone().connect_lazy_with(options);
         ConnectionCache::new(pool, !self.has_custom_options)
     }
 
-    /// Others like them, none of which is opened before it is needed.
+    /// Like [`application`](Self::application), but opens no connection before it is needed.
     pub(in crate::store) fn idle(&self, options: Options<DB>) -> Arc<ConnectionCache<DB>> {
         let pool = self.pool.clone().min_connections(0);
         ConnectionCache::new(pool.connect_lazy_with(options), !self.has_custom_options)
     }
 
-    /// Those on which steps of sagas are done.
+    /// Creates the cache of connections for saga steps.
     pub(in crate::store) fn steps(&self, options: Options<DB>) -> Arc<ConnectionCache<DB>> {
         let pool = self.pool.clone().min_connections(0);
         let pool = pool.max_connections(self.step_connections);
         ConnectionCache::private(pool.connect_lazy_with(options), !self.has_custom_options)
     }
 
-    /// The settings of those that finish branches.
+    /// The options for the phase-two pool.
     pub(in crate::store) fn finishing(&self) -> PoolOptions<DB> {
         tested_when_idle()
             .max_connections(self.phase_two_connections)

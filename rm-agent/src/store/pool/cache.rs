@@ -1,4 +1,4 @@
-//! Lends out connections and caches them between transactions.
+//! Hands out connections and caches them between transactions.
 
 use std::{
     sync::{Arc, Weak},
@@ -17,33 +17,34 @@ use super::{
 use crate::store::transaction::nesting;
 use crate::{clock, error::Error, limits};
 
-/// A pool, and those of its connections that are kept at hand.
+/// An sqlx pool with a cache of recently used connections in front of it.
 ///
-/// sqlx asks every connection that is given back whether it lives, which is a round
-/// trip for each transaction. One whose last message was just answered needs no such
-/// question, and the next transaction may have it at once. It goes back to the pool,
-/// which tests it, ends what is too old and serves the task that waits there:
+/// sqlx pings every connection that is released, which costs a round trip per transaction. A
+/// connection that has just received a response needs no ping, so the next transaction can reuse it
+/// directly. Only sqlx's pool tests connections, closes old ones and serves the tasks waiting in
+/// it, so a connection returns there:
 ///
-/// - when a transaction waits for a connection,
-/// - after [`limits::LOANS`] transactions, so that others of the pool have their turn,
-/// - after [`limits::AT_HAND`] without use.
+/// - when a transaction is waiting for a connection,
+/// - after [`limits::LOANS`] transactions, so that the pool's other connections are used too,
+/// - after being idle for [`limits::AT_HAND`].
 pub(in crate::store) struct ConnectionCache<DB: Poolable> {
     pool: Pool<DB>,
-    /// Off when the application has settings of its own for connections that are given back.
+    /// Whether connections are cached. False if the application has its own pool options, whose
+    /// hooks must run on every release.
     is_enabled: bool,
-    /// The application takes connections of the pool, too.
+    /// Whether the application also acquires connections directly from the pool.
     is_shared: bool,
-    /// For transactions that have no branch yet.
+    /// Admits transactions that have no branch yet.
     admission: Arc<Admission>,
     idle_connections: Mutex<IdleConnections<DB>>,
 }
 
 struct IdleConnections<DB: Poolable> {
-    /// The one used last is at the end, and is taken first.
+    /// A stack, with the most recently used connection on top.
     cached: Vec<CachedConnection<DB>>,
-    /// Transactions that wait for a connection of the pool.
+    /// The number of transactions that are waiting for a connection from the pool.
     waiting: usize,
-    /// A task looks after `cached`.
+    /// Whether the task that releases idle connections is running.
     has_reaper: bool,
 }
 
@@ -59,7 +60,7 @@ impl<DB: Poolable> ConnectionCache<DB> {
         Self::of(pool, is_enabled, true)
     }
 
-    /// For a pool that only the agent uses.
+    /// Creates a cache for a pool that only the agent uses.
     pub(in crate::store) fn private(pool: Pool<DB>, is_enabled: bool) -> Arc<Self> {
         Self::of(pool, is_enabled, false)
     }
@@ -83,7 +84,7 @@ impl<DB: Poolable> ConnectionCache<DB> {
         &self.pool
     }
 
-    /// A connection at hand, or one of the pool.
+    /// Takes a cached connection, or else acquires one from the pool.
     ///
     /// # Errors
     /// Those of [`Pool::acquire`].
@@ -114,8 +115,8 @@ impl<DB: Poolable> ConnectionCache<DB> {
         ))
     }
 
-    /// The same for a transaction. One that has a branch, for whose row locks others may wait, goes
-    /// past those that have none.
+    /// Acquires a connection for a transaction. A transaction that already has a branch skips the
+    /// admission queue, because others may be waiting for its row locks.
     ///
     /// # Errors
     /// Those of [`Pool::acquire`].
@@ -148,15 +149,15 @@ impl<DB: Poolable> ConnectionCache<DB> {
         Ok(pooled.with_permit(permit))
     }
 
-    /// A transaction waits for a connection of the pool.
+    /// Whether a transaction is waiting for a connection from the pool.
     pub(in crate::store) fn has_waiters(&self) -> bool {
         self.idle_connections.lock().waiting > 0
     }
 
-    /// A connection that was lent; if there was none in time, why.
+    /// Adds the cause of a timeout to the result of acquiring a connection.
     ///
     /// # Errors
-    /// [`Error::NoConnection`], and what the database said.
+    /// [`Error::NoConnection`], or the database's error.
     pub(in crate::store) async fn explained(
         &self,
         acquired: Result<PooledConnection<DB>, sqlx::Error>,
@@ -168,7 +169,7 @@ impl<DB: Poolable> ConnectionCache<DB> {
         }
     }
 
-    /// Why there was none in time. The pool itself only says that time is up.
+    /// Finds out why no connection was available in time. sqlx itself reports only the timeout.
     async fn timeout_error(&self, resource: &Arc<str>) -> Error {
         let most = self.pool.options().get_max_connections();
         let reason = if self.pool.size() >= most {
@@ -189,7 +190,7 @@ impl<DB: Poolable> ConnectionCache<DB> {
         }
     }
 
-    /// Keeps a connection at hand that is at rest, or gives it back to the pool.
+    /// Caches a clean connection, or returns it to the pool.
     pub(in crate::store) fn check_in(
         self: &Arc<Self>,
         connection: PoolConnection<DB>,
@@ -197,7 +198,7 @@ impl<DB: Poolable> ConnectionCache<DB> {
         checkouts: u32,
     ) {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else {
-            // sqlx cannot take it back without one.
+            // sqlx needs a runtime to take a connection back.
             return drop(connection.detach());
         };
         if !self.is_enabled || checkouts >= limits::LOANS {
@@ -205,7 +206,7 @@ impl<DB: Poolable> ConnectionCache<DB> {
         }
         let mut idle_connections = self.idle_connections.lock();
         if idle_connections.waiting > 0 {
-            // To the pool, after the lock.
+            // Release the lock before returning the connection to the pool.
             drop(idle_connections);
             return self.give_back(connection);
         }
@@ -227,7 +228,7 @@ impl<DB: Poolable> ConnectionCache<DB> {
         }
     }
 
-    /// Gives back what nobody has used for a while; false if nothing is left.
+    /// Returns long-idle connections to the pool. The result is whether any remain cached.
     fn give_back_unused(&self) -> bool {
         let now = clock::now();
         let mut idle_connections = self.idle_connections.lock();
@@ -251,7 +252,7 @@ impl<DB: Poolable> ConnectionCache<DB> {
 
 impl<DB: Poolable> Drop for ConnectionCache<DB> {
     fn drop(&mut self) {
-        // Perhaps without a runtime; closed like the idle ones of a pool that is dropped.
+        // There may be no runtime, so close the connections as sqlx does when a pool is dropped.
         for cached in self.idle_connections.get_mut().cached.drain(..) {
             drop(cached.connection.detach());
         }
@@ -268,7 +269,7 @@ async fn reap_idle_connections<DB: Poolable>(connection_cache: Weak<ConnectionCa
     }
 }
 
-/// Counts a transaction that waits for the pool.
+/// Counts a transaction as waiting for the pool until this guard is dropped.
 struct Waiting<'a, DB: Poolable>(&'a ConnectionCache<DB>);
 
 impl<DB: Poolable> Drop for Waiting<'_, DB> {

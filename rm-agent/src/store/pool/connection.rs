@@ -13,14 +13,14 @@ use crate::store::{
 };
 use crate::{error::Error, limits};
 
-/// What differs between databases when a connection is given back.
+/// The database-specific part of returning a connection to its pool.
 pub(in crate::store) trait Poolable: Driver {
-    /// What is known of a connection from one loan to the next, as long as it stays at hand.
+    /// Session state that is remembered between checkouts while the connection stays in the cache.
     type Session: Default + Send;
 
-    /// Whether the driver can go on after a call on the connection was dropped half-way.
+    /// Whether the driver remains usable after a call on the connection was canceled.
     const CONTINUES: bool = true;
-    /// The database may end a transaction by itself, and then refuses a rollback.
+    /// Whether the database may end a transaction on its own, and then reject a rollback.
     const ENDS_BY_ITSELF: bool = false;
 
     /// Makes a driver that does not [continue](Self::CONTINUES) usable again, or says why that failed.
@@ -28,17 +28,17 @@ pub(in crate::store) trait Poolable: Driver {
         Box::pin(std::future::ready(Ok(())))
     }
 
-    /// Whether the connection is gone, so that another one may do better.
+    /// Whether the error means that the connection is lost, so that another one may succeed.
     fn is_lost(_: &sqlx::Error) -> bool {
         false
     }
 
-    /// Whether a setting is not as it was, so that the connection must not be used again.
+    /// Whether a session setting was left changed, so that the connection must not be reused.
     fn is_poisoned(_: &Self::Session) -> bool {
         false
     }
 
-    /// There is no open transaction any more.
+    /// Updates the session state after the transaction has ended.
     fn rest(_: &mut Self::Session) {}
 
     /// Ends whatever transaction is open, so that the connection may be reused.
@@ -48,25 +48,25 @@ pub(in crate::store) trait Poolable: Driver {
     ) -> BoxFuture<'c, Result<(), sqlx::Error>>;
 }
 
-/// A connection on loan. Unless it was marked clean when it is dropped, it is
-/// closed instead of being given back.
+/// A checked-out connection. When dropped, it is reused only if it is marked clean, and closed
+/// otherwise.
 pub(in crate::store) struct PooledConnection<DB: Poolable> {
     connection: Option<PoolConnection<DB>>,
     clean: bool,
-    /// Something was sent since it was last known to be at rest.
+    /// Whether anything was sent since the connection was last marked clean.
     touched: bool,
     connection_cache: Option<Arc<ConnectionCache<DB>>>,
     session: DB::Session,
-    /// How often it was lent without a visit to the pool.
+    /// The number of checkouts since the connection left sqlx's pool.
     checkouts: u32,
-    /// What the transaction gives back after the connection.
+    /// The admission permit, which is released after the connection.
     permit: Option<Permit>,
-    /// A call on it was dropped half-way.
+    /// Whether a call on the connection was canceled midway.
     interrupted: bool,
 }
 
 impl<DB: Poolable> PooledConnection<DB> {
-    /// One that goes back to its pool.
+    /// Wraps a connection that returns directly to sqlx's pool.
     pub(in crate::store) fn new(connection: PoolConnection<DB>) -> Self {
         Self {
             connection: Some(connection),
@@ -80,8 +80,8 @@ impl<DB: Poolable> PooledConnection<DB> {
         }
     }
 
-    /// One that goes back to its lender. `checkouts`: how often it was lent without a visit to the
-    /// pool.
+    /// Wraps a connection that returns to this cache. `checkouts` counts its checkouts since it
+    /// left sqlx's pool.
     pub(in crate::store) fn acquired(
         connection_cache: &Arc<ConnectionCache<DB>>,
         connection: PoolConnection<DB>,
@@ -95,39 +95,39 @@ impl<DB: Poolable> PooledConnection<DB> {
         pooled
     }
 
-    /// `permit`: what the transaction gives back after the connection.
+    /// Attaches an admission permit, which is released after the connection.
     pub(in crate::store) fn with_permit(mut self, permit: Permit) -> Self {
         self.permit = Some(permit);
         self
     }
 
-    /// What is known of it; nothing, if it comes from the pool.
+    /// The remembered session state, which is empty if the connection came straight from the pool.
     pub(in crate::store) fn session(&mut self) -> &mut DB::Session {
         &mut self.session
     }
 
-    /// How often it has been lent since it came from the pool.
+    /// The number of checkouts since the connection left sqlx's pool.
     pub(in crate::store) fn checkouts(&self) -> u32 {
         self.checkouts
     }
 
-    /// The connection itself.
+    /// Returns the connection for sending, and marks it as used.
     pub(in crate::store) fn get(&mut self) -> &mut DB::Connection {
         self.touched = true;
         self.connection
             .as_mut()
-            .expect("after `drop`, `close`, `abandon` or a failed `renew` nobody asks")
+            .expect("not used after `drop`, `close`, `abandon` or a failed `renew`")
     }
 
-    /// The same, only to look at.
+    /// Returns the connection without marking it as used.
     pub(in crate::store) fn peek(&self) -> &DB::Connection {
         self.connection
             .as_ref()
-            .expect("after `drop`, `close`, `abandon` or a failed `renew` nobody asks")
+            .expect("not used after `drop`, `close`, `abandon` or a failed `renew`")
     }
 
-    /// Sends the message that opens a local transaction. A pooled connection may have died since
-    /// it was last used; nothing has happened on it yet, so another one takes its place.
+    /// Sends the message that begins a local transaction. The connection may have died while idle.
+    /// No work has been done on it yet, so it is then replaced with another one.
     pub(in crate::store) async fn first<T>(
         &mut self,
         pool: &Pool<DB>,
@@ -143,7 +143,7 @@ impl<DB: Poolable> PooledConnection<DB> {
             let connection = self
                 .connection
                 .as_mut()
-                .expect("after `drop`, `close`, `abandon` or a failed `renew` nobody asks");
+                .expect("not used after `drop`, `close`, `abandon` or a failed `renew`");
             match send(connection, &self.session).await {
                 Err(error) if renewals > 0 && DB::is_lost(&error) => {
                     renewals -= 1;
@@ -154,14 +154,15 @@ impl<DB: Poolable> PooledConnection<DB> {
         }
     }
 
-    /// Runs a statement as it is. Notices if it is dropped while the database's answer comes.
+    /// Runs a statement unchanged. Marks the connection as interrupted if the stream is dropped
+    /// before the response is complete.
     pub(in crate::store) fn fetch_many(&mut self, statement: Statement<DB>) -> Steps<'_, DB> {
         self.touched = true;
         let interrupted = &mut self.interrupted;
         let connection = self
             .connection
             .as_mut()
-            .expect("after `drop`, `close`, `abandon` or a failed `renew` nobody asks");
+            .expect("not used after `drop`, `close`, `abandon` or a failed `renew`");
         let mut steps = DB::fetch_many(connection, statement);
         if DB::CONTINUES {
             return steps;
@@ -180,7 +181,8 @@ impl<DB: Poolable> PooledConnection<DB> {
         .boxed()
     }
 
-    /// Prepares a statement of the application. Notices if the call is dropped.
+    /// Prepares a statement of the application. Canceling the call marks the connection as
+    /// interrupted.
     pub(in crate::store) async fn prepare_with(
         &mut self,
         sql: SqlStr,
@@ -192,7 +194,8 @@ impl<DB: Poolable> PooledConnection<DB> {
         prepared
     }
 
-    /// Describes a statement of the application. Notices if the call is dropped.
+    /// Describes a statement of the application. Canceling the call marks the connection as
+    /// interrupted.
     pub(in crate::store) async fn describe(
         &mut self,
         sql: SqlStr,
@@ -203,7 +206,8 @@ impl<DB: Poolable> PooledConnection<DB> {
         described
     }
 
-    /// Counts as interrupted until [`end_call`](Self::end_call), which takes the result.
+    /// Marks the connection as interrupted until [`end_call`](Self::end_call), which must be passed
+    /// the value returned here.
     pub(in crate::store) async fn begin_call(&mut self) -> Result<bool, Error> {
         self.resume().await?;
         self.interrupted = true;
@@ -238,12 +242,12 @@ impl<DB: Poolable> PooledConnection<DB> {
         Ok(())
     }
 
-    /// A call on it was dropped half-way.
+    /// Records that a call on the connection was canceled midway.
     pub(in crate::store) fn interrupt(&mut self) {
         self.interrupted = true;
     }
 
-    /// The same, if the transaction on it is in such a state.
+    /// Records an interruption if the transaction's state shows that a call was canceled.
     pub(in crate::store) fn note_interruption(&mut self, state: &State) {
         self.interrupted |= *state == State::Busy;
     }
@@ -252,17 +256,17 @@ impl<DB: Poolable> PooledConnection<DB> {
         self.connection.is_none()
     }
 
-    /// Whether the driver can send something else.
+    /// Whether the driver can send another message.
     fn can_send(&self) -> bool {
         (DB::CONTINUES || !self.interrupted) && !DB::is_poisoned(&self.session)
     }
 
-    /// From now on there may be an open transaction.
+    /// Records that a transaction may be open.
     pub(in crate::store) fn mark_dirty(&mut self) {
         self.clean = false;
     }
 
-    /// There certainly is no open transaction, and no answer is under way.
+    /// Records that no transaction is open and no response is pending.
     pub(in crate::store) fn clean(&mut self) {
         self.clean = true;
         self.touched = false;
@@ -273,7 +277,7 @@ impl<DB: Poolable> PooledConnection<DB> {
     /// Rolls back; on success the connection may be reused.
     ///
     /// # Errors
-    /// When the connection broke; then the database rolls back by itself.
+    /// Fails if the connection is lost, in which case the database rolls back on its own.
     pub(in crate::store) async fn roll_back(&mut self) -> Result<(), sqlx::Error> {
         if !self.can_send() {
             self.close().await;
@@ -294,12 +298,12 @@ impl<DB: Poolable> PooledConnection<DB> {
         Ok(())
     }
 
-    /// Closes the connection, which proved to be broken, and takes another.
+    /// Closes the broken connection and acquires another.
     ///
     /// # Errors
     /// Those of [`Pool::acquire`].
     pub(in crate::store) async fn renew(&mut self, pool: &Pool<DB>) -> Result<(), sqlx::Error> {
-        // First out, then in: it may be the pool's only one.
+        // Close before acquiring, because the pool may allow only one connection.
         self.close().await;
         self.connection = Some(crate::suspend(pool.acquire()).await?);
         self.clean();
@@ -316,7 +320,7 @@ impl<DB: Poolable> PooledConnection<DB> {
         DB::rest(&mut self.session);
     }
 
-    /// Moves the connection on, with whatever is open on it. Here is none afterwards.
+    /// Moves the connection out, with any open transaction, and leaves `self` empty.
     pub(in crate::store) fn take(&mut self) -> Self {
         Self {
             connection: self.connection.take(),

@@ -11,7 +11,7 @@ type Caller = Option<&'static Location<'static>>;
 
 static WARNED: Mutex<BTreeSet<Caller>> = Mutex::new(BTreeSet::new());
 
-/// Warns once for each call of `plain()` in the code, and once for all pools that were stored.
+/// Warns once per call site of `plain()`, and once in total for uses of a stored sqlx pool.
 pub(super) fn warn_in_transaction(caller: Caller) {
     let Some(context) = context::joinable() else {
         return;

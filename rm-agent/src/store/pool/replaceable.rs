@@ -2,7 +2,8 @@
 
 use std::sync::OnceLock;
 
-/// Former values live as long as this does: for what changes a few times in the life of a process.
+/// Old values are freed only with the container, so use this only for values that change a few
+/// times in the life of a process.
 #[derive(Debug, Default)]
 pub(in crate::store) struct Replaceable<T> {
     value: T,
@@ -14,7 +15,7 @@ impl<T: Default> Replaceable<T> {
         &self.last().value
     }
 
-    /// From now on [`get`](Self::get) finds a fresh value.
+    /// Replaces the value that [`get`](Self::get) returns with a new default value.
     pub(in crate::store) fn renew(&self) {
         while self.last().next.set(Box::default()).is_err() {}
     }

@@ -14,7 +14,7 @@ use crate::{
 };
 
 impl<DB: Dialect> AtPool<DB> {
-    /// Runs a lone statement.
+    /// Runs a statement outside an explicit transaction.
     pub(in crate::store) async fn start(
         &self,
         statement: Statement<DB>,
@@ -35,7 +35,7 @@ impl<DB: Dialect> AtPool<DB> {
         Ok(stream::iter(steps.into_iter().map(Ok)).boxed())
     }
 
-    /// Runs it again when it was refused for a passing reason.
+    /// Runs the statement in its own transaction, and retries after transient refusals.
     async fn run_with_retries(
         &self,
         statement: &Statement<DB>,

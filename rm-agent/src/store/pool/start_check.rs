@@ -5,10 +5,10 @@ use crate::{error::Error, limits};
 /// The version of the tables that this library writes.
 const SCHEMA_VERSION: i64 = 1;
 
-/// Gives up on a check after a while.
+/// Runs a startup check with a timeout.
 ///
 /// # Errors
-/// Those of the check, or that its time is up.
+/// The check's error, or the timeout.
 pub(in crate::store) async fn in_time(
     check: impl Future<Output = Result<(), Error>>,
 ) -> Result<(), Error> {
@@ -25,7 +25,8 @@ pub(in crate::store) fn missing(reason: String) -> Result<(), Error> {
     Err(Error::Schema { reason })
 }
 
-/// Seata's table has the same name, and XIDs as text.
+/// Reports a column of the wrong type. Recognizes Seata's `undo_log`, which has the same name but
+/// stores XIDs as text.
 pub(in crate::store) fn wrong_type(
     table: &str,
     column: &str,
@@ -43,7 +44,7 @@ pub(in crate::store) fn wrong_type(
     missing(format!("{table}.{column} has type {found}, not {expected}"))
 }
 
-/// Looks at the highest version in `accede_meta`.
+/// Checks the highest schema version in `accede_meta`.
 pub(in crate::store) fn check_version(found: Option<i64>) -> Result<(), Error> {
     match found {
         Some(SCHEMA_VERSION) => Ok(()),

@@ -43,7 +43,7 @@ pub fn check(url: &str) -> Result<(), String> {
     Err(format!("the database URL is invalid: {why}"))
 }
 
-/// An option of the URL as sqlx should see it, if at all.
+/// Rewrites a URL option for sqlx, or returns `None` to omit it.
 fn for_sqlx(option: &str) -> Option<String> {
     match option.split_once('=') {
         // sqlx would read a plus as a space, unlike libpq.
@@ -57,12 +57,13 @@ fn for_sqlx(option: &str) -> Option<String> {
     }
 }
 
-/// Connects to a database for `accede schema`, once.
+/// Connects to a database for `accede schema`, without retrying.
 #[cfg(feature = "schema")]
 pub(in crate::store) async fn connect<DB: Database>(
     options: <DB::Connection as Connection>::Options,
 ) -> Result<Pool<DB>, Error> {
-    // A pool tries until its time is up and then only says so; one connection says why.
+    // Try a single connection first, to get the real error. A pool would retry and report only its
+    // timeout.
     let first = tokio::time::timeout(
         limits::START_CHECK_TIMEOUT,
         DB::Connection::connect_with(&options),

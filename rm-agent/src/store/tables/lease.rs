@@ -72,7 +72,7 @@ impl<DB: OwnTables> AtPool<DB> {
             clock::now(),
         );
         let (now, until) = (DB::NOW, DB::after(term));
-        // A look does not wait for the row, which the holder's transactions lock.
+        // Read first: a read does not wait for the row, which the holder's transactions lock.
         if self
             .token_where(&format!("{row} AND until > {now}"))
             .await?
@@ -101,7 +101,8 @@ impl<DB: OwnTables> AtPool<DB> {
         );
         let (tell, held) = (lost.clone().drop_guard(), released.clone().drop_guard());
         let keeper = tokio::spawn(async move {
-            // Never in the middle of a renewal, which could otherwise come after the release.
+            // A renewal is never canceled midway, because it could then take effect after the
+            // release.
             pool.renew_until(&released, &own, term, asked.into()).await;
             drop(tell);
             released.cancelled().await;
@@ -116,7 +117,7 @@ impl<DB: OwnTables> AtPool<DB> {
         }))
     }
 
-    /// Also returns when the lease is lost.
+    /// Renews the lease until it is released or lost.
     async fn renew_until(
         &self,
         released: &CancellationToken,

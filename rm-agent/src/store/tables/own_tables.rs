@@ -21,8 +21,9 @@ use crate::store::{
 };
 use crate::{at::names::HOW_TO_PUBLISH, error::Error, limits::DATABASE_SILENCE, message::Message};
 
-/// A branch that changed one of these tables would change its own record. Not so with `accede_inbox`
-/// and `accede_answer`: what a branch notes there is taken back when it is undone.
+/// The tables that a branch must not write, because it would change its own bookkeeping.
+/// `accede_inbox` and `accede_answer` are not listed: a branch's writes to them are undone like any
+/// others.
 const NAMES: [&str; 12] = [
     "undo_log",
     "accede_meta",
@@ -38,19 +39,20 @@ const NAMES: [&str; 12] = [
     "accede_sequence",
 ];
 
-/// All of this library's tables, as the list of an `IN`.
+/// The names of all of Accede's tables, as an SQL `IN` list.
 #[cfg(feature = "schema")]
 pub(in crate::store) fn all_names() -> String {
     format!("'{}', 'accede_inbox', 'accede_answer'", NAMES.join("', '"))
 }
 
-/// Whether one of this library's tables has this name.
+/// Whether this is the name of one of Accede's tables.
 #[cfg(feature = "schema")]
 pub(in crate::store) fn is_own(table: &str) -> bool {
     obstacle(table).is_some() || matches!(table, "accede_inbox" | "accede_answer")
 }
 
-/// What keeps a branch from writing a table of this name, and what to do, if it is one of this library's.
+/// If this is one of Accede's tables that a branch must not write, returns the reason and the
+/// advice.
 pub(in crate::store) fn obstacle(table: &str) -> Option<(&'static str, &'static str)> {
     let own = NAMES.iter().find(|own| **own == table)?;
     let advice = match *own {
@@ -60,17 +62,17 @@ pub(in crate::store) fn obstacle(table: &str) -> Option<(&'static str, &'static 
     Some(("it is one of Accede's own tables", advice))
 }
 
-/// What is known of a local transaction that must end with a row of ours.
+/// The start of a local transaction that must end by writing a row to one of Accede's tables.
 #[derive(Debug)]
 pub(in crate::store) struct Begun<DB: OwnTables> {
-    /// When the answer to its beginning was received.
+    /// When the response to BEGIN was received.
     pub(in crate::store) at: Instant,
-    /// The session in the database that runs it.
+    /// The database session that runs the transaction.
     pub(in crate::store) backend: Option<i64>,
     pub(in crate::store) own: DB::Begun,
 }
 
-/// A connection with an open local transaction, and what was shown there.
+/// A connection with an open local transaction, and the rows that its first statements returned.
 pub(in crate::store) type Opened<DB> =
     Result<(PooledConnection<DB>, Vec<<DB as Database>::Row>), PhaseTwoError>;
 
@@ -88,15 +90,16 @@ pub(in crate::store) enum Refusal {
     Other,
 }
 
-/// How a database is told about these tables.
+/// The database-specific SQL and operations for Accede's own tables.
 pub(in crate::store) trait OwnTables: Dialect {
-    /// What a local transaction remembers of its beginning.
+    /// The dialect's data about the start of a local transaction.
     type Begun: std::fmt::Debug + Send + Sync;
 
-    /// The time now, as the tables keep it.
+    /// The SQL for the current time, in the format that the tables store.
     const NOW: &'static str;
 
-    /// Behind a SELECT of a row that this transaction has locked: shows it as it is, not as it was.
+    /// A suffix that makes a SELECT of a row locked by this transaction read the current version,
+    /// not the snapshot.
     const AS_LOCKED: &'static str = "";
 
     /// Precedes the statements that commit a handler's transaction, and fails if the database has rolled
@@ -106,49 +109,52 @@ pub(in crate::store) trait OwnTables: Dialect {
     /// Whether a rollback restores a table, however it was created or altered.
     const ALWAYS_ROLLS_BACK: bool = true;
 
-    /// A table's name in a statement of an application's connection, which may have gone elsewhere.
+    /// The name under which an application's connection finds the table, even if it has switched to
+    /// another schema or database.
     fn table(pool: &AtPool<Self>, name: &str) -> String;
 
-    /// A statement that yields a row if there is this table, and never fails: servers write failures into
-    /// their logs.
+    /// A query that returns a row if the table exists. It never fails, because servers log failed
+    /// statements.
     fn find_table(name: &'static str) -> String;
 
-    /// A text in a statement, whatever is in it.
+    /// Quotes arbitrary text as an SQL literal.
     fn text(text: &str) -> String;
 
-    /// Bytes in a statement.
+    /// Encodes bytes as an SQL literal.
     fn bytes(bytes: &[u8]) -> String;
 
-    /// A text in a form that can be read as bytes, even if it is not valid UTF-8.
+    /// Wraps a text expression so that it can be read as bytes, even if it is not valid UTF-8.
     fn as_bytes(text: &str) -> String {
         text.to_owned()
     }
 
-    /// How many milliseconds ago the time in this column was; NULL if it is not a valid time.
+    /// The SQL for the age in milliseconds of the timestamp in `column`; NULL if that is invalid.
     fn age_ms(column: &str) -> String;
 
-    /// Whether the time in this column was at least so long ago.
+    /// The SQL condition that the timestamp in `column` is at least `age` old.
     fn is_older(column: &str, age: Duration) -> String;
 
-    /// The time so long after now.
+    /// The SQL for the current time plus `time`.
     fn after(time: Duration) -> String;
 
-    /// The time so long before now, in a form that an index can be searched for.
+    /// The SQL for the current time minus `time`, in a form that can use an index.
     fn before(time: Duration) -> String;
 
-    /// Behind an INSERT into a table with this column: nothing happens if the row's key is taken.
+    /// A suffix that makes an INSERT do nothing on a duplicate key. The argument is any column of
+    /// the table.
     fn unless_taken(_column: &str) -> String {
         "ON CONFLICT DO NOTHING".to_owned()
     }
 
-    /// Behind an INSERT into a table whose key is `name`: if there is such a row, it is locked, and this
-    /// column gets the value, in which it stands as `old`.
+    /// An upsert suffix for a table whose key is `name`. An existing row is locked, and `column` is
+    /// set to the expression that `value` builds from the old value.
     fn or_set(table: &str, column: &str, value: &dyn Fn(&str) -> String) -> String {
         let value = value(&format!("{table}.{column}"));
         format!("ON CONFLICT (name) DO UPDATE SET {column} = {value}")
     }
 
-    /// Deletes about so many of the rows that meet a condition, in a table whose key begins with `key`.
+    /// The SQL that deletes about `rows` matching rows from a table whose primary key begins with
+    /// `key`.
     fn delete_some(table: &str, key: &str, condition: &str, rows: usize) -> String {
         format!(
             "DELETE FROM {table} WHERE {condition} \
@@ -156,7 +162,7 @@ pub(in crate::store) trait OwnTables: Dialect {
         )
     }
 
-    /// The `message_id` of a row in a statement, as it was read.
+    /// Quotes a `message_id` that was read from a row as an SQL literal.
     fn message_id(text: &str) -> String {
         match text
             .bytes()
@@ -167,48 +173,50 @@ pub(in crate::store) trait OwnTables: Dialect {
         }
     }
 
-    /// Whether a row of the table is one of these, which are at least one.
+    /// The SQL condition that a row is one of `rows`, which must not be empty.
     fn is_one_of(rows: &[RowKey]) -> String {
         let pair = |row: &RowKey| format!("({}, {})", row.id, Self::message_id(&row.message_id));
         let pairs: Vec<String> = rows.iter().map(pair).collect();
         format!("(id, message_id) IN ({})", pairs.join(", "))
     }
 
-    /// Deletes messages, without a wait for others that insert. They may be back after a crash.
+    /// The SQL that deletes messages without waiting for concurrent inserts. The rows may reappear
+    /// after a crash.
     fn delete_messages(table: &str, rows: &[RowKey]) -> String {
         let ids: Vec<String> = rows.iter().map(|row| row.id.to_string()).collect();
         let (ids, same) = (ids.join(", "), Self::is_one_of(rows));
         format!("DELETE FROM {table} WHERE id IN ({ids}) AND {same}")
     }
 
-    /// The time now, or NULL, which the tables refuse, if more than this has passed since the local
-    /// transaction began.
+    /// The SQL for the current time, which yields NULL if more than `left` has passed since the
+    /// local transaction began. The tables reject NULL, so a late write fails.
     fn in_time(begun: &Begun<Self>, left: Duration) -> String;
 
-    /// Writes a row with this key, or locks the one that is there, and shows its `status`.
+    /// The SQL that inserts the row with this key or locks the existing one, and returns its
+    /// `status`.
     fn enter(insert: String, table: &str, key: BranchKey) -> String;
 
-    /// Whether a row is of one of these branches.
+    /// The SQL condition that a row belongs to one of these branches.
     fn is_of_branches(table: &str, branches: &[BranchKey]) -> String;
 
-    /// Whether every local transaction that is open has begun after the time in this column.
+    /// The SQL condition that every open local transaction began after the timestamp in `column`.
     fn nobody_is_older(column: &str) -> String;
 
-    /// Runs a lone statement on one of the connections that finish branches.
+    /// Runs a single statement on a phase-two connection and returns its rows.
     fn look(pool: &Pool<Self>, text: String) -> BoxFuture<'_, Result<Vec<Self::Row>, sqlx::Error>>;
 
-    /// Runs a statement that finishes branches. Durable when it returns.
+    /// Runs a phase-two write, which is durable when this returns.
     fn finish(pool: &AtPool<Self>, text: String) -> BoxFuture<'_, Result<(), PhaseTwoError>> {
         Box::pin(async { Self::finish_returning(pool, text).await.map(drop) })
     }
 
-    /// The same, with the rows that it returns.
+    /// Like [`finish`](Self::finish), but returns the rows.
     fn finish_returning(
         pool: &AtPool<Self>,
         text: String,
     ) -> BoxFuture<'_, Result<Vec<Self::Row>, PhaseTwoError>>;
 
-    /// Deletes the rows that meet a condition, and returns these columns of them.
+    /// The SQL that deletes the matching rows and returns their `columns`.
     fn delete_returning(table: &str, condition: &str, columns: &str) -> String {
         format!("DELETE FROM {table} WHERE {condition} RETURNING {columns}")
     }
@@ -222,8 +230,8 @@ pub(in crate::store) trait OwnTables: Dialect {
         Self::send(connection, outbox::insert::<Self>(row))
     }
 
-    /// A statement that writes a message, to be sent in one text with the COMMIT of a transaction that
-    /// is not a branch. `None`: the message must be written at once.
+    /// Builds a statement that writes a message, to be sent together with the COMMIT of a
+    /// transaction that is not a branch. Returns `None` if the message must be written immediately.
     fn defer_message<'c>(
         _: &'c AtPool<Self>,
         _: &'c mut PooledConnection<Self>,
@@ -238,11 +246,11 @@ pub(in crate::store) trait OwnTables: Dialect {
     /// `None` if the statement may work when it is simply repeated.
     fn refusal(error: &sqlx::Error) -> Option<Refusal>;
 
-    /// Opens a local transaction on a connection that finishes branches, and runs a text in it.
+    /// Begins a local transaction on a phase-two connection, and runs `text` in it.
     fn open(pool: &AtPool<Self>, text: String) -> BoxFuture<'_, Opened<Self>>;
 
-    /// Opens a local transaction on a connection of the application's, which belongs to this pool,
-    /// whose waits for locks end with `patience`.
+    /// Begins a local transaction on an application connection from the pool `of`, with `patience`
+    /// as its lock wait timeout.
     fn begin_try<'c>(
         pool: &'c AtPool<Self>,
         pooled: &'c mut PooledConnection<Self>,
@@ -250,7 +258,7 @@ pub(in crate::store) trait OwnTables: Dialect {
         patience: Duration,
     ) -> BoxFuture<'c, Result<Begun<Self>, Error>>;
 
-    /// Runs this last INSERT and commits, durably, unless the row is refused.
+    /// Runs the final INSERT and commits durably, unless the database rejects the row.
     fn commit_with<'c>(
         pooled: &'c mut PooledConnection<Self>,
         xid: Xid,
@@ -258,12 +266,13 @@ pub(in crate::store) trait OwnTables: Dialect {
         insert: String,
     ) -> BoxFuture<'c, Result<(), NotCommitted>>;
 
-    /// The text that commits, durably. `is_try`: it began as such.
+    /// The SQL for a durable commit. The argument is whether the transaction came from
+    /// [`begin_try`](Self::begin_try).
     fn commit_fenced(_is_try: bool) -> &'static str {
         "COMMIT"
     }
 
-    /// Frees a connection that finishes branches.
+    /// Rolls back a phase-two connection so that it can be reused.
     fn give_back(pooled: &mut PooledConnection<Self>) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             // The connection is closed if this fails, which rolls back as well.
@@ -271,10 +280,11 @@ pub(in crate::store) trait OwnTables: Dialect {
         })
     }
 
-    /// What the database said, as phase two takes it.
+    /// Converts a database error into a phase-two error.
     fn failure(error: &sqlx::Error) -> PhaseTwoError;
 
-    /// The same of what a handler ran into. Never stuck: only the handler knows what is definite.
+    /// Converts a handler's database error. The result is never stuck, because only the handler
+    /// knows whether a failure is permanent.
     fn failure_of_handler(error: &sqlx::Error) -> PhaseTwoError {
         match Self::failure(error) {
             PhaseTwoError::Stuck { .. } => PhaseTwoError::Failed {
@@ -285,7 +295,8 @@ pub(in crate::store) trait OwnTables: Dialect {
     }
 }
 
-/// Gives up on a database that does not respond. The connection must be closed afterwards.
+/// Runs `work` with a timeout, in case the database does not respond. After a timeout, the
+/// connection must be closed.
 pub(crate) async fn answered<T>(
     work: impl Future<Output = Result<T, sqlx::Error>>,
 ) -> Result<T, sqlx::Error> {
@@ -297,8 +308,8 @@ pub(crate) async fn answered<T>(
         })
 }
 
-/// [`OwnTables::look`] across a network. A connection that is silent never returns to the pool,
-/// which would wait for it without a timeout.
+/// Implements [`OwnTables::look`] for database servers. An unresponsive connection is closed rather
+/// than returned to the pool, which would wait for it without a timeout.
 pub(in crate::store) async fn look_over_network<DB: Dialect>(
     pool: &Pool<DB>,
     text: String,
@@ -312,7 +323,7 @@ pub(in crate::store) async fn look_over_network<DB: Dialect>(
     rows
 }
 
-/// Digits of bytes.
+/// Encodes bytes as hex digits.
 pub(in crate::store) fn hex(bytes: &[u8]) -> String {
     let mut digits = String::with_capacity(2 * bytes.len());
     for byte in bytes {

@@ -13,26 +13,26 @@ use crate::{AgentLimits, ResourceState, RmAgent};
 
 pub(in crate::store) const RESOURCE: &str = "stock-db";
 
-/// An agent for the database at `url`.
+/// Starts an agent for the database at `url`.
 pub(in crate::store) async fn serve<DB: TestDatabase>(
     url: &str,
     coordinator: &Coordinator,
 ) -> RmAgent {
     let agent = RmAgent::builder("stock").coordinator(coordinator.url());
     let agent = DB::serve(agent, RESOURCE, url).limits(AgentLimits {
-        // The coordinator says nothing before the test has it do so.
+        // Do not wait at startup: the scripted coordinator responds only when the test makes it.
         first_answer: Duration::ZERO,
         ..AgentLimits::default()
     });
     agent.start().await.expect("starts")
 }
 
-/// What the agent says next, but that a branch stands still: on a busy machine any statement may
-/// take long.
+/// Returns the agent's next request. Skips reports of blocked branches, because on a busy machine
+/// any statement may be slow.
 async fn next(connection: &mut Connection) -> (u64, RequestBody) {
     loop {
         let request = connection.next().await;
-        match request.body.expect("it says something") {
+        match request.body.expect("the request has a body") {
             RequestBody::Blocked(_) => {}
             ask => return (request.tag, ask),
         }
@@ -71,7 +71,7 @@ pub(super) async fn agent_registers_branches_and_executes_commit_and_rollback_or
     .await;
     let pool = DB::pool_of(&agent, RESOURCE).expect("known");
 
-    // Each transaction changes the row of its number.
+    // Transaction N changes product N.
     for (number, action) in [(1, Action::RollBack), (2, Action::Commit)] {
         let pool = pool.clone();
         let working = tokio::spawn(async move {

@@ -16,7 +16,8 @@ const DELETE: &str = "DELETE FROM stock WHERE id = 2";
 const DROP_NOTE: &str = "ALTER TABLE stock DROP COLUMN note";
 const RENAME_NOTE: &str = "ALTER TABLE stock RENAME COLUMN note TO remark";
 
-/// What a branch did, what then happened to the table, and the column that the undo misses.
+/// A test case: the databases, the branch's statement, the later ALTER TABLE, and the column that
+/// the undo then lacks.
 type Case = (
     &'static [On],
     &'static str,
@@ -29,7 +30,7 @@ const CASES: &[Case] = &[
     (ALL, UPDATE, RENAME_NOTE, None),
     (ALL, INSERT, DROP_NOTE, None),
     (ALL, DELETE, DROP_NOTE, None),
-    // Records always hold what is unique.
+    // Undo records always include unique columns.
     (SERVERS, UPDATE, "ALTER TABLE stock DROP COLUMN code", None),
     (
         SERVERS,
@@ -70,7 +71,7 @@ const CASES: &[Case] = &[
         "ALTER TABLE stock MODIFY count BIGINT",
         Some("count"),
     ),
-    // Such a key is no more than another unique value to SQLite, which has numbers for its rows.
+    // SQLite identifies rows by rowid, so there this key is just another unique column.
     (
         SERVERS,
         UPDATE,
@@ -79,7 +80,8 @@ const CASES: &[Case] = &[
     ),
 ];
 
-/// Each story has a table of its own. Its twin, which no branch has touched, shows how it shall be.
+/// Each case has its own table, and a twin that no branch touches and that gives the expected
+/// contents.
 pub(super) async fn undo_tolerates_altered_columns_unless_it_needs_them<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("").await;
     let own = CASES.iter().filter(|case| case.0.contains(&DB::ON));

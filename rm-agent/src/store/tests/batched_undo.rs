@@ -3,7 +3,7 @@
 use super::{Fixture, On, STOCK, TestDatabase, roll_back_as_agents_do, run, xa::Server, xid};
 use crate::store::phase_two::finish::{BranchKey, PhaseTwoError};
 
-/// A committed branch for each statement, each of a transaction of its own.
+/// Commits one branch per statement, each in its own global transaction.
 async fn branches<DB: TestDatabase>(
     f: &Fixture<DB>,
     statements: &[impl AsRef<str>],
@@ -17,7 +17,7 @@ async fn branches<DB: TestDatabase>(
     keys
 }
 
-/// Those that were undone. After an error, none were.
+/// Undoes a batch and returns the branches that were undone, which is none after an error.
 async fn undo_batch<DB: TestDatabase>(f: &Fixture<DB>, keys: &[BranchKey]) -> Vec<BranchKey> {
     let mut undone = DB::roll_back_batch(&f.pool, keys).await.unwrap_or_default();
     undone.sort_unstable();
@@ -41,7 +41,7 @@ pub(super) async fn many_branches_are_undone_in_one_batch<DB: TestDatabase>() {
     let asked = [&keys[..], &[never_committed]].concat();
     assert_eq!(undo_batch(&f, &asked).await, keys);
     assert_eq!(f.dump("stock").await, before);
-    // A repeat finds the markers, also when the rows look as if the branches had just run.
+    // A repeated undo finds the markers, even if the rows match the after images again.
     f.execute(&statements[0]).await;
     let changed = f.dump("stock").await;
     assert_eq!(undo_batch(&f, &keys).await, []);
@@ -98,7 +98,7 @@ pub(super) async fn batched_undo_handles_mixed_inserts_updates_and_deletes<DB: T
         keys.push(BranchKey { xid, branch: 1 });
     }
     let undone = undo_batch(&f, &keys).await;
-    // PostgreSQL takes only the simple ones.
+    // PostgreSQL batches only simple branches.
     assert!(undone == keys || DB::ON == On::Postgres, "{undone:?}");
     for key in keys {
         f.roll_back(key.xid, key.branch)
@@ -131,7 +131,7 @@ pub(super) async fn branches_that_share_a_row_are_not_undone_in_one_batch<DB: Te
     for key in keys.iter().rev() {
         roll_back_as_agents_do(&f.pool, *key, true)
             .await
-            .expect("it is its turn");
+            .expect("undone in reverse order");
     }
     assert_eq!(f.stock().await[0], "1,10,a");
 }
@@ -147,7 +147,7 @@ pub(super) async fn batched_undo_skips_a_branch_whose_row_is_locked<DB: Server>(
         [],
         "a locked row is not a row that is gone"
     );
-    other.rollback().await.expect("lets go");
+    other.rollback().await.expect("releases the lock");
     assert_eq!(undo_batch(&f, &keys).await, keys);
     assert_eq!(f.stock().await.len(), 3);
 }

@@ -25,20 +25,20 @@ async fn fixture<DB: Server>(
     .await
 }
 
-/// A statement that takes longer than a wait that is told.
+/// A statement that runs for longer than the threshold for reporting a blocked branch.
 fn slow<DB: Server>() -> String {
     format!("{UPDATE} AND {}", DB::SLOW)
 }
 
-/// Runs `branch` while another local transaction has run `holding`, until the coordinator was told
-/// `times` that it stands still; then that transaction ends and the branch must succeed.
+/// Runs `branch` while another local transaction holds the locks of `holding`, until the branch has
+/// been reported as blocked `times` times. Then that transaction ends, and the branch must succeed.
 pub(in crate::store) async fn told_while_waiting<DB: Server>(
     f: &Fixture<DB>,
     holding: &str,
     branch: &str,
     times: usize,
 ) {
-    // What was said of a branch before is not about this one.
+    // Discard a notification left over from an earlier branch.
     let _ = f.registrar.waiting.notified().now_or_never();
     let mut holder = f.pool.begin_plain().await.expect("begins");
     run(&mut holder, holding).await.expect("locks");
@@ -46,13 +46,13 @@ pub(in crate::store) async fn told_while_waiting<DB: Server>(
         for _ in 0..times {
             f.registrar.waiting.notified().await;
         }
-        holder.rollback().await.expect("lets go");
+        holder.rollback().await.expect("releases the lock");
     };
     let id = xid(1);
     let statements = [branch];
     let both = async { tokio::join!(f.branch(id, &statements), told) };
-    let (result, ()) = timeout(SOON, both).await.expect("told in time");
-    result.expect("goes on");
+    let (result, ()) = timeout(SOON, both).await.expect("reported in time");
+    result.expect("the blocked work completes");
     let blocked = |event: &&Event| **event == Event::Blocked(id);
     assert!(f.registrar.take_all_events().iter().filter(blocked).count() >= times);
 }
@@ -67,7 +67,8 @@ pub(super) async fn statement_waiting_for_a_lock_is_reported_as_blocked_repeated
 
 pub(super) async fn slow_statement_is_not_reported_as_blocked<DB: Server>() {
     let f = fixture::<DB>(|builder| builder).await;
-    // On a busy machine the question may take too long, which counts as waiting.
+    // On a busy machine the lock wait query may time out, which counts as blocked, so try several
+    // times.
     for number in 2..22 {
         let id = xid(number);
         f.branch(id, &[&slow::<DB>()]).await.expect("slow");
@@ -76,12 +77,17 @@ pub(super) async fn slow_statement_is_not_reported_as_blocked<DB: Server>() {
             return;
         }
     }
-    panic!("it was always told");
+    panic!("the slow statement was always reported as blocked");
 }
 
 pub(super) async fn slow_statement_counts_as_blocked_if_the_lock_query_times_out<DB: Server>() {
     let f = fixture::<DB>(|builder| builder.phase_two_connections(1)).await;
-    let busy = f.pool.phase_two().acquire().await.expect("its only one");
+    let busy = f
+        .pool
+        .phase_two()
+        .acquire()
+        .await
+        .expect("the only phase-two connection");
     f.branch(xid(3), &[&slow::<DB>()]).await.expect("slow");
     drop(busy);
     let events = f.registrar.take_all_events();
@@ -91,7 +97,7 @@ pub(super) async fn slow_statement_counts_as_blocked_if_the_lock_query_times_out
 pub(super) async fn branch_waiting_for_a_connection_is_reported_as_blocked<DB: Server>() {
     let f = fixture::<DB>(|builder| builder.max_connections(1)).await;
     let id = xid(4);
-    let busy = f.pool.plain().acquire().await.expect("the only one");
+    let busy = f.pool.plain().acquire().await.expect("the only connection");
     let told = async {
         f.registrar.waiting.notified().await;
         f.registrar.waiting.notified().await;
@@ -99,31 +105,31 @@ pub(super) async fn branch_waiting_for_a_connection_is_reported_as_blocked<DB: S
     };
     let statements = [UPDATE];
     let (result, ()) = tokio::join!(f.branch(id, &statements), told);
-    result.expect("goes on");
+    result.expect("the blocked work completes");
     assert_eq!(f.registrar.take_all_events()[0], Event::Blocked(id));
 
-    // A lone statement that is not known yet waits for a connection to plan it. What was said of
-    // the branch while it got its connection is not about that.
+    // An uncached statement on the pool waits for a connection in order to be planned. First
+    // discard a notification left over from the previous branch.
     let _ = f.registrar.waiting.notified().now_or_never();
-    let busy = f.pool.plain().acquire().await.expect("the only one");
+    let busy = f.pool.plain().acquire().await.expect("the only connection");
     let told = async {
         f.registrar.waiting.notified().await;
         drop(busy);
     };
     let lone = run(&f.pool, "UPDATE stock SET count = 5 WHERE product = 2");
     let (result, ()) = tokio::join!(inside(id, lone), told);
-    result.expect("goes on");
+    result.expect("the blocked work completes");
     assert_eq!(f.registrar.take_all_events()[0], Event::Blocked(id));
 
-    // Work outside of any transaction concerns no coordinator.
-    let busy = f.pool.plain().acquire().await.expect("the only one");
+    // Work outside a global transaction is not reported to the coordinator.
+    let busy = f.pool.plain().acquire().await.expect("the only connection");
     let plain = async { f.pool.begin_plain().await.expect("begins").rollback().await };
     let later = async {
         tokio::time::sleep(Duration::from_millis(250)).await;
         drop(busy);
     };
     let (result, ()) = tokio::join!(plain, later);
-    result.expect("goes on");
+    result.expect("the blocked work completes");
     assert_eq!(f.registrar.take_all_events(), []);
 }
 

@@ -47,7 +47,7 @@ pub(super) async fn branch_commit_registers_writes_undo_record_and_reports_done<
     assert_eq!(
         f.registrar.take_events(),
         [
-            // Whether row 99 may come back.
+            // Checks whether another transaction's undo could restore the missing row 99.
             Event::Checked(xid(1), 1),
             Event::Registered(xid(1), 1, 5),
             Event::Done(xid(1), 1)
@@ -85,7 +85,7 @@ pub(super) async fn user_returning_columns_precede_image_columns<DB: TestDatabas
     let insert = "INSERT INTO stock VALUES (7, 70, 'x') RETURNING count, UPPER(code) AS loud";
     let row = sqlx::query(insert).fetch_one(&mut tx).await;
     let row = row.expect("inserts");
-    // What the library reads stands behind it.
+    // The columns that the agent adds come after the user's.
     assert_eq!(DB::read_int(&row, 0).expect("a number"), 70);
     let loud = DB::read_text(&row, 1).expect("a text");
     assert_eq!(loud.as_deref(), Some("X"));
@@ -155,7 +155,7 @@ pub(super) async fn a_late_commit_is_refused_by_the_database<DB: TestDatabase>()
         ]
     );
     f.registrar.release();
-    // Rolled back before it committed: the defence row is in its way.
+    // The branch is rolled back before it commits, so the late-commit marker blocks its commit.
     let defended = <DB as PhaseTwo>::roll_back(&f.pool, key(51), false, UndoPolicy::Check);
     defended.await.expect("nothing to undo");
     let late = f.branch(xid(51), &["DELETE FROM stock"]).await;
@@ -186,7 +186,7 @@ pub(super) async fn replaced_unique_value_stays_locked_for_other_rows<DB: TestDa
     f.branch(xid(1), &["UPDATE stock SET code = 'z' WHERE product = 1"])
         .await
         .expect("commits");
-    // The code that the first one gave up is still its to take back.
+    // The first transaction still locks the code that it replaced, because its undo needs it.
     let insert = "INSERT INTO stock VALUES (9, 9, 'a')";
     let error = f.branch(xid(2), &[insert]).await.expect_err("held");
     assert!(matches!(own(&error), Error::Refused(_)), "{error}");
@@ -205,7 +205,7 @@ pub(super) async fn local_lock_wait_times_out_after_lock_wait<DB: TestDatabase>(
         matches!(own(&error), Error::LocalLockTimedOut { .. }),
         "{error}"
     );
-    holder.rollback().await.expect("lets go");
+    holder.rollback().await.expect("releases the lock");
     assert!(f.registrar.events().is_empty());
     assert!(!is_retryable(&error));
 }
@@ -217,7 +217,7 @@ pub(super) async fn select_for_update_checks_global_row_locks<DB: Server>() {
         .expect("commits");
     let read = async |number, sql: &str| f.branch(xid(number), &[sql]).await;
     let dirty = read(41, "SELECT count FROM stock WHERE product = 1").await;
-    dirty.expect("reads what is not decided");
+    dirty.expect("a plain read sees the undecided row");
     let held = read(42, "SELECT count FROM stock WHERE product = 1 FOR UPDATE").await;
     let error = held.expect_err("held");
     assert!(matches!(own(&error), Error::Refused(_)), "{error}");

@@ -19,7 +19,7 @@ use crate::{
 
 const ROWS: [&str; 3] = ["1,10,a", "2,20,b", "3,30,"];
 
-/// Undoes a branch that may have committed, as soon as its session lets go.
+/// Undoes a branch that may have committed, retrying until its session has released its locks.
 pub(in crate::store) async fn roll_back<DB: TestDatabase>(f: &Fixture<DB>, number: u64) {
     let undone = async {
         loop {
@@ -30,11 +30,14 @@ pub(in crate::store) async fn roll_back<DB: TestDatabase>(f: &Fixture<DB>, numbe
             }
         }
     };
-    let undone = timeout(SOON, undone).await.expect("it lets go");
+    let undone = timeout(SOON, undone)
+        .await
+        .expect("the session releases its locks");
     undone.expect("undone, or nothing to undo");
 }
 
-/// What the coordinator heard of a branch that was dropped after so many polls, or had ended by then.
+/// Checks the coordinator's events for a branch that was dropped after `times` polls, or had ended
+/// by then.
 pub(super) fn assert_events_match_outcome(events: &[Event], is_dropped: bool, times: usize) {
     match events {
         [] => assert!(is_dropped),
@@ -42,7 +45,7 @@ pub(super) fn assert_events_match_outcome(events: &[Event], is_dropped: bool, ti
         [
             Event::Registered(..),
             Event::Withdrawn(..) | Event::Doomed(..),
-        ] => assert!(is_dropped, "only a dropped commit leaves doubt"),
+        ] => assert!(is_dropped, "only a dropped commit may fail"),
         other => panic!("after {times} polls: {other:?}"),
     }
 }
@@ -63,7 +66,8 @@ pub(super) async fn branch_dropped_at_any_poll_reports_its_real_outcome<DB: Test
         );
         let result = polled(times, branch).await;
         assert_events_match_outcome(&f.registrar.take_events(), result.is_none(), times);
-        // No connection goes back with an open transaction: the rows are free.
+        // The rows are unlocked, because no connection returns to the pool with an open
+        // transaction.
         roll_back(&f, number).await;
         assert_eq!(f.stock().await, ROWS, "after {times} polls");
         if let Some(result) = result {
@@ -73,7 +77,7 @@ pub(super) async fn branch_dropped_at_any_poll_reports_its_real_outcome<DB: Test
                 break;
             }
         }
-        assert!(times < 1_000, "it ends at some time");
+        assert!(times < 1_000, "the call never completes");
     }
     // Every connection still works.
     for _ in 0..4 {
@@ -94,15 +98,17 @@ pub(super) async fn branch_can_only_roll_back_after_a_canceled_statement<DB: Tes
         .expect("updates");
     let slow = format!("UPDATE stock SET count = 2 WHERE {}", DB::SLOW);
     assert!(polled(1, run(&mut tx, &slow)).await.is_none());
-    let error = run(&mut tx, "SELECT 1").await.expect_err("half-way");
+    let error = run(&mut tx, "SELECT 1")
+        .await
+        .expect_err("a statement was canceled");
     assert!(matches!(own(&error), Error::Broken { .. }), "{error}");
-    let error = tx.commit().await.expect_err("half-way");
+    let error = tx.commit().await.expect_err("a statement was canceled");
     assert!(matches!(own(&error), Error::Broken { .. }), "{error}");
     assert!(f.registrar.events().is_empty());
     assert_eq!(f.stock().await, ROWS);
 }
 
-/// Where a failed statement takes back more than itself, or the database does not say what.
+/// For databases on which a failed statement rolls back more than itself, or an unknown amount.
 pub(super) async fn branch_can_only_roll_back_after_a_failed_statement<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let mut tx = f.pool.begin_in(xid(1)).await.expect("begins");
@@ -110,8 +116,8 @@ pub(super) async fn branch_can_only_roll_back_after_a_failed_statement<DB: TestD
         .await
         .expect("updates");
     let twice = run(&mut tx, "INSERT INTO stock VALUES (1, 1, NULL)").await;
-    let error = twice.expect_err("it is there already");
-    assert!(error.as_database_error().is_some(), "its own error stays");
+    let error = twice.expect_err("duplicate key");
+    assert!(error.as_database_error().is_some(), "the database's error");
     let error = run(&mut tx, "SELECT 1").await.expect_err("failed before");
     assert!(matches!(own(&error), Error::Broken { .. }), "{error}");
     let error = tx.commit().await.expect_err("failed before");
@@ -126,14 +132,14 @@ pub(super) async fn a_commit_dropped_while_it_registers_is_withdrawn<DB: TestDat
     run(&mut tx, "UPDATE stock SET count = 1")
         .await
         .expect("updates");
-    // On a busy machine the UPDATE itself may have counted as standing still.
+    // On a busy machine, the UPDATE itself may have been reported as blocked.
     let _ = f.registrar.waiting.notified().now_or_never();
     tokio::select! {
-        _ = tx.commit() => panic!("nobody answers"),
+        _ = tx.commit() => panic!("the registration gets no response"),
         () = f.registrar.waiting.notified() => {}
     }
     assert_eq!(f.registrar.events(), [Event::Dropped(xid(1))]);
-    // The only connection comes back clean.
+    // The pool's only connection is returned without an open transaction.
     assert_eq!(f.stock().await, ROWS);
 }
 
@@ -148,9 +154,9 @@ pub(super) async fn branch_is_doomed_if_its_commit_response_is_lost<DB: Server>(
     )
     .await
     .expect("updates");
-    // The database does what it is told, and nobody hears of it.
+    // The database commits, but its response is lost.
     trips.drop_responses(true);
-    let error = tx.commit().await.expect_err("nobody knows");
+    let error = tx.commit().await.expect_err("the outcome is unknown");
     trips.drop_responses(false);
     assert!(
         matches!(own(&error), Error::CommitUnknown { .. }),

@@ -1,4 +1,4 @@
-//! Foreign keys with CASCADE and SET NULL.
+//! Tests foreign keys with CASCADE and SET NULL.
 
 pub(in crate::store) mod generated;
 
@@ -9,7 +9,8 @@ use crate::{Error, limits::MAX_ROWS_PER_BRANCH, schema};
 
 pub(in crate::store) use generated::generated_cascades_are_undone;
 
-/// Three levels, a diamond, a tree, a key inside a primary key, and a unique column as a target.
+/// A schema with three levels of cascades, a diamond, a tree, a foreign key inside a primary key,
+/// and a reference to a unique column.
 const FORUM: &str = "
 CREATE TABLE person (id INTEGER PRIMARY KEY, login VARCHAR(20) NOT NULL UNIQUE, bio VARCHAR(20));
 CREATE TABLE post (id INTEGER PRIMARY KEY, author INTEGER NOT NULL, editor VARCHAR(20),
@@ -147,7 +148,7 @@ pub(super) async fn key_updates_are_undone_through_every_kind_of_foreign_key<DB:
     .await;
 }
 
-/// The referenced column and its value, and the referencing column and its value.
+/// Test cases: the type and value of the referenced column, then those of the referencing column.
 const PAIRS: &[(Option<On>, [&str; 4])] = &[
     (None, ["DECIMAL(6, 2)", "1.5", "DECIMAL(6, 2)", "1.50"]),
     (None, ["VARCHAR(9)", "'it''s'", "VARCHAR(30)", "'it''s'"]),
@@ -311,9 +312,12 @@ pub(super) async fn cascade_is_undone_at_the_row_limit_and_refused_above_it<DB: 
     assert!(f.dumps(TABLES).await == before);
     f.registrar.release();
     f.execute("INSERT INTO post VALUES (99, 3, NULL)").await;
-    let error = f.branch(xid(2), &delete).await.expect_err("above it");
+    let error = f
+        .branch(xid(2), &delete)
+        .await
+        .expect_err("above the limit");
     assert!(matches!(own(&error), Error::TooLarge { .. }), "{error}");
-    // An unchanged key locks none of them.
+    // An UPDATE that leaves the key unchanged locks none of the referencing rows.
     let same = ["UPDATE person SET id = 3, bio = 'c' WHERE id = 3"];
     f.branch(xid(3), &same).await.expect("no cascade");
     assert_eq!(f.registrar.last().expect("registered").row_locks.len(), 1);

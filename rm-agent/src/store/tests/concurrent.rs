@@ -20,7 +20,7 @@ use crate::{
 const WRITERS: u64 = 8;
 const ROUNDS: u64 = 24;
 
-/// Every version of a row has a `v` of its own.
+/// The schema of the contended table, in which every row version has a unique `v`.
 const fn hot(database: On) -> &'static str {
     match database {
         On::Postgres => {
@@ -40,7 +40,7 @@ INSERT INTO hot (id, grp, code) VALUES (1, 1, 1), (2, 0, 2), (3, 1, 3), (4, 0, 4
 CREATE TABLE other (grp INT PRIMARY KEY, step INT);
 INSERT INTO other VALUES (0, 1), (1, 1);";
 
-/// Each has one parameter.
+/// The writers' statements, each with one parameter.
 const fn statements(database: On) -> &'static [&'static str] {
     match database {
         On::Postgres => &[
@@ -76,7 +76,7 @@ const fn statements(database: On) -> &'static [&'static str] {
     }
 }
 
-/// The version in an image: bytes in PostgreSQL, digits in MariaDB.
+/// Decodes the version in a row image, which is binary in PostgreSQL and decimal text in MariaDB.
 fn version(database: On, image: &RowImage) -> i64 {
     let value = image.values[2].as_ref().expect("never NULL");
     match database {
@@ -88,7 +88,7 @@ fn version(database: On, image: &RowImage) -> i64 {
     }
 }
 
-/// All images that the branches recorded: what each consumed and what it made.
+/// All before and after images that the branches recorded.
 pub(in crate::store) async fn recorded<DB: Server>(
     f: &Fixture<DB>,
 ) -> Vec<(Option<RowImage>, Option<RowImage>)> {
@@ -116,7 +116,7 @@ async fn write<DB: Server>(
     i32: for<'q> Encode<'q, DB> + Type<DB>,
 {
     loop {
-        // The test wants no row locks, only the images.
+        // Release the global row locks, because this test checks only the images.
         f.registrar.release();
         let mut tx = pool.begin_in(xid(number)).await.expect("begins");
         let done = sqlx::query(AssertSqlSafe(sql)).bind(id).execute(&mut tx);
@@ -127,7 +127,7 @@ async fn write<DB: Server>(
         match done {
             Ok(()) => return,
             Err(error) if is_retryable(&error) || Error::from_sqlx(&error).is_some() => {}
-            // A changed key met another row.
+            // A changed key collided with another row.
             Err(sqlx::Error::Database(error)) if error.kind() == ErrorKind::UniqueViolation => {
                 return;
             }
@@ -144,7 +144,7 @@ where
     let pool = f.another(&f.url, |builder| {
         builder
             .pool_options(at_level(level).max_connections(WRITERS as u32))
-            // Every version of a row shall be found, also where it did not change.
+            // Record all columns, so that every image has the version even if it did not change.
             .full_images()
     });
     let versions = async || -> BTreeSet<i64> {
@@ -173,17 +173,20 @@ where
     for (before, after) in recorded(&f).await {
         if let Some(after) = after {
             let is_new = made.insert(version(DB::ON, &after));
-            assert!(is_new, "{level}: made twice");
+            assert!(is_new, "{level}: a version was created twice");
         }
         if let Some(before) = before {
             let is_new = consumed.insert(version(DB::ON, &before));
             assert!(is_new, "{level}: two branches saw one version");
         }
     }
-    assert!(consumed.len() > 20, "{level}: something happened");
-    assert!(consumed.is_subset(&made), "{level}: a version from nowhere");
+    assert!(consumed.len() > 20, "{level}: too few rows were changed");
+    assert!(
+        consumed.is_subset(&made),
+        "{level}: a before image has no origin"
+    );
     let left: BTreeSet<i64> = made.difference(&consumed).copied().collect();
-    assert_eq!(left, versions().await, "{level}: what was not consumed");
+    assert_eq!(left, versions().await, "{level}: the surviving versions");
 }
 
 pub(super) async fn concurrent_row_images_are_consistent_at_read_committed<DB: Server>()

@@ -29,7 +29,7 @@ async fn transaction<DB: TestDatabase>(pool: &AtPool<DB>) {
     tx.commit().await.expect("commits");
 }
 
-/// With one connection.
+/// Creates a fixture whose pool has one connection.
 async fn fixture<DB: TestDatabase>() -> Fixture<DB> {
     Fixture::with(STOCK, |builder| builder.max_connections(1)).await
 }
@@ -39,7 +39,7 @@ pub(super) async fn reusing_a_cached_connection_costs_no_round_trip<DB: Server>(
     let (url, trips) = proxy::start(&f.url).await;
     let pool = f.another(&url, |builder| builder.max_connections(1));
     let mut least = usize::MAX;
-    // One that came back unused to the pool meanwhile was tested there.
+    // Take the minimum, because a connection that went back to sqlx's pool meanwhile costs a ping.
     for _ in 0..limits::LOANS - 1 {
         transaction(&pool).await;
         least = least.min(trips.take());
@@ -71,7 +71,7 @@ pub(super) async fn busy_connection_cache_does_not_starve_the_plain_pool<DB: Tes
     };
     for _ in 0..3 {
         let other = timeout(SOON, f.pool.plain().acquire()).await;
-        drop(other.expect("its turn").expect("a connection"));
+        drop(other.expect("acquired in time").expect("a connection"));
     }
     stop.store(true, Ordering::Relaxed);
     busy.await.expect("no panic");
@@ -81,7 +81,7 @@ pub(super) async fn all_transactions_waiting_for_one_connection_complete<DB: Tes
     let f = fixture::<DB>().await;
     let all = join_all((0..40).map(|_| transaction(&f.pool)));
     let all = timeout(SOON, all).await;
-    all.expect("everybody has had the only connection");
+    all.expect("all transactions complete");
     assert_eq!(f.stock().await[0], "1,50,a");
 }
 

@@ -17,14 +17,14 @@ use crate::{Error, RefusalCode};
 
 const ALL: &[On] = &[Postgres, MariaDb, Sqlite];
 
-/// What the second transaction meets.
+/// The expected outcome for the second transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Expected {
-    /// It is refused as long as the first one may be undone, and runs then.
+    /// It is refused while the first transaction may be undone, and succeeds after the undo.
     Waits,
-    /// The same, but then the database refuses its statement.
+    /// It is refused likewise, and after the undo the database rejects its statement.
     WaitsThenFails,
-    /// Nothing of the first one.
+    /// It does not conflict with the first transaction.
     NoConflict,
 }
 
@@ -55,7 +55,7 @@ INSERT INTO account VALUES (1, 'a@x', 0, NULL), (2, 'b@x', 0, NULL), (3, 'c@x', 
 
 const CASES: &[Case] = &[
     Case {
-        name: "a row refers to one that may vanish",
+        name: "insert a reference to an undecided new row",
         on: ALL,
         schema: CUSTOMERS,
         tables: PURCHASES,
@@ -64,7 +64,7 @@ const CASES: &[Case] = &[
         expected: WaitsThenFails,
     },
     Case {
-        name: "a row is made to refer to one that may vanish",
+        name: "update a row to reference an undecided new row",
         on: ALL,
         schema: CUSTOMERS,
         tables: PURCHASES,
@@ -73,7 +73,7 @@ const CASES: &[Case] = &[
         expected: WaitsThenFails,
     },
     Case {
-        name: "a row goes to which one referred that may come back",
+        name: "delete a parent whose child's deletion is undecided",
         on: ALL,
         schema: CUSTOMERS,
         tables: PURCHASES,
@@ -82,7 +82,7 @@ const CASES: &[Case] = &[
         expected: WaitsThenFails,
     },
     Case {
-        name: "a row goes to which one may refer again",
+        name: "delete a parent to which an undo would restore a reference",
         on: ALL,
         schema: CUSTOMERS,
         tables: PURCHASES,
@@ -91,7 +91,7 @@ const CASES: &[Case] = &[
         expected: WaitsThenFails,
     },
     Case {
-        name: "a key changes to which a row may refer again",
+        name: "change a key to which an undo would restore a reference",
         on: ALL,
         schema: CUSTOMERS,
         tables: PURCHASES,
@@ -100,7 +100,7 @@ const CASES: &[Case] = &[
         expected: WaitsThenFails,
     },
     Case {
-        name: "rows refer to one whose other columns change",
+        name: "reference a row whose non-key columns were changed",
         on: ALL,
         schema: CUSTOMERS,
         tables: PURCHASES,
@@ -109,7 +109,7 @@ const CASES: &[Case] = &[
         expected: NoConflict,
     },
     Case {
-        name: "two rows refer to the same one",
+        name: "both transactions reference the same parent",
         on: ALL,
         schema: CUSTOMERS,
         tables: PURCHASES,
@@ -118,7 +118,7 @@ const CASES: &[Case] = &[
         expected: NoConflict,
     },
     Case {
-        name: "a row changes that refers to one, and its customer, too",
+        name: "change non-key columns of a child and of its parent",
         on: ALL,
         schema: CUSTOMERS,
         tables: PURCHASES,
@@ -127,7 +127,7 @@ const CASES: &[Case] = &[
         expected: NoConflict,
     },
     Case {
-        name: "the value of a row that left a partial index is taken",
+        name: "reuse the value of a row that left a partial index",
         on: &[Postgres, Sqlite],
         schema: SOFT_DELETED,
         tables: &["account"],
@@ -136,7 +136,7 @@ const CASES: &[Case] = &[
         expected: WaitsThenFails,
     },
     Case {
-        name: "a row comes back into a partial index whose value was freed",
+        name: "move a row into a partial index with a freed value",
         on: &[Postgres, Sqlite],
         schema: SOFT_DELETED,
         tables: &["account"],
@@ -154,7 +154,7 @@ const CASES: &[Case] = &[
         expected: NoConflict,
     },
     Case {
-        name: "two users are seen whose names are unique but for their case",
+        name: "update other columns of rows with a case-insensitive unique index",
         on: &[Postgres],
         schema: "
 CREATE TABLE person (id BIGINT PRIMARY KEY, email TEXT, seen INT);
@@ -166,7 +166,7 @@ INSERT INTO person VALUES (1, 'a@x', 0), (2, 'b@x', 0);",
         expected: NoConflict,
     },
     Case {
-        name: "two users get new names that are unique but for their case",
+        name: "set two distinct values in a case-insensitive unique index",
         on: &[Postgres],
         schema: "
 CREATE TABLE member (id BIGINT PRIMARY KEY, email TEXT);
@@ -178,7 +178,7 @@ INSERT INTO member VALUES (1, 'a@x'), (2, 'b@x');",
         expected: NoConflict,
     },
     Case {
-        name: "a name is taken that was freed in another case",
+        name: "reuse a freed value in a different letter case",
         on: &[Postgres],
         schema: "
 CREATE TABLE guest (id BIGINT PRIMARY KEY, email TEXT);
@@ -190,7 +190,7 @@ INSERT INTO guest VALUES (1, 'Ann@x'), (2, 'b@x');",
         expected: WaitsThenFails,
     },
     Case {
-        name: "two rooms are booked for the same time",
+        name: "book two different rooms for the same time",
         on: &[Postgres],
         schema: "
 CREATE EXTENSION btree_gist;
@@ -203,7 +203,7 @@ INSERT INTO booking VALUES (1, 1, '[1,5)');",
         expected: NoConflict,
     },
     Case {
-        name: "a room is booked whose booking was moved",
+        name: "book a time that an undecided update has freed",
         on: &[Postgres],
         schema: "
 CREATE TABLE stay (id INT PRIMARY KEY, room INT, during INT4RANGE,
@@ -215,7 +215,7 @@ INSERT INTO stay VALUES (1, 1, '[1,5)');",
         expected: WaitsThenFails,
     },
     Case {
-        name: "rows have keys of types whose values have several forms",
+        name: "update distinct rows whose key types have several representations",
         on: &[Postgres],
         schema: "
 CREATE EXTENSION citext;
@@ -229,7 +229,7 @@ INSERT INTO tag VALUES ('a', '{x}', '1 day', '10:00+00', '{\"a\": 1}', '[1,2]', 
         expected: NoConflict,
     },
     Case {
-        name: "rows have paths for keys",
+        name: "update distinct rows with ltree keys",
         on: &[Postgres],
         schema: "
 CREATE EXTENSION ltree;
@@ -241,7 +241,7 @@ INSERT INTO branch VALUES ('a.b', ''), ('a.c', '');",
         expected: NoConflict,
     },
     Case {
-        name: "a key is taken again in another form",
+        name: "reuse a freed unique value in another representation",
         on: &[Postgres],
         schema: "
 CREATE TABLE label (name CITEXT PRIMARY KEY, span INTERVAL UNIQUE);
@@ -252,7 +252,7 @@ INSERT INTO label VALUES ('a', '1 day'), ('b', '2 days');",
         expected: WaitsThenFails,
     },
     Case {
-        name: "a reference has another type than the key",
+        name: "reference an undecided row from a column of another type",
         on: &[Postgres],
         schema: "
 CREATE TABLE owner (id BIGINT PRIMARY KEY, code NUMERIC UNIQUE, name VARCHAR(9) UNIQUE);

@@ -50,8 +50,8 @@ CREATE TABLE accounts (id INT PRIMARY KEY, balance BIGINT NOT NULL, code INT NOT
 CREATE TABLE fees (id INT PRIMARY KEY, fee INT NOT NULL); INSERT INTO fees VALUES (1, 0);
 CREATE TABLE notes (id SERIAL PRIMARY KEY, account BIGINT NOT NULL, amount BIGINT NOT NULL);";
 
-/// How money comes to an account: first the amount, then the account. The last one leaves a note in
-/// place of money.
+/// Statements that add money to an account, with the amount and the account as parameters. The last
+/// one inserts a note instead of changing the balance.
 const fn moves(database: On) -> &'static [&'static str] {
     match database {
         On::Postgres => &[
@@ -76,15 +76,16 @@ const fn moves(database: On) -> &'static [&'static str] {
     }
 }
 
-/// What an agent's writers tell the coordinator.
+/// A message from an agent's writer to the test coordinator.
 enum Notification {
     Begun(Xid, u64),
-    /// What it adds to which account if it commits; the writer waits for the end.
+    /// The amounts added to each account, or `None` for a rollback. The writer waits on the channel
+    /// until phase two is done.
     Decided(Xid, Option<Vec<(i64, i64)>>, oneshot::Sender<()>),
     Died(u64),
 }
 
-/// A registrar that a dead agent cannot reach.
+/// A registrar that becomes unreachable when its agent crashes.
 struct CrashableRegistrar {
     inner: Arc<TestRegistrar>,
     dead: Arc<AtomicBool>,
@@ -157,7 +158,7 @@ async fn write<DB: Server>(
         let kind = (random.random_range(0..8) == 0).then_some(note);
         let mut whole = true;
         for (account, amount) in [(from, -amount), (to, amount)] {
-            // Both notes, or none.
+            // Either both halves of the transfer are notes, or neither is.
             let sql = moves[kind.unwrap_or_else(|| random.random_range(0..note))];
             match change(&pool, xid, sql, amount, account).await {
                 Ok(()) => {}
@@ -199,7 +200,7 @@ where
     tx.commit().await
 }
 
-/// Plays the coordinator and counts what was committed.
+/// Acts as the coordinator, and sums up the committed amounts.
 struct Coordinator<DB: Server> {
     pool: AtPool<DB>,
     registrar: Arc<TestRegistrar>,
@@ -215,7 +216,8 @@ impl<DB: Server> Coordinator<DB> {
                 self.open.entry(agent).or_default().insert(xid);
             }
             Notification::Decided(xid, adds, ended) => {
-                // The last word of a dead agent comes too late.
+                // Ignore a late decision from a crashed agent, whose transaction is already rolled
+                // back.
                 if !self.open.values_mut().any(|open| open.remove(&xid)) {
                     return;
                 }
@@ -268,7 +270,7 @@ impl<DB: Server> Coordinator<DB> {
                 loop {
                     match roll_back_as_agents_do(&self.pool, key, was_done).await {
                         Ok(()) => break,
-                        // A connection of a dead agent still holds local locks.
+                        // A connection of a crashed agent still holds local locks.
                         Err(PhaseTwoError::Failed { .. } | PhaseTwoError::Unavailable { .. }) => {}
                         Err(error) => panic!("{key:?}: {error:?}"),
                     }
@@ -320,7 +322,7 @@ where
     i64: for<'q> Encode<'q, DB> + Type<DB>,
     i32: for<'q> Encode<'q, DB> + Type<DB>,
 {
-    // Shared by the three levels.
+    // The crashes are divided among the three isolation levels.
     let deaths: u64 = std::env::var("ACCEDE_TEST_KILLS")
         .map_or(6, |text| text.parse::<u64>().expect("a number").div_ceil(3));
     let f = Fixture::<DB>::new(SETUP).await;
@@ -343,9 +345,9 @@ where
         .map(|number| (number, start_agent(&f, level, number, &sender)))
         .collect();
     for number in 2..deaths + 2 {
-        // Lives for so many messages of all agents.
+        // Let the agents run for a random number of notifications before the next crash.
         for _ in 0..random.random_range(50..200) {
-            let notification = receiver.recv().await.expect("some agent lives");
+            let notification = receiver.recv().await.expect("an agent is running");
             coordinator.handle(notification).await;
         }
         let (victim, (runtime, dead)) = agents.remove(0);
@@ -367,7 +369,7 @@ where
     while let Some(notification) = receiver.recv().await {
         coordinator.handle(notification).await;
     }
-    // What a dying writer began in its last moment.
+    // Roll back the transactions that writers began just as their agent crashed.
     let agents: Vec<u64> = coordinator.open.keys().copied().collect();
     for agent in agents {
         coordinator.handle(Notification::Died(agent)).await;
@@ -377,7 +379,7 @@ where
         "{level}: {committed} committed, {rolled_back} rolled back, {cut_off} cut off by {deaths} deaths"
     );
     assert!(committed > 20 && rolled_back > 5 && cut_off > 0);
-    // What came as money, and what as notes.
+    // Sum up each account's balance and notes.
     let mut found: BTreeMap<i64, i64> = BTreeMap::new();
     for row in f
         .rows("SELECT id, balance FROM accounts UNION ALL SELECT account, amount FROM notes")

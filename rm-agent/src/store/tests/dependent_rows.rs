@@ -8,9 +8,9 @@ use super::{
 };
 
 const ALL: &[On] = &[Postgres, MariaDb, Sqlite];
-/// Databases that add foreign keys to a table that is there.
+/// Databases that can add a foreign key to an existing table.
 const SERVERS: &[On] = &[Postgres, MariaDb];
-/// Databases that look at foreign keys when a statement ends, not row by row.
+/// Databases that check foreign keys at the end of a statement, not row by row.
 const BY_STATEMENT: &[On] = &[Postgres, Sqlite];
 
 struct Case {
@@ -51,7 +51,7 @@ const CLOSED: &[&str] = &[
     "DELETE FROM company WHERE id = 1",
 ];
 
-/// Cards on a board, in their order. What hangs on them may go with them, or keep them.
+/// Ordered cards on a board, referenced with CASCADE, RESTRICT and SET NULL.
 const BOARD: &str = "
 CREATE TABLE card (id INT PRIMARY KEY, place INT NOT NULL UNIQUE, title VARCHAR(20));
 CREATE TABLE remark (id INT PRIMARY KEY, card INT NOT NULL,
@@ -71,7 +71,7 @@ CREATE TABLE category (id INT PRIMARY KEY, parent INT, name VARCHAR(20),
   FOREIGN KEY (parent) REFERENCES category (id));
 INSERT INTO category VALUES (1, NULL, 'all'), (2, 1, 'a'), (3, 1, 'b'), (4, 2, 'aa'), (5, 4, 'aaa');";
 
-/// Whoever stands in for somebody is one of them.
+/// A self-referencing table: an employee's deputy is another employee.
 const DEPUTIES: &str = "
 CREATE TABLE employee (id INT PRIMARY KEY, deputy INT, name VARCHAR(20),
   FOREIGN KEY (deputy) REFERENCES employee (id));
@@ -109,7 +109,7 @@ const CASES: &[Case] = &[
         statements: SIGN_UP,
     },
     Case {
-        name: "a company signs up with its owner, in a file",
+        name: "a company signs up with its owner, on SQLite",
         on: &[Sqlite],
         schema: COMPANIES_OF_SQLITE,
         tables: &["company", "person"],
@@ -123,7 +123,7 @@ const CASES: &[Case] = &[
         statements: CLOSED,
     },
     Case {
-        name: "a company closes, in a file",
+        name: "a company closes, on SQLite",
         on: &[Sqlite],
         schema: COMPANIES_OF_SQLITE,
         tables: &["company", "person"],
@@ -153,7 +153,7 @@ const CASES: &[Case] = &[
         ],
     },
     Case {
-        name: "the last card comes first",
+        name: "the last card moves to the front",
         on: ALL,
         schema: BOARD,
         tables: ON_BOARD,
@@ -190,7 +190,7 @@ const CASES: &[Case] = &[
         ],
     },
     Case {
-        name: "an exchange is given up in the middle and made with another card",
+        name: "a swap is rolled back to a savepoint and redone with another card",
         on: ALL,
         schema: BOARD,
         tables: ON_BOARD,
@@ -213,7 +213,7 @@ const CASES: &[Case] = &[
         statements: &["DELETE FROM category"],
     },
     Case {
-        name: "a whole tree is deleted from its leaves on",
+        name: "a whole tree is deleted from the leaves up",
         on: ALL,
         schema: TREE,
         tables: &["category"],
@@ -225,7 +225,7 @@ const CASES: &[Case] = &[
         ],
     },
     Case {
-        name: "a tree comes with its leaves first",
+        name: "a tree is inserted with its leaves first",
         on: BY_STATEMENT,
         schema: TREE,
         tables: &["category"],
@@ -234,7 +234,7 @@ const CASES: &[Case] = &[
         ],
     },
     Case {
-        name: "a tree is built and its root hung below a leaf's place",
+        name: "a new subtree is inserted and existing nodes are reparented",
         on: ALL,
         schema: TREE,
         tables: &["category"],
@@ -247,7 +247,7 @@ const CASES: &[Case] = &[
         ],
     },
     Case {
-        name: "a root that is its own parent comes and goes",
+        name: "rows become their own parents",
         on: ALL,
         schema: TREE,
         tables: &["category"],
@@ -258,7 +258,7 @@ const CASES: &[Case] = &[
         ],
     },
     Case {
-        name: "two employees come who stand in for each other",
+        name: "two mutual deputies are inserted",
         on: ALL,
         schema: DEPUTIES,
         tables: &["employee"],
@@ -269,28 +269,28 @@ const CASES: &[Case] = &[
         ],
     },
     Case {
-        name: "two employees come at once who stand in for each other",
+        name: "two mutual deputies are inserted by one statement",
         on: BY_STATEMENT,
         schema: DEPUTIES,
         tables: &["employee"],
         statements: &["INSERT INTO employee VALUES (3, 4, 'eve'), (4, 3, 'joe')"],
     },
     Case {
-        name: "two employees leave who stand in for each other",
+        name: "two mutual deputies are deleted",
         on: ALL,
         schema: DEPUTIES,
         tables: &["employee"],
         statements: &["UPDATE employee SET deputy = NULL", "DELETE FROM employee"],
     },
     Case {
-        name: "two employees leave at once who stand in for each other",
+        name: "two mutual deputies are deleted by one statement",
         on: BY_STATEMENT,
         schema: DEPUTIES,
         tables: &["employee"],
         statements: &["DELETE FROM employee"],
     },
     Case {
-        name: "two guests exchange seats by way of a third one's name",
+        name: "two guests swap seats through a third guest",
         on: ALL,
         schema: SEATS,
         tables: &["guest", "seat", "meal"],
@@ -301,7 +301,7 @@ const CASES: &[Case] = &[
         ],
     },
     Case {
-        name: "two guests exchange seats by way of one who comes for that",
+        name: "two guests swap seats through a temporary guest",
         on: ALL,
         schema: SEATS,
         tables: &["guest", "seat", "meal"],
@@ -314,7 +314,7 @@ const CASES: &[Case] = &[
         ],
     },
     Case {
-        name: "a song moves within a list where each follows another",
+        name: "a song moves within a linked list",
         on: ALL,
         schema: PLAYLIST,
         tables: &["song"],
@@ -327,7 +327,7 @@ const CASES: &[Case] = &[
         ],
     },
     Case {
-        name: "a song in the middle of such a list is replaced",
+        name: "a song in the middle of a linked list is replaced",
         on: ALL,
         schema: PLAYLIST,
         tables: &["song"],
@@ -339,7 +339,7 @@ const CASES: &[Case] = &[
         ],
     },
     Case {
-        name: "a currency is replaced while its prices have none",
+        name: "a currency is replaced while its prices reference NULL",
         on: ALL,
         schema: CURRENCIES,
         tables: &["currency", "price"],
@@ -364,7 +364,7 @@ const CASES: &[Case] = &[
         ],
     },
     Case {
-        name: "a currency goes and comes back under its key with another code",
+        name: "a currency is deleted and reinserted with the same key and another code",
         on: ALL,
         schema: CURRENCIES,
         tables: &["currency", "price"],
@@ -386,7 +386,7 @@ pub(super) async fn changes_to_interdependent_rows_are_undone_in_batches<DB: Tes
     run_cases(&Fixture::<DB>::new("").await.undone_together()).await;
 }
 
-/// Plays all stories of a database, and tells of all that do not end well.
+/// Runs all cases for a database, and reports every one that cannot be undone.
 async fn run_cases<DB: TestDatabase>(f: &Fixture<DB>) {
     let mut schemas = Vec::new();
     let mut failures = Vec::new();
@@ -407,7 +407,7 @@ async fn run_cases<DB: TestDatabase>(f: &Fixture<DB>) {
             Err(error) => {
                 failures.push(format!("{}: {error:?}", case.name));
                 let now = f.dumps(case.tables).await;
-                assert_eq!(now, after, "{}: nothing is undone by halves", case.name);
+                assert_eq!(now, after, "{}: a failed undo changes nothing", case.name);
             }
         }
         f.registrar.end(xid);

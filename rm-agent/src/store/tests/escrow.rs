@@ -21,13 +21,13 @@ async fn fixture<DB: Server>() -> Fixture<DB> {
 }
 
 impl<DB: Server> Fixture<DB> {
-    /// Of each product, what is left and what was sold.
+    /// Each product's remaining and sold quantities.
     async fn left_and_sold(&self) -> Vec<String> {
         self.rows("SELECT count, sold FROM stock ORDER BY product")
             .await
     }
 
-    /// How many rows the last branch took for itself, and how many it shares.
+    /// The numbers of exclusive row locks and escrow locks that the last branch took.
     fn locks(&self) -> (usize, usize) {
         let asked = self.registrar.last().expect("registered");
         (asked.row_locks.len(), asked.escrow_locks.len())
@@ -55,7 +55,7 @@ pub(super) async fn escrow_undo_keeps_additions_of_other_transactions<DB: Server
     assert_eq!(f.locks(), (0, 1));
     let changed = [delta("count", -3, 7, 100), delta("sold", 3, 3, i64::MAX)];
     assert_eq!(f.deltas(), changed);
-    // The coordinator lets others in; to this one here it is as if it were free.
+    // A real coordinator grants escrow locks to several transactions; the mock ignores them.
     let more = "UPDATE stock SET count = count + 1 WHERE product = 1";
     f.branch(xid(2), &[TAKE]).await.expect("commits");
     f.branch(xid(3), &[more]).await.expect("commits");
@@ -71,13 +71,15 @@ pub(super) async fn zero_escrow_delta_does_not_conflict<DB: Server>() {
     let f = fixture::<DB>().await;
     let add = |number: i32| format!("UPDATE stock SET count = count + {number} WHERE product = 1");
     f.branch(xid(1), &[&add(5)]).await.expect("commits");
-    f.branch(xid(2), &[&add(0)]).await.expect("nobody waits");
-    // The coordinator keeps others from removing the row.
+    f.branch(xid(2), &[&add(0)])
+        .await
+        .expect("no lock conflict");
+    // A zero delta is still registered, so that no other transaction can delete the row.
     assert_eq!(f.deltas(), [delta("count", 0, 15, 100)]);
     let nothing = [add(7), add(-7)];
     f.branch(xid(3), &[&nothing[0], &nothing[1]])
         .await
-        .expect("nobody waits");
+        .expect("no lock conflict");
     f.roll_back(xid(2), 1).await.expect("undone");
     f.roll_back(xid(1), 1).await.expect("undone");
     assert_eq!(f.left_and_sold().await[0], "10,0");
@@ -90,7 +92,7 @@ pub(super) async fn escrow_row_that_was_found_is_not_checked_as_missing<DB: Serv
         "UPDATE stock SET count = count - 1 WHERE product IN (1, 99)",
     ];
     f.branch(xid(1), &take).await.expect("commits");
-    f.branch(xid(2), &take).await.expect("nobody waits");
+    f.branch(xid(2), &take).await.expect("no lock conflict");
 }
 
 pub(super) async fn escrow_delta_is_undone_even_if_the_row_matches_its_before_image<DB: Server>() {
@@ -142,7 +144,7 @@ pub(super) async fn escrow_bounds_are_enforced<DB: Server>() {
     let text = own.to_string();
     let end = "stock.count would become 101, but must be between 0 and 100";
     assert!(text.ends_with(end), "{text}");
-    // What stands outside was not agreed on: the row is taken whole.
+    // A value that is already out of bounds cannot be in escrow, so the row is locked exclusively.
     f.execute("UPDATE stock SET count = 200 WHERE product = 1")
         .await;
     let less = "UPDATE stock SET count = count - 1 WHERE product = 1";
@@ -163,7 +165,7 @@ pub(super) async fn escrow_undo_is_stuck_if_the_row_is_gone_or_would_overflow<DB
         f.execute(foreign).await;
         let before = f.dump("stock").await;
         let (reason, difference, _) = stuck(f.roll_back(xid(1), 1).await);
-        // Some find it out afterwards, in the same local transaction.
+        // Some databases detect the overflow only afterwards, in the same local transaction.
         let told = difference.contains(part) || reason.contains("cannot hold the required number");
         assert!(told, "{reason}: {difference}");
         assert_eq!(f.dump("stock").await, before, "{foreign}");

@@ -13,7 +13,7 @@ use crate::{
 };
 
 impl<DB: TestDatabase> Fixture<DB> {
-    /// From now on, this id is another message's.
+    /// Simulates a failover by giving the row with this id to another message.
     async fn reuse_id(&self, table: &str, id: i64) {
         let other = Uuid::new_v4();
         self.execute(&format!(
@@ -50,7 +50,7 @@ pub(super) async fn relay_ignores_outbox_rows_whose_id_was_reused<DB: TestDataba
     for row in &rows[1..] {
         f.reuse_id("accede_outbox", row.id).await;
     }
-    assert_eq!(rest().await, 0, "the pass begins again");
+    assert_eq!(rest().await, 0, "a reused id restarts the pass");
     let unsent = f.pool.read_fast(9, &[], &rows).await.expect("readable");
     assert_eq!(unsent.len(), 2);
     for repair in [Repair::Retry, give_up()] {

@@ -28,55 +28,55 @@ pub(in crate::store) enum On {
     Sqlite,
 }
 
-/// A kind of database that the promises are tested on.
+/// A kind of database on which the shared tests run.
 pub(in crate::store) trait TestDatabase: Servable {
     const ON: On;
 
-    /// The URL of a database that is not there.
+    /// The URL of an unreachable database.
     const UNREACHABLE_URL: &'static str;
-    /// Ends the session that runs it, as an operator would. Empty where there are no sessions.
+    /// SQL that terminates its own session, as an operator could. Empty if there are no sessions.
     const END_SESSION: &'static str = "";
-    /// The types of long texts and of bytes.
+    /// The column types for long text and for long binary data.
     const LONG: [&'static str; 2] = ["LONGTEXT", "LONGBLOB"];
-    /// A condition that holds, after a while.
+    /// An SQL condition that is true but slow to evaluate.
     const SLOW: &'static str;
-    /// How a statement names its first value.
+    /// The placeholder for a statement's first parameter.
     const PARAMETER: &'static str = "?";
 
-    /// Makes an empty database: its URL, and the folder that it lies in, if it is a file.
+    /// Creates an empty database. Returns its URL and, if it is a file, its directory.
     fn create() -> BoxFuture<'static, (String, Option<TempDir>)>;
 
-    /// A setup as this server takes it.
+    /// Adapts a setup script to this server.
     fn adapt(setup: &str) -> String {
         setup.to_owned()
     }
 
-    /// Whether AT takes a statement of the promises there at all.
+    /// Whether AT supports this statement of a shared test on this database.
     fn accepts(_: &str) -> bool {
         true
     }
 
-    /// All rows of a table with all that they hold, to the byte.
+    /// Dumps all rows and columns of a table, for a byte-exact comparison.
     fn dump<'a>(pool: &'a Pool<Self>, table: &'a str) -> BoxFuture<'a, Vec<String>>;
 
     fn rows_affected(done: &Self::QueryResult) -> u64;
 
-    /// Has an agent serve the database at `url`.
+    /// Configures an agent to serve the database at `url`.
     fn serve(agent: RmAgentBuilder, resource: &str, url: &str) -> RmAgentBuilder;
 
-    /// The pool that an agent has for it.
+    /// Returns the agent's pool for `resource`.
     ///
     /// # Errors
-    /// When it serves no such database of this kind.
+    /// Fails if the agent serves no database of this kind under that name.
     fn pool_of(agent: &RmAgent, resource: &str) -> Result<AtPool<Self>, Error>;
 }
 
-/// A database of its own with this library's tables, and a pool on it.
+/// A test's own database with Accede's tables, and a pool on it.
 pub(in crate::store) struct Fixture<DB: TestDatabase> {
     pub(in crate::store) url: String,
     pub(in crate::store) pool: AtPool<DB>,
     pub(in crate::store) registrar: Arc<TestRegistrar>,
-    /// Branches are undone together with others if that can be, as agents do it.
+    /// Whether to try a batched undo first, as agents do.
     together: bool,
     _folder: Option<TempDir>,
 }
@@ -98,7 +98,7 @@ impl<DB: TestDatabase> Fixture<DB> {
         }
     }
 
-    /// In the empty database at `url`.
+    /// Creates a fixture in the empty database at `url`.
     pub(in crate::store) async fn at(
         url: String,
         setup: &str,
@@ -112,7 +112,7 @@ impl<DB: TestDatabase> Fixture<DB> {
         fixture
     }
 
-    /// In a database that has this library's tables.
+    /// Creates a fixture for a database that already has Accede's tables.
     pub(in crate::store) async fn connect(
         url: String,
         configure: impl FnOnce(AtPoolBuilder<DB>) -> AtPoolBuilder<DB>,
@@ -132,7 +132,7 @@ impl<DB: TestDatabase> Fixture<DB> {
         }
     }
 
-    /// Undoes branches as agents do, which first try it together with others.
+    /// Makes the fixture try a batched undo first, as agents do.
     pub(in crate::store) fn undone_together(self) -> Self {
         Self {
             together: true,
@@ -140,7 +140,7 @@ impl<DB: TestDatabase> Fixture<DB> {
         }
     }
 
-    /// Another pool on the same database, behind `url`.
+    /// Creates another pool on the same database, which it reaches through `url`.
     pub(in crate::store) fn another(
         &self,
         url: &str,
@@ -151,7 +151,7 @@ impl<DB: TestDatabase> Fixture<DB> {
             .expect("a pool")
     }
 
-    /// Runs a text beside the library.
+    /// Runs SQL directly, bypassing the agent.
     pub(in crate::store) async fn execute(&self, sql: &str) {
         if sql.trim().is_empty() {
             return;
@@ -165,12 +165,12 @@ impl<DB: TestDatabase> Fixture<DB> {
         DB::send(&mut connection, DB::adapt(sql)).await.map(drop)
     }
 
-    /// The whole table, to the byte.
+    /// Dumps a table for a byte-exact comparison.
     pub(in crate::store) async fn dump(&self, table: &str) -> Vec<String> {
         DB::dump(self.pool.plain(), table).await
     }
 
-    /// The same of several tables.
+    /// Dumps several tables.
     pub(in crate::store) async fn dumps(&self, tables: &[&str]) -> Vec<Vec<String>> {
         let mut dumps = Vec::new();
         for table in tables {
@@ -179,7 +179,7 @@ impl<DB: TestDatabase> Fixture<DB> {
         dumps
     }
 
-    /// What a query shows: for each row its values with commas between them, NULL as nothing.
+    /// Returns a query's rows as comma-separated values, with NULL as an empty string.
     pub(in crate::store) async fn rows(&self, sql: &str) -> Vec<String> {
         let mut connection = self.pool.plain().acquire().await.expect("a connection");
         let rows = DB::ask(&mut connection, sql.to_owned()).await;
@@ -199,7 +199,7 @@ impl<DB: TestDatabase> Fixture<DB> {
         numbers(self.pool.plain(), sql).await
     }
 
-    /// The only number that a query shows.
+    /// The single number that a query returns.
     pub(in crate::store) async fn number(&self, sql: &str) -> i64 {
         match self.numbers(sql).await[..] {
             [number] => number,
@@ -252,7 +252,7 @@ impl<DB: TestDatabase> Fixture<DB> {
     }
 }
 
-/// Undoes a branch together with others if that can be, else alone.
+/// Undoes a branch in a batch if possible, and otherwise on its own.
 pub(in crate::store) async fn roll_back_as_agents_do<DB: TestDatabase>(
     pool: &AtPool<DB>,
     key: BranchKey,
@@ -265,7 +265,7 @@ pub(in crate::store) async fn roll_back_as_agents_do<DB: TestDatabase>(
     <DB as PhaseTwo>::roll_back(pool, key, was_done, UndoPolicy::Check).await
 }
 
-/// Runs a statement: how many rows it changed.
+/// Runs a statement and returns the number of rows that it changed.
 pub(in crate::store) async fn run<'c, DB: TestDatabase>(
     executor: impl Executor<'c, Database = DB>,
     sql: &str,
@@ -286,7 +286,7 @@ pub(in crate::store) async fn numbers<DB: TestDatabase>(pool: &Pool<DB>, sql: &s
         .collect()
 }
 
-/// All connections of a pool.
+/// Acquires all connections of a pool.
 pub(in crate::store) async fn all_of<DB: Database>(
     pool: &Pool<DB>,
 ) -> Vec<sqlx::pool::PoolConnection<DB>> {
@@ -319,12 +319,12 @@ pub(in crate::store) async fn inside<F: Future>(xid: Xid, future: F) -> F::Outpu
     scope(Some(TransactionContext::new(xid)), future).await
 }
 
-/// The error of this library that the application was given.
+/// Extracts Accede's error from the error that the application received.
 pub(in crate::store) fn own(error: &sqlx::Error) -> &Error {
     Error::from_sqlx(error).unwrap_or_else(|| panic!("an error of this library, not {error}"))
 }
 
-/// Why a branch is stuck, how its rows differ, and what would repair them.
+/// Expects a stuck branch, and returns the reason, the row difference and the repair statement.
 pub(in crate::store) fn stuck<T: std::fmt::Debug>(
     result: Result<T, PhaseTwoError>,
 ) -> (String, String, String) {

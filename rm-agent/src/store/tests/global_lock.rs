@@ -35,7 +35,7 @@ pub(super) async fn checked_write_checks_row_locks_without_undo_record_or_locks<
 >() {
     let f = Fixture::<DB>::new(STOCK).await;
     let lone = global_lock(run(&f.pool, TAKE)).await;
-    lone.expect("nobody holds it");
+    lone.expect("the row is not locked");
     assert_eq!(f.registrar.take_events(), [Event::CheckedOutside(1)]);
     let mut tx = f.pool.begin_checked().await.expect("begins");
     assert_eq!(tx.xid(), None);
@@ -43,7 +43,7 @@ pub(super) async fn checked_write_checks_row_locks_without_undo_record_or_locks<
         run(&mut tx, sql).await.expect(sql);
     }
     assert_eq!(f.registrar.take_events(), [], "not before it commits");
-    tx.commit().await.expect("nobody holds them");
+    tx.commit().await.expect("the rows are not locked");
     assert_eq!(f.registrar.take_events(), [Event::CheckedOutside(2)]);
     assert_eq!(f.left().await, [98]);
     assert_eq!((f.undo_rows().await, f.registrar.held_locks()), (0, 0));
@@ -67,7 +67,7 @@ pub(super) async fn checked_locking_read_is_refused_while_its_rows_can_be_undone
     f.branch(xid(1), &[TAKE]).await.expect("commits");
     let seen = global_lock(run(&f.pool, READ)).await;
     assert!(is_held(&seen.expect_err("held")));
-    // Whoever does not ask sees it.
+    // A read outside a `global_lock` scope is not checked, and sees the undecided row.
     run(&f.pool, READ).await.expect("reads");
     f.registrar.end(xid(1));
     let seen = global_lock(run(&f.pool, READ)).await;
@@ -82,10 +82,10 @@ pub(super) async fn checked_write_that_blocks_an_undo_rolls_back_and_retries<DB:
     };
     in_the_way();
     let lone = global_lock(run(&f.pool, TAKE)).await;
-    lone.expect("the second time");
+    lone.expect("succeeds on retry");
     in_the_way();
     let work = f.pool.run(|tx| Box::pin(run(tx, TAKE)));
-    global_lock(work).await.expect("the second time");
+    global_lock(work).await.expect("succeeds on retry");
     assert_eq!(f.left().await, [98, 100]);
     in_the_way();
     let mut tx = f.pool.begin_checked().await.expect("begins");
@@ -107,8 +107,10 @@ pub(super) async fn global_lock_skips_plain_transactions_spawned_tasks_and_branc
         let elsewhere = tokio::spawn(async move { run(&pool, TAKE).await });
         elsewhere.await.expect("ran")
     });
-    unchecked.await.expect("they ask nobody");
-    run(&f.pool, TAKE).await.expect("nor this");
+    unchecked.await.expect("unchecked writes succeed");
+    run(&f.pool, TAKE)
+        .await
+        .expect("a write outside the scope succeeds");
     assert_eq!(f.registrar.take_events(), []);
     // A branch stays a branch, and must not wait for its own transaction.
     let branch = inside(xid(7), async {
@@ -119,7 +121,9 @@ pub(super) async fn global_lock_skips_plain_transactions_spawned_tasks_and_branc
         tx.commit().await?;
         suspend(global_lock(run(&f.pool, "SELECT 1"))).await
     });
-    branch.await.expect("its own");
+    branch
+        .await
+        .expect("a branch does not wait for its own locks");
     assert!(matches!(
         f.registrar.take_events()[..],
         [
@@ -145,7 +149,7 @@ pub(super) async fn lock_check_uses_the_shorter_of_scope_and_pool_timeouts<DB: T
     let long = Duration::from_secs(3_600);
     let free = global_lock_within(long, run(&f.pool, TAKE)).await;
     free.expect("free");
-    assert!(limit() < patience, "the pool's is the most");
+    assert!(limit() < patience, "the pool's timeout is the upper limit");
 }
 
 pub(super) async fn global_lock_checks_every_write_but_no_plain_read<DB: TestDatabase>() {
@@ -155,7 +159,7 @@ pub(super) async fn global_lock_checks_every_write_but_no_plain_read<DB: TestDat
     assert!(matches!(own(&error), Error::Statement { .. }), "{error}");
     let same = global_lock(run(&f.pool, "UPDATE stock SET count = count")).await;
     same.expect("it changes nothing");
-    // But its application was told of the rows.
+    // The rows are checked anyway, because the application has seen the row count.
     assert_eq!(f.registrar.take_events(), [Event::CheckedOutside(2)]);
     let read = global_lock(run(&f.pool, "SELECT * FROM stock")).await;
     read.expect("it only reads");
@@ -163,7 +167,7 @@ pub(super) async fn global_lock_checks_every_write_but_no_plain_read<DB: TestDat
     assert_eq!(f.left().await, [100, 100]);
 }
 
-/// The check is given up with the future, and the rows are free again.
+/// Dropping the future cancels the check and unlocks the rows.
 pub(super) async fn canceled_lock_check_rolls_back_the_write<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     f.registrar.answer(ScriptedResponse::Never);
@@ -185,12 +189,13 @@ pub(super) async fn rows_rolled_back_to_a_savepoint_are_not_lock_checked<DB: Tes
     run(&mut inner, "DELETE FROM stock WHERE product = 2")
         .await
         .expect("runs");
-    inner.rollback().await.expect("taken back");
+    inner.rollback().await.expect("rolled back");
     tx.commit().await.expect("free");
     assert_eq!(f.registrar.take_events(), [Event::CheckedOutside(1)]);
 }
 
-/// It will not be undone by its inverse, so others' additions are in its way.
+/// Such an addition is never undone by its inverse, so it conflicts with other transactions'
+/// additions.
 pub(super) async fn checked_escrow_addition_checks_the_exclusive_row_lock<DB: Server>() {
     let f = Fixture::<DB>::with(STOCK, |b| b.escrow_column("stock", "count", 0..=1_000)).await;
     let free = global_lock(run(&f.pool, TAKE)).await;

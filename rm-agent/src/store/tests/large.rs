@@ -35,13 +35,13 @@ where
     tx.commit().await
 }
 
-/// The table of those rows.
+/// The SQL that creates the table `file`.
 pub(in crate::store) fn table<DB: TestDatabase>() -> String {
     let [text, bytes] = DB::LONG;
     format!("CREATE TABLE file (id INT PRIMARY KEY, name {text}, body {bytes})")
 }
 
-/// One with a file of 9 MB.
+/// The row holds a 9 MB file.
 pub(super) async fn insert_update_and_delete_of_a_large_row_are_undone<DB: TestDatabase>()
 where
     Vec<u8>: for<'q> Encode<'q, DB> + Type<DB>,
@@ -64,12 +64,12 @@ where
         assert!(f.dump("file").await != before, "{sql}");
         f.roll_back(xid, 1).await.expect(sql);
         f.registrar.end(xid);
-        // Not shown if they differ.
+        // Not `assert_eq!`, which would print megabytes on failure.
         assert!(f.dump("file").await == before, "{sql}");
     }
 }
 
-/// They are 40 MB in all.
+/// The rows total 40 MB.
 pub(super) async fn small_update_of_large_rows_fits_in_the_undo_record<DB: TestDatabase>() {
     let (f, [text, _]) = (Fixture::<DB>::new("").await, DB::LONG);
     f.execute(&format!(

@@ -55,7 +55,8 @@ pub(super) async fn holder_detects_that_its_lease_was_taken_over<DB: TestDatabas
     let first = f.pool.lease("job", limits::MIN_LEASE_TERM).await;
     let first = first.expect("asked").expect("free");
     let second = loop {
-        // As if the first had slept through its term. It may renew in between.
+        // Expire the first lease, as if its holder had been paused. Loop, because it may renew in
+        // between.
         f.execute("UPDATE accede_lease SET until = NULL").await;
         if let Some(second) = f.pool.lease("job", LONG).await.expect("asked") {
             break second;
@@ -64,7 +65,7 @@ pub(super) async fn holder_detects_that_its_lease_was_taken_over<DB: TestDatabas
     assert_eq!(second.token(), first.token() + 1);
     tokio::time::timeout(SOON, first.lost())
         .await
-        .expect("it hears");
+        .expect("the first holder detects the loss");
     first.release().await;
     let third = f.pool.lease("job", LONG).await.expect("asked");
     assert!(

@@ -30,7 +30,7 @@ impl TestDatabase for MySql {
         Box::pin(async { (mariadb::database().await, None) })
     }
 
-    /// Makes the tables of numbers that MariaDB has by itself, `seq_1_to_9` for example.
+    /// On MySQL, creates the sequence tables that MariaDB has built in, such as `seq_1_to_9`.
     fn adapt(setup: &str) -> String {
         let mut made = String::new();
         for name in setup.split(|c: char| !c.is_alphanumeric() && c != '_') {
@@ -73,7 +73,7 @@ impl TestDatabase for MySql {
                 .map(|(name, kind)| {
                     let name = quote(name);
                     let value = match kind.as_str() {
-                        // All digits, and the sign of zero.
+                        // Keeps all digits, and the sign of zero.
                         "float" | "double" => format!("CAST(CAST({name} AS DOUBLE) AS CHAR)"),
                         "enum" | "set" => format!("CONCAT({name} + 0, ':', {name})"),
                         _ => format!("CAST({name} AS BINARY)"),
@@ -122,7 +122,7 @@ impl Server for MySql {
             let kill = format!("KILL CONNECTION {session}");
             let killed = sqlx::raw_sql(AssertSqlSafe(kill)).execute(pool);
             killed.await.expect("killed");
-            // It ends some time after that. On MySQL 8.0, it sometimes stays listed as killed.
+            // The session ends asynchronously. On MySQL 8.0, it sometimes stays listed as killed.
             let list = "SELECT ID FROM information_schema.PROCESSLIST \
                         WHERE NOT (COMMAND = 'Killed' AND TIME >= 3)";
             let ended = async {
@@ -154,7 +154,7 @@ impl Server for MySql {
             format!("'mine','{database}'"),
             format!("X'ff','{database}'"),
             ours.replace(cluster, &"0".repeat(32)),
-            // Of another format.
+            // A name with a different XA format id.
             format!("{other}{:016x}',7", 77),
         ]
     }

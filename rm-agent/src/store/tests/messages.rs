@@ -44,7 +44,7 @@ pub(super) fn give_up() -> Repair {
 }
 
 impl<DB: TestDatabase> Fixture<DB> {
-    /// The bodies of the messages in the table, and what becomes of each.
+    /// The body and the disposition of each message in the outbox.
     pub(super) async fn outbox(&self) -> Vec<(String, Disposition)> {
         let found = self.pool.read(100, &[]).await.expect("readable");
         let shown = found.into_iter().map(|message| {
@@ -54,7 +54,7 @@ impl<DB: TestDatabase> Fixture<DB> {
         shown.collect()
     }
 
-    /// What an operator sees.
+    /// The waiting messages, as listed for an operator.
     pub(super) async fn waiting(&self, message_id: Option<String>) -> Vec<WaitingMessage> {
         let wanted = ListMessagesRequest {
             message_id,
@@ -123,7 +123,8 @@ pub(super) async fn fast_read_skips_only_sent_rows_and_holds_back_branch_message
     );
 }
 
-/// Its undo record tells what becomes of the message, so it has one although it changed no row.
+/// The undo record determines the message's disposition, so the branch has one although it changed
+/// no row.
 pub(super) async fn transaction_that_only_publishes_registers_as_a_branch<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("").await;
     let mut tx = f.pool.begin_in(xid(1)).await.expect("begins");
@@ -132,7 +133,7 @@ pub(super) async fn transaction_that_only_publishes_registers_as_a_branch<DB: Te
     assert_eq!(tx.publish(message).await.expect("written"), id);
     tx.commit().await.expect("commits");
     let told = Outbox::written(&f.pool).now_or_never();
-    assert!(told.is_some(), "the relay looks at once");
+    assert!(told.is_some(), "the relay is woken");
     let told = [Event::Registered(xid(1), 1, 0), Event::Done(xid(1), 1)];
     assert_eq!(f.registrar.take_events(), told);
     let found = f.pool.read(10, &[]).await.expect("readable");
@@ -277,7 +278,7 @@ pub(super) async fn a_message_of_a_try_waits_for_its_confirm<DB: TestDatabase>()
     );
 }
 
-/// Others see at once what a step did, and its compensation can send another message.
+/// A saga step's effects are visible immediately, and its compensation can send another message.
 pub(super) async fn saga_step_message_is_sent_without_waiting_for_the_decision<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("").await;
     let begun = f.pool.begin_step(limits::LOCK_WAIT).await;
@@ -292,7 +293,7 @@ pub(super) async fn saga_step_message_is_sent_without_waiting_for_the_decision<D
     assert_eq!(f.outbox().await, [("1".to_owned(), Disposition::Send)]);
 }
 
-/// Markers are purged after a while, and without them it would look like that of a committed one.
+/// Markers are purged after a while, and without its marker the message would look committed.
 pub(super) async fn rolled_back_message_is_purged_with_its_marker<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("").await;
     for number in 1..=2 {
@@ -302,13 +303,14 @@ pub(super) async fn rolled_back_message_is_purged_with_its_marker<DB: TestDataba
     }
     f.roll_back(xid(1), 1).await.expect("undone");
     let keys = [key(1), key(2)];
-    // A marker stays as long as an older local transaction is open, of another test say.
+    // Retry, because a marker stays while an older local transaction is open, such as another
+    // test's.
     while f.undo_rows().await != 1 {
         let purged = ledger::purge_markers(&f.pool, Ledger::UNDO, &keys).await;
         purged.expect("purged");
     }
     assert_eq!(f.outbox().await, [("2".to_owned(), Disposition::Wait)]);
-    // A database of an older version.
+    // Simulate a database from an older version, which has no outbox.
     f.execute("DROP TABLE accede_outbox").await;
     assert!(!f.pool.has("accede_outbox").await.expect("no failure"));
     let purged = ledger::purge_markers(&f.pool, Ledger::UNDO, &keys).await;
@@ -329,7 +331,8 @@ pub(super) async fn a_message_can_be_written_by_plain_sql<DB: TestDatabase>() {
         found[0].row.id < found[1].row.id
             && crate::clock::wall_ms() - found[1].message.created_ms < 60_000
     );
-    // In a branch it would be sent before the decision.
+    // The same INSERT is refused in a branch, because the message would be sent before the
+    // decision.
     let error = f.branch(xid(1), &[&insert]).await.expect_err("refused");
     let text = own(&error).to_string();
     assert!(text.contains("send messages with `publish`"), "{text}");
@@ -380,7 +383,7 @@ pub(super) async fn relay_lease_has_one_holder_at_a_time<DB: TestDatabase>() {
     };
     assert!(lease(one, SOON).await);
     assert!(!lease(two, SOON).await);
-    // It hands over.
+    // The holder gives up the lease by renewing it with a zero term.
     lease(one, Duration::ZERO).await;
     while !lease(two, SOON).await {
         tokio::task::yield_now().await;
@@ -404,7 +407,8 @@ pub(super) async fn xa_message_is_invisible_until_the_branch_commits<DB: Server>
     assert_eq!(g.f.outbox().await, [("1".to_owned(), Disposition::Send)]);
 }
 
-/// Those who write do not wait for the one who sends, nor it for them.
+/// An open transaction that has published does not block the relay's reads and deletes, nor they
+/// it.
 pub(super) async fn relay_and_publishers_do_not_block_each_other<DB: Server>() {
     let f = Fixture::<DB>::new("").await;
     let write = async |number| {

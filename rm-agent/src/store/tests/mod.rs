@@ -43,14 +43,14 @@ pub(super) mod xa;
 
 pub(super) use fixture::*;
 
-/// What most promises are tried on.
+/// The schema that most shared tests use.
 const STOCK: &str = "
 CREATE TABLE stock (product INTEGER PRIMARY KEY, count INTEGER NOT NULL, code VARCHAR(20) UNIQUE);
 INSERT INTO stock VALUES (1, 10, 'a'), (2, 20, 'b'), (3, 30, NULL);";
 
 use xa::{beside_at, interrupted, open, prepared};
 
-/// Makes tests of promises, for one database.
+/// Instantiates generic test functions as tests for one database.
 macro_rules! shared_tests {
     ($database:ident: $($file:ident { $($(#[$note:meta])* $test:ident),* $(,)? })*) => {$($(
         #[tokio::test]
@@ -61,7 +61,7 @@ macro_rules! shared_tests {
     )*)*};
 }
 
-/// What every database promises.
+/// The tests that run on every database.
 macro_rules! everywhere {
     ($database:ident) => {
         shared_tests! { $database:
@@ -204,7 +204,7 @@ macro_rules! everywhere {
     };
 }
 
-/// What databases promise that are servers.
+/// The tests that run only on database servers.
 macro_rules! on_servers {
     ($database:ident) => {
         shared_tests! { $database:
@@ -285,7 +285,10 @@ macro_rules! on_servers {
             }
             large { small_update_of_large_rows_fits_in_the_undo_record }
             batched_undo { batched_undo_skips_a_branch_whose_row_is_locked }
-            tcc { tcc_try_with_a_lost_session_has_an_unknown_outcome, each_tcc_phase_adds_two_round_trips }
+            tcc {
+                tcc_try_with_a_lost_session_has_an_unknown_outcome,
+                each_tcc_phase_adds_two_round_trips,
+            }
             beside_at {
                 xa_beside_at_takes_row_locks_without_an_undo_record,
                 xa_beside_at_is_refused_rows_of_an_undecided_at_branch,

@@ -101,7 +101,7 @@ pub(super) async fn columns_changed_by_a_trigger_are_recorded_and_undone<DB: Ser
     assert_eq!(f.dump("stock").await, before);
 }
 
-/// It changes columns that the record does not hold.
+/// The trigger changes columns that the undo record does not hold.
 pub(super) async fn undo_is_stuck_if_a_trigger_changes_the_restored_row<DB: Server>() {
     let f = Fixture::<DB>::new(STOCK).await;
     f.branch(xid(1), &[EMPTY]).await.expect("commits");

@@ -23,12 +23,12 @@ fn insert<DB: TestDatabase>(column: &str, value: &str) -> String {
     )
 }
 
-/// A column, a value that cannot be sent, and a word of the refusal.
+/// Test cases: a column, a value that cannot be sent, and a word that the error must contain.
 fn unsendable<DB: TestDatabase>() -> Vec<(&'static str, String, &'static str)> {
     let text = DB::text;
     let mut rows = vec![
         ("topic", text(""), "topic"),
-        // Within the limit if characters were counted.
+        // Over the limit in bytes, but not in characters.
         ("topic", text(&"ü".repeat(65)), "topic"),
         ("ordering_key", text(&"ü".repeat(513)), "key"),
         ("body", DB::bytes(&[0; 70_000]), "body"),
@@ -133,7 +133,7 @@ pub(super) async fn old_outbox_migrates_and_its_invalid_rows_block_no_others<DB:
         (good.disposition, good.defect, found.len()),
         (Disposition::Send, None, bad.len())
     );
-    // The migration has set aside some, and the relay does that for the others.
+    // The migration has set some rows aside; do the same for the others, as the relay would.
     for row in found
         .iter()
         .filter(|row| row.disposition == Disposition::Send)

@@ -14,23 +14,23 @@ use accede_proto::Xid;
 use super::{Fixture, On, TestDatabase, random::Random, run, xid};
 use crate::{Error, error::sql_state};
 
-/// Pairs of an ordinary test run.
+/// The number of pairs in a normal test run.
 const PAIRS: u64 = 300;
-/// Pairs over one schema.
+/// The number of pairs for each generated schema.
 const PER_SCHEMA: u64 = 25;
-/// How often statements are chosen until they run.
+/// How many random transactions are tried in order to find one that does not fail.
 const ATTEMPTS: u32 = 8;
 
-/// What a database can check, and how its SQL says it.
+/// The constraints that a database supports, and its syntax for them.
 #[derive(Clone, Copy, Debug)]
 struct Constraints {
     partial: bool,
     expressions: bool,
-    /// `EXCLUDE`.
+    /// Whether `EXCLUDE` constraints are supported.
     exclusion: bool,
-    /// Foreign keys are added to a table that is there, and not with it.
+    /// Whether foreign keys are added with ALTER TABLE rather than in CREATE TABLE.
     alters: bool,
-    /// How an INSERT that leaves out what is there already begins and ends.
+    /// The prefix and suffix of an INSERT that skips duplicates.
     or_nothing: (&'static str, &'static str),
 }
 
@@ -50,11 +50,11 @@ impl Constraints {
     }
 }
 
-/// Tables that a schema has, each once for branches and once for plain SQL.
+/// The tables of a schema. Each exists twice: for branches and for plain SQL.
 const TABLES: [&str; 2] = ["one", "two"];
 
-/// What stands for `@` in a text: the tables of one schema, of the one or the other kind. Another
-/// schema has other names, for what is known of a table is remembered for a while.
+/// Replaces `@` in SQL with the prefix of the live or the plain tables of one schema. Each schema
+/// has its own prefixes, because table metadata is cached for a while.
 #[derive(Clone, Copy)]
 struct Names(u64);
 
@@ -68,7 +68,7 @@ impl Names {
     }
 }
 
-/// A schema as a script.
+/// Generates the SQL script of a random schema.
 fn schema(random: &mut Random, can: Constraints) -> String {
     let mut tables = String::new();
     let mut later = String::new();
@@ -89,7 +89,8 @@ fn schema(random: &mut Random, can: Constraints) -> String {
                 ),
                 _ => format!("FOREIGN KEY ({column}) REFERENCES @{referenced} (id)"),
             };
-            // What removes other rows is refused on most databases, so nothing would be deleted.
+            // Drop some cascades: most databases refuse a DELETE that removes other rows, so
+            // nothing would be deleted.
             let key = match random.once_in(2) {
                 true => key.replace(" ON DELETE CASCADE", ""),
                 false => key,
@@ -130,7 +131,7 @@ fn clear() -> String {
     script
 }
 
-/// Rows that refer to nothing yet, and then to each other.
+/// Generates SQL that inserts rows without references, and then links them.
 fn fill(random: &mut Random) -> String {
     let mut script = String::new();
     for table in TABLES {
@@ -155,7 +156,7 @@ fn fill(random: &mut Random) -> String {
     script
 }
 
-/// A statement that names its rows by their keys.
+/// Generates a statement that selects its rows by key.
 fn statement(random: &mut Random, can: Constraints) -> String {
     let table = random.pick(&TABLES);
     let id = 1 + random.below(5);
@@ -212,7 +213,7 @@ fn setting(name: &str, default: u64) -> u64 {
     })
 }
 
-/// What became of the pairs.
+/// The number of pairs with each outcome.
 #[derive(Debug, Default)]
 struct Counts {
     waited: u64,
@@ -220,7 +221,7 @@ struct Counts {
     failed: u64,
 }
 
-/// Runs the statements of one local transaction and commits it. Says how many rows each changed.
+/// Runs statements in one local transaction and commits it. Returns each statement's row count.
 async fn run_all<DB: TestDatabase>(
     f: &Fixture<DB>,
     xid: Option<Xid>,
@@ -241,7 +242,8 @@ async fn run_all<DB: TestDatabase>(
 pub(super) async fn random_transaction_pairs_match_serial_execution<DB: TestDatabase>() {
     let (mut url, _folder) = DB::create().await;
     if DB::ON == On::MariaDb {
-        // A connection that gives a statement up before it prepares the next one waits for 40 ms.
+        // Avoid cache evictions: closing a statement just before preparing the next one stalls for
+        // 40 ms.
         url += "?statement-cache-capacity=10000";
     }
     let f = &Fixture::<DB>::at(url, "", |builder| builder).await;
@@ -281,13 +283,13 @@ pub(super) async fn random_transaction_pairs_match_serial_execution<DB: TestData
     );
 }
 
-/// How the second transaction fared while the first was not decided.
+/// The result of running a transaction, possibly while the other one is undecided.
 enum RunOutcome {
-    /// It ran, and each of its statements changed so many rows.
+    /// It ran; holds each statement's row count.
     Ran(Vec<u64>),
-    /// It was kept waiting.
+    /// It was refused because the other transaction holds a row lock.
     Blocked,
-    /// The database or this library refused a statement.
+    /// The database or the agent rejected a statement.
     Failed,
 }
 
@@ -305,16 +307,16 @@ fn outcome(result: Result<Vec<u64>, sqlx::Error>) -> Result<RunOutcome, String> 
     }
 }
 
-/// Two transactions, and what comes of them.
+/// Two transactions and their planned outcomes.
 struct Pair<'a, DB: TestDatabase> {
     f: &'a Fixture<DB>,
     names: Names,
     xids: [Xid; 2],
-    /// How the rows were made that both find.
+    /// The SQL that created the initial rows.
     start: String,
-    /// The statements of each, once they are chosen.
+    /// The statements of each transaction, once they are chosen.
     texts: [Vec<String>; 2],
-    /// Whether each commits in the end.
+    /// Whether each transaction finally commits.
     commits: [bool; 2],
 }
 
@@ -344,7 +346,7 @@ impl<'a, DB: TestDatabase> Pair<'a, DB> {
         }
     }
 
-    /// Runs one of them as a branch.
+    /// Runs one of the two transactions as a branch.
     async fn run(&self, which: usize) -> Result<RunOutcome, String> {
         let texts = self.texts[which].iter().map(|sql| self.names.live(sql));
         let texts: Vec<String> = texts.collect();
@@ -355,8 +357,8 @@ impl<'a, DB: TestDatabase> Pair<'a, DB> {
         outcome(result)
     }
 
-    /// Chooses statements until they run or are kept waiting: most break a constraint by
-    /// themselves, and what failed has left nothing.
+    /// Generates transactions until one runs or is blocked. Most violate a constraint on their own,
+    /// and a failed one leaves nothing behind.
     async fn choose(&mut self, which: usize, random: &mut Random) -> Result<RunOutcome, String> {
         for _ in 0..ATTEMPTS {
             self.texts[which] = transaction(random, Constraints::of(DB::ON));
@@ -370,7 +372,7 @@ impl<'a, DB: TestDatabase> Pair<'a, DB> {
 
     async fn end(&self, which: usize) -> Result<(), String> {
         let (registrar, xid) = (&self.f.registrar, self.xids[which]);
-        // Without changes it has registered nothing.
+        // A transaction without changes has registered no branch.
         if !self.commits[which] && !registrar.done_branches(xid).is_empty() {
             let undone = self.f.roll_back(xid, 1).await;
             undone.map_err(|error| format!("{xid} is not undone: {error:?}"))?;
@@ -379,7 +381,7 @@ impl<'a, DB: TestDatabase> Pair<'a, DB> {
         Ok(())
     }
 
-    /// Both, side by side. Says what the second one changed in the end.
+    /// Runs and ends both transactions. Returns the second one's row counts, if it succeeded.
     async fn play(
         &mut self,
         random: &mut Random,
@@ -391,7 +393,7 @@ impl<'a, DB: TestDatabase> Pair<'a, DB> {
         let changed = match self.choose(1, random).await? {
             RunOutcome::Ran(changed) => {
                 counts.independent += 1;
-                // They can end in any order.
+                // Independent transactions can end in any order.
                 let order = if random.once_in(2) { [0, 1] } else { [1, 0] };
                 for which in order {
                     self.end(which).await?;
@@ -406,7 +408,9 @@ impl<'a, DB: TestDatabase> Pair<'a, DB> {
                 match again {
                     RunOutcome::Ran(changed) => Some(changed),
                     RunOutcome::Failed => None,
-                    RunOutcome::Blocked => return Err("the second waits for nobody".to_owned()),
+                    RunOutcome::Blocked => {
+                        return Err("the second is blocked after the first has ended".to_owned());
+                    }
                 }
             }
             RunOutcome::Failed => {
@@ -418,7 +422,7 @@ impl<'a, DB: TestDatabase> Pair<'a, DB> {
         Ok(changed)
     }
 
-    /// Runs those that committed as plain SQL, one after the other, and compares.
+    /// Runs the committed transactions serially as plain SQL, and compares the tables.
     async fn compare(&self, changed: Option<Vec<u64>>) -> Result<(), String> {
         for (which, texts) in self.texts.iter().enumerate() {
             if !self.commits[which] || which == 1 && changed.is_none() {

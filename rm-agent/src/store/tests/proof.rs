@@ -26,18 +26,18 @@ use crate::{
     },
 };
 
-/// Statements of an ordinary test run.
+/// The number of statements in a normal test run.
 const STATEMENTS: u64 = 400;
-/// Global transactions over one schema.
+/// The number of global transactions for each generated schema.
 const TRANSACTIONS: usize = 8;
 
 /// A statement with the name of its shape.
 pub(in crate::store) struct Statement {
     pub(in crate::store) shape: &'static str,
     pub(in crate::store) sql: String,
-    /// What its two parameters stand for.
+    /// The values of the statement's two parameters, if it has any.
     pub(in crate::store) parameters: Option<(Option<&'static str>, i32)>,
-    /// The last number that it gave to a row is told.
+    /// Whether the statement reports the last id that it generated.
     pub(in crate::store) numbers: bool,
 }
 
@@ -55,33 +55,33 @@ impl Statement {
     }
 }
 
-/// What a statement did: its counts and its rows, in no order.
+/// A statement's result: its counts and its rows, whose order is irrelevant.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(in crate::store) struct Effect<V> {
     pub(in crate::store) affected: u64,
-    /// The last number that it gave to a row, where that is told.
+    /// The last generated id, if the database reports it.
     pub(in crate::store) inserted: i64,
     pub(in crate::store) rows: Vec<Vec<V>>,
 }
 
-/// What a statement did, or the error that it met.
+/// A statement's result or error.
 pub(in crate::store) type StatementResult<V> = Result<Effect<V>, sqlx::Error>;
 
-/// A schema twice: one is worked on through branches, its shadow by plain SQL.
+/// Two copies of a schema: the live one is changed through branches, and its shadow by plain SQL.
 pub(in crate::store) trait World: Sized {
     type Database: TestDatabase;
-    /// What a row shows in a column.
+    /// A column value in a result row.
     type Value: std::fmt::Debug + Eq;
 
-    /// Makes a schema and its copies, with the same rows in both.
+    /// Generates a schema and creates both copies with the same rows.
     async fn new(fixture: &Fixture<Self::Database>, random: &mut Random) -> Self;
 
-    /// The text that made the schema.
+    /// The SQL that created the schema.
     fn schema(&self) -> &str;
     fn pool(&self) -> &AtPool<Self::Database>;
     fn registrar(&self) -> &TestRegistrar;
 
-    /// The statements of a branch.
+    /// Generates the statements of a branch.
     fn choose(&self, random: &mut Random) -> Vec<Statement>;
 
     async fn run(
@@ -90,15 +90,17 @@ pub(in crate::store) trait World: Sized {
     ) -> StatementResult<Self::Value>;
     async fn run_in_shadow(&mut self, statement: &Statement) -> StatementResult<Self::Value>;
 
-    /// Whether both mean the same although they differ.
+    /// Whether two different results are equivalent.
     fn is_alike(_: &str, _here: &Effect<Self::Value>, _there: &Effect<Self::Value>) -> bool {
         false
     }
 
-    /// Whether both may have failed, or one of them, for a reason that is not defined.
+    /// Whether it is acceptable that the statement failed in both copies, or in one for an
+    /// unspecified reason.
     fn may_fail(here: &StatementResult<Self::Value>, there: &StatementResult<Self::Value>) -> bool;
 
-    /// Whether the commit found what the shadow finds in the end.
+    /// Whether the commit failed with a violation that the shadow would report only at its own
+    /// commit.
     fn is_found_late(_: &sqlx::Error) -> bool {
         false
     }
@@ -106,18 +108,18 @@ pub(in crate::store) trait World: Sized {
     /// Each table's name, and its rows in both copies.
     async fn tables(&mut self) -> Vec<(String, [Vec<String>; 2])>;
 
-    /// Makes alike what a rollback leaves different by design.
+    /// Removes the differences between the copies that a rollback leaves by design.
     async fn align(&mut self) {}
 
     async fn close(self);
 }
 
-/// What became of the statements.
+/// Statistics of a run.
 #[derive(Default)]
 struct Counts {
     ran: u64,
     refused: u64,
-    /// The database refused them, here and in the shadow.
+    /// Statements that the database rejected in both copies.
     failed: u64,
     shapes: BTreeMap<&'static str, [u64; 3]>,
     committed: u64,
@@ -141,12 +143,12 @@ pub(in crate::store) fn setting(name: &str, default: u64) -> u64 {
     })
 }
 
-/// Texts that fill tables with a few rows.
+/// Generates statements that fill the tables with a few rows.
 pub(in crate::store) fn fill<T>(tables: &[T], fill: impl FnMut(&T) -> String) -> Vec<String> {
     tables.iter().cycle().take(8).map(fill).collect()
 }
 
-/// Proves it for one database; `name` is what its result is called.
+/// Runs the proof on one database. `name` is the base name of the result files.
 pub(in crate::store) async fn prove<W: World>(setup: &str, name: &str) {
     let fixture = Fixture::new(setup).await;
     let wanted = setting("ACCEDE_TEST_STATEMENTS", STATEMENTS);
@@ -159,7 +161,7 @@ pub(in crate::store) async fn prove<W: World>(setup: &str, name: &str) {
             panic!(
                 "repeat with ACCEDE_TEST_SEED={seed} ACCEDE_TEST_STATEMENTS=1 cargo test \
                  -p accede-rm-agent --lib {}\n{}\n{} undo rows and {} locks are left",
-                std::thread::current().name().unwrap_or("what_is_accepted"),
+                std::thread::current().name().unwrap_or("proof::"),
                 counts.mismatches.join("\n\n"),
                 counts.left_undo_rows,
                 counts.left_locks
@@ -178,7 +180,7 @@ pub(in crate::store) async fn prove<W: World>(setup: &str, name: &str) {
     report(&counts, name);
 }
 
-/// One schema with its transactions.
+/// Generates one schema and runs its transactions.
 async fn round<W: World>(fixture: &Fixture<W::Database>, seed: u64, counts: &mut Counts) {
     let mut random = Random::new(seed);
     let mut world = W::new(fixture, &mut random).await;
@@ -198,7 +200,7 @@ async fn round<W: World>(fixture: &Fixture<W::Database>, seed: u64, counts: &mut
     world.close().await;
 }
 
-/// Runs a global transaction of some branches and ends it either way.
+/// Runs a global transaction with these branches, and commits it or rolls it back.
 async fn transaction<W: World>(
     world: &mut W,
     xid: Xid,
@@ -232,8 +234,8 @@ async fn transaction<W: World>(
     world.align().await;
 }
 
-/// Runs a branch and the same in the shadow. An error ends the transaction; it holds what did not go
-/// alike.
+/// Runs statements both in a branch and in the shadow. An error ends the transaction, and holds the
+/// mismatch if there was one.
 async fn branch<W: World>(
     world: &mut W,
     xid: Xid,
@@ -261,7 +263,7 @@ async fn branch<W: World>(
             Ok(End::Failed) => {
                 shape[2] += 1;
                 counts.failed += 1;
-                // A savepoint takes the failure back, here as there.
+                // Recover from the failure by rolling back to the savepoint in both copies.
                 let back = Statement::new("ROLLBACK TO", "ROLLBACK TO one".to_owned());
                 if open && run_both(world, &mut tx, &back).await.is_ok() {
                     continue;
@@ -282,7 +284,7 @@ async fn branch<W: World>(
     }
 }
 
-/// Runs a statement in the branch and in the shadow; an error says how they differ.
+/// Runs a statement in the branch and in the shadow. The error describes how the results differ.
 async fn run_both<W: World>(
     world: &mut W,
     tx: &mut AtTransaction<W::Database>,
@@ -303,7 +305,7 @@ async fn run_both<W: World>(
     }
 }
 
-/// What the coordinator does once the transaction is decided.
+/// Runs phase two, as the coordinator would after the decision.
 async fn finish<W: World>(world: &mut W, xid: Xid, commit: bool, counts: &mut Counts) {
     let (pool, registrar) = (world.pool(), world.registrar());
     let mut branches = registrar.done_branches(xid);
@@ -317,7 +319,7 @@ async fn finish<W: World>(world: &mut W, xid: Xid, commit: bool, counts: &mut Co
     } else {
         counts.rolled_back += 1;
         for &key in &keys {
-            // Both ways must leave the same bytes.
+            // Alternate between batched and single undos, which must give identical results.
             let undone = match counts.rolled_back.is_multiple_of(2) {
                 true => roll_back_as_agents_do(pool, key, true).await,
                 false => W::Database::roll_back(pool, key, true, UndoPolicy::Check).await,
@@ -338,7 +340,7 @@ async fn finish<W: World>(world: &mut W, xid: Xid, commit: bool, counts: &mut Co
     emptied.map(drop).expect("emptied");
 }
 
-/// Says what was done; the line for machines goes to a file.
+/// Prints the statistics, and writes them to text and JSON files if `ACCEDE_TEST_PROOF` is set.
 fn report(counts: &Counts, database: &str) {
     let mut text = format!(
         "{} statements ran, {} were refused, {} failed in the database; {} transactions committed, {} rolled back\n",
@@ -378,7 +380,7 @@ fn texts_of(statements: &[Statement]) -> String {
     all.join(";\n")
 }
 
-/// The rows that only the second one has, shortened.
+/// The rows that are in `other` but not in `one`, truncated for display.
 fn missing_in(one: &[String], other: &[String]) -> String {
     let rows = other.iter().filter(|row| !one.contains(row));
     let texts: Vec<String> = rows.map(|row| row.chars().take(600).collect()).collect();

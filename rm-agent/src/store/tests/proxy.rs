@@ -21,29 +21,29 @@ pub(in crate::store) struct RoundTrips {
 }
 
 impl RoundTrips {
-    /// Counts from here on; returns what was counted.
+    /// Returns the number of round trips since the last call.
     pub(in crate::store) fn take(&self) -> usize {
         self.count.swap(0, Ordering::SeqCst)
     }
 
-    /// From now on a connection ends when the server answers on it; the client hears nothing.
+    /// While enabled, the proxy closes a connection instead of forwarding the server's response.
     pub(in crate::store) fn drop_responses(&self, yes: bool) {
         self.drops_responses.store(yes, Ordering::SeqCst);
     }
 
-    /// The next time the server answers, the client hears this in its place, and the connection
-    /// ends.
+    /// Replaces the server's next response with these bytes, then closes the connection.
     pub(in crate::store) fn answer_by(&self, bytes: Vec<u8>) {
         *self.final_response.lock() = Some(bytes);
     }
 
-    /// The same, but the connection stays open, and the client hears nothing more.
+    /// Replaces the server's next response with these bytes, then leaves the connection open but
+    /// silent.
     pub(in crate::store) fn fall_silent_after(&self, bytes: Vec<u8>) {
         self.stays_open.store(true, Ordering::SeqCst);
         self.answer_by(bytes);
     }
 
-    /// What the client hears in place of the server's answer, as the last thing.
+    /// The final bytes to send to the client instead of the server's response, if a fault is set.
     fn final_response(&self) -> Option<Vec<u8>> {
         let loses = self.drops_responses.load(Ordering::SeqCst);
         self.final_response.lock().take().or(loses.then(Vec::new))
@@ -90,7 +90,8 @@ pub(in crate::store) async fn start(url: &str) -> (String, Arc<RoundTrips>) {
     (format!("{before}@{address}/{database}"), trips)
 }
 
-/// Returns the output, which closes when it is dropped.
+/// Copies bytes until the input ends or a fault is injected. Returns the output, which closes when
+/// it is dropped.
 async fn pump(
     mut from: tokio::net::tcp::OwnedReadHalf,
     mut to: tokio::net::tcp::OwnedWriteHalf,

@@ -2,7 +2,7 @@
 
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
-/// A source of choices that the same seed repeats.
+/// A random generator that gives the same sequence for the same seed.
 pub(in crate::store) struct Random(StdRng);
 
 impl Random {
@@ -15,7 +15,7 @@ impl Random {
         self.0.random_range(0..limit)
     }
 
-    /// True once in `times`.
+    /// Returns true with a probability of one in `times`.
     pub(in crate::store) fn once_in(&mut self, times: usize) -> bool {
         self.below(times) == 0
     }

@@ -39,7 +39,7 @@ use crate::{
     },
 };
 
-/// A subscriber that counts, and fails as often as it is told.
+/// A message handler that counts its calls, and fails a set number of times.
 struct Counting<DB> {
     calls: Arc<AtomicUsize>,
     failures: AtomicUsize,
@@ -69,7 +69,7 @@ impl<DB: TestDatabase> MessageHandler for Counting<DB> {
             message.body
         );
         run(&mut *tx, &take).await?;
-        // What a handler publishes goes with its work.
+        // A message that a handler publishes commits or rolls back with the handler's work.
         tx.publish(Message::new("stock.reserved", "1")).await?;
         if message.body == 2 {
             let _ignored = run(&mut *tx, "SELECT * FROM nowhere").await;
@@ -126,7 +126,7 @@ pub(super) async fn a_message_takes_effect_once<DB: TestDatabase>() {
         (f.stock().await[0].as_str(), f.outbox().await.len()),
         ("1,10,a", 0)
     );
-    // The same delivery again, and the same message by another one.
+    // Repeat the same delivery, then deliver the same message under another XID.
     for delivery in [1, 1, 2] {
         let received = subscriber.receive(Some(xid(delivery)), &payload).await;
         received.expect("done, or done before");
@@ -134,7 +134,7 @@ pub(super) async fn a_message_takes_effect_once<DB: TestDatabase>() {
         assert_eq!(f.outbox().await, [("1".to_owned(), Disposition::Send)]);
     }
     assert_eq!(calls.load(Ordering::SeqCst), 2);
-    // Two at once: one of them waits for the other, or is told to come again.
+    // Of two concurrent deliveries, one waits for the other or fails with a retryable error.
     let payload = delivery(Uuid::new_v4(), "1");
     let (one, two) = tokio::join!(
         subscriber.receive(Some(xid(3)), &payload),
@@ -144,7 +144,7 @@ pub(super) async fn a_message_takes_effect_once<DB: TestDatabase>() {
     assert_eq!(f.stock().await[0], "1,8,a");
 }
 
-/// In each kind of transaction that handlers get: of a try, of a step or a message, and of phase two.
+/// Covers each kind of handler transaction: a try, a saga step or message, and phase two.
 pub(super) async fn a_nested_transaction_of_a_handler_commits_nothing<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let take = |count| format!("UPDATE stock SET count = count - {count} WHERE product = 1");
@@ -167,7 +167,8 @@ pub(super) async fn a_nested_transaction_of_a_handler_commits_nothing<DB: TestDa
         drop(tx);
         assert_eq!(f.stock().await[0], "1,10,a", "{kind}");
     }
-    // The application's own transactions on these connections are real ones again.
+    // sqlx no longer sees a transaction on these connections, so the application's `begin` sends a
+    // real BEGIN.
     let mut all = Vec::new();
     for _ in 0..f.pool.plain().options().get_max_connections() {
         all.push(f.pool.plain().acquire().await.expect("a connection"));
@@ -175,7 +176,7 @@ pub(super) async fn a_nested_transaction_of_a_handler_commits_nothing<DB: TestDa
     assert!(!all.iter().any(|one| one.is_in_transaction()));
 }
 
-/// Takes what it is told of, each time in another global transaction.
+/// A subscriber that takes stock for each message, each time in a new global transaction.
 struct Taking<DB: TestDatabase> {
     pool: crate::any::AtPool<DB>,
     transactions: AtomicU64,
@@ -184,7 +185,7 @@ struct Taking<DB: TestDatabase> {
 impl<DB: TestDatabase> Taking<DB> {
     async fn take(&self, envelope: Envelope<i64>) -> Result<(), HandlerError> {
         let number = self.transactions.fetch_add(1, Ordering::SeqCst);
-        // The first time it forgets to begin one.
+        // The first call deliberately runs without a global transaction.
         let context = (number > 0).then(|| TransactionContext::new(xid(number)));
         let Some(message) = scope(context, envelope.open()).await? else {
             return Ok(());
@@ -199,7 +200,7 @@ impl<DB: TestDatabase> Taking<DB> {
     }
 }
 
-/// That a message was received is a change of the branch that opens it.
+/// The inbox row is written by the branch that opens the envelope, so an undo removes it.
 pub(super) async fn message_is_handled_again_after_its_global_transaction_rolls_back<
     DB: TestDatabase,
 >() {
@@ -268,7 +269,8 @@ pub(super) async fn undecodable_message_is_stuck<DB: TestDatabase>() {
     assert_eq!(f.number("SELECT COUNT(*) FROM accede_inbox").await, 0);
 }
 
-/// PostgreSQL has rolled the work back by then; the others go on without that statement.
+/// After the ignored error, PostgreSQL has rolled back the handler's work; other databases continue
+/// without that statement.
 pub(super) async fn handler_that_ignores_an_sql_error_loses_no_message<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let received = subscribe(&f, 0)
@@ -352,7 +354,7 @@ pub(super) async fn parked_messages_wait_for_the_first_of_their_key<DB: TestData
         .await
         .expect("dropped");
     assert_eq!(due(Some(keys[0])).await[0].message, second);
-    // Its sender takes the work back, so a repeat must do nothing.
+    // The sender compensates for the dropped message, so a redelivery must have no effect.
     let (subscriber, calls) = subscribe(&f, 0);
     subscriber
         .receive(None, &first.encode_to_vec())

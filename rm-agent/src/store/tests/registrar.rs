@@ -17,22 +17,22 @@ use crate::{LockKey, RefusalCode, Refused, Registered, Registrar, Registration, 
 pub(crate) enum Event {
     Registered(Xid, u32, usize),
     Checked(Xid, usize),
-    /// A check of a local transaction outside of any.
+    /// A lock check by a local transaction outside a global one.
     CheckedOutside(usize),
-    /// A check that would not have waited.
+    /// A lock check with a wait limit of zero.
     CheckedAtOnce(Xid, usize),
     Done(Xid, u32),
     Withdrawn(Xid, u32),
     Doomed(Xid, u32),
-    /// An order's answer tells how it ended.
+    /// The branch's outcome is reported in the response to an order.
     Over(Xid, u32),
     Dropped(Xid),
-    /// The check of a local transaction outside of any was given up.
+    /// A lock check outside a global transaction was canceled.
     DroppedOutside,
     Blocked(Xid),
 }
 
-/// What to answer to the next requests; grant when empty.
+/// The response to an upcoming request. Requests are granted when none is queued.
 #[derive(Clone, Debug)]
 pub(crate) enum ScriptedResponse {
     Refuse(RefusalCode),
@@ -45,18 +45,19 @@ pub(crate) struct TestRegistrar {
     events: Mutex<Vec<Event>>,
     answers: Mutex<VecDeque<ScriptedResponse>>,
     branches: Mutex<HashMap<Xid, u32>>,
-    /// The branches that hold each lock for themselves.
+    /// The transaction and branches that hold each lock exclusively.
     locks: Mutex<HashMap<LockKey, (Xid, BTreeSet<u32>)>>,
-    /// Those that share it.
+    /// The branches that hold each lock in shared mode.
     shared: Mutex<HashMap<LockKey, BTreeSet<(Xid, u32)>>>,
     decided: Mutex<BTreeSet<Xid>>,
-    /// The newest registration. Locks in escrow exclude nobody here.
+    /// The latest registration. This mock does not enforce its escrow locks.
     last: Mutex<Option<Registration>>,
     last_check: Mutex<Option<RowCheck>>,
     payloads: Mutex<HashMap<(Xid, u32), Bytes>>,
-    /// Whether registrations wait for row locks that others hold.
+    /// Whether registrations wait for row locks that other transactions hold.
     pub(crate) waits: Mutex<bool>,
-    /// Those that do, and for whom. Who gets no answer is refused.
+    /// The waiting registrations, each with the lock holder. Dropping a sender refuses its
+    /// registration.
     queue: Mutex<Vec<(Xid, oneshot::Sender<()>)>>,
     /// Whether the first branch of a transaction is told to stay open.
     pub(crate) keeps_open: Mutex<bool>,
@@ -68,22 +69,22 @@ impl TestRegistrar {
         self.answers.lock().push_back(answer);
     }
 
-    /// What happened so far, without `Blocked`: on a busy machine any statement may take so long
-    /// that it counts as one that stands still.
+    /// The events so far, without `Blocked`, because on a busy machine any statement may be slow
+    /// enough to be reported as blocked.
     pub(crate) fn events(&self) -> Vec<Event> {
         let mut events = self.events.lock().clone();
         events.retain(|event| !matches!(event, Event::Blocked(_)));
         events
     }
 
-    /// The same, once.
+    /// Like `events`, but also clears the list.
     pub(crate) fn take_events(&self) -> Vec<Event> {
         let mut events = self.take_all_events();
         events.retain(|event| !matches!(event, Event::Blocked(_)));
         events
     }
 
-    /// With `Blocked`.
+    /// Like `take_events`, but includes `Blocked`.
     pub(crate) fn take_all_events(&self) -> Vec<Event> {
         std::mem::take(&mut self.events.lock())
     }
@@ -111,8 +112,8 @@ impl TestRegistrar {
         done.collect()
     }
 
-    /// The transaction has ended: what its done branches held is free. A branch
-    /// that never said how it ended keeps its locks.
+    /// Ends a transaction and releases the locks of its done branches. A branch that never reported
+    /// its outcome keeps its locks.
     pub(crate) fn finish(&self, xid: Xid) {
         for branch in self.done_branches(xid) {
             self.free(xid, branch);
@@ -135,12 +136,12 @@ impl TestRegistrar {
 
     /// From now on no branch may join the transaction.
     pub(crate) fn decide(&self, xid: Xid) {
-        // A registration is either before this or after it.
+        // Hold the lock, so that this does not interleave with a registration.
         let _branches = self.branches.lock();
         self.decided.lock().insert(xid);
     }
 
-    /// The transaction has ended, and the coordinator knows how each branch did.
+    /// Ends a transaction and releases all its locks, as if every branch's outcome were known.
     pub(crate) fn end(&self, xid: Xid) {
         self.locks.lock().retain(|_, (holder, _)| *holder != xid);
         self.shared.lock().retain(|_, holders| {
@@ -149,12 +150,12 @@ impl TestRegistrar {
         });
         self.finish(xid);
         for (_, waiting) in std::mem::take(&mut *self.queue.lock()) {
-            // It may have given up.
+            // The waiter may have been canceled.
             let _ = waiting.send(());
         }
     }
 
-    /// Waits until a transaction ends, for this one or another. False: the holder stands still.
+    /// Waits until any transaction ends. Returns false if `holder` is reported as blocked first.
     async fn wait_for(&self, holder: Xid) -> bool {
         let (ended, waiting) = oneshot::channel();
         self.queue.lock().push((holder, ended));
@@ -178,7 +179,8 @@ impl TestRegistrar {
         });
     }
 
-    /// Another transaction that keeps this one from a lock. `shares`: it would share it.
+    /// Returns another transaction that holds `key` in a conflicting mode. `shares` means that
+    /// `xid` wants a shared lock.
     fn holder(&self, xid: Option<Xid>, key: &LockKey, shares: bool) -> Option<Xid> {
         let exclusive = self.locks.lock().get(key).map(|(holder, _)| *holder);
         let shared = self.shared.lock();
@@ -194,7 +196,7 @@ impl TestRegistrar {
         self.events.lock().push(event);
     }
 
-    /// What comes back with the branch's orders; empty, if it was not registered.
+    /// The payload that the branch's orders carry; empty if the branch was not registered.
     pub(crate) fn payload(&self, xid: Xid, branch: u32) -> Bytes {
         let payloads = self.payloads.lock();
         payloads.get(&(xid, branch)).cloned().unwrap_or_default()
@@ -259,7 +261,7 @@ impl Registrar for TestRegistrar {
             let give_up = self.refusal(Some(xid)).await?;
             let exclusive = registration.row_locks.iter().map(|key| (key, false));
             let wanted = exclusive.chain(shared.iter().map(|key| (key, true)));
-            // One registration after the other.
+            // The lock on `branches` serializes registrations.
             let mut branches = loop {
                 let branches = self.branches.lock();
                 if self.decided.lock().contains(&xid) {

@@ -19,7 +19,7 @@ use crate::{
     store::tables::messages::lease::{LeaseCandidate, Leases as _},
 };
 
-/// The next request with messages.
+/// Waits for the agent's next publish request.
 async fn published(connection: &mut Connection) -> (u64, PublishRequest) {
     loop {
         let request = connection.next().await;
@@ -55,8 +55,8 @@ async fn answer(connection: &Connection, tag: u64, outcomes: Vec<Option<Code>>) 
         .await;
 }
 
-/// What is refused for now comes again, with the later ones of its key behind it, and what is refused for
-/// good holds back its key.
+/// A temporarily refused message is resent, followed by the later messages of its key. A
+/// permanently refused message holds back its key.
 pub(super) async fn relay_sends_in_key_order_and_handles_refusals<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("").await;
     let mut tx = f.pool.begin_plain().await.expect("begins");
@@ -106,7 +106,7 @@ pub(super) async fn relay_sends_in_key_order_and_handles_refusals<DB: TestDataba
         .await
         .expect("reachable");
     let (_, publish) = published(&mut connection).await;
-    assert_eq!(bodies(&publish), ["c1", "c2"], "a person has let it go");
+    assert_eq!(bodies(&publish), ["c1", "c2"], "resent after the repair");
     drop(connection);
     agent.shutdown().await;
     let next = f
@@ -116,7 +116,8 @@ pub(super) async fn relay_sends_in_key_order_and_handles_refusals<DB: TestDataba
     assert!(next.expect("the table is there"), "handed over");
 }
 
-/// The first of a key commits behind the relay's back, and the second lands on a page that is still to come.
+/// The first message of a key commits after the relay has read past its id, and the second lands on
+/// a page that the relay has yet to read.
 pub(super) async fn relay_keeps_key_order_when_a_message_commits_late<DB: Server>() {
     let f = Fixture::<DB>::new("").await;
     let write = async |body| {

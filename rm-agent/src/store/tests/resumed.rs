@@ -14,8 +14,8 @@ use crate::{Error, cancel_points::polled};
 
 const FIRST: &str = "UPDATE stock SET count = 11 WHERE product = 1";
 
-/// Plays rounds that cancel a call after more and more polls. A round returns whether the call was
-/// canceled, and how the work after it ended.
+/// Runs rounds that cancel a call after an increasing number of polls. A round returns whether the
+/// call was canceled, and the result of the work after it.
 async fn at_every_poll(mut round: impl AsyncFnMut(usize) -> (bool, Result<(), sqlx::Error>)) {
     let (mut finished, mut broken) = (0, 0);
     for times in 1.. {
@@ -32,7 +32,7 @@ async fn at_every_poll(mut round: impl AsyncFnMut(usize) -> (bool, Result<(), sq
         if finished == 3 {
             return;
         }
-        assert!(times < 1_000, "it ends at some time");
+        assert!(times < 1_000, "the call never completes");
     }
 }
 
@@ -40,13 +40,15 @@ fn new_write(times: usize) -> String {
     format!("UPDATE stock SET count = 0 WHERE product = 2 AND count < 1000 + {times}")
 }
 
-/// With fewer and with more columns than a stray definition announces.
+/// A new query text. Callers vary `columns` so that it is both below and above the count that a
+/// leftover column definition would announce.
 fn new_read(times: usize, columns: usize) -> String {
     let columns = vec!["count"; columns].join(", ");
     format!("SELECT {columns} FROM stock WHERE count < 1000 + {times}")
 }
 
-/// Checks that the row of [`FIRST`] has changed if the transaction committed, and no other one.
+/// Checks that only the row of [`FIRST`] has changed, and only if the transaction committed. Then
+/// resets the table.
 async fn check_and_reset<DB: TestDatabase>(f: &Fixture<DB>, result: &Result<(), sqlx::Error>) {
     let first = if result.is_ok() { "1,11,a" } else { "1,10,a" };
     assert_eq!(f.stock().await, [first, "2,20,b", "3,30,"]);
@@ -92,7 +94,8 @@ pub(super) async fn a_transaction_continues_after_a_read_canceled_at_any_poll<DB
             let mut tx = tx.expect("begins");
             run(&mut tx, FIRST).await.expect("updates");
             let sql = new_read(times, columns);
-            // A branch that is canceled while it plans can only roll back. This plans without preparing.
+            // A branch that is canceled during planning can only roll back, so cache the plan
+            // first. A raw query does that without preparing the statement.
             let planned = sqlx::raw_sql(AssertSqlSafe(sql.clone())).execute(&mut tx);
             planned.await.expect("reads");
             let read = polled(times, run(&mut tx, &sql)).await;
@@ -184,7 +187,7 @@ pub(super) async fn an_unknown_savepoint_does_not_let_xa_commit_a_canceled_write
     assert!(polled(1, slow.execute(&mut tx)).await.is_none());
     let back = sqlx::raw_sql("ROLLBACK TO nowhere").execute(&mut tx).await;
     back.map(drop).expect_err("there is none");
-    let error = tx.commit().await.expect_err("half-way");
+    let error = tx.commit().await.expect_err("a statement was canceled");
     assert!(matches!(own(&error), Error::Broken { .. }), "{error}");
     assert_eq!(g.stock().await, BEFORE);
 }

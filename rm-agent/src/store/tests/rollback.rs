@@ -82,7 +82,7 @@ pub(super) async fn dirty_write_is_reported_with_difference_and_repair_statement
         assert!(difference.contains(part), "{difference}");
     }
     assert_eq!(f.dump("stock").await, dirty, "nothing was undone");
-    // The prepared statement does what the undo would have done.
+    // The repair statement does what the undo would have done.
     f.execute(&repair).await;
     assert_eq!(f.dump("stock").await, before);
     let again = f.roll_back(xid(1), 1).await;
@@ -150,7 +150,7 @@ pub(super) async fn undo_never_cascades_to_rows_of_other_writers<DB: TestDatabas
            FOREIGN KEY (p) REFERENCES parent (id));",
     )
     .await;
-    // Children of the same branch go first.
+    // Child rows that the same branch inserted are deleted before their parent.
     f.branch(
         xid(1),
         &[
@@ -228,7 +228,7 @@ pub(super) async fn leftovers_are_listed_and_markers_purged<DB: TestDatabase>() 
     };
     use LeftoverKind::{Marker, Undo};
     let all = [(key(1), Undo), (key(2), Marker), (key(3), Undo)];
-    // A row of this very millisecond is not old yet.
+    // Retry, because a row written in the current millisecond does not count as old yet.
     while list(Duration::ZERO, None, 10).await != all {
         tokio::task::yield_now().await;
     }
@@ -240,7 +240,8 @@ pub(super) async fn leftovers_are_listed_and_markers_purged<DB: TestDatabase>() 
         purged.expect("purged");
         f.undo_rows().await
     };
-    // It stays as long as an older local transaction is open, of another test say.
+    // Retry, because a marker stays while an older local transaction is open, such as another
+    // test's.
     while markers().await != 2 {
         tokio::task::yield_now().await;
     }
@@ -272,7 +273,7 @@ pub(super) async fn unreachable_database_is_reported_as_unavailable<DB: TestData
         .acquire_timeout(Duration::from_millis(100));
     let pool = builder.build(registrar);
     let pool = pool.expect("no connection is needed yet");
-    let error = pool.check().await.expect_err("nobody is there");
+    let error = pool.check().await.expect_err("the database is unreachable");
     assert!(matches!(error, Error::Database { .. }), "{error}");
     let error = ledger::delete_undo(&pool, &[key(1)]).await;
     let error = error.expect_err("gone");
@@ -299,7 +300,7 @@ pub(super) async fn undo_of_a_locked_row_fails_and_succeeds_on_retry<DB: Server>
         matches!(&error, PhaseTwoError::Failed { reason } if reason.contains("will retry")),
         "{error}"
     );
-    other.rollback().await.expect("lets go");
+    other.rollback().await.expect("releases the lock");
     f.roll_back(xid(1), 1).await.expect("free");
 }
 
@@ -313,7 +314,7 @@ pub(super) async fn exhausted_application_pool_does_not_block_a_rollback<DB: Ser
         .await
         .expect("update");
     let undone = f.roll_back(xid(1), 1).await;
-    undone.expect("it has connections of its own");
+    undone.expect("phase two has its own connections");
     tx.commit().await.expect("commit");
     assert!(f.registrar.events().contains(&Event::Done(xid(2), 1)));
 }

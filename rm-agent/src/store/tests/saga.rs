@@ -43,7 +43,8 @@ struct Take {
     fault: Option<String>,
 }
 
-/// Takes five from an account, and returns what the step before returned, and one.
+/// A step that takes 5 from an account, and returns the previous step's result plus its own run
+/// count.
 struct Taking<DB> {
     runs: Arc<AtomicUsize>,
     database: std::marker::PhantomData<fn() -> DB>,
@@ -88,7 +89,8 @@ impl<DB: TestDatabase> SagaStep for Taking<DB> {
         if step.input.fault.as_deref() == Some("no way back") {
             return Err(HandlerError::definite("the money is spent"));
         }
-        // What it returned says which run it was; only one can be compensated.
+        // Refund only if the step's stored result is passed back; only that one run can be
+        // compensated.
         let own: Option<i64> = step.own_result()?;
         let back = if own.is_some() { 5 } else { 0 };
         let account = step.input.account;
@@ -103,7 +105,7 @@ fn assert_xid_is_set_but_not_joinable(xid: Xid) {
     assert_eq!((current_xid(), joinable()), (Some(xid), None));
 }
 
-/// A step that is served, and who orders it.
+/// A step bound to a pool, with helpers that send it orders.
 struct Served<'a, DB: TestDatabase> {
     pool: &'a AtPool<DB>,
     step: Arc<dyn StepRunner>,
@@ -184,7 +186,7 @@ pub(super) async fn saga_steps_take_effect_once_and_are_compensated<DB: TestData
     check_separate_pools(pool).await;
 }
 
-/// A step takes effect once and returns the same each time, and so does its compensation.
+/// A repeated step takes effect once and returns the same result, and so does its compensation.
 async fn check_idempotence<DB: TestDatabase>(pool: &AtPool<DB>) {
     let f = Served::new(pool);
     let input = r#"{"account":1}"#;
@@ -197,11 +199,11 @@ async fn check_idempotence<DB: TestDatabase>(pool: &AtPool<DB>) {
         assert_eq!(f.free(1).await, 100);
     }
     let Ok(Ended::Refused(why)) = f.run(1, input).await else {
-        panic!("it is not done any more");
+        panic!("a compensated step must be refused");
     };
     assert!(why.contains("already compensated"), "{why}");
     assert_eq!(f.free(1).await, 100);
-    // Without the handler: an operator keeps what was done.
+    // An operator accepts the step's effects, so the compensation handler does not run.
     assert_eq!(f.run(2, input).await, ran("42"));
     let accept = (true, UndoPolicy::AcceptCurrent);
     f.compensate(2, accept, input).await.expect("noted");
@@ -222,7 +224,7 @@ async fn check_late_step_is_barred<DB: TestDatabase>(pool: &AtPool<DB>) {
     assert!(matches!(lost, PhaseTwoError::Stuck { .. }));
 }
 
-/// What goes wrong leaves nothing behind.
+/// A failed step leaves no changes behind.
 async fn check_failures<DB: TestDatabase>(pool: &AtPool<DB>) {
     for (branch, fault, expected) in [
         (21, "definite", "not enough money"),
@@ -231,7 +233,7 @@ async fn check_failures<DB: TestDatabase>(pool: &AtPool<DB>) {
         let f = Served::new(pool);
         let input = format!(r#"{{"account":3,"fault":"{fault}"}}"#);
         let Ok(Ended::Refused(why)) = f.run(branch, &input).await else {
-            panic!("{fault}: it cannot be done");
+            panic!("{fault}: the step must be refused");
         };
         assert!(why.contains(expected), "{why}");
         assert_eq!(f.free(3).await, 100, "{fault}");
@@ -254,7 +256,7 @@ async fn check_failures<DB: TestDatabase>(pool: &AtPool<DB>) {
     }
     let f = Served::new(pool);
     let Ok(Ended::Refused(why)) = f.run(25, r#"{"account":"three"}"#).await else {
-        panic!("nobody can read that");
+        panic!("malformed input must be refused");
     };
     assert!(why.contains("cannot be read"), "{why}");
     let input = r#"{"account":3,"fault":"no way back"}"#;
@@ -264,13 +266,13 @@ async fn check_failures<DB: TestDatabase>(pool: &AtPool<DB>) {
     assert_eq!(f.free(3).await, 95);
 }
 
-/// The same step ordered of two at once, and a compensation beside it.
+/// Runs the same step twice concurrently, and then concurrently with its compensation.
 async fn check_concurrent_orders<DB: TestDatabase>(pool: &AtPool<DB>) {
     let f = Served::new(pool);
     let input = r#"{"account":4}"#;
     let (one, two) = tokio::join!(f.run(31, input), f.run(31, input));
     for ended in [&one, &two] {
-        // One of them may have waited for too long; it is ordered again.
+        // One of the two may time out on the lock, in which case the coordinator would retry it.
         assert!(
             matches!(ended, Ok(Ended::Ran(_)) | Err(PhaseTwoError::Failed { .. })),
             "{ended:?}"
@@ -281,7 +283,7 @@ async fn check_concurrent_orders<DB: TestDatabase>(pool: &AtPool<DB>) {
     for _ in 0..8 {
         branch += 1;
         let (ran, _) = tokio::join!(f.run(branch, input), f.compensate(branch, CHECK, input));
-        // Whichever came first, in the end it is as if neither had been.
+        // Whichever ran first, the balance ends up unchanged.
         f.compensate(branch, CHECK, input)
             .await
             .expect("compensated");
@@ -289,14 +291,15 @@ async fn check_concurrent_orders<DB: TestDatabase>(pool: &AtPool<DB>) {
     }
 }
 
-/// A step that waits for a row says so: who holds it may wait for this transaction.
+/// A step that waits for a row is reported as blocked, because the row's holder may be waiting for
+/// this transaction.
 async fn check_blocked_step_is_reported<DB: TestDatabase>(
     pool: &AtPool<DB>,
     registrar: &TestRegistrar,
 ) {
     let f = Served::new(pool);
     let _ = registrar.take_all_events();
-    // What was told before does not count.
+    // Discard a notification left over from earlier.
     let _ = tokio::time::timeout(Duration::ZERO, registrar.waiting.notified()).await;
     let mut holder = Fences::begin(pool, limits::LOCK_WAIT)
         .await
@@ -314,8 +317,8 @@ async fn check_blocked_step_is_reported<DB: TestDatabase>(
     assert!(registrar.take_all_events().contains(&blocked));
 }
 
-/// Branches that hold all connections, and perhaps wait for the step's transaction, keep no step from
-/// its end; nor do steps keep a compensation from it.
+/// A step runs even if branches, which may be waiting for its transaction, hold all application
+/// connections. A compensation runs even if steps hold all step connections.
 async fn check_separate_pools<DB: TestDatabase>(pool: &AtPool<DB>) {
     let f = Served::new(pool);
     let input = r#"{"account":1}"#;
@@ -332,16 +335,18 @@ pub(super) async fn saga_step_write_outside_its_own_transaction_is_refused<DB: T
     let step = Some(TransactionContext::of_step(xid(77)));
     let write = "UPDATE account SET free = free - 5 WHERE id = 1";
     let written = scope(step, run(&f.pool, write)).await;
-    let text = written.expect_err("it would be there twice").to_string();
+    let text = written
+        .expect_err("a retry would repeat the write")
+        .to_string();
     assert!(
         text.contains("in the step's own local transaction"),
         "{text}"
     );
-    // What it does outside of any transaction is its own affair, and so is reading.
+    // A step may still read, and may write outside the transaction with `suspend`.
     let free = "SELECT free FROM account WHERE id = 1";
     scope(step, run(&f.pool, free)).await.expect("read");
     assert_eq!(f.number(free).await, 100);
     let outside = suspend(run(&f.pool, write));
-    scope(step, outside).await.expect("a plain one");
+    scope(step, outside).await.expect("a plain write succeeds");
     assert_eq!(f.number(free).await, 95);
 }

@@ -21,7 +21,7 @@ pub(super) async fn savepoint_rollback_discards_later_changes_and_their_locks<DB
         part.rollback().await.expect("rolled back");
     }
     {
-        // Kept, with one inside that is dropped on the way.
+        // A released savepoint that contains a dropped one.
         let mut part = tx.begin().await.expect("a savepoint");
         run(&mut part, "INSERT INTO stock VALUES (9, 9, 'i')")
             .await
@@ -32,7 +32,7 @@ pub(super) async fn savepoint_rollback_discards_later_changes_and_their_locks<DB
         part.commit().await.expect("kept");
     }
     tx.commit().await.expect("commits");
-    // Row 1 changed once, row 9 and its code came.
+    // Three row locks: row 1, the new row 9, and its unique code.
     assert_eq!(f.registrar.events()[0], Event::Registered(xid(1), 1, 3));
     assert_eq!(f.stock().await, ["1,11,a", "2,20,b", "3,30,", "9,9,i"]);
     f.roll_back(xid(1), 1).await.expect("undone");
@@ -52,7 +52,7 @@ pub(super) async fn savepoint_rollback_recovers_from_a_failed_statement<DB: Test
             .await
             .expect("updates");
         let twice = run(&mut part, "INSERT INTO stock VALUES (1, 1, NULL)").await;
-        let error = twice.expect_err("it is there already");
+        let error = twice.expect_err("duplicate key");
         assert!(error.as_database_error().is_some());
         part.rollback().await.expect("rolled back");
         run(&mut tx, "UPDATE stock SET count = 2 WHERE product = 3")

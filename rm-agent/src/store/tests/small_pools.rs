@@ -21,7 +21,7 @@ INSERT INTO stock VALUES (1, 1000), (2, 1000), (3, 1000);";
 
 const CUSTOMERS: u64 = 40;
 
-/// Other tests' transactions have lower numbers.
+/// The first XID number, above those that other tests use.
 const FIRST: u64 = 100_000;
 
 async fn write<DB: Server>(pool: &AtPool<DB>, sql: &str) -> Result<u64, sqlx::Error> {
@@ -32,7 +32,7 @@ async fn write<DB: Server>(pool: &AtPool<DB>, sql: &str) -> Result<u64, sqlx::Er
     .await
 }
 
-/// Buys one piece of a product that everybody wants: two branches.
+/// Buys one unit of a contended product, in two branches.
 async fn buy<DB: Server>(
     pool: &AtPool<DB>,
     registrar: &TestRegistrar,
@@ -59,7 +59,7 @@ async fn all_buy<DB: Server>(connections: u32, first: u64) {
     });
     let all = timeout(SOON, join_all(all)).await;
     let failed: Vec<String> = all
-        .expect("nobody waits for ever")
+        .expect("all customers finish")
         .into_iter()
         .filter_map(|bought| bought.expect("no panic").err())
         .map(|error| error.to_string())

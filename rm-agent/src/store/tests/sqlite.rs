@@ -7,7 +7,7 @@ use tempfile::TempDir;
 use super::{On, TestDatabase};
 use crate::{Error, RmAgent, RmAgentBuilder, at::table::quote, store::AtPool};
 
-/// In memory where that is possible: commits are durable, which costs time.
+/// Creates a temporary directory, in memory if possible, because durable commits to disk are slow.
 pub(in crate::store) fn folder() -> TempDir {
     let shared = std::path::Path::new("/dev/shm");
     let parent = match shared.is_dir() {
@@ -32,8 +32,8 @@ impl TestDatabase for Sqlite {
         Box::pin(std::future::ready((url, Some(folder))))
     }
 
-    /// Every row: its number if it has one, and the class and bytes of every column, also of
-    /// computed ones.
+    /// Dumps each row's rowid, if it has one, and the storage class and bytes of every column,
+    /// including generated ones.
     fn dump<'a>(pool: &'a SqlitePool, table: &'a str) -> BoxFuture<'a, Vec<String>> {
         Box::pin(async move {
             let names: Vec<String> = sqlx::query_scalar("SELECT name FROM pragma_table_xinfo(?)")
@@ -51,7 +51,7 @@ impl TestDatabase for Sqlite {
                 .iter()
                 .map(|name| {
                     let name = quote(name);
-                    // A number's text has all that tells it from others but the sign of zero.
+                    // This format distinguishes all real values except for the sign of zero.
                     format!(
                         "typeof({name}) || ':' || COALESCE(CASE typeof({name}) \
                          WHEN 'real' THEN format('%!.20g', {name}) \

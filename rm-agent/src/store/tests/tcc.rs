@@ -66,7 +66,7 @@ enum AccountError {
 }
 
 impl AccountError {
-    /// This library's error inside.
+    /// Returns the wrapped Accede error, or panics.
     fn accede(&self) -> &Error {
         match self {
             Self::Accede(error) => error,
@@ -75,16 +75,16 @@ impl AccountError {
     }
 }
 
-/// What a handler does instead of its work.
+/// A fault that is injected into a handler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
     Retry,
     Definite,
     Database,
     Panic,
-    /// Its session ends, and it does not notice.
+    /// The handler's database session is terminated, and the handler ignores the error.
     SessionLost,
-    /// It never ends.
+    /// The handler never returns.
     Hangs,
 }
 
@@ -152,7 +152,7 @@ impl<DB: TestDatabase> TccAction for FreezeAction<DB> {
         if run(&mut *tx, &freeze).await? == 0 {
             return Err(AccountError::NotEnough);
         }
-        // Trouble comes after the work: that is what must be taken back.
+        // Inject the fault after the write, so that there is something to roll back.
         match self.fault(&mut *tx).await {
             Err(HandlerError::Database(error)) => Err(error.into()),
             Err(_) => Err(AccountError::NotEnough),
@@ -204,7 +204,7 @@ impl<DB: TestDatabase> TccAction for FreezeAction<DB> {
     }
 }
 
-/// An action that is served, and who orders it to be finished.
+/// An action bound to a pool, with helpers that send it phase-two orders.
 struct Served<DB: TestDatabase> {
     pool: AtPool<DB>,
     plan: Arc<Plan>,
@@ -258,7 +258,7 @@ impl<DB: TestDatabase> Served<DB> {
             .await
     }
 
-    /// What account 1 has free and frozen.
+    /// The free and frozen amounts of account 1.
     async fn money(&self) -> (i64, i64) {
         let both = "SELECT free FROM account WHERE id = 1 UNION ALL \
                     SELECT frozen FROM account WHERE id = 1";
@@ -288,7 +288,7 @@ const CONFIRMED: i64 = 1;
 const CANCELLED: i64 = 2;
 const BARRED: i64 = 3;
 
-/// Effects come once, in either direction, and never in both.
+/// A repeated confirm or cancel takes effect once, and the opposite order is then stuck.
 pub(super) async fn tcc_confirm_and_cancel_take_effect_once<DB: TestDatabase>() {
     let Fixture {
         pool, registrar, ..
@@ -363,25 +363,25 @@ pub(super) async fn tcc_without_a_try_cancel_bars_it_and_confirm_is_stuck<DB: Te
     for order in [f.confirm(key(2)).await, f.cancel(key(3), true).await] {
         assert!(is_stuck(&order, "no trace of its try"), "{order:?}");
     }
-    assert_eq!(
-        f.fences().await,
-        [BARRED],
-        "nothing is left of what is stuck"
-    );
+    assert_eq!(f.fences().await, [BARRED], "stuck orders leave no fence");
     let accept = Job::RollBack {
         was_done: true,
         policy: UndoPolicy::AcceptCurrent,
     };
-    f.finish(key(3), accept).await.expect("an operator said so");
+    f.finish(key(3), accept)
+        .await
+        .expect("accepted by an operator");
     assert_eq!(f.fences().await, [BARRED, BARRED]);
     f.freeze.call_in(xid(4), five_of(1)).await.expect("tried");
-    f.finish(key(4), accept).await.expect("an operator said so");
+    f.finish(key(4), accept)
+        .await
+        .expect("accepted by an operator");
     assert_eq!(f.money().await, (95, 5), "without the handler");
-    f.cancel(key(4), true).await.expect("it is over");
+    f.cancel(key(4), true).await.expect("already finished");
     assert_eq!(f.money().await, (95, 5));
 }
 
-/// A try that does not come through leaves nothing, here and at the coordinator.
+/// A failed try leaves nothing behind, in the database or at the coordinator.
 pub(super) async fn failed_tcc_try_leaves_no_changes<DB: TestDatabase>() {
     let Fixture {
         pool, registrar, ..
@@ -450,7 +450,7 @@ pub(super) async fn failed_tcc_try_leaves_no_changes<DB: TestDatabase>() {
     assert_eq!(f.fences().await, [BARRED, TRIED]);
 }
 
-/// A future that is dropped half-way leaves no local transaction, and tells the coordinator.
+/// A dropped try rolls back its local transaction and withdraws its branch.
 pub(super) async fn dropped_tcc_try_rolls_back_and_withdraws_its_branch<DB: TestDatabase>() {
     let Fixture {
         pool, registrar, ..
@@ -458,12 +458,12 @@ pub(super) async fn dropped_tcc_try_rolls_back_and_withdraws_its_branch<DB: Test
     let f = Served::new(pool, registrar);
     registrar.answer(ScriptedResponse::Never);
     tokio::select! {
-        _ = f.freeze.call_in(xid(1), five_of(1)) => panic!("it waits"),
+        _ = f.freeze.call_in(xid(1), five_of(1)) => panic!("the try must not complete"),
         () = registrar.waiting.notified() => {}
     }
     f.fault(Fault::Hangs);
     tokio::select! {
-        _ = f.freeze.call_in(xid(2), five_of(1)) => panic!("it waits"),
+        _ = f.freeze.call_in(xid(2), five_of(1)) => panic!("the try must not complete"),
         () = f.plan.hangs.notified() => {}
     }
     f.fault(Fault::Panic);
@@ -480,12 +480,12 @@ pub(super) async fn dropped_tcc_try_rolls_back_and_withdraws_its_branch<DB: Test
             Event::Withdrawn(xid(3), 1),
         ]
     );
-    // None of them holds a lock on the row.
+    // None of the dropped tries still holds a lock on the row.
     f.freeze.call_in(xid(4), five_of(1)).await.expect("tried");
     assert_eq!((f.money().await, f.fences().await), ((95, 5), vec![TRIED]));
 }
 
-/// What handlers run into is told apart, and leaves nothing half-done.
+/// Each kind of handler failure is classified as retryable or stuck, and leaves no partial changes.
 pub(super) async fn tcc_handler_failures_are_classified_and_rolled_back<DB: TestDatabase>() {
     let Fixture {
         pool, registrar, ..
@@ -517,7 +517,7 @@ pub(super) async fn tcc_handler_failures_are_classified_and_rolled_back<DB: Test
         assert!(failed(&result, "panicked: as planned"), "{result:?}");
         assert_eq!(f.money().await, before);
         assert_eq!(f.fences().await[job], TRIED);
-        order().await.expect("at last");
+        order().await.expect("succeeds without a fault");
     }
     assert_eq!(
         (f.money().await, f.fences().await),
@@ -525,7 +525,7 @@ pub(super) async fn tcc_handler_failures_are_classified_and_rolled_back<DB: Test
     );
 }
 
-/// Arguments of other versions, and what is none.
+/// Covers arguments of a newer version, malformed arguments, and arguments of an older version.
 pub(super) async fn tcc_upgrades_old_arguments_and_rejects_newer_or_malformed_ones<
     DB: TestDatabase,
 >() {
@@ -562,11 +562,11 @@ pub(super) async fn tcc_upgrades_old_arguments_and_rejects_newer_or_malformed_on
     assert_eq!(f.fences().await, [TRIED]);
     order(r#"{"version":1,"arguments":[1,5]}"#)
         .await
-        .expect("an older one");
+        .expect("an older version is upgraded");
     assert_eq!(f.money().await, (95, 0));
 }
 
-/// Everybody at once: nobody deadlocks, each branch ends one way with one effect.
+/// Concurrent tries, confirms and cancels do not deadlock, and each branch has exactly one outcome.
 pub(super) async fn concurrent_tcc_calls_take_effect_once_without_deadlock<DB: TestDatabase>() {
     let Fixture {
         pool, registrar, ..
@@ -583,7 +583,8 @@ pub(super) async fn concurrent_tcc_calls_take_effect_once_without_deadlock<DB: T
     let works = (1..=BRANCHES).map(|number| {
         let f = &f;
         async move {
-            // In the first half the try is done; in the second it comes at the same time.
+            // The first half of the branches are already tried; in the second half, the try races
+            // with the cancel.
             let done = number <= BRANCHES / 2;
             let again = async |job: Job| {
                 for _ in 0..200 {
@@ -591,7 +592,7 @@ pub(super) async fn concurrent_tcc_calls_take_effect_once_without_deadlock<DB: T
                         Err(PhaseTwoError::Failed { reason }) => {
                             assert!(!reason.to_lowercase().contains("deadlock"), "{reason}");
                         }
-                        // The pool is small.
+                        // The pool is small, so acquiring a connection may time out.
                         Err(PhaseTwoError::Unavailable { .. }) => {}
                         result => return result,
                     }
@@ -629,7 +630,8 @@ pub(super) async fn concurrent_tcc_calls_take_effect_once_without_deadlock<DB: T
     drop(last.take_events());
 }
 
-/// The session ends before the commit: the coordinator hears that nobody knows.
+/// If the session is lost before the commit, the branch is reported as doomed because its outcome
+/// is unknown.
 pub(super) async fn tcc_try_with_a_lost_session_has_an_unknown_outcome<DB: TestDatabase>() {
     let Fixture {
         pool, registrar, ..
@@ -685,10 +687,10 @@ pub(super) async fn each_tcc_phase_adds_two_round_trips<DB: TestDatabase>() {
         f.cancel(key(two), true).await.expect("cancelled");
         least[2] = least[2].min(trips.take());
     }
-    assert_eq!(least, [3, 3, 3], "with one statement of the handler's");
+    assert_eq!(least, [3, 3, 3], "including the handler's one statement");
 }
 
-/// A branch that was tried, one that was confirmed, one that was barred.
+/// Creates one tried, one confirmed and one barred branch.
 pub(in crate::store) async fn one_of_each<DB: TestDatabase>(
     pool: &AtPool<DB>,
     registrar: &Arc<TestRegistrar>,
@@ -707,7 +709,7 @@ pub(in crate::store) async fn one_of_each<DB: TestDatabase>(
 pub(super) async fn fences_of_ended_branches_are_purged_and_tries_stay<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(SETUP).await;
     one_of_each(&f.pool, &f.registrar).await;
-    // A row of this very millisecond is not old yet.
+    // Retry, because a row written in the current millisecond does not count as old yet.
     let mut kinds = Vec::new();
     while kinds.len() < 3 {
         let found = ledger::leftovers(f.pool.phase_two(), Ledger::FENCES, Duration::ZERO, None, 10);
@@ -717,7 +719,7 @@ pub(super) async fn fences_of_ended_branches_are_purged_and_tries_stay<DB: TestD
     use LeftoverKind::{Marker, Undo};
     assert_eq!(kinds, [Undo, Marker, Marker]);
     let keys: Vec<BranchKey> = (1..=3).map(key).collect();
-    // Local transactions that began before may still run into a row: the purge waits for them.
+    // Retry, because the purge keeps a marker while an older local transaction is open.
     for _ in 0..500 {
         let purge = ledger::purge_markers(&f.pool, Ledger::FENCES, &keys);
         purge.await.expect("purged");

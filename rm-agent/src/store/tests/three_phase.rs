@@ -38,7 +38,7 @@ enum PayError {
     Database(#[from] sqlx::Error),
 }
 
-/// Pays from account 1; what it heard is counted in account 2.
+/// Pays from account 1, and counts its pre-commits in account 2.
 struct PayFrom<DB>(std::marker::PhantomData<fn() -> DB>);
 
 impl<DB: TestDatabase> ThreePhase for PayFrom<DB> {
@@ -118,7 +118,7 @@ impl<DB: TestDatabase> Served<DB> {
 
     async fn promise(&self, number: u64) {
         let said = self.pay.call_in(xid(number), Pay { amount: 5 }).await;
-        assert_eq!(said.expect("it says yes"), 5);
+        assert_eq!(said.expect("votes yes"), 5);
     }
 
     async fn order(&self, number: u64, job: Job) -> Result<Ended, PhaseTwoError> {
@@ -129,7 +129,7 @@ impl<DB: TestDatabase> Served<DB> {
         self.finish.act_alone(key(number), knows, PAYLOAD).await
     }
 
-    /// What account 1 has free and frozen, and how often a commit was heard of.
+    /// The free and frozen amounts of account 1, and the number of pre-commits.
     async fn money(&self) -> (i64, i64, i64) {
         let column =
             |column: &str, id: u32| format!("SELECT {column} FROM account WHERE id = {id}");
@@ -146,7 +146,8 @@ impl<DB: TestDatabase> Served<DB> {
         numbers(self.pool.plain(), &sql).await
     }
 
-    /// All promises, once they are older than this very millisecond.
+    /// Waits until `count` promises are listed, which needs them to be older than the current
+    /// millisecond.
     async fn promises(&self, count: usize) -> Vec<Promise> {
         for _ in 0..500 {
             let found = self.finish.promises(Duration::ZERO, 100).await;
@@ -159,7 +160,7 @@ impl<DB: TestDatabase> Served<DB> {
         panic!("there are not {count} promises");
     }
 
-    /// A branch in this phase.
+    /// Advances a new branch to this phase.
     async fn advance_to(&self, number: u64, phase: Phase) {
         if phase == Phase::Working {
             return;
@@ -171,7 +172,7 @@ impl<DB: TestDatabase> Served<DB> {
             Phase::Committed => Job::Commit,
             Phase::Aborted => BACK,
         };
-        self.order(number, job).await.expect("it is brought there");
+        self.order(number, job).await.expect("reaches the phase");
     }
 }
 
@@ -179,7 +180,7 @@ fn is_stuck<T>(result: &Result<T, PhaseTwoError>, words: &str) -> bool {
     matches!(result, Err(PhaseTwoError::Stuck { reason, .. }) if reason.contains(words))
 }
 
-/// A promise, the news of its commit and its commit, each ordered twice.
+/// Runs can-commit, pre-commit and do-commit, including repeated and reordered orders.
 pub(super) async fn three_phase_commit_tolerates_repeated_and_reordered_orders<DB: TestDatabase>() {
     let Fixture {
         pool, registrar, ..
@@ -196,7 +197,7 @@ pub(super) async fn three_phase_commit_tolerates_repeated_and_reordered_orders<D
         assert_eq!(f.order(1, Job::Commit).await, Ok(Ended::Finished));
         assert_eq!((f.money().await, f.status(1).await), ((95, 0, 1), vec![1]));
     }
-    // It was ordered to commit before it heard of that.
+    // A pre-commit order that arrives after the commit has no effect.
     assert_eq!(f.order(1, Job::PreCommit).await, Ok(Ended::Finished));
     let contrary = f.order(1, BACK).await;
     assert!(
@@ -204,7 +205,7 @@ pub(super) async fn three_phase_commit_tolerates_repeated_and_reordered_orders<D
         "{contrary:?}"
     );
 
-    // Without the phase between, and a repeat of that phase.
+    // Commit one branch without a pre-commit, and send another its pre-commit twice.
     f.promise(2).await;
     assert_eq!(f.order(2, Job::Commit).await, Ok(Ended::Finished));
     f.promise(3).await;
@@ -213,7 +214,7 @@ pub(super) async fn three_phase_commit_tolerates_repeated_and_reordered_orders<D
     assert_eq!((f.money().await, f.status(3).await), ((85, 0, 2), vec![1]));
 }
 
-/// A no, a promise that is taken back, and one that comes after its rollback.
+/// Covers a vote of no, an aborted promise, and a can-commit that arrives after its rollback.
 pub(super) async fn three_phase_abort_undoes_a_promise_and_bars_a_late_one<DB: TestDatabase>() {
     let Fixture {
         pool, registrar, ..
@@ -248,10 +249,10 @@ pub(super) async fn three_phase_abort_undoes_a_promise_and_bars_a_late_one<DB: T
         let order = f.order(4, job).await;
         assert!(is_stuck(&order, "no trace of its try"), "{order:?}");
     }
-    assert_eq!(f.status(4).await, [0; 0], "nothing is left of that");
+    assert_eq!(f.status(4).await, [0; 0], "stuck orders leave no fence");
 }
 
-/// Every cell of the table of what a participant may do alone.
+/// Checks every cell of the table of actions that a participant may take without an order.
 pub(super) async fn three_phase_participant_without_orders_follows_the_decision_table<
     DB: TestDatabase,
 >() {
@@ -269,7 +270,7 @@ pub(super) async fn three_phase_participant_without_orders_follows_the_decision_
             let (after, now) = (f.money().await, f.status(number).await);
             let (free, frozen, pre_commits) = before;
             let cell = format!("{phase:?} and {knows:?}: {done:?}");
-            // Nobody asks about what has no trace: it is as one that was barred.
+            // A branch without a fence row is never resolved in practice, and is treated as barred.
             let phase = match phase {
                 Phase::Working => Phase::Aborted,
                 other => other,
@@ -290,7 +291,7 @@ pub(super) async fn three_phase_participant_without_orders_follows_the_decision_
     }
 }
 
-/// The promises that are looked after: those that are open, with what they were called with.
+/// Only prepared and pre-committed branches are listed, with their payloads.
 pub(super) async fn only_unfinished_three_phase_promises_are_listed<DB: TestDatabase>() {
     let Fixture {
         pool, registrar, ..

@@ -54,8 +54,8 @@ impl<DB: Dialect> Drop for OneTransaction<'_, DB> {
 }
 
 impl<DB: Dialect> AtConnection<DB> {
-    /// Prepares for the next local transaction, which belongs to the task's current global one. Rolls
-    /// back whatever the last one has left.
+    /// Prepares for the next local transaction, which belongs to the task's current global one.
+    /// Rolls back anything that the previous one left open.
     pub(in crate::store) async fn reset(&mut self) -> Result<Kind, sqlx::Error> {
         let kind = self.pool.kind();
         let connection_cache =
@@ -76,7 +76,7 @@ impl<DB: Dialect> AtConnection<DB> {
         Ok(kind)
     }
 
-    /// Lets the connection run one transaction.
+    /// Turns autocommit off for one transaction.
     pub(in crate::store) async fn one_transaction(
         &mut self,
     ) -> Result<OneTransaction<'_, DB>, sqlx::Error> {
@@ -90,7 +90,8 @@ impl<DB: Dialect> AtConnection<DB> {
         self.finish().await.inspect(|()| self.state = State::Idle)
     }
 
-    /// Boxed, because it is recursive and would enlarge the futures of all transactions.
+    /// Runs a statement in autocommit mode. Boxed, because it is recursive and would enlarge the
+    /// futures of all transactions.
     pub(super) fn start_autocommit(
         &mut self,
         statement: Statement<DB>,
@@ -123,14 +124,16 @@ impl<DB: Dialect> AtConnection<DB> {
         match steps {
             Ok(steps) => one.0.commit_keeping_connection().await.map(|()| steps),
             Err(error) => {
-                // Its locks must not last until the next statement. `reset` tries again if this fails.
+                // Release the locks now rather than at the next statement. `reset` tries again if
+                // this fails.
                 let _ = one.0.roll_back().await;
                 Err(error)
             }
         }
     }
 
-    /// The application may do anything to the session, and even leave a transaction open.
+    /// Discards the remembered session state, because the application may change the session or
+    /// even leave a transaction open.
     pub(super) fn forget_session(&mut self) {
         *self.pooled.session() = DB::Session::default();
         self.pooled.mark_dirty();

@@ -24,28 +24,28 @@ use crate::{
     },
 };
 
-/// What a branch keeps beside its open local transaction.
+/// The state of a branch during its local transaction.
 pub(in crate::store) struct Branch<DB: Dialect> {
-    /// `None`: a local transaction outside of any, which only looks at row locks.
+    /// `None` for a local transaction outside a global one, which only checks row locks.
     pub(in crate::store) xid: Option<Xid>,
     pub(in crate::store) ending: Ending,
     started: Instant,
     patience: Duration,
-    /// When the answer to BEGIN was received.
+    /// When the response to BEGIN was received.
     pub(in crate::store) begun: Option<Instant>,
-    /// The session in the database that runs it, as BEGIN's answer told.
+    /// The database session that runs the branch, from the response to BEGIN.
     pub(in crate::store) backend: Option<i64>,
     pub(in crate::store) changes: Changes,
     pub(in crate::store) basis: Basis,
-    /// It has written messages, whose fate its undo record tells.
+    /// The branch has written messages, whose disposition depends on its undo record.
     pub(in crate::store) publishes: bool,
-    /// It has changed a value that is referenced with an ON UPDATE action.
+    /// The branch has changed a value that is referenced with an ON UPDATE action.
     pub(in crate::store) changed_referenced: bool,
     pub(in crate::store) own: DB::Branch,
 }
 
 impl<DB: Dialect> Branch<DB> {
-    /// Nothing if the local transaction runs untouched.
+    /// Returns `None` for a plain or read-only transaction, whose statements run unchanged.
     pub(in crate::store) fn new(kind: Kind, pool: &AtPool<DB>, ending: Ending) -> Option<Self> {
         let changes = match (kind, ending) {
             (Kind::Plain | Kind::ReadOnly, _) => return None,
@@ -78,7 +78,7 @@ impl<DB: Dialect> Branch<DB> {
         })
     }
 
-    /// What is left of the branch's patience.
+    /// The remaining part of the branch's lock wait timeout.
     pub(in crate::store) fn remaining(&self) -> Duration {
         self.patience
             .saturating_sub(clock::now().saturating_duration_since(self.started))
@@ -88,7 +88,8 @@ impl<DB: Dialect> Branch<DB> {
         self.remaining().saturating_sub(limits::LOCK_WAIT_MARGIN)
     }
 
-    /// After this error, the application may read again, and its earlier reads of these rows no longer count.
+    /// Records a failure after which the application may read the rows again, so that its earlier
+    /// reads of them no longer count as stale.
     pub(in crate::store) fn note_failure(&self, pool: &AtPool<DB>, error: &sqlx::Error) {
         let is_stale_read = matches!(Error::from_sqlx(error), Some(Error::StaleRead { .. }));
         let reads_again = is_retryable(error) && self.basis.is_renewed_by_retry();
@@ -134,17 +135,17 @@ impl<DB: Dialect> Branch<DB> {
         Ok((joined, outcome))
     }
 
-    /// How long after its BEGIN it may commit, if it must within `give_up` after `sent`.
+    /// The commit deadline, `give_up` after `sent`, as a duration since the branch's BEGIN.
     pub(in crate::store) fn left(&self, sent: Instant, give_up: Duration) -> Duration {
         let begun = self.begun.expect("a branch with changes has begun");
         left(begun, sent, give_up)
     }
 }
 
-/// How long after BEGIN a transaction may commit that must within `give_up` after `sent`; the answer
-/// to its BEGIN was received at `begun`.
+/// Converts the commit deadline, `give_up` after `sent`, into a duration since BEGIN. `begun` is
+/// when the response to BEGIN was received.
 pub(in crate::store) fn left(begun: Instant, sent: Instant, give_up: Duration) -> Duration {
-    // The database began before its answer arrived: rather too early than too late.
+    // The transaction began before that response arrived, so the deadline errs on the early side.
     let after = sent.saturating_duration_since(begun) + give_up;
     after.saturating_sub(begun.saturating_duration_since(sent))
 }

@@ -23,7 +23,7 @@ use crate::{
     store::dialect::{Dialect, Failed, Step},
 };
 
-/// How many rows one query names by their keys.
+/// The maximum number of row keys in one query.
 const ROWS_AT_ONCE: usize = 512;
 
 /// The savepoint in which an UPDATE is tried.
@@ -41,7 +41,7 @@ pub(in crate::store) struct Link<'a> {
 
 /// A database whose cascades are found by queries.
 pub(in crate::store) trait Cascading: Dialect {
-    /// How a write runs.
+    /// The plan for running a write.
     type Write: Sync;
 
     /// Locks and reads the rows that have the keys of these images.
@@ -66,7 +66,7 @@ pub(in crate::store) trait Cascading: Dialect {
     ) -> BoxFuture<'c, Result<Vec<Step<Self>>, Failed>>;
 }
 
-/// Before a statement: locks and reads what it can reach from these locked rows.
+/// Before a statement: locks and reads the rows that its cascades can reach from these locked rows.
 pub(in crate::store) async fn lock<DB: Cascading>(
     connection: &mut DB::Connection,
     cascade: &Cascade,
@@ -104,7 +104,7 @@ async fn by_key<DB: Cascading>(
     Ok(found)
 }
 
-/// Shows `found` these rows, and all that reference them directly or indirectly.
+/// Calls `found` for these rows and for all rows that reference them directly or indirectly.
 async fn descend<DB: Cascading>(
     connection: &mut DB::Connection,
     cascade: &Cascade,
@@ -138,7 +138,7 @@ async fn descend<DB: Cascading>(
     Ok(())
 }
 
-/// The rows that were reached so far. Cycles end here, and so do cascades that are too large.
+/// The rows reached so far, which are tracked to stop cycles and oversized cascades.
 #[derive(Default)]
 struct Seen {
     rows: HashSet<(u32, Vec<u8>)>,
@@ -183,8 +183,8 @@ impl Seen {
     }
 }
 
-/// Whether a foreign key with an ON UPDATE action passes this change on. Some upserts report a new
-/// primary key as one row that went and one that came.
+/// Whether a foreign key with an ON UPDATE action propagates this change. Some upserts report a
+/// changed primary key as a delete and an insert.
 pub(in crate::store) fn is_cascaded(table: &Table, (before, after): &RowChange) -> bool {
     let Some(before) = before else { return false };
     let changed = |column: usize| {
@@ -220,7 +220,7 @@ impl<DB: Cascading> AtConnection<DB> {
         Ok(steps)
     }
 
-    /// Runs a write and returns its rows. They stay recorded only if no change was passed on.
+    /// Runs a write and returns its row changes. They stay recorded only if none of them cascaded.
     async fn write_observed(
         &mut self,
         statement: Statement<DB>,

@@ -75,14 +75,14 @@ impl<DB: Dialect> AtConnection<DB> {
                 let committed = self.commit_branch(xid, branch, locks, record).await;
                 committed.map_err(Into::into)
             }
-            // An undo record is written only for a change that remains. What else it was told of
-            // rows must stay true all the same.
+            // An undo record is written only for a net change. Without one, the rows that the
+            // transaction relied on must still be checked.
             _ => self.commit_checked(branch, locks).await,
         }
     }
 
-    /// Commits once no global transaction may undo what was written here, for that would undo this
-    /// as well.
+    /// Commits once no global transaction can undo the rows written here, because its undo would
+    /// overwrite this transaction's changes.
     async fn commit_checked(
         &mut self,
         branch: &Branch<DB>,

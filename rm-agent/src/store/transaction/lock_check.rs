@@ -15,7 +15,7 @@ use crate::{
     registrar::{LockKey, RefusalCode, Refused, RowCheck, RowLocks},
 };
 
-/// What a local transaction asks, as a branch or outside of any global transaction.
+/// A row lock check for a local transaction, which may be a branch or outside a global transaction.
 pub(in crate::store) struct LockCheck<'a, DB: Dialect> {
     pub(in crate::store) pool: &'a AtPool<DB>,
     pub(in crate::store) branch: &'a Branch<DB>,
@@ -23,8 +23,8 @@ pub(in crate::store) struct LockCheck<'a, DB: Dialect> {
 }
 
 impl<DB: Dialect> LockCheck<'_, DB> {
-    /// Looks at the row locks of each row that a locking read has shown. With SKIP LOCKED, those that
-    /// another transaction holds are left out.
+    /// Checks the row locks of each row that a locking read returned. With SKIP LOCKED, removes the
+    /// rows that another transaction holds.
     pub(in crate::store) async fn filter(
         &self,
         mut steps: Vec<Step<DB>>,
@@ -42,8 +42,8 @@ impl<DB: Dialect> LockCheck<'_, DB> {
         Ok(steps)
     }
 
-    /// Asks about all rows at once. With SKIP LOCKED the positions of those that
-    /// another transaction holds are found by halves.
+    /// Checks all rows in one request. With SKIP LOCKED, bisects to find the positions of the rows
+    /// that another transaction holds.
     async fn rows(&self, rows: &[Vec<LockKey>]) -> Result<BTreeSet<usize>, Error> {
         let mut held = BTreeSet::new();
         let mut parts: Vec<_> = std::iter::once(0..rows.len()).collect();
@@ -66,7 +66,7 @@ impl<DB: Dialect> LockCheck<'_, DB> {
         Ok(held)
     }
 
-    /// Asks about all that a local transaction has changed or relies on.
+    /// Checks all rows that a local transaction has changed or relies on.
     pub(in crate::store) async fn all(&self, locks: RowLocks) -> Result<(), Error> {
         self.check_exclusive(locks.exclusive).await?;
         if let Some(check) = self.request(locks.shared)? {
@@ -75,7 +75,7 @@ impl<DB: Dialect> LockCheck<'_, DB> {
         Ok(())
     }
 
-    /// Asks about these rows.
+    /// Checks these exclusive row locks.
     async fn check_exclusive(&self, keys: impl IntoIterator<Item = LockKey>) -> Result<(), Error> {
         if let Some(check) = self.request(keys.into_iter().collect())? {
             self.pool.registrar().check_locks(check).await?;

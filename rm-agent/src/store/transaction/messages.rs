@@ -13,8 +13,8 @@ use crate::{
 };
 
 impl<DB: OwnTables> AtConnection<DB> {
-    /// Writes a message beside the application's own rows. It is not a change that an undo takes back: the
-    /// branch's undo record tells what becomes of it.
+    /// Writes a message in the application's transaction. An undo does not delete the message; the
+    /// branch's undo record determines whether it is sent.
     pub(crate) async fn write_message(&mut self, row: NewRow<'_>) -> Result<(), sqlx::Error> {
         self.roll_back_dropped().await?;
         if self.branch.is_none() {
@@ -42,8 +42,9 @@ impl<DB: OwnTables> AtConnection<DB> {
         }
     }
 
-    /// A message is mostly the last thing that a transaction writes, so it waits for the COMMIT's round
-    /// trip. Inside a savepoint it does not: its failure must not outlast that.
+    /// Writes a message outside a branch. A message is usually a transaction's last write, so it is
+    /// deferred to share the COMMIT's round trip. It is not deferred inside a savepoint, whose
+    /// rollback must also discard a failure of the write.
     async fn write_message_non_branch(&mut self, row: NewRow<'_>) -> Result<(), sqlx::Error> {
         self.begin_non_branch().await?;
         let is_small = self.deferred.len() + row.message.body.len() <= DEFERRED_MESSAGE_BYTES;
@@ -65,8 +66,8 @@ impl<DB: OwnTables> AtConnection<DB> {
 }
 
 impl<DB: Dialect> AtConnection<DB> {
-    /// Goes before anything else that the transaction does. If it fails or is cancelled, the transaction
-    /// cannot commit: the caller was told that its messages are part of it.
+    /// Sends the deferred messages, before the transaction does anything else. If this fails or is
+    /// canceled, the transaction cannot commit, because publishing has already returned success.
     pub(in crate::store) async fn write_deferred(&mut self) -> Result<(), sqlx::Error> {
         if !self.deferred.is_empty() {
             self.usable()?;
@@ -83,7 +84,7 @@ impl<DB: Dialect> AtConnection<DB> {
         let has_messages = !deferred.is_empty();
         let sent = DB::send(self.pooled.get(), deferred + statement).await;
         if sent.is_err() && has_messages {
-            // Their prepared statement may be gone.
+            // The prepared statement that writes messages may be gone.
             *self.pooled.session() = DB::Session::default();
         }
         sent.map(drop)

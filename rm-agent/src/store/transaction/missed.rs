@@ -21,11 +21,11 @@ use crate::{
     registrar::RowLocks,
 };
 
-/// When a statement has missed something.
+/// Detects that a statement found fewer rows than it names.
 #[derive(Debug)]
 pub(in crate::store) struct Misses<Q> {
     expected: Expected,
-    /// The query for what it names, once it was needed.
+    /// The query for the rows that the statement names, built on first use.
     query: OnceLock<Option<Q>>,
 }
 
@@ -37,28 +37,29 @@ impl<Q: Clone> Misses<Q> {
         }
     }
 
-    /// Which rows it may have missed.
+    /// Which rows the statement may have missed.
     pub(in crate::store) fn which(&self) -> RowSelection {
         self.expected.which
     }
 
-    /// For what a run of the statement finds.
+    /// Creates the collector for the rows that one run of the statement finds.
     pub(in crate::store) fn begin(&self) -> NamedRows {
         NamedRows {
             rows: 0,
-            // One row is found or missed.
+            // A single row is either found or missed, so its key is not needed.
             keys: (self.expected.rows > 1).then(BTreeSet::new),
         }
     }
 
-    /// The query for the rows that a statement names, if it has missed something; `make` makes it.
+    /// Returns the query for the rows that a statement names, if it missed any. `make` builds the
+    /// query on first use.
     pub(in crate::store) fn query(
         &self,
         rows: usize,
         wait: Wait,
         make: impl FnOnce(RowSelection) -> Option<Q>,
     ) -> Option<Q> {
-        // Who skips locked rows wants to know nothing of them.
+        // A statement with SKIP LOCKED deliberately ignores locked rows.
         if rows >= self.expected.rows || wait == Wait::Skip {
             return None;
         }
@@ -66,11 +67,11 @@ impl<Q: Clone> Misses<Q> {
     }
 }
 
-/// What a statement has found of the rows that it names, or has made of them.
+/// The rows that a statement found or created, out of those that it names.
 #[derive(Debug, Default)]
 pub(in crate::store) struct NamedRows {
     pub(in crate::store) rows: usize,
-    /// Their row locks, if it names several rows.
+    /// The row locks of these rows, if the statement names more than one.
     keys: Option<BTreeSet<Vec<u8>>>,
 }
 
@@ -87,8 +88,9 @@ impl NamedRows {
         keys.extend(of_row.exclusive);
     }
 
-    /// The row locks of those that it has missed, of all that it names. Holders of others may go
-    /// on: they may add to the same number, or refer to the same row.
+    /// Returns the row locks of the named rows that the statement missed. It need not wait for the
+    /// holders of the rows that it found: they may add to the same number, or reference the same
+    /// row.
     pub(in crate::store) fn missed(&self, named: Vec<LockKeys>) -> LockKeys {
         let is_found = |row: &LockKeys| {
             let keys = self.keys.as_ref();
@@ -106,17 +108,17 @@ fn merged(rows: impl IntoIterator<Item = LockKeys>) -> LockKeys {
     all
 }
 
-/// Why a row could not be written, if other rows decide whether it can.
+/// A constraint violation that depends on other rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::store) enum ConstraintFailure {
     /// Another row has the same key.
     Unique,
-    /// The row that it refers to is not there, or another one refers to it.
+    /// The referenced row is missing, or another row references this one.
     ForeignKey,
 }
 
 impl ConstraintFailure {
-    /// What of a statement may be the reason.
+    /// Which of a statement's rows may have caused the violation.
     pub(in crate::store) fn reasons(self) -> &'static [RowSelection] {
         match self {
             Self::Unique => &[RowSelection::Made],
@@ -124,7 +126,7 @@ impl ConstraintFailure {
         }
     }
 
-    /// The row locks that count, of the rows that such a reason names.
+    /// Selects the row locks to check among those of the rows that `reason` names.
     pub(in crate::store) fn locks(self, reason: RowSelection, named: Vec<LockKeys>) -> LockKeys {
         let mut keys = merged(named);
         if self == Self::Unique || reason == RowSelection::Sought {
@@ -135,11 +137,11 @@ impl ConstraintFailure {
 }
 
 impl<DB: Dialect> AtConnection<DB> {
-    /// Waits until nobody else holds these row locks, of what a statement names. Says whether it
-    /// names any.
+    /// Waits until no other transaction holds the row locks that a statement names. Returns whether
+    /// there were any to check.
     ///
     /// # Errors
-    /// The refusals of a wait for a row lock.
+    /// The coordinator's refusal of the lock wait.
     pub(in crate::store) async fn settle(
         &self,
         keys: &LockKeys,

@@ -11,7 +11,7 @@ const LEVELS: [&str; 4] = [
     "ISOLATION LEVEL REPEATABLE READ",
     "ISOLATION LEVEL SERIALIZABLE",
 ];
-/// Words that change nothing.
+/// Phrases that do not affect the modes.
 const NEUTRAL: [&str; 8] = [
     "BEGIN",
     "START",

@@ -43,7 +43,7 @@ pub(in crate::store) async fn leave_now<DB: Driver>(
     if !connection.is_in_transaction() {
         return Ok(());
     }
-    // sqlx forgets a transaction only when it has ended one.
+    // sqlx resets its transaction depth only after it has ended a transaction itself.
     DB::send(connection, "BEGIN".to_owned()).await?;
     DB::TransactionManager::rollback(connection).await
 }

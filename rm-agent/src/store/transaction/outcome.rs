@@ -14,17 +14,17 @@ use crate::{error::Error, registrar::Registrar};
 #[derive(Debug)]
 pub(crate) struct NotCommitted {
     pub(crate) error: Error,
-    /// It certainly rolled back.
+    /// Whether the transaction is known to have rolled back.
     pub(crate) certain: bool,
 }
 
-/// Tells the coordinator how a registered branch ended, also when the future
-/// that commits it is dropped half-way.
+/// Reports to the coordinator how a registered branch ended, even if the future that commits it is
+/// dropped.
 pub(crate) struct Outcome {
     registrar: Arc<dyn Registrar>,
     xid: Xid,
     branch: u32,
-    /// The message that commits may have left.
+    /// The COMMIT may have been sent.
     pub(crate) sent: bool,
     reported: bool,
 }
@@ -49,10 +49,10 @@ impl Outcome {
         }
     }
 
-    /// Tells how the message that ends phase one went, and frees the connection.
+    /// Reports the result of the statement that ends phase one, and makes the connection reusable.
     ///
     /// # Errors
-    /// The same, if it did not commit.
+    /// The error in `ended`, if the branch did not commit.
     pub(in crate::store) async fn settle<DB: Poolable>(
         self,
         pooled: &mut PooledConnection<DB>,
@@ -69,10 +69,10 @@ impl Outcome {
         result
     }
 
-    /// Tells how the message that ends phase one went.
+    /// Reports the result of the statement that ends phase one.
     ///
     /// # Errors
-    /// The same, if it did not commit.
+    /// The error in `ended`, if the branch did not commit.
     pub(in crate::store) fn report(self, ended: Result<(), NotCommitted>) -> Result<(), Error> {
         let Err(NotCommitted { error, certain }) = ended else {
             self.done();
@@ -97,7 +97,7 @@ impl Outcome {
         self.registrar.withdrawn(self.xid, self.branch);
     }
 
-    /// An order's answer tells it.
+    /// Skips the report, because the response to an order carries the outcome.
     pub(crate) fn reported_by_order(mut self) {
         self.reported = true;
         self.registrar.over(self.xid, self.branch);
@@ -113,7 +113,7 @@ impl Drop for Outcome {
     fn drop(&mut self) {
         match (self.reported, self.sent) {
             (true, _) => {}
-            // Its connection is rolled back or closed; it can never commit.
+            // The connection is rolled back or closed, so the branch can never commit.
             (false, false) => self.registrar.withdrawn(self.xid, self.branch),
             (false, true) => {
                 let detail = "the future that was committing the branch was dropped".to_owned();

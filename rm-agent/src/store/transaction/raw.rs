@@ -1,4 +1,4 @@
-//! Lends sqlx's own connection to code that cannot take Accede's types.
+//! Exposes sqlx's own connection to code that cannot take Accede's types.
 
 use futures_util::future::BoxFuture;
 use sqlx::{Acquire, Connection as _, Transaction};

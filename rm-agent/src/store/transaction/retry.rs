@@ -8,16 +8,16 @@ use crate::{clock, error::Error, limits};
 
 /// A local transaction that can be run again.
 pub(in crate::store) trait Retryable: Send {
-    /// Whether its last failure was a passing one.
+    /// Whether the transaction's last failure was transient.
     fn failed_retryably(&self) -> bool;
-    /// Commits it.
+    /// Commits the transaction.
     fn commit(self) -> impl Future<Output = Result<(), sqlx::Error>> + Send;
-    /// Rolls it back.
+    /// Rolls back the transaction.
     fn rollback(self) -> impl Future<Output = Result<(), sqlx::Error>> + Send;
 }
 
-/// Runs `work` in a transaction and commits it, again and again while it fails for a passing
-/// reason: [`limits::LOCAL_ATTEMPTS`] times, and as long as its `patience` for locks lasts.
+/// Runs `work` in a transaction and commits it. Retries after transient failures until it has made
+/// [`limits::LOCAL_ATTEMPTS`] attempts and the lock wait timeout `patience` has passed.
 ///
 /// # Errors
 /// The last error of `work` or of the commit.
@@ -72,9 +72,10 @@ impl Retry {
         }
     }
 
-    /// Whether there is another attempt after this error.
+    /// Whether to retry after this error.
     pub(in crate::store) fn may_retry(&self, error: &sqlx::Error) -> bool {
-        // Only the application can read again what it read before the local transaction.
+        // A retry does not repeat reads made before the local transaction; only the application
+        // can.
         let stays_stale = matches!(
             Error::from_sqlx(error),
             Some(Error::StaleRead {
@@ -85,8 +86,8 @@ impl Retry {
         self.has_attempts() && crate::is_retryable(error) && !stays_stale
     }
 
-    /// Whether there is another attempt. Who is refused many times for the sake of others, who
-    /// need a row or a connection at once, has done nothing wrong.
+    /// Whether another attempt is allowed. Attempts continue until the timeout, because a
+    /// transaction may be refused many times just so that others get a row or a connection first.
     pub(in crate::store) fn has_attempts(&self) -> bool {
         self.attempt < limits::LOCAL_ATTEMPTS || clock::now() < self.until
     }

@@ -21,10 +21,10 @@ use crate::store::dialect::{Dialect, Steps};
 pub struct AtSavepoint<'t, DB: Dialect> {
     transaction: &'t mut AtConnection<DB>,
     name: String,
-    /// How many savepoints are around it.
+    /// The number of enclosing savepoints.
     depth: usize,
     ended: bool,
-    /// It is the whole transaction of a connection that otherwise commits each statement.
+    /// Whether this is the whole transaction of a connection that otherwise autocommits.
     is_transaction: bool,
 }
 
@@ -108,7 +108,7 @@ impl<DB: Dialect> AtConnection<DB> {
         self.roll_back_dropped().await?;
         self.write_deferred().await?;
         let depth = self.savepoints.depth();
-        // Users' names cannot begin like this.
+        // This prefix is reserved, so the name cannot collide with the application's savepoints.
         let name = format!("accede_savepoint_{depth}");
         self.run_savepoint(SavepointCommand::Set(name.clone()))
             .await?;
@@ -121,8 +121,8 @@ impl<DB: Dialect> AtConnection<DB> {
         })
     }
 
-    /// Sets, releases or returns to a savepoint. Returning to one is possible after
-    /// a failure, too: it drops whatever a failed or cancelled statement did.
+    /// Sets, releases or rolls back to a savepoint. A rollback is also allowed after a failure, and
+    /// discards whatever the failed or canceled statement did.
     pub(in crate::store) async fn run_savepoint(
         &mut self,
         command: SavepointCommand,
@@ -156,13 +156,13 @@ impl<DB: Dialect> AtConnection<DB> {
                 self.retryable = false;
                 Ok(done)
             }
-            // There is none of that name.
+            // There is no savepoint with that name.
             Err(error) if was_open && DB::is_statement_level_error(&error) => {
                 self.state = State::Open;
                 Err(error)
             }
             Err(error) => {
-                // The reason may be an earlier failure, with which the savepoint went.
+                // An earlier failure may have destroyed the savepoint, so keep its retryable flag.
                 let retryable = self.retryable;
                 let error = self.fail_with(error);
                 self.retryable |= retryable;
@@ -186,22 +186,21 @@ impl<DB: Dialect> AtConnection<DB> {
     }
 }
 
-/// The savepoints that are open, with what the branch had changed then.
+/// The open savepoints, each with a mark in the branch's changes.
 #[derive(Debug, Default)]
 pub(in crate::store) struct Savepoints {
     open: Vec<(String, Mark)>,
-    /// How many were there when one was dropped without an end: those above go
-    /// before anything else happens.
+    /// The depth of the outermost dropped savepoint, which is rolled back before the next call.
     keep: Option<usize>,
-    /// A new one takes the name of an older one away.
+    /// Whether a new savepoint replaces an older one with the same name.
     replaces: bool,
 }
 
-/// No savepoint has this name.
+/// The name given to a replaced savepoint, which matches no real one.
 const NAMELESS: &str = "";
 
 impl Savepoints {
-    /// `replaces`: as in MariaDB, a new one deletes an older one of its name.
+    /// With `replaces`, a new savepoint deletes an older one with the same name, as in MariaDB.
     pub(in crate::store) fn new(replaces: bool) -> Self {
         Self {
             replaces,
@@ -213,23 +212,23 @@ impl Savepoints {
         self.open.is_empty()
     }
 
-    /// How many are open.
+    /// The number of open savepoints.
     pub(in crate::store) fn depth(&self) -> usize {
         self.open.len()
     }
 
-    /// Those from this depth on were dropped.
+    /// Records that the savepoints from this depth on were dropped.
     pub(in crate::store) fn drop_from(&mut self, depth: usize) {
         self.keep = Some(self.keep.map_or(depth, |keep| keep.min(depth)));
     }
 
-    /// The name of the outermost one that was dropped.
+    /// Takes the name of the outermost dropped savepoint.
     pub(in crate::store) fn dropped(&mut self) -> Option<String> {
         let keep = self.keep.take()?;
         self.open.get(keep).map(|(name, _)| name.clone())
     }
 
-    /// Does to the changes what the database did to the rows.
+    /// Applies a savepoint command to the recorded changes, as the database did to the rows.
     pub(in crate::store) fn follow(&mut self, command: &SavepointCommand, changes: &mut Changes) {
         let find =
             |open: &[(String, Mark)], name: &str| open.iter().rposition(|(known, _)| known == name);
@@ -238,7 +237,7 @@ impl Savepoints {
                 if self.replaces
                     && let Some(older) = find(&self.open, name)
                 {
-                    // Its place stays, so that the others keep theirs.
+                    // Keep the entry, so that the other savepoints keep their depths.
                     NAMELESS.clone_into(&mut self.open[older].0);
                 }
                 self.open.push((name.clone(), changes.mark()));

@@ -1,14 +1,14 @@
 //! The states of a local transaction.
 
-/// Why a transaction is broken whose call was dropped half-way.
+/// The reason given for a transaction that was broken by a canceled call.
 pub(in crate::store) const CANCELLED: &str = "a call on it was cancelled";
 
-/// What became of a local transaction so far.
+/// The state of a local transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::store) enum State {
     /// Nothing was sent yet.
     Idle,
-    /// A message is under way. Staying here means that it was cancelled.
+    /// A call is in progress. If the next call finds this state, the previous one was canceled.
     Busy,
     /// The database has an open transaction.
     Open,

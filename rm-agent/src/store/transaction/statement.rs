@@ -20,7 +20,7 @@ use crate::store::{
 };
 use crate::{error::Error, limits};
 
-/// A statement taken out of whatever the user built.
+/// The SQL and arguments extracted from the application's query.
 #[derive(Debug)]
 pub(in crate::store) struct Statement<DB: Database> {
     pub(in crate::store) sql: SqlStr,
@@ -39,8 +39,9 @@ impl<DB: Database<Arguments: Clone>> Clone for Statement<DB> {
 }
 
 impl<DB: Driver> Statement<DB> {
-    /// Runs to its end. Each row is shown to `look` as it comes, so that what is too large is
-    /// noticed before it is in memory; rows are kept if `keep` says so.
+    /// Runs the statement to completion. Each row is passed to `look` as it arrives, so that an
+    /// oversized result is detected before it fills memory. Rows are returned only if `keep` is
+    /// set.
     pub(in crate::store) async fn run(
         self,
         connection: &mut DB::Connection,
@@ -81,7 +82,7 @@ impl<DB: Database> Statement<DB> {
         })
     }
 
-    /// A statement of this library's own.
+    /// Creates one of the agent's own statements.
     pub(in crate::store) fn own(sql: String, arguments: DB::Arguments) -> Self {
         Self {
             sql: sqlx::AssertSqlSafe(sql).into_sql_str(),
@@ -90,18 +91,19 @@ impl<DB: Database> Statement<DB> {
         }
     }
 
-    /// Sets whether the driver keeps it prepared.
+    /// Sets whether the driver caches the prepared statement.
     pub(in crate::store) fn cached(self, persistent: bool) -> Self {
         Self { persistent, ..self }
     }
 
-    /// Whether the driver sends it in two messages: one that prepares it, and one that runs it.
+    /// Whether the statement has an argument list, so that the driver prepares and runs it in two
+    /// messages.
     pub(in crate::store) fn has_arguments(&self) -> bool {
         self.arguments.is_some()
     }
 
-    /// Its single statements, if its text has several; `split` knows the database's SQL. Only without
-    /// parameters: the database takes one statement with them.
+    /// Splits a multi-statement text with the dialect's `split` function. Text with parameters is
+    /// not split, because the database accepts only a single statement then.
     pub(in crate::store) fn split(
         &self,
         split: fn(&str) -> Option<Vec<&str>>,
@@ -118,7 +120,7 @@ impl<DB: Database> Statement<DB> {
         Some(texts.into_iter().map(piece).collect())
     }
 
-    /// The same with another text, through the protocol whose values are binary.
+    /// Replaces the SQL, and forces the protocol that returns binary values.
     pub(in crate::store) fn with_images(self, sql: &Arc<str>) -> Self {
         Self {
             sql: sqlx::AssertSqlSafe(Arc::clone(sql)).into_sql_str(),
@@ -127,7 +129,7 @@ impl<DB: Database> Statement<DB> {
         }
     }
 
-    /// The same with another text and other values.
+    /// Creates a statement with the same caching but different SQL and arguments.
     pub(in crate::store) fn with_text(&self, sql: String, arguments: DB::Arguments) -> Self {
         Self {
             persistent: self.persistent,
@@ -142,7 +144,7 @@ impl<DB: Database<Arguments: Clone>> Statement<DB> {
         self.arguments.clone().unwrap_or_default()
     }
 
-    /// A query of this library's own with the user's parameters, whose numbers it names.
+    /// Creates one of the agent's own queries, which refers to the user's parameters by number.
     pub(in crate::store) fn with_same_parameters(&self, sql: String) -> Self {
         Self {
             sql: sqlx::AssertSqlSafe(sql).into_sql_str(),
@@ -184,8 +186,8 @@ pub(in crate::store) async fn first_row<DB: Database>(
     Ok(first)
 }
 
-/// Makes sqlx's `Executor` of types whose statements go through `start`. What neither writes nor locks
-/// goes to the connection itself.
+/// Implements sqlx's `Executor` for types whose statements go through `start`. Prepare and describe
+/// calls neither write nor lock, so they go directly to the connection.
 macro_rules! executor {
     ($($database:ident, $type:ty: |$this:ident| $pooled:expr;)*) => {
         $(impl<'c, DB: $database> sqlx::Executor<'c> for $type {

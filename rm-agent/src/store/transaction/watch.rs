@@ -20,21 +20,22 @@ use crate::{limits, registrar::Registrar};
 pub(crate) trait Watched: Clone + Send + Sync {
     fn registrar(&self) -> &Arc<dyn Registrar>;
     fn resource(&self) -> &str;
-    /// Turns at asking the database whether a statement waits.
+    /// Limits concurrent queries about whether a statement is waiting for a lock.
     fn questions(&self) -> &Semaphore;
-    /// Asks the database whether this session of its waits for a lock. `None`: it did not say.
+    /// Asks the database whether the session `backend` is waiting for a lock. Returns `None` if
+    /// there is no answer.
     fn waits(&self, backend: i64) -> BoxFuture<'_, Option<bool>>;
 }
 
-/// Watches over the waits of one branch. Free of cost for what does not take long: no timer runs
-/// before the wait begins, no statement is sent before it has taken [`limits::BLOCKED_AFTER`].
+/// Detects when a branch is blocked. Fast work pays nothing: no timer starts before the wait
+/// begins, and no query is sent before it has lasted [`limits::BLOCKED_AFTER`].
 #[derive(Clone, Debug)]
 pub(crate) struct Watch<P> {
     pool: P,
-    /// `None`: a local transaction outside of any. Nobody waits for it at the coordinator, so
-    /// nobody is told.
+    /// `None` outside a global transaction. Nothing waits for such a transaction at the
+    /// coordinator, so nothing is reported.
     xid: Option<Xid>,
-    /// The process of the branch's connection in the database, once it has begun there.
+    /// The branch's database session, once its local transaction has begun.
     backend: Option<i64>,
 }
 
@@ -47,7 +48,7 @@ impl<P: Watched> Watch<P> {
         }
     }
 
-    /// Runs `work` to its end.
+    /// Runs `work` to completion, and reports the branch periodically while it is blocked.
     pub(crate) async fn over<T>(&self, work: impl Future<Output = T>) -> T {
         let Some(xid) = self.xid else {
             return work.await;
@@ -73,7 +74,7 @@ impl<P: Watched> Watch<P> {
         }
     }
 
-    /// Hands on the steps of a statement.
+    /// Watches each wait for the next item of a statement's output.
     pub(in crate::store) fn watch_steps<'c, T: Send + 'c>(
         self,
         steps: BoxStream<'c, T>,
@@ -95,15 +96,15 @@ impl<P: Watched> Watch<P> {
         }
     }
 
-    /// Whether the branch waits for a lock, and is not just slow. What cannot be found out counts
-    /// as a wait: telling the coordinator in vain makes others run again, not telling it may let
-    /// both wait until their timeouts.
+    /// Whether the branch is waiting for a lock rather than just slow. An unknown answer counts as
+    /// waiting: a false report only makes other transactions retry, whereas a missing one may leave
+    /// both sides waiting until their timeouts.
     async fn is_blocked(&self) -> bool {
         let Some(backend) = self.backend else {
             return true;
         };
         let ask = async {
-            // One question at a time: the few connections are there to finish branches.
+            // One query at a time, because the few connections are needed for phase two.
             let _permit = self.pool.questions().acquire().await.ok()?;
             self.pool.waits(backend).await
         };

@@ -13,20 +13,20 @@ use tokio::{sync::Notify, time::timeout};
 
 use crate::{clock, limits, store::phase_two::finish::BranchKey};
 
-/// The open branches of a pool. `S` is what is kept of one.
+/// The branches that a pool keeps open. `S` is the state stored for each.
 #[derive(Debug)]
 pub(in crate::store) struct KeptOpen<S>(Arc<Shared<S>>);
 
 #[derive(Debug)]
 struct Shared<S> {
     slots: Mutex<Slots<S>>,
-    /// Told when a claim ends.
+    /// Notified when a claim ends.
     settled: Notify,
 }
 
 #[derive(Debug)]
 struct Slots<S> {
-    /// How many there may be, claims included.
+    /// The maximum number of open branches and claims together.
     most: usize,
     claims: HashMap<Xid, usize>,
     claimed: usize,
@@ -34,9 +34,9 @@ struct Slots<S> {
     tended: bool,
 }
 
-/// Room for one more, from before it is registered until it is kept or ended otherwise. An order
-/// about its transaction waits for that: it may come before the answer to the registration was
-/// read.
+/// Reserves a slot from before a branch is registered until it is stored or has ended. An order for
+/// the same transaction waits for the claim, because it may arrive before the response to the
+/// registration has been read.
 #[derive(Debug)]
 pub(in crate::store) struct Claim<S> {
     shared: Arc<Shared<S>>,
@@ -59,17 +59,17 @@ impl<S> Default for KeptOpen<S> {
 }
 
 impl<S> KeptOpen<S> {
-    /// Keeps so many open from now on.
+    /// Sets the maximum number of open branches.
     pub(in crate::store) fn allow(&self, most: usize) {
         self.0.slots.lock().most = most;
     }
 
-    /// The same; fewer, where the pool has too few connections for that and other work.
+    /// Sets the maximum, lowered if the pool would have too few connections left for other work.
     pub(in crate::store) fn allow_of(&self, connections: u32, most: usize) {
         self.allow(most.min(connections as usize * limits::XA_OPEN_PERCENT / 100));
     }
 
-    /// Room for a branch of this transaction, if there is some.
+    /// Reserves a slot for a branch of this transaction, if one is free.
     pub(in crate::store) fn claim(&self, xid: Xid) -> Option<Claim<S>> {
         let mut slots = self.0.slots.lock();
         if slots.held.len() + slots.claimed >= slots.most {
@@ -87,8 +87,8 @@ impl<S> KeptOpen<S> {
         }
     }
 
-    /// What is open of a branch, for its order. Waits a little for one that is on its way here, or
-    /// that ends by itself at this moment.
+    /// Removes an open branch so that its order can end it. Waits briefly if the branch is still
+    /// being registered, or is just being prepared without an order.
     pub(in crate::store) async fn take(&self, key: BranchKey) -> Option<S> {
         let look = async {
             loop {
@@ -109,7 +109,8 @@ impl<S> KeptOpen<S> {
         timeout(limits::XA_CLAIM_WAIT, look).await.ok().flatten()
     }
 
-    /// One that has been open for so long, the oldest first, with a claim as long as it ends.
+    /// Removes the oldest branch if it has been open for at least `than`. The caller holds the
+    /// claim while it ends the branch.
     pub(in crate::store) fn take_older(&self, than: Duration) -> Option<(S, Claim<S>)> {
         let now = clock::now();
         let mut slots = self.0.slots.lock();
@@ -121,20 +122,20 @@ impl<S> KeptOpen<S> {
         Some((open, claim))
     }
 
-    /// Whether the caller must begin to look after what is kept; it does so until
-    /// [`rest`](Self::rest) says that it may stop.
+    /// Returns whether the caller must start the background task, which runs until
+    /// [`rest`](Self::rest) returns true.
     pub(in crate::store) fn tend(&self) -> bool {
         !std::mem::replace(&mut self.0.slots.lock().tended, true)
     }
 
-    /// Whether nothing is left to look after.
+    /// Returns whether the background task may stop, because no branch is open.
     pub(in crate::store) fn rest(&self) -> bool {
         let mut slots = self.0.slots.lock();
         slots.tended = !slots.held.is_empty();
         !slots.tended
     }
 
-    /// How many there are.
+    /// The number of open branches.
     #[cfg(test)]
     pub(in crate::store) fn len(&self) -> usize {
         self.0.slots.lock().held.len()
@@ -142,10 +143,10 @@ impl<S> KeptOpen<S> {
 }
 
 impl<S> Claim<S> {
-    /// The branch is registered, and stays open.
+    /// Stores a registered branch that stays open.
     pub(in crate::store) fn keep(self, key: BranchKey, open: S) {
         let since = clock::now();
-        // A number is given once, so there is no former one. The claim ends after this.
+        // Branch numbers are unique, so this replaces nothing. The claim is dropped afterwards.
         self.shared.slots.lock().held.insert(key, (open, since));
     }
 }
@@ -208,7 +209,7 @@ mod tests {
         assert!(!order.is_finished());
         claim.keep(key(1, 1), 7);
         assert_eq!(order.await.expect("ran"), Some(7));
-        // And for one that is refused.
+        // An order also waits for a branch whose registration is refused.
         let claim = kept.claim(key(1, 1).xid).expect("room");
         let order = tokio::spawn({
             let kept = Arc::clone(&kept);

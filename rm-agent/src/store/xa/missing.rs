@@ -4,10 +4,11 @@
 use super::{BARRED, COMMITTED};
 use crate::store::phase_two::finish::{BranchKey, PhaseTwoError, UndoPolicy};
 
-/// There is no prepared transaction to commit. `status`: of the branch's row, if there is one.
+/// Handles a commit order that finds no prepared transaction. `status` is that of the fence row, if
+/// there is one.
 ///
 /// # Errors
-/// Stuck, unless the row says that it was committed.
+/// Stuck, unless the row shows that the branch was committed.
 pub(in crate::store) fn commit_missing(
     key: BranchKey,
     name: &str,
@@ -33,11 +34,12 @@ pub(in crate::store) fn commit_missing(
     }
 }
 
-/// There is no prepared transaction to roll back, and this is the status of the branch's row, which
-/// was barred if there was none. `by_hand`: how somebody may have committed it.
+/// Handles a rollback order that finds no prepared transaction. `status` is that of the fence row,
+/// which was inserted as barred if it was missing. `by_hand` names the command that may have
+/// committed the branch manually.
 ///
 /// # Errors
-/// Stuck, unless the branch was barred or an operator says that it may stay.
+/// Stuck, unless the branch was barred or an operator accepts its changes.
 pub(in crate::store) fn roll_back_missing(
     key: BranchKey,
     status: i16,
@@ -47,7 +49,7 @@ pub(in crate::store) fn roll_back_missing(
     let BranchKey { xid, branch } = key;
     match status {
         BARRED => Ok(()),
-        // There is nothing to undo it with.
+        // XA has no undo record, so the changes can only be accepted.
         COMMITTED if policy == UndoPolicy::AcceptCurrent => Ok(()),
         COMMITTED => Err(PhaseTwoError::stuck(format!(
             "branch {branch} of transaction {xid} must roll back, but was committed here: \

@@ -12,8 +12,8 @@ pub(super) mod transaction;
 
 use super::tables::fence::Status;
 
-/// `status` of a branch's row in `accede_fence`. The row is written in the local transaction that
-/// is prepared, so nobody sees it before that is committed: who sees it knows that it happened.
+/// The `status` of a committed branch's row in `accede_fence`. The row is written in the prepared
+/// transaction, so its visibility proves that the transaction committed.
 pub(super) const COMMITTED: i16 = Status::Confirmed.column();
 /// `status` of a row that keeps a branch from being prepared late.
 pub(super) const BARRED: i16 = Status::Barred.column();
@@ -21,8 +21,8 @@ pub(super) const BARRED: i16 = Status::Barred.column();
 /// How a branch's local transaction ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ending {
-    /// With an undo record, and permanently.
+    /// It commits with an undo record (AT).
     Recorded,
-    /// Prepared by the database: nothing is recorded.
+    /// The database prepares it, without an undo record (XA).
     Prepared,
 }

@@ -8,14 +8,14 @@ use crate::{
     store::phase_two::finish::{BranchKey, Meta},
 };
 
-/// What all names of prepared transactions begin with, whatever the cluster.
+/// The prefix of all names of prepared transactions, in every cluster.
 const NAMESPACE: &str = "accede";
 
-/// What the names of a cluster's prepared transactions begin with. The cluster's id is in it, so
-/// that clusters which share a server never touch each other's.
+/// The prefix of a cluster's prepared transactions. It contains the cluster id, so that clusters
+/// that share a server never touch each other's transactions.
 ///
 /// # Errors
-/// [`Error::Configuration`] as long as no agent has tied the database to its cluster.
+/// [`Error::Configuration`] if no agent has bound the database to its cluster yet.
 pub(in crate::store) fn prefix(resource: &str, meta: &Meta) -> Result<String, Error> {
     let cluster: Uuid = meta.cluster_id.ok_or_else(|| {
         Error::Configuration(format!(
@@ -32,19 +32,19 @@ pub(in crate::store) fn of_transaction(prefix: &str, xid: Xid) -> String {
     format!("{prefix}{:016x}", xid.as_u64())
 }
 
-/// Whose part of a name that is.
+/// Parses the XID from the global transaction's part of a name.
 pub(in crate::store) fn transaction_of(prefix: &str, name: &str) -> Option<Xid> {
     let digits = name.strip_prefix(prefix)?;
     let xid = Xid::from_u64(u64::from_str_radix(digits, 16).ok()?)?;
     (of_transaction(prefix, xid) == name).then_some(xid)
 }
 
-/// A branch's name in one piece.
+/// A branch's full name as a single string.
 pub(in crate::store) fn of_branch(prefix: &str, key: BranchKey) -> String {
     format!("{}:{}", of_transaction(prefix, key.xid), key.branch)
 }
 
-/// Which branch of this cluster has the name.
+/// Parses a full name, or returns `None` if it is not that of a branch of this cluster.
 pub(in crate::store) fn branch_of(prefix: &str, name: &str) -> Option<BranchKey> {
     let (transaction, branch) = name.rsplit_once(':')?;
     let key = BranchKey {
@@ -97,7 +97,7 @@ mod tests {
         meta.cluster_id = Some(Uuid::from_bytes([0xab; 16]));
         let prefix = prefix("stock-db", &meta).expect("tied");
         assert_eq!(prefix, format!("accede:{}:", "ab".repeat(16)));
-        // The longest that MariaDB takes for this part.
+        // MariaDB allows at most 64 bytes for this part.
         let xid = Xid::from_u64(u64::MAX >> 1).expect("not zero");
         assert!(of_transaction(&prefix, xid).len() <= 64);
     }

@@ -22,16 +22,16 @@ use crate::{
 
 /// A pool that keeps branches open.
 pub(in crate::store) trait KeepsOpen: Watched + 'static {
-    /// The local transaction of one, on its connection. Dropped, it is rolled back.
+    /// An open branch's local transaction and connection. Dropping it rolls back.
     type Local: Send + 'static;
 
-    /// Those that are open.
+    /// The branches that are open.
     fn kept_open(&self) -> &KeptOpen<Open<Self::Local>>;
 
-    /// Whether a transaction waits for a connection.
+    /// Whether a transaction is waiting for a connection.
     fn has_waiters(&self) -> bool;
 
-    /// Ends one. Whatever comes of it, its connection is free then, or closed.
+    /// Ends an open branch. Whatever the outcome, its connection is then released or closed.
     fn end_local(
         &self,
         key: BranchKey,
@@ -39,30 +39,30 @@ pub(in crate::store) trait KeepsOpen: Watched + 'static {
         end: End,
     ) -> impl Future<Output = Vote> + Send;
 
-    /// Rolls one back; whether that is certain.
+    /// Rolls back an open branch. Returns whether the rollback is certain.
     fn roll_back_local(local: &mut Self::Local) -> impl Future<Output = bool> + Send;
 }
 
-/// What an open branch is told to do.
+/// How to end an open branch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::store) enum End {
     Prepare,
     CommitOnePhase,
 }
 
-/// How an open branch was to end, and did.
+/// The result of ending an open branch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::store) enum Vote {
-    /// As it was to, durably.
+    /// The branch was durably prepared or committed, as requested.
     Yes,
-    /// It is rolled back for certain.
+    /// The branch is known to have rolled back.
     No(String),
-    /// Nobody answered: the database must be asked.
+    /// No response arrived, so the outcome must be looked up in the database.
     Unknown(String),
 }
 
-/// An open branch. Dropped, it is rolled back and the coordinator told that the transaction must
-/// roll back: its application was told that the branch is done.
+/// An open branch. Dropping it rolls it back and makes the coordinator roll back the global
+/// transaction, because the application's commit has already returned success.
 #[derive(Debug)]
 pub(in crate::store) struct Open<L> {
     key: BranchKey,
@@ -71,21 +71,21 @@ pub(in crate::store) struct Open<L> {
 }
 
 impl<L> Open<L> {
-    /// Ends it for an order, whose answer tells the coordinator.
+    /// Ends the branch for an order, whose response reports the outcome to the coordinator.
     pub(super) async fn end<P: KeepsOpen<Local = L>>(mut self, pool: &P, end: End) -> Vote {
         let vote = pool.end_local(self.key, &mut self.local, end).await;
         self.outcome.reported_by_order();
         vote
     }
 
-    /// Rolls it back for an order; whether that is certain.
+    /// Rolls the branch back for an order. Returns whether the rollback is certain.
     pub(super) async fn roll_back<P: KeepsOpen<Local = L>>(mut self) -> bool {
         let rolled_back = P::roll_back_local(&mut self.local).await;
         self.outcome.reported_by_order();
         rolled_back
     }
 
-    /// Prepares it without an order, as it would have been without being kept open.
+    /// Prepares the branch without an order, as if it had never been kept open.
     async fn prepare_without_order<P: KeepsOpen<Local = L>>(mut self, pool: &P) {
         let prepare = pool.end_local(self.key, &mut self.local, End::Prepare);
         match prepare.await {
@@ -95,19 +95,19 @@ impl<L> Open<L> {
     }
 }
 
-/// A branch that the coordinator has taken.
+/// A branch that the coordinator has registered.
 pub(in crate::store) struct Joined<L> {
     pub(in crate::store) key: BranchKey,
-    /// Dropped before a message is sent, it withdraws the branch.
+    /// Withdraws the branch if it is dropped before the prepare is sent.
     pub(in crate::store) outcome: Outcome,
-    /// When its registration was sent, and how long after that it may be prepared.
+    /// When the registration was sent. The branch may be prepared until `give_up` after that.
     pub(in crate::store) sent: Instant,
     pub(in crate::store) give_up: Duration,
-    /// The branch stays open.
+    /// Set if the branch stays open.
     claim: Option<Claim<Open<L>>>,
 }
 
-/// Registers a branch, which may stay open if there is room.
+/// Registers a branch, which may stay open if a slot is free.
 ///
 /// # Errors
 /// The coordinator's refusal.
@@ -118,7 +118,7 @@ pub(in crate::store) async fn register<P: KeepsOpen>(
     payload: Bytes,
     wait_limit: Duration,
 ) -> Result<Joined<P::Local>, Refused> {
-    // A task that waits for a connection must not wait for this one.
+    // Do not hold on to this connection while another task is waiting for one.
     let claim = if pool.has_waiters() {
         None
     } else {
@@ -153,12 +153,12 @@ pub(in crate::store) async fn register<P: KeepsOpen>(
 }
 
 impl<L: Send + 'static> Joined<L> {
-    /// Whether it is to be [kept open](Self::keep).
+    /// Whether the branch is to be [kept open](Self::keep).
     pub(in crate::store) fn stays_open(&self) -> bool {
         self.claim.is_some()
     }
 
-    /// Keeps it open, and sees to it that it does not stay so for too long.
+    /// Keeps the branch open, and starts the background task that limits for how long.
     pub(in crate::store) fn keep<P: KeepsOpen<Local = L>>(self, pool: &P, local: L) {
         let Self {
             key,
@@ -167,7 +167,8 @@ impl<L: Send + 'static> Joined<L> {
             ..
         } = self;
         let Some(claim) = claim else { return };
-        // From now on it cannot be taken back without a word.
+        // From now on, dropping the branch dooms the transaction instead of just withdrawing the
+        // branch.
         outcome.sent = true;
         let open = Open {
             key,
@@ -197,7 +198,7 @@ async fn tend<P: KeepsOpen>(pool: P) {
                 drop(claim);
             });
             if patience.is_zero() {
-                // One connection for the task that waits; then it looks again.
+                // Free one connection for the waiting task, then check again.
                 break;
             }
         }
@@ -207,7 +208,7 @@ async fn tend<P: KeepsOpen>(pool: P) {
     }
 }
 
-/// Keeps none open any more, and prepares those that are.
+/// Stops keeping branches open, and prepares those that are open.
 pub(in crate::store) async fn end_all<P: KeepsOpen>(pool: &P) {
     pool.kept_open().allow(0);
     while let Some((open, claim)) = pool.kept_open().take_older(Duration::ZERO) {

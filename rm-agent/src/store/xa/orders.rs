@@ -13,7 +13,7 @@ use crate::{
     store::phase_two::finish::{BranchKey, Ended, PhaseTwoError, UndoPolicy},
 };
 
-/// A pool in whose database branches are looked for.
+/// A pool that can look up branches in its database.
 pub(in crate::store) trait FindsBranches: KeepsOpen {
     type BranchSearch: BranchSearch;
 
@@ -25,36 +25,37 @@ pub(in crate::store) trait FindsBranches: KeepsOpen {
     ) -> impl Future<Output = Result<Self::BranchSearch, PhaseTwoError>> + Send;
 }
 
-/// A branch that is not open here.
+/// The operations on a branch that this agent does not hold open.
 pub(in crate::store) trait BranchSearch: Send {
-    /// The command by which a person may have committed it.
+    /// The SQL command with which an operator may have committed the branch manually.
     const COMMITS_BY_HAND: &'static str;
 
-    /// Whether it is prepared.
+    /// Whether the branch is prepared.
     fn is_prepared(&mut self) -> impl Future<Output = Result<bool, PhaseTwoError>> + Send;
 
-    /// Commits what is prepared; false if there is nothing, or nothing that can be had now.
+    /// Commits the prepared transaction. Returns false if there is none, or it is not available
+    /// now.
     fn commit(&mut self) -> impl Future<Output = Result<bool, PhaseTwoError>> + Send;
 
-    /// The same, to roll it back.
+    /// Rolls back the prepared transaction. Returns false in the same cases as `commit`.
     fn roll_back(&mut self) -> impl Future<Output = Result<bool, PhaseTwoError>> + Send;
 
-    /// Makes sure that a branch which is not prepared never will be, nor commit. The status of its
-    /// row in `accede_fence`; `None` if an agent ends it at this moment, or has prepared it. Its own
-    /// row is invisible, and blocks this one, from before it is prepared until it has ended; so
-    /// this waits a moment at most.
+    /// Ensures that an unprepared branch can never be prepared or committed. Returns the status of
+    /// its row in `accede_fence`, or `None` if an agent is just ending the branch or has prepared
+    /// it. The branch's own uncommitted row blocks this insert from before the prepare until the
+    /// branch ends, so this waits only briefly.
     fn bar(&mut self) -> impl Future<Output = Result<Option<i16>, PhaseTwoError>> + Send;
 
-    /// Lets a moment pass before all that is repeated, if barring does not wait.
+    /// Pauses between attempts, for databases on which `bar` does not wait.
     fn pause(&mut self) -> impl Future<Output = ()> + Send {
         async {}
     }
 
-    /// Somebody was in the way each time.
+    /// The error to return when another session blocked every attempt.
     fn obstructed_error(&self) -> PhaseTwoError;
 }
 
-/// Prepares a branch. Durable when it returns, as its refusal is.
+/// Prepares a branch. Both success and refusal are durable when this returns.
 pub(in crate::store) async fn prepare_open<P: FindsBranches>(
     pool: &P,
     key: BranchKey,
@@ -94,8 +95,8 @@ pub(in crate::store) async fn prepare_open<P: FindsBranches>(
     Err(search.obstructed_error())
 }
 
-/// Commits a branch in one phase. Durable when it returns, as its refusal is; a repeat finds the
-/// branch's row.
+/// Commits a branch in one phase. Both success and refusal are durable when this returns, and a
+/// repeated order finds the fence row.
 pub(in crate::store) async fn commit_open<P: FindsBranches>(
     pool: &P,
     key: BranchKey,
@@ -115,7 +116,7 @@ pub(in crate::store) async fn commit_open<P: FindsBranches>(
         if attempt > 0 {
             search.pause().await;
         }
-        // It was prepared because it could not wait any longer.
+        // The branch may have been prepared because it could not stay open any longer.
         if search.commit().await? {
             return Ok(Ended::Finished);
         }
@@ -138,7 +139,7 @@ pub(in crate::store) async fn roll_back<P: FindsBranches>(
     if let Some(open) = pool.kept_open().take(key).await
         && open.roll_back::<P>().await
     {
-        // Nobody else has it, so nothing of it can come.
+        // Only this agent held the branch, so it cannot be prepared later and needs no fence.
         return Ok(());
     }
     let mut search = pool.search(key, payload).await?;

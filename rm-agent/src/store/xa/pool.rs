@@ -24,7 +24,7 @@ use crate::{
     },
 };
 
-/// What a pool keeps for XA.
+/// A pool's XA state.
 pub(in crate::store) struct XaState<DB: Concurrent> {
     known: Replaceable<DB::XaFacts>,
     kept_open: KeptOpen<Open<DB::Local>>,
@@ -46,24 +46,25 @@ impl<DB: Concurrent> AtPool<DB> {
         XaPool { at: self.clone() }
     }
 
-    /// What was found out about XA in its database.
+    /// The cached facts about the database's XA support.
     pub(in crate::store) fn xa_known(&self) -> &DB::XaFacts {
         DB::xa(self).known.get()
     }
 
-    /// The database is another one, or another cluster's: prepared transactions get other names.
+    /// Clears the cached facts after the database was replaced or has moved to another cluster,
+    /// which changes the names of prepared transactions.
     pub(crate) fn renew_xa(&self) {
         DB::xa(self).known.renew();
     }
 
-    /// Keeps so many branches open from now on; fewer, where the pool has too few connections for
-    /// that and other work.
+    /// Sets how many branches may be kept open. The limit is lowered if the pool would have too few
+    /// connections left for other work.
     pub(crate) fn keep_open(&self, most: usize) {
         let connections = self.sqlx_pool().options().get_max_connections();
         DB::xa(self).kept_open.allow_of(connections, most);
     }
 
-    /// Keeps none open any more, and prepares those that are.
+    /// Stops keeping branches open, and prepares those that are open.
     pub(crate) async fn end_open(&self) {
         open::end_all(self).await;
     }
@@ -143,7 +144,7 @@ impl<DB: Concurrent> XaPool<DB> {
         DB::check_xa(&self.at).await
     }
 
-    /// Nothing keeps a branch from beginning.
+    /// Checks the database, and applies backpressure while phase two has a backlog.
     async fn ready(&self) -> Result<(), Error> {
         self.check().await?;
         self.at.registrar().caught_up(self.resource()).await;

@@ -7,49 +7,50 @@ use crate::{
     limits,
 };
 
-/// What differs between databases.
+/// The database-specific rules for classifying statements.
 pub(in crate::store) struct Dialect {
     pub(in crate::store) tokenize: fn(&str) -> Result<Vec<Token>, LexError>,
     /// The command that opens, ends or prepares a transaction, if the statement is one.
     pub(in crate::store) control: fn(&str, &[Token]) -> Option<&'static str>,
     /// First words of statements that change nothing by themselves.
     pub(in crate::store) reading: &'static [&'static str],
-    /// Words with which even those may do something that only a prepared transaction keeps back.
+    /// Keywords with which even a reading statement may have effects that only a prepared
+    /// transaction holds back.
     pub(in crate::store) writing: &'static [&'static str],
-    /// First words of statements that write, here, what their count of rows says, and words that
-    /// make one do more than that.
+    /// `counted` holds the first words of statements whose row count shows whether they wrote, and
+    /// `uncounted` the keywords that make that count unreliable.
     pub(in crate::store) counted: &'static [&'static str],
     pub(in crate::store) uncounted: &'static [&'static str],
     /// Whether a function that the statement calls may write.
     pub(in crate::store) calls: fn(&str, &[Token]) -> bool,
 }
 
-/// What is known of a text.
+/// The classification of an SQL text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::store) struct Text {
-    /// Statements in it.
+    /// The number of statements.
     pub(in crate::store) statements: usize,
-    /// Whether it writes.
+    /// Whether the text writes.
     pub(in crate::store) writes: Writes,
 }
 
 /// Whether a text writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::store) enum Writes {
-    /// Not by itself.
+    /// The text does not write by itself.
     No,
-    /// If it counts a row.
+    /// The text writes if it reports an affected row.
     IfRows,
-    /// As far as can be seen from outside.
+    /// The text must be assumed to write.
     Yes,
 }
 
 impl Dialect {
-    /// Looks at a text; its words come with what is known of it.
+    /// Classifies SQL text, and also returns its tokens.
     ///
     /// # Errors
-    /// [`Error::TransactionControl`] if it has such a statement; [`Error::TooLarge`]; and
-    /// [`Error::Statement`] if its end cannot be seen.
+    /// [`Error::TransactionControl`] if it contains a transaction control statement,
+    /// [`Error::TooLarge`], or [`Error::Statement`] if it cannot be tokenized.
     pub(in crate::store) fn read(&self, sql: &str) -> Result<(Text, Vec<Token>), Error> {
         if sql.len() > limits::MAX_XA_SQL_BYTES {
             return Err(Error::TooLarge {
@@ -65,8 +66,8 @@ impl Dialect {
             statements: 0,
             writes: Writes::No,
         };
-        // Brackets are no shelter: a statement that the database takes there for one of its own
-        // body, as in BEGIN ATOMIC, is refused as well.
+        // Split at every semicolon, even inside parentheses. A control statement in a function
+        // body, as in BEGIN ATOMIC, is therefore refused as well.
         for statement in tokens.split(|token| token.is_symbol(';')) {
             let words = statement
                 .iter()

@@ -96,9 +96,9 @@ pub struct XaConnection<DB: Concurrent> {
     pub(in crate::store) at: AtPool<DB>,
     pub(in crate::store) pooled: PooledConnection<DB>,
     state: State,
-    /// `None`: it runs outside of any global transaction.
+    /// `None` outside a global transaction.
     pub(in crate::store) branch: Option<Branch<DB>>,
-    /// A statement has written, or may have done so unseen.
+    /// A statement has written, or may have done so.
     has_written: bool,
     retryable: bool,
 }
@@ -139,7 +139,7 @@ impl<DB: Concurrent> XaConnection<DB> {
         self.branch.as_ref().and_then(|branch| branch.xid)
     }
 
-    /// The connection, to prepare and describe statements.
+    /// Returns the connection, for preparing and describing statements.
     pub(in crate::store) fn pooled(&mut self) -> &mut PooledConnection<DB> {
         self.pooled.note_interruption(&self.state);
         &mut self.pooled
@@ -151,8 +151,8 @@ impl<DB: Concurrent> XaConnection<DB> {
         resumed.map_err(|error| broken_by(&mut self.state, error))
     }
 
-    /// Whether it is outside of any global transaction, and its pool requires one for
-    /// writes.
+    /// Whether the transaction is read-only because the pool requires a global transaction for
+    /// writes and there is none.
     fn only_reads(&self) -> bool {
         self.branch.is_none() && self.at.requires_transaction()
     }
@@ -203,8 +203,7 @@ impl<DB: Concurrent> XaConnection<DB> {
         DB::begin_non_branch(&mut self.pooled, &self.at, only_reads, Default::default()).await
     }
 
-    /// Runs one text. What is under way when the future is dropped leaves the transaction
-    /// fit for a rollback only.
+    /// Runs one SQL text. If the future is dropped midway, the transaction can only be rolled back.
     pub(in crate::store) async fn start(
         &mut self,
         statement: Statement<DB>,
@@ -223,8 +222,8 @@ impl<DB: Concurrent> XaConnection<DB> {
                 self.resume().await?;
                 self.begin().await.map_err(|error| self.fail_with(error))?;
             }
-            // Drops whatever a failed or cancelled statement did; the database knows
-            // whether there is such a savepoint.
+            // A rollback to a savepoint discards whatever a failed or canceled statement did. The
+            // database checks that the savepoint exists.
             State::Broken(_) | State::Busy if returns => self.resume().await?,
             State::Busy => return Err(self.mark_broken(CANCELLED)),
             State::Broken(reason) => return Err(self.mark_broken(&reason)),
@@ -242,9 +241,10 @@ impl<DB: Concurrent> XaConnection<DB> {
         })
     }
 
-    /// Hands on the steps of a text. The transaction is usable again once its last
-    /// statement has yielded something: who drops a stream of rows after that has seen
-    /// what it wanted. `recovers`: it stays unusable unless this text succeeds.
+    /// Streams the output of an SQL text and tracks the transaction's state. The transaction is
+    /// usable again once the last statement has yielded an item, because a caller that drops the
+    /// stream then has what it wanted. With `recovers`, it stays unusable unless this text
+    /// succeeds.
     fn follow<'c>(
         &'c mut self,
         watch: Watch<AtPool<DB>>,
@@ -303,8 +303,8 @@ impl<DB: Concurrent> XaConnection<DB> {
     }
 }
 
-/// What a failed statement leaves: the others as they were, or a transaction that can only be rolled
-/// back, to a savepoint perhaps.
+/// Updates the state after a failed statement. Either the earlier statements remain in effect, or
+/// the transaction can only be rolled back, possibly to a savepoint.
 fn after_error<DB: Concurrent>(
     state: &mut State,
     retryable: &mut bool,

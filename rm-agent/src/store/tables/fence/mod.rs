@@ -19,7 +19,7 @@ use crate::store::{
     transaction::{outcome::NotCommitted, watch::Watched},
 };
 
-/// How far a branch is.
+/// The progress of a branch, as recorded in its fence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Status {
     /// Phase one took effect.
@@ -28,16 +28,17 @@ pub(crate) enum Status {
     Confirmed,
     /// Phase two took effect, as a rollback.
     Cancelled,
-    /// Rolled back before phase one took effect, which it never can from now on.
+    /// Rolled back before phase one took effect, so phase one is now blocked permanently.
     Barred,
-    /// Of 3PC: it has heard that the commit is decided.
+    /// 3PC only: the branch has recorded that the commit is decided.
     PreCommitted,
-    /// A step of a saga that is being done. Never committed: only who does it sees it.
+    /// A saga step is running. This status is never committed, so only the step's own transaction
+    /// sees it.
     Running,
 }
 
 impl Status {
-    /// As the table keeps it.
+    /// The value stored in the `status` column.
     pub(in crate::store) const fn column(self) -> i16 {
         match self {
             Self::Tried => crate::store::phase_two::finish::LIVE,
@@ -69,7 +70,7 @@ impl Status {
             })
     }
 
-    /// For people.
+    /// The status as shown in messages.
     pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Self::Tried => "tried",
@@ -82,27 +83,27 @@ impl Status {
     }
 }
 
-/// A branch that is being tried.
+/// A branch whose try is about to commit.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Tried<'a> {
     pub(crate) key: BranchKey,
     pub(crate) resource: &'a str,
-    /// When it was registered.
+    /// When the registration was sent.
     pub(crate) sent: Instant,
-    /// How long after that the local commit may happen.
+    /// How long after `sent` the local commit is still allowed.
     pub(crate) give_up: Duration,
-    /// Kept in the row, for later steps.
+    /// Stored in the fence row for later phases.
     pub(crate) payload: Option<&'a [u8]>,
 }
 
-/// A branch of 3PC that was promised, and neither committed nor aborted.
+/// A 3PC branch that has promised to commit, and is neither committed nor aborted yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Promise {
     pub(crate) key: BranchKey,
     pub(crate) is_pre_committed: bool,
-    /// Since its last step, by the database's clock.
+    /// The time since the branch's last phase, by the database's clock.
     pub(crate) age: Duration,
-    /// What it was called with.
+    /// The arguments that the branch was called with.
     pub(crate) payload: Vec<u8>,
 }
 
@@ -123,48 +124,49 @@ impl Promise {
     }
 }
 
-/// A local transaction with its fence's row locked in it.
+/// A local transaction that has locked a fence row, and that row's status.
 pub(crate) type Opened<T> = Result<(T, Status), PhaseTwoError>;
 
-/// A database that keeps fences.
+/// A database that stores fences.
 pub(crate) trait Fences: Watched + 'static {
-    /// A local transaction, in the hands of the application.
+    /// The local transaction that is passed to the application's handlers.
     type Transaction: Send + 'static;
 
-    /// Opens the local transaction of a try, whose waits for locks end with `patience`.
+    /// Begins the local transaction of a try, with `patience` as its lock wait timeout.
     fn begin(&self, patience: Duration) -> BoxFuture<'_, Result<Self::Transaction, Error>>;
 
-    /// The same for a step of a saga or a message, on a connection of those that are kept for steps.
+    /// Begins the local transaction of a saga step or a message handler, on a connection from the
+    /// step pool.
     fn begin_step(
         &self,
         patience: Duration,
     ) -> BoxFuture<'_, Result<Self::Transaction, PhaseTwoError>>;
 
-    /// The local transaction belongs to this branch.
+    /// Assigns the local transaction to this branch.
     fn join(transaction: &mut Self::Transaction, key: BranchKey);
 
-    /// The session that runs it, if known.
+    /// The database session that runs the transaction, if known.
     fn backend(transaction: &Self::Transaction) -> Option<i64>;
 
-    /// Writes the fence's row and commits, durably, unless the branch was barred or its time is
-    /// over on the database's own clock.
+    /// Writes the fence row and commits durably, unless the branch was barred or its deadline has
+    /// passed on the database's clock.
     fn commit_tried<'t>(
         &'t self,
         transaction: &'t mut Self::Transaction,
         tried: Tried<'t>,
     ) -> BoxFuture<'t, Result<(), NotCommitted>>;
 
-    /// Opens a local transaction of phase two and locks the branch's row in it, which is written
-    /// as barred if it is not there. Never looks for a row that may be absent before it writes
-    /// one: databases that lock the gap would let two of us wait for each other.
+    /// Begins a phase-two transaction and locks the branch's fence row, inserting it as barred if
+    /// it is missing. Never reads before it inserts: with gap locks, two agents that did so would
+    /// deadlock.
     fn open<'t>(
         &'t self,
         key: BranchKey,
         resource: &'t str,
     ) -> BoxFuture<'t, Opened<Self::Transaction>>;
 
-    /// The same in the local transaction of a step, which began as such; the row is written as
-    /// [`Status::Running`] if it is not there.
+    /// Locks the fence row in a transaction from [`begin_step`](Self::begin_step), inserting it as
+    /// [`Status::Running`] if it is missing.
     fn claim<'t>(
         &'t self,
         transaction: &'t mut Self::Transaction,
@@ -172,15 +174,15 @@ pub(crate) trait Fences: Watched + 'static {
         resource: &'t str,
     ) -> BoxFuture<'t, Result<Status, PhaseTwoError>>;
 
-    /// What the branch's row, which this local transaction has locked, keeps.
+    /// Reads the payload from the fence row, which this transaction has locked.
     fn payload<'t>(
         &'t self,
         transaction: &'t mut Self::Transaction,
         key: BranchKey,
     ) -> BoxFuture<'t, Result<Option<Vec<u8>>, PhaseTwoError>>;
 
-    /// Writes the row that says that a subscription has received a message. False: it is there already.
-    /// Whoever writes the same at this moment is waited for.
+    /// Records in the inbox that a subscription has received a message. Returns false if that is
+    /// already recorded. Waits for a concurrent transaction that records the same message.
     fn receive<'t>(
         &'t self,
         transaction: &'t mut Self::Transaction,
@@ -188,13 +190,13 @@ pub(crate) trait Fences: Watched + 'static {
         subscription: &'t str,
     ) -> BoxFuture<'t, Result<bool, PhaseTwoError>>;
 
-    /// Commits the work on a message, durably.
+    /// Durably commits the transaction of a message handler.
     fn commit_received<'t>(
         &'t self,
         transaction: &'t mut Self::Transaction,
     ) -> BoxFuture<'t, Result<(), PhaseTwoError>>;
 
-    /// Sets the status and what the row keeps, if they are others, and commits, durably.
+    /// Updates the fence row's status and payload, if given, and commits durably.
     fn close<'t>(
         &'t self,
         transaction: &'t mut Self::Transaction,
@@ -203,8 +205,8 @@ pub(crate) trait Fences: Watched + 'static {
         payload: Option<&'t [u8]>,
     ) -> BoxFuture<'t, Result<(), PhaseTwoError>>;
 
-    /// Branches of an action that are promised or pre-committed and were not touched for so long,
-    /// the oldest first.
+    /// Lists an action's promised or pre-committed branches that have been unchanged for
+    /// `older_than`, oldest first.
     fn promises<'t>(
         &'t self,
         resource: &'t str,
@@ -212,10 +214,10 @@ pub(crate) trait Fences: Watched + 'static {
         limit: usize,
     ) -> BoxFuture<'t, Result<Vec<Promise>, PhaseTwoError>>;
 
-    /// Rolls back; a connection on which that fails is closed.
+    /// Rolls back, and closes the connection if that fails.
     fn roll_back(transaction: &mut Self::Transaction) -> BoxFuture<'_, ()>;
 
-    /// What the database said in a handler, as phase two takes it. Never stuck: only the handler
-    /// knows what is definite.
+    /// Converts a handler's database error into a phase-two error. The result is never stuck,
+    /// because only the handler knows whether a failure is permanent.
     fn failure(error: &sqlx::Error) -> PhaseTwoError;
 }

@@ -18,7 +18,7 @@ use crate::{
 };
 
 const TABLE: &str = "accede_fence";
-/// sqlx rolls everything back when a call of `begin()` fails or is dropped half-way.
+/// sqlx rolls back the whole transaction when a call of `begin()` fails or is canceled.
 const ROLLED_BACK: &str = "it was rolled back when the handler failed to begin a savepoint";
 
 impl<DB: OwnTables> Fences for AtPool<DB> {
@@ -101,8 +101,8 @@ impl<DB: OwnTables> Fences for AtPool<DB> {
         key: BranchKey,
         resource: &'t str,
     ) -> BoxFuture<'t, Opened<FencedTransaction<DB>>> {
-        // One that is there is locked and shown as it is. One whose transaction is committing at
-        // this moment is waited for.
+        // An existing row is locked and returned unchanged. If a transaction is just committing the
+        // row, the statement waits for it.
         let enter = enter::<DB>(TABLE, key, resource, Status::Barred);
         Box::pin(async move {
             let (mut pooled, rows) = DB::open(self, enter).await?;
@@ -290,7 +290,8 @@ async fn begin<DB: OwnTables>(
     })
 }
 
-/// Writes a branch's row with this status if it is not there, locks it, and shows its status.
+/// Builds the SQL that inserts a missing fence row with the status `otherwise`, locks the row and
+/// returns its status.
 fn enter<DB: OwnTables>(table: &str, key: BranchKey, resource: &str, otherwise: Status) -> String {
     let insert = format!(
         "INSERT INTO {table} (xid, branch_id, status, resource, created) \
@@ -316,8 +317,8 @@ fn status<DB: OwnTables>(rows: &[DB::Row]) -> Result<Status, PhaseTwoError> {
     Status::read(DB::read_int(row, 0).map_err(|error| DB::failure(&error))?)
 }
 
-/// Asks what is promised or pre-committed. In the words of the index `accede_fence_open`, so that
-/// the database finds it there.
+/// Builds the query for promised and pre-committed branches. Its condition repeats that of the
+/// index `accede_fence_open`, so that the database uses the index.
 pub(in crate::store) fn promises<DB: OwnTables>(
     resource: &str,
     older_than: Duration,

@@ -19,11 +19,11 @@ use crate::store::{
 pub struct FencedTransaction<DB: OwnTables> {
     pub(super) pool: AtPool<DB>,
     pub(super) pooled: PooledConnection<DB>,
-    /// Of a try; `None`: it finishes a branch.
+    /// Set for a try or a saga step; `None` for a transaction on a phase-two connection.
     pub(super) begun: Option<Begun<DB>>,
     pub(super) key: Option<BranchKey>,
-    /// The global decision is still to come, and what is done here may be taken back without a trace.
-    /// Not so with a step of a saga, which takes effect at once.
+    /// The global decision is still pending, so this work may be rolled back without a trace. False
+    /// for a saga step, which takes effect immediately.
     pub(super) is_undecided: bool,
 }
 
@@ -41,7 +41,7 @@ impl<DB: OwnTables> FencedTransaction<DB> {
         self.key.map(|key| key.branch)
     }
 
-    /// The branch for whose decision messages wait, if the transaction works for one.
+    /// The branch whose decision this transaction's messages must wait for, if any.
     pub(crate) fn undecided(&self) -> Option<(Xid, Option<u32>)> {
         let key = self.key.filter(|_| self.is_undecided)?;
         Some((key.xid, Some(key.branch)))
@@ -95,8 +95,8 @@ impl<DB: OwnTables> std::ops::DerefMut for FencedTransaction<DB> {
 
 impl<DB: OwnTables> Drop for FencedTransaction<DB> {
     fn drop(&mut self) {
-        // What finishes branches has few connections with settings of their own: one that
-        // is not given back clean is closed.
+        // The few phase-two connections have their own settings, so a dirty one is closed rather
+        // than rolled back.
         if self.begun.is_some() {
             self.pooled.abandon();
         }

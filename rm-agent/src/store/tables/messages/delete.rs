@@ -28,7 +28,7 @@ pub(super) async fn run<DB: OwnTables>(
     verify::<DB>(rows, &left)
 }
 
-/// Finds out whether the relay could do its writes, and changes nothing.
+/// Checks that the relay is allowed to make its writes, without changing anything.
 pub(super) async fn check<DB: OwnTables>(pool: &AtPool<DB>) -> Result<(), WriteError> {
     for (write, text) in [
         (DELETE, "DELETE FROM accede_outbox WHERE id = 0 AND 1 = 0"),
@@ -42,7 +42,7 @@ pub(super) async fn check<DB: OwnTables>(pool: &AtPool<DB>) -> Result<(), WriteE
     if !DB::ALWAYS_ROLLS_BACK {
         return Ok(());
     }
-    // Row triggers show only on a row, so delete one and roll back.
+    // Row triggers fire only if a row is affected, so delete one and roll back.
     let first = "SELECT id, message_id FROM accede_outbox ORDER BY id LIMIT 1";
     let rows = select(pool, first.to_owned(), |row| RowKey::read::<DB>(row, 0)).await?;
     if rows.is_empty() {
@@ -62,7 +62,7 @@ pub(super) async fn check<DB: OwnTables>(pool: &AtPool<DB>) -> Result<(), WriteE
     Err(DELETE.explain(pool, error).await)
 }
 
-/// Deletes the rows, and returns those that have their ids afterwards.
+/// Builds the SQL that deletes the rows and then selects any rows that still have their ids.
 fn statements<DB: OwnTables>(rows: &[RowKey]) -> String {
     let ids: Vec<String> = rows.iter().map(|row| row.id.to_string()).collect();
     format!(

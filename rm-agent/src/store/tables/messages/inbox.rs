@@ -14,11 +14,11 @@ use crate::{
 
 #[async_trait]
 pub(crate) trait Inbox {
-    /// Notes, in a branch of the task's global transaction, that a subscription has received a message.
-    /// False: it is noted already.
+    /// Records, in a branch of the task's global transaction, that a subscription has received a
+    /// message. Returns false if that is already recorded.
     async fn note_in_branch(&self, message: Uuid, subscription: &str) -> sqlx::Result<bool>;
 
-    /// Deletes what was received so long ago that it cannot come again.
+    /// Deletes the records of messages that are too old to be delivered again.
     async fn forget_received(&self, age: Duration) -> DbResult;
 }
 
@@ -35,7 +35,7 @@ impl<DB: InboxTables> Inbox for AtPool<DB> {
         let of_answers = age.saturating_sub(RESPONSE_EXPIRY_MARGIN);
         for (table, age) in [("accede_answer", of_answers), ("accede_inbox", age)] {
             let old = format!("received <= {}", DB::before(age));
-            // More grow old all the time, so a batch that is not full is the last.
+            // Rows keep expiring, so stop after the first batch that is not full.
             let beyond =
                 format!("SELECT 1 FROM {table} WHERE {old} LIMIT 1 OFFSET {INBOX_DELETE_BATCH}");
             let mut more = self.has(table).await?;
@@ -52,11 +52,12 @@ impl<DB: InboxTables> Inbox for AtPool<DB> {
     }
 }
 
-/// These tables in a local transaction of the application. Their statements run as its own do, so a
-/// branch takes them back when it is undone.
+/// Access to the inbox tables in one of the application's local transactions. The statements run
+/// like the application's own, so undoing a branch undoes them too.
 #[async_trait]
 pub(crate) trait InboxTables: OwnTables {
-    /// False: it is noted already. A note whose transaction is undecided is waited for.
+    /// Records a received message. Returns false if it is already recorded. If an undecided
+    /// transaction recorded it, waits for the decision.
     async fn note(tx: &mut AtConnection<Self>, id: Uuid, subscription: &str) -> sqlx::Result<bool>;
 
     async fn is_noted(

@@ -16,7 +16,7 @@ pub(crate) struct LeaseCandidate {
     owner: Uuid,
     /// Shown to operators.
     name: String,
-    /// What it wants to read; `None`: it wants to send.
+    /// The subscription that the agent wants to read, or `None` for the relay's lease.
     subscription: Option<String>,
 }
 
@@ -32,7 +32,8 @@ impl LeaseCandidate {
 
 #[async_trait]
 pub(crate) trait Leases {
-    /// Takes or keeps a lease for this long by the database's clock. False: somebody else has it.
+    /// Acquires or renews a lease for `term`, by the database's clock. Returns false if another
+    /// agent holds it.
     async fn apply_for_lease(&self, candidate: &LeaseCandidate, term: Duration) -> DbResult<bool>;
 }
 

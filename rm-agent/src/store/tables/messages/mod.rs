@@ -31,17 +31,17 @@ use crate::store::{phase_two::finish::PhaseTwoError, pool::AtPool};
 
 type DbResult<T = ()> = Result<T, PhaseTwoError>;
 
-/// Names a row of `accede_outbox` or `accede_parked` on any connection. Its id alone does not: a promoted
-/// replica or a restored database gives the same ids to other messages.
+/// Identifies a row of `accede_outbox` or `accede_parked` on any connection. The id alone is not
+/// enough: a promoted replica or a restored database reuses ids for other messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RowKey {
     pub(crate) id: i64,
-    /// As the table has it, which need not be a UUID.
+    /// The stored value, which need not be a UUID.
     pub(in crate::store) message_id: String,
 }
 
 impl RowKey {
-    /// From the columns `id, message_id` that begin at this one.
+    /// Reads the columns `id, message_id`, starting at `column`.
     fn read<DB: OwnTables>(row: &DB::Row, column: usize) -> Result<Self, sqlx::Error> {
         Ok(Self {
             id: DB::read_int(row, column)?,
@@ -49,7 +49,7 @@ impl RowKey {
         })
     }
 
-    /// The condition for this row.
+    /// The SQL condition that matches this row.
     fn matches<DB: OwnTables>(&self) -> String {
         format!(
             "id = {} AND message_id = {}",
@@ -59,16 +59,16 @@ impl RowKey {
     }
 }
 
-/// All of them, in a database of whatever kind.
+/// All message tables, in any kind of database.
 #[async_trait]
 pub(crate) trait MessageTables:
     Outbox + Inbox + Leases + Parked + Positions + Unsettled
 {
-    /// Whether there is this table. Databases of older versions do not have all.
+    /// Whether the table exists. Databases from older versions lack some tables.
     async fn has(&self, table: &'static str) -> DbResult<bool>;
 
-    /// How many messages wait in `accede_outbox` or `accede_parked`, and how long the first of them has.
-    /// Nothing if that is less than `at_least`.
+    /// The number of messages in `accede_outbox` or `accede_parked`, and the age of the first.
+    /// Returns zeros if that age is less than `at_least`.
     async fn backlog(&self, table: &'static str, at_least: Duration) -> DbResult<(u64, Duration)>;
 }
 
@@ -98,10 +98,10 @@ impl<DB: InboxTables> MessageTables for AtPool<DB> {
     }
 }
 
-/// Checks that subscribers can work there.
+/// Checks that the database has the inbox table, which subscribers need.
 ///
 /// # Errors
-/// [`Error::Schema`] if not.
+/// [`Error::Schema`] if it does not.
 pub(crate) async fn check<DB: OwnTables>(pool: &AtPool<DB>) -> Result<(), Error> {
     let ask = "SELECT message_id FROM accede_inbox LIMIT 0";
     let looked = DB::look(pool.phase_two(), ask.to_owned()).await;
@@ -111,7 +111,7 @@ pub(crate) async fn check<DB: OwnTables>(pool: &AtPool<DB>) -> Result<(), Error>
     ))
 }
 
-/// The error of a database that does not have one of these tables.
+/// Builds the error for a missing message table.
 pub(crate) fn no_table(table: &str) -> Error {
     let reason = format!("the table {table} does not exist");
     Error::Schema { reason }
@@ -163,7 +163,8 @@ fn decoded<DB: OwnTables, T: prost::Message + Default>(
     T::decode(&bytes[..]).map_err(|error| sqlx::Error::Decode(error.into()))
 }
 
-/// Words for people in a statement. They may quote a message, and no message may make the statement fail.
+/// Quotes human-readable text as an SQL literal. The text may cite a message, so it is truncated
+/// and stripped of NULs: no message may make the statement fail.
 fn text_literal<DB: OwnTables>(text: &str) -> String {
     let end = text.floor_char_boundary(accede_rules::limits::MAX_TEXT_BYTES);
     DB::text(&text[..end].replace('\0', " "))

@@ -54,7 +54,7 @@ pub(crate) async fn list<DB: InboxTables>(
     Ok(ListMessagesResponse { messages, more })
 }
 
-/// The rows of a table that are wanted, and one more, under the table's name.
+/// Builds a subquery, aliased to the table's name, for the matching rows up to one past the limit.
 fn matching<DB: InboxTables>(
     table: &str,
     wanted: &ListMessagesRequest,
@@ -65,7 +65,7 @@ fn matching<DB: InboxTables>(
             .message_id
             .as_deref()
             .map(|id| match (Uuid::parse_str(id), id.parse::<i64>()) {
-                // As programs write it into a column of text.
+                // Match the usual spellings of a UUID in a text column.
                 (Ok(id), _) => format!(
                     "message_id IN ('{id}', '{id:X}', '{0}', '{0:X}')",
                     id.simple()
@@ -216,7 +216,8 @@ pub(crate) async fn repair_messages<DB: InboxTables>(
     let mut tx = pool.begin_plain().await?;
     tx.begin_non_branch().await?;
     DB::send(tx.connection(), format!("DELETE FROM {table} WHERE {row}")).await?;
-    // The note keeps a repeat from taking effect. If it is there, the message has taken effect after all.
+    // The inbox row keeps a redelivery from taking effect. If it already exists, the message has
+    // taken effect after all.
     let id = Uuid::from_slice(&message.message_id).unwrap_or_default();
     if subscription.is_empty() || DB::note(&mut tx, id, subscription).await? {
         let values = [&message.id(), &message.topic, subscription, by, reason]
@@ -234,7 +235,7 @@ pub(crate) async fn repair_messages<DB: InboxTables>(
     tx.commit().await
 }
 
-/// The row of a message that was listed, perhaps before a failover.
+/// Finds the row of a listed message again, because a failover may have happened since the listing.
 async fn find_listed_row<DB: InboxTables>(
     pool: &AtPool<DB>,
     table: &str,

@@ -19,19 +19,19 @@ use crate::{
     },
 };
 
-/// What becomes of a message that the table holds.
+/// What the relay does with a message in the outbox.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Disposition {
-    /// It is to be sent.
+    /// Send the message.
     Send,
-    /// The global transaction that wrote it is not decided, or it needs manual repair.
+    /// Keep the message: its global transaction is undecided, or it needs manual repair.
     Wait,
-    /// The global transaction that wrote it was rolled back.
+    /// Delete the message, because its global transaction was rolled back.
     Drop,
 }
 
 impl Disposition {
-    /// As [`disposition`] tells it.
+    /// Decodes the number that [`disposition`] computes.
     pub(super) fn read(number: i64) -> Self {
         match number {
             0 => Self::Send,
@@ -44,30 +44,31 @@ impl Disposition {
 /// A message in the table.
 #[derive(Clone, Debug)]
 pub(crate) struct Waiting {
-    /// Its id is its place in the order.
+    /// The row's id determines the order of sending.
     pub(crate) row: RowKey,
     pub(crate) message: OutgoingMessage,
-    /// Why it cannot be sent as it is. `message` is then incomplete.
+    /// Why the message cannot be sent. If set, `message` is incomplete.
     pub(crate) defect: Option<String>,
     pub(crate) disposition: Disposition,
-    /// The last row of the table when this one was read. Only on a first page.
+    /// The table's last row at the time of the read. Set only on the first page.
     pub(crate) newest: Option<RowKey>,
 }
 
-/// An outbox, as the agent empties it.
+/// The relay's operations on an outbox.
 #[async_trait]
 pub(crate) trait Outbox: Send + Sync + 'static {
-    /// Waits until a message is written by this process. Others are found by looking.
+    /// Waits until this process writes a message. Messages from other processes are found by
+    /// polling.
     async fn written(&self);
 
-    /// Whether there is no message at all. Costs less than to read.
+    /// Whether the outbox is empty. Cheaper than a read.
     async fn is_empty(&self) -> DbResult<bool>;
 
-    /// The first messages, at most `limit`, in their order. Those of closed topics are left out.
+    /// Reads the first `limit` messages in order, skipping the topics in `closed`.
     async fn read(&self, limit: usize, closed: &[String]) -> DbResult<Vec<Waiting>>;
 
-    /// The same behind the id `after`, up to `end`. None if that row is gone: the database may be a
-    /// promoted replica, whose earlier rows this would skip.
+    /// Reads the next page, after the id `after` and up to `end`. Returns nothing if the row `end`
+    /// is gone: the database may be a promoted replica, whose earlier rows this would skip.
     async fn read_on(
         &self,
         after: i64,
@@ -76,8 +77,9 @@ pub(crate) trait Outbox: Send + Sync + 'static {
         closed: &[String],
     ) -> DbResult<Vec<Waiting>>;
 
-    /// The first messages without these rows. It costs a third, because it looks at no undo records and
-    /// fences: all messages of global transactions wait. `newest` is not known.
+    /// Reads the first messages except those in `without`. Costs a third of a full read because it
+    /// ignores undo records and fences, so all messages of global transactions are reported as
+    /// waiting. Does not set `newest`.
     async fn read_fast(
         &self,
         limit: usize,
@@ -91,15 +93,15 @@ pub(crate) trait Outbox: Send + Sync + 'static {
     /// Fails if the database would not let the relay delete what it sends.
     async fn check_delete(&self) -> Result<(), WriteError>;
 
-    /// Notes why a message can never be sent as it is.
+    /// Records why a message can never be sent unchanged.
     async fn set_aside(&self, row: &RowKey, problem: &str) -> DbResult;
 }
 
-/// A message that may be written.
+/// A validated message that is ready to be inserted.
 #[derive(Clone, Copy)]
 pub(crate) struct NewRow<'a> {
     pub(crate) message: &'a Message,
-    /// The undecided transaction that writes it, and the branch of that if it has a fence.
+    /// The undecided transaction that writes the message, and its branch if that has a fence.
     pub(crate) sender: Option<(Xid, Option<u32>)>,
 }
 
@@ -112,11 +114,11 @@ impl<'a> NewRow<'a> {
     }
 }
 
-/// The values follow.
+/// The start of the INSERT statement, up to its values.
 pub(in crate::store) const INSERT: &str = "INSERT INTO accede_outbox \
     (message_id, xid, branch_id, topic, ordering_key, headers, body, may_go_unheard) VALUES";
 
-/// The statement that writes a message, with its values in it.
+/// Builds the INSERT for a message, with its values inlined.
 pub(in crate::store) fn insert<DB: OwnTables>(NewRow { message, sender }: NewRow<'_>) -> String {
     let null = || "NULL".to_owned();
     let text = |text: Option<&str>| text.map_or_else(null, DB::text);
@@ -141,17 +143,17 @@ pub(in crate::store) fn insert<DB: OwnTables>(NewRow { message, sender }: NewRow
     )
 }
 
-/// Says what to do if a message cannot be written because its table is missing.
+/// Adds advice to the error if a message cannot be written because the table is missing.
 pub(in crate::store) fn explain<DB: OwnTables>(error: sqlx::Error) -> sqlx::Error {
     missing::<DB>("accede_outbox", "writing a message")(error).into()
 }
 
-/// What becomes of a row, as a number: 0 is [`Disposition::Send`], 1 [`Disposition::Wait`],
-/// 2 [`Disposition::Drop`].
+/// The SQL for a row's disposition: 0 is [`Disposition::Send`], 1 [`Disposition::Wait`], 2
+/// [`Disposition::Drop`].
 ///
-/// A branch of AT is undecided as long as its undo record is there, one with a fence as long as that is
-/// tried. Their markers say that they were rolled back. Asked in the statement that reads the messages:
-/// otherwise a rollback could delete the record in between.
+/// An AT branch is undecided while its undo record exists, and a fenced branch while its fence is
+/// tried. A marker shows that the branch was rolled back. This must be part of the statement that
+/// reads the messages, or a rollback could delete the record between the two.
 pub(super) fn disposition() -> String {
     format!(
         "CASE WHEN accede_outbox.xid IS NULL THEN 0 \
@@ -166,8 +168,8 @@ pub(super) fn disposition() -> String {
     )
 }
 
-/// Deletes messages that these transactions wrote and took back. Without their markers, nobody could tell
-/// them from those of committed ones.
+/// Deletes the messages of these transactions that were rolled back. Once the markers are purged,
+/// they could not be told apart from committed messages.
 pub(in crate::store) async fn drop_unsent<DB: OwnTables>(
     pool: &AtPool<DB>,
     branches: &[BranchKey],

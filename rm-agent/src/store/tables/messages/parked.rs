@@ -14,12 +14,12 @@ use crate::{
     store::{pool::AtPool, tables::own_tables::OwnTables},
 };
 
-/// Stands for a key, of whatever length and characters.
+/// A fixed-size digest of a key of any length and content.
 pub(super) fn digest(key: &str) -> String {
     Uuid::new_v5(&Uuid::nil(), key.as_bytes()).to_string()
 }
 
-/// The same for all messages that must be handled one after the other.
+/// An id shared by all messages that must be handled in order.
 pub(crate) fn key_id(message: &MessageDelivery) -> String {
     message.key.as_deref().map_or_else(|| message.id(), digest)
 }
@@ -29,12 +29,12 @@ pub(crate) fn key_id(message: &MessageDelivery) -> String {
 pub(crate) struct ParkReason {
     pub(crate) failures: u32,
     pub(crate) problem: String,
-    /// Until the next attempt; `None`: it needs manual repair.
+    /// The delay until the next attempt, or `None` if the message needs manual repair.
     pub(crate) pause: Option<Duration>,
 }
 
 impl ParkReason {
-    /// It only waits for an earlier one of its key.
+    /// The message waits only for an earlier message with the same key.
     pub(crate) const BEHIND: Self = Self {
         failures: 0,
         problem: String::new(),
@@ -46,7 +46,7 @@ impl ParkReason {
     }
 }
 
-/// A parked message whose turn has come.
+/// A parked message that is due for an attempt.
 #[derive(Debug)]
 pub(crate) struct Due {
     pub(crate) row: RowKey,
@@ -56,10 +56,10 @@ pub(crate) struct Due {
 
 #[async_trait]
 pub(crate) trait Parked {
-    /// Those of these [`key_id`]s of which a message is parked.
+    /// Returns those [`key_id`]s in `keys` that have a parked message.
     async fn parked_keys(&self, subscription: &str, keys: &[&str]) -> DbResult<HashSet<String>>;
 
-    /// Keeps a message, durably, unless it is there.
+    /// Durably parks a message, unless it is already parked.
     async fn park(
         &self,
         subscription: &str,
@@ -67,13 +67,14 @@ pub(crate) trait Parked {
         reason: &ParkReason,
     ) -> DbResult;
 
-    /// Some that are due and the first of their keys; or the one of this [`key_id`].
+    /// Returns a batch of due messages that are each first for their key, or only the one for the
+    /// [`key_id`] `key`.
     async fn due(&self, subscription: &str, key: Option<&str>) -> DbResult<Vec<Due>>;
 
-    /// Another attempt has failed.
+    /// Records another failed attempt.
     async fn park_again(&self, row: &RowKey, reason: &ParkReason) -> DbResult;
 
-    /// It has taken effect.
+    /// Deletes a parked message that has been handled.
     async fn unpark(&self, row: RowKey) -> DbResult;
 }
 

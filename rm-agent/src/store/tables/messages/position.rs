@@ -7,10 +7,10 @@ use crate::store::{pool::AtPool, tables::own_tables::OwnTables};
 
 #[async_trait]
 pub(crate) trait Positions {
-    /// In the broker's own words.
+    /// Reads the stored position, which is in the broker's own format.
     async fn position(&self, subscription: &str) -> DbResult<Option<String>>;
 
-    /// Stores it, durably.
+    /// Durably stores the position.
     async fn store_position(&self, subscription: &str, position: &str) -> DbResult;
 }
 

@@ -12,7 +12,7 @@ use crate::store::{
     xa::transaction::XaConnection,
 };
 
-/// Those of sqlx.
+/// Implements `Publish` for sqlx's own connection types.
 macro_rules! impl_publish {
     ($($connection:ident: $database:ident),*) => {$(
         impl Publish for $connection {
@@ -55,7 +55,7 @@ impl<DB: OwnTables> AtConnection<DB> {
 
 impl<DB: Concurrent + OwnTables> Publish for XaConnection<DB> {
     async fn publish(&mut self, message: Message) -> Result<MessageId, sqlx::Error> {
-        // The database shows it to nobody before it commits what it has prepared.
+        // The row is invisible until the prepared transaction commits, so it needs no sender.
         let insert = outbox::insert::<DB>(NewRow::new(&message, None)?);
         sqlx::raw_sql(sqlx::AssertSqlSafe(insert))
             .execute(&mut *self)

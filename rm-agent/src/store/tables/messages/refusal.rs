@@ -1,4 +1,5 @@
-//! Tells a database that refuses the relay's writes from one that is only busy or unreachable.
+//! Distinguishes a database that refuses the relay's writes from one that is only busy or
+//! unreachable.
 
 use crate::store::{
     phase_two::finish::PhaseTwoError,
@@ -26,10 +27,10 @@ pub(super) fn of_read<DB: OwnTables>(error: &sqlx::Error) -> PhaseTwoError {
 /// Why a write of the relay failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WriteError {
-    /// It fails until a person changes something. The text says what.
+    /// The write fails until an operator intervenes. The text gives the remedy.
     #[error("{0}")]
     Refused(String),
-    /// It may work the next time.
+    /// A retry may succeed.
     #[error(transparent)]
     Failed(#[from] PhaseTwoError),
 }
@@ -37,14 +38,14 @@ pub(crate) enum WriteError {
 /// A write without which the relay cannot work.
 #[derive(Clone, Copy)]
 pub(super) struct Write {
-    /// Follows "the relay cannot".
+    /// Completes the error message "the relay cannot …".
     pub(super) purpose: &'static str,
-    /// Follows `GRANT`.
+    /// Completes the suggested `GRANT …` statement.
     pub(super) privileges: &'static str,
 }
 
 impl Write {
-    /// Runs a text that may be repeated, and returns its rows.
+    /// Runs SQL that is safe to repeat, and returns its rows.
     pub(super) async fn run<DB: OwnTables>(
         self,
         pool: &AtPool<DB>,

@@ -17,7 +17,8 @@ use crate::{
 /// How many [`columns`] there are.
 pub(super) const COLUMNS: usize = 8;
 
-/// What [`read`] needs; the body only where a condition holds. What is too large stays in the database.
+/// The select list for [`read`], with the body only if the condition `with_body` holds. Oversized
+/// values are truncated or omitted.
 pub(super) fn columns<DB: OwnTables>(with_body: &str) -> String {
     let cut = |column, limit: usize| DB::as_bytes(&format!("SUBSTR({column}, 1, {})", limit + 1));
     format!(
@@ -34,7 +35,7 @@ pub(super) fn body_bytes<DB: OwnTables>(row: &DB::Row) -> Result<u64, sqlx::Erro
     count::<DB>(row, 7)
 }
 
-/// The message, and why it cannot be sent.
+/// Decodes a row into a message and, if it cannot be sent, the reason.
 pub(super) fn read<DB: OwnTables>(
     row: &DB::Row,
 ) -> Result<(OutgoingMessage, Option<String>), sqlx::Error> {
@@ -71,7 +72,7 @@ fn check(message: &OutgoingMessage, body_bytes: u64, age_ms: i64) -> Result<(), 
     } = message;
     let body_bytes = usize::try_from(body_bytes).unwrap_or(usize::MAX);
     message::check(topic, key.as_deref(), headers, body_bytes).map_err(|error| match error {
-        // Its advice is for a transaction that has yet to commit.
+        // Drop the error's advice, which is meant for a transaction that has not committed yet.
         crate::Error::TooLarge { what, limit } => {
             format!("{what} exceeds the limit of {limit} bytes")
         }

@@ -25,16 +25,16 @@ const KEEP: Write = Write {
 
 #[async_trait]
 pub(crate) trait Unsettled {
-    /// Keeps messages, durably.
+    /// Durably stores sent messages.
     async fn keep_unsettled(&self, messages: &Publish) -> Result<(), WriteError>;
 
-    /// Whether any are kept.
+    /// Whether any messages are stored.
     async fn has_unsettled(&self) -> DbResult<bool>;
 
-    /// The next few rows behind this one, in the order in which they were sent.
+    /// The next batch of rows after the id `after`, in the order in which they were sent.
     async fn unsettled(&self, after: i64) -> DbResult<Vec<(i64, Publish)>>;
 
-    /// Deletes those that were sent at least so long ago.
+    /// Deletes the messages that were sent at least `age` ago.
     async fn settle(&self, age: Duration) -> DbResult;
 }
 

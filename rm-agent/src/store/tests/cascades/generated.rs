@@ -1,6 +1,7 @@
-//! A property test: random graphs of foreign keys, random branches, and plain writers beside them.
+//! A property test with random graphs of foreign keys, random branches, and plain writes before the
+//! undo.
 //!
-//! `ACCEDE_TEST_SEED` sets the first seed, and `ACCEDE_TEST_STATEMENTS` how much is run.
+//! `ACCEDE_TEST_SEED` sets the first seed, and `ACCEDE_TEST_STATEMENTS` the size of the run.
 
 use std::{collections::BTreeSet, fmt::Write as _};
 
@@ -25,7 +26,7 @@ pub(in crate::store) fn seeds() -> std::ops::Range<u64> {
 /// Tables whose columns `a` and `b` each reference `id` or `code` of some table.
 pub(in crate::store) struct Graph {
     pub(in crate::store) schema: String,
-    /// Counts the rows that reference nothing.
+    /// Queries that count the rows with dangling references.
     orphans: Vec<String>,
 }
 
@@ -102,7 +103,7 @@ pub(in crate::store) struct Case {
     beside: Option<String>,
 }
 
-/// What a branch did.
+/// The table contents after a branch, and the row locks that it took.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::store) struct Outcome {
     rows: Vec<Vec<String>>,
@@ -110,7 +111,8 @@ pub(in crate::store) struct Outcome {
 }
 
 impl Case {
-    /// Plain writers come last, because they change the tables permanently.
+    /// Only the last third of the cases have a plain write, because it changes the tables
+    /// permanently.
     pub(in crate::store) fn new(number: u64, random: &mut Random) -> Self {
         Self {
             number,
@@ -119,8 +121,8 @@ impl Case {
         }
     }
 
-    /// Checks that the parser and the capture agree. To the parser, a row whose primary key a
-    /// cascade follows is deleted and inserted, so it also locks the unique values that stay.
+    /// Checks that the parser and the capture agree. The parser treats a row whose changed primary
+    /// key cascades as deleted and inserted, so it also locks the unchanged unique values.
     pub(in crate::store) fn compare(&self, parser: Option<Outcome>, capture: Option<Outcome>) {
         let moves = |sql: &String| sql.contains("SET id = ") && !sql.contains("SET id = id");
         match (parser, capture) {

@@ -1,5 +1,5 @@
-//! Tests rows that the second transaction misses or whose keys are taken. It acts on that result,
-//! so the first transaction must be decided first.
+//! Tests rows that the second transaction does not find, or whose keys are taken. It acts on that
+//! result, so it must wait until the first transaction is decided.
 
 use super::{
     ALL, CUSTOMERS, Case,
@@ -12,7 +12,7 @@ const USERS: &str = "
 CREATE TABLE app_user (id INT PRIMARY KEY, email VARCHAR(20) UNIQUE, visits INT);
 INSERT INTO app_user VALUES (1, 'a@x', 0), (2, 'b@x', 0), (3, 'c@x', 0);";
 
-/// Keys of several columns, and texts that are equal in other letters.
+/// A composite key with a text column, which some databases compare case-insensitively.
 const TEAMS: &str = "
 CREATE TABLE team (team INT, person VARCHAR(20), role VARCHAR(9), PRIMARY KEY (team, person));
 INSERT INTO team VALUES (1, 'Ann', 'a'), (1, 'Bob', 'b'), (2, 'Ann', 'c');";
@@ -33,7 +33,7 @@ INSERT INTO keyed VALUES (1, 'ann', ''), (1, 'bob', '');";
 
 pub(super) const CASES: &[Case] = &[
     Case {
-        name: "a key is taken by a row that may vanish",
+        name: "insert the primary key of an undecided new row",
         on: ALL,
         schema: USERS,
         tables: &["app_user"],
@@ -42,7 +42,7 @@ pub(super) const CASES: &[Case] = &[
         expected: Waits,
     },
     Case {
-        name: "a unique value is taken by a row that may vanish",
+        name: "set the unique value of an undecided new row",
         on: ALL,
         schema: USERS,
         tables: &["app_user"],
@@ -51,7 +51,7 @@ pub(super) const CASES: &[Case] = &[
         expected: Waits,
     },
     Case {
-        name: "get or create finds what may vanish",
+        name: "get-or-create finds an undecided new row",
         on: &[Postgres, Sqlite],
         schema: USERS,
         tables: &["app_user"],
@@ -60,7 +60,7 @@ pub(super) const CASES: &[Case] = &[
         expected: Waits,
     },
     Case {
-        name: "get or create finds one of several that may vanish",
+        name: "multi-row get-or-create finds an undecided new row",
         on: &[Postgres, Sqlite],
         schema: USERS,
         tables: &["app_user"],
@@ -71,7 +71,7 @@ pub(super) const CASES: &[Case] = &[
         expected: Waits,
     },
     Case {
-        name: "get or create by a query finds what may vanish",
+        name: "get-or-create with INSERT SELECT finds an undecided new row",
         on: &[Postgres, Sqlite],
         schema: USERS,
         tables: &["app_user"],
@@ -82,7 +82,7 @@ pub(super) const CASES: &[Case] = &[
         expected: Waits,
     },
     Case {
-        name: "get or create finds what may vanish",
+        name: "get-or-create finds an undecided new row",
         on: &[MariaDb],
         schema: USERS,
         tables: &["app_user"],
@@ -91,7 +91,7 @@ pub(super) const CASES: &[Case] = &[
         expected: Waits,
     },
     Case {
-        name: "get or create finds one of several that may vanish",
+        name: "multi-row get-or-create finds an undecided new row",
         on: &[MariaDb],
         schema: USERS,
         tables: &["app_user"],
@@ -100,7 +100,7 @@ pub(super) const CASES: &[Case] = &[
         expected: Waits,
     },
     Case {
-        name: "get or create finds what may vanish",
+        name: "get-or-create finds an undecided new row",
         on: &[Sqlite],
         schema: USERS,
         tables: &["app_user"],
@@ -109,7 +109,7 @@ pub(super) const CASES: &[Case] = &[
         expected: Waits,
     },
     Case {
-        name: "a row is not found that may come back",
+        name: "update misses a row whose deletion is undecided",
         on: ALL,
         schema: USERS,
         tables: &["app_user"],
@@ -118,7 +118,7 @@ pub(super) const CASES: &[Case] = &[
         expected: Waits,
     },
     Case {
-        name: "a row is not found by the name that it may get back",
+        name: "delete misses a unique value that an undo would restore",
         on: ALL,
         schema: USERS,
         tables: &["app_user"],
@@ -127,7 +127,7 @@ pub(super) const CASES: &[Case] = &[
         expected: Waits,
     },
     Case {
-        name: "a row is not as expected, and may be again",
+        name: "condition fails on a value that an undo would restore",
         on: ALL,
         schema: USERS,
         tables: &["app_user"],
@@ -136,7 +136,7 @@ pub(super) const CASES: &[Case] = &[
         expected: Waits,
     },
     Case {
-        name: "a row cannot be locked that may come back",
+        name: "locking read misses a row whose deletion is undecided",
         on: &[Postgres, MariaDb],
         schema: USERS,
         tables: &["app_user"],
@@ -148,7 +148,7 @@ pub(super) const CASES: &[Case] = &[
         expected: Waits,
     },
     Case {
-        name: "get or create finds what stays",
+        name: "get-or-create finds only a committed row",
         on: &[Postgres, Sqlite],
         schema: USERS,
         tables: &["app_user"],
@@ -159,7 +159,7 @@ pub(super) const CASES: &[Case] = &[
         expected: NoConflict,
     },
     Case {
-        name: "rows are not found that were never there",
+        name: "statements miss rows that never existed",
         on: ALL,
         schema: USERS,
         tables: &["app_user"],
@@ -172,7 +172,7 @@ pub(super) const CASES: &[Case] = &[
         expected: NoConflict,
     },
     Case {
-        name: "one of several is not there, and the other one was referred to",
+        name: "key list has a missing row and a row with an undecided child",
         on: ALL,
         schema: CUSTOMERS,
         tables: PURCHASES,
@@ -181,7 +181,7 @@ pub(super) const CASES: &[Case] = &[
         expected: NoConflict,
     },
     Case {
-        name: "get or create finds what stays",
+        name: "get-or-create finds only a committed row",
         on: &[MariaDb],
         schema: USERS,
         tables: &["app_user"],
@@ -190,7 +190,7 @@ pub(super) const CASES: &[Case] = &[
         expected: NoConflict,
     },
     Case {
-        name: "NULLs are not taken",
+        name: "NULLs do not conflict in a unique column",
         on: &[MariaDb],
         schema: USERS,
         tables: &["app_user"],
@@ -199,7 +199,7 @@ pub(super) const CASES: &[Case] = &[
         expected: NoConflict,
     },
     Case {
-        name: "NULLs are not taken",
+        name: "NULLs do not conflict in a unique column",
         on: &[Postgres, Sqlite],
         schema: USERS,
         tables: &["app_user"],
@@ -208,7 +208,7 @@ pub(super) const CASES: &[Case] = &[
         expected: NoConflict,
     },
     Case {
-        name: "an upsert leaves a row as it is that may vanish",
+        name: "upsert leaves an undecided new row unchanged",
         on: &[MariaDb],
         schema: USERS,
         tables: &["app_user"],
@@ -219,7 +219,7 @@ pub(super) const CASES: &[Case] = &[
         expected: Waits,
     },
     Case {
-        name: "an upsert changes a row that may vanish",
+        name: "upsert changes an undecided new row",
         on: &[MariaDb],
         schema: USERS,
         tables: &["app_user"],
@@ -230,7 +230,7 @@ pub(super) const CASES: &[Case] = &[
         expected: Waits,
     },
     Case {
-        name: "an upsert changes a row that may vanish",
+        name: "upsert changes an undecided new row",
         on: &[Postgres, Sqlite],
         schema: USERS,
         tables: &["app_user"],
@@ -241,7 +241,7 @@ pub(super) const CASES: &[Case] = &[
         expected: Waits,
     },
     Case {
-        name: "a row is replaced that may vanish",
+        name: "REPLACE hits an undecided new row",
         on: &[MariaDb, Sqlite],
         schema: USERS,
         tables: &["app_user"],
@@ -250,7 +250,7 @@ pub(super) const CASES: &[Case] = &[
         expected: Waits,
     },
     Case {
-        name: "a row with a key of several columns may come back",
+        name: "composite key misses a row whose deletion is undecided",
         on: ALL,
         schema: TEAMS,
         tables: &["team"],
@@ -259,7 +259,7 @@ pub(super) const CASES: &[Case] = &[
         expected: Waits,
     },
     Case {
-        name: "one row of several keys may come back",
+        name: "list of composite keys misses a row whose deletion is undecided",
         on: &[Postgres, MariaDb],
         schema: TEAMS,
         tables: &["team"],
@@ -268,7 +268,7 @@ pub(super) const CASES: &[Case] = &[
         expected: Waits,
     },
     Case {
-        name: "other rows of a key may come back",
+        name: "composite keys differ from that of the undecided deletion",
         on: ALL,
         schema: TEAMS,
         tables: &["team"],
@@ -280,7 +280,7 @@ pub(super) const CASES: &[Case] = &[
         expected: NoConflict,
     },
     Case {
-        name: "a row may come back whose key has other letters",
+        name: "key in another letter case misses an undecided deletion",
         on: &[MariaDb],
         schema: TEAMS,
         tables: &["team"],
@@ -289,7 +289,7 @@ pub(super) const CASES: &[Case] = &[
         expected: Waits,
     },
     Case {
-        name: "some of several rows may come back",
+        name: "key list includes a row whose deletion is undecided",
         on: ALL,
         schema: USERS,
         tables: &["app_user"],
@@ -298,7 +298,7 @@ pub(super) const CASES: &[Case] = &[
         expected: Waits,
     },
     Case {
-        name: "one of several names may come back",
+        name: "value list includes a unique value that an undo would restore",
         on: ALL,
         schema: USERS,
         tables: &["app_user"],
@@ -307,7 +307,7 @@ pub(super) const CASES: &[Case] = &[
         expected: Waits,
     },
     Case {
-        name: "several rows are there that are looked for",
+        name: "key list names only existing rows",
         on: ALL,
         schema: USERS,
         tables: &["app_user"],
@@ -316,7 +316,7 @@ pub(super) const CASES: &[Case] = &[
         expected: NoConflict,
     },
     Case {
-        name: "a row has a key for a while that may be taken back",
+        name: "temporarily use a key that an undo would restore",
         on: ALL,
         schema: USERS,
         tables: &["app_user"],
@@ -328,7 +328,7 @@ pub(super) const CASES: &[Case] = &[
         expected: WaitsThenFails,
     },
     Case {
-        name: "the row may come back to which one is to refer",
+        name: "insert a reference to a parent whose deletion is undecided",
         on: ALL,
         schema: CUSTOMERS,
         tables: PURCHASES,
@@ -337,7 +337,7 @@ pub(super) const CASES: &[Case] = &[
         expected: Waits,
     },
     Case {
-        name: "a row is left out as the one may come back to which it is to refer",
+        name: "INSERT IGNORE skips a row whose parent's deletion is undecided",
         on: &[MariaDb],
         schema: CUSTOMERS,
         tables: PURCHASES,
@@ -346,7 +346,7 @@ pub(super) const CASES: &[Case] = &[
         expected: Waits,
     },
     Case {
-        name: "a row is to refer to another one, which may come back",
+        name: "update a reference to a parent whose deletion is undecided",
         on: ALL,
         schema: CUSTOMERS,
         tables: PURCHASES,
@@ -355,7 +355,7 @@ pub(super) const CASES: &[Case] = &[
         expected: Waits,
     },
     Case {
-        name: "the row may vanish that refers to another one",
+        name: "delete a parent that has an undecided new child",
         on: ALL,
         schema: CUSTOMERS,
         tables: PURCHASES,
@@ -364,7 +364,7 @@ pub(super) const CASES: &[Case] = &[
         expected: Waits,
     },
     Case {
-        name: "some of the rows may vanish that an INSERT meets",
+        name: "INSERT IGNORE with SELECT hits an undecided new row",
         on: &[MariaDb],
         schema: USERS,
         tables: &["app_user"],
@@ -376,7 +376,7 @@ pub(super) const CASES: &[Case] = &[
         expected: Waits,
     },
     Case {
-        name: "a row of an array may come back",
+        name: "key array includes a row whose deletion is undecided",
         on: &[Postgres],
         schema: USERS,
         tables: &["app_user"],
@@ -385,7 +385,7 @@ pub(super) const CASES: &[Case] = &[
         expected: Waits,
     },
     Case {
-        name: "all rows of an array are there",
+        name: "key array names only existing rows",
         on: &[Postgres],
         schema: USERS,
         tables: &["app_user"],
@@ -394,7 +394,7 @@ pub(super) const CASES: &[Case] = &[
         expected: NoConflict,
     },
     Case {
-        name: "an INSERT looks first whether the row is there",
+        name: "INSERT WHERE NOT EXISTS finds an undecided new row",
         on: ALL,
         schema: USERS,
         tables: &["app_user"],
@@ -406,7 +406,7 @@ pub(super) const CASES: &[Case] = &[
         expected: Waits,
     },
     Case {
-        name: "an INSERT looks for a row that nobody has touched",
+        name: "INSERT WHERE NOT EXISTS finds an untouched row",
         on: ALL,
         schema: USERS,
         tables: &["app_user"],
@@ -419,7 +419,7 @@ pub(super) const CASES: &[Case] = &[
         expected: NoConflict,
     },
     Case {
-        name: "a row is met that is not as expected",
+        name: "upsert condition fails on an undecided value",
         on: &[Postgres, Sqlite],
         schema: USERS,
         tables: &["app_user"],
@@ -431,7 +431,7 @@ pub(super) const CASES: &[Case] = &[
         expected: Waits,
     },
     Case {
-        name: "a row is met that is to stay as it is",
+        name: "no-op upsert hits an undecided new row",
         on: &[MariaDb],
         schema: USERS,
         tables: &["app_user"],
@@ -440,7 +440,7 @@ pub(super) const CASES: &[Case] = &[
         expected: Waits,
     },
     Case {
-        name: "a generated key does not matter",
+        name: "insert with a generated key hits an undecided unique value",
         on: &[MariaDb],
         schema: VISITORS,
         tables: &["visitor"],
@@ -449,7 +449,7 @@ pub(super) const CASES: &[Case] = &[
         expected: Waits,
     },
     Case {
-        name: "generated keys are never taken",
+        name: "generated keys never conflict",
         on: &[MariaDb],
         schema: VISITORS,
         tables: &["visitor"],
@@ -458,7 +458,7 @@ pub(super) const CASES: &[Case] = &[
         expected: NoConflict,
     },
     Case {
-        name: "a generated key does not matter",
+        name: "insert with a generated key hits an undecided unique value",
         on: &[Sqlite],
         schema: NUMBERED,
         tables: &["numbered"],
@@ -467,7 +467,7 @@ pub(super) const CASES: &[Case] = &[
         expected: Waits,
     },
     Case {
-        name: "a number is looked for as a text",
+        name: "integer key given as text misses an undecided deletion",
         on: &[Sqlite],
         schema: NUMBERED,
         tables: &["numbered"],
@@ -476,7 +476,7 @@ pub(super) const CASES: &[Case] = &[
         expected: Waits,
     },
     Case {
-        name: "a unique number is looked for in another form",
+        name: "unique number in another notation misses an undecided deletion",
         on: &[Sqlite],
         schema: NUMBERED,
         tables: &["numbered"],
@@ -485,7 +485,7 @@ pub(super) const CASES: &[Case] = &[
         expected: Waits,
     },
     Case {
-        name: "a row is not as expected that is known by its name",
+        name: "condition fails on an undecided value of a row found by unique key",
         on: ALL,
         schema: USERS,
         tables: &["app_user"],
@@ -494,7 +494,7 @@ pub(super) const CASES: &[Case] = &[
         expected: Waits,
     },
     Case {
-        name: "a row is not as expected that has another name",
+        name: "condition fails on an undecided value of a row found in another letter case",
         on: &[Sqlite],
         schema: NUMBERED,
         tables: &["numbered"],
@@ -503,7 +503,7 @@ pub(super) const CASES: &[Case] = &[
         expected: Waits,
     },
     Case {
-        name: "a row without a number may come back",
+        name: "WITHOUT ROWID table with an undecided deletion",
         on: &[Sqlite],
         schema: KEYED,
         tables: &["keyed"],
@@ -512,7 +512,7 @@ pub(super) const CASES: &[Case] = &[
         expected: NoConflict,
     },
     Case {
-        name: "a row without a number may come back",
+        name: "WITHOUT ROWID table with an undecided deletion",
         on: &[Sqlite],
         schema: KEYED,
         tables: &["keyed"],

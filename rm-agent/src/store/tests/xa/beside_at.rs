@@ -60,7 +60,7 @@ pub(in crate::store::tests) async fn xa_beside_at_is_refused_rows_of_an_undecide
     assert_eq!(refused.code, RefusalCode::LockWaitTimedOut);
     assert_eq!(refused.holder, Some(xid(1)));
     assert_eq!(g.prepared().await, 0);
-    // Its own locks are gone, too: the undo finds the row free.
+    // The refused branch has released its local locks, so the undo finds the row unlocked.
     g.f.roll_back(xid(1), 1).await.expect("undone");
     g.f.registrar.end(xid(1));
     g.prepare_beside_at(2, TAKE).await.expect("prepared");
@@ -85,7 +85,7 @@ pub(in crate::store::tests) async fn xa_beside_at_savepoint_rollback_discards_ro
     let g = XaFixture::<DB>::new().await;
     let mut tx = g.xa.begin_beside_at_in(xid(1)).await.expect("begins");
     let unseen = run(&mut tx, "TRUNCATE heap").await;
-    let error = unseen.expect_err("its rows are not seen");
+    let error = unseen.expect_err("TRUNCATE has no row images");
     assert!(matches!(own(&error), Error::Statement { .. }), "{error}");
     for sql in [
         "SAVEPOINT a",
@@ -117,7 +117,7 @@ pub(in crate::store::tests) async fn xa_beside_at_prepares_locking_reads_but_not
     g.prepare_beside_at(1, lock).await.expect("prepared");
     assert_eq!(g.prepared().await, 1);
     g.roll_back(1).await.expect("rolled back");
-    // Outside of any global transaction it is a plain one.
+    // Outside a global transaction, this begins a plain local transaction.
     g.f.registrar.take_events();
     let mut tx = g.xa.begin_beside_at().await.expect("begins");
     run(&mut tx, TAKE).await.expect("taken");

@@ -30,12 +30,12 @@ pub(in crate::store::tests) async fn xa_prepare_fails_after_rollback_deadline_or
         matches!(own(&error), Error::RolledBackMeanwhile { .. }),
         "{error}"
     );
-    // The give-up time has passed.
+    // The branch's commit deadline has passed.
     g.f.registrar
         .answer(ScriptedResponse::GiveUp(Duration::ZERO));
     let error = g.prepare(2, TAKE).await.expect_err("too late");
     assert!(matches!(own(&error), Error::GaveUp { .. }), "{error}");
-    // The coordinator says no.
+    // The coordinator refuses the registration.
     let decided = RefusalCode::AlreadyDecided;
     g.f.registrar.answer(ScriptedResponse::Refuse(decided));
     let error = g.prepare(3, TAKE).await.expect_err("refused");
@@ -51,7 +51,7 @@ pub(in crate::store::tests) async fn xa_prepare_fails_after_rollback_deadline_or
     );
     assert_eq!(g.prepared().await, 0);
     assert_eq!(g.stock().await, BEFORE);
-    // The rows are free.
+    // No branch still locks the row.
     g.f.execute(TAKE).await;
 }
 
@@ -59,7 +59,7 @@ pub(in crate::store::tests) async fn a_prepare_whose_connection_breaks_is_doomed
     DB: Server,
 >() {
     let g = XaFixture::<DB>::new().await;
-    // Before the last message.
+    // The session is terminated before the prepare is sent.
     let mut tx = g.xa.begin_in(xid(1)).await.expect("begins");
     run(&mut tx, TAKE).await.expect("updates");
     let session = sqlx::query(DB::SESSION).fetch_one(&mut tx).await;
@@ -67,7 +67,7 @@ pub(in crate::store::tests) async fn a_prepare_whose_connection_breaks_is_doomed
     DB::terminate(g.f.pool.plain(), session).await;
     let error = tx.commit().await.expect_err("broken");
     assert_doomed_or_withdrawn(&g.f, &error);
-    // In the middle of it.
+    // The session is terminated during the prepare.
     g.f.execute(&DB::dies_on_insert("accede_fence", "1 = 1"))
         .await;
     let error = g.prepare(2, TAKE).await.expect_err("broken");
@@ -90,10 +90,12 @@ pub(in crate::store::tests) async fn xa_branch_can_only_roll_back_after_a_cancel
         let slow = format!("{TAKE} AND {}", DB::SLOW);
         assert!(polled(1, run(&mut tx, &slow)).await.is_none());
         if goes_on {
-            let error = run(&mut tx, "SELECT 1").await.expect_err("half-way");
+            let error = run(&mut tx, "SELECT 1")
+                .await
+                .expect_err("a statement was canceled");
             assert!(matches!(own(&error), Error::Broken { .. }), "{error}");
         }
-        let error = tx.commit().await.expect_err("half-way");
+        let error = tx.commit().await.expect_err("a statement was canceled");
         assert!(matches!(own(&error), Error::Broken { .. }), "{error}");
     }
     assert!(g.f.registrar.take_events().is_empty());
@@ -113,7 +115,7 @@ pub(in crate::store::tests) async fn xa_branch_dropped_at_any_poll_reports_its_r
         assert_events_match_outcome(&g.f.registrar.take_events(), result.is_none(), times);
         g.roll_back_patiently(number).await;
         assert_eq!(g.prepared().await, 0, "after {times} polls");
-        // No connection went back with an open transaction: the row is free.
+        // The row is unlocked, because no connection returned to the pool with an open transaction.
         let free = "UPDATE stock SET count = 10 WHERE product = 1";
         timeout(SOON, g.f.execute(free)).await.expect("free");
         if let Some(result) = result {
@@ -123,7 +125,7 @@ pub(in crate::store::tests) async fn xa_branch_dropped_at_any_poll_reports_its_r
                 break;
             }
         }
-        assert!(times < 500, "it ends at some time");
+        assert!(times < 500, "the call never completes");
     }
 }
 
@@ -138,7 +140,9 @@ pub(in crate::store::tests) async fn xa_savepoint_rollback_recovers_from_a_cance
             sqlx::raw_sql(sql).execute(&mut tx).await.expect(sql);
         }
         assert!(polled(1, run(&mut tx, &slow)).await.is_none());
-        let error = run(&mut tx, "SELECT 1").await.expect_err("half-way");
+        let error = run(&mut tx, "SELECT 1")
+            .await
+            .expect_err("a statement was canceled");
         assert!(matches!(own(&error), Error::Broken { .. }), "{error}");
         if back {
             for sql in [
@@ -154,7 +158,7 @@ pub(in crate::store::tests) async fn xa_savepoint_rollback_recovers_from_a_cance
             tx.commit().await.expect("prepared");
             g.commit(1).await.expect("committed");
         } else {
-            let error = tx.commit().await.expect_err("half-way");
+            let error = tx.commit().await.expect_err("a statement was canceled");
             assert!(matches!(own(&error), Error::Broken { .. }), "{error}");
             assert!(g.f.registrar.take_events().is_empty());
             assert_eq!(g.stock().await, BEFORE);
@@ -187,7 +191,7 @@ pub(in crate::store::tests) async fn xa_branch_can_only_roll_back_after_a_deadlo
     let (one, two) = tokio::join!(run(&mut left, other), run(&mut right, TAKE));
     let error = match (one, two) {
         (Err(error), Ok(_)) | (Ok(_), Err(error)) => error,
-        other => panic!("one of them gives way: {other:?}"),
+        other => panic!("exactly one must be the deadlock victim: {other:?}"),
     };
     assert!(is_retryable(&error), "{error}");
     left.rollback().await.expect("rolls back");

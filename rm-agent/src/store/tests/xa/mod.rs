@@ -25,42 +25,43 @@ use crate::{
     },
 };
 
-/// A database whose sessions write side by side, and which can prepare what they did.
+/// A database server, which supports concurrent writers and prepared transactions.
 pub(in crate::store) trait Server: TestDatabase + Concurrent {
-    /// Asks a session for its number.
+    /// A query that returns the session's id.
     const SESSION: &'static str;
 
-    /// Sets the isolation level of a session, without the level.
+    /// The start of the statement that sets a session's isolation level.
     const SET_LEVEL: &'static str;
 
-    /// Ends a session, as an operator would; returns when it has ended.
+    /// Terminates a session, as an operator could, and waits until it has ended.
     fn terminate(pool: &Pool<Self>, session: i64) -> BoxFuture<'_, ()>;
 
-    /// A trigger `die` that ends the session which inserts such a row.
+    /// SQL that creates a trigger `die`, which terminates any session that inserts a matching row.
     fn dies_on_insert(table: &str, condition: &str) -> String;
 
-    /// Drops the trigger.
+    /// SQL that drops the trigger `die`.
     fn survives(table: &str) -> String;
 
-    /// Makes a trigger `touch` that writes into the column `note` of a changed row of `stock`.
+    /// SQL that creates a trigger `touch`, which sets the column `note` of each updated row of
+    /// `stock`.
     const TOUCH: &'static str;
 
-    /// Drops it.
+    /// SQL that drops the trigger `touch`.
     const UNTOUCH: &'static str;
 
-    /// A function `note` that writes a row into `heap` and returns 1.
+    /// SQL that creates a function `note`, which inserts a row into `heap` and returns 1.
     const NOTE: &'static str;
 
-    /// The command that rolls back what is prepared, without its name.
+    /// The command that rolls back a prepared transaction, without the name.
     const ROLL_BACK_PREPARED: &'static str;
 
-    /// Names that look like ours, or not at all.
+    /// Names for other programs' prepared transactions, some of which resemble the agent's.
     fn foreign_names(url: &str, ours: &str) -> Vec<String>;
 
-    /// Prepares a transaction of somebody else's, and closes its session.
+    /// Prepares a transaction as another program would, and closes its session.
     fn prepare_foreign<'a>(url: &'a str, name: &'a str, sql: &'a str) -> BoxFuture<'a, ()>;
 
-    /// What the database calls a prepared branch, which was registered with this payload.
+    /// The database's name for a prepared branch that was registered with this payload.
     fn name<'a>(pool: &'a AtPool<Self>, key: BranchKey, payload: &'a [u8])
     -> BoxFuture<'a, String>;
 }
@@ -72,11 +73,11 @@ CREATE TABLE heap (note TEXT);";
 
 pub(in crate::store) const TAKE: &str = "UPDATE stock SET count = count - 1 WHERE product = 1";
 
-/// The products, and what is left of them.
+/// The initial rows of `stock`, as product and count.
 pub(in crate::store) const BEFORE: [&str; 2] = ["1,10", "2,20"];
 pub(in crate::store) const TAKEN: [&str; 2] = ["1,9", "2,20"];
 
-/// Long enough for whatever must happen.
+/// A generous timeout for events that must happen.
 pub(super) const SOON: Duration = Duration::from_secs(60);
 
 pub(in crate::store) struct XaFixture<DB: Server> {
@@ -92,12 +93,12 @@ pub(in crate::store) fn at_level<DB: Server>(level: &'static str) -> PoolOptions
     })
 }
 
-/// What ends the branches of a pool.
+/// Returns the pool's XA implementation of phase two.
 pub(in crate::store) fn ends<DB: Server>(pool: &AtPool<DB>) -> &dyn XaPhaseTwo {
     DB::prepares(pool).expect("it prepares")
 }
 
-/// Runs a statement in a branch and has it prepared.
+/// Runs a statement in a branch and prepares it.
 pub(in crate::store) async fn prepare<DB: Server>(
     xa: &XaPool<DB>,
     number: u64,
@@ -117,7 +118,8 @@ impl<DB: Server> XaFixture<DB> {
         configure: impl FnOnce(AtPoolBuilder<DB>) -> AtPoolBuilder<DB>,
     ) -> Self {
         let f = Fixture::with(STOCK, configure).await;
-        // Databases share a server, and so the names of what is prepared there.
+        // Use a unique cluster id, because test databases share a server and its names of prepared
+        // transactions.
         let cluster = *uuid::Uuid::new_v4().as_bytes();
         let tied = ledger::claim_cluster(f.pool.phase_two(), cluster).await;
         tied.expect("tied");
@@ -133,7 +135,7 @@ impl<DB: Server> XaFixture<DB> {
         prepare(&self.xa, number, sql).await
     }
 
-    /// What a branch was registered with.
+    /// The payload that a branch was registered with, or a dummy if it was not registered.
     pub(in crate::store) fn payload(&self, number: u64) -> Bytes {
         match self.f.registrar.payload(xid(number), 1) {
             none if none.is_empty() => Bytes::from_static(&[0; 8]),
@@ -170,7 +172,7 @@ impl<DB: Server> XaFixture<DB> {
             .await
     }
 
-    /// Repeats the order while a session that still ends is in its way, as the coordinator does.
+    /// Retries the rollback while a closing session blocks it, as the coordinator does.
     pub(in crate::store) async fn roll_back_patiently(&self, number: u64) {
         let rolled_back = async {
             while let Err(error) = self.roll_back(number).await {
@@ -203,8 +205,8 @@ impl<DB: Server> XaFixture<DB> {
     }
 }
 
-/// A session that could still say that it was ended has not committed; of one that broke nobody
-/// knows.
+/// Checks the report after a lost session. If the database sent an error, the branch did not commit
+/// and is withdrawn. If the connection just broke, the outcome is unknown and the branch is doomed.
 pub(super) fn assert_doomed_or_withdrawn(f: &Fixture<impl TestDatabase>, error: &sqlx::Error) {
     use super::registrar::Event::{Doomed, Registered, Withdrawn};
 

@@ -21,7 +21,7 @@ use crate::{
     },
 };
 
-/// Runs a statement in a branch; the number of its session.
+/// Runs a statement in a branch, and returns the id of its session.
 async fn branch<DB: Server>(pool: &AtPool<DB>, number: u64, sql: &str) -> Result<i64, sqlx::Error> {
     let mut tx = pool.xa().begin_in(xid(number)).await?;
     let session = sqlx::query(DB::SESSION).fetch_one(&mut tx).await?;
@@ -31,7 +31,7 @@ async fn branch<DB: Server>(pool: &AtPool<DB>, number: u64, sql: &str) -> Result
 }
 
 impl<DB: Server> XaFixture<DB> {
-    /// With a pool that keeps branches open.
+    /// Creates a fixture whose pool keeps branches open.
     pub(in crate::store) async fn keeping() -> Self {
         let fixture = Self::new().await;
         *fixture.f.registrar.keeps_open.lock() = true;
@@ -39,13 +39,13 @@ impl<DB: Server> XaFixture<DB> {
         fixture
     }
 
-    /// Another agent, which keeps no branches open.
+    /// The pool of another agent, which keeps no branches open.
     fn another(&self) -> AtPool<DB> {
         let url = &self.f.url;
         self.f.another(url, |builder| builder.max_connections(4))
     }
 
-    /// Another agent, which keeps some.
+    /// The pool of another agent, which keeps branches open.
     fn another_keeping(&self, url: &str, connections: u32) -> AtPool<DB> {
         let pool = self
             .f
@@ -54,7 +54,7 @@ impl<DB: Server> XaFixture<DB> {
         pool
     }
 
-    /// Opens a branch that stays open; its session.
+    /// Runs a branch that stays open, and returns the id of its session.
     pub(in crate::store) async fn open(&self, number: u64) -> i64 {
         let open = self.f.pool.kept_open().len();
         let session = branch(&self.f.pool, number, TAKE).await;
@@ -78,7 +78,7 @@ impl<DB: Server> XaFixture<DB> {
         self.end(pool, number, End::Prepare).await
     }
 
-    /// Repeats an order while a session is in its way, as the coordinator does.
+    /// Retries an order while another session blocks it, as the coordinator does.
     pub(in crate::store) async fn end_patiently(
         &self,
         pool: &AtPool<DB>,
@@ -94,21 +94,21 @@ impl<DB: Server> XaFixture<DB> {
             }
         };
         let ended = timeout(SOON, repeat).await;
-        ended.expect("it gets out of the way")
+        ended.expect("the blocking session ends")
     }
 
-    /// What is left of the first product.
+    /// The remaining stock of product 1.
     async fn left(&self) -> i64 {
         let left = "SELECT count FROM stock WHERE product = 1";
         self.f.number(left).await
     }
 }
 
-/// Why an order was refused.
+/// Expects a refused order, and returns the reason.
 pub(in crate::store) fn refused(ended: Result<Ended, PhaseTwoError>) -> String {
     match ended {
         Ok(Ended::Refused(why)) => why,
-        other => panic!("expected a no, got {other:?}"),
+        other => panic!("expected a refusal, got {other:?}"),
     }
 }
 
@@ -127,7 +127,7 @@ pub(in crate::store::tests) async fn xa_one_phase_commit_is_idempotent<DB: Serve
         g.f.registrar.take_events(),
         [Event::Registered(xid(1), 1, 0), Event::Over(xid(1), 1)]
     );
-    // Its connection serves others again.
+    // The branch's connection is usable again.
     branch(&g.f.pool, 2, "SELECT 1").await.expect("reads");
 }
 
@@ -143,7 +143,7 @@ pub(in crate::store::tests) async fn xa_one_phase_commit_needs_no_extra_round_tr
         assert_eq!(g.one_phase(&pool, number).await, Ok(Ended::Finished));
         least_after = least_after.min(trips.take());
     }
-    assert_eq!(least, 3, "BEGIN, what session it is, UPDATE");
+    assert_eq!(least, 3, "BEGIN, session id query, UPDATE");
     assert_eq!(least_after, 1, "the fence's row and COMMIT");
 }
 
@@ -161,7 +161,7 @@ pub(in crate::store::tests) async fn prepare_order_prepares_an_open_xa_branch_id
     assert_eq!(g.left().await, 9);
     let (reason, ..) = stuck(g.vote(&g.f.pool, 1).await);
     assert!(reason.contains("was run manually"), "{reason}");
-    // Prepared, then decided alone after all.
+    // A one-phase commit also works on a branch that is already prepared.
     g.open(2).await;
     assert_eq!(g.vote(&g.f.pool, 2).await, Ok(Ended::Prepared));
     assert_eq!(g.one_phase(&g.f.pool, 2).await, Ok(Ended::Finished));
@@ -172,9 +172,9 @@ pub(in crate::store::tests) async fn rollback_order_rolls_back_an_open_xa_branch
     let g = &XaFixture::<DB>::keeping().await;
     g.open(1).await;
     g.roll_back(1).await.expect("rolled back");
-    assert!(g.fences().await.is_empty(), "nothing of it can come");
+    assert!(g.fences().await.is_empty(), "no fence is needed");
     assert_eq!(g.left().await, 10);
-    // A repeat finds nothing, and bars it.
+    // A repeated rollback finds no branch, and inserts a barring fence.
     g.roll_back(1).await.expect("barred");
     assert_eq!(g.fences().await, [3]);
     assert!(refused(g.one_phase(&g.f.pool, 1).await).contains("is gone"));
@@ -195,7 +195,7 @@ pub(in crate::store::tests) async fn open_xa_branch_with_a_lost_session_votes_no
     }
     assert_eq!(g.fences().await, [3, 3]);
     assert_eq!(g.left().await, 10);
-    // The rollback of the third goes through as well.
+    // A rollback also succeeds for a branch whose session is gone.
     let session = g.open(3).await;
     DB::terminate(g.f.pool.plain(), session).await;
     g.roll_back(3).await.expect("barred");
@@ -210,7 +210,7 @@ pub(in crate::store::tests) async fn agent_that_does_not_hold_an_open_xa_branch_
     g.open(1).await;
     refused(g.one_phase(&elsewhere, 1).await);
     assert_eq!(g.fences().await, [3]);
-    // The open one comes late.
+    // The agent that holds the branch open tries to commit it too late.
     let why = refused(g.one_phase(&g.f.pool, 1).await);
     assert!(why.contains("rolled back"), "{why}");
     g.open(2).await;
@@ -227,7 +227,7 @@ pub(in crate::store::tests) async fn agents_racing_to_commit_an_open_xa_branch_a
     let mut taken = 0;
     for number in 1..30 {
         g.open(number).await;
-        // Who comes first changes.
+        // Vary which agent gets there first.
         let here = async {
             if number % 3 == 0 {
                 tokio::task::yield_now().await;
@@ -252,7 +252,7 @@ pub(in crate::store::tests) async fn agents_racing_to_commit_an_open_xa_branch_a
     }
 }
 
-/// The rows that bar some never keep others from ending.
+/// Inserting barring fences never blocks the commits of branches with adjacent keys.
 pub(in crate::store::tests) async fn open_xa_branches_commit_while_adjacent_branches_are_barred<
     DB: Server,
 >() {
@@ -267,7 +267,7 @@ pub(in crate::store::tests) async fn open_xa_branches_commit_while_adjacent_bran
         let ended = g.one_phase(&g.f.pool, number).await;
         assert_eq!(ended, Ok(Ended::Finished), "{number}");
     });
-    // Second branches, of which there is no trace.
+    // Roll back each transaction's second branch, which never ran.
     let elsewhere = &elsewhere;
     let bar = (10..22).map(|number| async move {
         let key = BranchKey {
@@ -309,10 +309,12 @@ pub(in crate::store::tests) async fn open_xa_branch_yields_its_connection_to_a_w
     assert_eq!(pool.kept_open().len(), 1);
     let _busy = pool.plain().acquire().await.expect("there is one");
     let started = clock::now();
-    branch(&pool, 2, "SELECT 1").await.expect("gets one");
+    branch(&pool, 2, "SELECT 1")
+        .await
+        .expect("gets a connection");
     assert!(
         clock::now() - started < limits::XA_KEPT_OPEN,
-        "it is waited for"
+        "the connection is released before the keep-open timeout"
     );
     assert_eq!(pool.kept_open().len(), 0);
 }
@@ -358,7 +360,7 @@ pub(in crate::store::tests) async fn xa_outcome_is_read_from_the_database_after_
         let pool = g.another_keeping(&url, 4);
         branch(&pool, number, TAKE).await.expect("kept open");
         trips.drop_responses(true);
-        // The database does what it is told, and nobody hears of it.
+        // The database executes the command, but its response is lost.
         let lost = g.end(&pool, number, end).await;
         assert!(
             matches!(lost, Err(PhaseTwoError::Unavailable { .. })),

@@ -36,7 +36,7 @@ pub(in crate::store::tests) async fn commit_of_a_prepared_xa_branch_is_idempoten
         assert_eq!(g.fences().await, [1]);
         assert_eq!(g.prepared().await, 0);
     }
-    // Nothing reverses it.
+    // A committed branch cannot be rolled back, even by force.
     let (reason, ..) = stuck(g.roll_back(1).await);
     assert!(reason.contains("was committed here"), "{reason}");
     stuck(g.roll_back_by(&g.f.pool, 1, UndoPolicy::Forced).await);
@@ -59,7 +59,7 @@ pub(in crate::store::tests) async fn rollback_of_a_prepared_xa_branch_is_idempot
         reason.contains("it was already rolled back here"),
         "{reason}"
     );
-    // Somebody rolled back by hand, and nothing tells of it.
+    // A branch with neither a prepared transaction nor a fence row, as after a manual rollback.
     let (reason, ..) = stuck(g.commit(7).await);
     assert!(
         reason.contains("neither the prepared transaction"),
@@ -75,7 +75,7 @@ pub(in crate::store::tests) async fn xa_transaction_without_writes_or_locks_is_n
     g.f.execute(DB::NOTE).await;
     for sql in [
         "SELECT count FROM stock",
-        // What found no row to change.
+        // Writes that match no row.
         "UPDATE stock SET count = 0 WHERE product = 77",
         "DELETE FROM stock WHERE product = 77",
     ] {
@@ -83,11 +83,11 @@ pub(in crate::store::tests) async fn xa_transaction_without_writes_or_locks_is_n
         assert!(g.f.registrar.take_events().is_empty(), "{sql}");
         assert_eq!(g.prepared().await, 0);
     }
-    // Nor is what sent nothing.
+    // A transaction without statements is not a branch either.
     let tx = g.xa.begin_in(xid(1)).await.expect("begins");
     tx.commit().await.expect("nothing");
     assert!(g.f.registrar.take_events().is_empty());
-    // A function that writes, and locks that must last.
+    // These are branches: they call a function that writes, or take locks that must be held.
     for (number, sql) in [
         (2, "SELECT note()"),
         (3, "SELECT * FROM stock WHERE product = 2 FOR UPDATE"),
@@ -136,7 +136,7 @@ pub(in crate::store::tests) async fn xa_runs_statements_unchanged_but_refuses_tr
         .await
         .expect("reads its own writes");
     assert_eq!(DB::read_int(&row, 1).expect("a number"), 5);
-    assert_eq!(row.len(), 2, "no column of ours");
+    assert_eq!(row.len(), 2, "no image columns are added");
     tx.commit().await.expect("prepared");
     g.commit(1).await.expect("committed");
     assert_eq!(g.stock().await, ["1,10", "2,5"]);
@@ -165,7 +165,7 @@ pub(in crate::store::tests) async fn xa_takes_three_round_trips_in_phase_one_and
         prepare(&xa, number, "SELECT 1").await.expect("read");
         reading = reading.min(trips.take());
     }
-    // PostgreSQL is asked whether a function has written.
+    // PostgreSQL needs one more round trip, to ask whether a function has written.
     let asks = usize::from(DB::ON == On::Postgres);
     assert_eq!(reading, 3 + asks);
 }
@@ -178,16 +178,16 @@ pub(in crate::store::tests) async fn xa_transaction_outside_a_global_transaction
     assert_eq!(tx.xid(), None);
     run(&mut tx, TAKE).await.expect("updates");
     let error = sqlx::raw_sql("COMMIT").execute(&mut tx).await;
-    assert!(error.is_err(), "ended by its methods only");
+    assert!(error.is_err(), "a COMMIT statement is refused");
     tx.commit().await.expect("commits");
     assert_eq!(g.stock().await, TAKEN);
     let tx = g.xa.begin().await.expect("begins");
     tx.rollback().await.expect("rolls back");
-    // A scope that promises to check row locks.
+    // XA is refused in a `global_lock` scope, because it cannot check row locks.
     let error = global_lock(async { g.xa.begin().await.expect_err("refused") }).await;
     assert!(error.to_string().contains("use the AT pool"), "{error}");
     assert!(g.f.registrar.take_events().is_empty());
-    // The task's own transaction.
+    // Inside a global transaction, `begin` joins it.
     let of_task = inside(xid(9), async { g.xa.begin().await.expect("begins").xid() }).await;
     assert_eq!(of_task, Some(xid(9)));
 }
@@ -235,7 +235,8 @@ pub(in crate::store::tests) async fn fences_of_ended_xa_branches_are_purged<DB: 
     g.commit(1).await.expect("committed");
     g.roll_back(2).await.expect("barred");
     assert_eq!(g.fences().await, [1, 3]);
-    // It stays as long as an older statement runs anywhere on the server, of another test say.
+    // Retry, because the fence stays while an older statement runs on the server, such as another
+    // test's.
     while g.fences().await != [3] {
         ledger::purge_markers(&g.f.pool, Ledger::FENCES, &[key(1)])
             .await
@@ -243,7 +244,7 @@ pub(in crate::store::tests) async fn fences_of_ended_xa_branches_are_purged<DB: 
     }
 }
 
-/// Branches that cross with the rollbacks of their neighbours never wait for each other.
+/// Prepares and concurrent rollbacks of branches with adjacent keys never block each other.
 pub(in crate::store::tests) async fn xa_fences_with_adjacent_keys_do_not_block_each_other<
     DB: Server,
 >() {
@@ -259,7 +260,7 @@ pub(in crate::store::tests) async fn xa_fences_with_adjacent_keys_do_not_block_e
             let sql = format!("UPDATE stock SET count = 0 WHERE product = {number}");
             prepare(&xa, number, &sql).await.map_err(|e| e.to_string())
         });
-        // The order for another one, of which there is no trace.
+        // Roll back the transaction's second branch, which never ran.
         work.spawn(async move {
             let key = BranchKey {
                 branch: 2,
@@ -270,7 +271,7 @@ pub(in crate::store::tests) async fn xa_fences_with_adjacent_keys_do_not_block_e
         });
     }
     while let Some(done) = work.join_next().await {
-        done.expect("ran").expect("nothing meets");
+        done.expect("ran").expect("no lock conflict");
     }
     for number in 100..160 {
         g.commit(number).await.expect("committed");
@@ -290,7 +291,7 @@ pub(in crate::store::tests) async fn prepared_xa_branches_do_not_exhaust_the_poo
     assert_eq!(g.stock().await.len(), 7);
 }
 
-/// What a pool's own names for prepared transactions are not.
+/// The agent neither lists nor ends prepared transactions whose names are not its own.
 pub(in crate::store::tests) async fn foreign_prepared_transactions_are_ignored<DB: Server>() {
     let g = XaFixture::<DB>::new().await;
     g.prepare(1, TAKE).await.expect("prepared");
@@ -310,7 +311,8 @@ pub(in crate::store::tests) async fn foreign_prepared_transactions_are_ignored<D
     assert_eq!((young.ours, young.old.len()), (1, 0));
     g.roll_back(1).await.expect("rolled back");
     for name in &foreign {
-        // Still there. Some servers let go of it when its session has ended.
+        // The foreign transaction must still exist. Retry, because some servers release it only
+        // after its session has ended.
         let roll_back = format!("{} {name}", DB::ROLL_BACK_PREPARED);
         let gone = async {
             while g.f.try_execute(&roll_back).await.is_err() {
