@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_future_gets_so_far_and_can_go_on() {
+    async fn polled_stops_at_the_limit_and_the_future_can_resume() {
         let mut future = pin!(async {
             tokio::task::yield_now().await;
             tokio::task::yield_now().await;
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_cancel_point_stops_only_a_future_that_may_be_dropped() {
+    async fn cancel_point_yields_only_inside_polled() {
         let steps = || async {
             cancel_point().await;
             7

@@ -24,9 +24,9 @@ use tracing::{
 
 /// Grants everything.
 #[derive(Default)]
-struct Yes(AtomicU32);
+struct GrantAll(AtomicU32);
 
-impl Registrar for Yes {
+impl Registrar for GrantAll {
     fn register(&self, _: Registration) -> BoxFuture<'_, Result<Registered, Refused>> {
         let branch = self.0.fetch_add(1, Ordering::Relaxed) + 1;
         let give_up = Duration::from_secs(60);
@@ -102,7 +102,7 @@ async fn take_one(tx: &mut AtTransaction) {
 }
 
 #[tokio::test]
-async fn a_branch_of_one_statement_is_ten_calls() {
+async fn single_statement_branch_has_a_fixed_statement_overhead() {
     tracing::subscriber::set_global_default(Log).expect("the only one");
     let folder = tempfile::tempdir().expect("a folder");
     let url = format!("sqlite://{}", folder.path().join("stock.db").display());
@@ -110,7 +110,7 @@ async fn a_branch_of_one_statement_is_ten_calls() {
     let pool = AtPool::builder(&url)
         .resource("stock-db")
         .max_connections(1)
-        .connect(Arc::new(Yes::default()))
+        .connect(Arc::new(GrantAll::default()))
         .await
         .expect("prepared");
     sqlx::raw_sql(

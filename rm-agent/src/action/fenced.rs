@@ -68,7 +68,7 @@ impl<F: Fences> Fenced<F> {
             Job::Commit => self.commit(work, tx, status).await?,
             Job::PreCommit => {
                 let may = self
-                    .go_by_table(work, tx, status, Knows::PreCommitted)
+                    .apply_decision_table(work, tx, status, Knows::PreCommitted)
                     .await?;
                 if may == May::PreCommit {
                     return Ok(Ended::PreCommitted);
@@ -136,7 +136,7 @@ impl<F: Fences> Fenced<F> {
     }
 
     /// Does what a participant of 3PC may do about what it knows; answers with that.
-    async fn go_by_table<A: Action<Transaction = F::Transaction>>(
+    async fn apply_decision_table<A: Action<Transaction = F::Transaction>>(
         &self,
         work: Work<'_, A>,
         tx: &mut F::Transaction,
@@ -160,11 +160,11 @@ impl<F: Fences> Fenced<F> {
             // What was opened is left as it was.
             May::Ask | May::Choose | May::Rest => F::roll_back(tx).await,
             May::Never => {
-                let goes = match knows {
+                let decision = match knows {
                     Knows::RollingBack => "rolls back",
                     _ => "commits",
                 };
-                return Err(work.contradiction(status, goes));
+                return Err(work.contradiction(status, decision));
             }
         }
         Ok(may)
@@ -208,7 +208,7 @@ struct Undo {
 
 impl<A> Work<'_, A> {
     /// What cannot be if everybody kept to the protocol.
-    fn contradiction(&self, status: Status, goes: &str) -> PhaseTwoError {
+    fn contradiction(&self, status: Status, decision: &str) -> PhaseTwoError {
         let BranchKey { xid, branch } = self.branch;
         let found = match status {
             Status::Barred => {
@@ -222,7 +222,7 @@ impl<A> Work<'_, A> {
             ),
         };
         PhaseTwoError::stuck(format!(
-            "transaction {xid} {goes} and branch {branch} was tried, {found}; fix the \
+            "transaction {xid} {decision} and branch {branch} was tried, {found}; fix the \
              affected data manually, then repair with skip"
         ))
     }
@@ -236,8 +236,8 @@ impl<F: Fences> Engine<F::Transaction> for Fenced<F> {
     ) -> Result<A::Output, A::Error> {
         let fences = &self.0;
         let xid = call.context.xid();
-        let patience = patience(&call.context);
-        let registration = call.registration(patience);
+        let wait_limit = try_wait_limit(&call.context);
+        let registration = call.registration(wait_limit);
         let sent = clock::now();
         let register = async {
             let registered = call.registrar.register(registration).await?;
@@ -248,7 +248,7 @@ impl<F: Fences> Engine<F::Transaction> for Fenced<F> {
         };
         // Side by side: neither needs the other's answer.
         let watch = Watch::new(fences, Some(xid), None);
-        let (begun, registered) = join(watch.over(fences.begin(patience)), register).await;
+        let (begun, registered) = join(watch.over(fences.begin(wait_limit)), register).await;
         let (mut tx, (registered, mut outcome)) = match (begun, registered) {
             (Ok(tx), Ok(registered)) => (tx, registered),
             (Ok(mut tx), Err(refused)) => {
@@ -347,7 +347,9 @@ impl<F: Fences> Engine<F::Transaction> for Fenced<F> {
             payload,
         };
         let (mut tx, status) = self.0.open(branch, action.resource()).await?;
-        let done = self.go_by_table(work, &mut tx, status, knows).await;
+        let done = self
+            .apply_decision_table(work, &mut tx, status, knows)
+            .await;
         if done.is_err() {
             F::roll_back(&mut tx).await;
         }
@@ -356,7 +358,7 @@ impl<F: Fences> Engine<F::Transaction> for Fenced<F> {
 }
 
 /// How long a try waits for the coordinator, a connection and each of the database's locks.
-pub(super) fn patience(context: &TransactionContext) -> Duration {
+pub(super) fn try_wait_limit(context: &TransactionContext) -> Duration {
     let left = context.remaining();
     left.map_or(limits::LOCK_WAIT, |left| left.min(limits::LOCK_WAIT))
 }

@@ -256,7 +256,7 @@ pub(crate) trait Callable<A, E, O>: Send + Sync {
 
 pub(crate) struct Bound<A: Action> {
     action: A,
-    place: OnceLock<Binding<A::Transaction>>,
+    binding: OnceLock<Binding<A::Transaction>>,
 }
 
 struct Binding<T: sealed::TransactionKind> {
@@ -266,8 +266,8 @@ struct Binding<T: sealed::TransactionKind> {
 
 impl<A: Action> Bound<A> {
     pub(crate) fn new(action: A) -> Arc<Self> {
-        let place = OnceLock::new();
-        Arc::new(Self { action, place })
+        let binding = OnceLock::new();
+        Arc::new(Self { action, binding })
     }
 
     fn engine(
@@ -276,8 +276,10 @@ impl<A: Action> Bound<A> {
         let not_started = || PhaseTwoError::Failed {
             reason: self.not_started().to_string(),
         };
-        let place = self.place.get();
-        place.map(|place| &place.engine).ok_or_else(not_started)
+        let binding = self.binding.get();
+        binding
+            .map(|binding| &binding.engine)
+            .ok_or_else(not_started)
     }
 
     fn not_started(&self) -> Error {
@@ -295,15 +297,15 @@ impl<A: Action> Callable<A::Arguments, A::Error, A::Output> for Bound<A> {
         arguments: A::Arguments,
     ) -> BoxFuture<'_, Result<A::Output, A::Error>> {
         Box::pin(async move {
-            let place = self.place.get().ok_or_else(|| self.not_started())?;
+            let binding = self.binding.get().ok_or_else(|| self.not_started())?;
             let payload = arguments::encode(A::VERSION, &arguments, self.action.resource())?;
             let call = Call {
                 action: &self.action,
                 context,
-                registrar: &place.registrar,
+                registrar: &binding.registrar,
                 payload,
             };
-            place.engine.begin(call, arguments).await
+            binding.engine.begin(call, arguments).await
         })
     }
 
@@ -324,8 +326,8 @@ impl<A: Action> Unbound for Bound<A> {
         registrar: Arc<dyn Registrar>,
     ) -> Result<Arc<dyn Finish>, Error> {
         let engine = <A::Transaction as sealed::TransactionKind>::engine(pools, database)?;
-        let place = Binding { engine, registrar };
-        if self.place.set(place).is_err() {
+        let binding = Binding { engine, registrar };
+        if self.binding.set(binding).is_err() {
             return Err(Error::Configuration(format!(
                 "the action {:?} is already served by another agent; create one for each agent",
                 self.action.resource()
@@ -405,12 +407,14 @@ pub(crate) async fn catch_panic<T>(
     match ended {
         Ok(result) => result,
         Err(panic) => {
-            let said = panic
+            let message = panic
                 .downcast_ref::<&str>()
-                .map(|said| (*said).to_owned())
+                .map(|message| (*message).to_owned())
                 .or_else(|| panic.downcast_ref::<String>().cloned());
-            let said = said.unwrap_or_else(|| "no message".to_owned());
-            Err(HandlerError::retry(format!("the handler panicked: {said}")))
+            let message = message.unwrap_or_else(|| "no message".to_owned());
+            Err(HandlerError::retry(format!(
+                "the handler panicked: {message}"
+            )))
         }
     }
 }

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use accede_proto::Xid;
 use accede_rules::three_phase::{Knows, May};
 
-use super::{Action, Call, Engine, arguments, fenced::patience, run_handler, sealed};
+use super::{Action, Call, Engine, arguments, fenced::try_wait_limit, run_handler, sealed};
 use crate::{
     agent::Pools,
     error::Error,
@@ -59,7 +59,7 @@ impl Engine<Unfenced> for UnfencedEngine {
         call: Call<'_, A>,
         arguments: A::Arguments,
     ) -> Result<A::Output, A::Error> {
-        let registration = call.registration(patience(&call.context));
+        let registration = call.registration(try_wait_limit(&call.context));
         let xid = registration.xid;
         let registered = call.registrar.register(registration).await;
         let registered = registered.map_err(Error::from)?;

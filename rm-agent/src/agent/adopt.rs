@@ -124,40 +124,40 @@ async fn still_open(database: &dyn Database, cluster: Uuid) -> Result<StillOpen,
     let prepared = database.prepared(Duration::ZERO, 1).await;
     Ok(StillOpen {
         cluster: ClusterId::from_bytes(cluster.into_bytes()),
-        undo_records: live(database, Ledger::UNDO).await?,
-        fences: live(database, Ledger::FENCES).await?,
-        prepared: prepared.map_err(|error| unread(&error))?.ours,
+        undo_records: count_unfinished(database, Ledger::UNDO).await?,
+        fences: count_unfinished(database, Ledger::FENCES).await?,
+        prepared: prepared.map_err(|error| read_error(&error))?.ours,
     })
 }
 
 /// Rows to which something is owed. Markers of ended branches stay: they harm nobody.
-async fn live(database: &dyn Database, ledger: Ledger) -> Result<u64, Error> {
-    let (mut live, mut after) = (0, None);
+async fn count_unfinished(database: &dyn Database, ledger: Ledger) -> Result<u64, Error> {
+    let (mut count, mut after) = (0, None);
     loop {
         let found = database
             .leftovers(ledger, Duration::ZERO, after, BATCH)
             .await
-            .map_err(|error| unread(&error))?;
+            .map_err(|error| read_error(&error))?;
         let Some(last) = found.last() else {
-            return Ok(live);
+            return Ok(count);
         };
         after = Some(last.key);
-        let owed = found.iter().filter(|row| row.kind == LeftoverKind::Undo);
-        live += owed.count() as u64;
+        let unfinished = found.iter().filter(|row| row.kind == LeftoverKind::Undo);
+        count += unfinished.count() as u64;
     }
 }
 
 fn failed(error: CheckError) -> Error {
     match error {
         CheckError::Wrong(error) => error,
-        CheckError::Unavailable(reason) => lost(reason),
+        CheckError::Unavailable(reason) => adoption_error(reason),
     }
 }
 
-fn unread(error: &PhaseTwoError) -> Error {
-    lost(error.to_string())
+fn read_error(error: &PhaseTwoError) -> Error {
+    adoption_error(error.to_string())
 }
 
-fn lost(reason: String) -> Error {
+fn adoption_error(reason: String) -> Error {
     failed_while("checking for unfinished branches", reason)
 }

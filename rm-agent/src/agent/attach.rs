@@ -49,7 +49,7 @@ impl SessionStarter {
     }
 
     /// Shows the resources as they are now.
-    fn show(&self, role: &Arc<dyn Role<BranchFrames>>) {
+    fn announce(&self, role: &Arc<dyn Role<BranchFrames>>) {
         self.session.send_if_modified(|session| {
             if let Some(session) = session {
                 session.reopen();
@@ -94,40 +94,42 @@ pub(super) async fn attach(
     role: Arc<dyn Role<BranchFrames>>,
     first: Result<Meta, CheckError>,
 ) {
-    let one = One {
+    let attachment = Attachment {
         session_starter,
         resource,
         participant,
         role,
     };
-    let mut verdict = one.resource.verdict();
-    let mut looked = first;
+    let mut verdict = attachment.resource.verdict();
+    let mut checked = first;
     let mut known: Option<Meta> = None;
     loop {
-        let meta = one.reach(looked).await;
+        let meta = attachment.until_usable(checked).await;
         if known.replace(meta).is_some_and(|before| before != meta) {
-            one.participant.reset_identity();
+            attachment.participant.reset_identity();
         }
         // In this order: once it has an identity it may be shown, and refused.
         if !verdict.borrow_and_update().is_refusal() {
-            one.resource.set_state(ResourceState::Known);
+            attachment.resource.set_state(ResourceState::Known);
         }
-        one.resource.set_identity(Some(one.identity(&meta)));
-        one.session_starter.show(&one.role);
-        one.serve(meta, &mut verdict).await;
-        looked = check(&one.participant, &one.session_starter.limits).await;
+        attachment
+            .resource
+            .set_identity(Some(attachment.identity(&meta)));
+        attachment.session_starter.announce(&attachment.role);
+        attachment.serve(meta, &mut verdict).await;
+        checked = check(&attachment.participant, &attachment.session_starter.limits).await;
     }
 }
 
 /// One resource and what it takes to attach it.
-struct One {
+struct Attachment {
     session_starter: Arc<SessionStarter>,
     resource: Arc<Resource>,
     participant: Participant,
     role: Arc<dyn Role<BranchFrames>>,
 }
 
-impl One {
+impl Attachment {
     fn identity(&self, meta: &Meta) -> Identity {
         let is_database = !self.participant.is_action();
         Identity {
@@ -136,23 +138,23 @@ impl One {
     }
 
     /// Looks until the database is there and fits.
-    async fn reach(&self, mut looked: Result<Meta, CheckError>) -> Meta {
+    async fn until_usable(&self, mut checked: Result<Meta, CheckError>) -> Meta {
         let limits = &self.session_starter.limits;
         let mut pause = limits.database_backoff_first;
         loop {
-            let admitted = looked.and_then(|meta| {
+            let admitted = checked.and_then(|meta| {
                 let clusters = &self.session_starter.clusters;
                 let fits = clusters.admit(&self.resource.name, meta.cluster_id);
                 fits.map(|()| meta).map_err(CheckError::Wrong)
             });
             match admitted {
                 Ok(meta) => return meta,
-                Err(CheckError::Unavailable(problem)) => unavailable(&self.resource, &problem),
-                Err(CheckError::Wrong(error)) => wrong(&self.resource, &error),
+                Err(CheckError::Unavailable(problem)) => mark_unavailable(&self.resource, &problem),
+                Err(CheckError::Wrong(error)) => mark_misconfigured(&self.resource, &error),
             }
             sleep(pause.mul_f64(0.5 + rand::random::<f64>() / 2.0)).await;
             pause = (pause * 2).min(limits.database_backoff_longest);
-            looked = check(&self.participant, limits).await;
+            checked = check(&self.participant, limits).await;
         }
     }
 
@@ -162,12 +164,12 @@ impl One {
         let pause = self.session_starter.limits.database_backoff_longest;
         // The sender is the resource's own.
         while verdict.changed().await.is_ok() {
-            let said = *verdict.borrow_and_update();
-            match said {
+            let current = *verdict.borrow_and_update();
+            match current {
                 Verdict::None => {}
-                Verdict::Taken(cluster) => {
+                Verdict::Accepted(cluster) => {
                     if let Err(error) = self.claim(cluster).await {
-                        wrong(&self.resource, &error);
+                        mark_misconfigured(&self.resource, &error);
                         self.withdraw();
                         return sleep(pause).await;
                     }
@@ -175,19 +177,19 @@ impl One {
                         self.resource.set_state(ResourceState::Attached);
                         tracing::info!(resource = %self.resource.name, %cluster, "resource attached");
                     }
-                    let tied = Meta {
+                    let bound = Meta {
                         cluster_id: Some(uuid::Uuid::from_bytes(*cluster.as_bytes())),
                         ..meta
                     };
-                    let other = async { verdict.wait_for(|now| *now != said).await.is_ok() };
+                    let other = async { verdict.wait_for(|now| *now != current).await.is_ok() };
                     tokio::select! {
-                        () = self.is_lost(tied) => return self.withdraw(),
+                        () = self.until_identity_changes(bound) => return self.withdraw(),
                         // What it is now is read in the next round.
                         _ = other => verdict.mark_changed(),
                     }
                 }
-                Verdict::Refused(after) => return self.is_free(&meta, after).await,
-                Verdict::Elsewhere => return sleep(pause).await,
+                Verdict::Refused(after) => return self.until_name_is_free(&meta, after).await,
+                Verdict::ForeignCluster => return sleep(pause).await,
             }
         }
     }
@@ -195,7 +197,7 @@ impl One {
     /// Not shown to the coordinator any more.
     fn withdraw(&self) {
         self.resource.set_identity(None);
-        self.session_starter.show(&self.role);
+        self.session_starter.announce(&self.role);
     }
 
     /// Ties the database to the cluster, for as long as it takes to reach it.
@@ -214,7 +216,7 @@ impl One {
                         .admit(&self.resource.name, Some(cluster));
                 }
                 Err(CheckError::Wrong(error)) => return Err(error),
-                Err(CheckError::Unavailable(problem)) => unavailable(&self.resource, &problem),
+                Err(CheckError::Unavailable(problem)) => mark_unavailable(&self.resource, &problem),
             }
             sleep(pause).await;
             pause = (pause * 2).min(limits.database_backoff_longest);
@@ -223,7 +225,7 @@ impl One {
 
     /// Returns when the database's identity or cluster changes, because it was recreated or an
     /// operator moved it. A database that is down may come back unchanged.
-    async fn is_lost(&self, tied: Meta) {
+    async fn until_identity_changes(&self, bound: Meta) {
         let Some(database) = self.participant.database() else {
             return std::future::pending().await;
         };
@@ -231,7 +233,7 @@ impl One {
         loop {
             sleep(limits.database_backoff_longest * IDENTITY_CHECK_FACTOR).await;
             match in_time(limits, database.meta()).await {
-                Ok(meta) if meta == tied => {}
+                Ok(meta) if meta == bound => {}
                 Err(CheckError::Unavailable(_)) => {}
                 Ok(_) | Err(CheckError::Wrong(_)) => return,
             }
@@ -240,9 +242,9 @@ impl One {
 
     /// Asks now and then whether the name can be had. That disturbs nothing else, as another opening
     /// frame would.
-    async fn is_free(&self, meta: &Meta, after: Duration) {
-        let often = self.session_starter.limits.database_backoff_longest;
-        let mut pause = if after.is_zero() { often } else { after };
+    async fn until_name_is_free(&self, meta: &Meta, after: Duration) {
+        let interval = self.session_starter.limits.database_backoff_longest;
+        let mut pause = if after.is_zero() { interval } else { after };
         let ask = RequestBody::AskName(v1::Resource {
             name: self.resource.name.as_ref().to_owned(),
             database_id: self
@@ -253,7 +255,7 @@ impl One {
         });
         loop {
             sleep(pause).await;
-            pause = often;
+            pause = interval;
             let session = self.session_starter.session.borrow().clone();
             let Some(session) = session else { continue };
             match session
@@ -284,7 +286,7 @@ impl One {
 }
 
 /// Sets the state; logs only when it is news.
-fn unavailable(resource: &Resource, problem: &str) {
+fn mark_unavailable(resource: &Resource, problem: &str) {
     let before = resource.state().borrow().clone();
     if !matches!(before, ResourceState::Unavailable { problem: Some(_) }) {
         tracing::warn!(resource = %resource.name, problem,
@@ -295,7 +297,7 @@ fn unavailable(resource: &Resource, problem: &str) {
     });
 }
 
-fn wrong(resource: &Resource, error: &Error) {
+fn mark_misconfigured(resource: &Resource, error: &Error) {
     let state = ResourceState::Wrong {
         problem: error.to_string(),
     };

@@ -352,7 +352,7 @@ impl RmAgentBuilder {
             readers: Vec::new(),
             needs_relay: self.expects_messages,
         };
-        for ((name, described), resource) in self.databases.into_iter().zip(prepared.resources()) {
+        for ((name, spec), resource) in self.databases.into_iter().zip(prepared.resources()) {
             let has_actions = self
                 .actions
                 .iter()
@@ -361,7 +361,7 @@ impl RmAgentBuilder {
                 database,
                 limiters,
                 prepares,
-            } = described.build(
+            } = spec.build(
                 &name,
                 Arc::clone(prepared.registrar()) as _,
                 self.requires_transactions,

@@ -94,7 +94,7 @@ pub(super) trait Database: Send + Sync + 'static {
         _: BranchKey,
         _payload: &'a [u8],
     ) -> BoxFuture<'a, Result<(), PhaseTwoError>> {
-        no_xa()
+        xa_unsupported()
     }
 
     /// Durably rolls the prepared transaction of an XA branch back, or bars it from being
@@ -105,7 +105,7 @@ pub(super) trait Database: Send + Sync + 'static {
         _payload: &'a [u8],
         _: UndoPolicy,
     ) -> BoxFuture<'a, Result<(), PhaseTwoError>> {
-        no_xa()
+        xa_unsupported()
     }
 
     /// Prepares an XA branch that was kept open, or bars it where it is gone. Durable, as a refusal
@@ -115,7 +115,7 @@ pub(super) trait Database: Send + Sync + 'static {
         _: BranchKey,
         _payload: &'a [u8],
     ) -> BoxFuture<'a, Result<Ended, PhaseTwoError>> {
-        none_open()
+        kept_open_unsupported()
     }
 
     /// Commits an XA branch that was kept open in one phase, or bars it where it is gone. Durable,
@@ -125,7 +125,7 @@ pub(super) trait Database: Send + Sync + 'static {
         _: BranchKey,
         _payload: &'a [u8],
     ) -> BoxFuture<'a, Result<Ended, PhaseTwoError>> {
-        none_open()
+        kept_open_unsupported()
     }
 
     /// What there is of prepared transactions: at most `limit` of ours that are older than
@@ -139,7 +139,7 @@ pub(super) trait Database: Send + Sync + 'static {
     }
 }
 
-fn none_open<'a>() -> BoxFuture<'a, Result<Ended, PhaseTwoError>> {
+fn kept_open_unsupported<'a>() -> BoxFuture<'a, Result<Ended, PhaseTwoError>> {
     Box::pin(async {
         Err(PhaseTwoError::Failed {
             reason:
@@ -149,7 +149,7 @@ fn none_open<'a>() -> BoxFuture<'a, Result<Ended, PhaseTwoError>> {
     })
 }
 
-fn no_xa<'a>() -> BoxFuture<'a, Result<(), PhaseTwoError>> {
+fn xa_unsupported<'a>() -> BoxFuture<'a, Result<(), PhaseTwoError>> {
     Box::pin(async {
         Err(PhaseTwoError::Failed {
             reason: "this agent does not support XA for this kind of database; update the agent"
@@ -169,7 +169,7 @@ pub(super) enum CheckError {
 
 /// The database's own errors may be transient; problems that this library
 /// finds in it need manual repair.
-pub(super) fn sort(error: crate::Error) -> CheckError {
+pub(super) fn classify(error: crate::Error) -> CheckError {
     match error {
         crate::Error::Database { .. } => CheckError::Unavailable(error.to_string()),
         other => CheckError::Wrong(other),
@@ -179,7 +179,7 @@ pub(super) fn sort(error: crate::Error) -> CheckError {
 impl<DB: PhaseTwo> Database for AtPool<DB> {
     fn check(&self) -> BoxFuture<'_, Result<Meta, CheckError>> {
         Box::pin(async move {
-            AtPool::check(self).await.map_err(sort)?;
+            AtPool::check(self).await.map_err(classify)?;
             self.meta().await
         })
     }
@@ -187,18 +187,18 @@ impl<DB: PhaseTwo> Database for AtPool<DB> {
     fn claim(&self, cluster: [u8; 16]) -> BoxFuture<'_, Result<(), CheckError>> {
         Box::pin(async move {
             let claimed = ledger::claim_cluster(self.phase_two(), cluster);
-            claimed.await.map_err(sort)
+            claimed.await.map_err(classify)
         })
     }
 
     fn meta(&self) -> BoxFuture<'_, Result<Meta, CheckError>> {
-        Box::pin(async move { ledger::read_meta(self.phase_two()).await.map_err(sort) })
+        Box::pin(async move { ledger::read_meta(self.phase_two()).await.map_err(classify) })
     }
 
     fn hand_over(&self, from: Uuid, to: Uuid) -> BoxFuture<'_, Result<(), CheckError>> {
         Box::pin(async move {
             let handed = ledger::hand_over(self.phase_two(), from, to);
-            handed.await.map_err(sort)
+            handed.await.map_err(classify)
         })
     }
 
@@ -232,11 +232,11 @@ impl<DB: PhaseTwo> Database for AtPool<DB> {
     }
 
     fn check_fences(&self) -> BoxFuture<'_, Result<(), CheckError>> {
-        Box::pin(async move { AtPool::check_fences(self).await.map_err(sort) })
+        Box::pin(async move { AtPool::check_fences(self).await.map_err(classify) })
     }
 
     fn check_messages(&self) -> BoxFuture<'_, Result<(), CheckError>> {
-        Box::pin(async move { messages::check(self).await.map_err(sort) })
+        Box::pin(async move { messages::check(self).await.map_err(classify) })
     }
 
     fn leftovers(
@@ -265,7 +265,7 @@ impl<DB: PhaseTwo> Database for AtPool<DB> {
     ) -> BoxFuture<'a, Result<(), PhaseTwoError>> {
         match DB::prepares(self) {
             Some(prepares) => prepares.commit_prepared(branch, payload),
-            None => no_xa(),
+            None => xa_unsupported(),
         }
     }
 
@@ -277,7 +277,7 @@ impl<DB: PhaseTwo> Database for AtPool<DB> {
     ) -> BoxFuture<'a, Result<(), PhaseTwoError>> {
         match DB::prepares(self) {
             Some(prepares) => prepares.roll_back_prepared(branch, payload, policy),
-            None => no_xa(),
+            None => xa_unsupported(),
         }
     }
 
@@ -288,7 +288,7 @@ impl<DB: PhaseTwo> Database for AtPool<DB> {
     ) -> BoxFuture<'a, Result<Ended, PhaseTwoError>> {
         match DB::prepares(self) {
             Some(prepares) => prepares.prepare_open(branch, payload),
-            None => none_open(),
+            None => kept_open_unsupported(),
         }
     }
 
@@ -299,7 +299,7 @@ impl<DB: PhaseTwo> Database for AtPool<DB> {
     ) -> BoxFuture<'a, Result<Ended, PhaseTwoError>> {
         match DB::prepares(self) {
             Some(prepares) => prepares.commit_open(branch, payload),
-            None => none_open(),
+            None => kept_open_unsupported(),
         }
     }
 

@@ -182,8 +182,8 @@ impl RmAgent {
     /// transactions.
     pub async fn shutdown(&self) {
         // They may wait for orders that do not come any more.
-        let patience = self.inner.running.patience();
-        self.inner.pools.end_open(patience).await;
+        let shutdown_timeout = self.inner.running.shutdown_timeout();
+        self.inner.pools.end_open(shutdown_timeout).await;
         self.inner.running.shutdown().await;
     }
 }

@@ -33,22 +33,22 @@ use crate::store::phase_two::finish::{Ended, Job};
 
 /// The numbers that an answer must echo.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Numbers {
+struct OrderId {
     attempt: u32,
     epoch: u64,
 }
 
-struct InHand {
+struct InFlightOrder {
     mode: Mode,
     job: Job,
     payload: Bytes,
     step: Option<Arc<StepOrder>>,
-    numbers: Numbers,
+    order_id: OrderId,
     /// A newer order that asks for something else; runs if this one does not succeed.
-    next: Option<(Job, Numbers, Option<Arc<StepOrder>>)>,
+    next: Option<(Job, OrderId, Option<Arc<StepOrder>>)>,
 }
 
-impl InHand {
+impl InFlightOrder {
     /// Bytes that it holds for its handler.
     fn bytes(&self) -> usize {
         let outputs = self.step.iter().flat_map(|step| &step.results);
@@ -87,14 +87,14 @@ pub(super) struct Work {
 }
 
 /// Branches in hand, and what their payloads take.
-struct Table {
+struct InFlightOrders {
     resource: Arc<Resource>,
-    branches: HashMap<BranchKey, InHand>,
+    branches: HashMap<BranchKey, InFlightOrder>,
     payload_bytes: usize,
 }
 
-impl Table {
-    fn insert(&mut self, branch: BranchKey, new: InHand) {
+impl InFlightOrders {
+    fn insert(&mut self, branch: BranchKey, new: InFlightOrder) {
         self.payload_bytes += new.bytes();
         if new.ends_prepared() {
             self.resource.behind.send_modify(|behind| *behind += 1);
@@ -102,7 +102,7 @@ impl Table {
         self.branches.insert(branch, new);
     }
 
-    fn remove(&mut self, branch: BranchKey) -> Option<InHand> {
+    fn remove(&mut self, branch: BranchKey) -> Option<InFlightOrder> {
         let removed = self.branches.remove(&branch)?;
         self.payload_bytes -= removed.bytes();
         if removed.ends_prepared() {
@@ -117,7 +117,7 @@ pub(super) struct Orders {
     resource: Arc<Resource>,
     participant: Participant,
     limit: usize,
-    in_flight: Mutex<Table>,
+    in_flight: Mutex<InFlightOrders>,
     work: mpsc::UnboundedSender<Work>,
     session: watch::Receiver<Option<Session<BranchFrames>>>,
 }
@@ -139,7 +139,7 @@ impl Orders {
         session: watch::Receiver<Option<Session<BranchFrames>>>,
     ) -> (Arc<Self>, mpsc::UnboundedReceiver<Work>) {
         let (work, queue) = mpsc::unbounded_channel();
-        let in_flight = Table {
+        let in_flight = InFlightOrders {
             resource: Arc::clone(&resource),
             branches: HashMap::new(),
             payload_bytes: 0,
@@ -169,7 +169,7 @@ impl Orders {
 
     /// Takes an order; never waits.
     pub(super) fn accept(&self, order: &Order, traceparent: Option<&str>) {
-        let numbers = Numbers {
+        let order_id = OrderId {
             attempt: order.attempt,
             epoch: order.epoch,
         };
@@ -192,20 +192,20 @@ impl Orders {
         let mut in_flight = self.in_flight.lock();
         if let Some(running) = in_flight.branches.get_mut(&branch) {
             if running.job == job {
-                running.numbers = numbers;
+                running.order_id = order_id;
                 running.next = None;
             } else {
-                running.next = Some((job, numbers, order.step.clone().map(Arc::new)));
+                running.next = Some((job, order_id, order.step.clone().map(Arc::new)));
             }
             drop(in_flight);
             return self.answer_now(order, End::InProgress(Empty {}));
         }
-        let new = InHand {
+        let new = InFlightOrder {
             mode,
             job,
             payload: order.payload.clone(),
             step: order.step.clone().map(Arc::new),
-            numbers,
+            order_id,
             next: None,
         };
         let payload_bytes = in_flight.payload_bytes + new.bytes();
@@ -275,7 +275,7 @@ impl Orders {
         let body = self.finished(
             order.xid,
             order.branch,
-            Numbers {
+            OrderId {
                 attempt: order.attempt,
                 epoch: order.epoch,
             },
@@ -299,12 +299,12 @@ impl Orders {
         }
     }
 
-    fn finished(&self, xid: u64, branch: u32, numbers: Numbers, end: End) -> RequestBody {
+    fn finished(&self, xid: u64, branch: u32, order_id: OrderId, end: End) -> RequestBody {
         RequestBody::Finished(BranchFinished {
             xid,
             branch,
-            attempt: numbers.attempt,
-            epoch: numbers.epoch,
+            attempt: order_id.attempt,
+            epoch: order_id.epoch,
             result: Some(end),
             resource: self.resource.name.as_ref().to_owned(),
         })
@@ -312,22 +312,22 @@ impl Orders {
 
     /// Takes a branch out of hand, or starts its next job: answers the numbers
     /// that belong to the result, if it is to be told.
-    fn end(&self, branch: BranchKey, finished: bool) -> Option<Numbers> {
+    fn end(&self, branch: BranchKey, finished: bool) -> Option<OrderId> {
         let mut in_flight = self.in_flight.lock();
         let mut running = in_flight.remove(branch)?;
         match running.next.take() {
             // Success is final, except that of a step or a pre-commit: the branch has not ended.
-            Some((_, numbers, _)) if finished => Some(numbers),
-            Some((job, numbers, step)) => {
+            Some((_, order_id, _)) if finished => Some(order_id),
+            Some((job, order_id, step)) => {
                 running.job = job;
-                running.numbers = numbers;
+                running.order_id = order_id;
                 running.step = step;
                 if self.work.send(running.work(branch)).is_ok() {
                     in_flight.insert(branch, running);
                 }
                 None
             }
-            None => Some(running.numbers),
+            None => Some(running.order_id),
         }
     }
 
@@ -383,9 +383,9 @@ impl Task {
                 );
             }
         }
-        if let Some(numbers) = self.orders.end(branch, result == Ok(Ended::Finished)) {
+        if let Some(order_id) = self.orders.end(branch, result == Ok(Ended::Finished)) {
             let end = wire(result);
-            let body = self.orders.finished(xid.as_u64(), number, numbers, end);
+            let body = self.orders.finished(xid.as_u64(), number, order_id, end);
             self.orders.answer(body).await;
         }
     }

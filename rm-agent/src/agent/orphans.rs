@@ -49,24 +49,24 @@ impl PreparedOrphans {
         }
         let mut suspects = BTreeSet::new();
         let mut confirmed = BTreeSet::new();
-        for one in &found.old {
-            let state = match states.get(&one.xid) {
+        for transaction in &found.old {
+            let state = match states.get(&transaction.xid) {
                 Some(State::Ended) => "has ended",
                 Some(State::NeverBegun) => "was never begun",
                 _ => continue,
             };
-            suspects.insert(one.name.clone());
-            if !self.suspects.contains(&one.name) {
+            suspects.insert(transaction.name.clone());
+            if !self.suspects.contains(&transaction.name) {
                 continue;
             }
-            confirmed.insert(one.name.clone());
-            if !self.reported.contains(&one.name) {
+            confirmed.insert(transaction.name.clone());
+            if !self.reported.contains(&transaction.name) {
                 tracing::error!(
-                    xid = %one.xid,
-                    branch = one.branch,
+                    xid = %transaction.xid,
+                    branch = transaction.branch,
                     resource = %resource.name,
-                    age = ?one.age,
-                    name = %one.name,
+                    age = ?transaction.age,
+                    name = %transaction.name,
                     "OrphanPrepared: a branch is prepared, but its transaction {state}, so \
                      the database or the coordinator went back in time. The branch keeps its \
                      locks. Find out how the transaction ended, and manually commit or roll \
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
     use crate::store::phase_two::finish::PreparedTransaction;
 
-    fn one(number: u64) -> PreparedTransaction {
+    fn transaction(number: u64) -> PreparedTransaction {
         let xid = Xid::from_u64(number).expect("not zero");
         PreparedTransaction {
             xid,
@@ -104,11 +104,16 @@ mod tests {
     }
 
     #[test]
-    fn only_what_has_ended_in_two_rounds_is_an_orphan() {
+    fn prepared_transaction_is_an_orphan_after_two_sweeps_find_it_ended() {
         let resource = Resource::new("stock-db");
         let mut orphans = PreparedOrphans::default();
         let found = PreparedTransactions {
-            old: vec![one(1), one(2), one(3), one(4)],
+            old: vec![
+                transaction(1),
+                transaction(2),
+                transaction(3),
+                transaction(4),
+            ],
             ours: 9,
             oldest: Duration::from_secs(3600),
             used: 10,
@@ -134,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn warns_above_its_share_and_not_where_there_is_no_limit() {
+    fn nearly_full_means_above_the_threshold_of_a_nonzero_limit() {
         let full = |used, most| {
             is_nearly_full(&PreparedTransactions {
                 used,

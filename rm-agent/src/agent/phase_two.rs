@@ -22,7 +22,7 @@ use crate::clock;
 use crate::store::phase_two::finish::{Ended, Job};
 
 /// How many orders are taken from the queue at once.
-const TAKE: usize = 1024;
+const RECEIVE_BATCH: usize = 1024;
 
 /// Works until the agent stops.
 ///
@@ -37,7 +37,7 @@ pub(super) fn start(
     tracker: &TaskTracker,
     stop: &CancellationToken,
 ) {
-    let one_by_one = OneByOne {
+    let spawner = BranchSpawner {
         limit: limits.phase_two,
         tracker: tracker.clone(),
         stop: stop.clone(),
@@ -46,7 +46,7 @@ pub(super) fn start(
     tracker.spawn(commit_in_batches(commit_queue, Arc::clone(orders), limits));
     let (rollbacks, rollback_queue) = mpsc::unbounded_channel();
     let undoing = Arc::clone(&limiters.finish);
-    let undo = undo_in_batches(rollback_queue, limits, one_by_one.clone(), undoing);
+    let undo = undo_in_batches(rollback_queue, limits, spawner.clone(), undoing);
     tracker.spawn(undo);
     let limiters = limiters.clone();
     // They wait for no lock, nor for those that do.
@@ -56,18 +56,18 @@ pub(super) fn start(
     let orders = Arc::clone(orders);
     let stop = stop.clone();
     tracker.spawn(async move {
-        let mut taken = Vec::with_capacity(TAKE);
+        let mut taken = Vec::with_capacity(RECEIVE_BATCH);
         loop {
             tokio::select! {
-                count = queue.recv_many(&mut taken, TAKE) => if count == 0 { return },
+                count = queue.recv_many(&mut taken, RECEIVE_BATCH) => if count == 0 { return },
                 // What is queued is left to other agents or a successor.
                 () = stop.cancelled() => return,
             }
             for work in taken.drain(..) {
                 let task = orders.task(work);
-                let at_once = match (task.participant(), task.work.job) {
+                let operation = match (task.participant(), task.work.job) {
                     (Participant::Database(database), _) if task.work.mode == Mode::Xa => {
-                        AtOnce::End(Arc::clone(database))
+                        BranchOperation::End(Arc::clone(database))
                     }
                     // Only actions are pre-committed. The receivers live as long as these senders.
                     (
@@ -91,22 +91,28 @@ pub(super) fn start(
                             drop(rollbacks.send((task, undo)));
                             continue;
                         }
-                        AtOnce::Undo(undo)
+                        BranchOperation::Undo(undo)
                     }
-                    (Participant::Step { step, .. }, job) => AtOnce::Step(Arc::clone(step), job),
-                    (Participant::Action { finish, .. }, _) => AtOnce::Finish(Arc::clone(finish)),
+                    (Participant::Step { step, .. }, job) => {
+                        BranchOperation::Step(Arc::clone(step), job)
+                    }
+                    (Participant::Action { finish, .. }, _) => {
+                        BranchOperation::Finish(Arc::clone(finish))
+                    }
                     (Participant::Subscriber { receive, .. }, job) => {
-                        AtOnce::Receive(Arc::clone(receive), job)
+                        BranchOperation::Receive(Arc::clone(receive), job)
                     }
                 };
-                let limiter = match (&at_once, task.work.job) {
-                    (AtOnce::End(_), Job::Commit) => &commit_limiter,
-                    (AtOnce::End(_), Job::Prepare | Job::CommitOnePhase) => &open_limiter,
+                let limiter = match (&operation, task.work.job) {
+                    (BranchOperation::End(_), Job::Commit) => &commit_limiter,
+                    (BranchOperation::End(_), Job::Prepare | Job::CommitOnePhase) => &open_limiter,
                     // It may take long, and rollbacks must not wait for it.
-                    (AtOnce::Step(..), Job::Run) | (AtOnce::Receive(..), _) => &limiters.steps,
+                    (BranchOperation::Step(..), Job::Run) | (BranchOperation::Receive(..), _) => {
+                        &limiters.steps
+                    }
                     _ => &limiters.finish,
                 };
-                one_by_one.spawn(task, at_once, Arc::clone(limiter));
+                spawner.spawn(task, operation, Arc::clone(limiter));
             }
         }
     });
@@ -114,14 +120,14 @@ pub(super) fn start(
 
 /// Does one branch beside the other, as far as there is room.
 #[derive(Clone)]
-struct OneByOne {
+struct BranchSpawner {
     limit: Duration,
     tracker: TaskTracker,
     stop: CancellationToken,
 }
 
-impl OneByOne {
-    fn spawn(&self, task: Task, at_once: AtOnce, limiter: Arc<Semaphore>) {
+impl BranchSpawner {
+    fn spawn(&self, task: Task, operation: BranchOperation, limiter: Arc<Semaphore>) {
         let (limit, stop) = (self.limit, self.stop.clone());
         self.tracker.spawn(async move {
             let Ok(_permit) = limiter.acquire().await else {
@@ -129,7 +135,7 @@ impl OneByOne {
             };
             if !stop.is_cancelled() {
                 let span = task.work.span.clone();
-                at_once.run(task, limit).instrument(span).await;
+                operation.run(task, limit).instrument(span).await;
             }
         });
     }
@@ -143,7 +149,7 @@ struct Undo {
 }
 
 /// What is done branch by branch.
-enum AtOnce {
+enum BranchOperation {
     Undo(Undo),
     /// Ends what was prepared.
     End(Arc<dyn Database>),
@@ -154,7 +160,7 @@ enum AtOnce {
     Receive(Arc<dyn Receive>, Job),
 }
 
-impl AtOnce {
+impl BranchOperation {
     async fn run(self, task: Task, limit: Duration) {
         let branch = task.work.branch;
         let result = match self {
@@ -268,7 +274,7 @@ async fn commit_in_batches(
 async fn undo_in_batches(
     mut queue: mpsc::UnboundedReceiver<(Task, Undo)>,
     limits: AgentLimits,
-    one_by_one: OneByOne,
+    spawner: BranchSpawner,
     limiter: Arc<Semaphore>,
 ) {
     let mut taken = Vec::new();
@@ -293,7 +299,7 @@ async fn undo_in_batches(
             if undone.contains(&task.work.branch) {
                 task.end(Ok(Ended::Finished)).await;
             } else {
-                one_by_one.spawn(task, AtOnce::Undo(undo), Arc::clone(&limiter));
+                spawner.spawn(task, BranchOperation::Undo(undo), Arc::clone(&limiter));
             }
         }
     }

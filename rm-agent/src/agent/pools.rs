@@ -15,14 +15,14 @@ use crate::{
     },
 };
 
-type Of<DB> = BTreeMap<String, AtPool<DB>>;
+type PoolsByName<DB> = BTreeMap<String, AtPool<DB>>;
 
 /// The pools of an agent, by the operator's names.
 #[derive(Default)]
 pub(crate) struct Pools {
-    postgres: Of<Postgres>,
-    mariadb: Of<MySql>,
-    sqlite: Of<Sqlite>,
+    postgres: PoolsByName<Postgres>,
+    mariadb: PoolsByName<MySql>,
+    sqlite: PoolsByName<Sqlite>,
 }
 
 /// A kind of database that agents serve.
@@ -30,8 +30,8 @@ pub(crate) trait Servable: PhaseTwo + InboxTables {
     /// What people call it.
     const KIND: &'static str;
 
-    fn pools(pools: &Pools) -> &Of<Self>;
-    fn pools_mut(pools: &mut Pools) -> &mut Of<Self>;
+    fn pools(pools: &Pools) -> &PoolsByName<Self>;
+    fn pools_mut(pools: &mut Pools) -> &mut PoolsByName<Self>;
 }
 
 macro_rules! served {
@@ -39,11 +39,11 @@ macro_rules! served {
         $(impl Servable for $database {
             const KIND: &'static str = $name;
 
-            fn pools(pools: &Pools) -> &Of<Self> {
+            fn pools(pools: &Pools) -> &PoolsByName<Self> {
                 &pools.$pools
             }
 
-            fn pools_mut(pools: &mut Pools) -> &mut Of<Self> {
+            fn pools_mut(pools: &mut Pools) -> &mut PoolsByName<Self> {
                 &mut pools.$pools
             }
         })*
@@ -65,8 +65,8 @@ macro_rules! served {
             }
 
             /// Keeps no branch open any more. Each database has so long for that.
-            pub(super) async fn end_open(&self, patience: Duration) {
-                $(self.end_open_of::<$database>(patience).await;)*
+            pub(super) async fn end_open(&self, timeout_each: Duration) {
+                $(self.end_open_of::<$database>(timeout_each).await;)*
             }
         }
     };
@@ -102,10 +102,10 @@ impl Pools {
         ))
     }
 
-    async fn end_open_of<DB: Servable>(&self, patience: Duration) {
+    async fn end_open_of<DB: Servable>(&self, timeout_each: Duration) {
         for pool in DB::pools(self).values() {
             if let Some(prepares) = DB::prepares(pool) {
-                let _ = timeout(patience, prepares.end_open()).await;
+                let _ = timeout(timeout_each, prepares.end_open()).await;
             }
         }
     }
@@ -155,12 +155,12 @@ impl<DB: Servable> DatabaseSpec for AtPoolBuilder<DB> {
         if let Some(prepares) = prepares {
             prepares.keep_open(limits.kept_open);
         }
-        let most = |pool: &sqlx::Pool<DB>| pool.options().get_max_connections() as usize;
+        let max_connections = |pool: &sqlx::Pool<DB>| pool.options().get_max_connections() as usize;
         Ok(BuiltDatabase {
             // One connection stays for commits.
             limiters: Limiters::new(
-                limits.rollbacks.min(most(pool.phase_two()) - 1),
-                limits.steps.min(most(pool.steps())),
+                limits.rollbacks.min(max_connections(pool.phase_two()) - 1),
+                limits.steps.min(max_connections(pool.steps())),
             ),
             prepares: prepares.is_some(),
             database: Arc::new(pool),

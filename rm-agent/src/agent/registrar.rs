@@ -80,11 +80,11 @@ impl SessionRegistrar {
     /// Waits until every registered branch has told how it ended.
     pub(super) async fn idle(&self) {
         loop {
-            let told = self.idle.notified();
+            let notified = self.idle.notified();
             if self.open_branches() == 0 {
                 return;
             }
-            told.await;
+            notified.await;
         }
     }
 

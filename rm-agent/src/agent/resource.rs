@@ -54,17 +54,17 @@ pub(super) enum Verdict {
     /// Nothing yet.
     None,
     /// A coordinator of this cluster has taken it.
-    Taken(ClusterId),
+    Accepted(ClusterId),
     /// Its name belongs to something else, for so long at least; zero: nobody knows for how long.
     Refused(Duration),
     /// All coordinators are of another cluster.
-    Elsewhere,
+    ForeignCluster,
 }
 
 impl Verdict {
     /// A coordinator has said no.
     pub(super) fn is_refusal(self) -> bool {
-        matches!(self, Self::Refused(_) | Self::Elsewhere)
+        matches!(self, Self::Refused(_) | Self::ForeignCluster)
     }
 }
 
@@ -145,7 +145,7 @@ impl Resource {
 
     /// A coordinator has accepted an opening frame that shows this resource.
     pub(super) fn take(&self, cluster: ClusterId) {
-        self.verdict.send_replace(Verdict::Taken(cluster));
+        self.verdict.send_replace(Verdict::Accepted(cluster));
     }
 
     /// A coordinator has refused an opening frame because of this resource. It is not shown again
@@ -155,7 +155,7 @@ impl Resource {
         let after = Duration::from_millis(refusal.retry_after_ms.into());
         let problem = refusal.message.clone();
         if after.is_zero() {
-            self.say_no(ResourceState::Refused { problem });
+            self.set_rejected(ResourceState::Refused { problem });
         } else {
             tracing::info!(resource = %self.name, problem, "the name will be free soon");
         }
@@ -167,13 +167,13 @@ impl Resource {
         // One that was not reached or is wrong by itself has other troubles.
         if self.identity.lock().take().is_some() {
             let problem = problem.to_owned();
-            self.say_no(ResourceState::Wrong { problem });
-            self.verdict.send_replace(Verdict::Elsewhere);
+            self.set_rejected(ResourceState::Wrong { problem });
+            self.verdict.send_replace(Verdict::ForeignCluster);
         }
     }
 
     /// Sets the state; logs only when it is news.
-    fn say_no(&self, state: ResourceState) {
+    fn set_rejected(&self, state: ResourceState) {
         if *self.state.borrow() != state {
             tracing::error!(
                 resource = %self.name,

@@ -18,7 +18,7 @@ pub(super) struct AgentRole {
     clusters: Arc<Clusters>,
     announce: Option<Announce>,
     /// Which resources the newest opening frame shows, by their place in `orders`.
-    shown: Mutex<Vec<usize>>,
+    announced: Mutex<Vec<usize>>,
     /// The span of the order that comes next.
     traced: Mutex<Option<Traced>>,
 }
@@ -37,7 +37,7 @@ impl AgentRole {
             orders,
             clusters,
             announce,
-            shown: Mutex::new(Vec::new()),
+            announced: Mutex::new(Vec::new()),
             traced: Mutex::default(),
         }
     }
@@ -45,14 +45,14 @@ impl AgentRole {
 
 impl Role<BranchFrames> for AgentRole {
     fn opening(&self, cluster: Option<ClusterId>) -> RequestBody {
-        let mut shown = self.shown.lock();
-        shown.clear();
+        let mut announced = self.announced.lock();
+        announced.clear();
         let mut resources = Vec::new();
         let mut subscriptions = Vec::new();
-        for (place, orders) in self.orders.iter().enumerate() {
+        for (index, orders) in self.orders.iter().enumerate() {
             let resource = orders.resource();
             if let Some(identity) = resource.identity() {
-                shown.push(place);
+                announced.push(index);
                 if let Participant::Subscriber { receive, .. } = orders.participant() {
                     subscriptions.push(Subscription {
                         topic: receive.topic().to_owned(),
@@ -89,8 +89,8 @@ impl Role<BranchFrames> for AgentRole {
         // Answers to orders of the former connection: the coordinator repeats what it is owed.
         queue.discard();
         self.clusters.join(cluster);
-        for place in self.shown.lock().drain(..) {
-            self.orders[place].resource().take(cluster);
+        for index in self.announced.lock().drain(..) {
+            self.orders[index].resource().take(cluster);
         }
         Ok(self
             .announce

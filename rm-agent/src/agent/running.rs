@@ -49,7 +49,7 @@ pub(super) struct Limiters {
 
 impl Limiters {
     pub(super) fn new(finish: usize, steps: usize) -> Self {
-        let limiter = |at_once: usize| Arc::new(Semaphore::new(at_once.max(1)));
+        let limiter = |permits: usize| Arc::new(Semaphore::new(permits.max(1)));
         Self {
             finish: limiter(finish),
             steps: limiter(steps),
@@ -138,7 +138,7 @@ impl Prepared {
             limits,
             self.session,
         ));
-        let firsts = first_look(&session_starter, &self.resources, &all).await?;
+        let results = initial_checks(&session_starter, &self.resources, &all).await?;
         let tracker = TaskTracker::new();
         let stop = CancellationToken::new();
         let mut orders = Vec::with_capacity(all.len());
@@ -176,7 +176,7 @@ impl Prepared {
             clusters,
             self.announce,
         ));
-        for (orders, first) in orders.iter().zip(firsts) {
+        for (orders, first) in orders.iter().zip(results) {
             let attach = attach::attach(
                 Arc::clone(&session_starter),
                 Arc::clone(orders.resource()),
@@ -198,28 +198,28 @@ impl Prepared {
 
 /// Looks at all of them at once. One that is down may come up later; one that
 /// is wrong ends the start.
-async fn first_look(
+async fn initial_checks(
     session_starter: &SessionStarter,
     resources: &[Arc<Resource>],
     all: &[ServedParticipant],
 ) -> Result<Vec<Result<Meta, CheckError>>, Error> {
-    let looks = all
+    let checks = all
         .iter()
         .map(|served| attach::check(&served.participant, &session_starter.limits));
-    let mut firsts = Vec::with_capacity(all.len());
-    for (first, resource) in join_all(looks).await.into_iter().zip(resources) {
+    let mut results = Vec::with_capacity(all.len());
+    for (first, resource) in join_all(checks).await.into_iter().zip(resources) {
         match first {
             Ok(meta) => {
                 session_starter
                     .clusters
                     .admit(&resource.name, meta.cluster_id)?;
-                firsts.push(Ok(meta));
+                results.push(Ok(meta));
             }
             Err(CheckError::Wrong(error)) => return Err(error),
-            Err(unavailable) => firsts.push(Err(unavailable)),
+            Err(unavailable) => results.push(Err(unavailable)),
         }
     }
-    Ok(firsts)
+    Ok(results)
 }
 
 impl Running {
@@ -246,7 +246,7 @@ impl Running {
     }
 
     /// How long each part of a shutdown may take.
-    pub(super) fn patience(&self) -> std::time::Duration {
+    pub(super) fn shutdown_timeout(&self) -> std::time::Duration {
         self.session_starter.limits.shutdown
     }
 
@@ -264,7 +264,7 @@ impl Running {
         let answered = async {
             tokio::select! {
                 answered = try_join_all(resources) => answered.map(drop),
-                () = self.is_not_connected() => Ok(()),
+                () = self.until_connect_fails() => Ok(()),
             }
         };
         let answered = timeout(self.session_starter.limits.first_answer, answered).await;
@@ -274,7 +274,7 @@ impl Running {
     }
 
     /// Waits until an attempt to connect has failed for a reason that no resource is to blame for.
-    async fn is_not_connected(&self) {
+    async fn until_connect_fails(&self) {
         let mut session = self.session_starter.session.subscribe();
         let status = match session.wait_for(Option::is_some).await.as_deref() {
             Ok(Some(session)) => Some(session.status()),

@@ -77,8 +77,8 @@ impl Sweeper {
         let mut state = self.resource.state();
         loop {
             // Spread, so that many agents do not sweep at the same moment.
-            let spread = 0.75 + rand::random::<f64>() / 2.0;
-            sleep(self.limits.sweep_interval.mul_f64(spread)).await;
+            let jitter = 0.75 + rand::random::<f64>() / 2.0;
+            sleep(self.limits.sweep_interval.mul_f64(jitter)).await;
             let attached = state.wait_for(|state| matches!(state, ResourceState::Attached));
             if attached.await.is_err() {
                 return;
@@ -112,7 +112,7 @@ impl Sweeper {
                 .map_err(|error| error.to_string())?;
             let Some(last) = found.last() else { break };
             after = Some(last.key);
-            self.judge(session, &found, &mut round).await?;
+            self.process_leftovers(session, &found, &mut round).await?;
         }
         self.conclude(round);
         match self.ledger {
@@ -139,7 +139,7 @@ impl Sweeper {
         Ok(())
     }
 
-    async fn judge(
+    async fn process_leftovers(
         &self,
         session: &Session<BranchFrames>,
         found: &[Leftover],

@@ -41,21 +41,21 @@ pub(super) struct TimeoutResolver {
     reported: BTreeSet<BranchKey>,
     /// How long the last look took to read the database.
     read_took: Duration,
-    told: ReportedMetrics,
+    metrics: ReportedMetrics,
 }
 
 /// What the coordinator knows for its metrics.
 #[derive(Default)]
 struct ReportedMetrics {
     /// It believes that promises wait.
-    that_some_wait: bool,
+    some_waiting: bool,
     /// Steps done alone of which it has not heard.
-    not_of: u32,
+    unreported_steps: u32,
 }
 
 /// What the coordinator said of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum News {
+enum TransactionState {
     Knows(Knows),
     /// It does not know it any more, or never did: that tells nothing, and must not be.
     Lost(&'static str),
@@ -75,7 +75,7 @@ impl TimeoutResolver {
             limits,
             reported: BTreeSet::new(),
             read_took: Duration::ZERO,
-            told: ReportedMetrics::default(),
+            metrics: ReportedMetrics::default(),
         }
     }
 
@@ -87,10 +87,10 @@ impl TimeoutResolver {
         loop {
             // Spread, so that many agents do not ask at the same moment.
             sleep(pause.mul_f64(0.75 + rand::random::<f64>() / 2.0)).await;
-            let looked = self.look().await;
+            let polled = self.poll_promises().await;
             // Reading takes a small part of the time, whatever the table holds.
             pause = shortest.max(self.read_took * PROMISE_POLL_FACTOR);
-            if let Err(reason) = looked {
+            if let Err(reason) = polled {
                 tracing::info!(
                     resource = %self.resource.name,
                     %reason,
@@ -100,14 +100,14 @@ impl TimeoutResolver {
         }
     }
 
-    async fn look(&mut self) -> Result<(), String> {
+    async fn poll_promises(&mut self) -> Result<(), String> {
         let (timeout, limit) = (self.limits.three_phase_timeout, self.limits.sweep_batch);
         let began = clock::now();
         let read = self.finish.promises(timeout, limit);
         let found = within(self.limits.phase_two, read).await;
         self.read_took = clock::now().saturating_duration_since(began);
         let found = found.map_err(|error| error.to_string())?;
-        let news = if found.is_empty() {
+        let states = if found.is_empty() {
             HashMap::new()
         } else {
             self.ask(&found).await
@@ -116,18 +116,18 @@ impl TimeoutResolver {
         let mut oldest = Duration::ZERO;
         let mut impossible = BTreeSet::new();
         for promise in &found {
-            let silence = News::Knows(Knows::Silence);
-            let news = news.get(&promise.key.xid).copied().unwrap_or(silence);
-            match self.go_on(promise, news).await {
-                Went::On => {
-                    self.told.not_of = self.told.not_of.saturating_add(1);
+            let silence = TransactionState::Knows(Knows::Silence);
+            let state = states.get(&promise.key.xid).copied().unwrap_or(silence);
+            match self.resolve(promise, state).await {
+                Resolution::Advanced => {
+                    self.metrics.unreported_steps = self.metrics.unreported_steps.saturating_add(1);
                     add(&self.resource.counters.alone, 1);
                 }
-                Went::Nowhere => {
+                Resolution::Waiting => {
                     waiting += 1;
                     oldest = oldest.max(promise.age);
                 }
-                Went::Wrong(why) => {
+                Resolution::Impossible(why) => {
                     waiting += 1;
                     oldest = oldest.max(promise.age);
                     self.report(promise, &why);
@@ -144,19 +144,19 @@ impl TimeoutResolver {
         let count = impossible.len() as u64;
         counters.impossible_promises.store(count, Ordering::Relaxed);
         self.reported = impossible;
-        self.tell(waiting, oldest, count).await;
+        self.report_metrics(waiting, oldest, count).await;
         Ok(())
     }
 
     /// Tells the coordinator what was seen, if that is news.
-    async fn tell(&mut self, waiting: u64, oldest_ms: u64, impossible: u64) {
-        if waiting == 0 && !self.told.that_some_wait && self.told.not_of == 0 {
+    async fn report_metrics(&mut self, waiting: u64, oldest_ms: u64, impossible: u64) {
+        if waiting == 0 && !self.metrics.some_waiting && self.metrics.unreported_steps == 0 {
             return;
         }
         let session = self.session.borrow().clone();
         let Some(session) = session else {
             // It forgets what an agent said that is gone.
-            self.told.that_some_wait = false;
+            self.metrics.some_waiting = false;
             return;
         };
         let narrow = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
@@ -165,13 +165,13 @@ impl TimeoutResolver {
             waiting: narrow(waiting),
             oldest_ms,
             impossible: narrow(impossible),
-            alone: self.told.not_of,
+            alone: self.metrics.unreported_steps,
         });
         match session.send(seen).await {
             Ok(()) => {
-                self.told = ReportedMetrics {
-                    that_some_wait: waiting > 0,
-                    not_of: 0,
+                self.metrics = ReportedMetrics {
+                    some_waiting: waiting > 0,
+                    unreported_steps: 0,
                 };
             }
             Err(error) => tracing::debug!(%error, "could not report promises to the coordinator"),
@@ -179,20 +179,22 @@ impl TimeoutResolver {
     }
 
     /// Does what the table says about one promise.
-    async fn go_on(&self, promise: &Promise, news: News) -> Went {
+    async fn resolve(&self, promise: &Promise, state: TransactionState) -> Resolution {
         let phase = if promise.is_pre_committed {
             Phase::PreCommitted
         } else {
             Phase::Prepared
         };
-        let (knows, lost) = match news {
-            News::Knows(knows) => (knows, None),
-            News::Lost(why) => (Knows::Silence, Some(why)),
+        let (knows, lost) = match state {
+            TransactionState::Knows(knows) => (knows, None),
+            TransactionState::Lost(why) => (Knows::Silence, Some(why)),
         };
         // Looked up once more when the row is locked: an order may come at the same time.
         match (may(phase, knows), lost) {
-            (May::Ask | May::Choose | May::Rest, None) => return Went::Nowhere,
-            (May::Ask | May::Choose | May::Rest, Some(why)) => return Went::Wrong(why.to_owned()),
+            (May::Ask | May::Choose | May::Rest, None) => return Resolution::Waiting,
+            (May::Ask | May::Choose | May::Rest, Some(why)) => {
+                return Resolution::Impossible(why.to_owned());
+            }
             (May::PreCommit | May::Commit | May::Abort | May::Never, _) => {}
         }
         let work = self.finish.act_alone(promise.key, knows, &promise.payload);
@@ -206,10 +208,12 @@ impl TimeoutResolver {
                     knows = knows.text(),
                     "a 3PC participant continued without an order"
                 );
-                Went::On
+                Resolution::Advanced
             }
-            Ok(May::Ask | May::Choose | May::Rest | May::Never) => Went::Nowhere,
-            Err(error) if may(phase, knows) == May::Never => Went::Wrong(error.to_string()),
+            Ok(May::Ask | May::Choose | May::Rest | May::Never) => Resolution::Waiting,
+            Err(error) if may(phase, knows) == May::Never => {
+                Resolution::Impossible(error.to_string())
+            }
             Err(error) => {
                 tracing::warn!(
                     xid = %promise.key.xid,
@@ -218,7 +222,7 @@ impl TimeoutResolver {
                     %error,
                     "a 3PC participant could not continue without an order; will retry"
                 );
-                Went::Nowhere
+                Resolution::Waiting
             }
         }
     }
@@ -240,7 +244,7 @@ impl TimeoutResolver {
     }
 
     /// Asks how the transactions stand. Whatever goes wrong is silence.
-    async fn ask(&self, found: &[Promise]) -> HashMap<Xid, News> {
+    async fn ask(&self, found: &[Promise]) -> HashMap<Xid, TransactionState> {
         let session = self.session.borrow().clone();
         let Some(session) = session else {
             return HashMap::new();
@@ -252,9 +256,10 @@ impl TimeoutResolver {
         });
         let limit = self.limits.three_phase_timeout.min(STANDING_QUERY_TIMEOUT);
         match session.call(body, Call::idempotent(limit)).await {
-            Ok(EventBody::Standing(standing)) if standing.states.len() == xids.len() => {
-                xids.into_iter().zip(standing.states().map(news)).collect()
-            }
+            Ok(EventBody::Standing(standing)) if standing.states.len() == xids.len() => xids
+                .into_iter()
+                .zip(standing.states().map(known_state))
+                .collect(),
             Ok(other) => {
                 tracing::warn!(
                     ?other,
@@ -271,24 +276,26 @@ impl TimeoutResolver {
 }
 
 /// What came of a promise.
-enum Went {
-    On,
+enum Resolution {
+    Advanced,
     /// It waits.
-    Nowhere,
+    Waiting,
     /// It cannot be as it is.
-    Wrong(String),
+    Impossible(String),
 }
 
-fn news(state: State) -> News {
+fn known_state(state: State) -> TransactionState {
     match state {
-        State::Unspecified => News::Knows(Knows::Silence),
-        State::Undecided => News::Knows(Knows::Undecided),
-        State::PreCommitted => News::Knows(Knows::PreCommitted),
-        State::Committing => News::Knows(Knows::Committing),
-        State::RollingBack => News::Knows(Knows::RollingBack),
-        State::NeverBegun => News::Lost("the coordinator has no record of its transaction"),
-        State::Forgotten => {
-            News::Lost("its transaction ended so long ago that the outcome is no longer known")
+        State::Unspecified => TransactionState::Knows(Knows::Silence),
+        State::Undecided => TransactionState::Knows(Knows::Undecided),
+        State::PreCommitted => TransactionState::Knows(Knows::PreCommitted),
+        State::Committing => TransactionState::Knows(Knows::Committing),
+        State::RollingBack => TransactionState::Knows(Knows::RollingBack),
+        State::NeverBegun => {
+            TransactionState::Lost("the coordinator has no record of its transaction")
         }
+        State::Forgotten => TransactionState::Lost(
+            "its transaction ended so long ago that the outcome is no longer known",
+        ),
     }
 }

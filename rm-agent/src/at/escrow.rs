@@ -158,7 +158,7 @@ impl DeltaReader {
         }
         let mut equal = Vec::new();
         if let Some(condition) = &update.selection {
-            self.look_at(condition, &changed, &mut seen, &mut equal);
+            self.collect_reads(condition, &changed, &mut seen, &mut equal);
         }
         let plain = update.from.is_none()
             && update.table.joins.is_empty()
@@ -174,7 +174,7 @@ impl DeltaReader {
     }
 
     /// Adds the columns that a condition looks at.
-    fn look_at(
+    fn collect_reads(
         &self,
         condition: &Expr,
         changed: &[Changed],
@@ -187,10 +187,10 @@ impl DeltaReader {
                 op: BinaryOperator::And,
                 right,
             } => {
-                self.look_at(left, changed, seen, equal);
-                self.look_at(right, changed, seen, equal);
+                self.collect_reads(left, changed, seen, equal);
+                self.collect_reads(right, changed, seen, equal);
             }
-            Expr::Nested(inner) => self.look_at(inner, changed, seen, equal),
+            Expr::Nested(inner) => self.collect_reads(inner, changed, seen, equal),
             Expr::BinaryOp {
                 left,
                 op: BinaryOperator::GtEq,
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn what_only_adds_or_takes_is_seen() {
+    fn pure_increments_and_decrements_are_deltas() {
         for sql in [
             "UPDATE stock SET count = count - 1",
             "UPDATE stock SET count = count + $1 WHERE product = $2",
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_depends_on_the_value_is_not() {
+    fn updates_that_depend_on_the_value_are_not_deltas() {
         for sql in [
             "UPDATE stock SET count = 5",
             "UPDATE stock SET count = count * 2",
@@ -371,19 +371,19 @@ mod tests {
     }
 
     #[test]
-    fn integers_of_each_size_go_there_and_back() {
-        for (oid, most) in [
+    fn integers_of_each_size_round_trip() {
+        for (oid, max) in [
             (INT2, i64::from(i16::MAX)),
             (INT4, i64::from(i32::MAX)),
             (INT8, i64::MAX),
             (SIGNED, i64::MAX),
         ] {
-            for number in [0, -1, most, -most - 1] {
+            for number in [0, -1, max, -max - 1] {
                 let value = value_of(oid, number);
                 assert!(value.is_some());
                 assert_eq!(integer(oid, &value), Some(number));
             }
-            if let Some(more) = most.checked_add(1) {
+            if let Some(more) = max.checked_add(1) {
                 assert_eq!(value_of(oid, more), None);
             }
         }

@@ -8,7 +8,7 @@ use super::{
 };
 
 /// Bytes of a key or a value that is not understood of which more is not shown.
-const MOST_SHOWN: usize = 24;
+const MAX_SHOWN_BYTES: usize = 24;
 
 /// Describes the row that a lock key refers to.
 ///
@@ -96,7 +96,7 @@ fn raw(bytes: &[u8]) -> String {
 }
 
 fn hex(bytes: &[u8]) -> String {
-    let shown = &bytes[..bytes.len().min(MOST_SHOWN)];
+    let shown = &bytes[..bytes.len().min(MAX_SHOWN_BYTES)];
     let mut digits: String = shown.iter().map(|byte| format!("{byte:02x}")).collect();
     if shown.len() < bytes.len() {
         digits.push('…');
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_read_as_rows() {
+    fn keys_are_described_by_table_and_values() {
         let seven = typed(BYTES, 20, &7_i64.to_be_bytes());
         let text = typed(BYTES, 25, "it's".as_bytes());
         assert_eq!(describe_row_lock(&key("", &[&seven])), "public.stock (7)");
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_understood_is_shown_as_it_is() {
+    fn unknown_key_format_is_shown_as_text_or_hex() {
         assert_eq!(describe_row_lock(b"product 7"), "product 7");
         assert_eq!(describe_row_lock(&[9, 255]), "0x09ff");
         assert_eq!(describe_row_lock(&[]), "0x");
@@ -162,6 +162,6 @@ mod tests {
             assert!(!describe_row_lock(&whole[..cut]).is_empty());
         }
         let long = describe_row_lock(&[0; 100]);
-        assert!(long.ends_with('…') && long.chars().count() == 2 + 2 * MOST_SHOWN + 1);
+        assert!(long.ends_with('…') && long.chars().count() == 2 + 2 * MAX_SHOWN_BYTES + 1);
     }
 }

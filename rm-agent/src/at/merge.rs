@@ -120,8 +120,8 @@ mod tests {
     }
 
     #[test]
-    fn an_aim_is_clean_unless_others_changed_what_they_may_not() {
-        let aim = |[before, after, now]: [Option<[u8; 4]>; 3], has_more, forced| {
+    fn target_is_clean_unless_others_changed_unmergeable_columns() {
+        let undo = |[before, after, now]: [Option<[u8; 4]>; 3], has_more, forced| {
             let changed = UndoRow {
                 order: 1,
                 before: before.map(row),
@@ -129,39 +129,39 @@ mod tests {
                 escrow: false,
                 history: None,
             };
-            let aim = UndoTarget::of(
+            let found = UndoTarget::of(
                 &columns(),
                 &changed,
                 now.map(row).as_ref(),
                 has_more,
                 forced,
             );
-            aim.map(|aim| (aim.target, aim.clean))
+            found.map(|found| (found.target, found.clean))
         };
         let (old, new) = (Some([1, 5, 7, 10]), Some([1, 6, 7, 12]));
-        assert_eq!(aim([old, new, old], false, false), None);
+        assert_eq!(undo([old, new, old], false, false), None);
         assert_eq!(
-            aim([old, new, new], true, false),
+            undo([old, new, new], true, false),
             Some((old.map(row), true))
         );
         let noted = Some([1, 6, 9, 12]);
         let merged = Some(row([1, 5, 9, 12]));
-        assert_eq!(aim([old, new, noted], false, false), Some((merged, true)));
+        assert_eq!(undo([old, new, noted], false, false), Some((merged, true)));
         assert_eq!(
-            aim([old, new, noted], false, true),
+            undo([old, new, noted], false, true),
             Some((old.map(row), false))
         );
         let taken = Some([1, 4, 7, 8]);
         assert_eq!(
-            aim([old, new, taken], false, false),
+            undo([old, new, taken], false, false),
             Some((old.map(row), false))
         );
-        assert_eq!(aim([None, new, new], false, false), Some((None, true)));
-        assert_eq!(aim([None, new, new], true, false), Some((None, false)));
+        assert_eq!(undo([None, new, new], false, false), Some((None, true)));
+        assert_eq!(undo([None, new, new], true, false), Some((None, false)));
     }
 
     #[test]
-    fn what_others_may_change_stays() {
+    fn merge_keeps_concurrent_changes_to_mergeable_columns() {
         let merged = |before, after, now| merge(&columns(), &row(before), &row(after), &row(now));
         let (before, after) = ([1, 5, 7, 10], [1, 6, 7, 12]);
         assert_eq!(
@@ -201,7 +201,7 @@ mod tests {
     proptest! {
         /// Whatever the values: a change of others is never lost.
         #[test]
-        fn nothing_of_others_is_overwritten(
+        fn merge_never_overwrites_concurrent_changes(
             before in proptest::array::uniform4(0..3_u8),
             after in proptest::array::uniform4(0..3_u8),
             now in proptest::array::uniform4(0..3_u8),

@@ -144,7 +144,7 @@ fn constant(expression: &Expr) -> Option<Given> {
         }
         // As `lower($1)` beside a unique index over `lower(email)`.
         Expr::Function(_) => {
-            let (function, inner) = folded(expression)?;
+            let (function, inner) = idempotent_call(expression)?;
             constant(inner).map(|value| value.within(&format!("{function}("), ")"))
         }
         _ => None,
@@ -168,7 +168,7 @@ impl Given {
 }
 
 /// The argument of a function that changes nothing in its own result.
-fn folded(expression: &Expr) -> Option<(&'static str, &Expr)> {
+fn idempotent_call(expression: &Expr) -> Option<(&'static str, &Expr)> {
     let Expr::Function(function) = expression else {
         return None;
     };
@@ -194,7 +194,7 @@ fn column(expression: &Expr) -> Option<Column> {
         Expr::CompoundIdentifier(names) => names.last().map(|name| Column::Name(identifier(name))),
         Expr::Nested(inner) => column(inner),
         Expr::Cast { expr, .. } => column(expr),
-        Expr::Function(_) => column(folded(expression)?.1),
+        Expr::Function(_) => column(idempotent_call(expression)?.1),
         _ => None,
     }
 }

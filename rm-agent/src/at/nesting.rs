@@ -9,7 +9,7 @@ use super::{
 use crate::limits;
 
 /// Up to so many parts any task has stack enough.
-const FEW: usize = 500;
+const SAFE_DEPTH: usize = 500;
 
 /// More than enough for [`limits::MAX_EXPRESSION`]. Only what is used of it becomes memory.
 const STACK: usize = 256 * 1024 * 1024;
@@ -47,7 +47,7 @@ pub(in crate::at) fn read<T: Send>(
     read: impl FnOnce() -> Result<T, Unsupported> + Send,
 ) -> Result<T, Unsupported> {
     let depth = depth(tokens);
-    if depth <= FEW {
+    if depth <= SAFE_DEPTH {
         return read();
     }
     if depth > limits::MAX_EXPRESSION {
@@ -74,7 +74,7 @@ pub(in crate::at) fn read_again<T: Send>(
     read: impl FnOnce() -> Option<T> + Send,
 ) -> Option<T> {
     // No part is shorter than its operator and a letter.
-    if sql.len() <= 2 * FEW {
+    if sql.len() <= 2 * SAFE_DEPTH {
         return read();
     }
     on_large_stack(read).ok()?
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_statement_may_have_all_the_parameters_that_the_database_takes() {
+    fn statement_with_the_maximum_number_of_parameters_is_accepted() {
         let rows: Vec<String> = (0..13_107)
             .map(|row| {
                 let numbers: Vec<String> = (1..=5).map(|n| format!("${}", row * 5 + n)).collect();

@@ -75,13 +75,13 @@ mod tests {
     use crate::at::image::RowImage;
 
     /// Before and after.
-    type Both = (Option<[u8; 3]>, Option<[u8; 3]>);
+    type BeforeAndAfter = (Option<[u8; 3]>, Option<[u8; 3]>);
 
-    fn table(rows: &[Both]) -> UndoTable {
+    fn table(rows: &[BeforeAndAfter]) -> UndoTable {
         let image = |values: [u8; 3]| RowImage {
             values: values.map(|v| Some(Bytes::copy_from_slice(&[v]))).to_vec(),
         };
-        let row = |(before, after): &Both| UndoRow {
+        let row = |(before, after): &BeforeAndAfter| UndoRow {
             order: 1,
             before: before.map(image),
             after: after.map(image),
@@ -105,7 +105,7 @@ mod tests {
         }
     }
 
-    fn left(
+    fn remaining_columns(
         table: &mut UndoTable,
         has_new: bool,
         name: &str,
@@ -122,26 +122,32 @@ mod tests {
     }
 
     #[test]
-    fn an_undo_does_without_columns_that_it_does_not_touch() {
+    fn altered_columns_are_left_out_unless_the_undo_needs_them() {
         let (updated, inserted) = ((Some([1, 2, 3]), Some([1, 2, 4])), (None, Some([1, 2, 3])));
         for now in [ColumnStatus::Gone, ColumnStatus::OtherType] {
             let mut table = table(&[updated]);
-            assert_eq!(left(&mut table, true, "note", now), Ok(2));
+            assert_eq!(remaining_columns(&mut table, true, "note", now), Ok(2));
             assert_eq!(table.key, [0]);
             let after = table.rows[0].after.as_ref().expect("an update");
             assert_eq!(after.values.len(), 2);
-            let error = left(&mut table, false, "count", now).expect_err("it was changed");
+            let error =
+                remaining_columns(&mut table, false, "count", now).expect_err("it was changed");
             assert!(error.contains("column count"), "{error}");
-            assert!(left(&mut table, false, "id", now).is_err(), "the key");
+            assert!(
+                remaining_columns(&mut table, false, "id", now).is_err(),
+                "the key"
+            );
         }
         assert_eq!(
-            left(&mut table(&[inserted]), false, "count", ColumnStatus::Gone),
+            remaining_columns(&mut table(&[inserted]), false, "count", ColumnStatus::Gone),
             Ok(2)
         );
         // It may have another name now, and a value that others changed.
-        assert!(left(&mut table(&[inserted]), true, "count", ColumnStatus::Gone).is_err());
         assert!(
-            left(
+            remaining_columns(&mut table(&[inserted]), true, "count", ColumnStatus::Gone).is_err()
+        );
+        assert!(
+            remaining_columns(
                 &mut table(&[inserted]),
                 false,
                 "count",

@@ -8,7 +8,7 @@ use super::{
 use crate::at::names::RESERVED_PREFIX;
 
 /// The longest text that is looked at.
-const MOST_BYTES: usize = 512;
+const MAX_BYTES: usize = 512;
 
 /// What a text does with a savepoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,7 +48,7 @@ impl SavepointCommand {
     ) -> Option<Self> {
         let start = sql.trim_start().as_bytes().first()?.to_ascii_lowercase();
         // Comments may come first; other first letters are not worth a closer look.
-        if !matches!(start, b's' | b'r' | b'/' | b'-' | b'#') || sql.len() > MOST_BYTES {
+        if !matches!(start, b's' | b'r' | b'/' | b'-' | b'#') || sql.len() > MAX_BYTES {
             return None;
         }
         let tokens = tokenize(sql).ok()?;
@@ -117,7 +117,7 @@ mod tests {
     use super::SavepointCommand::{self, *};
 
     #[test]
-    fn reads_mariadbs_form() {
+    fn parses_mariadb_savepoint_commands() {
         for (sql, command) in [
             ("SAVEPOINT A", Set("a".into())),
             ("# now\nsavepoint `B ``b`;", Set("b `b".into())),
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_every_form() {
+    fn parses_postgres_savepoint_commands() {
         for (sql, command) in [
             ("SAVEPOINT a", Set("a".into())),
             ("/* now */ savepoint \"A \"\"b\";", Set("A \"b".into())),

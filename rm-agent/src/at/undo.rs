@@ -34,7 +34,7 @@ pub(crate) struct Changes {
     /// row that comes later, so they are added at the statement's end.
     moved: Vec<(Arc<Table>, RowImage)>,
     /// Their bytes.
-    moving: usize,
+    moved_bytes: usize,
     locks: LockKeys,
     order: u32,
     /// What the rows take in the record and in memory.
@@ -154,7 +154,7 @@ impl Changes {
         {
             let mut keys = table.incoming.iter();
             self.moved_parent |= keys.any(|key| key.on_delete != ReferentialAction::Refuse);
-            self.moving += new.size();
+            self.moved_bytes += new.size();
             self.moved.extend(after.map(|new| (Arc::clone(table), new)));
             return self.add(table, before, None, false);
         }
@@ -163,7 +163,7 @@ impl Changes {
 
     /// The statement has no more rows.
     pub(crate) fn end_statement(&mut self) -> Result<(), Error> {
-        self.moving = 0;
+        self.moved_bytes = 0;
         for (table, new) in std::mem::take(&mut self.moved) {
             self.add(&table, None, Some(new), false)?;
         }
@@ -188,7 +188,7 @@ impl Changes {
             .or(after.as_ref())
             .expect("they differ, so one is there");
         let identity = identity(table, image);
-        let noticed =
+        let constrained =
             self.keeps_histories && affects_constraints(table, before.as_ref(), after.as_ref());
         let rows = &mut self.tables[position].rows;
         if self.marks > 0 {
@@ -212,7 +212,7 @@ impl Changes {
                     before,
                     after,
                     escrow,
-                    history: noticed.then(|| RowHistory::from(order)),
+                    history: constrained.then(|| RowHistory::from(order)),
                 }))
             }
             std::collections::btree_map::Entry::Occupied(entry) => {
@@ -227,7 +227,7 @@ impl Changes {
                 }
                 row.after = after;
                 row.escrow = escrow && (row.escrow || was_as_before);
-                if noticed {
+                if constrained {
                     let history = row.history.get_or_insert_default();
                     history.advance(order, before.as_ref());
                 }
@@ -298,7 +298,7 @@ impl Changes {
                 limits::MAX_ROW_LOCKS,
             );
         }
-        let bytes = self.bytes + self.moving;
+        let bytes = self.bytes + self.moved_bytes;
         if bytes > limits::MAX_UNDO_BYTES {
             return too_large(
                 format!("the size of the branch's row images ({bytes} bytes)"),
@@ -385,8 +385,8 @@ impl Changes {
             rows.retain(|_, SlimRow { row, .. }| {
                 row.history
                     .take_if(|history| !has_histories || history.is_implied_by(row.order));
-                let served = row.before.is_some() || !table.incoming.is_empty();
-                row.before != row.after || served && row.history.is_some()
+                let may_be_needed = row.before.is_some() || !table.incoming.is_empty();
+                row.before != row.after || may_be_needed && row.history.is_some()
             });
         }
         let parts = tables.into_iter().flat_map(|changes| {

@@ -114,17 +114,17 @@ where
 
     fn bind(self: Arc<Self>, pools: &Pools, database: &str) -> Result<Arc<dyn Receive>, Error> {
         let tables = pools.message_tables(database)?;
-        Ok(Arc::new(Served { of: self, tables }))
+        Ok(Arc::new(BoundEnvelopes { of: self, tables }))
     }
 }
 
 /// With its database.
-struct Served<S, B> {
+struct BoundEnvelopes<S, B> {
     of: Arc<OfEnvelopes<S, B>>,
     tables: Arc<dyn MessageTables>,
 }
 
-impl<S, B> Receive for Served<S, B>
+impl<S, B> Receive for BoundEnvelopes<S, B>
 where
     S: Send + Sync + 'static,
     B: DeserializeOwned + Send + 'static,

@@ -42,7 +42,7 @@ impl<H: MessageHandler> Receive for Bound<H> {
             let mut tx = fences.begin_step(limits::LOCK_WAIT).await?;
             let received = self.receive_in(fences, &mut tx, xid, delivery).await;
             // What is done is committed; whatever else it was, nothing of it shall stay.
-            if !matches!(received, Ok(Is::New)) {
+            if !matches!(received, Ok(Delivery::New)) {
                 <FencesOf<H> as Fences>::roll_back(&mut tx).await;
             }
             received.map(drop)
@@ -51,10 +51,10 @@ impl<H: MessageHandler> Receive for Bound<H> {
 }
 
 /// What a delivery is.
-enum Is {
+enum Delivery {
     New,
     /// It was received before.
-    Repeat,
+    Duplicate,
 }
 
 impl<H: MessageHandler> Bound<H> {
@@ -64,11 +64,11 @@ impl<H: MessageHandler> Bound<H> {
         tx: &mut H::Transaction,
         xid: Option<Xid>,
         delivery: MessageDelivery,
-    ) -> Result<Is, PhaseTwoError> {
+    ) -> Result<Delivery, PhaseTwoError> {
         let id = received::id(&delivery.message_id).map_err(|why| self.unreadable(&why))?;
         // A repeat that comes while the first delivery is under way waits here for its end.
         if !fences.receive(tx, id.0, self.handler.name()).await? {
-            return Ok(Is::Repeat);
+            return Ok(Delivery::Duplicate);
         }
         let message = Received::read(delivery, xid).map_err(|why| self.unreadable(&why))?;
         let context = xid.map(TransactionContext::of_step);
@@ -84,7 +84,7 @@ impl<H: MessageHandler> Bound<H> {
             .instrument(span);
         run_handler(work, <FencesOf<H> as Fences>::failure).await?;
         fences.commit_received(tx).await?;
-        Ok(Is::New)
+        Ok(Delivery::New)
     }
 
     fn unreadable(&self, why: &str) -> PhaseTwoError {

@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_the_wire_form() {
+    fn refusal_is_converted_from_its_wire_form() {
         let refused = Refused::from(&v1::Refusal {
             code: v1::refusal::Code::HolderRollingBack.into(),
             message: "row is busy".to_owned(),

@@ -30,10 +30,10 @@ impl<S: SagaStep> StepRunner for Bound<S> {
     ) -> BoxFuture<'a, Result<Ended, PhaseTwoError>> {
         Box::pin(async move {
             let fences = self.fences()?;
-            let patience = Duration::from_millis(step.attempt_timeout_ms.into());
+            let attempt_timeout = Duration::from_millis(step.attempt_timeout_ms.into());
             // A transaction that waits for this one at the coordinator may hold what it needs.
             let watch = Watch::new(fences, Some(branch.xid), None);
-            let begun = watch.over(fences.begin_step(patience.min(limits::LOCK_WAIT)));
+            let begun = watch.over(fences.begin_step(attempt_timeout.min(limits::LOCK_WAIT)));
             let mut tx = begun.await?;
             let ran = self.run_in(fences, &mut tx, branch, input, step).await;
             // A step that is done is committed; of any other, nothing may stay.
@@ -54,9 +54,9 @@ impl<S: SagaStep> StepRunner for Bound<S> {
         Box::pin(async move {
             let fences = self.fences()?;
             let (mut tx, status) = fences.open(branch, self.step.resource()).await?;
-            let place = (branch, status);
+            let fence = (branch, status);
             let ended = self
-                .compensate_in(fences, &mut tx, place, undo, (input, step))
+                .compensate_in(fences, &mut tx, fence, undo, (input, step))
                 .await;
             if ended.is_err() {
                 <FencesOf<S> as Fences>::roll_back(&mut tx).await;

@@ -32,8 +32,8 @@ fn limits() -> AgentLimits {
 }
 
 /// `patience`: how long a transaction waits for a connection.
-async fn start(coordinator: &Coordinator, url: &str, patience: Duration) -> RmAgent {
-    let pool = AtPool::builder(url).acquire_timeout(patience);
+async fn start(coordinator: &Coordinator, url: &str, acquire_timeout: Duration) -> RmAgent {
+    let pool = AtPool::builder(url).acquire_timeout(acquire_timeout);
     RmAgent::builder("stock")
         .coordinator(coordinator.url())
         .pool(RESOURCE, pool)
@@ -110,7 +110,7 @@ async fn serve_phase_one(connection: &mut Connection, count: usize) {
     }
 }
 
-async fn give(connection: &Connection, number: u64, action: Action, attempt: u32) {
+async fn send_order(connection: &Connection, number: u64, action: Action, attempt: u32) {
     let order = Order {
         xid: number,
         branch: 1,
@@ -177,7 +177,7 @@ async fn branches_are_undone_and_committed_in_batches() {
     soon(taking).await.expect("ran");
     let count = "SELECT count FROM stock WHERE product = 300";
     assert_eq!(number(&url, count).await, 99);
-    give(&connection, 300, Action::RollBack, 1).await;
+    send_order(&connection, 300, Action::RollBack, 1).await;
     let answer = finished(connection.next().await);
     assert!(
         matches!(answer.result, Some(End::Finished(_))),
@@ -197,7 +197,7 @@ async fn branches_are_undone_and_committed_in_batches() {
     let undo = "SELECT count(*) FROM undo_log WHERE log_status = 0";
     assert_eq!(number(&url, undo).await, many as i64);
     for number in 1..=many {
-        give(&connection, number, Action::Commit, 1).await;
+        send_order(&connection, number, Action::Commit, 1).await;
     }
     let mut answered = BTreeSet::new();
     for _ in 1..=many {
@@ -217,7 +217,7 @@ async fn branches_are_undone_and_committed_in_batches() {
 }
 
 #[tokio::test]
-async fn a_database_that_is_down_comes_back_by_itself() {
+async fn agent_recovers_when_its_database_comes_back() {
     let postgres = Postgres::start();
     let url = postgres.url("postgres");
     prepare(&url).await;
@@ -243,8 +243,8 @@ async fn a_database_that_is_down_comes_back_by_itself() {
     serve_phase_one(&mut connection, 1).await;
     soon(taking).await.expect("ran");
     postgres.down();
-    give(&connection, 7, Action::RollBack, 1).await;
-    give(&connection, 8, Action::Commit, 1).await;
+    send_order(&connection, 7, Action::RollBack, 1).await;
+    send_order(&connection, 8, Action::Commit, 1).await;
     for _ in 0..2 {
         let answer = finished(connection.next().await);
         assert!(
@@ -256,7 +256,7 @@ async fn a_database_that_is_down_comes_back_by_itself() {
     // The pool may notice a dead connection only by using it.
     let mut attempt = 2;
     let answer = loop {
-        give(&connection, 7, Action::RollBack, attempt).await;
+        send_order(&connection, 7, Action::RollBack, attempt).await;
         let answer = finished(connection.next().await);
         assert_eq!(answer.attempt, attempt);
         if !matches!(answer.result, Some(End::Unavailable(_))) || attempt > 10 {
@@ -275,7 +275,7 @@ async fn a_database_that_is_down_comes_back_by_itself() {
 }
 
 #[tokio::test]
-async fn a_server_that_only_reads_is_an_outage() {
+async fn read_only_server_counts_as_unavailable() {
     let postgres = Postgres::start();
     let url = postgres.url("postgres");
     prepare(&url).await;
@@ -292,22 +292,22 @@ async fn a_server_that_only_reads_is_an_outage() {
     postgres.down();
     postgres.up_with("-c default_transaction_read_only=on");
     let mut attempt = 0;
-    let mut only_reads = 0;
-    while only_reads < 20 {
+    let mut read_only_errors = 0;
+    while read_only_errors < 20 {
         attempt += 1;
-        give(&connection, 7, Action::RollBack, attempt).await;
+        send_order(&connection, 7, Action::RollBack, attempt).await;
         let answer = finished(connection.next().await);
         assert!(
             matches!(answer.result, Some(End::Unavailable(_))),
             "{answer:?}"
         );
-        only_reads += u32::from(format!("{answer:?}").contains("read-only transaction"));
+        read_only_errors += u32::from(format!("{answer:?}").contains("read-only transaction"));
     }
     postgres.down();
     postgres.up();
     let answer = loop {
         attempt += 1;
-        give(&connection, 7, Action::RollBack, attempt).await;
+        send_order(&connection, 7, Action::RollBack, attempt).await;
         let answer = finished(connection.next().await);
         if !matches!(answer.result, Some(End::Unavailable(_))) {
             break answer;

@@ -5,11 +5,11 @@ use accede_test_servers::{mariadb::MariaDb, postgres::Postgres};
 use sqlx::{MySqlPool, PgPool};
 
 #[tokio::test]
-async fn postgres_says_which_failures_pass() {
+async fn postgres_errors_are_classified_as_retryable_or_not() {
     let server = Postgres::start();
     let pool = PgPool::connect(&server.url("postgres")).await;
     let pool = pool.expect("connects");
-    for (sql, passes) in [
+    for (sql, retryable) in [
         // A pooler lent a session in which others have prepared, or have not.
         ("PREPARE a AS SELECT 1; PREPARE a AS SELECT 1", true),
         ("EXECUTE unknown", true),
@@ -21,17 +21,17 @@ async fn postgres_says_which_failures_pass() {
         ("SELECT * FROM unknown", false),
     ] {
         let error = sqlx::raw_sql(sql).execute(&pool).await.expect_err(sql);
-        assert_eq!(is_retryable(&error), passes, "{sql}: {error}");
+        assert_eq!(is_retryable(&error), retryable, "{sql}: {error}");
     }
     pool.close().await;
 }
 
 #[tokio::test]
-async fn mariadb_says_which_failures_pass() {
+async fn mariadb_errors_are_classified_as_retryable_or_not() {
     let server = MariaDb::start().await;
     let pool = MySqlPool::connect(&server.url("mysql")).await;
     let pool = pool.expect("connects");
-    for (sql, passes) in [
+    for (sql, retryable) in [
         // As `innodb_snapshot_isolation` has it: "Record has changed since last read".
         ("SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1020", true),
         ("SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1021", false),
@@ -39,7 +39,7 @@ async fn mariadb_says_which_failures_pass() {
         ("SELECT * FROM unknown", false),
     ] {
         let error = sqlx::raw_sql(sql).execute(&pool).await.expect_err(sql);
-        assert_eq!(is_retryable(&error), passes, "{sql}: {error}");
+        assert_eq!(is_retryable(&error), retryable, "{sql}: {error}");
     }
     pool.close().await;
 }

@@ -67,7 +67,7 @@ impl Payloads {
     }
 
     /// Orders the end of a branch once.
-    async fn give(&self, connection: &Connection, number: u64, action: Action, attempt: u32) {
+    async fn send_order(&self, connection: &Connection, number: u64, action: Action, attempt: u32) {
         let payload = self.0.get(&number).cloned();
         let order = Order {
             xid: number,
@@ -87,7 +87,7 @@ impl Payloads {
     /// Repeats an order until the database is reached and nobody else holds the branch.
     async fn order(&self, connection: &mut Connection, number: u64, action: Action) -> End {
         for attempt in 1..=40 {
-            self.give(connection, number, action, attempt).await;
+            self.send_order(connection, number, action, attempt).await;
             match finished(connection.next().await).result {
                 Some(End::Unavailable(_) | End::Failed(_)) => {}
                 result => return result.expect("a result"),
@@ -101,7 +101,7 @@ fn is_finished(end: &End) -> bool {
     matches!(end, End::Finished(_))
 }
 
-async fn what_is_prepared_survives_crashes_and_is_ended_by_any_agent<S: Server>() {
+async fn prepared_branches_survive_crashes_and_any_agent_finishes_them<S: Server>() {
     let mut server = S::start().await;
     let url = server.stock().await;
     let (coordinator, agent, mut connection) = attached::<S>(&url, limits()).await;
@@ -112,7 +112,7 @@ async fn what_is_prepared_survives_crashes_and_is_ended_by_any_agent<S: Server>(
     let end = payloads.order(&mut connection, 4, Action::Commit).await;
     assert!(is_finished(&end), "{end:?}");
     server.stop();
-    payloads.give(&connection, 1, Action::Commit, 1).await;
+    payloads.send_order(&connection, 1, Action::Commit, 1).await;
     let answer = finished(connection.next().await);
     assert!(
         matches!(answer.result, Some(End::Unavailable(_))),
@@ -157,7 +157,7 @@ async fn what_is_prepared_survives_crashes_and_is_ended_by_any_agent<S: Server>(
     agent.shutdown().await;
 }
 
-async fn prepared_transactions_that_nobody_will_end_are_counted_and_left_alone<S: Server>() {
+async fn orphaned_prepared_transactions_are_counted_and_left_alone<S: Server>() {
     let mut server = S::start().await;
     let url = server.stock().await;
     let limits = AgentLimits {
@@ -214,17 +214,14 @@ macro_rules! on {
             use super::*;
 
             #[tokio::test]
-            async fn what_is_prepared_survives_crashes_and_is_ended_by_any_agent() {
-                super::what_is_prepared_survives_crashes_and_is_ended_by_any_agent::<$server>()
+            async fn prepared_branches_survive_crashes_and_any_agent_finishes_them() {
+                super::prepared_branches_survive_crashes_and_any_agent_finishes_them::<$server>()
                     .await;
             }
 
             #[tokio::test]
-            async fn prepared_transactions_that_nobody_will_end_are_counted_and_left_alone() {
-                super::prepared_transactions_that_nobody_will_end_are_counted_and_left_alone::<
-                    $server,
-                >()
-                .await;
+            async fn orphaned_prepared_transactions_are_counted_and_left_alone() {
+                super::orphaned_prepared_transactions_are_counted_and_left_alone::<$server>().await;
             }
         }
     };
@@ -234,7 +231,7 @@ on!(postgres, Postgres);
 on!(mariadb, MariaDb);
 
 #[tokio::test]
-async fn a_server_without_room_for_prepared_transactions_says_so() {
+async fn disabled_or_exhausted_prepared_transactions_give_specific_errors() {
     let mut postgres = Postgres::start();
     let url = postgres.stock().await;
     let (_coordinator, agent, mut connection) = attached::<Postgres>(&url, limits()).await;

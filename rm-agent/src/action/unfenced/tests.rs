@@ -29,18 +29,18 @@ enum BookError {
 /// An airline that answers by HTTP, say.
 #[derive(Default)]
 struct Airline {
-    heard: Mutex<Vec<String>>,
+    calls: Mutex<Vec<String>>,
     taken: Mutex<bool>,
     never_answers: Mutex<bool>,
-    asked: Notify,
-    broken: Mutex<Option<HandlerError>>,
+    try_started: Notify,
+    next_error: Mutex<Option<HandlerError>>,
 }
 
 impl Airline {
-    fn hear(&self, what: &str, tx: &Unfenced, seat: u32) -> Result<(), HandlerError> {
-        let heard = format!("{what} {seat} for branch {} of {}", tx.branch(), tx.xid());
-        self.heard.lock().push(heard);
-        self.broken.lock().take().map_or(Ok(()), Err)
+    fn record_call(&self, what: &str, tx: &Unfenced, seat: u32) -> Result<(), HandlerError> {
+        let call = format!("{what} {seat} for branch {} of {}", tx.branch(), tx.xid());
+        self.calls.lock().push(call);
+        self.next_error.lock().take().map_or(Ok(()), Err)
     }
 }
 
@@ -57,9 +57,9 @@ impl TccAction for BookSeat {
     }
 
     async fn try_it(&self, tx: &mut Unfenced, book: Book) -> Result<u32, BookError> {
-        let heard = self.0.hear("book", tx, book.seat);
-        assert!(heard.is_ok(), "only the other two break");
-        self.0.asked.notify_one();
+        let recorded = self.0.record_call("book", tx, book.seat);
+        assert!(recorded.is_ok(), "only the other two break");
+        self.0.try_started.notify_one();
         if *self.0.never_answers.lock() {
             std::future::pending::<()>().await;
         }
@@ -70,11 +70,11 @@ impl TccAction for BookSeat {
     }
 
     async fn confirm(&self, tx: &mut Unfenced, book: Book) -> Result<(), HandlerError> {
-        self.0.hear("confirm", tx, book.seat)
+        self.0.record_call("confirm", tx, book.seat)
     }
 
     async fn cancel(&self, tx: &mut Unfenced, book: Book) -> Result<(), HandlerError> {
-        self.0.hear("cancel", tx, book.seat)
+        self.0.record_call("cancel", tx, book.seat)
     }
 }
 
@@ -109,7 +109,7 @@ async fn inside<F: Future>(work: F) -> F::Output {
     scope(Some(TransactionContext::new(xid())), work).await
 }
 
-fn back(policy: UndoPolicy) -> Job {
+fn rollback_job(policy: UndoPolicy) -> Job {
     Job::RollBack {
         was_done: false,
         policy,
@@ -127,38 +127,40 @@ impl Fixture {
         ended.map(|ended| assert_eq!(ended, Ended::Finished))
     }
 
-    fn heard(&self) -> Vec<String> {
-        std::mem::take(&mut self.airline.heard.lock())
+    fn calls(&self) -> Vec<String> {
+        std::mem::take(&mut self.airline.calls.lock())
     }
 }
 
-fn said(what: &str) -> Vec<String> {
+fn expected_call(what: &str) -> Vec<String> {
     vec![format!("{what} 7 for branch 1 of {}", xid())]
 }
 
 #[tokio::test]
-async fn handlers_are_told_which_branch_it_is() {
+async fn handlers_receive_xid_and_branch_number() {
     let f = fixture();
     let seat = inside(f.book.call(Book { seat: 7 })).await;
     assert_eq!(seat.expect("booked"), 7);
-    assert_eq!(f.heard(), said("book"));
+    assert_eq!(f.calls(), expected_call("book"));
     let registered = Event::Registered(xid(), 1, 0);
     assert_eq!(
         f.registrar.take_events(),
         [registered, Event::Done(xid(), 1)]
     );
     f.finish(Job::Commit).await.expect("confirmed");
-    assert_eq!(f.heard(), said("confirm"));
-    f.finish(back(UndoPolicy::Check)).await.expect("cancelled");
-    assert_eq!(f.heard(), said("cancel"));
+    assert_eq!(f.calls(), expected_call("confirm"));
+    f.finish(rollback_job(UndoPolicy::Check))
+        .await
+        .expect("cancelled");
+    assert_eq!(f.calls(), expected_call("cancel"));
     // An operator said that it may stay as it is.
-    let accepted = f.finish(back(UndoPolicy::AcceptCurrent)).await;
+    let accepted = f.finish(rollback_job(UndoPolicy::AcceptCurrent)).await;
     accepted.expect("nothing to do");
-    assert!(f.heard().is_empty());
+    assert!(f.calls().is_empty());
 }
 
 #[tokio::test]
-async fn a_try_that_may_have_left_something_dooms_the_transaction() {
+async fn failed_or_dropped_try_dooms_the_transaction() {
     let f = fixture();
     *f.airline.taken.lock() = true;
     let error = inside(f.book.call(Book { seat: 7 })).await;
@@ -170,11 +172,11 @@ async fn a_try_that_may_have_left_something_dooms_the_transaction() {
     // Nobody waits for its answer any more.
     *f.airline.never_answers.lock() = true;
     let mut call = Box::pin(inside(f.book.call(Book { seat: 7 })));
-    f.airline.asked.notified().await;
+    f.airline.try_started.notified().await;
     tokio::select! {
         biased;
         _ = &mut call => panic!("it never answers"),
-        () = f.airline.asked.notified() => {}
+        () = f.airline.try_started.notified() => {}
     }
     drop(call);
     let registered = Event::Registered(xid(), 2, 0);
@@ -183,7 +185,7 @@ async fn a_try_that_may_have_left_something_dooms_the_transaction() {
 }
 
 #[tokio::test]
-async fn a_refused_try_is_not_run() {
+async fn try_does_not_run_when_registration_is_refused() {
     let f = fixture();
     f.registrar
         .answer(ScriptedResponse::Refuse(RefusalCode::AlreadyDecided));
@@ -194,19 +196,19 @@ async fn a_refused_try_is_not_run() {
         outside,
         Err(BookError::Accede(Error::NoTransaction { .. }))
     ));
-    assert!(f.heard().is_empty());
+    assert!(f.calls().is_empty());
 }
 
 #[tokio::test]
-async fn what_handlers_say_decides_whether_they_are_asked_again() {
+async fn handler_error_kind_decides_between_retry_and_stuck() {
     let f = fixture();
-    *f.airline.broken.lock() = Some(HandlerError::retry("busy"));
+    *f.airline.next_error.lock() = Some(HandlerError::retry("busy"));
     let result = f.finish(Job::Commit).await;
     assert!(matches!(result, Err(PhaseTwoError::Failed { reason }) if reason == "busy"));
-    *f.airline.broken.lock() = Some(HandlerError::definite("bankrupt"));
-    let result = f.finish(back(UndoPolicy::Check)).await;
+    *f.airline.next_error.lock() = Some(HandlerError::definite("bankrupt"));
+    let result = f.finish(rollback_job(UndoPolicy::Check)).await;
     assert!(matches!(result, Err(PhaseTwoError::Stuck { reason, .. }) if reason == "bankrupt"));
-    *f.airline.broken.lock() = Some(sqlx::Error::PoolTimedOut.into());
+    *f.airline.next_error.lock() = Some(sqlx::Error::PoolTimedOut.into());
     let result = f.finish(Job::Commit).await;
     assert!(matches!(result, Err(PhaseTwoError::Failed { .. })));
 }

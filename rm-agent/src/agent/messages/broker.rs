@@ -26,7 +26,7 @@ pub(super) struct BrokerTransport {
     settle_at: Instant,
     /// Sent messages that could not be written to `accede_unsettled`. Nothing is sent until they are,
     /// because their rows stay in the outbox and would be sent on every pass.
-    unkept: Option<Publish>,
+    unrecorded: Option<Publish>,
 }
 
 struct Connection {
@@ -42,14 +42,14 @@ impl BrokerTransport {
             tables,
             connection: None,
             settle_at: clock::now(),
-            unkept: None,
+            unrecorded: None,
         }
     }
 
     async fn keep_unsettled(&mut self) -> Result<(), BoxError> {
-        if let Some(messages) = &self.unkept {
+        if let Some(messages) = &self.unrecorded {
             self.tables.keep_unsettled(messages).await?;
-            self.unkept = None;
+            self.unrecorded = None;
         }
         Ok(())
     }
@@ -116,7 +116,7 @@ impl Transport for BrokerTransport {
                 .zip(&outcomes)
                 .filter(|(_, outcome)| outcome.is_ok());
             let messages = confirmed.map(|(message, _)| message).collect();
-            self.unkept = Some(Publish { messages });
+            self.unrecorded = Some(Publish { messages });
             self.keep_unsettled().await?;
         }
         Ok(outcomes)
@@ -131,7 +131,7 @@ async fn in_order(
 ) -> Result<Outcomes, BoxError> {
     let mut waves: Vec<Vec<usize>> = Vec::new();
     let mut last_wave = HashMap::new();
-    for (place, message) in messages.iter().enumerate() {
+    for (index, message) in messages.iter().enumerate() {
         let next = |ordering_key| {
             *last_wave
                 .entry(ordering_key)
@@ -139,33 +139,33 @@ async fn in_order(
                 .or_insert(0)
         };
         match waves.get_mut(ordering_key(message).map_or(0, next)) {
-            Some(wave) => wave.push(place),
-            None => waves.push(vec![place]),
+            Some(wave) => wave.push(index),
+            None => waves.push(vec![index]),
         }
     }
     let mut outcomes = vec![refusal(Code::BehindAnother, String::new()); messages.len()];
     let mut held = HashSet::new();
     for mut wave in waves {
-        wave.retain(|place| {
-            ordering_key(&messages[*place]).is_none_or(|ordering_key| !held.contains(&ordering_key))
+        wave.retain(|index| {
+            ordering_key(&messages[*index]).is_none_or(|ordering_key| !held.contains(&ordering_key))
         });
         if wave.is_empty() {
             break;
         }
         let sent: Vec<_> = wave
             .iter()
-            .map(|place| messages[*place].clone().into())
+            .map(|index| messages[*index].clone().into())
             .collect();
-        for (place, outcome) in wave.into_iter().zip(in_time(sender.send(&sent)).await?) {
-            outcomes[place] = match outcome {
+        for (index, outcome) in wave.into_iter().zip(in_time(sender.send(&sent)).await?) {
+            outcomes[index] = match outcome {
                 Ok(()) => Ok(()),
-                Err(Refused::NobodyListens(_)) if messages[place].may_go_unheard => Ok(()),
+                Err(Refused::NobodyListens(_)) if messages[index].may_go_unheard => Ok(()),
                 Err(Refused::NobodyListens(why)) => refusal(Code::NobodyListens, why),
                 Err(Refused::ForNow(why)) => refusal(Code::TooMuchWaiting, why),
                 Err(Refused::Never(why)) => refusal(Code::NeverPossible, why),
             };
-            if outcomes[place].is_err() {
-                held.extend(ordering_key(&messages[place]));
+            if outcomes[index].is_err() {
+                held.extend(ordering_key(&messages[index]));
             }
         }
     }

@@ -44,8 +44,11 @@ impl Coordinator {
     }
 
     /// A repeat of any of these requests causes a repeated message at worst.
-    async fn call(&self, ask: RequestBody) -> Result<EventBody, Refused> {
-        let answer = self.session()?.call(ask, Call::idempotent(PUBLISH)).await;
+    async fn call(&self, request: RequestBody) -> Result<EventBody, Refused> {
+        let answer = self
+            .session()?
+            .call(request, Call::idempotent(PUBLISH))
+            .await;
         answer.map_err(|error| refused(&error))
     }
 
@@ -58,12 +61,12 @@ impl Coordinator {
             EventBody::Published(published) if published.outcomes.len() == count => {
                 published.outcomes
             }
-            _ => return Err(unfitting()),
+            _ => return Err(unexpected_response()),
         };
         let outcomes = outcomes.into_iter().map(|outcome| match outcome.outcome {
             Some(Outcome::Accepted(_)) => Ok(Ok(())),
             Some(Outcome::Refused(refused)) => Ok(Err(refused)),
-            None => Err(unfitting()),
+            None => Err(unexpected_response()),
         });
         outcomes.collect()
     }
@@ -93,9 +96,9 @@ impl Coordinator {
         };
         match self.call(RequestBody::PrepareMessage(prepare)).await? {
             EventBody::MessagePrepared(prepared) => {
-                Xid::from_u64(prepared.xid).ok_or_else(unfitting)
+                Xid::from_u64(prepared.xid).ok_or_else(unexpected_response)
             }
-            _ => Err(unfitting()),
+            _ => Err(unexpected_response()),
         }
     }
 
@@ -118,12 +121,12 @@ impl Coordinator {
     pub(super) async fn report(&self, seen: MessagesSeen) -> Result<Duration, Refused> {
         match self.call(RequestBody::MessagesSeen(seen)).await? {
             EventBody::Backlog(backlog) => Ok(Duration::from_millis(backlog.oldest_ms)),
-            _ => Err(unfitting()),
+            _ => Err(unexpected_response()),
         }
     }
 }
 
-fn unfitting() -> Refused {
+fn unexpected_response() -> Refused {
     Refused::new(
         RefusalCode::Other,
         "the coordinator's response does not match the request; update the agent",

@@ -65,8 +65,8 @@ impl Messaging {
         if tables.into_iter().flatten().flatten().any(|has| !has) {
             return Err(no_table("accede_parked"));
         }
-        for looked in readers.into_iter().chain([sender]).flatten() {
-            if let Err(BrokerError::Unfit(why)) = looked {
+        for checked in readers.into_iter().chain([sender]).flatten() {
+            if let Err(BrokerError::Unfit(why)) = checked {
                 return Err(Error::Configuration(why));
             }
         }
@@ -80,12 +80,12 @@ impl Messaging {
             resource
                 .needs_relay
                 .store(self.needs_relay, Ordering::Relaxed);
-            let chores = maintenance::run(
+            let upkeep = maintenance::run(
                 Arc::clone(&resource),
                 Arc::clone(&tables),
                 coordinator.clone(),
             );
-            tracker.spawn(stop.clone().run_until_cancelled_owned(chores));
+            tracker.spawn(stop.clone().run_until_cancelled_owned(upkeep));
             let transport: Box<dyn Transport> = match self.broker.clone() {
                 Some(broker) => Box::new(BrokerTransport::new(broker, Arc::clone(&tables))),
                 None => Box::new(CoordinatorTransport {

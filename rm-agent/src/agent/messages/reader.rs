@@ -79,12 +79,12 @@ impl Reader {
         lease.hand_over().await;
     }
 
-    async fn until_lease_is(&self, mine: bool, lease: &mut Lease) {
+    async fn until_lease_is(&self, held: bool, lease: &mut Lease) {
         while lease
             .try_hold()
             .await
             .inspect_err(|reason| self.warn(reason))
-            != Ok(mine)
+            != Ok(held)
         {
             sleep(RELAY_PAUSE).await;
         }
@@ -115,16 +115,16 @@ impl Reader {
             self.resume(&mut *receiver).await?;
         }
         loop {
-            let mut of_keys: HashMap<String, Vec<MessageDelivery>> = HashMap::new();
+            let mut by_key: HashMap<String, Vec<MessageDelivery>> = HashMap::new();
             for message in in_time(receiver.next()).await? {
-                of_keys.entry(key_id(&message)).or_default().push(message);
+                by_key.entry(key_id(&message)).or_default().push(message);
             }
-            if of_keys.is_empty() {
+            if by_key.is_empty() {
                 continue;
             }
-            let keys: Vec<&str> = of_keys.keys().map(String::as_str).collect();
+            let keys: Vec<&str> = by_key.keys().map(String::as_str).collect();
             let parked = self.tables.parked_keys(&self.subscription, &keys).await?;
-            let work = of_keys
+            let work = by_key
                 .iter()
                 .map(|(key, messages)| self.take(messages, parked.contains(key)));
             join_all(work)
@@ -174,9 +174,9 @@ impl Reader {
                 true => Err(ParkReason::BEHIND),
                 false => self.attempt(message, 0).await,
             };
-            if let Err(setback) = handled {
+            if let Err(reason) = handled {
                 self.tables
-                    .park(&self.subscription, message, &setback)
+                    .park(&self.subscription, message, &reason)
                     .await?;
                 is_behind = true;
             }
@@ -205,8 +205,8 @@ impl Reader {
         let (key, until) = (key_id(&first.message), clock::now() + RELAY_PAUSE);
         let mut next = Some(first);
         while let Some(due) = next.filter(|_| clock::now() < until) {
-            if let Err(setback) = self.attempt(&due.message, due.failures).await {
-                return self.tables.park_again(&due.row, &setback).await;
+            if let Err(reason) = self.attempt(&due.message, due.failures).await {
+                return self.tables.park_again(&due.row, &reason).await;
             }
             self.tables.unpark(due.row).await?;
             next = self.tables.due(&self.subscription, Some(&key)).await?.pop();
@@ -224,12 +224,12 @@ impl Reader {
         tracing::warn!(subscription = self.subscription, id = message.id(), %error, "a message is parked");
         let begins = failures == 0 && matches!(error, PhaseTwoError::Failed { .. });
         let in_outage = self.in_outage.fetch_or(begins, Ordering::Relaxed);
-        Err(setback(error, failures, in_outage && !begins))
+        Err(park_reason(error, failures, in_outage && !begins))
     }
 }
 
 /// By the budget and the pauses that the coordinator has for its own deliveries.
-fn setback(error: PhaseTwoError, before: u32, in_outage: bool) -> ParkReason {
+fn park_reason(error: PhaseTwoError, before: u32, in_outage: bool) -> ParkReason {
     let (failures, problem, pause) = match error {
         PhaseTwoError::Unavailable { reason } => (before, reason, Some(RELAY_PAUSE)),
         PhaseTwoError::Failed { reason } if in_outage => {
@@ -255,9 +255,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failures_end_with_a_person_and_outages_do_not() {
+    fn failures_use_up_the_retry_budget_but_outages_do_not() {
         let failed = |before| {
-            setback(
+            park_reason(
                 PhaseTwoError::Failed {
                     reason: String::new(),
                 },
@@ -271,7 +271,7 @@ mod tests {
             [0, 1, 14, 15].map(failed),
             [Some(100), Some(200), Some(30_000), None]
         );
-        let outage = setback(
+        let outage = park_reason(
             PhaseTwoError::Unavailable {
                 reason: String::new(),
             },
@@ -280,7 +280,7 @@ mod tests {
         );
         assert_eq!((outage.failures, outage.pause), (15, Some(RELAY_PAUSE)));
         let reason = String::new();
-        let all_fail = setback(PhaseTwoError::Failed { reason }, 15, true);
+        let all_fail = park_reason(PhaseTwoError::Failed { reason }, 15, true);
         assert_eq!(
             (all_fail.failures, all_fail.pause),
             (15, Some(PARKED_OUTAGE_PAUSE))

@@ -65,7 +65,7 @@ pub(super) struct Relay {
     /// Topics whose messages are not taken, and when to ask again.
     closed: HashMap<String, Instant>,
     /// Until when a glance is not tried, because the last one was not enough.
-    thorough_until: Instant,
+    full_read_until: Instant,
     /// Rows of earlier passes that are not deleted yet. One DELETE for many passes costs far less.
     pending_deletes: Vec<RowKey>,
     deleted_at: Instant,
@@ -77,13 +77,13 @@ pub(super) struct Relay {
 
 /// What one pass through the table came to.
 #[derive(Debug, PartialEq, Eq)]
-enum Passed {
+enum PassResult {
     /// Some messages were sent or dropped: there may be more.
-    Moved,
+    Progress,
     /// Nothing can be done at this moment.
-    Nothing,
+    Idle,
     /// Another agent sends.
-    NotMine,
+    NoLease,
 }
 
 /// What a pass has left behind. Later messages of the same lines wait for the next pass.
@@ -109,7 +109,7 @@ impl Relay {
             transport,
             lease,
             closed: HashMap::new(),
-            thorough_until: clock::now(),
+            full_read_until: clock::now(),
             pending_deletes: Vec::new(),
             deleted_at: clock::now(),
             can_delete: false,
@@ -144,14 +144,14 @@ impl Relay {
             let ready = self.ready().await;
             let begun = clock::now();
             let passed = match ready {
-                Ok(()) => self.look(pause == RELAY_IDLE_LONGEST).await,
+                Ok(()) => self.poll_outbox(pause == RELAY_IDLE_LONGEST).await,
                 Err(reason) => Err(reason),
             };
             self.report(passed.as_ref().err());
             match passed {
-                Ok(Passed::Moved) => pause = RELAY_IDLE_FIRST,
-                Ok(Passed::NotMine) => sleep(RELAY_IDLE_LONGEST).await,
-                Ok(Passed::Nothing) => {
+                Ok(PassResult::Progress) => pause = RELAY_IDLE_FIRST,
+                Ok(PassResult::NoLease) => sleep(RELAY_IDLE_LONGEST).await,
+                Ok(PassResult::Idle) => {
                     // Where much waits that cannot be sent, a look takes long.
                     if let Some(slow) = (clock::now() - begun).checked_sub(RELAY_FAST_POLL) {
                         sleep((slow * RELAY_IDLE_FACTOR).min(RELAY_TOPIC_PAUSE)).await;
@@ -220,9 +220,9 @@ impl Relay {
         }
     }
 
-    async fn look(&mut self, is_idle: bool) -> Result<Passed, BoxError> {
+    async fn poll_outbox(&mut self, is_idle: bool) -> Result<PassResult, BoxError> {
         if is_idle && self.tables.is_empty().await? {
-            return Ok(Passed::Nothing);
+            return Ok(PassResult::Idle);
         }
         self.pass().await
     }
@@ -233,7 +233,7 @@ impl Relay {
     /// 1. The first page is read while row 5 is not committed.
     /// 2. Row 5 commits, and then row 900, the next one of its key.
     /// 3. The second page has row 900, which overtakes row 5.
-    async fn pass(&mut self) -> Result<Passed, BoxError> {
+    async fn pass(&mut self) -> Result<PassResult, BoxError> {
         let closed = self
             .closed
             .iter()
@@ -245,14 +245,14 @@ impl Relay {
         let tables = Arc::clone(&self.tables);
         let mut page = self.first_page(&pass.closed).await?;
         let end = page.first().and_then(|first| first.newest.clone());
-        let mut passed = Passed::Nothing;
+        let mut passed = PassResult::Idle;
         // The rows of the previous page, which are also the last ones in `pending_deletes`.
         let mut gone: Vec<RowKey> = Vec::new();
         while let Some(last) = page.last().map(|last| last.row.id) {
             self.database.needs_relay.store(true, Ordering::Relaxed);
             self.check_delete().await?;
             if !self.lease.try_hold().await? {
-                passed = Passed::NotMine;
+                passed = PassResult::NoLease;
                 break;
             }
             let closed = pass.closed.clone();
@@ -278,19 +278,19 @@ impl Relay {
             sent?;
             page = next?;
             if !gone.is_empty() {
-                passed = Passed::Moved;
+                passed = PassResult::Progress;
             }
         }
         let is_due = self.pending_deletes.len() >= RELAY_MAX_PENDING_DELETES
             || clock::now() - self.deleted_at >= RELAY_DELETE_AFTER;
-        if is_due || passed == Passed::NotMine {
+        if is_due || passed == PassResult::NoLease {
             self.flush_deletes().await?;
         }
         Ok(passed)
     }
 
     async fn first_page(&mut self, closed: &[String]) -> Result<Vec<Waiting>, BoxError> {
-        if clock::now() >= self.thorough_until {
+        if clock::now() >= self.full_read_until {
             let page = self
                 .tables
                 .read_fast(RELAY_BATCH, closed, &self.pending_deletes)
@@ -302,7 +302,7 @@ impl Relay {
             {
                 return Ok(page);
             }
-            self.thorough_until = clock::now() + RELAY_FULL_READ_PERIOD;
+            self.full_read_until = clock::now() + RELAY_FULL_READ_PERIOD;
         }
         self.flush_deletes().await?;
         Ok(self.tables.read(RELAY_BATCH, closed).await?)

@@ -132,11 +132,11 @@ impl SessionRegistrar {
         wait_limit: Duration,
         body: impl FnOnce(RequestId, u32) -> RequestBody,
     ) -> Result<(EventBody, Withdrawal), Refused> {
-        let patience = wait_limit.saturating_add(ANSWER_MARGIN);
+        let total_wait = wait_limit.saturating_add(ANSWER_MARGIN);
         let started = clock::now();
-        let (session, slot) = timeout(patience, self.admit(resource))
+        let (session, slot) = timeout(total_wait, self.admit(resource))
             .await
-            .map_err(|_| self.not_attached(resource, patience))??;
+            .map_err(|_| self.not_attached(resource, total_wait))??;
         let request = self.next_request();
         let withdrawal = Withdrawal(Some((
             xid,
@@ -146,13 +146,13 @@ impl SessionRegistrar {
                 resource: Arc::clone(resource),
             },
         )));
-        let remaining = patience.saturating_sub(clock::now().saturating_duration_since(started));
+        let remaining = total_wait.saturating_sub(clock::now().saturating_duration_since(started));
         // The coordinator must answer before this side gives up.
         let wait_limit = remaining.saturating_sub(ANSWER_MARGIN);
         let body = body(request, millis(wait_limit));
         match session.call(body, Call::idempotent(remaining)).await {
             // It went to another connection, where the name stands for another database.
-            Ok(_) if !self.is_shown(resource) => Err(Refused::new(
+            Ok(_) if !self.is_announced(resource) => Err(Refused::new(
                 RefusalCode::ResourceMismatch,
                 format!(
                     "resource {resource:?} was detached in the meantime; retry when it is \
@@ -170,7 +170,7 @@ impl SessionRegistrar {
         }
     }
 
-    fn not_attached(&self, resource: &str, patience: Duration) -> Refused {
+    fn not_attached(&self, resource: &str, total_wait: Duration) -> Refused {
         let state = self
             .resource(resource)
             .map(|known| known.state().borrow().clone());
@@ -178,7 +178,7 @@ impl SessionRegistrar {
             Some(ResourceState::Attached) => {
                 return Refused::new(
                     RefusalCode::Overloaded,
-                    format!("this process has too many open branches (waited {patience:?})"),
+                    format!("this process has too many open branches (waited {total_wait:?})"),
                 );
             }
             Some(ResourceState::Unavailable { problem }) => problem.map_or_else(
@@ -191,7 +191,7 @@ impl SessionRegistrar {
         unattached(resource, &why)
     }
 
-    fn is_shown(&self, resource: &str) -> bool {
+    fn is_announced(&self, resource: &str) -> bool {
         let known = self.resource(resource);
         known.is_some_and(|known| known.identity().is_some())
     }

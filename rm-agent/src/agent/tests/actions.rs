@@ -32,14 +32,14 @@ impl Finish for Recorder {
     }
 }
 
-struct ServedParticipant {
+struct Fixture {
     _agent: Agent,
     connection: Connection,
     recorder: Arc<Recorder>,
-    shown: Vec<(String, usize)>,
+    announced: Vec<(String, usize)>,
 }
 
-async fn served(database: &Arc<Fake>) -> ServedParticipant {
+async fn fixture(database: &Arc<Fake>) -> Fixture {
     let recorder = Arc::new(Recorder {
         asked: Mutex::default(),
         result: Mutex::new(Ok(Ended::Finished)),
@@ -64,16 +64,16 @@ async fn served(database: &Arc<Fake>) -> ServedParticipant {
     }
     agent.until_attached(0).await;
     agent.until_attached(1).await;
-    let shown = open.resources.into_iter();
-    let mut shown: Vec<_> = shown
-        .map(|shown| (shown.name, shown.database_id.len()))
+    let announced = open.resources.into_iter();
+    let mut announced: Vec<_> = announced
+        .map(|announced| (announced.name, announced.database_id.len()))
         .collect();
-    shown.sort();
-    ServedParticipant {
+    announced.sort();
+    Fixture {
         _agent: agent,
         connection,
         recorder,
-        shown,
+        announced,
     }
 }
 
@@ -87,24 +87,24 @@ fn of_action(action: Action, payload: &'static [u8]) -> Order {
 }
 
 #[tokio::test]
-async fn an_action_has_no_database_id_and_its_handlers_get_the_payload() {
+async fn action_is_announced_without_database_id_and_handlers_get_the_payload() {
     let database = Fake::new(1);
-    let mut f = served(&database).await;
+    let mut f = fixture(&database).await;
     assert_eq!(
-        f.shown,
+        f.announced,
         [
             ("account.freeze".to_owned(), 0),
             ("stock-db".to_owned(), 16)
         ]
     );
-    give(&f.connection, of_action(Action::Commit, b"five")).await;
+    send_order(&f.connection, of_action(Action::Commit, b"five")).await;
     let answer = finished(f.connection.next().await);
     assert!(matches!(end(&answer), End::Finished(_)), "{answer:?}");
     assert_eq!(answer.resource, "account.freeze");
 
     let problem = PhaseTwoError::stuck("the account is closed");
     *f.recorder.result.lock() = Err(problem);
-    give(&f.connection, of_action(Action::RollBack, b"five")).await;
+    send_order(&f.connection, of_action(Action::RollBack, b"five")).await;
     let answer = finished(f.connection.next().await);
     assert!(
         matches!(end(&answer), End::Stuck(stuck) if stuck.reason == "the account is closed"),
@@ -133,8 +133,8 @@ async fn an_action_has_no_database_id_and_its_handlers_get_the_payload() {
 }
 
 #[tokio::test]
-async fn an_order_in_another_mode_is_not_carried_out() {
-    let mut f = served(&Fake::new(1)).await;
+async fn order_in_wrong_mode_fails_without_running() {
+    let mut f = fixture(&Fake::new(1)).await;
     for wrong in [
         Order {
             mode: Mode::At.into(),
@@ -145,7 +145,7 @@ async fn an_order_in_another_mode_is_not_carried_out() {
             ..order(7, Action::Commit, 1)
         },
     ] {
-        give(&f.connection, wrong).await;
+        send_order(&f.connection, wrong).await;
         let answer = finished(f.connection.next().await);
         assert!(
             matches!(end(&answer), End::Failed(failed) if failed.reason.contains("another mode")),

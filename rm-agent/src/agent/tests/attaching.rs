@@ -6,7 +6,7 @@ use super::*;
 use crate::registrar::{RefusalCode, Registrar as _, Registration};
 
 #[tokio::test]
-async fn a_database_that_comes_up_later_is_shown_then() {
+async fn database_that_starts_late_is_announced_once_reachable() {
     let (up, late) = (Fake::new(1), Fake::new(2));
     late.set_up(false);
     let mut agent = start(
@@ -44,7 +44,7 @@ async fn a_database_that_comes_up_later_is_shown_then() {
 }
 
 #[tokio::test]
-async fn databases_of_two_clusters_do_not_start() {
+async fn startup_fails_with_databases_of_two_clusters() {
     let (ours, theirs) = (Fake::new(1), Fake::new(2));
     ours.set_cluster(Some(CLUSTER));
     theirs.set_cluster(Some([9; 16]));
@@ -64,7 +64,7 @@ async fn databases_of_two_clusters_do_not_start() {
 }
 
 #[tokio::test]
-async fn a_database_of_another_cluster_is_never_shown() {
+async fn database_of_another_cluster_is_not_announced() {
     let (ours, theirs) = (Fake::new(1), Fake::new(2));
     theirs.set_cluster(Some([9; 16]));
     theirs.set_up(false);
@@ -125,7 +125,7 @@ async fn an_agent_pins_the_cluster_of_its_database() {
 }
 
 #[tokio::test]
-async fn a_name_that_the_coordinator_refuses_is_left_out() {
+async fn refused_resource_is_left_out_of_the_next_session() {
     let (ours, taken) = (Fake::new(1), Fake::new(2));
     let mut agent = start(
         &[("stock-db", &ours), ("freeze", &taken)],
@@ -134,17 +134,21 @@ async fn a_name_that_the_coordinator_refuses_is_left_out() {
     )
     .await
     .expect("starts");
-    let words = "\"freeze\" is the name of an action";
+    let reason = "\"freeze\" is the name of an action";
     loop {
         let mut connection = agent.coordinator.session().await;
         let request = connection.next().await;
         let Some(RequestBody::Open(open)) = request.body else {
             panic!("expected the opening frame, got {request:?}");
         };
-        if open.resources.iter().any(|shown| shown.name == "freeze") {
+        if open
+            .resources
+            .iter()
+            .any(|announced| announced.name == "freeze")
+        {
             let refusal = Refusal {
                 code: Code::ResourceMismatch.into(),
-                message: words.into(),
+                message: reason.into(),
                 resource: "freeze".into(),
                 ..Refusal::default()
             };
@@ -164,7 +168,7 @@ async fn a_name_that_the_coordinator_refuses_is_left_out() {
     let names = connection.open().await.resources.into_iter();
     assert_eq!(names.map(|r| r.name).collect::<Vec<_>>(), ["stock-db"]);
     agent.until_attached(0).await;
-    let problem = words.to_owned();
+    let problem = reason.to_owned();
     agent
         .until_state(1, |state| {
             *state
@@ -173,9 +177,9 @@ async fn a_name_that_the_coordinator_refuses_is_left_out() {
                 }
         })
         .await;
-    let told = agent.running.first_answer().await;
-    let told = told.expect_err("one is refused").to_string();
-    assert!(told.contains(words), "{told}");
+    let startup = agent.running.first_answer().await;
+    let startup = startup.expect_err("one is refused").to_string();
+    assert!(startup.contains(reason), "{startup}");
 
     // Nobody waits for what never comes.
     let refused = soon(agent.registrar.register(Registration {
@@ -189,11 +193,11 @@ async fn a_name_that_the_coordinator_refuses_is_left_out() {
 }
 
 #[tokio::test]
-async fn a_database_that_was_claimed_meanwhile_is_taken_back() {
-    let (ours, snatched) = (Fake::new(1), Fake::new(2));
-    *snatched.claimed_first_by.lock() = Some([9; 16]);
+async fn database_claimed_by_another_cluster_first_is_withdrawn() {
+    let (ours, claimed_elsewhere) = (Fake::new(1), Fake::new(2));
+    *claimed_elsewhere.claimed_first_by.lock() = Some([9; 16]);
     let mut agent = start(
-        &[("stock-db", &ours), ("other-db", &snatched)],
+        &[("stock-db", &ours), ("other-db", &claimed_elsewhere)],
         quick(),
         session_limits(),
     )
@@ -205,11 +209,11 @@ async fn a_database_that_was_claimed_meanwhile_is_taken_back() {
     soon(async {
         loop {
             connection = agent.coordinator.session().await;
-            let shown = connection.open().await.resources.len();
-            if most == 2 && shown == 1 {
+            let announced = connection.open().await.resources.len();
+            if most == 2 && announced == 1 {
                 break;
             }
-            most = most.max(shown);
+            most = most.max(announced);
         }
     })
     .await;

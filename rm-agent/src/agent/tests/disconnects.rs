@@ -11,16 +11,16 @@ const BRANCHES: u64 = 300;
 
 /// What the coordinator has heard, over all connections.
 #[derive(Default)]
-struct Heard {
+struct Received {
     /// XIDs by request; a repeat of a request is the same registration.
     registered: BTreeMap<u64, u64>,
     done: BTreeSet<u64>,
     withdrawn: BTreeSet<u64>,
 }
 
-impl Heard {
+impl Received {
     /// Takes a request in and answers it, if it is one that wants an answer.
-    fn hear(&mut self, request: &BranchRequest) -> Option<EventBody> {
+    fn record(&mut self, request: &BranchRequest) -> Option<EventBody> {
         match request.body.as_ref()? {
             RequestBody::Register(register) => {
                 let id = register.request.as_ref()?.sequence;
@@ -83,7 +83,7 @@ async fn branch(registrar: Arc<SessionRegistrar>, number: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_registered_branch_tells_how_it_ended() {
+async fn every_branch_reports_its_outcome_despite_disconnects() {
     let session = SessionLimits {
         open_deliveries: 40,
         ..session_limits()
@@ -92,25 +92,25 @@ async fn every_registered_branch_tells_how_it_ended() {
     let branches: Vec<_> = (1..=BRANCHES)
         .map(|number| tokio::spawn(branch(Arc::clone(&agent.registrar), number)))
         .collect();
-    let all_told = |heard: &Heard| {
+    let all_reported = |received: &Received| {
         (1..=BRANCHES).all(|number| match number {
             // It may have been dropped before anything was sent.
             dropped if dropped % 5 == 0 => {
-                heard.withdrawn.contains(&dropped)
-                    || !heard.registered.values().any(|xid| *xid == dropped)
+                received.withdrawn.contains(&dropped)
+                    || !received.registered.values().any(|xid| *xid == dropped)
             }
-            undone if undone % 7 == 0 => heard.withdrawn.contains(&undone),
-            done => heard.done.contains(&done),
+            undone if undone % 7 == 0 => received.withdrawn.contains(&undone),
+            done => received.done.contains(&done),
         })
     };
-    let mut heard = Heard::default();
+    let mut received = Received::default();
     let mut requests = 0_u64;
-    while !(all_told(&heard) && branches.iter().all(|branch| branch.is_finished())) {
+    while !(all_reported(&received) && branches.iter().all(|branch| branch.is_finished())) {
         // The end may come without another request.
         let next = tokio::time::timeout(Duration::from_millis(50), connection.requests.message());
         let Ok(request) = next.await else { continue };
         let request = request.expect("a sound stream").expect("one more request");
-        let answer = heard.hear(&request).expect("wants an answer");
+        let answer = received.record(&request).expect("wants an answer");
         requests += 1;
         if requests.is_multiple_of(61) {
             // Heard, but the answer is lost.
@@ -125,5 +125,8 @@ async fn every_registered_branch_tells_how_it_ended() {
         soon(branch).await.expect("ran");
     }
     assert_eq!(agent.running.status().open_branches, 0);
-    assert!(heard.done.is_disjoint(&heard.withdrawn), "one end each");
+    assert!(
+        received.done.is_disjoint(&received.withdrawn),
+        "one end each"
+    );
 }

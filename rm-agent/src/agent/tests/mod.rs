@@ -122,14 +122,14 @@ async fn attached(limits: AgentLimits, session: SessionLimits) -> (Agent, Connec
 
 impl Agent {
     /// Waits until a resource is attached.
-    async fn until_attached(&self, place: usize) {
-        self.until_state(place, |state| *state == ResourceState::Attached)
+    async fn until_attached(&self, index: usize) {
+        self.until_state(index, |state| *state == ResourceState::Attached)
             .await;
     }
 
-    async fn until_state(&self, place: usize, wanted: impl Fn(&ResourceState) -> bool) {
+    async fn until_state(&self, index: usize, wanted: impl Fn(&ResourceState) -> bool) {
         soon(async {
-            while !wanted(&self.running.status().resources[place].state) {
+            while !wanted(&self.running.status().resources[index].state) {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         })
@@ -137,7 +137,7 @@ impl Agent {
     }
 
     /// Waits until so many orders of the first resource are in hand.
-    async fn until_in_hand(&self, orders: usize) {
+    async fn until_in_flight(&self, orders: usize) {
         soon(async {
             while self.running.status().resources[0].orders_in_hand < orders {
                 tokio::task::yield_now().await;
@@ -181,7 +181,7 @@ fn order(number: u64, action: Action, attempt: u32) -> Order {
     }
 }
 
-async fn give(connection: &Connection, order: Order) {
+async fn send_order(connection: &Connection, order: Order) {
     connection.answer(0, EventBody::Order(order)).await;
 }
 

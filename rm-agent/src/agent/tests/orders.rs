@@ -18,12 +18,12 @@ fn key(number: u64) -> BranchKey {
 async fn commits_share_deletes_and_each_is_answered() {
     let (agent, mut connection, fake) = attached(quick(), session_limits()).await;
     fake.hold();
-    give(&connection, order(1, Action::Commit, 3)).await;
+    send_order(&connection, order(1, Action::Commit, 3)).await;
     soon(fake.until_begun(1)).await;
     for number in 2..=400 {
-        give(&connection, order(number, Action::Commit, 3)).await;
+        send_order(&connection, order(number, Action::Commit, 3)).await;
     }
-    agent.until_in_hand(400).await;
+    agent.until_in_flight(400).await;
     fake.release();
     let mut answered = std::collections::BTreeSet::new();
     for _ in 1..=400 {
@@ -43,34 +43,34 @@ async fn commits_share_deletes_and_each_is_answered() {
 }
 
 #[tokio::test]
-async fn a_lone_commit_does_not_wait_and_those_behind_it_share_a_delete() {
+async fn first_commit_runs_immediately_and_later_ones_share_a_delete() {
     let limits = AgentLimits {
         commit_batch: 3,
         commit_gather: Duration::from_secs(3600),
         ..quick()
     };
     let (agent, mut connection, fake) = attached(limits, session_limits()).await;
-    give(&connection, order(1, Action::Commit, 1)).await;
+    send_order(&connection, order(1, Action::Commit, 1)).await;
     finished(connection.next().await);
     for (number, in_flight) in [(2, 1), (3, 2)] {
-        give(&connection, order(number, Action::Commit, 1)).await;
-        agent.until_in_hand(in_flight).await;
+        send_order(&connection, order(number, Action::Commit, 1)).await;
+        agent.until_in_flight(in_flight).await;
     }
-    give(&connection, order(4, Action::Commit, 1)).await;
+    send_order(&connection, order(4, Action::Commit, 1)).await;
     finished(connection.next().await);
     let deleted = [vec![key(1)], vec![key(2), key(3), key(4)]];
     assert_eq!(*fake.done.lock(), deleted.map(Operation::Deleted));
 }
 
 #[tokio::test]
-async fn a_batch_has_a_bound() {
+async fn commit_batch_size_is_limited() {
     let limits = AgentLimits {
         commit_batch: 10,
         ..quick()
     };
     let (_agent, mut connection, fake) = attached(limits, session_limits()).await;
     for number in 1..=35 {
-        give(&connection, order(number, Action::Commit, 1)).await;
+        send_order(&connection, order(number, Action::Commit, 1)).await;
     }
     for _ in 1..=35 {
         finished(connection.next().await);
@@ -84,12 +84,12 @@ async fn a_batch_has_a_bound() {
 }
 
 #[tokio::test]
-async fn a_repeat_meanwhile_is_in_progress_and_the_end_carries_its_numbers() {
+async fn duplicate_order_gets_in_progress_and_final_response_has_its_attempt() {
     let (_agent, mut connection, fake) = attached(quick(), session_limits()).await;
     fake.hold();
-    give(&connection, order(1, Action::RollBack, 1)).await;
+    send_order(&connection, order(1, Action::RollBack, 1)).await;
     soon(fake.until_begun(1)).await;
-    give(&connection, order(1, Action::RollBack, 2)).await;
+    send_order(&connection, order(1, Action::RollBack, 2)).await;
     let repeat = finished(connection.next().await);
     assert!(matches!(end(&repeat), End::InProgress(_)), "{repeat:?}");
     assert_eq!(repeat.attempt, 2);
@@ -100,7 +100,7 @@ async fn a_repeat_meanwhile_is_in_progress_and_the_end_carries_its_numbers() {
     assert_eq!(fake.done.lock().len(), 1, "done once");
 
     // Once it is finished, a late repeat is carried out again: that is harmless.
-    give(&connection, order(1, Action::RollBack, 3)).await;
+    send_order(&connection, order(1, Action::RollBack, 3)).await;
     let late = finished(connection.next().await);
     assert_eq!(late.attempt, 3);
     assert!(matches!(end(&late), End::Finished(_)), "{late:?}");
@@ -115,9 +115,9 @@ async fn another_order_for_the_same_branch_runs_after_a_failure() {
         difference: "count: 3, 2, 7".into(),
         repair_statement: "UPDATE".into(),
     });
-    give(&connection, order(1, Action::RollBack, 1)).await;
+    send_order(&connection, order(1, Action::RollBack, 1)).await;
     soon(fake.until_begun(1)).await;
-    give(&connection, order(1, Action::RollBackForced, 2)).await;
+    send_order(&connection, order(1, Action::RollBackForced, 2)).await;
     let repeat = finished(connection.next().await);
     assert!(matches!(end(&repeat), End::InProgress(_)), "{repeat:?}");
     fake.release();
@@ -141,19 +141,19 @@ async fn another_order_for_the_same_branch_runs_after_a_failure() {
 }
 
 #[tokio::test]
-async fn each_failure_is_told_as_what_it_is() {
+async fn each_kind_of_failure_gets_its_own_response() {
     let (agent, mut connection, fake) = attached(quick(), session_limits()).await;
     *fake.result.lock() = Err(PhaseTwoError::Failed {
         reason: "locked".into(),
     });
-    give(&connection, order(1, Action::Commit, 1)).await;
+    send_order(&connection, order(1, Action::Commit, 1)).await;
     let answer = finished(connection.next().await);
     assert!(matches!(end(&answer), End::Failed(why) if why.reason == "locked"));
 
     *fake.result.lock() = Err(PhaseTwoError::Unavailable {
         reason: "gone".into(),
     });
-    give(&connection, order(2, Action::Accept, 1)).await;
+    send_order(&connection, order(2, Action::Accept, 1)).await;
     let answer = finished(connection.next().await);
     assert!(matches!(end(&answer), End::Unavailable(why) if why.reason == "gone"));
     let status = agent.running.status().resources.remove(0);
@@ -187,7 +187,7 @@ async fn each_failure_is_told_as_what_it_is() {
         ),
         (order(0, Action::Commit, 1), "XID"),
     ] {
-        give(&connection, wrong).await;
+        send_order(&connection, wrong).await;
         let answer = finished(connection.next().await);
         assert!(
             matches!(end(&answer), End::Failed(failure) if failure.reason.contains(why)),
@@ -200,13 +200,13 @@ async fn each_failure_is_told_as_what_it_is() {
         resource: "other-db".into(),
         ..order(4, Action::Commit, 1)
     };
-    give(&connection, elsewhere).await;
-    give(&connection, order(5, Action::Commit, 1)).await;
+    send_order(&connection, elsewhere).await;
+    send_order(&connection, order(5, Action::Commit, 1)).await;
     assert_eq!(finished(connection.next().await).xid, 5);
 }
 
 #[tokio::test]
-async fn a_database_that_hangs_counts_as_unavailable_and_delays_no_other() {
+async fn hanging_database_is_unavailable_and_does_not_delay_others() {
     let limits = AgentLimits {
         phase_two: Duration::from_millis(200),
         ..quick()
@@ -221,22 +221,22 @@ async fn a_database_that_hangs_counts_as_unavailable_and_delays_no_other() {
     .expect("starts");
     let mut connection = agent.coordinator.session().await;
     // Whichever was ready first opened the session; it is reopened for the other.
-    let mut shown = connection.open().await.resources.len();
-    while shown < 2 {
+    let mut announced = connection.open().await.resources.len();
+    while announced < 2 {
         connection = agent.coordinator.session().await;
-        shown = connection.open().await.resources.len();
+        announced = connection.open().await.resources.len();
     }
     agent.until_attached(0).await;
     agent.until_attached(1).await;
     slow.hold();
-    give(&connection, order(1, Action::RollBack, 1)).await;
-    give(&connection, order(2, Action::Commit, 1)).await;
+    send_order(&connection, order(1, Action::RollBack, 1)).await;
+    send_order(&connection, order(2, Action::Commit, 1)).await;
     for number in 3..=5 {
         let order = Order {
             resource: "fast-db".into(),
             ..order(number, Action::Commit, 1)
         };
-        give(&connection, order).await;
+        send_order(&connection, order).await;
     }
     for _ in 3..=5 {
         let answer = finished(connection.next().await);
@@ -253,7 +253,7 @@ async fn a_database_that_hangs_counts_as_unavailable_and_delays_no_other() {
 }
 
 #[tokio::test]
-async fn rollbacks_run_side_by_side_up_to_their_bound() {
+async fn rollbacks_run_concurrently_up_to_the_limit() {
     let limits = AgentLimits {
         rollbacks: 2,
         ..quick()
@@ -261,11 +261,11 @@ async fn rollbacks_run_side_by_side_up_to_their_bound() {
     let (_agent, mut connection, fake) = attached(limits, session_limits()).await;
     fake.hold();
     for number in 1..=3 {
-        give(&connection, order(number, Action::RollBack, 1)).await;
+        send_order(&connection, order(number, Action::RollBack, 1)).await;
     }
     soon(fake.until_begun(2)).await;
     // A commit does not wait for them.
-    give(&connection, order(4, Action::Commit, 1)).await;
+    send_order(&connection, order(4, Action::Commit, 1)).await;
     soon(fake.until_begun(3)).await;
     fake.release();
     for _ in 1..=4 {
@@ -274,7 +274,7 @@ async fn rollbacks_run_side_by_side_up_to_their_bound() {
 }
 
 #[tokio::test]
-async fn rollbacks_that_came_meanwhile_share_a_transaction_and_the_rest_is_undone_alone() {
+async fn queued_rollbacks_are_batched_and_the_rest_run_individually() {
     let limits = AgentLimits {
         rollback_batch: 10,
         ..quick()
@@ -282,15 +282,15 @@ async fn rollbacks_that_came_meanwhile_share_a_transaction_and_the_rest_is_undon
     let (agent, mut connection, fake) = attached(limits, session_limits()).await;
     *fake.batch_undo_except.lock() = Some(vec![key(5)]);
     fake.hold();
-    give(&connection, order(1, Action::RollBack, 1)).await;
+    send_order(&connection, order(1, Action::RollBack, 1)).await;
     soon(fake.until_begun(1)).await;
     // What an operator forces is looked at row by row.
-    give(&connection, order(2, Action::RollBackForced, 1)).await;
+    send_order(&connection, order(2, Action::RollBackForced, 1)).await;
     soon(fake.until_begun(2)).await;
     for number in 3..=14 {
-        give(&connection, order(number, Action::RollBack, 1)).await;
+        send_order(&connection, order(number, Action::RollBack, 1)).await;
     }
-    agent.until_in_hand(14).await;
+    agent.until_in_flight(14).await;
     fake.release();
     let mut answered = std::collections::BTreeSet::new();
     for _ in 1..=14 {
@@ -319,11 +319,11 @@ async fn rollbacks_that_came_meanwhile_share_a_transaction_and_the_rest_is_undon
 
 /// What goes wrong together is told by those that are undone alone.
 #[tokio::test]
-async fn an_error_of_many_is_nobodys() {
+async fn failed_rollback_batch_is_retried_per_branch() {
     let (_agent, mut connection, fake) = attached(quick(), session_limits()).await;
     *fake.batch_undo_except.lock() = Some(Vec::new());
     *fake.result.lock() = Err(PhaseTwoError::stuck("changed behind its back"));
-    give(&connection, order(1, Action::RollBack, 1)).await;
+    send_order(&connection, order(1, Action::RollBack, 1)).await;
     let answer = finished(connection.next().await);
     assert!(matches!(end(&answer), End::Stuck(_)), "{answer:?}");
     assert_eq!(
@@ -344,7 +344,7 @@ async fn too_many_orders_are_answered_with_unavailable() {
     let (_agent, mut connection, fake) = attached(limits, session_limits()).await;
     fake.hold();
     for number in 1..=3 {
-        give(&connection, order(number, Action::Commit, 1)).await;
+        send_order(&connection, order(number, Action::Commit, 1)).await;
     }
     let answer = finished(connection.next().await);
     assert_eq!(answer.xid, 3);
@@ -356,10 +356,10 @@ async fn too_many_orders_are_answered_with_unavailable() {
 }
 
 #[tokio::test]
-async fn an_order_outlives_its_connection_and_its_repeat_is_in_progress() {
+async fn order_keeps_running_across_reconnect_and_duplicate_gets_in_progress() {
     let (mut agent, mut connection, fake) = attached(quick(), session_limits()).await;
     fake.hold();
-    give(&connection, order(1, Action::Commit, 1)).await;
+    send_order(&connection, order(1, Action::Commit, 1)).await;
     soon(fake.until_begun(1)).await;
     connection.fail("cut").await;
     agent.until_disconnected().await;
@@ -367,7 +367,7 @@ async fn an_order_outlives_its_connection_and_its_repeat_is_in_progress() {
     connection.open().await;
     let mut repeat = order(1, Action::Commit, 1);
     repeat.epoch = 78;
-    give(&connection, repeat).await;
+    send_order(&connection, repeat).await;
     let answer = finished(connection.next().await);
     assert!(matches!(end(&answer), End::InProgress(_)), "{answer:?}");
     fake.release();
@@ -377,7 +377,7 @@ async fn an_order_outlives_its_connection_and_its_repeat_is_in_progress() {
 }
 
 #[tokio::test]
-async fn a_new_branch_waits_while_prepared_ones_pile_up() {
+async fn new_xa_branch_waits_while_prepared_backlog_is_full() {
     let (agent, mut connection, fake) = attached(quick(), session_limits()).await;
     let caught_up = || agent.registrar.caught_up("stock-db");
     caught_up().await;
@@ -393,12 +393,12 @@ async fn a_new_branch_waits_while_prepared_ones_pile_up() {
         action: prepare.into(),
         ..of_xa(in_flight)
     }]) {
-        give(&connection, ask).await;
+        send_order(&connection, ask).await;
     }
-    agent.until_in_hand(XA_MAX_BACKLOG).await;
+    agent.until_in_flight(XA_MAX_BACKLOG).await;
     caught_up().await;
-    give(&connection, of_xa(in_flight + 1)).await;
-    agent.until_in_hand(XA_MAX_BACKLOG + 1).await;
+    send_order(&connection, of_xa(in_flight + 1)).await;
+    agent.until_in_flight(XA_MAX_BACKLOG + 1).await;
     let mut waiting = caught_up();
     assert!(futures_util::poll!(&mut waiting).is_pending());
     fake.release();

@@ -80,7 +80,7 @@ async fn registered(agent: &Agent, connection: &mut Connection, number: u64) -> 
 }
 
 #[tokio::test]
-async fn a_branch_registers_and_its_done_is_sent_until_acknowledged() {
+async fn done_report_is_resent_until_acknowledged() {
     let (mut agent, mut connection, _) = attached(quick(), session_limits()).await;
     let asked = registered(&agent, &mut connection, 5).await;
     assert_eq!(asked.xid, 5);
@@ -167,7 +167,7 @@ async fn a_refused_registration_needs_no_withdrawal() {
 }
 
 #[tokio::test]
-async fn a_registration_survives_a_reconnect_with_its_id() {
+async fn registration_is_resent_with_the_same_id_after_reconnect() {
     let (mut agent, mut connection, _) = attached(quick(), session_limits()).await;
     let registering = register(&agent, 5, SOON);
     let (_, first) = asked(&mut connection).await;
@@ -182,7 +182,7 @@ async fn a_registration_survives_a_reconnect_with_its_id() {
 }
 
 #[tokio::test]
-async fn withdrawn_and_doomed_name_the_branch() {
+async fn withdrawn_and_doomed_reports_identify_the_branch() {
     let (agent, mut connection, _) = attached(quick(), session_limits()).await;
     let request = registered(&agent, &mut connection, 5).await;
     agent.registrar.withdrawn(xid(5), 1);
@@ -278,7 +278,7 @@ async fn without_a_coordinator_or_database_the_refusal_says_why() {
 }
 
 #[tokio::test]
-async fn lock_checks_are_asked_and_withdrawn_like_registrations() {
+async fn lock_checks_are_sent_and_withdrawn_like_registrations() {
     let (agent, mut connection, _) = attached(quick(), session_limits()).await;
     let check = |number: Option<u64>| {
         let registrar = Arc::clone(&agent.registrar);
@@ -343,7 +343,7 @@ async fn a_shutdown_waits_for_open_branches_and_acknowledgements() {
 }
 
 #[tokio::test]
-async fn an_agent_that_is_dropped_refuses_registrations_at_once() {
+async fn dropped_agent_refuses_registrations_immediately() {
     let (agent, mut connection, _) = attached(quick(), session_limits()).await;
     let Agent {
         running, registrar, ..
@@ -358,7 +358,7 @@ async fn an_agent_that_is_dropped_refuses_registrations_at_once() {
 }
 
 #[tokio::test]
-async fn news_of_a_blocked_transaction_goes_out_now_or_not_at_all() {
+async fn blocked_report_is_dropped_while_disconnected() {
     let (mut agent, mut connection, _) = attached(quick(), session_limits()).await;
     agent.registrar.blocked(xid(5));
     let request = connection.next().await;
@@ -377,7 +377,7 @@ async fn news_of_a_blocked_transaction_goes_out_now_or_not_at_all() {
 }
 
 #[tokio::test]
-async fn nothing_joins_from_within_a_step() {
+async fn saga_step_cannot_register_a_branch_of_its_own_saga() {
     use accede_link::context::{TransactionContext, scope};
 
     let (agent, mut connection, _) = attached(quick(), session_limits()).await;

@@ -10,7 +10,7 @@ use crate::{
     schema::Adoption,
 };
 
-fn is_taken(retry_after_ms: u32) -> EventBody {
+fn name_taken(retry_after_ms: u32) -> EventBody {
     EventBody::Refusal(Refusal {
         code: Code::ResourceMismatch.into(),
         message: "the name belongs to another database".into(),
@@ -21,30 +21,31 @@ fn is_taken(retry_after_ms: u32) -> EventBody {
 }
 
 /// Opens sessions that show nothing until one shows something.
-async fn opens(agent: &mut Agent) -> (Connection, Vec<[u8; 16]>) {
+async fn next_session(agent: &mut Agent) -> (Connection, Vec<[u8; 16]>) {
     let mut connection = agent.coordinator.session().await;
-    let shown = connection.open().await.resources.into_iter();
-    let ids = shown.map(|shown| shown.database_id.as_ref().try_into().expect("16 bytes"));
+    let announced = connection.open().await.resources.into_iter();
+    let ids =
+        announced.map(|announced| announced.database_id.as_ref().try_into().expect("16 bytes"));
     (connection, ids.collect())
 }
 
 #[tokio::test]
-async fn a_refused_name_is_asked_for_until_it_is_free() {
+async fn refused_name_is_polled_until_it_is_free() {
     let fake = Fake::new(1);
     let mut agent = start(&[("stock-db", &fake)], quick(), session_limits())
         .await
         .expect("starts");
     let mut connection = agent.coordinator.session().await;
     let opening = connection.next().await;
-    connection.answer(opening.tag, is_taken(20)).await;
-    let (mut connection, shown) = opens(&mut agent).await;
-    assert_eq!(shown, [[0; 16]; 0]);
+    connection.answer(opening.tag, name_taken(20)).await;
+    let (mut connection, announced) = next_session(&mut agent).await;
+    assert_eq!(announced, [[0; 16]; 0]);
     assert_eq!(
         agent.running.status().resources[0].state,
         ResourceState::Known,
         "it is only a matter of time"
     );
-    for answer in [is_taken(0), is_taken(0), EventBody::Accepted(Empty {})] {
+    for answer in [name_taken(0), name_taken(0), EventBody::Accepted(Empty {})] {
         let asked = connection.next().await;
         let Some(RequestBody::AskName(name)) = &asked.body else {
             panic!("{asked:?}");
@@ -60,35 +61,35 @@ async fn a_refused_name_is_asked_for_until_it_is_free() {
             agent.until_state(0, refused).await;
         }
     }
-    let (_connection, shown) = opens(&mut agent).await;
-    assert_eq!(shown, [[1; 16]]);
+    let (_connection, announced) = next_session(&mut agent).await;
+    assert_eq!(announced, [[1; 16]]);
     agent.until_attached(0).await;
 }
 
 #[tokio::test]
-async fn a_database_that_is_made_anew_is_shown_as_what_it_is() {
+async fn recreated_database_is_announced_with_its_new_id() {
     let (mut agent, _connection, fake) = attached(quick(), session_limits()).await;
     fake.recreate(2);
-    let (mut connection, mut shown) = opens(&mut agent).await;
-    if shown.is_empty() {
+    let (mut connection, mut announced) = next_session(&mut agent).await;
+    if announced.is_empty() {
         // The former one went first.
-        (connection, shown) = opens(&mut agent).await;
+        (connection, announced) = next_session(&mut agent).await;
     }
-    assert_eq!(shown, [[2; 16]]);
+    assert_eq!(announced, [[2; 16]]);
     agent.until_attached(0).await;
     assert_eq!(fake.cluster(), Some(CLUSTER), "claimed");
     drop(connection);
 }
 
 #[tokio::test]
-async fn an_agent_goes_with_its_database_to_another_cluster() {
+async fn agent_follows_its_adopted_database_to_the_new_cluster() {
     let fake = Fake::new(1);
     fake.set_cluster(Some([9; 16]));
     let mut agent = start(&[("stock-db", &fake)], quick(), session_limits())
         .await
         .expect("starts");
-    let (_connection, shown) = opens(&mut agent).await;
-    assert_eq!(shown, [[1; 16]], "to the cluster that it names");
+    let (_connection, announced) = next_session(&mut agent).await;
+    assert_eq!(announced, [[1; 16]], "to the cluster that it names");
     agent
         .until_state(0, |state| matches!(state, ResourceState::Wrong { .. }))
         .await;

@@ -33,7 +33,7 @@ async fn answer(connection: &mut Connection) -> AskEnded {
 }
 
 #[tokio::test]
-async fn markers_of_ended_transactions_go_and_orphans_are_counted() {
+async fn sweep_purges_markers_of_ended_transactions_and_counts_orphans() {
     let limits = AgentLimits {
         sweep_interval: Duration::from_millis(10),
         ..quick()
@@ -76,7 +76,7 @@ async fn markers_of_ended_transactions_go_and_orphans_are_counted() {
 }
 
 #[tokio::test]
-async fn many_leftovers_are_asked_about_in_batches() {
+async fn sweep_queries_leftovers_in_batches() {
     let limits = AgentLimits {
         sweep_interval: Duration::from_millis(10),
         sweep_batch: 2,
@@ -101,7 +101,7 @@ async fn many_leftovers_are_asked_about_in_batches() {
 }
 
 #[tokio::test]
-async fn an_answer_of_the_wrong_length_decides_nothing() {
+async fn sweep_ignores_response_of_wrong_length() {
     let limits = AgentLimits {
         sweep_interval: Duration::from_millis(10),
         ..quick()

@@ -14,12 +14,12 @@ use crate::store::tables::fence::Promise;
 
 /// A participant that keeps its promises in memory.
 #[derive(Default)]
-struct Keeper {
+struct MemoryParticipant {
     promises: Mutex<Vec<Promise>>,
     done: Mutex<Vec<(BranchKey, Knows, Vec<u8>)>>,
 }
 
-impl Finish for Keeper {
+impl Finish for MemoryParticipant {
     fn mode(&self) -> Mode {
         Mode::ThreePhase
     }
@@ -55,16 +55,16 @@ impl Finish for Keeper {
         payload: &'a [u8],
     ) -> BoxFuture<'a, Result<May, PhaseTwoError>> {
         let mut promises = self.promises.lock();
-        let place = promises.iter().position(|promise| promise.key == branch);
-        let place = place.expect("it is one of ours");
-        let phase = match promises[place].is_pre_committed {
+        let index = promises.iter().position(|promise| promise.key == branch);
+        let index = index.expect("it is one of ours");
+        let phase = match promises[index].is_pre_committed {
             true => Phase::PreCommitted,
             false => Phase::Prepared,
         };
         let allowed = may(phase, knows);
         match allowed {
-            May::PreCommit => promises[place].is_pre_committed = true,
-            May::Commit | May::Abort => drop(promises.remove(place)),
+            May::PreCommit => promises[index].is_pre_committed = true,
+            May::Commit | May::Abort => drop(promises.remove(index)),
             May::Choose | May::Ask | May::Rest | May::Never => {}
         }
         self.done.lock().push((branch, knows, payload.to_vec()));
@@ -78,16 +78,16 @@ impl Finish for Keeper {
 
 const TIMEOUT: Duration = Duration::from_millis(400);
 
-struct ServedParticipant {
+struct Fixture {
     agent: Agent,
     connection: Connection,
-    keeper: Arc<Keeper>,
+    participant: Arc<MemoryParticipant>,
 }
 
-async fn served() -> ServedParticipant {
-    let keeper = Arc::<Keeper>::default();
+async fn fixture() -> Fixture {
+    let participant = Arc::<MemoryParticipant>::default();
     let action = Participant::Action {
-        finish: Arc::clone(&keeper) as _,
+        finish: Arc::clone(&participant) as _,
         database: None,
     };
     let limits = AgentLimits {
@@ -101,10 +101,10 @@ async fn served() -> ServedParticipant {
     let mut connection = agent.coordinator.session().await;
     connection.open().await;
     agent.until_attached(0).await;
-    ServedParticipant {
+    Fixture {
         agent,
         connection,
-        keeper,
+        participant,
     }
 }
 
@@ -120,7 +120,7 @@ fn promise(number: u64, is_pre_committed: bool) -> Promise {
     }
 }
 
-impl ServedParticipant {
+impl Fixture {
     /// The next question.
     async fn question(&mut self) -> (u64, AskStanding) {
         loop {
@@ -172,7 +172,7 @@ impl ServedParticipant {
 
     /// What was done since the last time.
     fn done(&self) -> Vec<(u64, Knows, Vec<u8>)> {
-        let done = std::mem::take(&mut *self.keeper.done.lock());
+        let done = std::mem::take(&mut *self.participant.done.lock());
         let done = done.into_iter();
         done.map(|(key, knows, payload)| (key.xid.as_u64(), knows, payload))
             .collect()
@@ -180,10 +180,10 @@ impl ServedParticipant {
 }
 
 /// One promise in each phase; what both do about this answer.
-async fn told(state: State, knows: Knows) {
-    let mut f = served().await;
+async fn assert_reaction(state: State, knows: Knows) {
+    let mut f = fixture().await;
     let both = [promise(1, false), promise(2, true)];
-    f.keeper.promises.lock().extend(both);
+    f.participant.promises.lock().extend(both);
     assert_eq!(f.answer(state).await, [1, 2]);
     // What was not done yet is asked about again; by then the first round is over.
     let left = |phase| {
@@ -205,7 +205,7 @@ async fn told(state: State, knows: Knows) {
         .map(|(number, _)| (number, knows, number.to_string().into_bytes()))
         .collect();
     soon(async {
-        while f.keeper.done.lock().len() < expected.len() {
+        while f.participant.done.lock().len() < expected.len() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     })
@@ -220,30 +220,30 @@ async fn told(state: State, knows: Knows) {
 }
 
 #[tokio::test]
-async fn every_answer_is_acted_upon_as_the_table_says() {
+async fn promises_follow_the_decision_table_for_each_response() {
     tokio::join!(
-        told(State::Undecided, Knows::Undecided),
-        told(State::PreCommitted, Knows::PreCommitted),
-        told(State::Committing, Knows::Committing),
-        told(State::RollingBack, Knows::RollingBack),
-        told(State::Unspecified, Knows::Silence),
+        assert_reaction(State::Undecided, Knows::Undecided),
+        assert_reaction(State::PreCommitted, Knows::PreCommitted),
+        assert_reaction(State::Committing, Knows::Committing),
+        assert_reaction(State::RollingBack, Knows::RollingBack),
+        assert_reaction(State::Unspecified, Knows::Silence),
     );
 }
 
 #[tokio::test]
-async fn without_a_coordinator_the_one_commits_and_the_other_waits_visibly() {
-    let f = served().await;
+async fn without_coordinator_pre_committed_promise_commits_and_prepared_one_waits() {
+    let f = fixture().await;
     f.connection.fail("gone").await;
     f.agent.until_disconnected().await;
     let both = [promise(1, false), promise(2, true)];
-    f.keeper.promises.lock().extend(both);
+    f.participant.promises.lock().extend(both);
     soon(async {
-        while f.keeper.promises.lock().len() > 1 {
+        while f.participant.promises.lock().len() > 1 {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     })
     .await;
-    assert_eq!(f.keeper.promises.lock()[0].key.xid, xid(1));
+    assert_eq!(f.participant.promises.lock()[0].key.xid, xid(1));
     soon(async {
         while f.agent.running.status().resources[0].promises != 1 {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -256,14 +256,14 @@ async fn without_a_coordinator_the_one_commits_and_the_other_waits_visibly() {
 }
 
 #[tokio::test]
-async fn the_coordinator_hears_what_waits_until_nothing_does() {
-    let mut f = served().await;
-    f.keeper.promises.lock().push(promise(1, false));
+async fn waiting_promises_are_reported_until_none_remain() {
+    let mut f = fixture().await;
+    f.participant.promises.lock().push(promise(1, false));
     let seen = f.seen().await;
     assert_eq!((seen.waiting, seen.impossible, seen.alone), (1, 0, 0));
     assert_eq!(seen.oldest_ms, 60_000);
     // One more comes, and goes on by itself as nobody answers.
-    f.keeper.promises.lock().push(promise(2, true));
+    f.participant.promises.lock().push(promise(2, true));
     let mut alone = 0;
     while alone == 0 {
         let seen = f.seen().await;
@@ -271,7 +271,7 @@ async fn the_coordinator_hears_what_waits_until_nothing_does() {
         alone = seen.alone;
     }
     assert_eq!(alone, 1);
-    f.keeper.promises.lock().clear();
+    f.participant.promises.lock().clear();
     let mut last = f.seen().await;
     while last.waiting > 0 {
         last = f.seen().await;
@@ -280,25 +280,25 @@ async fn the_coordinator_hears_what_waits_until_nothing_does() {
 }
 
 #[tokio::test]
-async fn what_the_coordinator_has_lost_is_an_alarm_and_changes_nothing() {
+async fn promise_unknown_to_coordinator_raises_alarm_and_stays() {
     for state in [State::NeverBegun, State::Forgotten] {
-        let mut f = served().await;
-        f.keeper.promises.lock().push(promise(1, false));
+        let mut f = fixture().await;
+        f.participant.promises.lock().push(promise(1, false));
         f.answer(state).await;
         f.until(|status| status.impossible_promises == 1).await;
         assert!(f.done().is_empty());
         assert_eq!(f.status().promises, 1);
         // It is over once somebody has brought it in order.
-        f.keeper.promises.lock().clear();
+        f.participant.promises.lock().clear();
         f.until(|status| status.impossible_promises == 0).await;
     }
 }
 
 #[tokio::test]
-async fn an_answer_that_does_not_fit_is_silence() {
-    let mut f = served().await;
+async fn response_of_wrong_length_counts_as_no_response() {
+    let mut f = fixture().await;
     let both = [promise(1, false), promise(2, true)];
-    f.keeper.promises.lock().extend(both);
+    f.participant.promises.lock().extend(both);
     let (tag, _) = f.question().await;
     let short = Standing {
         states: vec![State::RollingBack.into()],
@@ -309,18 +309,18 @@ async fn an_answer_that_does_not_fit_is_silence() {
 }
 
 #[tokio::test]
-async fn an_order_to_pre_commit_is_answered_apart() {
-    let mut f = served().await;
+async fn pre_commit_order_gets_its_own_response_and_is_not_counted_as_commit() {
+    let mut f = fixture().await;
     let of_promise = |action| Order {
         resource: "account.pay".into(),
         mode: Mode::ThreePhase.into(),
         ..order(7, action, 1)
     };
-    give(&f.connection, of_promise(Action::PreCommit)).await;
+    send_order(&f.connection, of_promise(Action::PreCommit)).await;
     let answer = finished(f.connection.next().await);
     assert!(matches!(end(&answer), End::PreCommitted(_)), "{answer:?}");
     assert_eq!(f.status().committed, 0);
-    give(&f.connection, of_promise(Action::Commit)).await;
+    send_order(&f.connection, of_promise(Action::Commit)).await;
     let answer = finished(f.connection.next().await);
     assert!(matches!(end(&answer), End::Finished(_)), "{answer:?}");
     assert_eq!(f.status().committed, 1);

@@ -146,7 +146,7 @@ impl Rows {
 
 /// Sorts tables so that each comes after those that reference it, as far as cycles allow.
 fn children_first(tables: Vec<Rows>) -> Vec<Rows> {
-    fn place(number: usize, left: &mut [Option<Rows>], sorted: &mut Vec<Rows>) {
+    fn visit(number: usize, left: &mut [Option<Rows>], sorted: &mut Vec<Rows>) {
         let Some(rows) = left[number].take() else {
             return;
         };
@@ -156,7 +156,7 @@ fn children_first(tables: Vec<Rows>) -> Vec<Rows> {
                 other.is_some_and(|other| TableName::of(&other.table) == key.child_table)
             };
             if let Some(child) = left.iter().position(is_child) {
-                place(child, left, sorted);
+                visit(child, left, sorted);
             }
         }
         sorted.push(rows);
@@ -165,7 +165,7 @@ fn children_first(tables: Vec<Rows>) -> Vec<Rows> {
     let mut left: Vec<Option<Rows>> = tables.into_iter().map(Some).collect();
     let mut sorted = Vec::with_capacity(left.len());
     for number in 0..left.len() {
-        place(number, &mut left, &mut sorted);
+        visit(number, &mut left, &mut sorted);
     }
     sorted
 }

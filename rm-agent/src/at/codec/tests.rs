@@ -159,7 +159,7 @@ fn record_with_definition() -> UndoRecord {
 
 /// Version 1 with a table's definition as it is stored in databases. Never change the file.
 #[test]
-fn a_definition_stays_readable_and_is_a_table_without_rows_to_older_agents() {
+fn definition_stays_readable_and_is_an_empty_table_to_older_agents() {
     let bytes = include_bytes!("../../../tests/golden/undo_v1_definition.bin");
     assert_eq!(UndoRecord::decode(bytes), Ok(record_with_definition()));
     assert_eq!(record_with_definition().encode(), bytes);
@@ -220,7 +220,7 @@ fn large_records_are_compressed_and_read_back() {
 }
 
 #[test]
-fn what_cannot_be_compressed_stays_as_it_is() {
+fn incompressible_record_is_stored_uncompressed() {
     let noise = (0..200_u32).flat_map(|n| n.wrapping_mul(2_654_435_761).to_be_bytes());
     let mut bytes: Vec<u8> = noise.collect();
     while bytes.len() < limits::COMPRESS_UNDO_FROM {
@@ -274,7 +274,7 @@ fn any_table() -> impl Strategy<Value = UndoTable> {
 
 proptest! {
     #[test]
-    fn round_trips(tables in proptest::collection::vec(any_table(), 0..4)) {
+    fn record_round_trips(tables in proptest::collection::vec(any_table(), 0..4)) {
         let record = UndoRecord { tables, ..UndoRecord::default() };
         prop_assert_eq!(UndoRecord::decode(&record.encode()), Ok(record));
     }

@@ -82,7 +82,7 @@ fn only_changed_unique_values_are_locked() {
 }
 
 #[test]
-fn a_row_that_enters_or_leaves_an_index_locks_its_value_there() {
+fn row_entering_or_leaving_a_partial_index_locks_its_value() {
     let columns = vec![column(Equality::Bytes, 20); 3];
     let mut table = table(columns, vec![0], vec![vec![1]]);
     table.unique[0].depends_on = vec![2];
@@ -100,7 +100,7 @@ fn a_row_that_enters_or_leaves_an_index_locks_its_value_there() {
 }
 
 #[test]
-fn a_reference_shares_the_lock_of_the_value_that_it_refers_to() {
+fn foreign_key_takes_a_shared_lock_on_the_referenced_value() {
     let columns = vec![column(Equality::Bytes, 20); 2];
     let mut parent = table(columns.clone(), vec![0], vec![]);
     parent.incoming.push(IncomingKey {

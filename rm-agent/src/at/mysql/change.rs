@@ -58,7 +58,7 @@ impl Reader<'_> {
         write.values = self.values(set + 1, write.head.span.end, assigned.len())?;
         write.assigned = assigned.into_iter().map(|(_, name)| name).collect();
         write.deltas = self.deltas();
-        no_order_of_joins(&write)?;
+        refuse_ordered_join(&write)?;
         Ok(write)
     }
 
@@ -188,7 +188,7 @@ impl Reader<'_> {
         write.target = self.clause(self.tokens[first].span.start..write.head.span.end);
         write.table = table;
         write.reference = reference;
-        no_order_of_joins(&write)?;
+        refuse_ordered_join(&write)?;
         Ok(write)
     }
 
@@ -243,7 +243,7 @@ impl Reader<'_> {
 }
 
 /// Several tables have no common order.
-fn no_order_of_joins(write: &Write) -> Result<(), Unsupported> {
+fn refuse_ordered_join(write: &Write) -> Result<(), Unsupported> {
     if write.joins && (write.order.is_some() || write.limit.is_some()) {
         return Err(Unsupported::new(
             "it combines ORDER BY or LIMIT with a join",

@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_is_not_closed_or_hidden() {
+    fn rejects_unterminated_tokens_and_executable_comments() {
         for bad in [
             "'a",
             "\"a",

@@ -61,18 +61,18 @@ fn read(
             is_locked(table, position) && base.is_some_and(|base| rows.columns.contains(&base))
         })
         .collect();
-    let makes = |columns: &[usize]| {
+    let covers = |columns: &[usize]| {
         !columns.is_empty() && columns.iter().all(|column| shown.contains(column))
     };
     let indexes = table.unique.iter().map(|index| &index.columns[..]);
-    let indexes: Vec<&[usize]> = indexes.filter(|columns| makes(columns)).collect();
+    let indexes: Vec<&[usize]> = indexes.filter(|columns| covers(columns)).collect();
     let mut query = rows.query(table, &shown, parameters)?;
     let mut found = Vec::new();
-    if !makes(&table.key) {
+    if !covers(&table.key) {
         let mut outgoing = table.outgoing.iter();
         if indexes.is_empty() {
             // The row that it refers to may be missing.
-            let refers = which == RowSelection::Made && outgoing.any(|key| makes(&key.columns));
+            let refers = which == RowSelection::Made && outgoing.any(|key| covers(&key.columns));
             return refers.then(|| NamedImages {
                 sql: query.sql(),
                 parameters,
@@ -255,7 +255,7 @@ impl<'a> Rows<'a> {
             for row in rows {
                 let row = columns
                     .iter()
-                    .map(|&column| written(row[column], &mut taken));
+                    .map(|&column| render_value(row[column], &mut taken));
                 selects.push(format!(
                     "SELECT {}{from}",
                     row.collect::<Option<Vec<_>>>()?.join(", ")
@@ -331,7 +331,7 @@ impl Selected {
 
 /// A value behind so many parameters of the text. It takes those before its own, too, of which
 /// nothing is needed. `None` if its own one is taken already.
-fn written(value: Option<&Given>, taken: &mut usize) -> Option<String> {
+fn render_value(value: Option<&Given>, taken: &mut usize) -> Option<String> {
     let Some(value) = value else {
         return Some("NULL".to_owned());
     };

@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions_name_rows() {
+    fn equality_conditions_yield_named_rows() {
         let sought = |condition: &str| {
             rows(
                 &format!("DELETE FROM t WHERE {condition}"),
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn inserts_and_updates_name_what_they_make() {
+    fn inserts_and_updates_yield_the_rows_they_would_write() {
         let made = |sql: &str| rows(sql, RowSelection::Made);
         assert_eq!(
             made(

@@ -107,14 +107,14 @@ impl Reader<'_> {
     }
 
     fn tree(&self, locks: &[LockingClause]) -> Result<Statement, Unsupported> {
-        let text = blank(self.sql, self.end(), &self.not_for_the_parser(locks));
+        let text = blank(self.sql, self.end(), &self.spans_to_blank(locks));
         self.tree_of(&text)
     }
 
     /// Clauses that the parser does not know in full: row locks, OVERRIDING, and the
     /// target of ON CONFLICT, which holds no more than columns, immutable expressions
     /// and names. Also parts of assignments and texts.
-    fn not_for_the_parser(&self, locks: &[LockingClause]) -> Vec<Range<usize>> {
+    fn spans_to_blank(&self, locks: &[LockingClause]) -> Vec<Range<usize>> {
         let mut spans: Vec<Range<usize>> = locks.iter().map(|lock| lock.span.clone()).collect();
         let conflict = (1..self.tokens.len()).find(|&i| {
             self.tokens[i].depth == 0 && self.word_at(i, "CONFLICT") && self.word_at(i - 1, "ON")

@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_is_not_closed() {
+    fn rejects_unterminated_tokens_and_unbalanced_brackets() {
         for bad in [
             "'a", "\"a", "/* /* */", "$a$ $b$", "(a", "a)", "E'\\'", "a\0b", "U&\"x\"",
         ] {

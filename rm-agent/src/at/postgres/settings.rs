@@ -98,8 +98,8 @@ fn check(name: &str, locally: bool) -> Result<(), Unsupported> {
 
 /// The parameters that a SET statement sets.
 pub(in crate::at) fn set(sql: &str, tokens: &[Token]) -> Result<Vec<String>, Unsupported> {
-    let is = |place: usize, word: &str| {
-        let token = tokens.get(place);
+    let is = |index: usize, word: &str| {
+        let token = tokens.get(index);
         token.is_some_and(|token: &Token| token.is_word(sql, word))
     };
     if is(1, "CONSTRAINTS") {
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn what_ends_with_the_transaction_may_be_set() {
+    fn transaction_local_settings_are_allowed() {
         for (sql, names) in [
             ("SET LOCAL app.tenant = '1'", vec!["app.tenant"]),
             ("set local \"App\".Tenant to 5", vec!["app.tenant"]),
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn other_parameters_are_refused_by_their_names() {
+    fn unsafe_or_session_wide_settings_are_refused_by_name() {
         for (sql, part) in [
             (
                 "SET LOCAL synchronous_commit = off",

@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_capture_cannot_see_stays_refused() {
+    fn statements_invisible_to_the_capture_are_refused() {
         for sql in [
             "TRUNCATE t",
             "SELECT 1 INTO t",

@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_of_a_column_is_assigned() {
+    fn subscripted_assignment_counts_as_assigning_the_column() {
         for (sql, columns) in [
             (
                 "UPDATE t SET d['a'] = '1', e = a[1], f[1][2:3] = $1 WHERE g[1] = 2",
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_may_name_characters_by_their_numbers() {
+    fn unicode_escape_strings_are_accepted() {
         for sql in [
             r"UPDATE t SET a = U&'d\0061t\+000061' WHERE b = u&'it''s'",
             "UPDATE t SET a = U&'d!0061t' UESCAPE '!', b = 'U&'",

@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn one_statement_is_one() {
+    fn one_statement_rejects_multiple_or_malformed_statements() {
         assert_eq!(one_statement("SELECT ';' ; ;-- ;").expect("one").len(), 2);
         for sql in ["SELECT 1; SELECT 2", "; SELECT 1"] {
             assert_eq!(
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn replace_is_a_clause_or_a_function() {
+    fn replace_clause_is_distinguished_from_replace_function() {
         let has = |sql| replaces(&tokenize(sql).expect(sql));
         assert!(has("REPLACE INTO t VALUES (1)"));
         assert!(has("INSERT OR Replace INTO t VALUES (1)"));

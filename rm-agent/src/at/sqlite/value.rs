@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equal_values_have_one_form() {
+    fn equal_values_have_the_same_canonical_form() {
         let same = |collation: Collation, a: Datum<'_>, b: Datum<'_>| {
             collation.canonical(&a.encode()) == collation.canonical(&b.encode())
         };
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn literals_read_back() {
+    fn values_are_formatted_as_sql_literals() {
         for (datum, literal) in [
             (Datum::Null, "NULL"),
             (Datum::Integer(-7), "-7"),
@@ -222,7 +222,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn values_come_back(
+        fn values_round_trip(
             integer in any::<i64>(),
             bits in any::<u64>(),
             bytes in proptest::collection::vec(any::<u8>(), 0..40),

@@ -47,7 +47,7 @@ impl Changes {
     /// later ones must be released.
     pub(crate) fn roll_back_to_mark(&mut self, mark: Mark) {
         self.moved.clear();
-        self.moving = 0;
+        self.moved_bytes = 0;
         while self.journal.len() > mark.journal {
             match self.journal.pop() {
                 Some(Entry::Row {

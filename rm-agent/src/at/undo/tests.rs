@@ -91,7 +91,7 @@ fn keeps_one_net_change_per_row() {
 }
 
 #[test]
-fn what_returns_to_its_start_leaves_nothing() {
+fn row_changed_back_leaves_no_undo_record() {
     let table = table();
     let mut changes = Changes::default();
     changes
@@ -120,7 +120,7 @@ fn refuses_rows_that_cannot_be_undone() {
 }
 
 #[test]
-fn is_bounded() {
+fn row_count_and_image_size_are_limited() {
     let table = table();
     let mut changes = Changes::default();
     let image = |number: u32, size: usize| {
@@ -190,7 +190,7 @@ fn a_narrow_record_holds_keys_unique_and_changed_columns() {
 }
 
 #[test]
-fn a_narrow_record_holds_what_the_database_needs_recorded() {
+fn narrow_record_keeps_always_recorded_columns() {
     let mut table = Table::clone(&table());
     table.recorded = vec![3, 2];
     let table = Arc::new(table);
@@ -203,7 +203,7 @@ fn a_narrow_record_holds_what_the_database_needs_recorded() {
 }
 
 /// `value` is unique.
-fn table_of_places() -> Arc<Table> {
+fn table_with_unique_value() -> Arc<Table> {
     let mut table = Table::clone(&table());
     table.unique.push(UniqueIndex {
         name: "u".into(),
@@ -226,8 +226,8 @@ fn history(began: u32, left: u32, image: Option<RowImage>) -> RowHistory {
 }
 
 #[test]
-fn a_row_that_made_way_for_another_keeps_its_way() {
-    let table = table_of_places();
+fn swapping_unique_values_records_the_intermediate_state() {
+    let table = table_with_unique_value();
     let mut changes = Changes::default().keep_histories();
     let mut record = |before, after| {
         let recorded = changes.record(&table, before, after, false);
@@ -247,8 +247,8 @@ fn a_row_that_made_way_for_another_keeps_its_way() {
 }
 
 #[test]
-fn a_record_has_no_ways_where_none_is_needed() {
-    let table = table_of_places();
+fn record_has_no_histories_unless_needed() {
+    let table = table_with_unique_value();
     let record = |keep: bool, rows: &[(Option<RowImage>, Option<RowImage>)]| {
         let changes = Changes::default();
         let mut changes = if keep {
@@ -282,8 +282,8 @@ fn a_record_has_no_ways_where_none_is_needed() {
 }
 
 #[test]
-fn what_a_savepoint_takes_back_was_on_no_way() {
-    let table = table_of_places();
+fn savepoint_rollback_removes_changes_from_histories() {
+    let table = table_with_unique_value();
     let mut changes = Changes::default().keep_histories();
     let record = |changes: &mut Changes, before, after| {
         let recorded = changes.record(&table, before, after, false);
@@ -319,7 +319,7 @@ fn documents() -> Arc<Table> {
 }
 
 #[test]
-fn only_what_is_recorded_counts() {
+fn unchanged_large_values_do_not_count_towards_the_size_limit() {
     const LONG: usize = limits::MAX_UNDO_BYTES / 3;
     let table = documents();
     let mut changes = Changes::default().narrow(true);
@@ -348,7 +348,7 @@ fn only_what_is_recorded_counts() {
 }
 
 #[test]
-fn a_value_that_another_row_changed_is_not_missed() {
+fn large_value_is_recorded_only_for_rows_that_change_it() {
     let table = documents();
     let mut changes = Changes::default().narrow(true);
     let mut record = |before, after| {

@@ -15,7 +15,7 @@ fn refusal(sql: &str) -> String {
 }
 
 #[test]
-fn finds_the_clauses() {
+fn finds_the_clauses_of_update_and_delete() {
     let sql =
         "UPDATE `Stock` AS s SET a = ?, b = 'x' WHERE id = ? AND (v > ?) ORDER BY id LIMIT 5;";
     let found = write(sql);
@@ -72,7 +72,7 @@ fn reads_the_rows_of_an_insert() {
 }
 
 #[test]
-fn finds_the_table_that_joined_ones_belong_to() {
+fn finds_the_written_table_of_a_join() {
     for (sql, target) in [
         (
             "UPDATE t AS a JOIN o ON o.id = a.id AND o.x = ? SET a.v = ?, a.w = o.v WHERE o.y > ?",
@@ -95,7 +95,7 @@ fn finds_the_table_that_joined_ones_belong_to() {
 }
 
 #[test]
-fn knows_which_values_read_the_same_each_time() {
+fn recognizes_deterministic_assigned_values() {
     let names = |sql: &str| write(sql).values.remove(0).names;
     let known = |names: &[&str]| Some(names.iter().map(|&n| n.to_owned()).collect::<Vec<_>>());
     assert_eq!(
@@ -113,7 +113,7 @@ fn knows_which_values_read_the_same_each_time() {
 }
 
 #[test]
-fn finds_what_happens_on_a_conflict() {
+fn finds_the_conflict_action_of_an_insert() {
     use super::super::insert::OnConflict::{Fail, Ignore, Replace, Update};
     let conflict = |sql: &str| write(sql).insert.expect("parts").conflict;
     assert_eq!(conflict("INSERT INTO t VALUES (1)"), Fail);
@@ -134,7 +134,7 @@ fn finds_what_happens_on_a_conflict() {
 }
 
 #[test]
-fn reads_the_name_of_the_new_row() {
+fn resolves_the_row_alias_of_an_upsert() {
     use super::super::insert::OwnValue::{Kept, LastInsertId, OfNewRow};
     let own = |sql: &str| {
         let parts = write(sql).insert.expect("parts");
@@ -168,7 +168,7 @@ fn reads_the_name_of_the_new_row() {
 }
 
 #[test]
-fn refuses_by_name_and_by_part() {
+fn refusal_names_the_unsupported_part() {
     for (sql, part) in [
         (
             "INSERT IGNORE INTO t VALUES (1) ON DUPLICATE KEY UPDATE a = 1",
@@ -214,7 +214,7 @@ fn refuses_by_name_and_by_part() {
 }
 
 #[test]
-fn names_functions_that_it_does_not_know() {
+fn lists_functions_not_known_to_be_harmless() {
     let functions = |sql: &str| match analyse(sql) {
         Ok(Analysis::Read(uses)) => uses.functions,
         Ok(Analysis::Write(write)) => write.uses.functions,

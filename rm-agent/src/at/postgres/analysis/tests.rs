@@ -91,7 +91,7 @@ fn reads_updates_from_other_tables() {
 }
 
 #[test]
-fn tells_reads_from_locking_reads() {
+fn distinguishes_plain_reads_from_locking_reads() {
     for sql in [
         "",
         " ; ",

@@ -65,7 +65,7 @@ fn an_update_locks_its_rows_in_key_order_and_keeps_the_users_text() {
 }
 
 #[test]
-fn others_only_return_more() {
+fn insert_delete_and_locking_read_only_gain_an_image_column() {
     let image = "ROW(\"t\".tableoid, \"t\".*, \"t\".\"m\"::text{STYLE})";
     assert_eq!(
         rewritten("INSERT INTO t VALUES (1) -- one"),
@@ -82,7 +82,7 @@ fn others_only_return_more() {
 }
 
 #[test]
-fn an_upsert_puts_the_old_row_aside() {
+fn upsert_saves_the_before_image_in_a_setting() {
     let image = "ROW(\"x\".tableoid, \"x\".*, \"x\".\"m\"::text{STYLE})";
     let sql = "INSERT INTO t AS x VALUES (1) ON CONFLICT (id) DO UPDATE SET m = $1 WHERE x.u > 1 \
                RETURNING id";
@@ -104,7 +104,7 @@ fn an_upsert_puts_the_old_row_aside() {
 }
 
 #[test]
-fn only_an_image_of_this_statement_is_taken() {
+fn saved_image_of_another_statement_is_ignored() {
     assert_eq!(captured(Some("12:00=00ff"), "12:00"), Some(vec![0, 255]));
     assert_eq!(captured(Some("12:00=00ff"), "12:01"), None);
     assert_eq!(
