@@ -7,7 +7,7 @@
 #[cfg(any(test, feature = "testkit"))]
 pub(crate) use limited::polled;
 
-/// A place between two steps where the future may be dropped. Costs nothing outside of [`polled`].
+/// A point between two steps at which the future may be dropped. Costs nothing outside [`polled`].
 #[cfg(any(test, feature = "testkit"))]
 pub(crate) async fn cancel_point() {
     if limited::LIMITED.get() {
@@ -15,7 +15,7 @@ pub(crate) async fn cancel_point() {
     }
 }
 
-/// Only tests drop futures here.
+/// Does nothing outside tests.
 #[cfg(not(any(test, feature = "testkit")))]
 pub(crate) fn cancel_point() -> std::future::Ready<()> {
     std::future::ready(())
@@ -56,8 +56,8 @@ mod limited {
         }
     }
 
-    /// The output of a future that is polled at most so many `times` and then dropped; `None` if
-    /// it had not ended. A future that is passed as `Pin<&mut _>` is not dropped and can go on.
+    /// Polls a future at most `times` times and drops it. Returns `None` if it had not finished. A
+    /// future that is passed as `Pin<&mut _>` is not dropped and can be resumed.
     pub(crate) async fn polled<F: Future>(times: usize, future: F) -> Option<F::Output> {
         let future = pin!(future);
         PollLimited {

@@ -11,7 +11,7 @@ pub(crate) fn now() -> Instant {
     Instant::now()
 }
 
-/// Milliseconds since 1970, for people. This clock may jump.
+/// Milliseconds since the Unix epoch, for timestamps. This clock may jump.
 #[expect(
     clippy::disallowed_methods,
     reason = "the one reader of time in this crate"

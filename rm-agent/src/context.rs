@@ -6,23 +6,22 @@ use accede_link::context::TransactionContext;
 
 use crate::global_lock;
 
-/// What a local transaction is that begins now.
+/// The role of a local transaction that begins now.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Kind {
-    /// Runs untouched.
+    /// An ordinary transaction, whose statements run unmodified.
     Plain,
-    /// Is outside of any global transaction, and its pool requires one for writes: it may
-    /// only read.
+    /// A transaction outside any global transaction, in a pool that requires one for writes.
     ReadOnly,
-    /// Is outside of any global transaction and looks at row locks before it commits; it waits
-    /// so long at most, or as long as its pool says.
+    /// A transaction outside any global transaction that checks row locks before it commits. Holds
+    /// its lock timeout, or `None` for the pool's.
     Checked(Option<Duration>),
-    /// Is a branch.
+    /// A branch of a global transaction.
     Branch(TransactionContext),
 }
 
 impl Kind {
-    /// As the running task wants it.
+    /// Returns the kind that the current task's context calls for.
     pub(crate) fn of_task() -> Self {
         match (accede_link::context::current(), global_lock::limit()) {
             (Some(context), _) => Self::Branch(context),
@@ -31,7 +30,7 @@ impl Kind {
         }
     }
 
-    /// The same in a pool that requires a global transaction for writes.
+    /// Like `of_task`, for a pool that may require a global transaction for writes.
     pub(crate) fn of_task_in(requires_transaction: bool) -> Self {
         match Self::of_task() {
             Self::Plain if requires_transaction => Self::ReadOnly,
@@ -39,7 +38,8 @@ impl Kind {
         }
     }
 
-    /// Outside of any global transaction; a branch inside of one, which must not wait for itself.
+    /// Returns `Checked` outside a global transaction. Inside one it returns `Branch`, so that the
+    /// transaction does not wait for its own locks.
     pub(crate) fn checked() -> Self {
         match Self::of_task() {
             Self::Plain => Self::Checked(None),
@@ -47,7 +47,7 @@ impl Kind {
         }
     }
 
-    /// How long it waits for locks, if it may not run untouched.
+    /// The lock timeout for a transaction of this kind, which is at most the pool's.
     pub(crate) fn patience(self, of_pool: Duration) -> Duration {
         let limit = match self {
             Self::Plain | Self::ReadOnly => None,
@@ -57,7 +57,7 @@ impl Kind {
         limit.map_or(of_pool, |limit| limit.min(of_pool))
     }
 
-    /// The global transaction that it belongs to.
+    /// The XID of the global transaction, if this is a branch.
     pub(crate) fn xid(self) -> Option<accede_proto::Xid> {
         match self {
             Self::Plain | Self::ReadOnly | Self::Checked(_) => None,

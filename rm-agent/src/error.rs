@@ -387,7 +387,7 @@ impl Error {
         move |source| Self::Database { doing, source }
     }
 
-    /// The same for an error that may wrap one of this library.
+    /// Like `database`, but unwraps an error of this crate that sqlx has wrapped.
     pub(crate) fn own_or_database(doing: &'static str) -> impl FnOnce(sqlx::Error) -> Self {
         move |source| match source {
             sqlx::Error::AnyDriverError(own) if own.is::<Self>() => {
@@ -407,7 +407,7 @@ impl From<accede_brokers::Error> for Error {
 impl From<Error> for sqlx::Error {
     fn from(error: Error) -> Self {
         match error {
-            // What sqlx said stays what sqlx said, so that callers can match on it.
+            // Return sqlx's own errors unwrapped, so that callers can match on them.
             Error::Database { source, .. } => source,
             other => sqlx::Error::AnyDriverError(Box::new(other)),
         }
@@ -432,7 +432,7 @@ pub(crate) fn sql_state(error: &sqlx::Error) -> Option<String> {
     Some(error.as_database_error()?.code()?.into_owned())
 }
 
-/// A failure of the database of which only the text is left.
+/// Creates a database error from a failure of which only the message is known.
 pub(crate) fn failed_while(doing: &'static str, reason: String) -> Error {
     Error::database(doing)(sqlx::Error::Io(std::io::Error::other(reason)))
 }

@@ -3,7 +3,7 @@
 use std::{future::Future, time::Duration};
 
 tokio::task_local! {
-    /// How long a local transaction of the scope waits, unless its pool knows better.
+    /// The lock timeout of the scope's local transactions, or `None` for the pool's.
     static SCOPE: Option<Duration>;
 }
 
@@ -48,7 +48,7 @@ pub async fn global_lock_within<F: Future>(limit: Duration, work: F) -> F::Outpu
     SCOPE.scope(Some(limit), work).await
 }
 
-/// The limit of the scope that the task runs in, if it is in one.
+/// Returns the lock timeout of the task's `global_lock` scope, or `None` outside such a scope.
 pub(crate) fn limit() -> Option<Option<Duration>> {
     SCOPE.try_with(|limit| *limit).ok()
 }

@@ -60,12 +60,12 @@ pub use registrar::{
 pub use sqlx;
 pub use store::tables::lease::Lease;
 
-/// The code of docs/guides/xa.md is compiled.
+/// Compiles the examples in docs/guides/xa.md as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/guides/xa.md")]
 struct XaPage;
 
-/// And that of docs/guides/locks.md.
+/// Compiles the examples in docs/guides/locks.md as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/guides/locks.md")]
 struct LocksPage;

@@ -6,7 +6,7 @@ use std::time::Duration;
 /// PostgreSQL and MariaDB allow: 65,535.
 pub const MAX_SQL_BYTES: usize = 1024 * 1024;
 
-/// Longest SQL text whose analysis is cached, in bytes.
+/// Maximum length of an SQL text whose analysis is kept in the statement cache, in bytes.
 pub const MAX_REMEMBERED_SQL_BYTES: usize = 256 * 1024;
 
 /// Maximum number of parts of one expression, such as names, constants and operators. Each part can
@@ -17,24 +17,25 @@ pub const MAX_EXPRESSION: usize = 50_000;
 /// the tokens are held in memory.
 pub const MAX_XA_SQL_BYTES: usize = 8 * 1024 * 1024;
 
-/// Maximum number of statements whose analysis a pool caches. When the cache is full, it is
-/// emptied. An application with more distinct texts builds them dynamically, and caching them would
-/// not pay off.
+/// Capacity of a pool's statement cache, in statements. When the cache is full, it is emptied. An
+/// application with more distinct texts builds them dynamically, and caching them would not pay
+/// off.
 pub const MAX_REMEMBERED_STATEMENTS: usize = 2_000;
 
-/// Number of the most recent global transactions whose first read a pool remembers, in order to fail
-/// a later write that may build on an undone value. It remembers up to twice as many.
+/// Capacity of a pool's stale-read tracking: the number of recent global transactions whose first
+/// read it records, in order to fail a later write that may build on an undone value. It holds up
+/// to twice as many.
 pub const MAX_REMEMBERED_READERS: usize = 50_000;
 
-/// Maximum number of tables whose metadata a pool caches. When the cache is full, it is emptied.
+/// Capacity of a pool's metadata cache, in tables. When the cache is full, it is emptied.
 pub const MAX_REMEMBERED_TABLES: usize = 2_000;
 
-/// Maximum number of function names whose volatility a pool caches. When the cache is full, it is
-/// emptied.
+/// Capacity of a pool's cache of function volatility, in function names. When the cache is full, it
+/// is emptied.
 pub const MAX_REMEMBERED_FUNCTIONS: usize = 2_000;
 
-/// Branches can set a search path and a role of their own. This is the maximum number of such
-/// combinations for which a pool caches statements. When the cache is full, it is emptied.
+/// Maximum number of combinations of search path and role, which branches can set, for which a pool
+/// keeps a statement cache. When the limit is reached, the caches are emptied.
 pub const MAX_REMEMBERED_NAMES: usize = 200;
 
 /// Maximum age of a table's cached metadata. New triggers, unique indexes and foreign keys are
@@ -132,23 +133,23 @@ pub const CONNECT_PROBE: Duration = Duration::from_secs(2);
 /// skips the test and saves a round trip for each transaction.
 pub const POOL_TEST_AFTER: Duration = Duration::from_secs(1);
 
-/// How many consecutive transactions can use a connection before it returns to its pool. The pool
-/// tests it and hands it to the next waiting task. The agent then queries the session's prepared
-/// statements, which costs the database as much as one or two statements.
+/// Maximum number of consecutive checkouts of a cached connection before it returns to its pool.
+/// The pool tests it and hands it to the next waiting task. The agent then queries the session's
+/// prepared statements, which costs the database as much as one or two statements.
 pub const LOANS: u32 = 64;
 
-/// How long an idle connection is kept ready for the next transaction before it returns to its
-/// pool.
+/// Idle timeout of the connection cache: how long a connection is kept ready for the next
+/// transaction before it returns to its pool.
 pub const AT_HAND: Duration = Duration::from_millis(50);
 
-/// When a transaction that already has a branch had to wait for a connection, one connection of the
-/// pool is reserved for such transactions for this long. Otherwise, transactions that wait for its
-/// row locks could occupy all connections.
+/// Duration of a connection reservation. When a transaction that already has a branch had to wait
+/// for a connection, one connection of the pool is reserved for such transactions for this long.
+/// Otherwise, transactions that wait for its row locks could occupy all connections.
 pub const PLACE_KEPT: Duration = Duration::from_secs(10);
 
-/// How often a transaction without a branch that is waiting for a connection checks whether any
-/// connection was released. If none was, the reserved connection becomes available to all
-/// transactions.
+/// Poll interval during a connection reservation: how often a waiting transaction without a branch
+/// checks whether any connection was released. If none was, the reserved connection becomes
+/// available to all transactions.
 pub const PLACE_LOOK: Duration = Duration::from_millis(500);
 
 /// Timeout for connecting to a database, or for checking it at startup.
@@ -253,24 +254,22 @@ pub const UNDO_STATEMENT_PARTS: usize = 512;
 /// has not been backfilled. In a table of this size or more, restoring a deleted row is stuck instead.
 pub const BACKFILL_PROBE_ROWS: usize = 1_000_000;
 
-/// Maximum number of rows that one local transaction restores for several branches.
+/// Maximum number of rows in a batched undo, which rolls back several branches in one local
+/// transaction.
 pub const TOGETHER_ROWS: usize = 256;
 
-/// Maximum number of rows that one statement locks or writes in a local transaction that undoes
-/// several branches.
+/// Maximum number of rows that one statement of a batched undo locks or writes.
 pub const TOGETHER_STATEMENT_ROWS: usize = 64;
 
-/// Largest undo record that is undone together with those of other branches, in bytes.
+/// Largest undo record that is included in a batched undo, in bytes.
 pub const TOGETHER_UNDO_BYTES: i32 = 16 * 1024;
 
-/// How long a local transaction that undoes several branches waits for a lock. It skips rows that
-/// are locked, but a trigger can need a lock, and so can a unique value that another transaction is
-/// writing.
+/// Lock timeout of a batched undo. The batch skips rows that are locked, but a trigger can need a
+/// lock, and so can a unique value that another transaction is writing.
 pub const TOGETHER_LOCK_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// How long one statement may take in a local transaction that undoes several branches. It is short
-/// because other rollbacks wait for it. A branch that is undone alone has
-/// [`PHASE_TWO_STATEMENT_TIMEOUT`].
+/// Statement timeout of a batched undo. It is short because other rollbacks wait for the batch. A
+/// branch that is undone alone has [`PHASE_TWO_STATEMENT_TIMEOUT`].
 pub const TOGETHER_STATEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long SQLite itself waits for the database's write lock. This wait cannot be interrupted, so
@@ -297,7 +296,7 @@ const _: () = {
     assert!(PHASE_TWO_LOCK_TIMEOUT.as_millis() < PHASE_TWO_STATEMENT_TIMEOUT.as_millis());
     assert!(TOGETHER_LOCK_TIMEOUT.as_millis() < PHASE_TWO_LOCK_TIMEOUT.as_millis());
     assert!(TOGETHER_STATEMENT_TIMEOUT.as_millis() < PHASE_TWO_STATEMENT_TIMEOUT.as_millis());
-    // One question is over before the next one is due.
+    // A lock-wait query must end before the next one is due.
     assert!(BLOCKED_QUESTION.as_millis() < BLOCKED_AGAIN.as_millis());
     assert!(XA_PARKED.as_millis() < XA_SESSION_SILENCE.as_millis());
     assert!(BLOCKED_AFTER.as_millis() < LOCK_WAIT.as_millis());

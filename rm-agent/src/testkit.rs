@@ -23,10 +23,10 @@ use crate::{
     three_phase,
 };
 
-/// The name of a place's database.
+/// The resource name of the database in a [`Place`].
 const NAME: &str = "testkit";
 
-/// Where an action's fences are stored.
+/// The database pool, if any, that stores an action's fences.
 #[derive(Clone)]
 pub enum Place {
     /// In PostgreSQL.
@@ -77,7 +77,7 @@ pub enum End {
     },
 }
 
-/// The result of a successful order.
+/// The result of a phase-two order that succeeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Done {
     /// The branch needs no further orders.
@@ -86,12 +86,12 @@ pub enum Done {
     PreCommitted,
 }
 
-/// Why a branch is not finished.
+/// The error of a phase-two order: why the branch is not finished.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Trouble {
-    /// A transient failure.
+    /// A transient failure, which the coordinator would retry.
     Passing(String),
-    /// A permanent failure.
+    /// A permanent failure, which would leave the branch stuck.
     Stuck(String),
 }
 
@@ -192,7 +192,7 @@ impl Participant {
         let finished = self.0.finish(key, job, payload).await;
         match finished.map_err(to_kit_error)? {
             Ended::PreCommitted => Ok(Done::PreCommitted),
-            // Only steps of sagas end otherwise, and no action here is one.
+            // Only saga steps and XA branches have the other results, and an action is neither.
             Ended::Finished | Ended::Ran(_) | Ended::Refused(_) | Ended::Prepared => {
                 Ok(Done::Finished)
             }
@@ -261,7 +261,7 @@ impl Step {
         match ran.map_err(to_kit_error)? {
             Ended::Ran(result) => Ok(StepEnd::Ran(result)),
             Ended::Refused(reason) => Ok(StepEnd::Refused(reason)),
-            // Of what is not a step.
+            // A saga step never returns these results.
             other @ (Ended::Finished | Ended::PreCommitted | Ended::Prepared) => {
                 Err(Trouble::Passing(format!("{other:?}")))
             }

@@ -22,7 +22,7 @@ use tracing::{
     span,
 };
 
-/// Grants everything.
+/// A registrar that grants every request.
 #[derive(Default)]
 struct GrantAll(AtomicU32);
 
@@ -49,7 +49,7 @@ impl Registrar for GrantAll {
     fn doomed(&self, _: Xid, _: u32, _: String) {}
 }
 
-/// The statements that ran since it was last asked.
+/// The statements that have run since the last call of `take`.
 static STATEMENTS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 fn take() -> Vec<String> {
@@ -125,7 +125,7 @@ async fn single_statement_branch_has_a_fixed_statement_overhead() {
     take_one(&mut plain).await;
     plain.commit().await.expect("commits");
     assert_eq!(take(), ["BEGIN", "UPDATE stock SET", "COMMIT"]);
-    // The first branch of a connection makes its notes possible, and reads the catalog.
+    // A connection's first branch also sets up change logging and reads the catalog.
     for time in 1..=2 {
         let xid = Xid::from_parts(XidParts {
             time_ms: time,
@@ -144,13 +144,13 @@ async fn single_statement_branch_has_a_fixed_statement_overhead() {
             statements,
             [
                 "BEGIN IMMEDIATE",
-                // What the connection notes already; nothing is left from the last time;
-                // the time and the version of the schema.
+                // List the connection's logging triggers, clear the previous log, and read the time
+                // and the schema version.
                 "SELECT name, COALESCE(rootpage,",
                 "DELETE FROM temp.accede_log",
                 "SELECT CAST(unixepoch('subsec') *",
                 "UPDATE stock SET",
-                // What was noted, the rows as they are now, and whether anything went unnoticed.
+                // Read the change log and the current rows, and check that no change went unlogged.
                 "SELECT * FROM",
                 "SELECT r.\"product\", r.\"count\"",
                 "SELECT total_changes()",

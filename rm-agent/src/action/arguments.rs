@@ -22,7 +22,7 @@ struct Versioned {
     version: u32,
 }
 
-/// The bytes that are registered.
+/// Encodes the arguments as the payload with which the branch is registered.
 pub(super) fn encode<A: Serialize>(
     version: u32,
     arguments: &A,
@@ -45,7 +45,7 @@ pub(super) fn encode<A: Serialize>(
     Ok(bytes.into())
 }
 
-/// The arguments that come back with an order.
+/// Decodes the arguments from an order's payload, and upgrades those of an older version.
 pub(super) fn decode<A: Action>(action: &A, payload: &[u8]) -> Result<A::Arguments, PhaseTwoError> {
     let resource = action.resource();
     let unreadable = |why: String| {
@@ -57,7 +57,8 @@ pub(super) fn decode<A: Action>(action: &A, payload: &[u8]) -> Result<A::Argumen
     let Versioned { version } =
         serde_json::from_slice(payload).map_err(|error| unreadable(error.to_string()))?;
     if version > A::VERSION {
-        // Another process may know it, or this one soon: services are not replaced all at once.
+        // The failure is transient: during a rolling upgrade, another process may already support
+        // this version, or this process will soon.
         return Err(PhaseTwoError::Failed {
             reason: format!(
                 "the arguments of {resource:?} have version {version}, but this service \

@@ -25,7 +25,7 @@ use crate::{
     },
 };
 
-/// A pool whose database keeps fences.
+/// The engine for a pool whose database stores fences.
 pub(crate) struct Fenced<F>(F);
 
 impl<DB: Servable> KeepsPromises for FencedTransaction<DB> {}
@@ -38,12 +38,12 @@ impl<DB: Servable> sealed::TransactionKind for FencedTransaction<DB> {
     }
 }
 
-/// A local transaction in the hands of the application, by which its database is known.
+/// A local transaction type that is passed to handlers. It determines the kind of database.
 pub(crate) trait HasFences: Sized + Send + 'static {
-    /// Where its fences are.
+    /// The store that holds the fences.
     type Fences: Fences<Transaction = Self>;
 
-    /// The database of this name among the agent's.
+    /// Returns the fence store of the agent's database with this name.
     fn fences(pools: &Pools, database: &str) -> Result<Self::Fences, Error>;
 }
 
@@ -56,7 +56,7 @@ impl<DB: Servable> HasFences for FencedTransaction<DB> {
 }
 
 impl<F: Fences> Fenced<F> {
-    /// Finishes a branch that was opened for it.
+    /// Runs a phase-two job in `tx`, in which the branch's fence was opened and had `status`.
     async fn end<A: Action<Transaction = F::Transaction>>(
         &self,
         work: Work<'_, A>,
@@ -124,7 +124,8 @@ impl<F: Fences> Fenced<F> {
                     .close(tx, work.branch, Some(Status::Cancelled), None)
                     .await
             }
-            // Just written, or by an earlier attempt: nothing was tried, and nothing will be.
+            // This attempt or an earlier one wrote the barrier: no try has run, and none can run
+            // now.
             Status::Barred if !undo.was_done || undo.accept => {
                 self.0.close(tx, work.branch, None, None).await
             }
@@ -135,7 +136,8 @@ impl<F: Fences> Fenced<F> {
         }
     }
 
-    /// Does what a participant of 3PC may do about what it knows; answers with that.
+    /// Runs the step that the 3PC decision table allows for the fence's status and the known state
+    /// of the transaction, and returns that step.
     async fn apply_decision_table<A: Action<Transaction = F::Transaction>>(
         &self,
         work: Work<'_, A>,
@@ -157,7 +159,7 @@ impl<F: Fences> Fenced<F> {
                 self.undo(work, tx, status, Undo { was_done, accept })
                     .await?;
             }
-            // What was opened is left as it was.
+            // Leave the fence unchanged.
             May::Ask | May::Choose | May::Rest => F::roll_back(tx).await,
             May::Never => {
                 let decision = match knows {
@@ -171,19 +173,19 @@ impl<F: Fences> Fenced<F> {
     }
 }
 
-/// How far the participant of 3PC with this fence is.
+/// Returns the 3PC phase that corresponds to a fence status.
 const fn phase(status: Status) -> Phase {
     match status {
         Status::Tried => Phase::Prepared,
         Status::PreCommitted => Phase::PreCommitted,
         Status::Confirmed => Phase::Committed,
         Status::Cancelled | Status::Barred => Phase::Aborted,
-        // Of a step, which none of 3PC is: it cannot be.
+        // Cannot happen: only saga steps have this status.
         Status::Running => Phase::Working,
     }
 }
 
-/// A branch that is finished.
+/// The branch that is being finished.
 struct Work<'a, A> {
     action: &'a A,
     branch: BranchKey,
@@ -202,12 +204,12 @@ impl<A> Copy for Work<'_, A> {}
 struct Undo {
     /// Phase one reported that it took effect.
     was_done: bool,
-    /// Without the handler: an operator said so.
+    /// An operator has accepted the current state, so the handler is skipped.
     accept: bool,
 }
 
 impl<A> Work<'_, A> {
-    /// What cannot be if everybody kept to the protocol.
+    /// Returns the error for a fence status that is impossible unless the protocol was violated.
     fn contradiction(&self, status: Status, decision: &str) -> PhaseTwoError {
         let BranchKey { xid, branch } = self.branch;
         let found = match status {
@@ -241,12 +243,13 @@ impl<F: Fences> Engine<F::Transaction> for Fenced<F> {
         let sent = clock::now();
         let register = async {
             let registered = call.registrar.register(registration).await?;
-            // From here on the coordinator is told how it ended, whatever happens to this future.
+            // From here on, the guard reports the outcome to the coordinator even if this future is
+            // dropped.
             let registrar = Arc::clone(call.registrar);
             let outcome = Outcome::new(registrar, xid, registered.branch);
             Ok::<_, Error>((registered, outcome))
         };
-        // Side by side: neither needs the other's answer.
+        // The local BEGIN and the registration are independent, so they run concurrently.
         let watch = Watch::new(fences, Some(xid), None);
         let (begun, registered) = join(watch.over(fences.begin(wait_limit)), register).await;
         let (mut tx, (registered, mut outcome)) = match (begun, registered) {
@@ -255,7 +258,7 @@ impl<F: Fences> Engine<F::Transaction> for Fenced<F> {
                 F::roll_back(&mut tx).await;
                 return Err(refused.into());
             }
-            // Dropped, the guard withdraws the branch, if there is one.
+            // If the branch was registered, dropping its guard withdraws it.
             (Err(error), _) => return Err(error.into()),
         };
         let key = BranchKey {
@@ -281,7 +284,8 @@ impl<F: Fences> Engine<F::Transaction> for Fenced<F> {
             resource: call.action.resource(),
             sent,
             give_up: registered.give_up,
-            // Who may have to go on alone keeps what it needs for that.
+            // A 3PC participant stores the payload, because it may have to finish the branch
+            // without an order.
             payload: (A::MODE == Mode::ThreePhase).then_some(&payload[..]),
         };
         outcome.sent = true;

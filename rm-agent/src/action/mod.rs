@@ -35,32 +35,32 @@ use crate::{
     },
 };
 
-/// What the application does in one action, whatever the mode calls it.
+/// The handlers of an application-defined action, under names that do not depend on the mode.
 pub(crate) trait Action: Send + Sync + 'static {
-    /// What the handlers work in.
+    /// The type of local transaction in which the handlers run.
     type Transaction: sealed::TransactionKind;
-    /// What the action is called with.
+    /// The arguments of a call.
     type Arguments: Serialize + DeserializeOwned + Send + Sync + 'static;
-    /// What phase one returns.
+    /// The result of phase one.
     type Output: Send + 'static;
-    /// What can go wrong in phase one.
+    /// The error type of phase one.
     type Error: From<Error> + Send + 'static;
 
-    /// Its branches' mode.
+    /// The mode of the action's branches.
     const MODE: Mode;
-    /// The version of the arguments' form.
+    /// The format version of the arguments.
     const VERSION: u32;
 
     fn resource(&self) -> &str;
 
-    /// Phase one.
+    /// Runs phase one.
     fn begin(
         &self,
         tx: &mut Self::Transaction,
         arguments: Self::Arguments,
     ) -> impl Future<Output = Result<Self::Output, Self::Error>> + Send;
 
-    /// The commit is decided; the order to commit follows.
+    /// Runs the 3PC pre-commit: the commit is decided, and the commit order will follow.
     fn pre_commit(
         &self,
         _tx: &mut Self::Transaction,
@@ -69,14 +69,14 @@ pub(crate) trait Action: Send + Sync + 'static {
         async { Ok(()) }
     }
 
-    /// Phase two of a commit.
+    /// Runs phase two of a commit.
     fn commit(
         &self,
         tx: &mut Self::Transaction,
         arguments: Self::Arguments,
     ) -> impl Future<Output = Result<(), HandlerError>> + Send;
 
-    /// Phase two of a rollback.
+    /// Runs phase two of a rollback.
     fn undo(
         &self,
         tx: &mut Self::Transaction,
@@ -96,7 +96,7 @@ pub(crate) fn no_upgrade<A>(version: u32) -> Result<A, String> {
     Err(format!("this service cannot read version {version}"))
 }
 
-/// The transaction that the running task works for.
+/// Returns the global transaction of the current task.
 pub(crate) fn current(resource: &str) -> Result<TransactionContext, Error> {
     context::current().ok_or_else(|| Error::NoTransaction {
         what: format!("the action {resource:?}"),
@@ -143,7 +143,7 @@ impl HandlerError {
         Self::Definite(reason.into())
     }
 
-    /// As phase two takes it.
+    /// Converts this to a phase-two error. `of_database` classifies database errors.
     pub(crate) fn into_phase_two_error(
         self,
         of_database: fn(&sqlx::Error) -> PhaseTwoError,
@@ -157,14 +157,14 @@ impl HandlerError {
 }
 
 /// A transaction type that handlers can run in. This trait is sealed.
-#[allow(private_bounds, reason = "nobody else can implement it")]
+#[allow(private_bounds, reason = "the trait is sealed")]
 pub trait TccTransaction: sealed::TransactionKind {}
 
 impl<T: sealed::TransactionKind> TccTransaction for T {}
 
 /// A transaction type that 3PC handlers can run in: a database's `FencedTransaction`, which stores
 /// the promise. This trait is sealed.
-#[allow(private_bounds, reason = "nobody else can implement it")]
+#[allow(private_bounds, reason = "the trait is sealed")]
 pub trait KeepsPromises: sealed::TransactionKind {}
 
 pub(crate) mod sealed {
@@ -174,7 +174,7 @@ pub(crate) mod sealed {
     pub(crate) trait TransactionKind: Sized + Send + 'static {
         type Engine: Engine<Self>;
 
-        /// The engine for this database of the agent's.
+        /// Creates the engine for the agent's database with this name.
         fn engine(pools: &Pools, database: Option<&str>) -> Result<Self::Engine, Error>;
     }
 }
@@ -195,7 +195,7 @@ pub(crate) trait Engine<T>: Send + Sync + 'static {
         payload: &[u8],
     ) -> impl Future<Output = Result<Ended, PhaseTwoError>> + Send;
 
-    /// Promises that nobody has spoken of for so long, the oldest first.
+    /// Returns the 3PC promises that have had no order for `older_than`, oldest first.
     fn promises(
         &self,
         resource: &str,
@@ -203,7 +203,7 @@ pub(crate) trait Engine<T>: Send + Sync + 'static {
         limit: usize,
     ) -> impl Future<Output = Result<Vec<Promise>, PhaseTwoError>> + Send;
 
-    /// What a participant of 3PC does by itself about what it knows.
+    /// Advances a 3PC branch without an order, as far as the known state of its transaction allows.
     fn act_alone<A: Action<Transaction = T>>(
         &self,
         action: &A,
@@ -213,7 +213,7 @@ pub(crate) trait Engine<T>: Send + Sync + 'static {
     ) -> impl Future<Output = Result<May, PhaseTwoError>> + Send;
 }
 
-/// A phase one that is under way.
+/// A phase-one call in progress.
 pub(crate) struct Call<'a, A> {
     action: &'a A,
     context: TransactionContext,
@@ -238,7 +238,7 @@ impl<A: Action> Call<'_, A> {
 
 /// An action before its agent has started.
 pub(crate) trait Unbound: Send + Sync {
-    /// Ties it to its database and the coordinator. Once only.
+    /// Binds the action to its database and the registrar. Fails if it is already bound.
     fn bind(
         self: Arc<Self>,
         pools: &Pools,
@@ -247,7 +247,7 @@ pub(crate) trait Unbound: Send + Sync {
     ) -> Result<Arc<dyn Finish>, Error>;
 }
 
-/// A [`Bound`] action without its type.
+/// A type-erased [`Bound`] action.
 pub(crate) trait Callable<A, E, O>: Send + Sync {
     fn call(&self, context: TransactionContext, arguments: A) -> BoxFuture<'_, Result<O, E>>;
     fn resource(&self) -> &str;
@@ -379,14 +379,14 @@ impl<A: Action> Finish for Bound<A> {
     }
 }
 
-/// What only a saga's step can be asked for.
+/// Returns the error for a job that an action cannot run, such as running a saga step.
 fn no_step(resource: &str) -> PhaseTwoError {
     PhaseTwoError::Failed {
         reason: format!("{resource:?} is not a saga step"),
     }
 }
 
-/// What a handler comes to, whatever it does.
+/// Runs a handler, and converts its error or panic to a phase-two error.
 pub(crate) async fn run_handler(
     work: impl Future<Output = Result<(), HandlerError>> + Send,
     of_database: fn(&sqlx::Error) -> PhaseTwoError,
@@ -395,13 +395,13 @@ pub(crate) async fn run_handler(
     ended.map_err(|error| error.into_phase_two_error(of_database))
 }
 
-/// A panic of a handler as an error that may pass.
+/// Runs a handler, and converts a panic to a transient error.
 pub(crate) async fn catch_panic<T>(
     work: impl Future<Output = Result<T, HandlerError>> + Send,
 ) -> Result<T, HandlerError> {
     use futures_util::FutureExt as _;
     cancel_point().await;
-    // Its local transaction is rolled back, so that nothing it left half-done is seen again.
+    // This is unwind safe: the local transaction is rolled back, so partial work is never seen.
     let ended = std::panic::AssertUnwindSafe(work).catch_unwind().await;
     cancel_point().await;
     match ended {

@@ -68,7 +68,7 @@ impl Engine<Unfenced> for UnfencedEngine {
             xid,
             branch: registered.branch,
         };
-        // Whatever happens from here on, it may have had an effect.
+        // From here on, the try may have had an effect, however it ends.
         outcome.sent = true;
         match call.action.begin(&mut Unfenced { key }, arguments).await {
             Ok(output) => {

@@ -18,9 +18,9 @@ use crate::{
     store::phase_two::finish::PhaseTwo,
 };
 
-/// The pool's resource; nobody else sees it.
+/// The resource name of the temporary pool. It is never sent to a coordinator.
 const NAME: &str = "database";
-/// Rows that are read at once.
+/// Number of rows that are read per query.
 const BATCH: usize = 500;
 
 /// The result of moving a database to another cluster.
@@ -75,7 +75,7 @@ impl fmt::Display for StillOpen {
 }
 
 pub(crate) async fn adopt(url: &str, to: ClusterId) -> Result<Adoption, Error> {
-    // Says best why a database cannot be used.
+    // Comes first because it gives the clearest error for an unusable database.
     schema::check(url).await?;
     let to = Uuid::from_bytes(*to.as_bytes());
     match kind(url)? {
@@ -90,7 +90,7 @@ pub(crate) fn unattached<DB: PhaseTwo>(url: &str) -> Result<AtPool<DB>, Error> {
     build(AtPool::builder(url))
 }
 
-/// The same, which works with or without a pooler.
+/// Like `unattached`, for PostgreSQL. The pool works with or without a connection pooler.
 pub(crate) fn unattached_postgres(url: &str) -> Result<AtPool<Postgres>, Error> {
     build(AtPool::<Postgres>::builder(url).behind_pooler())
 }
@@ -110,7 +110,7 @@ pub(super) async fn hand_over(database: &dyn Database, to: Uuid) -> Result<Adopt
     let mut open = still_open(database, from).await?;
     if open.is_none() {
         database.hand_over(from, to).await.map_err(failed)?;
-        // What was written since the look belongs to the former cluster.
+        // Check again: rows written since the first check belong to the former cluster.
         open = still_open(database, from).await?;
         if open.is_none() {
             return Ok(Adoption::Done { former });
@@ -130,7 +130,8 @@ async fn still_open(database: &dyn Database, cluster: Uuid) -> Result<StillOpen,
     })
 }
 
-/// Rows to which something is owed. Markers of ended branches stay: they harm nobody.
+/// Counts the rows of unfinished branches. Markers of finished branches are harmless and are not
+/// counted.
 async fn count_unfinished(database: &dyn Database, ledger: Ledger) -> Result<u64, Error> {
     let (mut count, mut after) = (0, None);
     loop {

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::Error;
 
-/// Starts the session once there is something to show, and knows the cluster.
+/// Starts the session when the first resource can be announced, and tracks the agent's cluster.
 pub(super) struct SessionStarter {
     options: SessionOptions,
     credentials: Credentials,
@@ -48,7 +48,7 @@ impl SessionStarter {
         }
     }
 
-    /// Shows the resources as they are now.
+    /// Announces the current resources by starting or reopening the session.
     fn announce(&self, role: &Arc<dyn Role<BranchFrames>>) {
         self.session.send_if_modified(|session| {
             if let Some(session) = session {
@@ -69,7 +69,7 @@ impl SessionStarter {
     }
 }
 
-/// One look at what stands behind a resource.
+/// Checks a resource's participant once, with a timeout.
 pub(super) async fn check(
     participant: &Participant,
     limits: &AgentLimits,
@@ -86,7 +86,8 @@ async fn in_time<T>(
     timeout(limit, asked).await.unwrap_or_else(|_| Err(late()))
 }
 
-/// Keeps one resource attached, for ever. `first` is the result of the check at start.
+/// Keeps one resource attached until the task is cancelled. `first` is the result of the check at
+/// startup.
 pub(super) async fn attach(
     session_starter: Arc<SessionStarter>,
     resource: Arc<Resource>,
@@ -108,7 +109,8 @@ pub(super) async fn attach(
         if known.replace(meta).is_some_and(|before| before != meta) {
             attachment.participant.reset_identity();
         }
-        // In this order: once it has an identity it may be shown, and refused.
+        // Set the state before the identity: a resource with an identity can be announced and
+        // refused, and this state must not overwrite the refusal.
         if !verdict.borrow_and_update().is_refusal() {
             attachment.resource.set_state(ResourceState::Known);
         }
@@ -121,7 +123,7 @@ pub(super) async fn attach(
     }
 }
 
-/// One resource and what it takes to attach it.
+/// The state of the task that keeps one resource attached.
 struct Attachment {
     session_starter: Arc<SessionStarter>,
     resource: Arc<Resource>,
@@ -137,7 +139,8 @@ impl Attachment {
         }
     }
 
-    /// Looks until the database is there and fits.
+    /// Repeats the check, with backoff, until the database is reachable and fits the agent's
+    /// cluster.
     async fn until_usable(&self, mut checked: Result<Meta, CheckError>) -> Meta {
         let limits = &self.session_starter.limits;
         let mut pause = limits.database_backoff_first;
@@ -162,7 +165,7 @@ impl Attachment {
     /// again.
     async fn serve(&self, meta: Meta, verdict: &mut watch::Receiver<Verdict>) {
         let pause = self.session_starter.limits.database_backoff_longest;
-        // The sender is the resource's own.
+        // The resource owns the sender, so the channel never closes.
         while verdict.changed().await.is_ok() {
             let current = *verdict.borrow_and_update();
             match current {
@@ -184,7 +187,7 @@ impl Attachment {
                     let other = async { verdict.wait_for(|now| *now != current).await.is_ok() };
                     tokio::select! {
                         () = self.until_identity_changes(bound) => return self.withdraw(),
-                        // What it is now is read in the next round.
+                        // The next iteration reads the new verdict.
                         _ = other => verdict.mark_changed(),
                     }
                 }
@@ -194,13 +197,13 @@ impl Attachment {
         }
     }
 
-    /// Not shown to the coordinator any more.
+    /// Stops announcing the resource to the coordinator.
     fn withdraw(&self) {
         self.resource.set_identity(None);
         self.session_starter.announce(&self.role);
     }
 
-    /// Ties the database to the cluster, for as long as it takes to reach it.
+    /// Binds the database to the cluster, retrying for as long as the database is unavailable.
     async fn claim(&self, cluster: ClusterId) -> Result<(), Error> {
         let limits = &self.session_starter.limits;
         let mut pause = limits.database_backoff_first;
@@ -240,8 +243,8 @@ impl Attachment {
         }
     }
 
-    /// Asks now and then whether the name can be had. That disturbs nothing else, as another opening
-    /// frame would.
+    /// Polls the coordinator until the resource's name is free. Unlike reopening the session,
+    /// polling does not disturb the other resources.
     async fn until_name_is_free(&self, meta: &Meta, after: Duration) {
         let interval = self.session_starter.limits.database_backoff_longest;
         let mut pause = if after.is_zero() { interval } else { after };
@@ -270,11 +273,12 @@ impl Attachment {
                             pause = Duration::from_millis(refusal.retry_after_ms.into());
                         }
                     }
-                    // An older coordinator does not know the question, nor ever gives a name away.
+                    // An older coordinator does not support this request and never frees a name, so
+                    // wait for a disconnect.
                     Code::Invalid => {
                         let mut status = session.status();
                         let gone = |status: &SessionStatus| !status.is_connected();
-                        // An error: it was closed.
+                        // An error means that the session was closed.
                         drop(status.wait_for(gone).await);
                     }
                     _ => {}
@@ -285,7 +289,7 @@ impl Attachment {
     }
 }
 
-/// Sets the state; logs only when it is news.
+/// Marks the resource as unavailable, and logs only the first failure.
 fn mark_unavailable(resource: &Resource, problem: &str) {
     let before = resource.state().borrow().clone();
     if !matches!(before, ResourceState::Unavailable { problem: Some(_) }) {

@@ -30,12 +30,12 @@ use crate::{
 /// An action to serve.
 struct Act {
     resource: String,
-    /// Where its fences are.
+    /// The database that stores the action's fences.
     database: Option<String>,
     action: Unstarted,
 }
 
-/// What it is before the agent has started.
+/// An action that is not yet bound to an agent.
 enum Unstarted {
     Promise(Arc<dyn Unbound>),
     Step(Arc<dyn UnboundStep>),
@@ -44,7 +44,7 @@ enum Unstarted {
 }
 
 impl Unstarted {
-    /// `names`: its own, and that of its database.
+    /// `names` holds the action's resource name and the name of its database.
     fn bind(
         self,
         names: (&str, Option<&str>),
@@ -397,7 +397,8 @@ impl RmAgentBuilder {
                         tables: pools.message_tables(&act.database.unwrap_or_default())?,
                         limiter: limiters.steps,
                         limit: self.limits.phase_two,
-                        // Until a message gets through, as after a restart in the middle of an outage.
+                        // Assume an outage until a message succeeds, because the agent may have
+                        // restarted during one.
                         in_outage: true.into(),
                     })
                 }
@@ -429,7 +430,7 @@ impl RmAgentBuilder {
         Ok(RmAgent::new(running, pools))
     }
 
-    /// The names of the resources that the coordinator sees. Subscriptions at a broker are none of them.
+    /// The resource names that are announced to the coordinator. Broker subscriptions are left out.
     fn names(&self) -> impl Iterator<Item = &str> {
         let at_broker =
             |act: &Act| self.broker.is_some() && matches!(act.action, Unstarted::Subscriber(_));
@@ -438,7 +439,7 @@ impl RmAgentBuilder {
         databases.chain(actions.map(|act| act.resource.as_str()))
     }
 
-    /// The names of all resources, and what they are.
+    /// The name and the kind of each resource, for error messages.
     fn kinds(&self) -> impl Iterator<Item = (&str, &'static str)> {
         let databases = self.databases.iter();
         let databases = databases.map(|(name, _)| (name.as_str(), "a database"));

@@ -17,9 +17,9 @@ pub(super) struct Clusters(Mutex<KnownCluster>);
 
 #[derive(Default)]
 struct KnownCluster {
-    /// The agent's own.
+    /// The cluster that the agent belongs to.
     ours: Option<ClusterId>,
-    /// What the database of each resource said last.
+    /// The cluster that each resource's database named at its last check.
     named: HashMap<Arc<str>, ClusterId>,
 }
 
@@ -36,11 +36,11 @@ impl Clusters {
         self.0.lock().ours
     }
 
-    /// Takes note of what the database of a resource names. The first that names any decides to
-    /// which cluster the agent belongs.
+    /// Records the cluster that a resource's database names. The first database that names a
+    /// cluster determines the agent's cluster.
     ///
     /// # Errors
-    /// [`Error::OtherCluster`] if it is another one.
+    /// [`Error::OtherCluster`] if the database names a different cluster than the agent's.
     pub(super) fn admit(&self, resource: &Arc<str>, theirs: Option<Uuid>) -> Result<(), Error> {
         let mut known = self.0.lock();
         let Some(found) = theirs else {
@@ -59,7 +59,7 @@ impl Clusters {
         })
     }
 
-    /// A coordinator of this cluster has taken the agent.
+    /// Records that a coordinator of this cluster has accepted the agent's session.
     pub(super) fn join(&self, cluster: ClusterId) {
         self.0.lock().ours.get_or_insert(cluster);
     }
@@ -84,18 +84,26 @@ mod tests {
         let clusters = Clusters::default();
         let [stock, order]: [Arc<str>; 2] = ["stock-db".into(), "order-db".into()];
         let [former, next] = [1, 2].map(|id| Some(Uuid::from_bytes([id; 16])));
-        clusters.admit(&stock, former).expect("the first decides");
-        clusters.admit(&order, former).expect("the same");
+        clusters
+            .admit(&stock, former)
+            .expect("the first database sets the cluster");
+        clusters.admit(&order, former).expect("same cluster");
         assert!(!clusters.leave());
-        clusters.admit(&stock, next).expect_err("another one");
-        assert!(!clusters.leave(), "one is still there");
-        // Dropped and recreated.
-        clusters.admit(&order, None).expect("it names none");
+        clusters.admit(&stock, next).expect_err("different cluster");
+        assert!(!clusters.leave(), "one database still names the cluster");
+        // The second database is dropped and recreated.
+        clusters
+            .admit(&order, None)
+            .expect("the database names no cluster");
         assert!(clusters.leave());
         assert_eq!(clusters.ours(), None);
-        clusters.admit(&stock, next).expect("it decides now");
+        clusters
+            .admit(&stock, next)
+            .expect("this database sets the new cluster");
         clusters.join(ClusterId::from_bytes([3; 16]));
         assert_eq!(clusters.ours(), Some(ClusterId::from_bytes([2; 16])));
-        clusters.admit(&order, former).expect_err("the former one");
+        clusters
+            .admit(&order, former)
+            .expect_err("the former cluster");
     }
 }

@@ -19,25 +19,25 @@ pub(super) use crate::store::phase_two::finish::{
     UndoPolicy,
 };
 
-/// A participant's database, as phase two and the sweeper use it. All methods
-/// may be repeated.
+/// A participant's database, as phase two and the sweeper use it. All methods are idempotent.
 pub(super) trait Database: Send + Sync + 'static {
-    /// Checks that the database can be reached and is prepared for this library,
-    /// and reads who it is.
+    /// Checks that the database is reachable and has Accede's tables, and reads its identity.
     fn check(&self) -> BoxFuture<'_, Result<Meta, CheckError>>;
 
-    /// Ties the database to a cluster; a no-op when it is tied to that one already.
+    /// Binds the database to a cluster. Does nothing if it is already bound to that cluster.
     fn claim(&self, cluster: [u8; 16]) -> BoxFuture<'_, Result<(), CheckError>>;
 
-    /// Reads who it is, and nothing else.
+    /// Reads the database's identity without further checks.
     fn meta(&self) -> BoxFuture<'_, Result<Meta, CheckError>>;
 
-    /// Hands it from one cluster to another.
-    #[cfg_attr(not(feature = "schema"), expect(dead_code, reason = "people do it"))]
+    /// Moves the database from one cluster to another.
+    #[cfg_attr(
+        not(feature = "schema"),
+        expect(dead_code, reason = "used only by `schema::adopt`")
+    )]
     fn hand_over(&self, from: Uuid, to: Uuid) -> BoxFuture<'_, Result<(), CheckError>>;
 
-    /// It is another database than before, or another cluster's: what was found out about it does
-    /// not hold any more.
+    /// Discards cached facts about the database after its identity or its cluster has changed.
     fn reset_identity(&self) {}
 
     /// Durably deletes the undo records of committed branches; returns those that had none.
@@ -54,9 +54,9 @@ pub(super) trait Database: Send + Sync + 'static {
         policy: UndoPolicy,
     ) -> BoxFuture<'_, Result<(), PhaseTwoError>>;
 
-    /// Durably undoes those of these branches that need neither patience nor explanations, in one
-    /// local transaction, and says which. The others are [rolled back](Self::rollback) one by
-    /// one, as are all of them after an error.
+    /// Durably undoes, in one local transaction, the branches that need no lock wait and no error
+    /// report, and returns them. The others are [rolled back](Self::roll_back) one by one, as are
+    /// all branches after an error.
     fn roll_back_batch<'a>(
         &'a self,
         _: &'a [BranchKey],
@@ -64,14 +64,14 @@ pub(super) trait Database: Send + Sync + 'static {
         Box::pin(async { Ok(Vec::new()) })
     }
 
-    /// Checks that the database can keep fences.
+    /// Checks that the database has the fence table.
     fn check_fences(&self) -> BoxFuture<'_, Result<(), CheckError>>;
 
-    /// Checks that the database can keep messages.
+    /// Checks that the database has the message tables.
     fn check_messages(&self) -> BoxFuture<'_, Result<(), CheckError>>;
 
-    /// Rows of a ledger at least `older_than` old, in the order of their keys,
-    /// beginning after `after`, at most `limit`.
+    /// Returns up to `limit` rows of a ledger that are at least `older_than` old, in key order,
+    /// starting after `after`.
     fn leftovers(
         &self,
         ledger: Ledger,
@@ -108,8 +108,8 @@ pub(super) trait Database: Send + Sync + 'static {
         xa_unsupported()
     }
 
-    /// Prepares an XA branch that was kept open, or bars it where it is gone. Durable, as a refusal
-    /// is.
+    /// Prepares an XA branch that was kept open, or bars the branch if its local transaction is
+    /// gone. Both outcomes are durable.
     fn prepare_open<'a>(
         &'a self,
         _: BranchKey,
@@ -118,8 +118,8 @@ pub(super) trait Database: Send + Sync + 'static {
         kept_open_unsupported()
     }
 
-    /// Commits an XA branch that was kept open in one phase, or bars it where it is gone. Durable,
-    /// as a refusal is.
+    /// Commits, in one phase, an XA branch that was kept open, or bars the branch if its local
+    /// transaction is gone. Both outcomes are durable.
     fn commit_open<'a>(
         &'a self,
         _: BranchKey,
@@ -128,8 +128,8 @@ pub(super) trait Database: Send + Sync + 'static {
         kept_open_unsupported()
     }
 
-    /// What there is of prepared transactions: at most `limit` of ours that are older than
-    /// `older_than`.
+    /// Returns statistics on prepared transactions, and up to `limit` of this cluster's that are
+    /// older than `older_than`.
     fn prepared(
         &self,
         _older_than: Duration,
@@ -161,9 +161,10 @@ fn xa_unsupported<'a>() -> BoxFuture<'a, Result<(), PhaseTwoError>> {
 /// Why a database cannot be used now.
 #[derive(Debug)]
 pub(super) enum CheckError {
-    /// It cannot be reached; it may come back by itself.
+    /// The database is unreachable, which may be temporary.
     Unavailable(String),
-    /// It is up, but lacks Accede's tables or belongs to another cluster: an operator must act.
+    /// The database is up, but lacks Accede's tables or belongs to another cluster. An operator
+    /// must act.
     Wrong(crate::Error),
 }
 

@@ -181,7 +181,7 @@ impl RmAgent {
     /// in progress, and closes the session. The pools keep serving work outside global
     /// transactions.
     pub async fn shutdown(&self) {
-        // They may wait for orders that do not come any more.
+        // End the branches that are kept open first: their orders will no longer be accepted.
         let shutdown_timeout = self.inner.running.shutdown_timeout();
         self.inner.pools.end_open(shutdown_timeout).await;
         self.inner.running.shutdown().await;

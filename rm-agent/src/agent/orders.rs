@@ -31,7 +31,7 @@ use super::{
 };
 use crate::store::phase_two::finish::{Ended, Job};
 
-/// The numbers that an answer must echo.
+/// The attempt number and epoch of an order, which its response must echo.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct OrderId {
     attempt: u32,
@@ -44,12 +44,12 @@ struct InFlightOrder {
     payload: Bytes,
     step: Option<Arc<StepOrder>>,
     order_id: OrderId,
-    /// A newer order that asks for something else; runs if this one does not succeed.
+    /// A newer order for a different job, which runs unless the current job finishes the branch.
     next: Option<(Job, OrderId, Option<Arc<StepOrder>>)>,
 }
 
 impl InFlightOrder {
-    /// Bytes that it holds for its handler.
+    /// The size of the payload and step results that are held for the handler.
     fn bytes(&self) -> usize {
         let outputs = self.step.iter().flat_map(|step| &step.results);
         self.payload.len() + outputs.map(|output| output.result.len()).sum::<usize>()
@@ -66,7 +66,7 @@ impl InFlightOrder {
         }
     }
 
-    /// Whether a prepared transaction of the database is to be ended.
+    /// Whether the order commits or rolls back a prepared XA transaction.
     fn ends_prepared(&self) -> bool {
         self.mode == Mode::Xa && matches!(self.job, Job::Commit | Job::RollBack { .. })
     }
@@ -78,15 +78,15 @@ pub(super) struct Work {
     pub(super) branch: BranchKey,
     pub(super) mode: Mode,
     pub(super) job: Job,
-    /// What it was registered with.
+    /// The payload with which the branch was registered.
     pub(super) payload: Bytes,
-    /// For a step of a saga.
+    /// Set only for a saga step.
     pub(super) step: Option<Arc<StepOrder>>,
-    /// Ends with the work; none unless the order is traced.
+    /// The tracing span, which ends with the work. Disabled unless the order is traced.
     pub(super) span: Span,
 }
 
-/// Branches in hand, and what their payloads take.
+/// The branches with an order in flight, and the total size of their payloads.
 struct InFlightOrders {
     resource: Arc<Resource>,
     branches: HashMap<BranchKey, InFlightOrder>,
@@ -122,7 +122,7 @@ pub(super) struct Orders {
     session: watch::Receiver<Option<Session<BranchFrames>>>,
 }
 
-/// A branch that is being worked on. Dropped without an end it counts as failed.
+/// A branch that is being worked on. Dropping it before `end` counts as a failure.
 pub(super) struct Task {
     orders: Arc<Orders>,
     pub(super) work: Work,
@@ -130,8 +130,8 @@ pub(super) struct Task {
 }
 
 impl Orders {
-    /// The orders and the queue from which they are worked off. The queue has no
-    /// bound of its own: the table of orders in hand has.
+    /// Returns the orders and their work queue. The queue can be unbounded because the table of
+    /// orders in flight is bounded.
     pub(super) fn new(
         resource: Arc<Resource>,
         participant: Participant,
@@ -167,7 +167,7 @@ impl Orders {
         self.in_flight.lock().branches.len()
     }
 
-    /// Takes an order; never waits.
+    /// Accepts an order without blocking.
     pub(super) fn accept(&self, order: &Order, traceparent: Option<&str>) {
         let order_id = OrderId {
             attempt: order.attempt,
@@ -226,7 +226,7 @@ impl Orders {
             || tracing::info_span!("order", %xid, branch = order.branch, otel.kind = "server"),
         );
         if self.work.send(work).is_err() {
-            // The agent is shutting down; another agent or its successor will get it.
+            // The agent is shutting down. The coordinator will resend the order to another agent.
             self.in_flight.lock().remove(branch);
         }
     }
@@ -239,7 +239,8 @@ impl Orders {
         }
     }
 
-    /// These commits found no undo record. Only the coordinator knows whether their orders were repeats.
+    /// Reports commits that found no undo record. Only the coordinator knows whether their orders
+    /// were duplicates.
     pub(super) async fn report_missing_undo(&self, branches: &[BranchKey]) {
         let session = self.session.borrow().clone();
         let Some(session) = session.filter(|_| !branches.is_empty()) else {
@@ -269,8 +270,8 @@ impl Orders {
         }
     }
 
-    /// Answers without waiting. When there is no room the answer is dropped: the
-    /// coordinator repeats its order.
+    /// Responds without blocking. If the send queue is full, the response is dropped and the
+    /// coordinator repeats the order.
     fn answer_now(&self, order: &Order, end: End) {
         let body = self.finished(
             order.xid,
@@ -310,13 +311,14 @@ impl Orders {
         })
     }
 
-    /// Takes a branch out of hand, or starts its next job: answers the numbers
-    /// that belong to the result, if it is to be told.
+    /// Removes a branch from the table, or starts its next job. Returns the attempt and epoch to
+    /// respond with, or `None` if no response is due.
     fn end(&self, branch: BranchKey, finished: bool) -> Option<OrderId> {
         let mut in_flight = self.in_flight.lock();
         let mut running = in_flight.remove(branch)?;
         match running.next.take() {
-            // Success is final, except that of a step or a pre-commit: the branch has not ended.
+            // A finished branch also satisfies the newer order. A successful step or pre-commit
+            // does not finish the branch.
             Some((_, order_id, _)) if finished => Some(order_id),
             Some((job, order_id, step)) => {
                 running.job = job;
@@ -354,7 +356,7 @@ impl Task {
         &self.orders.participant
     }
 
-    /// The work on the branch ended: answers its order. A success must be durable.
+    /// Records the result and responds to the order. A success must already be durable.
     pub(super) async fn end(mut self, result: Result<Ended, PhaseTwoError>) {
         self.ended = true;
         let (branch, job) = (self.work.branch, self.work.job);
@@ -394,13 +396,14 @@ impl Task {
 impl Drop for Task {
     fn drop(&mut self) {
         if !self.ended {
-            // Its future was dropped or panicked. No answer: the coordinator repeats the order.
+            // The future was dropped or panicked. Without a response, the coordinator repeats the
+            // order.
             self.orders.end(self.work.branch, false);
         }
     }
 }
 
-/// Reads what an order asks for.
+/// Converts an order's action to a job.
 fn job(order: &Order) -> Result<Job, &'static str> {
     let policy = match order.action() {
         Action::Commit => return Ok(Job::Commit),

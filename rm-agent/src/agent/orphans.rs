@@ -14,19 +14,19 @@ use accede_proto::{Xid, v1::ended::State};
 use super::{database::PreparedTransactions, resource::Resource};
 use crate::limits::PREPARED_WARN_PERCENT;
 
-/// What is remembered from one sweep to the next.
+/// The orphan candidates that are carried from one sweep to the next.
 #[derive(Debug, Default)]
 pub(super) struct PreparedOrphans {
-    /// Orphans of the previous sweep. A branch may be finished between the look into the database
-    /// and the coordinator's answer, so one sweep does not prove anything.
+    /// Suspected orphans of the previous sweep. A branch may finish between the database query and
+    /// the coordinator's response, so one sweep proves nothing.
     suspects: BTreeSet<String>,
     /// Orphans that were already reported in the log.
     reported: BTreeSet<String>,
 }
 
 impl PreparedOrphans {
-    /// Counts and reports what a sweep has `found`. `states`: what the coordinator said about the
-    /// transactions of the old ones.
+    /// Updates the counters and logs the orphans that a sweep has `found`. `states` holds the
+    /// coordinator's state for the global transactions in `found.old`.
     pub(super) fn conclude(
         &mut self,
         resource: &Resource,
@@ -132,7 +132,7 @@ mod tests {
         assert_eq!(resource.counters.prepared.load(Ordering::Relaxed), 9);
         let age = resource.counters.prepared_oldest_ms.load(Ordering::Relaxed);
         assert_eq!(age, 3_600_000);
-        // They were ended by hand.
+        // An operator has ended the prepared transactions manually.
         orphans.conclude(&resource, &PreparedTransactions::default(), &HashMap::new());
         assert_eq!(counted(), 0);
         assert_eq!(resource.counters.prepared.load(Ordering::Relaxed), 0);

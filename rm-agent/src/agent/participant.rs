@@ -15,12 +15,12 @@ use super::database::{BranchKey, CheckError, Database, Meta, PhaseTwoError, Undo
 use crate::store::phase_two::finish::{Ended, Job};
 use crate::store::tables::fence::Promise;
 
-/// Finishes the branches of an action. May be asked again and again for the same.
+/// Finishes the branches of an action. The same branch may be ordered more than once.
 pub(crate) trait Finish: Send + Sync + 'static {
-    /// The mode of its branches.
+    /// The mode of the action's branches.
     fn mode(&self) -> Mode;
 
-    /// Finishes one; a success must be durable.
+    /// Finishes one branch. A success must be durable.
     fn finish<'a>(
         &'a self,
         branch: BranchKey,
@@ -28,7 +28,7 @@ pub(crate) trait Finish: Send + Sync + 'static {
         payload: &'a [u8],
     ) -> BoxFuture<'a, Result<Ended, PhaseTwoError>>;
 
-    /// Promises of 3PC that nobody has spoken of for so long, the oldest first.
+    /// Returns the 3PC promises that have had no order for `older_than`, oldest first.
     fn promises(
         &self,
         older_than: Duration,
@@ -38,7 +38,7 @@ pub(crate) trait Finish: Send + Sync + 'static {
         Box::pin(async { Ok(Vec::new()) })
     }
 
-    /// What a participant of 3PC does by itself about what it knows.
+    /// Advances a 3PC branch without an order, as far as the known state of its transaction allows.
     fn act_alone<'a>(
         &'a self,
         branch: BranchKey,
@@ -50,9 +50,9 @@ pub(crate) trait Finish: Send + Sync + 'static {
     }
 }
 
-/// Does steps of sagas and compensates them. May be asked again and again for the same.
+/// Runs and compensates saga steps. The same step may be ordered more than once.
 pub(crate) trait StepRunner: Send + Sync + 'static {
-    /// Does one; what it returned must be durable.
+    /// Runs one step. Its result must be durable.
     fn run<'a>(
         &'a self,
         branch: BranchKey,
@@ -60,7 +60,7 @@ pub(crate) trait StepRunner: Send + Sync + 'static {
         step: &'a StepOrder,
     ) -> BoxFuture<'a, Result<Ended, PhaseTwoError>>;
 
-    /// Takes back what one did, if it did anything, and keeps it from being done late.
+    /// Compensates a step if it took effect, and prevents it from running late.
     fn compensate<'a>(
         &'a self,
         branch: BranchKey,
@@ -70,13 +70,13 @@ pub(crate) trait StepRunner: Send + Sync + 'static {
     ) -> BoxFuture<'a, Result<(), PhaseTwoError>>;
 }
 
-/// Receives the messages of a subscription. May be given the same again and again.
+/// Receives the messages of a subscription. The same message may be delivered more than once.
 pub(crate) trait Receive: Send + Sync + 'static {
-    /// What they are about.
+    /// The subscribed topic.
     fn topic(&self) -> &str;
 
-    /// Does what is to be done when one arrives; a success must be durable. `payload`: the encoded
-    /// delivery. `xid`: the transaction that delivers it, unless it comes from a broker.
+    /// Handles one message. A success must be durable. `payload` is the encoded delivery, and `xid`
+    /// is the transaction that delivers it, or `None` for a message from a broker.
     fn receive<'a>(
         &'a self,
         xid: Option<Xid>,
@@ -84,21 +84,21 @@ pub(crate) trait Receive: Send + Sync + 'static {
     ) -> BoxFuture<'a, Result<(), PhaseTwoError>>;
 }
 
-/// What stands behind a resource.
+/// The database, action, saga step or subscription behind a resource.
 #[derive(Clone)]
 pub(super) enum Participant {
     Database(Arc<dyn Database>),
     Action {
         finish: Arc<dyn Finish>,
-        /// Where its fences are, if it has any.
+        /// The database that stores the action's fences, unless it is unfenced.
         database: Option<Arc<dyn Database>>,
     },
-    /// Steps of sagas, with the database of their fences.
+    /// A saga step, with the database that stores its fences.
     Step {
         step: Arc<dyn StepRunner>,
         database: Arc<dyn Database>,
     },
-    /// A subscription, with the database of its inbox. Whoever answers for half messages has none.
+    /// A subscription, with the database of its inbox. A half-message checker has no database.
     Subscriber {
         receive: Arc<dyn Receive>,
         database: Option<Arc<dyn Database>>,
@@ -106,7 +106,7 @@ pub(super) enum Participant {
 }
 
 impl Participant {
-    /// Whether it has branches of this mode.
+    /// Whether the participant finishes branches of this mode.
     pub(super) fn supports_mode(&self, mode: Mode) -> bool {
         match self {
             Self::Database(_) => matches!(mode, Mode::At | Mode::Xa),
@@ -120,7 +120,7 @@ impl Participant {
         !matches!(self, Self::Database(_))
     }
 
-    /// Whether it can be used now, and whose it is.
+    /// Checks that the participant is usable, and returns its database's identity and cluster.
     pub(super) async fn check(&self) -> Result<Meta, CheckError> {
         match self {
             Self::Database(database) => database.check().await,
@@ -150,7 +150,7 @@ impl Participant {
         }
     }
 
-    /// The database itself, or the one that keeps its fences.
+    /// The participant's own database, or the database that stores its fences or inbox.
     pub(super) fn database(&self) -> Option<&Arc<dyn Database>> {
         match self {
             Self::Database(database) | Self::Step { database, .. } => Some(database),
@@ -158,7 +158,7 @@ impl Participant {
         }
     }
 
-    /// Ties it to a cluster, if it is one that can be tied.
+    /// Binds the participant's database, if it has one, to a cluster.
     pub(super) async fn claim(&self, cluster: [u8; 16]) -> Result<(), CheckError> {
         match self.database() {
             Some(database) => database.claim(cluster).await,
@@ -166,7 +166,7 @@ impl Participant {
         }
     }
 
-    /// What stands behind it is another database than before, or another cluster's.
+    /// Discards cached facts about the database after its identity or its cluster has changed.
     pub(super) fn reset_identity(&self) {
         if let Self::Database(database) = self {
             database.reset_identity();

@@ -21,14 +21,14 @@ use super::{
 use crate::clock;
 use crate::store::phase_two::finish::{Ended, Job};
 
-/// How many orders are taken from the queue at once.
+/// Maximum number of orders that are taken from the queue in one batch.
 const RECEIVE_BATCH: usize = 1024;
 
-/// Works until the agent stops.
+/// Spawns the phase-two workers of a resource, which run until the agent stops.
 ///
-/// Commits of AT are done in batches, and so are the rollbacks of AT that meet no obstacle. All
-/// else is done branch by branch, so that a rollback which waits for a local lock delays no other
-/// order; another resource has workers of its own.
+/// AT commits are batched, and so are AT rollbacks that meet no conflict. Everything else runs per
+/// branch, so that a rollback that waits for a local lock delays no other order. Each resource has
+/// its own workers.
 pub(super) fn start(
     orders: &Arc<Orders>,
     mut queue: mpsc::UnboundedReceiver<Work>,
@@ -49,9 +49,10 @@ pub(super) fn start(
     let undo = undo_in_batches(rollback_queue, limits, spawner.clone(), undoing);
     tracker.spawn(undo);
     let limiters = limiters.clone();
-    // They wait for no lock, nor for those that do.
+    // XA commits never wait for a lock, so they must not queue behind rollbacks that do.
     let commit_limiter = Arc::new(Semaphore::new(limits.commits.max(1)));
-    // Mostly on the connections that the branches have, and a caller waits for the answer.
+    // Orders for open branches have their own limit: they mostly use the branch's own connection,
+    // and a caller is waiting for the result.
     let open_limiter = Arc::new(Semaphore::new(limits.kept_open.max(1)));
     let orders = Arc::clone(orders);
     let stop = stop.clone();
@@ -60,7 +61,7 @@ pub(super) fn start(
         loop {
             tokio::select! {
                 count = queue.recv_many(&mut taken, RECEIVE_BATCH) => if count == 0 { return },
-                // What is queued is left to other agents or a successor.
+                // Queued orders are left to other agents or to this agent's successor.
                 () = stop.cancelled() => return,
             }
             for work in taken.drain(..) {
@@ -106,7 +107,7 @@ pub(super) fn start(
                 let limiter = match (&operation, task.work.job) {
                     (BranchOperation::End(_), Job::Commit) => &commit_limiter,
                     (BranchOperation::End(_), Job::Prepare | Job::CommitOnePhase) => &open_limiter,
-                    // It may take long, and rollbacks must not wait for it.
+                    // Steps and message handlers may take long, and must not delay rollbacks.
                     (BranchOperation::Step(..), Job::Run) | (BranchOperation::Receive(..), _) => {
                         &limiters.steps
                     }
@@ -118,7 +119,7 @@ pub(super) fn start(
     });
 }
 
-/// Does one branch beside the other, as far as there is room.
+/// Runs each branch in its own task, with concurrency bounded by a semaphore.
 #[derive(Clone)]
 struct BranchSpawner {
     limit: Duration,
@@ -141,20 +142,20 @@ impl BranchSpawner {
     }
 }
 
-/// A rollback of AT.
+/// An AT rollback.
 struct Undo {
     database: Arc<dyn Database>,
     was_done: bool,
     policy: UndoPolicy,
 }
 
-/// What is done branch by branch.
+/// An operation that runs per branch instead of in a batch.
 enum BranchOperation {
     Undo(Undo),
-    /// Ends what was prepared.
+    /// Prepares, commits or rolls back an XA branch.
     End(Arc<dyn Database>),
     Finish(Arc<dyn Finish>),
-    /// Does a step of a saga or compensates it.
+    /// Runs or compensates a saga step.
     Step(Arc<dyn StepRunner>, Job),
     /// Receives a message.
     Receive(Arc<dyn Receive>, Job),
@@ -172,7 +173,8 @@ impl BranchOperation {
             Self::End(database) => {
                 let payload = &task.work.payload;
                 match task.work.job {
-                    // No step has a database as its resource, and only actions are pre-committed.
+                    // Only `Commit` occurs here: steps and pre-commits are never ordered for a
+                    // database.
                     Job::Commit | Job::PreCommit | Job::Run => {
                         let end = database.commit_prepared(branch, payload);
                         within(limit, end).await.map(|()| Ended::Finished)
@@ -191,7 +193,7 @@ impl BranchOperation {
                 let work = finish.finish(branch, task.work.job, &task.work.payload);
                 handled_within(limit, work).await
             }
-            // Nobody rolls a message back.
+            // Messages are only committed, never rolled back.
             Self::Receive(receive, Job::Commit) => {
                 let work = receive.receive(Some(branch.xid), &task.work.payload);
                 handled_within(limit, work).await.map(|()| Ended::Finished)
@@ -206,7 +208,7 @@ impl BranchOperation {
                         let work = step.compensate(branch, undo, input, &order);
                         handled_within(limit, work).await.map(|()| Ended::Finished)
                     }
-                    // A commit leaves nothing to do.
+                    // Committing a saga step needs no work.
                     Job::Commit | Job::PreCommit | Job::Prepare | Job::CommitOnePhase => {
                         Ok(Ended::Finished)
                     }
@@ -240,7 +242,8 @@ async fn commit_in_batches(
     let mut tasks = Vec::new();
     let mut deleted_at = None;
     while queue.recv_many(&mut tasks, limits.commit_batch).await > 0 {
-        // One order at a time would cost a busy database as much as the branch itself did.
+        // Wait for more orders: one DELETE per order would cost a busy database as much as the
+        // branch itself.
         let pause = deleted_at.and_then(|at| limits.commit_gather.checked_sub(clock::now() - at));
         if let Some(pause) = pause {
             let more = async {
@@ -284,7 +287,7 @@ async fn undo_in_batches(
             continue;
         };
         let undo = database.roll_back_batch(&branches);
-        // Whatever went wrong is found and told by those that are rolled back alone.
+        // The individual rollbacks will hit the error again and report it for the right branch.
         let undone = within(limits.phase_two, undo)
             .await
             .unwrap_or_else(|error| {
@@ -305,7 +308,7 @@ async fn undo_in_batches(
     }
 }
 
-/// A database that does not answer at all counts as unavailable.
+/// Runs a database operation with a timeout, after which the database counts as unavailable.
 pub(super) async fn within<T>(
     limit: Duration,
     work: impl Future<Output = Result<T, PhaseTwoError>>,

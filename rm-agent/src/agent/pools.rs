@@ -17,7 +17,7 @@ use crate::{
 
 type PoolsByName<DB> = BTreeMap<String, AtPool<DB>>;
 
-/// The pools of an agent, by the operator's names.
+/// An agent's pools, by kind of database and resource name.
 #[derive(Default)]
 pub(crate) struct Pools {
     postgres: PoolsByName<Postgres>,
@@ -27,7 +27,7 @@ pub(crate) struct Pools {
 
 /// A kind of database that agents serve.
 pub(crate) trait Servable: PhaseTwo + InboxTables {
-    /// What people call it.
+    /// The product name, for error messages.
     const KIND: &'static str;
 
     fn pools(pools: &Pools) -> &PoolsByName<Self>;
@@ -56,7 +56,7 @@ macro_rules! served {
                 names.map(String::as_str)
             }
 
-            /// The tables of messages in the database of this name.
+            /// Returns the message tables of the database with this name.
             pub(crate) fn message_tables(&self, name: &str) -> Result<Arc<dyn MessageTables>, Error> {
                 $(if let Some(pool) = self.$pools.get(name) {
                     return Ok(Arc::new(pool.clone()));
@@ -64,7 +64,7 @@ macro_rules! served {
                 Err(self.unknown(None, name))
             }
 
-            /// Keeps no branch open any more. Each database has so long for that.
+            /// Ends all XA branches that are kept open, waiting up to `timeout_each` per database.
             pub(super) async fn end_open(&self, timeout_each: Duration) {
                 $(self.end_open_of::<$database>(timeout_each).await;)*
             }
@@ -79,16 +79,15 @@ served! {
 }
 
 impl Pools {
-    /// The pool of this name.
+    /// Returns the pool with this resource name.
     ///
     /// # Errors
-    /// [`Error::Configuration`] when the agent has none of this kind.
+    /// [`Error::Configuration`] if the agent has no database of this kind with this name.
     pub(crate) fn get<DB: Servable>(&self, name: &str) -> Result<AtPool<DB>, Error> {
         let pool = DB::pools(self).get(name).cloned();
         pool.ok_or_else(|| self.unknown(Some(DB::KIND), name))
     }
 
-    /// Puts a pool among the others.
     pub(crate) fn insert<DB: Servable>(&mut self, name: &str, pool: AtPool<DB>) {
         DB::pools_mut(self).insert(name.to_owned(), pool);
     }
@@ -111,9 +110,9 @@ impl Pools {
     }
 }
 
-/// A database to serve, of whatever kind.
+/// The type-erased configuration of a database to serve.
 pub(super) trait DatabaseSpec: fmt::Debug + Send + Sync {
-    /// Makes its pool, and puts it among the others under this name.
+    /// Builds the database's pool and adds it to `pools` under `name`.
     ///
     /// # Errors
     /// Those of [`AtPoolBuilder::build`].
@@ -127,11 +126,12 @@ pub(super) trait DatabaseSpec: fmt::Debug + Send + Sync {
     ) -> Result<BuiltDatabase, Error>;
 }
 
-/// A database that is described no more.
+/// The result of building a [`DatabaseSpec`].
 pub(super) struct BuiltDatabase {
     pub(super) database: Arc<dyn Database>,
     pub(super) limiters: Limiters,
-    /// It prepares branches, which have fences. They may be those of an agent before.
+    /// Whether the database supports XA. If so, it may hold fences of XA branches, including those
+    /// of an earlier agent.
     pub(super) prepares: bool,
 }
 
@@ -157,7 +157,7 @@ impl<DB: Servable> DatabaseSpec for AtPoolBuilder<DB> {
         }
         let max_connections = |pool: &sqlx::Pool<DB>| pool.options().get_max_connections() as usize;
         Ok(BuiltDatabase {
-            // One connection stays for commits.
+            // One phase-two connection is reserved for commits.
             limiters: Limiters::new(
                 limits.rollbacks.min(max_connections(pool.phase_two()) - 1),
                 limits.steps.min(max_connections(pool.steps())),

@@ -37,14 +37,14 @@ use crate::registrar::{
 
 use request::{Branch, deliver};
 
-/// Stands on the wire for a local transaction outside of any global one.
+/// The XID that is sent for a local transaction outside any global transaction.
 const OUTSIDE: u64 = 0;
 
 /// Registers branches over the agent's session.
 ///
-/// For each branch, room for the message that ends phase one (done, withdrawn or
-/// doomed) is taken before it registers: memory is bounded by holding
-/// registrations back, and the message itself neither waits nor gets lost.
+/// Before a branch registers, it reserves a slot for the message that ends phase one (done,
+/// withdrawn or doomed). Registrations wait for a slot, which bounds memory, and the message itself
+/// never blocks or gets lost.
 pub(super) struct SessionRegistrar {
     resources: Arc<[Arc<Resource>]>,
     /// Set once the first database is known and the session has started.
@@ -52,7 +52,7 @@ pub(super) struct SessionRegistrar {
     agent: u64,
     last_request: AtomicU64,
     registered: Mutex<HashMap<(Xid, u32), Branch>>,
-    /// Told when the last registered branch has told how it ended.
+    /// Notified when the last registered branch has reported its outcome.
     idle: Notify,
 }
 
@@ -72,12 +72,12 @@ impl SessionRegistrar {
         }
     }
 
-    /// Branches that are registered and have not told how they ended.
+    /// The number of registered branches that have not reported their outcome.
     pub(super) fn open_branches(&self) -> usize {
         self.registered.lock().len()
     }
 
-    /// Waits until every registered branch has told how it ended.
+    /// Waits until every registered branch has reported its outcome.
     pub(super) async fn idle(&self) {
         loop {
             let notified = self.idle.notified();
@@ -240,7 +240,7 @@ impl Registrar for SessionRegistrar {
         let connected = |session: &Session<BranchFrames>| {
             matches!(*session.status().borrow(), SessionStatus::Connected { .. })
         };
-        // Without a connection or room it is not kept: what is old by then would only disturb.
+        // Without a connection or a free slot, the report is dropped: it would be stale when sent.
         if let Some(session) = session.filter(connected)
             && let Ok(slot) = session.try_send_slot()
         {
@@ -253,7 +253,7 @@ impl Registrar for SessionRegistrar {
     }
 
     fn over(&self, xid: Xid, branch: u32) {
-        // Its slot is free again.
+        // Dropping the branch frees its slot.
         drop(self.take(xid, branch));
     }
 

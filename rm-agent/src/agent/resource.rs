@@ -41,28 +41,28 @@ pub enum ResourceState {
     Attached,
 }
 
-/// Who a resource is.
+/// The identity with which a resource is announced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Identity {
-    /// `None`: an action.
+    /// The database's id, or `None` for an action.
     pub(super) database: Option<[u8; 16]>,
 }
 
-/// What was said last about showing a resource.
+/// The coordinator's latest response to the announcement of a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// Nothing yet.
+    /// There has been no response yet.
     None,
-    /// A coordinator of this cluster has taken it.
+    /// A coordinator of this cluster has accepted the resource.
     Accepted(ClusterId),
-    /// Its name belongs to something else, for so long at least; zero: nobody knows for how long.
+    /// The name belongs to another resource for at least this long. Zero means an unknown time.
     Refused(Duration),
-    /// All coordinators are of another cluster.
+    /// All coordinators belong to another cluster.
     ForeignCluster,
 }
 
 impl Verdict {
-    /// A coordinator has said no.
+    /// Whether the resource was rejected, for either reason.
     pub(super) fn is_refusal(self) -> bool {
         matches!(self, Self::Refused(_) | Self::ForeignCluster)
     }
@@ -71,7 +71,7 @@ impl Verdict {
 pub(super) struct Resource {
     pub(super) name: Arc<str>,
     pub(super) counters: Counters,
-    /// Prepared transactions that are decided and that this agent is to end.
+    /// The number of decided prepared transactions that this agent has yet to finish.
     pub(super) behind: watch::Sender<usize>,
     /// Why the last attempt to send the database's messages failed.
     pub(super) relay_problem: Mutex<Option<RelayProblem>>,
@@ -90,7 +90,7 @@ pub(super) struct RelayProblem {
     pub(super) is_stopped: bool,
 }
 
-/// What happened on a resource since the agent started.
+/// A resource's statistics since the agent started.
 #[derive(Default)]
 pub(super) struct Counters {
     pub(super) committed: AtomicU64,
@@ -134,7 +134,7 @@ impl Resource {
         self.state.send_replace(state);
     }
 
-    /// Who the database is, once it has been reached and fits the agent.
+    /// The resource's identity, once its database has been reached and fits the agent's cluster.
     pub(super) fn identity(&self) -> Option<Identity> {
         *self.identity.lock()
     }
@@ -143,13 +143,13 @@ impl Resource {
         *self.identity.lock() = identity;
     }
 
-    /// A coordinator has accepted an opening frame that shows this resource.
+    /// Records that a coordinator has accepted an opening frame that announces this resource.
     pub(super) fn take(&self, cluster: ClusterId) {
         self.verdict.send_replace(Verdict::Accepted(cluster));
     }
 
-    /// A coordinator has refused an opening frame because of this resource. It is not shown again
-    /// before its name is free, so that the others are served.
+    /// Records that a coordinator has refused an opening frame because of this resource. The
+    /// resource is not announced again until its name is free, so that the others can be served.
     pub(super) fn refuse(&self, refusal: &Refusal) {
         self.set_identity(None);
         let after = Duration::from_millis(refusal.retry_after_ms.into());
@@ -162,9 +162,9 @@ impl Resource {
         self.verdict.send_replace(Verdict::Refused(after));
     }
 
-    /// Every coordinator is of another cluster than this agent.
+    /// Records that every coordinator belongs to a different cluster than this agent.
     pub(super) fn mark_foreign_cluster(&self, problem: &str) {
-        // One that was not reached or is wrong by itself has other troubles.
+        // A resource without an identity is unreachable or misconfigured, and keeps that state.
         if self.identity.lock().take().is_some() {
             let problem = problem.to_owned();
             self.set_rejected(ResourceState::Wrong { problem });
@@ -172,7 +172,7 @@ impl Resource {
         }
     }
 
-    /// Sets the state; logs only when it is news.
+    /// Sets a rejected state, and logs it if it has changed.
     fn set_rejected(&self, state: ResourceState) {
         if *self.state.borrow() != state {
             tracing::error!(
@@ -187,7 +187,7 @@ impl Resource {
     /// Waits until branches may register, or until it is known why they may not.
     ///
     /// # Errors
-    /// What a coordinator said that has refused it.
+    /// The coordinator's message, if it has refused the resource.
     pub(super) async fn settled(&self) -> Result<(), String> {
         let mut state = self.state();
         let settled = state.wait_for(|state| match state {
@@ -197,14 +197,14 @@ impl Resource {
             | ResourceState::Refused { .. }
             | ResourceState::Attached => true,
         });
-        // No error: the sender is this resource's own.
+        // The wait cannot fail, because this resource owns the sender.
         match settled.await.as_deref() {
             Ok(ResourceState::Refused { problem }) => Err(problem.clone()),
             _ => Ok(()),
         }
     }
 
-    /// What was said last about showing it.
+    /// Subscribes to the coordinator's verdicts on this resource.
     pub(super) fn verdict(&self) -> watch::Receiver<Verdict> {
         self.verdict.subscribe()
     }

@@ -17,9 +17,9 @@ pub(super) struct AgentRole {
     pub(super) orders: Vec<Arc<Orders>>,
     clusters: Arc<Clusters>,
     announce: Option<Announce>,
-    /// Which resources the newest opening frame shows, by their place in `orders`.
+    /// The resources that the latest opening frame announces, as indexes into `orders`.
     announced: Mutex<Vec<usize>>,
-    /// The span of the order that comes next.
+    /// The trace context of the next order.
     traced: Mutex<Option<Traced>>,
 }
 
@@ -70,7 +70,8 @@ impl Role<BranchFrames> for AgentRole {
             agent: self.agent,
             resources,
             subscriptions,
-            // A database that was handed over names its new cluster before any coordinator does.
+            // Prefer the databases' cluster: after an adoption, they name the new cluster before
+            // any coordinator does.
             cluster_id: self
                 .clusters
                 .ours()
@@ -86,7 +87,8 @@ impl Role<BranchFrames> for AgentRole {
         cluster: ClusterId,
         queue: &QueuedFrames<'_, BranchFrames>,
     ) -> Result<Vec<RequestBody>, String> {
-        // Answers to orders of the former connection: the coordinator repeats what it is owed.
+        // Drop responses to the previous connection's orders. The coordinator repeats unanswered
+        // orders.
         queue.discard();
         self.clusters.join(cluster);
         for index in self.announced.lock().drain(..) {
@@ -140,7 +142,7 @@ impl Role<BranchFrames> for AgentRole {
             Some(orders) => {
                 orders.accept(&order, traced.as_ref().map(|traced| &*traced.traceparent))
             }
-            // It was not shown by this agent: no answer can be right.
+            // This agent never announced the resource, so no response would be correct.
             None => tracing::warn!(
                 resource = %order.resource,
                 "ignored an order for a resource that this agent does not have"

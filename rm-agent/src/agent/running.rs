@@ -29,7 +29,7 @@ use super::{
 };
 use crate::{Error, Registrar};
 
-/// What must exist before the databases' pools can: they hold the registrar.
+/// The parts of an agent that are created before the pools, because the pools hold the registrar.
 pub(super) struct Prepared {
     pub(super) announce: Option<Announce>,
     agent: u64,
@@ -38,12 +38,13 @@ pub(super) struct Prepared {
     registrar: Arc<SessionRegistrar>,
 }
 
-/// How much is done at once in a database, by itself and by its actions, which share its connections.
+/// The concurrency limits of a database. Its actions share them, because they share its
+/// connections.
 #[derive(Clone)]
 pub(super) struct Limiters {
-    /// Branches that are finished one by one.
+    /// Limits the branches that are finished individually.
     pub(super) finish: Arc<Semaphore>,
-    /// Steps of sagas.
+    /// Limits saga steps and message handlers.
     pub(super) steps: Arc<Semaphore>,
 }
 
@@ -57,11 +58,11 @@ impl Limiters {
     }
 }
 
-/// What stands behind a resource, and how much it does at once.
+/// A resource's participant and its concurrency limits.
 pub(super) struct ServedParticipant {
     pub(super) participant: Participant,
     pub(super) limiters: Limiters,
-    /// Fences are kept in it, too.
+    /// Whether the database also stores fences.
     pub(super) keeps_fences: bool,
 }
 
@@ -75,7 +76,7 @@ pub(super) struct Running {
 }
 
 impl ServedParticipant {
-    /// The tables in which leftovers are looked for.
+    /// The tables that the sweeper searches for leftovers.
     fn ledgers(&self) -> impl Iterator<Item = Ledger> {
         let fences = self.keeps_fences.then_some(Ledger::FENCES);
         [Ledger::UNDO].into_iter().chain(fences)
@@ -108,7 +109,7 @@ impl Prepared {
         &self.registrar
     }
 
-    /// In the order of the names.
+    /// The resources, in the order of the names passed to `new`.
     pub(super) fn resources(&self) -> &[Arc<Resource>] {
         &self.resources
     }
@@ -117,12 +118,11 @@ impl Prepared {
         Coordinator(self.session.subscribe())
     }
 
-    /// Checks what can be reached and starts everything. `all` are in the
-    /// order of the names.
+    /// Checks the reachable databases and starts all tasks. `all` is in the order of the names
+    /// passed to `new`.
     ///
     /// # Errors
-    /// A database that was reached is not prepared, or belongs to another
-    /// cluster than another one.
+    /// A reachable database lacks Accede's tables, or two databases belong to different clusters.
     pub(super) async fn start(
         self,
         name: String,
@@ -196,8 +196,8 @@ impl Prepared {
     }
 }
 
-/// Looks at all of them at once. One that is down may come up later; one that
-/// is wrong ends the start.
+/// Checks all participants concurrently. A database that is down may come up later, but a
+/// misconfigured one fails the startup.
 async fn initial_checks(
     session_starter: &SessionStarter,
     resources: &[Arc<Resource>],
@@ -231,7 +231,7 @@ impl Running {
         Coordinator(self.session_starter.session.subscribe())
     }
 
-    /// Begins to send and to read messages, until the agent stops.
+    /// Starts the tasks that send and read messages until the agent stops.
     pub(super) fn start_messaging(&self, name: &str, messaging: Messaging) {
         messaging.start(name, &self.tracker, &self.stop);
     }
@@ -254,11 +254,11 @@ impl Running {
         self.session_starter.session.borrow().clone()
     }
 
-    /// Waits until the coordinator has taken the resources, unless it cannot be reached or says
-    /// nothing in time.
+    /// Waits until the coordinator has accepted the resources, is found to be unreachable, or fails
+    /// to respond in time.
     ///
     /// # Errors
-    /// It refused one of them.
+    /// The coordinator refused a resource.
     pub(super) async fn first_answer(&self) -> Result<(), Error> {
         let resources = self.orders.iter().map(|orders| orders.resource().settled());
         let answered = async {
@@ -273,7 +273,7 @@ impl Running {
         })
     }
 
-    /// Waits until an attempt to connect has failed for a reason that no resource is to blame for.
+    /// Waits until a connection attempt fails for a reason other than a refused resource.
     async fn until_connect_fails(&self) {
         let mut session = self.session_starter.session.subscribe();
         let status = match session.wait_for(Option::is_some).await.as_deref() {
@@ -289,7 +289,7 @@ impl Running {
             SessionStatus::Connecting { problem, .. } => problem.is_some(),
             _ => false,
         });
-        // An error: it was closed.
+        // An error means that the session was closed.
         let _ = failed.await;
     }
 
@@ -307,9 +307,8 @@ impl Running {
         }
     }
 
-    /// Takes no new orders, finishes those that are being carried out, waits for
-    /// open branches and for acknowledgements, each up to a limit, and closes
-    /// the session.
+    /// Stops accepting orders, waits for open branches, running orders and acknowledgements, each
+    /// with a timeout, and closes the session.
     pub(super) async fn shutdown(&self) {
         let limit = self.session_starter.limits.shutdown;
         self.stop.cancel();
@@ -333,7 +332,7 @@ impl Running {
 impl Drop for Running {
     fn drop(&mut self) {
         self.stop.cancel();
-        // Others may hold the session for a moment; it ends all the same.
+        // Abort explicitly, because other tasks may still hold clones of the session.
         if let Some(session) = self.session_starter.session.send_replace(None) {
             session.abort();
         }

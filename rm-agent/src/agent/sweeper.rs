@@ -37,15 +37,15 @@ pub(super) struct Sweeper {
     ledger: Ledger,
     session: watch::Receiver<Option<Session<BranchFrames>>>,
     limits: AgentLimits,
-    /// Orphans of the round before. The branch of an undo record that was just
-    /// read may be finished before the coordinator is asked, so one round does not prove anything.
+    /// Suspected orphans of the previous round. A branch may finish between the read of its undo
+    /// record and the query to the coordinator, so one round proves nothing.
     suspects: BTreeSet<(Xid, u32)>,
-    /// Orphans that were named in the log.
+    /// Orphans that were already reported in the log.
     reported: BTreeSet<(Xid, u32)>,
     prepared: PreparedOrphans,
 }
 
-/// What one round has found.
+/// The suspected and confirmed orphans of one round.
 #[derive(Default)]
 struct Round {
     suspects: BTreeSet<(Xid, u32)>,
@@ -72,11 +72,11 @@ impl Sweeper {
         }
     }
 
-    /// Sweeps now and then, for ever.
+    /// Sweeps periodically until the task is cancelled.
     pub(super) async fn run(mut self) {
         let mut state = self.resource.state();
         loop {
-            // Spread, so that many agents do not sweep at the same moment.
+            // Add jitter, so that many agents do not sweep at the same moment.
             let jitter = 0.75 + rand::random::<f64>() / 2.0;
             sleep(self.limits.sweep_interval.mul_f64(jitter)).await;
             let attached = state.wait_for(|state| matches!(state, ResourceState::Attached));
@@ -96,7 +96,7 @@ impl Sweeper {
         }
     }
 
-    /// One round over all leftovers.
+    /// Runs one round over all leftovers.
     async fn sweep(&mut self, session: &Session<BranchFrames>) -> Result<(), String> {
         let mut round = Round::default();
         let mut after = None;
@@ -116,13 +116,13 @@ impl Sweeper {
         }
         self.conclude(round);
         match self.ledger {
-            // Those are looked for in one place, once a round.
+            // Only one of a database's sweepers checks prepared transactions, once per round.
             Ledger::UNDO => self.sweep_prepared(session).await,
             _ => Ok(()),
         }
     }
 
-    /// Looks for prepared transactions that nobody will end.
+    /// Looks for prepared transactions that no order will finish.
     async fn sweep_prepared(&mut self, session: &Session<BranchFrames>) -> Result<(), String> {
         let (age, batch) = (self.limits.leftover_age, self.limits.sweep_batch);
         let read = self.database.prepared(age, batch);

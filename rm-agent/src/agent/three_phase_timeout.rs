@@ -31,33 +31,34 @@ use super::{
 };
 use crate::{clock, store::tables::fence::Promise};
 
-/// Looks after the promises of one action.
+/// Resolves the overdue promises of one 3PC action.
 pub(super) struct TimeoutResolver {
     resource: Arc<Resource>,
     finish: Arc<dyn Finish>,
     session: watch::Receiver<Option<Session<BranchFrames>>>,
     limits: AgentLimits,
-    /// Branches that cannot be as they are, and were named in the log.
+    /// Impossible promises that were already reported in the log.
     reported: BTreeSet<BranchKey>,
-    /// How long the last look took to read the database.
+    /// How long the last poll took to read the database.
     read_took: Duration,
     metrics: ReportedMetrics,
 }
 
-/// What the coordinator knows for its metrics.
+/// The state of the promise metrics that are reported to the coordinator.
 #[derive(Default)]
 struct ReportedMetrics {
-    /// It believes that promises wait.
+    /// The last report said that some promises are waiting.
     some_waiting: bool,
-    /// Steps done alone of which it has not heard.
+    /// The number of steps taken without an order that have not been reported yet.
     unreported_steps: u32,
 }
 
-/// What the coordinator said of a transaction.
+/// The coordinator's response about one transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum TransactionState {
     Knows(Knows),
-    /// It does not know it any more, or never did: that tells nothing, and must not be.
+    /// The coordinator has forgotten the transaction or never knew it. This reveals no outcome, and
+    /// should never happen.
     Lost(&'static str),
 }
 
@@ -79,16 +80,16 @@ impl TimeoutResolver {
         }
     }
 
-    /// Looks now and then, for ever.
+    /// Polls the promises periodically until the task is cancelled.
     pub(super) async fn run(mut self) {
         let shortest = self.limits.three_phase_timeout / 4;
         let shortest = shortest.clamp(PROMISE_POLL_MIN, PROMISE_POLL_MAX);
         let mut pause = shortest;
         loop {
-            // Spread, so that many agents do not ask at the same moment.
+            // Add jitter, so that many agents do not ask at the same moment.
             sleep(pause.mul_f64(0.75 + rand::random::<f64>() / 2.0)).await;
             let polled = self.poll_promises().await;
-            // Reading takes a small part of the time, whatever the table holds.
+            // Keep reading to a small fraction of the time, however large the table is.
             pause = shortest.max(self.read_took * PROMISE_POLL_FACTOR);
             if let Err(reason) = polled {
                 tracing::info!(
@@ -148,14 +149,14 @@ impl TimeoutResolver {
         Ok(())
     }
 
-    /// Tells the coordinator what was seen, if that is news.
+    /// Reports the promise metrics to the coordinator, unless they were and still are all zero.
     async fn report_metrics(&mut self, waiting: u64, oldest_ms: u64, impossible: u64) {
         if waiting == 0 && !self.metrics.some_waiting && self.metrics.unreported_steps == 0 {
             return;
         }
         let session = self.session.borrow().clone();
         let Some(session) = session else {
-            // It forgets what an agent said that is gone.
+            // The coordinator discards the reports of a disconnected agent.
             self.metrics.some_waiting = false;
             return;
         };
@@ -178,7 +179,7 @@ impl TimeoutResolver {
         }
     }
 
-    /// Does what the table says about one promise.
+    /// Applies the 3PC decision table to one promise.
     async fn resolve(&self, promise: &Promise, state: TransactionState) -> Resolution {
         let phase = if promise.is_pre_committed {
             Phase::PreCommitted
@@ -189,7 +190,8 @@ impl TimeoutResolver {
             TransactionState::Knows(knows) => (knows, None),
             TransactionState::Lost(why) => (Knows::Silence, Some(why)),
         };
-        // Looked up once more when the row is locked: an order may come at the same time.
+        // `act_alone` consults the table again under the row lock, because an order may arrive
+        // concurrently.
         match (may(phase, knows), lost) {
             (May::Ask | May::Choose | May::Rest, None) => return Resolution::Waiting,
             (May::Ask | May::Choose | May::Rest, Some(why)) => {
@@ -243,7 +245,8 @@ impl TimeoutResolver {
         );
     }
 
-    /// Asks how the transactions stand. Whatever goes wrong is silence.
+    /// Asks the coordinator for the state of the promises' transactions. Any error counts as no
+    /// response.
     async fn ask(&self, found: &[Promise]) -> HashMap<Xid, TransactionState> {
         let session = self.session.borrow().clone();
         let Some(session) = session else {
@@ -275,12 +278,12 @@ impl TimeoutResolver {
     }
 }
 
-/// What came of a promise.
+/// The result of applying the decision table to a promise.
 enum Resolution {
     Advanced,
-    /// It waits.
+    /// The promise keeps waiting.
     Waiting,
-    /// It cannot be as it is.
+    /// The promise contradicts the coordinator's state.
     Impossible(String),
 }
 

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::error::Error;
 
-/// What happens to rows of one table.
+/// The kind of change that is made to the rows of one table.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Effect {
     Delete,
@@ -25,7 +25,8 @@ pub(crate) enum Effect {
 }
 
 impl Effect {
-    /// The foreign keys that pass it on from `table`, each with its effect on the referencing rows.
+    /// The foreign keys that cascade this effect from `table`, each with its effect on the
+    /// referencing rows.
     pub(crate) fn cascading_keys<'t>(
         &self,
         table: &'t Table,
@@ -45,8 +46,8 @@ impl Effect {
             return key.on_delete;
         };
         let mut referenced = key.columns.iter().map(|&column| &table.columns[column]);
-        // MariaDB's foreign keys may spell a column in another case. Elsewhere, following a key in vain
-        // does no harm.
+        // MariaDB's foreign keys may spell a column in a different case. On other databases,
+        // following a key unnecessarily is harmless.
         let is_assigned = |name: &str| {
             let mut names = assigned.iter();
             names.any(|assigned| is_same_column(assigned, name))
@@ -65,13 +66,13 @@ pub(crate) struct Cascade {
     pub(crate) table: Arc<Table>,
     pub(crate) effect: Effect,
     children: HashMap<TableName, Arc<Table>>,
-    /// Why the changes of the foreign keys cannot be undone. An UPDATE is planned despite that,
-    /// because it usually assigns a key the value that it already has.
+    /// Why the cascaded changes cannot be undone. An UPDATE is planned anyway, because it usually
+    /// assigns a key the value that it already has.
     refusal: Option<String>,
 }
 
 impl Cascade {
-    /// An UPDATE that fails if it does change a referenced value.
+    /// The cascade of an UPDATE that must fail if it really changes a referenced value.
     pub(crate) fn refused(table: &Arc<Table>, effect: &Effect, why: &Error) -> Self {
         Self {
             refusal: Some(why.to_string()),
@@ -79,7 +80,7 @@ impl Cascade {
         }
     }
 
-    /// Whether the changes of the foreign keys can be undone.
+    /// Fails if the cascaded changes cannot be undone.
     pub(crate) fn check(&self) -> Result<(), Error> {
         self.refusal.as_ref().map_or(Ok(()), |why| {
             Err(Error::Row {
@@ -161,7 +162,7 @@ impl Walk {
         }
     }
 
-    /// `None` if no foreign key changes any rows.
+    /// Returns the cascade, or `None` if no foreign key changes any rows.
     pub(crate) fn finish(self) -> Result<Option<Cascade>, Error> {
         match self.unknown {
             Some(error) => Err(error),

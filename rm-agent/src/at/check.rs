@@ -3,8 +3,8 @@
 use super::{image::RowImage, table::Table};
 use crate::error::Error;
 
-/// What the statement's text could not show: a trigger or a rule of the type
-/// system may change more columns than the statement assigns.
+/// Refuses an updated row that cannot be restored. The statement's text cannot show this, because a
+/// trigger or a type rule may change more columns than the statement assigns.
 pub(super) fn check_update(
     table: &Table,
     before: &RowImage,
@@ -37,7 +37,7 @@ pub(super) fn check_update(
     Ok(())
 }
 
-/// For an update whose plan does not follow foreign keys: none of them may have passed it on.
+/// Checks that an update whose plan does not follow foreign keys has not cascaded through any.
 pub(super) fn check_not_cascaded(
     table: &Table,
     before: &RowImage,

@@ -30,7 +30,7 @@
 //! Version 4 is the byte 4, followed by a record of version 1 or 3. It must be undone with triggers
 //! disabled. Older agents cannot do that, and refuse it because of its version.
 //!
-//! In any version, a table of PostgreSQL may be followed by its [definition](self::definition).
+//! In any version, a PostgreSQL table may be followed by its [definition](self::definition).
 
 mod definition;
 mod input;
@@ -63,11 +63,12 @@ const GONE: u8 = 0;
 const WHOLE: u8 = 1;
 const CHANGED: u8 = 2;
 
-/// How to undo a branch.
+/// The data that is needed to undo a branch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct UndoRecord {
     pub(crate) tables: Vec<UndoTable>,
-    /// The orders of the last changes of the branch's statements. Empty: no row has a way.
+    /// The sequence number (`order`) of each statement's last change. Empty if no row has a
+    /// history.
     pub(crate) ends: Vec<u32>,
     /// PostgreSQL: the undo must fire no triggers and no foreign key actions.
     pub(crate) without_triggers: bool,
@@ -81,9 +82,10 @@ pub(crate) struct UndoTable {
     pub(crate) columns: Vec<UndoColumn>,
     /// The primary key: positions in `columns`.
     pub(crate) key: Vec<usize>,
-    /// In key order, no key twice.
+    /// Sorted by primary key, without duplicates.
     pub(crate) rows: Vec<UndoRow>,
-    /// PostgreSQL: what the names stood for. Records of older agents do not have it.
+    /// PostgreSQL: identifies the table and columns that the names referred to. Missing in records
+    /// of older agents.
     pub(crate) definition: Option<Definition>,
 }
 
@@ -92,26 +94,25 @@ pub(crate) struct UndoTable {
 pub(crate) struct UndoColumn {
     pub(crate) name: Arc<str>,
     pub(crate) type_oid: u32,
-    /// The type to cast a text form to; set when the values are texts.
+    /// The type to cast the values to, if they are stored in text form.
     pub(crate) text_type: Option<Arc<str>>,
     pub(crate) generated: bool,
-    /// Others may change it; an undo leaves it as they did.
+    /// Other writers may change this column, and an undo keeps their value.
     pub(crate) merges: bool,
 }
 
 /// One row's net change over the whole branch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct UndoRow {
-    /// Grows with the time of the row's last change inside the branch.
+    /// The sequence number of the row's last change within the branch.
     pub(crate) order: u32,
     /// `None`: the branch inserted the row.
     pub(crate) before: Option<RowImage>,
-    /// `None`: the branch deleted the row. Both are only in rows with a way.
+    /// `None`: the branch deleted the row. Only a row with a history can lack both images.
     pub(crate) after: Option<RowImage>,
-    /// The branch only added to columns in escrow: an undo takes that away from
-    /// whatever they hold by then.
+    /// The branch only added to escrow columns, so an undo subtracts from their current values.
     pub(crate) escrow: bool,
-    /// How it came to that, where an undo may have to know.
+    /// The row's intermediate states, if an undo may need them.
     pub(crate) history: Option<RowHistory>,
 }
 
@@ -188,8 +189,8 @@ impl UndoRecord {
     }
 }
 
-/// Compresses an encoded record that is large, if that makes it smaller: it travels to the database
-/// as text, and images of many rows have much in common.
+/// Compresses a large encoded record if that makes it smaller. This pays off because the record is
+/// sent to the database as text, and row images are repetitive.
 pub(crate) fn pack(record: Vec<u8>) -> Vec<u8> {
     if record.len() < limits::COMPRESS_UNDO_FROM {
         return record;
@@ -205,7 +206,7 @@ pub(crate) fn pack(record: Vec<u8>) -> Vec<u8> {
 
 fn unpack(packed: &[u8]) -> Result<Vec<u8>, DecodeError> {
     let (length, _) = packed.split_first_chunk().ok_or(DecodeError("truncated"))?;
-    // Nothing is allocated for a length that cannot be.
+    // Check the length before allocating for it.
     if u32::from_le_bytes(*length) as usize > limits::MAX_UNDO_BYTES {
         return Err(DecodeError("record exceeds its size limit"));
     }
@@ -291,7 +292,7 @@ impl UndoTable {
 }
 
 impl UndoRow {
-    /// Any state of the row: its key is the same in all of them.
+    /// Returns any image of the row. All of them have the same primary key.
     pub(crate) fn any_image(&self) -> Option<&RowImage> {
         let states = self.history.iter().flat_map(|history| &history.states);
         let between = states.filter_map(|state| state.image.as_ref());
@@ -372,7 +373,7 @@ fn put_image(out: &mut Vec<u8>, image: &RowImage) {
     }
 }
 
-/// The columns of the second image that differ from the first.
+/// Writes the columns of `to` that differ from `from`.
 fn put_changed(out: &mut Vec<u8>, from: &RowImage, to: &RowImage) {
     let changed: Vec<usize> = (0..from.values.len())
         .filter(|&i| from.values[i] != to.values[i])

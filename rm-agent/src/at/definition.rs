@@ -1,7 +1,7 @@
 //! What an undo record says about a PostgreSQL table besides its name and its columns' names.
 //!
 //! A migration can give those names to other tables and columns, and add triggers that the branch
-//! never saw. The undo compares this with the catalog to find out.
+//! never saw. The undo detects this by comparing the definition with the catalog.
 
 /// A table as a branch saw it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -17,7 +17,7 @@ pub(crate) struct Definition {
     pub(crate) generated: Vec<u32>,
     /// A hash of each enabled trigger and its function.
     pub(crate) triggers: Vec<u32>,
-    /// One for each column of the table or of the record, in their order.
+    /// One entry per column of the table or of the undo record, in column order.
     pub(crate) columns: Vec<ColumnDefinition>,
 }
 
@@ -41,12 +41,12 @@ pub(crate) struct ColumnDefinition {
     /// A hash of its type's name and modifier; 0 for a built-in type without a modifier. If the type
     /// contains a composite type, a hash of the attributes instead.
     pub(crate) type_hash: u32,
-    /// The low bits of the transaction that last altered it.
+    /// The low bits of the id of the transaction that last altered the column.
     pub(crate) version: u32,
 }
 
 impl Definition {
-    /// The same with only the columns at these positions.
+    /// Returns a copy that has only the columns at these positions.
     pub(super) fn project(&self, columns: &[usize]) -> Self {
         Self {
             columns: columns.iter().map(|&at| self.columns[at]).collect(),

@@ -15,7 +15,7 @@ use super::{
     table::{Column, Equality, Table},
 };
 
-/// What a column in escrow may hold.
+/// The range of values that an escrow column may hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Bounds {
     pub(crate) lower: i64,
@@ -25,7 +25,7 @@ pub(crate) struct Bounds {
 const INT8: u32 = 20;
 const INT2: u32 = 21;
 const INT4: u32 = 23;
-/// MariaDB's, as digits.
+/// MariaDB's integer types, whose values are stored as decimal digits.
 const SIGNED: u32 = Class::Signed as u32;
 const UNSIGNED: u32 = Class::Unsigned as u32;
 
@@ -41,7 +41,7 @@ fn integer(type_oid: u32, value: &Value) -> Option<i64> {
     }
 }
 
-/// Writes it; `None` if the type cannot hold it.
+/// Encodes an integer column's value. Returns `None` if the type cannot hold the number.
 fn value_of(type_oid: u32, number: i64) -> Option<Bytes> {
     let bytes = match type_oid {
         INT2 => i16::try_from(number).ok()?.to_be_bytes().to_vec(),
@@ -54,7 +54,7 @@ fn value_of(type_oid: u32, number: i64) -> Option<Bytes> {
     Some(bytes.into())
 }
 
-/// Why a column that is listed cannot be in escrow; `None` if it can.
+/// Returns why a column that is declared as escrow cannot be one, or `None` if it can.
 pub(crate) fn obstacle(table: &Table, position: usize) -> Option<&'static str> {
     let column = &table.columns[position];
     if !matches!(column.type_oid, INT2 | INT4 | INT8 | SIGNED | UNSIGNED) {
@@ -95,18 +95,18 @@ pub(crate) fn obstacle(table: &Table, position: usize) -> Option<&'static str> {
     None
 }
 
-/// What an UPDATE only adds to or takes from, without looking at what it holds.
+/// The columns that an UPDATE only increments or decrements, without depending on their values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Deltas {
-    /// All columns that it assigns, or none.
+    /// All assigned columns, or none if any assignment is not such a delta.
     pub(crate) columns: Vec<String>,
-    /// Numbers of parameters that must have the same value for that.
+    /// Pairs of parameter numbers whose values must be equal for the UPDATE to qualify.
     pub(crate) equal: Vec<(usize, usize)>,
 }
 
-/// The columns that an UPDATE only adds to or takes from. `c >= e` in its condition is not a look
-/// where it takes `e`: that is what the lower bound says. Parameters are equal if they have the
-/// same name; those that are written `?1`, `?2` … may have the same value.
+/// Finds the columns that an UPDATE only increments or decrements. A condition `c >= e` does not
+/// count as reading `c` if the UPDATE subtracts `e`, because the lower bound expresses the same.
+/// Parameters with the same name are equal; those written `?1`, `?2` … may turn out to be equal.
 pub(crate) fn deltas(update: &Update, identifier: fn(&Ident) -> String) -> Deltas {
     let reader = DeltaReader { identifier };
     reader.read(update).unwrap_or_default()
@@ -116,7 +116,7 @@ struct DeltaReader {
     identifier: fn(&Ident) -> String,
 }
 
-/// A column, and what is taken from it.
+/// A column, and the expression that is subtracted from it, if any.
 type Changed = (String, Option<String>);
 
 impl DeltaReader {
@@ -173,7 +173,7 @@ impl DeltaReader {
         })
     }
 
-    /// Adds the columns that a condition looks at.
+    /// Adds the columns that a condition reads to `seen`.
     fn collect_reads(
         &self,
         condition: &Expr,
@@ -221,7 +221,7 @@ impl DeltaReader {
         let mut columns = BTreeSet::new();
         let _ = visit_expressions(expr, |expr| {
             columns.extend(self.column_of(expr));
-            // What may hide columns counts as one that nobody has.
+            // A wildcard may hide columns, so it counts as a column with an impossible name.
             if matches!(expr, Expr::Wildcard(_) | Expr::QualifiedWildcard(..)) {
                 columns.insert(String::new());
             }
@@ -231,7 +231,8 @@ impl DeltaReader {
     }
 }
 
-/// Whether two texts say the same, and which parameters must be equal for that.
+/// Returns `Some` if two expressions can be equal, with the pair of parameters that must be equal
+/// for that, if any.
 fn same(one: &str, other: &str) -> Option<Option<(usize, usize)>> {
     let number = |text: &str| text.strip_prefix('?')?.parse::<usize>().ok();
     match (number(one), number(other)) {
@@ -240,7 +241,7 @@ fn same(one: &str, other: &str) -> Option<Option<(usize, usize)>> {
     }
 }
 
-/// One column's change in escrow.
+/// The change to one escrow column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Delta {
     pub(crate) column: usize,
@@ -249,7 +250,7 @@ pub(crate) struct Delta {
     pub(crate) bounds: Bounds,
 }
 
-/// What a row's change did to its columns in escrow; `None` if it did anything else.
+/// Returns the deltas of a row's escrow columns, or `None` if the row changed in any other way.
 pub(crate) fn deltas_of_row(
     table: &Table,
     before: &RowImage,
@@ -275,8 +276,9 @@ pub(crate) fn deltas_of_row(
     Some(deltas)
 }
 
-/// For a row to which a statement that only adds has added nothing: it was zero, or to NULL. Others
-/// may go on adding to the row, and must not remove it. `None`: its number is out of bounds.
+/// Returns a zero delta for a row that an increment left unchanged, because it added zero or added
+/// to NULL. Other transactions may keep adding to the row, but must not delete it. Returns `None`
+/// if the row's value is out of bounds.
 pub(crate) fn zero_delta(table: &Table, row: &RowImage) -> Option<Delta> {
     let mut columns = table.columns.iter().enumerate();
     columns.find_map(|(position, column)| {
@@ -293,8 +295,8 @@ pub(crate) fn zero_delta(table: &Table, row: &RowImage) -> Option<Delta> {
     })
 }
 
-/// The row that an undo makes of `now`: without what the branch added. `None` if a column cannot
-/// hold that.
+/// Returns the current row `now` minus the branch's deltas, or `None` if a column cannot hold the
+/// result.
 pub(crate) fn without_deltas(
     columns: &[UndoColumn],
     before: &RowImage,

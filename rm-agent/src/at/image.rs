@@ -8,8 +8,8 @@ use crate::limits;
 /// One column's value; `None` is NULL.
 pub(crate) type Value = Option<Bytes>;
 
-/// A row at one moment: a value per column, in the table's order, and behind them what the
-/// database computed for the row locks.
+/// A snapshot of a row: one value per column in table order, followed by the values that the
+/// database computed for row locks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RowImage {
     pub(crate) values: Vec<Value>,
@@ -18,7 +18,7 @@ pub(crate) struct RowImage {
 /// Why a record is not an image of the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ImageError {
-    /// Columns or their types are not the ones that the metadata names.
+    /// The columns or their types differ from the cached metadata.
     ColumnsChanged,
     /// The row lives in another table: a child, a partition, or a temporary
     /// table of the same name.
@@ -29,12 +29,13 @@ pub(crate) enum ImageError {
     Malformed,
 }
 
-/// PostgreSQL's binary record: how many columns, then type, length and bytes of each.
+/// Splits PostgreSQL's binary record format: a column count, then each column's type, length and
+/// bytes.
 pub(crate) fn split_record(record: &[u8]) -> Result<Vec<(u32, Value)>, ImageError> {
     let record = Bytes::copy_from_slice(record);
     let mut at = 0;
     let count = usize::try_from(take_i32(&record, &mut at)?).map_err(|_| ImageError::Malformed)?;
-    // Twice: text forms follow the columns.
+    // Allow twice the column limit, because text forms follow the columns.
     if count > 2 * limits::MAX_COLUMNS {
         return Err(ImageError::Malformed);
     }
@@ -106,7 +107,7 @@ impl RowImage {
         Ok(Self { values })
     }
 
-    /// Bytes that it occupies, roughly.
+    /// The approximate size in memory, in bytes.
     pub(crate) fn size(&self) -> usize {
         self.values
             .iter()

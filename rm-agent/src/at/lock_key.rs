@@ -12,7 +12,7 @@ use super::{
 };
 use crate::limits;
 
-/// First byte of every key, so that the form can change.
+/// The first byte of every key, so that the format can change.
 pub(super) const VERSION: u8 = 1;
 pub(super) const NULL: u8 = 0;
 pub(super) const BYTES: u8 = 1;
@@ -22,16 +22,17 @@ pub(super) const ANY_VALUE: u8 = 3;
 /// The row locks that changed rows need.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LockKeys {
-    /// What came, went or changed: rows, and values in unique indexes.
+    /// Keys of the rows and unique-index values that were inserted, deleted or changed.
     pub(crate) exclusive: BTreeSet<Vec<u8>>,
-    /// What others must leave in place and may rely on as well: rows that foreign keys refer to.
+    /// Keys of the rows that foreign keys reference. Other transactions may also reference these
+    /// rows, but must not remove them.
     pub(crate) shared: BTreeSet<Vec<u8>>,
 }
 
 impl LockKeys {
-    /// Adds those of a changed row: its primary key, every value that the change creates in a
-    /// unique index or removes from one, and every row to which it begins or ceases to refer. That
-    /// one must be there when the change is undone, and when it stays.
+    /// Adds the keys of a changed row: its primary key, every value that the change adds to or
+    /// removes from a unique index, and every row that it starts or stops referencing. A referenced
+    /// row must still exist whether the change is undone or committed.
     pub(crate) fn add(
         &mut self,
         table: &Table,
@@ -46,7 +47,7 @@ impl LockKeys {
             _ => true,
         };
         for index in &table.unique {
-            // With the same value it may enter the index, or leave it.
+            // A row can enter or leave a partial index without a change to its indexed value.
             let moved = index.depends_on.iter().any(changed);
             if moved || index.columns.iter().any(changed) {
                 let key = |image| unique_key(table, index, &index.columns, image);
@@ -82,7 +83,7 @@ impl LockKeys {
         self.exclusive.len() + self.shared.len()
     }
 
-    /// Adds others, and returns those that were not there.
+    /// Adds the keys of `others`, and returns those that were new.
     pub(crate) fn merge(&mut self, others: Self) -> Self {
         let merge = |known: &mut BTreeSet<Vec<u8>>, others: BTreeSet<Vec<u8>>| {
             let is_new = |key: &Vec<u8>| known.insert(key.clone());
@@ -94,14 +95,14 @@ impl LockKeys {
         }
     }
 
-    /// Takes these out again.
+    /// Removes the keys of `others`.
     pub(crate) fn remove(&mut self, others: &Self) {
         self.exclusive.retain(|key| !others.exclusive.contains(key));
         self.shared.retain(|key| !others.shared.contains(key));
     }
 }
 
-/// The key of the row itself.
+/// The lock key for the row's primary key.
 pub(crate) fn primary_key(table: &Table, image: &RowImage) -> Vec<u8> {
     let columns = match table.key_lock.as_slice() {
         [] => &table.key,
@@ -110,7 +111,7 @@ pub(crate) fn primary_key(table: &Table, image: &RowImage) -> Vec<u8> {
     value_key(table, "", columns, image)
 }
 
-/// Stands for any row of the table. No branch locks it.
+/// A key that represents any row of the table. No branch locks it.
 pub(crate) fn of_table(table: &Table) -> Vec<u8> {
     start(&table.schema, &table.name, "")
 }
@@ -121,12 +122,12 @@ pub(crate) fn hash(key: &[u8]) -> i64 {
     (((hash >> 64) ^ hash) as u64).cast_signed()
 }
 
-/// The one key of an index whose rows all share a lock.
+/// The single key of an index whose values all share one lock.
 pub(crate) fn index_key(table: &Table, index: &UniqueIndex) -> Vec<u8> {
     start(&table.schema, &table.name, &index.name)
 }
 
-/// The keys of a row of which only some columns are known; the others are NULL.
+/// The keys of a row of which only some columns are known. Unknown columns are NULL in `image`.
 pub(crate) fn named_keys(table: &Table, image: &RowImage) -> LockKeys {
     let is_given = |column: &usize| image.values[*column].is_some();
     let indexes = table.unique.iter();
@@ -149,7 +150,7 @@ pub(crate) fn named_keys(table: &Table, image: &RowImage) -> LockKeys {
     }
 }
 
-/// The key of a value in a unique index; `None` if the row has none there.
+/// The key of a row's value in a unique index, or `None` if a NULL exempts the row from it.
 fn unique_key(
     table: &Table,
     index: &UniqueIndex,
@@ -171,8 +172,8 @@ fn value_key(table: &Table, index: &str, columns: &[usize], image: &RowImage) ->
     key
 }
 
-/// The key of the row that a row refers to, as that one's own change locks it; `None` if it refers
-/// to none.
+/// The key of the row that this row references, which is the key that a change of that row locks.
+/// `None` if the reference is NULL.
 fn referenced_key(table: &Table, foreign: &OutgoingKey, image: &RowImage) -> Option<Vec<u8>> {
     let mut key = start(&foreign.schema, &foreign.table, &foreign.index);
     for &column in &foreign.columns {
@@ -220,10 +221,9 @@ fn push_value(key: &mut Vec<u8>, of_type: ValueType, value: &Value) {
     key.extend(&*bytes);
 }
 
-/// `numeric` on the wire: digit count, weight, sign, scale, then base-10,000
-/// digits without leading or trailing zeros. Only the scale differs between
-/// equal values (1.0 and 1.00); zero digits at either end are removed as well,
-/// to depend on nothing.
+/// Normalizes a binary `numeric`: digit count, weight, sign, scale, then base-10,000 digits without
+/// leading or trailing zeros. Only the scale differs between equal values (1.0 and 1.00), but zero
+/// digits at either end are removed too, so as not to rely on that.
 fn canonical_numeric(value: &[u8]) -> Vec<u8> {
     let Some((head, digits)) = value.split_at_checked(8) else {
         return value.to_vec();

@@ -7,7 +7,7 @@ use super::{
     sqlite::value as sqlite,
 };
 
-/// Bytes of a key or a value that is not understood of which more is not shown.
+/// Maximum number of bytes that are shown of a key or value in an unknown format.
 const MAX_SHOWN_BYTES: usize = 24;
 
 /// Describes the row that a lock key refers to.
@@ -73,8 +73,8 @@ fn value(left: &mut &[u8]) -> Option<String> {
     })
 }
 
-/// The types that keys mostly have; their numbers are fixed in PostgreSQL's catalog (pg_type.dat).
-/// A value in SQLite says itself what it is.
+/// Formats the common key types, whose oids are fixed in PostgreSQL's catalog (pg_type.dat). A
+/// SQLite value carries its own type.
 fn of_type(type_oid: u32, bytes: &[u8]) -> Option<String> {
     Some(match type_oid {
         16 => (bytes == [1]).to_string(),
@@ -146,7 +146,7 @@ mod tests {
         let in_sqlite = sqlite::Datum::Text(b"it's").encode().expect("not NULL");
         let in_sqlite = key("", &[&typed(BYTES, sqlite::TYPE, &in_sqlite)]);
         assert_eq!(describe_row_lock(&in_sqlite), "public.stock ('it''s')");
-        // A type without a reading of its own.
+        // A type without special formatting is shown in hex.
         let date = key("", &[&typed(BYTES, 1082, &[0, 0, 1, 2])]);
         assert_eq!(describe_row_lock(&date), "public.stock (0x00000102)");
     }
@@ -158,7 +158,7 @@ mod tests {
         assert_eq!(describe_row_lock(&[]), "0x");
         let whole = key("", &[&typed(BYTES, 20, &7_i64.to_be_bytes())]);
         for cut in 1..whole.len() {
-            // Whatever is cut off, something is said.
+            // A truncated key still gets a description.
             assert!(!describe_row_lock(&whole[..cut]).is_empty());
         }
         let long = describe_row_lock(&[0; 100]);

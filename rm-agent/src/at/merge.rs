@@ -6,19 +6,20 @@ use super::{
     image::RowImage,
 };
 
-/// What an undo has to make of a row.
+/// The state to which an undo must bring a row.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct UndoTarget {
-    /// As before the branch, with what others changed and may; `None` if the row has to go.
+    /// The row as it was before the branch, plus the permitted changes of other writers. `None` if
+    /// the row must be deleted.
     pub(crate) target: Option<RowImage>,
-    /// Nobody changed more of the row than others may.
+    /// Whether other writers made only permitted changes to the row.
     pub(crate) clean: bool,
 }
 
 impl UndoTarget {
-    /// For a row that is `current` now; `None` if there is nothing to do. `has_more`: it holds
-    /// values that the images do not show, which would go with it. `forced`: what others changed is
-    /// undone, too.
+    /// Returns the target for a row whose present state is `current`, or `None` if there is nothing
+    /// to do. `has_more` means that the row holds values outside the images, which a delete would
+    /// lose. `forced` also overwrites the changes of other writers.
     pub(crate) fn of(
         columns: &[UndoColumn],
         row: &UndoRow,
@@ -26,7 +27,7 @@ impl UndoTarget {
         has_more: bool,
         forced: bool,
     ) -> Option<Self> {
-        // Who only added did not leave the row in any certain state.
+        // An escrow change must be undone even if the row happens to equal its before image.
         if current == row.before.as_ref() && !row.escrow {
             return None;
         }
@@ -52,9 +53,9 @@ impl UndoTarget {
     }
 }
 
-/// The row that an undo makes of `now`, which is not as the branch left it:
-/// columns go back to what they were before it, those that others changed since
-/// stay. `None` if others changed a column that the table's owner did not list.
+/// Undoes a row that other writers have changed since the branch: their columns keep the values in
+/// `now`, and the rest return to `before`. Returns `None` if they changed a column that the table's
+/// owner did not declare as mergeable.
 pub(crate) fn merge(
     columns: &[UndoColumn],
     before: &RowImage,
@@ -78,8 +79,8 @@ pub(crate) fn merge(
     Some(RowImage { values })
 }
 
-/// Whether an undone row is as it should be. Columns that others may change need
-/// not be: a trigger may have set them once more.
+/// Whether an undone row matches its target. Mergeable columns may differ, because a trigger may
+/// have set them again.
 pub(crate) fn is_undone(columns: &[UndoColumn], wanted: &RowImage, got: &RowImage) -> bool {
     let any_merges = columns.iter().any(|column| column.merges);
     columns.iter().enumerate().all(|(position, column)| {
@@ -179,7 +180,7 @@ mod tests {
         assert_eq!(
             merged(before, after, [1, 6, 9, 12]),
             Some(row([1, 5, 9, 12])),
-            "theirs came last"
+            "the other writer's value is newer"
         );
         assert_eq!(
             merged(before, after, [1, 6, 7, 12]),
@@ -199,7 +200,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever the values: a change of others is never lost.
+        /// For any values, a merge never loses another writer's change.
         #[test]
         fn merge_never_overwrites_concurrent_changes(
             before in proptest::array::uniform4(0..3_u8),

@@ -24,30 +24,31 @@ pub(crate) use self::expected::Expected;
 use self::expected::{alternatives, looked_up};
 use crate::at::names::identifier;
 
-/// Rows, each with those of its columns whose values the text gives.
+/// The rows that a statement names, each with the columns whose values appear in the text.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Named {
     rows: Vec<Vec<(Column, Given)>>,
-    /// Each is made from a row of this, if there is one.
+    /// If set, the rows are produced once per row of this source.
     source: Option<Source>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Column {
     Name(String),
-    /// Of an INSERT that has no list of columns.
+    /// A column of an INSERT without a column list.
     Position(usize),
 }
 
-/// A value as SQL.
+/// A value from the statement, as SQL text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Given {
     text: String,
-    /// The parameter in it, if that is a `?`: they are counted from 1, and stand as `?1` in `text`.
+    /// The number of the value's `?` parameter, if any. Parameters are counted from 1, and appear
+    /// as `?1` in `text`.
     parameter: Option<usize>,
 }
 
-/// What is called `accede_source` in the values.
+/// The row source that the values refer to as `accede_source`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Source {
     /// The elements of an array.
@@ -56,24 +57,24 @@ enum Source {
     Query { text: String, columns: usize },
 }
 
-/// Which rows are asked for.
+/// Which of a statement's rows to extract.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RowSelection {
-    /// Those that its condition looks for.
+    /// The rows that its condition searches for.
     Sought,
-    /// Those that it would make.
+    /// The rows that it would write.
     Made,
-    /// Those that it would make, and those that have their values already.
+    /// The rows that it would write, and the existing rows that conflict with them.
     Met,
-    /// Those that it would make, as far as no row has their values.
+    /// The rows that it would write and that conflict with no existing row.
     Free,
 }
 
-/// The syntax tree of a statement whose parameters may be mere `?`: each gets its number. With how
-/// many there are. `None` if the parser does not understand the text; what it does not know at the
-/// end is left out.
+/// Parses a statement after numbering its `?` parameters, and returns the tree and the number of
+/// parameters. Returns `None` if parsing fails. Trailing syntax that the parser does not know is
+/// ignored.
 fn parse_counted(dialect: &dyn Dialect, sql: &str) -> Option<(Statement, usize)> {
-    // Values are written out again as they stand here.
+    // Keep escapes, because the values are written back into SQL verbatim.
     let mut tokenizer = Tokenizer::new(dialect, sql).with_unescape(false);
     let mut tokens = tokenizer.tokenize().ok()?;
     let mut count = 0;
@@ -89,7 +90,7 @@ fn parse_counted(dialect: &dyn Dialect, sql: &str) -> Option<(Statement, usize)>
     Some((parser.parse_statement().ok()?, count))
 }
 
-/// `width`: how many columns the table has.
+/// Extracts the rows that a statement names. `width` is the number of columns of the table.
 fn named(statement: &Statement, which: RowSelection, width: usize) -> Option<Named> {
     match (statement, which) {
         (Statement::Insert(insert), RowSelection::Sought) => sought(looked_up(insert)?),
@@ -101,7 +102,7 @@ fn named(statement: &Statement, which: RowSelection, width: usize) -> Option<Nam
             (SetExpr::Select(select), RowSelection::Sought) => sought(select.selection.as_ref()?),
             (SetExpr::Insert(inner) | SetExpr::Update(inner) | SetExpr::Delete(inner), _) => {
                 let mut named = named(inner, which, width)?;
-                // Its source may name what is in the WITH clause.
+                // The source query may refer to the WITH clause.
                 if let (Some(Source::Query { text, .. }), Some(with)) =
                     (&mut named.source, &query.with)
                 {
@@ -115,7 +116,7 @@ fn named(statement: &Statement, which: RowSelection, width: usize) -> Option<Nam
     }
 }
 
-/// A value that is the same wherever it is read.
+/// Returns the expression as a value if it evaluates the same in any context.
 fn constant(expression: &Expr) -> Option<Given> {
     let whole = |inner: Given| Given {
         text: expression.to_string(),
@@ -142,7 +143,7 @@ fn constant(expression: &Expr) -> Option<Given> {
             let all = elements.all(|element| element.is_some());
             all.then(|| Given::text(expression.to_string()))
         }
-        // As `lower($1)` beside a unique index over `lower(email)`.
+        // For example `lower($1)`, used with a unique index on `lower(email)`.
         Expr::Function(_) => {
             let (function, inner) = idempotent_call(expression)?;
             constant(inner).map(|value| value.within(&format!("{function}("), ")"))
@@ -167,7 +168,7 @@ impl Given {
     }
 }
 
-/// The argument of a function that changes nothing in its own result.
+/// Returns the name and argument of a call to an idempotent function, such as `lower`.
 fn idempotent_call(expression: &Expr) -> Option<(&'static str, &Expr)> {
     let Expr::Function(function) = expression else {
         return None;
@@ -199,7 +200,7 @@ fn column(expression: &Expr) -> Option<Column> {
     }
 }
 
-/// The rows that a condition can hold for, as far as it compares columns with values.
+/// Returns the rows that a condition can match, as far as it compares columns with values.
 fn sought(condition: &Expr) -> Option<Named> {
     let mut named = Named {
         rows: vec![Vec::new()],
@@ -294,7 +295,7 @@ impl Named {
     }
 }
 
-/// The values that columns have if these two are equal.
+/// Returns the column values that `left = right` implies.
 fn equal(left: &Expr, right: &Expr) -> Vec<(Column, Given)> {
     if let (Expr::Tuple(left), Expr::Tuple(right)) = (left, right) {
         let pairs = left.iter().zip(right);
@@ -305,7 +306,7 @@ fn equal(left: &Expr, right: &Expr) -> Vec<(Column, Given)> {
     one_way().or_else(other_way).into_iter().collect()
 }
 
-/// What an UPDATE makes of the rows that it changes.
+/// Returns the constant values that an UPDATE assigns.
 fn assigned(assignments: &[Assignment]) -> Option<Named> {
     let row: Vec<(Column, Given)> = assignments
         .iter()
@@ -325,7 +326,7 @@ fn target(assignment: &Assignment) -> Option<Column> {
 }
 
 fn inserted(insert: &Insert, width: usize) -> Option<Named> {
-    // INSERT … SET has them.
+    // The form `INSERT … SET` has assignments instead of rows.
     if !insert.assignments.is_empty() {
         return assigned(&insert.assignments);
     }

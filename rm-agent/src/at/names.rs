@@ -2,9 +2,9 @@
 
 use sqlparser::ast::Ident;
 
-/// Names that start like this belong to this library.
+/// Names with this prefix are reserved for this library.
 pub(crate) const RESERVED_PREFIX: &str = "accede_";
-/// What to do in place of writing to `accede_outbox`.
+/// The advice for a statement that writes to `accede_outbox` directly.
 pub(crate) const HOW_TO_PUBLISH: &str = "in Rust, send messages with `publish`, so that they wait for the global decision; otherwise, \
      send them after the global transaction";
 

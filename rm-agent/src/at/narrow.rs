@@ -13,11 +13,11 @@ use super::{
     table::Table,
 };
 
-/// The undo record's parts for one table. Rows that came or went are recorded whole; of changed
-/// rows, if `narrow`, only the columns by which they are known (those of the key and of unique
-/// indexes), those that the database needs recorded, those that the owner listed for merging, and
-/// those that the branch changed in any of them, be it for a while. What is left out, others may change
-/// meanwhile: an undo does not touch it.
+/// Builds the undo record's parts for one table. Inserted and deleted rows are recorded in full. If
+/// `narrow` is set, updated rows keep only the identifying columns (primary key and unique
+/// indexes), those that the database needs recorded, the mergeable ones, and those that the branch
+/// changed in any row, even temporarily. An undo does not touch the other columns, so other writers
+/// may change them in the meantime.
 pub(super) fn record(table: &Table, rows: Vec<SlimRow>, narrow: bool) -> Vec<UndoTable> {
     let all: Vec<usize> = (0..table.columns.len()).collect();
     let (changed, other): (Vec<_>, Vec<_>) = rows
@@ -29,7 +29,8 @@ pub(super) fn record(table: &Table, rows: Vec<SlimRow>, narrow: bool) -> Vec<Und
     if changed.iter().all(has_all) {
         parts.push((columns, changed));
     } else {
-        // What was left out of one row, another one changed.
+        // One row changed a column that was left out of another, so group the rows by the columns
+        // that they lack.
         let mut alike: BTreeMap<Vec<usize>, Vec<SlimRow>> = BTreeMap::new();
         for row in changed {
             alike.entry(row.left_out.clone()).or_default().push(row);
@@ -46,7 +47,7 @@ pub(super) fn record(table: &Table, rows: Vec<SlimRow>, narrow: bool) -> Vec<Und
         .collect()
 }
 
-/// The columns that are recorded of every row.
+/// The columns that are recorded for every row.
 pub(super) fn always_kept(table: &Table) -> BTreeSet<usize> {
     let unique = table.unique.iter().flat_map(|index| &index.columns);
     let known_by = table.key.iter().chain(unique).chain(&table.recorded);
@@ -68,7 +69,8 @@ fn kept(table: &Table, rows: &[SlimRow]) -> Vec<usize> {
             }
         }
     }
-    // They follow from the others, which may have been changed by others meanwhile.
+    // Drop generated columns: they derive from columns that other writers may change in the
+    // meantime.
     kept.retain(|position| !table.columns[*position].generated || table.key.contains(position));
     kept.into_iter().collect()
 }

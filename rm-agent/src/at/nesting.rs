@@ -8,16 +8,16 @@ use super::{
 };
 use crate::limits;
 
-/// Up to so many parts any task has stack enough.
+/// Up to this depth, the stack of any task is large enough.
 const SAFE_DEPTH: usize = 500;
 
-/// More than enough for [`limits::MAX_EXPRESSION`]. Only what is used of it becomes memory.
+/// A stack size that is ample for [`limits::MAX_EXPRESSION`]. Only the used part occupies memory.
 const STACK: usize = 256 * 1024 * 1024;
 
-/// How deep the tree of a statement may be: each operator may be a step down, so may each bracket.
-/// What stands between commas is side by side.
+/// Returns an upper bound on the depth of a statement's syntax tree. Each operator and each bracket
+/// may add a level, while comma-separated items are siblings.
 fn depth(tokens: &[Token]) -> usize {
-    // For each open bracket, how many parts stand before it on its level.
+    // For each open bracket, the number of tokens that precede it on its level.
     let mut levels = vec![0];
     let (mut sum, mut deepest) = (0_usize, 0);
     for token in tokens {
@@ -41,7 +41,7 @@ fn depth(tokens: &[Token]) -> usize {
     deepest
 }
 
-/// Reads a statement with as much stack as its tree needs.
+/// Runs `read` with as much stack as the statement's syntax tree needs.
 pub(in crate::at) fn read<T: Send>(
     tokens: &[Token],
     read: impl FnOnce() -> Result<T, Unsupported> + Send,
@@ -67,13 +67,13 @@ pub(in crate::at) fn read<T: Send>(
     })
 }
 
-/// Reads a statement once more that the database has taken. `None`: `read` has found nothing, or
-/// there is no memory.
+/// Like `read`, for a statement that the database has already accepted. Returns `None` if `read`
+/// finds nothing or the stack cannot be allocated.
 pub(in crate::at) fn read_again<T: Send>(
     sql: &str,
     read: impl FnOnce() -> Option<T> + Send,
 ) -> Option<T> {
-    // No part is shorter than its operator and a letter.
+    // Each level needs at least two characters: an operator and an operand.
     if sql.len() <= 2 * SAFE_DEPTH {
         return read();
     }
@@ -110,7 +110,7 @@ mod tests {
             let refused = at::postgres::analysis::analyse(&sql).expect_err("too long");
             assert!(refused.part.contains("an expression of"), "{refused:?}");
         }
-        // Brackets within brackets.
+        // Deeply nested parentheses.
         let nested = format!("SELECT {}1{}", "(".repeat(5000), ")".repeat(5000));
         at::postgres::analysis::analyse(&nested).expect_err("too deep for the parser");
     }

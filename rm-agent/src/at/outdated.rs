@@ -2,7 +2,7 @@
 
 use super::codec::{UndoColumn, UndoRow, UndoTable};
 
-/// A recorded column, as the table has it now.
+/// The current status of a column in an undo record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ColumnStatus {
     AsBefore,
@@ -11,9 +11,9 @@ pub(crate) enum ColumnStatus {
     OtherType,
 }
 
-/// Leaves out columns that the table has no more, or with another type, if the undo can do without
-/// them. `has_new`: the table has columns that the record does not know, and one of them may be a
-/// renamed one.
+/// Removes the columns that were dropped or changed type, if the undo does not need them. `has_new`
+/// means that the table has columns that the record does not know, one of which may be a renamed
+/// column.
 ///
 /// # Errors
 /// A column that the undo needs, and what happened to it.
@@ -55,8 +55,8 @@ pub(crate) fn leave_out(
     Ok(())
 }
 
-/// Whether the undo of a row has to write or to compare a column. `is_dropped`: nobody has such a value
-/// any more, so that a row can come and go without it.
+/// Whether the undo of a row must write or compare a column. `is_dropped` means that the column is
+/// gone for certain, so a row can be reinserted or deleted without it.
 fn needs(row: &UndoRow, position: usize, is_dropped: bool) -> bool {
     let (Some(before), Some(after)) = (&row.before, &row.after) else {
         return !is_dropped;
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
     use crate::at::image::RowImage;
 
-    /// Before and after.
+    /// A row's before and after values.
     type BeforeAndAfter = (Option<[u8; 3]>, Option<[u8; 3]>);
 
     fn table(rows: &[BeforeAndAfter]) -> UndoTable {
@@ -142,7 +142,7 @@ mod tests {
             remaining_columns(&mut table(&[inserted]), false, "count", ColumnStatus::Gone),
             Ok(2)
         );
-        // It may have another name now, and a value that others changed.
+        // The column may have been renamed, and another writer may have changed its value.
         assert!(
             remaining_columns(&mut table(&[inserted]), true, "count", ColumnStatus::Gone).is_err()
         );

@@ -9,7 +9,7 @@ use super::{
 use crate::at::names::{HOW_TO_PUBLISH, RESERVED_PREFIX};
 use crate::limits;
 
-/// The single statements of a text that `tokenize` reads, if it has several.
+/// Splits a text into its statements with `tokenize`, if it has more than one.
 pub(crate) fn split_by(
     sql: &str,
     tokenize: fn(&str) -> Result<Vec<Token>, LexError>,
@@ -25,9 +25,8 @@ pub(crate) fn split_by(
     (texts.len() > 1).then_some(texts)
 }
 
-/// Two readers look at each text: the lexer, which knows where the clauses stand, and the parser,
-/// which knows what they mean. What one of them does not understand, or what they see differently,
-/// is refused.
+/// Analyzes a statement with both the lexer, which locates the clauses, and the parser, which knows
+/// their meaning. A statement is refused if either of them fails, or if they disagree.
 pub(in crate::at) struct Reader<'a, D> {
     pub(in crate::at) sql: &'a str,
     pub(in crate::at) tokens: Vec<Token>,
@@ -68,7 +67,7 @@ impl<'a, D: Dialect> Reader<'a, D> {
         self.tokens.last().map_or(self.sql.len(), |t| t.span.end)
     }
 
-    /// The first token from `from` on that is this keyword outside all brackets.
+    /// Finds the first occurrence of a keyword outside all brackets, starting at the token `from`.
     pub(in crate::at) fn find(&self, from: usize, word: &str) -> Option<usize> {
         (from..self.tokens.len()).find(|&i| self.tokens[i].depth == 0 && self.word_at(i, word))
     }
@@ -91,7 +90,7 @@ impl<'a, D: Dialect> Reader<'a, D> {
         let reserved = self.tokens.iter().find(|t| {
             let text = self.sql[t.span.clone()].trim_start_matches(['"', '`']);
             matches!(t.kind, TokenKind::Word | TokenKind::QuotedIdentifier)
-                // Their rows are undone like any others.
+                // These two tables are allowed, because their rows are undone like any others.
                 && !matches!(text, "accede_inbox" | "accede_answer")
                 && text
                     .get(..RESERVED_PREFIX.len())

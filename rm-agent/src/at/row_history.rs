@@ -6,26 +6,26 @@
 
 use super::{image::RowImage, table::Table};
 
-/// Those changes of a row that a constraint could notice.
+/// The changes of a row that can affect a constraint.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RowHistory {
-    /// The order of the first one, which led away from the state before the branch.
+    /// The sequence number of the first such change, or 0 if there is none.
     pub(crate) began: u32,
-    /// The states between them, in the order of time.
+    /// The states between the changes, oldest first.
     pub(crate) states: Vec<State>,
 }
 
-/// A row between two changes.
+/// A row's state between two changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct State {
-    /// `None`: it was not there.
+    /// `None` if the row did not exist.
     pub(crate) image: Option<RowImage>,
-    /// The order of the change that ended it.
+    /// The sequence number of the change that ended this state.
     pub(crate) left: u32,
 }
 
 impl RowHistory {
-    /// One that begins with this change.
+    /// Creates a history that begins with the change `order`.
     pub(super) fn from(order: u32) -> Self {
         Self {
             began: order,
@@ -33,7 +33,7 @@ impl RowHistory {
         }
     }
 
-    /// Another change of the row. `from`: what the row was until then.
+    /// Appends a change. `from` is the row's state before it.
     pub(super) fn advance(&mut self, order: u32, from: Option<&RowImage>) {
         if self.began == 0 {
             self.began = order;
@@ -45,7 +45,7 @@ impl RowHistory {
         }
     }
 
-    /// Takes back the changes after the one with this order.
+    /// Removes the changes whose sequence number is above `order`.
     pub(super) fn truncate_after(&mut self, order: u32) {
         while self.states.last().is_some_and(|state| state.left > order) {
             self.states.pop();
@@ -55,13 +55,13 @@ impl RowHistory {
         }
     }
 
-    /// Whether the order of a row's net change says the same.
+    /// Whether the history adds nothing to `order`, the sequence number of the row's net change.
     pub(super) fn is_implied_by(&self, order: u32) -> bool {
         self.states.is_empty() && (self.began == 0 || self.began == order)
     }
 }
 
-/// Whether a unique index or a foreign key may notice this change.
+/// Whether this change can affect a unique index or a foreign key.
 pub(super) fn affects_constraints(
     table: &Table,
     before: Option<&RowImage>,
@@ -76,6 +76,6 @@ pub(super) fn affects_constraints(
     let (Some(before), Some(after)) = (before, after) else {
         return constrained.next().is_some();
     };
-    // What the database computes for row locks lies behind the columns, and differs with them.
+    // Positions past the columns hold values computed for row locks, which change with the columns.
     constrained.any(|&position| before.values.get(position) != after.values.get(position))
 }

@@ -7,10 +7,10 @@ use super::{
 };
 use crate::at::names::RESERVED_PREFIX;
 
-/// The longest text that is looked at.
+/// Maximum length of a text that is checked for a savepoint command, in bytes.
 const MAX_BYTES: usize = 512;
 
-/// What a text does with a savepoint.
+/// A savepoint statement, with the savepoint's name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum SavepointCommand {
     /// SAVEPOINT.
@@ -22,17 +22,17 @@ pub(crate) enum SavepointCommand {
 }
 
 impl SavepointCommand {
-    /// Reads a text of PostgreSQL; `None` if it is about something else.
+    /// Parses PostgreSQL syntax. Returns `None` for any other statement.
     pub(crate) fn read(sql: &str) -> Option<Self> {
         Self::read_as(sql, tokenize, name_of)
     }
 
-    /// Reads a text of MariaDB; `None` if it is about something else.
+    /// Parses MariaDB syntax. Returns `None` for any other statement.
     pub(crate) fn read_mysql(sql: &str) -> Option<Self> {
         Self::read_as(sql, mysql::lexer::tokenize, mysql_name_of)
     }
 
-    /// Its text, which all databases understand. `quote`: how they write names.
+    /// Renders the command as SQL that all databases accept. `quote` quotes the name.
     pub(crate) fn write(&self, quote: fn(&str) -> String) -> String {
         match self {
             Self::Set(name) => format!("SAVEPOINT {}", quote(name)),
@@ -47,7 +47,7 @@ impl SavepointCommand {
         name_of: fn(&str, &Token) -> Option<String>,
     ) -> Option<Self> {
         let start = sql.trim_start().as_bytes().first()?.to_ascii_lowercase();
-        // Comments may come first; other first letters are not worth a closer look.
+        // Skip tokenizing unless the text starts like a savepoint command or a comment.
         if !matches!(start, b's' | b'r' | b'/' | b'-' | b'#') || sql.len() > MAX_BYTES {
             return None;
         }
@@ -83,7 +83,7 @@ impl SavepointCommand {
     }
 }
 
-/// The tokens without this leading word, if there are more.
+/// Strips a leading optional keyword, unless it is the only token.
 fn without<'a>(sql: &str, tokens: &'a [Token], word: &str) -> &'a [Token] {
     match tokens {
         [first, rest @ ..] if first.is_word(sql, word) && !rest.is_empty() => rest,
@@ -100,8 +100,7 @@ fn name_of(sql: &str, token: &Token) -> Option<String> {
     }
 }
 
-/// MariaDB does not look at the case of such names, nor at accents: only those without are
-/// told apart here.
+/// MariaDB ignores case and accents in savepoint names, so only ASCII names are accepted here.
 fn mysql_name_of(sql: &str, token: &Token) -> Option<String> {
     let text = &sql[token.span.clone()];
     let name = match token.kind {

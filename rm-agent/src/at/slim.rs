@@ -6,14 +6,14 @@
 
 use super::{codec::UndoRow, image::RowImage, narrow, table::Table};
 
-/// The shortest value that is worth the trouble, in bytes.
+/// Minimum size of a value that is worth dropping, in bytes.
 const LARGE: usize = 1024;
 
 /// A row's net change so far.
 #[derive(Debug)]
 pub(super) struct SlimRow {
     pub(super) row: UndoRow,
-    /// Columns that are NULL in all images, and in truth hold something that did not change.
+    /// Columns whose unchanged value was dropped, and which are therefore NULL in all images.
     pub(super) left_out: Vec<usize>,
 }
 
@@ -25,7 +25,7 @@ impl SlimRow {
         }
     }
 
-    /// Puts back what was left out. `now`: the whole row.
+    /// Restores the dropped values from `now`, a complete image of the row.
     pub(super) fn fill(&mut self, now: Option<&RowImage>) {
         let left_out = std::mem::take(&mut self.left_out);
         if let Some(now) = now {
@@ -35,7 +35,7 @@ impl SlimRow {
         }
     }
 
-    /// Leaves out what no record will hold if nothing else happens to the row.
+    /// Drops the large values that the undo record will not need unless the row changes again.
     pub(super) fn leave_out(&mut self, table: &Table) {
         let row = &self.row;
         let (Some(before), Some(after)) = (&row.before, &row.after) else {
@@ -59,7 +59,7 @@ impl SlimRow {
         self.leave(left_out.collect());
     }
 
-    /// Leaves out these columns.
+    /// Drops the values of these columns.
     pub(super) fn leave(&mut self, columns: Vec<usize>) {
         self.set(&columns, |image, column| image.values[column] = None);
         self.left_out = columns;
@@ -79,8 +79,8 @@ impl SlimRow {
         }
     }
 
-    /// Bytes that it takes in the record, roughly, and at least as many as it takes in memory: values
-    /// that did not change are there once.
+    /// The approximate size in the undo record, in bytes, which also bounds the size in memory.
+    /// Unchanged values count once.
     pub(super) fn size(&self) -> usize {
         let row = &self.row;
         let states = row.history.iter().flat_map(|history| &history.states);

@@ -4,10 +4,10 @@ use std::ops::Range;
 
 use super::{named::Expected, table::Table};
 
-/// What a statement text is.
+/// The classification of a statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Analysis {
-    /// Changes and locks nothing: runs untouched.
+    /// A statement that changes and locks nothing, and runs unmodified.
     Read(Read),
     /// `SELECT … FOR UPDATE` and its weaker forms.
     LockingRead(LockingRead),
@@ -21,16 +21,16 @@ pub(crate) struct Read {
     pub(crate) uses: Uses,
 }
 
-/// What a statement names, and what must not write behind its back.
+/// The objects that a statement uses, which must be checked for hidden writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Uses {
     /// Functions, by their plain names.
     pub(crate) functions: Vec<String>,
-    /// Names behind a dot: columns, or functions of a row (`stock.touch`).
+    /// Names that follow a dot: columns, or functions of a row (`stock.touch`).
     pub(crate) attributes: Vec<String>,
     /// Tables and views.
     pub(crate) tables: Vec<TableName>,
-    /// Parameters that it sets until the local transaction ends.
+    /// Parameters that the statement sets until the local transaction ends.
     pub(crate) sets: Vec<String>,
 }
 
@@ -58,18 +58,18 @@ impl TableName {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LockedTable {
     pub(crate) table: TableName,
-    /// How the statement refers to it, quoted.
+    /// The quoted name or alias by which the statement refers to the table.
     pub(crate) reference: String,
 }
 
 /// What a locking read does about a row that another transaction has locked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Wait {
-    /// Waits for it.
+    /// Waits for the lock.
     Block,
     /// NOWAIT: fails.
     Fail,
-    /// SKIP LOCKED: leaves it out.
+    /// SKIP LOCKED: skips the row.
     Skip,
 }
 
@@ -80,13 +80,13 @@ pub(crate) struct LockingRead {
     pub(crate) expected: Expected,
     pub(crate) uses: Uses,
     pub(crate) wait: Wait,
-    /// Where further output columns go: right after the select list.
+    /// The offset at which extra output columns are inserted, right after the select list.
     pub(crate) select_list_end: usize,
     /// Where the statement ends, before a semicolon.
     pub(crate) end: usize,
 }
 
-/// Which of the three.
+/// The kind of a write statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WriteKind {
     /// INSERT.
@@ -104,11 +104,11 @@ pub(crate) struct WriteStatement {
     pub(crate) table: TableName,
     /// How the statement's expressions refer to the table, quoted.
     pub(crate) reference: String,
-    /// Whether that is an alias.
+    /// Whether `reference` is an alias.
     pub(crate) aliased: bool,
     /// Columns that an UPDATE or ON CONFLICT DO UPDATE assigns.
     pub(crate) assigned: Vec<String>,
-    /// UPDATE: the columns that it only adds to or takes from: all that it assigns, or none.
+    /// UPDATE: all assigned columns if it only increments or decrements them, otherwise none.
     pub(crate) deltas: Vec<String>,
     /// INSERT: it has ON CONFLICT DO UPDATE.
     pub(crate) updates_on_conflict: bool,
@@ -129,14 +129,14 @@ pub(crate) struct WriteStatement {
     pub(crate) returning: Option<Range<usize>>,
     /// UPDATE: positions of bare `*` items in the RETURNING list.
     pub(crate) wildcards: Vec<usize>,
-    /// What such an item stands for: the names of the row sources, quoted.
+    /// The quoted names of the row sources that a `*` expands to.
     pub(crate) wildcard_sources: Vec<String>,
 }
 
 /// Why a statement may not run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Unsupported {
-    /// The part that is in the way.
+    /// The unsupported part of the statement.
     pub(crate) part: String,
     /// What to do instead.
     pub(crate) advice: String,

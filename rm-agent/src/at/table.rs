@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use super::{definition::Definition, escrow::Bounds, statement::TableName};
 
-/// When two values of a column's type are equal.
+/// How values of a column's type are compared for equality.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Equality {
-    /// Exactly when their binary forms are.
+    /// Values are equal exactly when their binary forms are.
     Bytes,
     /// `numeric`: trailing zeros do not count.
     Numeric,
@@ -17,7 +17,7 @@ pub(crate) enum Equality {
     Unknown,
 }
 
-/// A type, as far as row locks must know it.
+/// The properties of a type that lock keys depend on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ValueType {
     pub(crate) oid: u32,
@@ -31,17 +31,17 @@ pub(crate) struct Column {
     pub(crate) type_oid: u32,
     /// The type, schema-qualified and quoted, as a cast may name it.
     pub(crate) type_name: Arc<str>,
-    /// The image holds the value's text: the driver cannot send the binary form of
-    /// multiranges, the database does not take that of an empty `oidvector`, and that
-    /// of xml lacks the declaration.
+    /// Whether images hold the value in text form. The driver cannot send a binary multirange, the
+    /// database rejects a binary empty `oidvector`, and binary xml lacks its declaration.
     pub(crate) as_text: bool,
-    /// Others may change it meanwhile; an undo leaves it as they did.
+    /// Whether other writers may change the column during the transaction. An undo keeps their
+    /// value.
     pub(crate) merges: bool,
-    /// Several transactions may add to it at the same time, within these bounds.
+    /// If set, several transactions may add to the column concurrently, within these bounds.
     pub(crate) escrow: Option<Bounds>,
     /// Computed by the database; never written.
     pub(crate) generated: bool,
-    /// `GENERATED ALWAYS AS IDENTITY`: an UPDATE cannot bring a value back.
+    /// `GENERATED ALWAYS AS IDENTITY`: an UPDATE cannot restore the column's value.
     pub(crate) identity_always: bool,
     pub(crate) equality: Equality,
 }
@@ -55,28 +55,28 @@ impl Column {
     }
 }
 
-/// Something that the database makes of a row, and that images hold behind its columns: no more
-/// than what row locks are made of.
+/// A value that the database computes from a row, only for use in lock keys. Images hold these
+/// values after the columns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Computed {
-    /// Over the row's columns by their plain names.
+    /// An SQL expression over the row's unqualified column names.
     pub(crate) expression: Arc<str>,
     pub(crate) value_type: ValueType,
 }
 
-/// What must be unique in a table, or is referenced: a value of it has a row lock of its own.
+/// A unique index or a referenced set of columns. Each of its values has its own row lock.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct UniqueIndex {
     pub(crate) name: Arc<str>,
-    /// What the lock is made of: positions in [`Table::columns`] and, behind these, in
-    /// [`Table::computed`]. Empty: all rows share one lock.
+    /// The values that form the lock key, as positions in [`Table::columns`] followed by
+    /// [`Table::computed`]. If empty, all rows share one lock.
     pub(crate) columns: Vec<usize>,
-    /// Other columns that say whether a row is in the index, and with which value.
+    /// Other columns that determine whether a row is in the index, and with which value.
     pub(crate) depends_on: Vec<usize>,
     pub(crate) nulls_are_equal: bool,
-    /// What older versions of this library make the lock of, as they cannot tell such values apart.
-    /// It is held shared, so that older agents, which hold it for themselves, exclude this one and
-    /// are excluded.
+    /// The columns from which older agents, which cannot tell such values apart, build the lock
+    /// key. This agent takes that lock shared and older agents take it exclusively, so they exclude
+    /// each other.
     pub(crate) legacy_columns: Option<Vec<usize>>,
 }
 
@@ -89,7 +89,7 @@ pub(crate) enum ReferentialAction {
     Cascade,
     /// SET NULL or SET DEFAULT.
     Set,
-    /// The catalog does not show it to this user.
+    /// The catalog does not show the action to this user.
     Unknown,
 }
 
@@ -112,18 +112,18 @@ pub(crate) struct IncomingKey {
     pub(crate) on_update: ReferentialAction,
 }
 
-/// A foreign key of this table: which row lock of the referenced table a row relies on.
+/// A foreign key of this table, which determines the lock key of the row that a row references.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct OutgoingKey {
     pub(crate) schema: Arc<str>,
     pub(crate) table: Arc<str>,
     /// The name of that table's [`UniqueIndex`].
     pub(crate) index: Arc<str>,
-    /// Positions, in the order of that index, of values that have its types.
+    /// The positions of the referencing values, in that index's order and with its types.
     pub(crate) columns: Vec<usize>,
 }
 
-/// The name under which values appear in row locks that foreign keys refer to.
+/// The index name that is used in the lock keys of values that foreign keys reference.
 pub(crate) fn referenced_index(columns: &[&str]) -> Arc<str> {
     format!("by {}", columns.join(", ")).into()
 }
@@ -132,7 +132,7 @@ pub(crate) fn referenced_index(columns: &[&str]) -> Arc<str> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Table {
     pub(crate) oid: u32,
-    /// Where its rows lie: itself, or the partitions of a partitioned table.
+    /// The oids of the tables that store the rows: the table itself, or its partitions.
     pub(crate) storage: Vec<u32>,
     pub(crate) schema: Arc<str>,
     pub(crate) name: Arc<str>,
@@ -140,29 +140,31 @@ pub(crate) struct Table {
     pub(crate) computed: Vec<Computed>,
     /// The primary key: positions in `columns`.
     pub(crate) key: Vec<usize>,
-    /// What its lock is made of, if that is not the key itself: positions as in [`UniqueIndex`].
+    /// The values that form the row's lock key, if they differ from `key`. Positions are as in
+    /// [`UniqueIndex`].
     pub(crate) key_lock: Vec<usize>,
-    /// All unique indexes but the primary key's, and what foreign keys reference.
+    /// All unique indexes except the primary key, plus the column sets that foreign keys reference.
     pub(crate) unique: Vec<UniqueIndex>,
     pub(crate) incoming: Vec<IncomingKey>,
     pub(crate) outgoing: Vec<OutgoingKey>,
-    /// Columns that undo records always hold, beside those of `key` and `unique`.
+    /// Columns that undo records always hold, in addition to those of `key` and `unique`.
     pub(crate) recorded: Vec<usize>,
     /// PostgreSQL: columns whose types might refuse their existing values.
     pub(crate) unreadable: Vec<usize>,
-    /// PostgreSQL: columns that a NOT VALID constraint looks at.
+    /// PostgreSQL: columns that a NOT VALID constraint checks.
     pub(crate) constrained: Vec<usize>,
-    /// PostgreSQL: what lets an undo notice a migration.
+    /// PostgreSQL: the definition that lets an undo detect a migration.
     pub(crate) definition: Option<Definition>,
 }
 
 impl Table {
-    /// `schema.table` for people.
+    /// Returns `schema.table`, for messages.
     pub(crate) fn display_name(&self) -> String {
         format!("{}.{}", self.schema, self.name)
     }
 
-    /// A foreign key whose ON UPDATE action passes on a change of the columns that `changed` accepts.
+    /// Finds a foreign key whose ON UPDATE action cascades from a column for which `changed` is
+    /// true.
     pub(crate) fn cascading_keys_for(
         &self,
         changed: impl Fn(usize) -> bool,
@@ -172,7 +174,7 @@ impl Table {
         })
     }
 
-    /// Whether images of its rows hold texts.
+    /// Whether any column is held in text form in the table's images.
     pub(crate) fn has_texts(&self) -> bool {
         self.columns.iter().any(|column| column.as_text)
     }
@@ -181,7 +183,7 @@ impl Table {
         self.columns.iter().position(|c| &*c.name == name)
     }
 
-    /// The type of a value of an image.
+    /// The type of the value at this position of an image.
     pub(crate) fn value_type(&self, position: usize) -> ValueType {
         match self.columns.get(position) {
             Some(column) => column.value_type(),
@@ -189,9 +191,9 @@ impl Table {
         }
     }
 
-    /// Gives the values that foreign keys reference row locks of their own: whoever refers to a
-    /// row does not mind that it changes, as long as it stays. `value`: what the lock of a column's
-    /// value is made of, the column itself or something computed.
+    /// Gives the values that foreign keys reference their own row locks, because a referencing row
+    /// only needs its parent to exist, not to stay unchanged. `value` maps a column to the position
+    /// that its lock key uses: the column itself or a computed value.
     pub(crate) fn lock_referenced(&mut self, value: impl Fn(usize) -> usize) {
         for key in &self.incoming {
             let mut columns = key.columns.clone();
@@ -212,9 +214,9 @@ impl Table {
 /// `xml[]`.
 const XML_ARRAY: u32 = 143;
 
-/// The text form of a column whose image holds it.
+/// Returns the SQL expression for a column's text form.
 pub(crate) fn text_form(column: &str, type_oid: u32) -> String {
-    // Written out as xml the elements would lose their declarations.
+    // Cast the elements to text first, or they would lose their xml declarations.
     let elements = if type_oid == XML_ARRAY {
         "::text[]"
     } else {

@@ -8,7 +8,7 @@ use std::ops::Range;
 use super::statement::Unsupported;
 use crate::limits;
 
-/// What a token is.
+/// The kind of a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TokenKind {
     /// An unquoted word: keyword or identifier.
@@ -36,7 +36,7 @@ pub(crate) struct Token {
 }
 
 impl Token {
-    /// Whether it is this keyword, whatever its case.
+    /// Whether the token is this keyword, ignoring case.
     pub(crate) fn is_word(&self, sql: &str, word: &str) -> bool {
         self.kind == TokenKind::Word && sql[self.span.clone()].eq_ignore_ascii_case(word)
     }
@@ -46,11 +46,11 @@ impl Token {
     }
 }
 
-/// What the text does wrong: one phrase for people.
+/// A lexing error, as a noun phrase that completes "it contains …".
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct LexError(pub(crate) &'static str);
 
-/// What `tokenize` makes of a text that is not too long for it.
+/// Runs `tokenize` after checking the length limit, and converts its error to a refusal.
 pub(in crate::at) fn tokens_of<'a, T>(
     sql: &'a str,
     tokenize: fn(&'a str) -> Result<Vec<T>, LexError>,
@@ -69,7 +69,7 @@ pub(in crate::at) fn tokens_of<'a, T>(
     })
 }
 
-/// A text on its way to become tokens.
+/// The state of a lexer: the text, the current position and the bracket depth.
 pub(in crate::at) struct Scanner<'a> {
     pub(in crate::at) sql: &'a str,
     pub(in crate::at) bytes: &'a [u8],
@@ -79,7 +79,7 @@ pub(in crate::at) struct Scanner<'a> {
 }
 
 impl<'a> Scanner<'a> {
-    /// Splits the text. `next`: reads what stands at the scanner's place, and goes on behind it.
+    /// Splits the text into tokens. `next` consumes the item at the current position.
     pub(in crate::at) fn tokenize(
         sql: &'a str,
         next: impl Fn(&mut Self) -> Result<(), LexError>,
@@ -89,7 +89,8 @@ impl<'a> Scanner<'a> {
         Ok(tokens)
     }
 
-    /// The same without keeping the tokens. `visit` also gets those before an error.
+    /// Like `tokenize`, without collecting the tokens. `visit` also sees the tokens before an
+    /// error.
     pub(in crate::at) fn scan(
         sql: &'a str,
         next: impl Fn(&mut Self) -> Result<(), LexError>,
@@ -113,12 +114,12 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// The byte so far ahead; 0 behind the end.
+    /// Returns the byte `ahead` positions from the current one, or 0 past the end.
     pub(in crate::at) fn peek(&self, ahead: usize) -> u8 {
         self.bytes.get(self.at + ahead).copied().unwrap_or(0)
     }
 
-    /// Adds what was read since `start`.
+    /// Adds a token that spans from `start` to the current position.
     pub(in crate::at) fn push(&mut self, kind: TokenKind, start: usize) {
         let (span, depth) = (start..self.at, self.depth);
         self.tokens.push(Token { kind, span, depth });
@@ -151,7 +152,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Goes behind the closing quote. `backslash`: it takes away the meaning of what follows it.
+    /// Advances past the closing quote. `backslash` enables backslash escapes.
     pub(in crate::at) fn quoted(&mut self, quote: u8, backslash: bool) -> Result<(), LexError> {
         self.at += 1;
         while self.at < self.bytes.len() {

@@ -30,27 +30,27 @@ pub(crate) type RowChange = (Option<RowImage>, Option<RowImage>);
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
     tables: Vec<TableChanges>,
-    /// Rows of the running statement that have a new key: it may be the old key of a
-    /// row that comes later, so they are added at the statement's end.
+    /// Rows whose primary key the current statement changed. They are added when the statement
+    /// ends, because a new key may be the old key of a later row.
     moved: Vec<(Arc<Table>, RowImage)>,
-    /// Their bytes.
+    /// The size of the images in `moved`, in bytes.
     moved_bytes: usize,
     locks: LockKeys,
     order: u32,
-    /// What the rows take in the record and in memory.
+    /// The size of the rows in the undo record and in memory.
     bytes: usize,
-    /// How to take changes back, the last one last, while there is a mark.
+    /// The entries for rolling back to a mark, oldest first. Kept only while a mark exists.
     journal: Vec<Entry>,
     marks: usize,
-    /// Images are not kept: what changed will not be undone.
+    /// Only lock keys are collected, because the changes will never be undone.
     locks_only: bool,
     /// Columns that did not change are left out of the record.
     narrow: bool,
-    /// States in between are kept, too, as far as constraints may need them.
+    /// Intermediate row states are also kept, as far as constraints may need them.
     keeps_histories: bool,
-    /// The orders of the statements' last changes.
+    /// The sequence number of each statement's last change.
     ends: Vec<u32>,
-    /// A row got a new primary key in a table whose deletions foreign keys pass on.
+    /// A row got a new primary key in a table whose deletes cascade through foreign keys.
     moved_parent: bool,
     /// Copies of the changes, for a caller that looks for the effects of foreign keys.
     observed: Option<Vec<RowChange>>,
@@ -63,8 +63,8 @@ struct TableChanges {
 }
 
 impl Changes {
-    /// Takes down which row locks the changes touch, and no images: for a local transaction outside
-    /// of any global one.
+    /// Collects only lock keys and no images, for a local transaction outside any global
+    /// transaction.
     pub(crate) fn locks_only() -> Self {
         Self {
             locks_only: true,
@@ -72,22 +72,22 @@ impl Changes {
         }
     }
 
-    /// `narrow`: columns that did not change are left out of the record.
+    /// Sets whether unchanged columns are left out of the record.
     pub(crate) fn narrow(mut self, narrow: bool) -> Self {
         self.narrow = narrow;
         self
     }
 
-    /// Keeps the way on which each row came to its net change, for databases that have constraints
-    /// which an undo cannot switch off.
+    /// Keeps each row's intermediate states, for databases with constraints that an undo cannot
+    /// disable.
     pub(crate) fn keep_histories(mut self) -> Self {
         self.keeps_histories = true;
         self
     }
 
-    /// Adds one row's change by one statement, after whose last row comes
-    /// [`end_statement`](Self::end_statement). `adds_only`: the statement only adds to columns
-    /// in escrow. On an error the branch must roll back.
+    /// Records one row's change. Call [`end_statement`](Self::end_statement) after the statement's
+    /// last row. `adds_only` means that the statement only adds to escrow columns. On an error, the
+    /// branch must roll back.
     pub(crate) fn record(
         &mut self,
         table: &Arc<Table>,
@@ -103,7 +103,7 @@ impl Changes {
         self.record_change(table, before, after, adds_only)
     }
 
-    /// The same for a caller that also records what foreign keys did to other rows.
+    /// Like `record`, for a caller that also records the changes that cascade to other rows.
     pub(crate) fn record_observed(
         &mut self,
         table: &Arc<Table>,
@@ -113,7 +113,7 @@ impl Changes {
         self.record_change(table, before, after, false)
     }
 
-    /// Keeps copies of what is recorded from now on. The caller must follow up on changes of
+    /// Starts keeping copies of recorded changes. The caller must handle the cascades from changed
     /// referenced values.
     pub(crate) fn observe(&mut self) {
         self.observed = Some(Vec::new());
@@ -131,7 +131,8 @@ impl Changes {
         adds_only: bool,
     ) -> Result<(), Error> {
         if before == after {
-            // The application was told that the row is there.
+            // The row is unchanged, but the application has seen that it exists, so it must be
+            // locked.
             let Some(row) = &before else { return Ok(()) };
             if adds_only && !self.locks_only && escrow::zero_delta(table, row).is_some() {
                 self.lock(table, before.as_ref(), after.as_ref());
@@ -161,7 +162,7 @@ impl Changes {
         self.add(table, before, after, escrow)
     }
 
-    /// The statement has no more rows.
+    /// Completes a statement after its last row was recorded.
     pub(crate) fn end_statement(&mut self) -> Result<(), Error> {
         self.moved_bytes = 0;
         for (table, new) in std::mem::take(&mut self.moved) {
@@ -186,7 +187,7 @@ impl Changes {
         let image = before
             .as_ref()
             .or(after.as_ref())
-            .expect("they differ, so one is there");
+            .expect("a change has at least one image");
         let identity = identity(table, image);
         let constrained =
             self.keeps_histories && affects_constraints(table, before.as_ref(), after.as_ref());
@@ -221,7 +222,8 @@ impl Changes {
                 let was_as_before = slim.row.before == slim.row.after;
                 slim.fill(before.as_ref());
                 let row = &mut slim.row;
-                // An inserted row goes when all that came to reference it has gone.
+                // An inserted row keeps the order of its insert, so that the undo deletes it after
+                // all rows that referenced it later.
                 if row.before.is_some() || row.after.is_none() {
                     row.order = order;
                 }
@@ -253,7 +255,7 @@ impl Changes {
         }
     }
 
-    /// Keeps others from changing a row until the transaction is decided.
+    /// Takes a shared lock, so that others cannot change the row until the transaction is decided.
     fn rely_on(&mut self, table: &Table, row: &RowImage) {
         let key = lock_key::primary_key(table, row);
         let keys = LockKeys {
@@ -308,7 +310,7 @@ impl Changes {
         Ok(())
     }
 
-    /// Whether there is nothing to undo, and nothing for which others must be kept within bounds.
+    /// Whether there is nothing to undo and no escrow lock to hold.
     pub(crate) fn is_empty(&self) -> bool {
         let mut rows = self.tables.iter().flat_map(|table| table.rows.values());
         rows.all(|SlimRow { row, .. }| row.before == row.after && !row.escrow)
@@ -368,11 +370,12 @@ impl Changes {
         tables.map(|changes| Arc::clone(&changes.table)).collect()
     }
 
-    /// The undo record. Takes the images out.
+    /// Builds the undo record, moving the images into it.
     pub(crate) fn take_record(&mut self) -> UndoRecord {
         let mut tables = std::mem::take(&mut self.tables);
         let mut rows = tables.iter().flat_map(|table| table.rows.values());
-        // A row that was there for a moment only may have served others on their way.
+        // Once histories are needed, keep temporary rows too: intermediate states of other rows may
+        // reference them.
         let has_histories = rows.any(|SlimRow { row, .. }| {
             let stays = row.before.is_some() || row.after.is_some();
             stays
@@ -405,8 +408,7 @@ impl Changes {
     }
 }
 
-/// True if the row was only added to, in columns that are in escrow. An error if it was, and
-/// one of them left its bounds.
+/// Whether the change only added to escrow columns. Fails if it did and a column left its bounds.
 fn adds_within_bounds(table: &Table, before: &RowImage, after: &RowImage) -> Result<bool, Error> {
     let Some(deltas) = escrow::deltas_of_row(table, before, after) else {
         return Ok(false);
@@ -414,7 +416,7 @@ fn adds_within_bounds(table: &Table, before: &RowImage, after: &RowImage) -> Res
     for change in deltas {
         let Bounds { lower, upper } = change.bounds;
         let bounds = lower..=upper;
-        // It held something else before escrow was agreed on: nobody else may add meanwhile.
+        // The old value predates the bounds and violates them, so lock the row exclusively.
         if !bounds.contains(&(change.value - change.delta)) {
             return Ok(false);
         }
@@ -431,7 +433,7 @@ fn adds_within_bounds(table: &Table, before: &RowImage, after: &RowImage) -> Res
     Ok(true)
 }
 
-/// For the coordinator, sorted by name.
+/// Converts deltas to the form that the coordinator receives, sorted by column name.
 fn column_deltas(table: &Table, deltas: &[Delta]) -> Vec<ColumnDelta> {
     let mut columns: Vec<ColumnDelta> = deltas
         .iter()
@@ -447,7 +449,7 @@ fn column_deltas(table: &Table, deltas: &[Delta]) -> Vec<ColumnDelta> {
     columns
 }
 
-/// Tells the rows of a table apart, exactly; sorts them the same way everywhere.
+/// Returns a key that identifies a row exactly within its table, and sorts the same way everywhere.
 pub(crate) fn identity(table: &Table, image: &RowImage) -> Vec<u8> {
     let mut key = Vec::new();
     for value in table

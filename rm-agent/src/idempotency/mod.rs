@@ -4,15 +4,12 @@
 //! The key, the handler's work and its response commit in one local transaction, so a crash cannot
 //! leave a request "in progress".
 
-#![expect(
-    private_bounds,
-    reason = "applications choose among databases, and add none of their own"
-)]
+#![expect(private_bounds, reason = "the set of databases is sealed")]
 
 mod refusal;
 mod service;
 
-/// The guide's code compiles.
+/// Compiles the guide's examples as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/guides/idempotency.md")]
 mod guide {}
@@ -32,11 +29,11 @@ use crate::{
     store::tables::messages::inbox::InboxTables,
 };
 
-/// In `accede_inbox`, keys and tokens stand under these names in place of a subscription's.
+/// The pseudo subscription names under which keys and tokens are stored in `accede_inbox`.
 const REQUESTS: &str = "accede.request";
 const TOKENS: &str = "accede.token";
 
-/// Which requests are served, of those that may change something.
+/// The kind of idempotency key that a mutating request must carry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Demand {
     Nothing,
@@ -158,7 +155,7 @@ impl<DB: InboxTables> Once<DB> {
         let tx = match (work.tx.take(), current_xid()) {
             (Some(tx), _) => tx,
             (None, Some(_)) => self.pool.begin().await?,
-            // Callers from outside bring no global transaction, even where the pool requires one.
+            // External callers have no global transaction, even if the pool requires one.
             (None, None) => self.pool.begin_plain().await?,
         };
         Ok(MutexGuard::map(work, |work| &mut **work.tx.insert(tx)))
@@ -175,7 +172,7 @@ impl<DB: InboxTables> Once<DB> {
         Ok(token.to_string())
     }
 
-    /// The handler has answered. Returns the transaction, if one was begun.
+    /// Marks the request as responded to, and returns its transaction if one was begun.
     async fn end(self) -> Option<AtTransaction<DB>> {
         let mut work = self.work.lock().await;
         work.is_answered = true;

@@ -49,7 +49,7 @@ impl Refusal {
                 (StatusCode::INTERNAL_SERVER_ERROR, Code::Internal)
             }
             Self::Database(error) => {
-                // Callers from outside are not told what the database said.
+                // Log the database's error instead of revealing it to external callers.
                 tracing::warn!(%error, "a request's local transaction failed");
                 (StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable)
             }

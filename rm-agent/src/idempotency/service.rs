@@ -63,7 +63,7 @@ where
     }
 
     fn call(&mut self, request: Request<In>) -> Self::Future {
-        // The one that was found ready serves this request.
+        // Use the instance for which `poll_ready` succeeded, and leave the clone in its place.
         let Self { mut inner, layer } = std::mem::replace(self, self.clone());
         let protocol = Protocol::of(request.headers());
         let request = request.map(Body::new);
@@ -83,7 +83,7 @@ where
     }
 }
 
-/// A key that the request's transaction has noted.
+/// An idempotency key that the request's transaction has recorded.
 struct Claim {
     id: Uuid,
     digest: Vec<u8>,
@@ -107,18 +107,20 @@ impl<DB: InboxTables> IdempotencyLayer<DB> {
             }
             (None, Demand::Key | Demand::Token) => return Err(Refusal::NoKey),
         };
-        // Before the transaction, so that a slow caller holds no connection.
+        // Read the body before the transaction begins, so that a slow caller holds no connection.
         let (body, _) = whole(body).await.ok_or(Refusal::RequestBody)?;
         let caller = self.caller.as_ref().map(|caller| caller(&head));
         let id = idempotency::id(caller.as_deref(), key);
         let digest = idempotency::digest(&head, caller.as_deref(), &body);
         let mut tx = once.transaction().await?;
-        // A repeat that comes while the first request is under way waits here for its end.
+        // A duplicate that arrives while the first request is running blocks here until that one
+        // ends.
         if !DB::note(&mut tx, id, REQUESTS).await? {
             return repeat(DB::answer(&mut tx, id).await?, &digest).map(Admitted::Repeat);
         }
         if self.demand == Demand::Token {
-            // Another spelling of the same token would be another key.
+            // Accept only the canonical spelling, since another spelling of the token would be
+            // another key.
             let token = Uuid::try_parse_ascii(key)
                 .ok()
                 .filter(|token| token.to_string().as_bytes() == key);
@@ -141,7 +143,7 @@ fn repeat(kept: Option<Vec<u8>>, digest: &[u8]) -> Result<Response<Body>, Refusa
     Ok(answer.into_replay())
 }
 
-/// Commits with a success. Any other answer rolls back and leaves the key free.
+/// Commits if the response is a success. Any other response rolls back and leaves the key unused.
 async fn conclude<DB: InboxTables>(
     once: Once<DB>,
     claim: Option<Claim>,

@@ -118,7 +118,7 @@ where
     }
 }
 
-/// With its database.
+/// An envelope subscriber that is bound to its database.
 struct BoundEnvelopes<S, B> {
     of: Arc<OfEnvelopes<S, B>>,
     tables: Arc<dyn MessageTables>,

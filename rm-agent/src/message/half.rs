@@ -96,7 +96,7 @@ pub struct Question {
     pub age: Duration,
 }
 
-/// The outcome of the work of a half message.
+/// A service's response to a [`Question`]: the outcome of the work that a half message announces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// The work has happened, so the message is sent.
@@ -110,7 +110,7 @@ pub enum Answer {
 
 type CheckFn = dyn Fn(Question) -> BoxFuture<'static, Result<Answer, HandlerError>> + Send + Sync;
 
-/// The function that answers, before its agent has started.
+/// The application's function that resolves half messages, before it is bound to an agent.
 pub(crate) struct HalfMessageChecker(Box<CheckFn>);
 
 impl HalfMessageChecker {
@@ -121,7 +121,8 @@ impl HalfMessageChecker {
         Self(Box::new(move |question| Box::pin(answer(question))))
     }
 
-    /// Questions come as the messages of a subscription.
+    /// Turns the checker into a subscriber, because questions arrive as messages of a special
+    /// topic.
     pub(crate) fn bind(self, name: &str, coordinator: Coordinator) -> Arc<dyn Receive> {
         Arc::new(Answering {
             topic: format!("{QUESTIONS}{name}"),
@@ -163,7 +164,8 @@ impl Receive for Answering {
             let answer = catch_panic(async { (self.ask)(question).await }).await;
             let later = |reason| PhaseTwoError::Unavailable { reason };
             match answer.map_err(|error| error.into_phase_two_error(PhaseTwoError::of_driver))? {
-                // The question ends only after this, so a crash in between causes a repeat at worst.
+                // The question is acknowledged only after this, so a crash in between causes at
+                // worst a duplicate.
                 Answer::Happened => self.coordinator.publish_one(message).await.map_err(later),
                 Answer::DidNot => Ok(()),
                 Answer::StillRunning if age < HALF_MESSAGE_PATIENCE => {

@@ -41,7 +41,7 @@ impl<H: MessageHandler> Receive for Bound<H> {
             })?;
             let mut tx = fences.begin_step(limits::LOCK_WAIT).await?;
             let received = self.receive_in(fences, &mut tx, xid, delivery).await;
-            // What is done is committed; whatever else it was, nothing of it shall stay.
+            // A new message was committed. After a duplicate or an error, nothing may remain.
             if !matches!(received, Ok(Delivery::New)) {
                 <FencesOf<H> as Fences>::roll_back(&mut tx).await;
             }
@@ -50,10 +50,10 @@ impl<H: MessageHandler> Receive for Bound<H> {
     }
 }
 
-/// What a delivery is.
+/// Whether a delivery is the first of its message.
 enum Delivery {
     New,
-    /// It was received before.
+    /// The message was received before.
     Duplicate,
 }
 
@@ -66,7 +66,8 @@ impl<H: MessageHandler> Bound<H> {
         delivery: MessageDelivery,
     ) -> Result<Delivery, PhaseTwoError> {
         let id = received::id(&delivery.message_id).map_err(|why| self.unreadable(&why))?;
-        // A repeat that comes while the first delivery is under way waits here for its end.
+        // A duplicate that arrives while the first delivery is running blocks here until that one
+        // ends.
         if !fences.receive(tx, id.0, self.handler.name()).await? {
             return Ok(Delivery::Duplicate);
         }

@@ -20,7 +20,7 @@ mod outgoing;
 mod publish;
 mod received;
 
-/// The guide's code compiles.
+/// Compiles the guides' examples as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/guides/messages.md")]
 #[doc = include_str!("../../../docs/guides/brokers.md")]
@@ -137,7 +137,7 @@ pub(crate) trait UnboundSubscriber: Send + Sync {
     fn topic(&self) -> &str;
     fn name(&self) -> &str;
 
-    /// Ties it to its database. Once only.
+    /// Binds the subscriber to its database. Fails if it is already bound.
     fn bind(self: Arc<Self>, pools: &Pools, database: &str) -> Result<Arc<dyn Receive>, Error>;
 }
 

@@ -94,7 +94,7 @@ impl Message {
     /// its transaction has changed a row that all of them change, such as the order's row.
     #[expect(
         clippy::needless_pass_by_value,
-        reason = "a number or a text is written without a &"
+        reason = "callers can pass a number or a string without `&`"
     )]
     pub fn key(mut self, key: impl ToString) -> Self {
         self.key = Some(key.to_string());
@@ -125,19 +125,19 @@ impl Message {
         &self.topic
     }
 
-    /// The headers as they are stored; `None`: there are none.
+    /// The headers as JSON, as they are stored, or `None` if there are none.
     pub(crate) fn headers_json(&self) -> Option<String> {
         let headers = (!self.headers.is_empty()).then_some(&self.headers)?;
         Some(serde_json::to_string(headers).expect("texts can be written as JSON"))
     }
 
-    /// Refuses what could never be delivered.
+    /// Rejects a message that could never be delivered.
     pub(crate) fn check(&self) -> Result<(), Error> {
         let headers = self.headers_json().unwrap_or_default();
         check(&self.topic, self.key.as_deref(), &headers, self.body.len())
     }
 
-    /// As it is sent at this moment.
+    /// Converts the message to its wire form, with the current time as its creation time.
     pub(crate) fn into_wire(self) -> OutgoingMessage {
         OutgoingMessage {
             message_id: Vec::from(self.id.0).into(),

@@ -31,7 +31,7 @@ impl<T: DeserializeOwned> Received<T> {
     /// Reads a delivery.
     ///
     /// # Errors
-    /// Why it cannot be read.
+    /// The reason why the delivery cannot be decoded.
     pub(super) fn read(delivery: MessageDelivery, xid: Option<Xid>) -> Result<Self, String> {
         let headers = match &*delivery.headers {
             "" => BTreeMap::new(),
@@ -39,7 +39,7 @@ impl<T: DeserializeOwned> Received<T> {
                 format!("its headers are not a JSON object of strings: {error}")
             })?,
         };
-        // No bytes at all: a message that says nothing but that it came.
+        // An empty body is read as JSON `null`: the message carries no data.
         let body = match &delivery.body[..] {
             [] => b"null",
             body => body,
@@ -84,10 +84,10 @@ impl<T> Received<T> {
     }
 }
 
-/// The id in a delivery.
+/// Parses the message ID of a delivery.
 ///
 /// # Errors
-/// Why it is not one.
+/// The reason why the bytes are not a valid ID.
 pub(super) fn id(bytes: &[u8]) -> Result<MessageId, String> {
     let id = Uuid::from_slice(bytes);
     id.map(MessageId)

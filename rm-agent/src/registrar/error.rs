@@ -77,7 +77,7 @@ impl From<v1::refusal::Code> for RefusalCode {
     fn from(code: v1::refusal::Code) -> Self {
         use v1::refusal::Code;
         match code {
-            // No branch starts a saga.
+            // A branch never starts a saga, so it cannot get `OtherSaga`.
             Code::Unspecified | Code::OtherSaga => Self::Other,
             Code::Invalid => Self::Invalid,
             Code::TooLarge => Self::TooLarge,

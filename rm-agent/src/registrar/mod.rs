@@ -19,7 +19,7 @@ use crate::at::lock_key::LockKeys;
 /// different keys share them. Opaque to the coordinator.
 pub type LockKey = Arc<[u8]>;
 
-/// Refuses branches of a transaction whose step of a saga the running task does.
+/// Refuses a branch if the current task is running a saga step of the same transaction.
 pub(crate) fn may_join(xid: Xid, resource: &str) -> Result<(), Refused> {
     match accede_link::context::current() {
         Some(context) if context.is_step() && context.xid() == xid => Err(Refused::new(
@@ -63,7 +63,7 @@ pub struct Registration {
 pub(crate) struct RowLocks {
     /// [`Registration::row_locks`]
     pub(crate) exclusive: Vec<LockKey>,
-    /// What it relies on, as [`Registrar::register_sharing`] takes it.
+    /// Shared locks on rows that the branch depends on; see [`Registrar::register_sharing`].
     pub(crate) shared: Vec<LockKey>,
     /// [`Registration::escrow_locks`]
     pub(crate) escrow: Vec<EscrowLock>,

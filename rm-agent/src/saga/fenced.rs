@@ -31,12 +31,13 @@ impl<S: SagaStep> StepRunner for Bound<S> {
         Box::pin(async move {
             let fences = self.fences()?;
             let attempt_timeout = Duration::from_millis(step.attempt_timeout_ms.into());
-            // A transaction that waits for this one at the coordinator may hold what it needs.
+            // Report a blocked wait: a transaction that waits for this one at the coordinator may
+            // hold the connection or lock that it needs.
             let watch = Watch::new(fences, Some(branch.xid), None);
             let begun = watch.over(fences.begin_step(attempt_timeout.min(limits::LOCK_WAIT)));
             let mut tx = begun.await?;
             let ran = self.run_in(fences, &mut tx, branch, input, step).await;
-            // A step that is done is committed; of any other, nothing may stay.
+            // A successful step was committed. After any other result, nothing may remain.
             if !matches!(ran, Ok(Ended::Ran(_))) {
                 <FencesOf<S> as Fences>::roll_back(&mut tx).await;
             }
@@ -160,7 +161,8 @@ impl<S: SagaStep> Bound<S> {
                     .close(tx, branch, Some(Status::Cancelled), None)
                     .await
             }
-            // Just written, or by an earlier attempt: nothing was done, and nothing will be.
+            // This attempt or an earlier one wrote the barrier: the step has not run, and cannot
+            // run now.
             Status::Barred if !was_done || accept => fences.close(tx, branch, None, None).await,
             Status::Cancelled => fences.close(tx, branch, None, None).await,
             Status::Barred | Status::Tried | Status::PreCommitted | Status::Running => {
@@ -170,12 +172,12 @@ impl<S: SagaStep> Bound<S> {
     }
 }
 
-/// A handler knows for which transaction it works, and cannot join it.
+/// Runs a handler in a context that exposes the saga's XID, but does not let it register branches.
 fn within<F: Future>(branch: BranchKey, handler: F) -> impl Future<Output = F::Output> {
     scope(Some(TransactionContext::of_step(branch.xid)), handler)
 }
 
-/// What cannot be if everybody kept to the protocol.
+/// Returns the error for a fence status that is impossible unless the protocol was violated.
 fn contradiction(BranchKey { xid, branch }: BranchKey, status: Status) -> PhaseTwoError {
     let found = match status {
         Status::Barred => "there is no trace of it: the database went back in time, or its row in \

@@ -19,14 +19,14 @@ pub struct StepInput<T> {
 }
 
 impl<T: DeserializeOwned> StepInput<T> {
-    /// Reads it; an error says why it cannot be read.
+    /// Deserializes a step's input from its order.
     pub(super) fn read(
         key: BranchKey,
         input: &[u8],
         order: &StepOrder,
         own: Option<Bytes>,
     ) -> Result<Self, serde_json::Error> {
-        // No bytes at all: a step that takes nothing.
+        // An empty input is read as JSON `null`: the step takes no arguments.
         let input = match input {
             [] => b"null",
             input => input,

@@ -10,7 +10,7 @@ mod fenced;
 mod handlers;
 mod input;
 
-/// The guide's code compiles.
+/// Compiles the guide's examples as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/guides/saga.md")]
 mod guide {}
@@ -83,7 +83,7 @@ pub trait SagaStep: Send + Sync + 'static {
 }
 
 /// A transaction type that step handlers can run in: each database's `FencedTransaction`.
-#[allow(private_bounds, reason = "nobody else can implement it")]
+#[allow(private_bounds, reason = "the trait is sealed")]
 pub trait StepTransaction: HasFences {}
 
 impl<T: HasFences> StepTransaction for T {}
@@ -128,7 +128,7 @@ impl SagaAction {
 pub(crate) trait UnboundStep: Send + Sync {
     fn resource(&self) -> &str;
 
-    /// Ties it to its database. Once only.
+    /// Binds the step to its database. Fails if it is already bound.
     fn bind(self: Arc<Self>, pools: &Pools, database: &str) -> Result<Arc<dyn StepRunner>, Error>;
 }
 

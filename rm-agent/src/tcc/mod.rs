@@ -6,7 +6,7 @@
 
 mod handlers;
 
-/// The guide's code compiles.
+/// Compiles the guide's examples as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/guides/tcc.md")]
 mod guide {}
@@ -31,9 +31,9 @@ pub mod __macros {
 
     /// Names the success and error types of a `Result`.
     pub trait Outcome {
-        /// What is returned.
+        /// The success type.
         type Output;
-        /// The error.
+        /// The error type.
         type Error;
     }
 
@@ -109,7 +109,7 @@ pub trait TccAction: Send + Sync + 'static {
     }
 }
 
-/// What the modes have in common, of a TCC action.
+/// Adapts a [`TccAction`] to the mode-independent [`Action`] trait.
 struct OfTcc<A>(A);
 
 impl<A: TccAction> Action for OfTcc<A> {

@@ -7,7 +7,7 @@
 
 mod handlers;
 
-/// The guide's code compiles.
+/// Compiles the guide's examples as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/guides/three-phase.md")]
 mod guide {}
@@ -98,7 +98,7 @@ pub trait ThreePhase: Send + Sync + 'static {
     }
 }
 
-/// What the modes have in common, of a participant.
+/// Adapts a [`ThreePhase`] participant to the mode-independent [`Action`] trait.
 struct OfThreePhase<P>(P);
 
 impl<P: ThreePhase> Action for OfThreePhase<P> {

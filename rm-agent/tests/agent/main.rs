@@ -25,13 +25,13 @@ fn limits() -> AgentLimits {
         database_backoff_first: Duration::from_millis(20),
         database_backoff_longest: Duration::from_millis(100),
         database_check: Duration::from_secs(2),
-        // The coordinator says nothing before the test has it do so.
+        // Do not wait at startup: the scripted coordinator responds only when the test tells it to.
         first_answer: Duration::ZERO,
         ..AgentLimits::default()
     }
 }
 
-/// `patience`: how long a transaction waits for a connection.
+/// Starts an agent. `acquire_timeout` is how long a transaction waits for a connection.
 async fn start(coordinator: &Coordinator, url: &str, acquire_timeout: Duration) -> RmAgent {
     let pool = AtPool::builder(url).acquire_timeout(acquire_timeout);
     RmAgent::builder("stock")
@@ -70,7 +70,7 @@ fn xid(number: u64) -> Xid {
     Xid::from_u64(number).expect("not zero")
 }
 
-/// Takes one of product `number` in the transaction of the same number.
+/// Decrements the stock of product `number` in a branch of the transaction with that number.
 async fn take_one(pool: AtPool, number: u64) {
     let mut tx = pool.begin_in(xid(number)).await.expect("begins");
     sqlx::query("UPDATE stock SET count = count - 1 WHERE product = $1")
@@ -81,7 +81,7 @@ async fn take_one(pool: AtPool, number: u64) {
     tx.commit().await.expect("commits");
 }
 
-/// Grants the registrations and acknowledges the ends of `count` branches.
+/// Grants the registrations of `count` branches, and acknowledges their done reports.
 async fn serve_phase_one(connection: &mut Connection, count: usize) {
     let mut done = 0;
     while done < count {
@@ -103,7 +103,7 @@ async fn serve_phase_one(connection: &mut Connection, count: usize) {
                     .answer(request.tag, EventBody::Accepted(Empty {}))
                     .await;
             }
-            // Some wait for a connection of the pool.
+            // Some branches report that they are waiting for a pooled connection.
             Some(RequestBody::Blocked(_)) => {}
             other => panic!("unexpected {other:?}"),
         }
@@ -167,10 +167,10 @@ async fn branches_are_undone_and_committed_in_batches() {
     assert_eq!(
         number(&url, "SELECT count(cluster_id) FROM accede_meta").await,
         1,
-        "tied to the cluster"
+        "bound to the cluster"
     );
 
-    // Undone: the row is as before.
+    // A rollback restores the row.
     let pool = agent.pool(RESOURCE).expect("known");
     let taking = tokio::spawn(take_one(pool.clone(), 300));
     serve_phase_one(&mut connection, 1).await;
@@ -185,7 +185,7 @@ async fn branches_are_undone_and_committed_in_batches() {
     );
     assert_eq!(number(&url, count).await, 100);
 
-    // Committed: many branches, few DELETEs, one answer each.
+    // Many commits share few DELETEs, and each gets one response.
     let many = 200;
     let taking: Vec<_> = (1..=many)
         .map(|number| tokio::spawn(take_one(pool.clone(), number)))
@@ -206,7 +206,7 @@ async fn branches_are_undone_and_committed_in_batches() {
             matches!(answer.result, Some(End::Finished(_))),
             "{answer:?}"
         );
-        assert!(answered.insert(answer.xid), "each is told once");
+        assert!(answered.insert(answer.xid), "each order gets one response");
     }
     assert_eq!(number(&url, undo).await, 0);
     let status = agent.status().resources.remove(0);
@@ -223,7 +223,7 @@ async fn agent_recovers_when_its_database_comes_back() {
     prepare(&url).await;
     postgres.down();
 
-    // Down at start: the service starts, and says what is the matter.
+    // If the database is down at startup, the agent starts anyway and reports the problem.
     let mut coordinator = Coordinator::start().await;
     let agent = start(&coordinator, &url, Duration::from_secs(3)).await;
     until(&agent, |state| {
@@ -238,7 +238,7 @@ async fn agent_recovers_when_its_database_comes_back() {
     connection.open().await;
     until(&agent, |state| *state == ResourceState::Attached).await;
 
-    // Gone between the phases: unavailable, then finished.
+    // If the database goes down between the phases, orders get "unavailable" until it is back.
     let taking = tokio::spawn(take_one(pool, 7));
     serve_phase_one(&mut connection, 1).await;
     soon(taking).await.expect("ran");
@@ -288,7 +288,7 @@ async fn read_only_server_counts_as_unavailable() {
     serve_phase_one(&mut connection, 1).await;
     soon(taking).await.expect("ran");
 
-    // As after a switch-over.
+    // The server comes back read-only, as after a switchover.
     postgres.down();
     postgres.up_with("-c default_transaction_read_only=on");
     let mut attempt = 0;

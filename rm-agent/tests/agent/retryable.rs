@@ -10,7 +10,7 @@ async fn postgres_errors_are_classified_as_retryable_or_not() {
     let pool = PgPool::connect(&server.url("postgres")).await;
     let pool = pool.expect("connects");
     for (sql, retryable) in [
-        // A pooler lent a session in which others have prepared, or have not.
+        // A pooler may hand out a session with unexpected or missing prepared statements.
         ("PREPARE a AS SELECT 1; PREPARE a AS SELECT 1", true),
         ("EXECUTE unknown", true),
         (
@@ -32,7 +32,7 @@ async fn mariadb_errors_are_classified_as_retryable_or_not() {
     let pool = MySqlPool::connect(&server.url("mysql")).await;
     let pool = pool.expect("connects");
     for (sql, retryable) in [
-        // As `innodb_snapshot_isolation` has it: "Record has changed since last read".
+        // The error of `innodb_snapshot_isolation`: "Record has changed since last read".
         ("SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1020", true),
         ("SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1021", false),
         ("SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213", true),

@@ -5,7 +5,7 @@ use accede_test_servers::{mariadb::MariaDb, postgres::Postgres};
 
 use super::xid;
 
-/// 20 products with 100 pieces each.
+/// Returns the SQL that creates 20 products with a stock of 100 each.
 fn products() -> String {
     let rows: Vec<String> = (1..=20)
         .map(|product| format!("({product}, 100)"))
@@ -19,25 +19,25 @@ fn products() -> String {
 
 const TAKEN: &str = "SELECT COUNT(*) FROM stock WHERE count = 99";
 
-/// A server, and how an agent works with it.
+/// A database server, and the database-specific ways in which the tests use it.
 pub(crate) trait Server: Sized {
     type Pool: Clone + Send + 'static;
 
-    /// Starts one that can prepare transactions.
+    /// Starts a server that can prepare transactions.
     async fn start() -> Self;
-    /// Kills it, as a crash would.
+    /// Kills the server, as a crash would.
     fn stop(&mut self);
     async fn start_again(&mut self);
-    /// Makes a database with this library's tables and the products; its URL.
+    /// Creates a database with Accede's tables and the products, and returns its URL.
     async fn stock(&mut self) -> String;
     fn serve(agent: RmAgentBuilder, resource: &str, url: &str) -> RmAgentBuilder;
     fn pool(agent: &RmAgent, resource: &str) -> Self::Pool;
-    /// Takes one of product `number` in the transaction of the same number.
+    /// Decrements the stock of product `number` in a branch of the transaction with that number.
     fn take_one(
         pool: Self::Pool,
         number: u64,
     ) -> impl Future<Output = Result<(), sqlx::Error>> + Send + 'static;
-    /// Of how many products one was taken.
+    /// Returns the number of products whose stock was decremented.
     async fn taken(url: &str) -> i64;
     /// How many transactions are prepared.
     async fn prepared(url: &str) -> usize;

@@ -34,12 +34,12 @@ fn granted() -> EventBody {
     })
 }
 
-/// What came with the registration of each transaction's branch.
+/// The payload with which each transaction's branch was registered.
 #[derive(Default)]
 struct Payloads(HashMap<u64, Bytes>);
 
 impl Payloads {
-    /// Takes one of product `number` in the transaction of the same number.
+    /// Prepares a branch that decrements the stock of product `number`, and stores its payload.
     async fn taken<S: Server>(
         &mut self,
         agent: &RmAgent,
@@ -66,7 +66,7 @@ impl Payloads {
         soon(taking).await.expect("ran").expect("prepared");
     }
 
-    /// Orders the end of a branch once.
+    /// Sends one phase-two order for a branch.
     async fn send_order(&self, connection: &Connection, number: u64, action: Action, attempt: u32) {
         let payload = self.0.get(&number).cloned();
         let order = Order {
@@ -84,7 +84,7 @@ impl Payloads {
         connection.answer(0, EventBody::Order(order)).await;
     }
 
-    /// Repeats an order until the database is reached and nobody else holds the branch.
+    /// Repeats an order until the database is reachable and no other session holds the branch.
     async fn order(&self, connection: &mut Connection, number: u64, action: Action) -> End {
         for attempt in 1..=40 {
             self.send_order(connection, number, action, attempt).await;
@@ -120,13 +120,14 @@ async fn prepared_branches_survive_crashes_and_any_agent_finishes_them<S: Server
     );
     server.start_again().await;
     assert_eq!(S::prepared(&url).await, 3, "on disk");
-    // The last is a repeat of what was committed before the crash.
+    // The last order is a duplicate for a branch that was committed before the crash.
     for number in [1, 1, 4] {
         let end = payloads.order(&mut connection, number, Action::Commit);
         let end = end.await;
         assert!(is_finished(&end), "{end:?}");
     }
-    // One more, whose connection lives when the agent goes; another one ends them all.
+    // Prepare one more branch, whose connection is still open when the agent stops. A second agent
+    // then finishes all of them.
     payloads.taken::<S>(&agent, &mut connection, 5).await;
     drop(connection);
     agent.shutdown().await;
@@ -168,7 +169,7 @@ async fn orphaned_prepared_transactions_are_counted_and_left_alone<S: Server>() 
     let (_coordinator, agent, mut connection) = attached::<S>(&url, limits).await;
     let take = |number| tokio::spawn(S::take_one(S::pool(&agent, RESOURCE), number));
     let taking: Vec<JoinHandle<_>> = [11, 12, 13].map(take).into();
-    // Sweeps go on meanwhile: 11 is open, 12 has ended, 13 was never begun.
+    // Respond to the concurrent sweeps: 11 is open, 12 has ended, 13 was never begun.
     soon(async {
         loop {
             let status = agent.status().resources.remove(0);
@@ -249,11 +250,11 @@ async fn disabled_or_exhausted_prepared_transactions_give_specific_errors() {
     ] {
         assert!(refused.to_string().contains(part), "{refused}");
     }
-    // Work outside of global transactions does not need it.
+    // Work outside global transactions does not need prepared transactions.
     let plain = pool.xa().begin().await.expect("a plain one");
     plain.rollback().await.expect("ends");
 
-    // Switched on, with one place.
+    // Enable prepared transactions, with a limit of one.
     postgres.down();
     postgres.up_with("-c max_prepared_transactions=1");
     let mut attempt = 0;
@@ -286,8 +287,8 @@ async fn disabled_or_exhausted_prepared_transactions_give_specific_errors() {
     let end = payloads.order(&mut connection, 1, Action::RollBack).await;
     assert!(is_finished(&end), "{end:?}");
 
-    // Switched off again behind the pool's back. Without the checkpoint the server would replay what
-    // it no longer can.
+    // Disable prepared transactions again without the pool noticing. Without the checkpoint,
+    // recovery would have to replay a prepared transaction, which it then cannot.
     let plain = sqlx::PgPool::connect(&url).await.expect("connects");
     let checkpoint = sqlx::raw_sql("CHECKPOINT").execute(&plain).await;
     checkpoint.expect("a checkpoint");
@@ -314,7 +315,7 @@ async fn disabled_or_exhausted_prepared_transactions_give_specific_errors() {
         };
         let error = soon(served).await;
         tries += 1;
-        // Connections from before may break first.
+        // Connections from before the restart may fail first.
         if matches!(Error::from_sqlx(&error), Some(Error::PreparedOff { .. })) || tries > 5 {
             break error;
         }

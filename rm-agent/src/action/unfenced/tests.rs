@@ -26,7 +26,7 @@ enum BookError {
     Accede(#[from] Error),
 }
 
-/// An airline that answers by HTTP, say.
+/// A fake external service, such as an airline's HTTP API.
 #[derive(Default)]
 struct Airline {
     calls: Mutex<Vec<String>>,
@@ -58,7 +58,7 @@ impl TccAction for BookSeat {
 
     async fn try_it(&self, tx: &mut Unfenced, book: Book) -> Result<u32, BookError> {
         let recorded = self.0.record_call("book", tx, book.seat);
-        assert!(recorded.is_ok(), "only the other two break");
+        assert!(recorded.is_ok(), "only confirm and cancel are made to fail");
         self.0.try_started.notify_one();
         if *self.0.never_answers.lock() {
             std::future::pending::<()>().await;
@@ -153,7 +153,7 @@ async fn handlers_receive_xid_and_branch_number() {
         .await
         .expect("cancelled");
     assert_eq!(f.calls(), expected_call("cancel"));
-    // An operator said that it may stay as it is.
+    // An operator accepts the current state, so no handler runs.
     let accepted = f.finish(rollback_job(UndoPolicy::AcceptCurrent)).await;
     accepted.expect("nothing to do");
     assert!(f.calls().is_empty());
@@ -169,13 +169,13 @@ async fn failed_or_dropped_try_dooms_the_transaction() {
     let expected = [registered, Event::Doomed(xid(), 1)];
     assert_eq!(f.registrar.take_events(), expected);
 
-    // Nobody waits for its answer any more.
+    // The caller drops the call while the try is still running.
     *f.airline.never_answers.lock() = true;
     let mut call = Box::pin(inside(f.book.call(Book { seat: 7 })));
     f.airline.try_started.notified().await;
     tokio::select! {
         biased;
-        _ = &mut call => panic!("it never answers"),
+        _ = &mut call => panic!("the try should never return"),
         () = f.airline.try_started.notified() => {}
     }
     drop(call);

@@ -21,7 +21,7 @@ use crate::{agent::limits::SETTLE_CHECK_INTERVAL, clock, store::tables::messages
 pub(super) struct BrokerTransport {
     broker: Broker,
     tables: Arc<dyn MessageTables>,
-    /// Taken out while it is used, and put back only if all went well.
+    /// Taken out during use and put back only on success, so that any error forces a reconnect.
     connection: Option<Connection>,
     settle_at: Instant,
     /// Sent messages that could not be written to `accede_unsettled`. Nothing is sent until they are,
@@ -31,7 +31,7 @@ pub(super) struct BrokerTransport {
 
 struct Connection {
     sender: Box<dyn Sender>,
-    /// Since then the broker has had all that is unsettled, and has not restarted.
+    /// Since this instant, the broker has held all unsettled messages and has not restarted.
     since: Instant,
 }
 
@@ -54,7 +54,8 @@ impl BrokerTransport {
         Ok(())
     }
 
-    /// A new connection first sends again what is unsettled, so that no later message overtakes a lost one.
+    /// Takes the connection or opens a new one. A new connection first resends the unsettled
+    /// messages, so that no later message overtakes a lost one.
     async fn connection(&mut self) -> Result<Connection, BoxError> {
         if let Some(connection) = self.connection.take() {
             return Ok(connection);
@@ -123,8 +124,8 @@ impl Transport for BrokerTransport {
     }
 }
 
-/// Sends the first messages of all keys, then the second ones, and so on: a broker that refuses one
-/// message would take the next of its key.
+/// Sends the first message of every key, then the second, and so on. In a single batch, a broker
+/// could refuse one message and still accept the next one with the same key.
 async fn in_order(
     sender: &mut dyn Sender,
     messages: &[OutgoingMessage],

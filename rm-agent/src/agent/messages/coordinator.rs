@@ -28,7 +28,7 @@ use crate::{
     },
 };
 
-/// The agent's session, once there is one.
+/// A handle to the agent's session, which is `None` until the session has started.
 #[derive(Clone, Debug)]
 pub(crate) struct Coordinator(pub(in crate::agent) watch::Receiver<Option<Session<BranchFrames>>>);
 
@@ -43,7 +43,7 @@ impl Coordinator {
         self.0.borrow().clone().ok_or_else(none)
     }
 
-    /// A repeat of any of these requests causes a repeated message at worst.
+    /// Sends a request with retries. At worst, a retry causes a duplicate message.
     async fn call(&self, request: RequestBody) -> Result<EventBody, Refused> {
         let answer = self
             .session()?
@@ -71,7 +71,7 @@ impl Coordinator {
         outcomes.collect()
     }
 
-    /// An error says why the coordinator may not have it.
+    /// Publishes one message. After an error, the coordinator may not have the message.
     pub(crate) async fn publish_one(&self, message: OutgoingMessage) -> Result<(), String> {
         let outcomes = self
             .publish(vec![message])
@@ -82,7 +82,8 @@ impl Coordinator {
             .try_for_each(|outcome| outcome.map_err(|refused| refused.reason))
     }
 
-    /// Has a half message kept. Returns the transaction that asks about it.
+    /// Stores a half message at the coordinator. Returns the transaction that will ask for its
+    /// outcome.
     pub(crate) async fn prepare(
         &self,
         answerer: &str,
@@ -102,7 +103,8 @@ impl Coordinator {
         }
     }
 
-    /// Ends a half message. Nobody waits for that: if it is lost, the question comes.
+    /// Ends a half message without waiting for a response. If the request is lost, the coordinator
+    /// asks for the outcome later.
     pub(crate) async fn end_half_message(&self, xid: Xid) {
         let finished = BranchFinished {
             xid: xid.as_u64(),
@@ -117,7 +119,8 @@ impl Coordinator {
         }
     }
 
-    /// Tells what waits in a database. Returns the age of the oldest message that waits anywhere.
+    /// Reports a database's message backlog. Returns the age of the oldest message that is waiting
+    /// anywhere in the cluster.
     pub(super) async fn report(&self, seen: MessagesSeen) -> Result<Duration, Refused> {
         match self.call(RequestBody::MessagesSeen(seen)).await? {
             EventBody::Backlog(backlog) => Ok(Duration::from_millis(backlog.oldest_ms)),

@@ -19,7 +19,7 @@ use crate::{
 pub(super) struct Lease {
     tables: Arc<dyn MessageTables>,
     applicant: LeaseCandidate,
-    /// Until when the database need not be asked, by this agent's clock.
+    /// Until this instant on the agent's clock, the lease counts as held without a database query.
     until: Option<Instant>,
 }
 
@@ -32,7 +32,8 @@ impl Lease {
         }
     }
 
-    /// Takes it if it is free, and renews it well before another agent could take over.
+    /// Acquires the lease if it is free, and renews it well before it expires. Returns whether this
+    /// agent holds it.
     pub(super) async fn try_hold(&mut self) -> Result<bool, PhaseTwoError> {
         let now = clock::now();
         if self.until.is_none_or(|until| until <= now) {
@@ -45,9 +46,9 @@ impl Lease {
         Ok(self.until.is_some())
     }
 
-    /// Whoever is next need not wait for the end of its time.
+    /// Releases the lease, so that the next holder need not wait for it to expire.
     pub(super) async fn hand_over(&mut self) {
-        // The lease expires anyway, so a silent database is not waited for.
+        // The lease expires anyway, so do not wait long for an unresponsive database.
         let release = timeout(
             RELAY_TERM / 3,
             self.tables.apply_for_lease(&self.applicant, Duration::ZERO),

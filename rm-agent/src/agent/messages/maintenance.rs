@@ -23,14 +23,15 @@ pub(super) async fn run(
     tables: Arc<dyn MessageTables>,
     coordinator: Coordinator,
 ) {
-    // Not at once: after a long stop, repeats from before it are the first to come.
+    // Delay the first purge: after a long downtime, duplicates of old messages arrive first.
     let mut forget_at = clock::now() + INBOX_PURGE_INTERVAL;
     loop {
         sleep(BACKLOG_REPORT_INTERVAL).await;
         attached(&resource).await;
         match report(&resource, &*tables, &coordinator).await {
             Ok(oldest) if forget_at <= clock::now() => {
-                // Whatever still waits somewhere may be a repeat.
+                // Any message that is still waiting somewhere may be a duplicate, so extend the
+                // retention by the age of the oldest.
                 if let Err(reason) = tables.forget_received(INBOX_RETENTION + oldest).await {
                     tracing::warn!(resource = %resource.name, %reason, "could not delete old rows of accede_inbox");
                 }

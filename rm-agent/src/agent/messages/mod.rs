@@ -28,10 +28,10 @@ use crate::{
     store::tables::messages::{MessageTables, no_table},
 };
 
-/// Why something is tried again after a pause.
+/// An error after which the operation is retried with a delay.
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// All that an agent does for messages, before it starts.
+/// The agent's messaging tasks before they are started.
 pub(super) struct Messaging {
     pub(super) coordinator: Coordinator,
     pub(super) broker: Option<Broker>,
@@ -42,10 +42,12 @@ pub(super) struct Messaging {
 }
 
 impl Messaging {
-    /// Looks at the broker, and makes the subscriptions there. One that is down is checked when it comes.
+    /// Checks the broker and creates the subscriptions on it. A broker that is down is checked on
+    /// first use.
     ///
     /// # Errors
-    /// It would lose messages, or a database has no tables for it.
+    /// The broker's configuration would lose messages, or a database lacks the `accede_parked`
+    /// table.
     pub(super) async fn check(&self) -> Result<(), Error> {
         let Some(broker) = &self.broker else {
             return Ok(());
@@ -73,7 +75,7 @@ impl Messaging {
         Ok(())
     }
 
-    /// `agent`: the name that operators see.
+    /// Spawns the tasks. `agent` is the name that operators see.
     pub(super) fn start(self, agent: &str, tracker: &TaskTracker, stop: &CancellationToken) {
         for (resource, tables) in self.databases {
             let (database, coordinator) = (Arc::clone(&resource), self.coordinator.clone());

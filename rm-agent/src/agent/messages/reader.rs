@@ -42,11 +42,12 @@ pub(in crate::agent) struct Reader {
     pub(in crate::agent) broker: Broker,
     pub(in crate::agent) receive: Arc<dyn Receive>,
     pub(in crate::agent) tables: Arc<dyn MessageTables>,
-    /// How many keys are worked on at once.
+    /// Limits how many keys are processed concurrently.
     pub(in crate::agent) limiter: Arc<Semaphore>,
     /// How long a handler may take.
     pub(in crate::agent) limit: Duration,
-    /// A message has begun to fail since the last one was handled; the coordinator has the same rule.
+    /// Whether a new message has failed since the last success. The coordinator detects outages by
+    /// the same rule.
     pub(in crate::agent) in_outage: AtomicBool,
 }
 
@@ -58,7 +59,8 @@ impl Reader {
             .map(drop)
     }
 
-    /// Reads whenever this agent has the subscription's lease, until it is stopped.
+    /// Reads messages whenever this agent holds the subscription's lease, until `stop` is
+    /// cancelled.
     pub(super) async fn run(self, agent: String, stop: CancellationToken) {
         let applicant = LeaseCandidate::new(&agent, Some(&self.subscription));
         let mut lease = Lease::new(Arc::clone(&self.tables), applicant);
@@ -70,7 +72,7 @@ impl Reader {
                     () = self.until_failed(self.read()) => {}
                     () = self.until_failed(self.retry_parked()) => {}
                 }
-                // The trouble may be this agent's alone.
+                // The failure may affect only this agent, so let another one take over.
                 lease.hand_over().await;
                 sleep(RELAY_PAUSE).await;
             }
@@ -90,7 +92,8 @@ impl Reader {
         }
     }
 
-    /// And a little longer, so that parked messages are tried while the broker is away.
+    /// Runs `work` until it fails, and then pauses, so that parked messages are still retried while
+    /// the broker is down.
     async fn until_failed(&self, work: impl Future<Output = Result<Infallible, BoxError>>) {
         let Err(reason) = work.await;
         self.warn(&*reason);
@@ -137,7 +140,7 @@ impl Reader {
     }
 
     async fn resume(&self, receiver: &mut dyn Receiver) -> Result<(), BoxError> {
-        // Databases of older versions do not have the table, and go on as they did.
+        // A schema from an older version lacks the table, so only the broker tracks the position.
         if !self.tables.has("accede_position").await? {
             tracing::warn!(
                 subscription = self.subscription,
@@ -162,7 +165,7 @@ impl Reader {
         }
     }
 
-    /// Handles the messages of one key, and parks all from the first that fails.
+    /// Handles the messages of one key. Parks the first one that fails and all after it.
     async fn take(
         &self,
         messages: &[MessageDelivery],
@@ -199,7 +202,8 @@ impl Reader {
         }
     }
 
-    /// Works off the parked messages of one key for a while; then the other keys get their turn.
+    /// Retries the parked messages of one key for a limited time, so that other keys are not
+    /// starved.
     async fn retry_key(&self, first: Due) -> Result<(), PhaseTwoError> {
         let _permit = self.limiter.acquire().await;
         let (key, until) = (key_id(&first.message), clock::now() + RELAY_PAUSE);
@@ -228,7 +232,8 @@ impl Reader {
     }
 }
 
-/// By the budget and the pauses that the coordinator has for its own deliveries.
+/// Decides how to park a failed message, with the same retry budget and backoff that the
+/// coordinator uses for its deliveries.
 fn park_reason(error: PhaseTwoError, before: u32, in_outage: bool) -> ParkReason {
     let (failures, problem, pause) = match error {
         PhaseTwoError::Unavailable { reason } => (before, reason, Some(RELAY_PAUSE)),

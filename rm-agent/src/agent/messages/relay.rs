@@ -37,16 +37,16 @@ use crate::{
     },
 };
 
-/// Of each message of a request: whether its row may go, or why not.
+/// The result for each message of a request: accepted, so that its row can be deleted, or refused.
 pub(super) type Outcomes = Vec<Result<(), MessageRefused>>;
 
-/// Where messages are sent.
+/// The destination of a relay: the coordinator or a broker.
 #[async_trait]
 pub(super) trait Transport: Send {
-    /// Comes before each look at the table.
+    /// Called before each poll of the outbox.
     async fn ready(&mut self, lease: &mut Lease) -> Result<(), BoxError>;
 
-    /// When one is refused, so are the later ones of its key.
+    /// Sends messages. If one is refused, so are the later messages with its key.
     async fn send(&mut self, messages: Vec<OutgoingMessage>) -> Result<Outcomes, BoxError>;
 }
 
@@ -62,9 +62,9 @@ pub(super) struct Relay {
     tables: Arc<dyn MessageTables>,
     transport: Box<dyn Transport>,
     lease: Lease,
-    /// Topics whose messages are not taken, and when to ask again.
+    /// Topics whose messages were refused, and when to retry each of them.
     closed: HashMap<String, Instant>,
-    /// Until when a glance is not tried, because the last one was not enough.
+    /// Until this instant the fast read is skipped, because the last one was not sufficient.
     full_read_until: Instant,
     /// Rows of earlier passes that are not deleted yet. One DELETE for many passes costs far less.
     pending_deletes: Vec<RowKey>,
@@ -75,18 +75,18 @@ pub(super) struct Relay {
     was_refused: bool,
 }
 
-/// What one pass through the table came to.
+/// The result of one pass through the outbox.
 #[derive(Debug, PartialEq, Eq)]
 enum PassResult {
-    /// Some messages were sent or dropped: there may be more.
+    /// Some messages were sent or dropped, and there may be more.
     Progress,
-    /// Nothing can be done at this moment.
+    /// No message can be sent now.
     Idle,
-    /// Another agent sends.
+    /// Another agent holds the lease.
     NoLease,
 }
 
-/// What a pass has left behind. Later messages of the same lines wait for the next pass.
+/// The state of one pass. Later messages with a held key or a closed topic wait for the next pass.
 #[derive(Debug, Default)]
 struct Pass {
     held: HashSet<OrderingKey>,
@@ -117,16 +117,16 @@ impl Relay {
         }
     }
 
-    /// Sends what there is, until it is stopped.
+    /// Relays messages until `stop` is cancelled.
     pub(super) async fn run(mut self, stop: CancellationToken) {
         stop.run_until_cancelled(self.keep_sending()).await;
-        // Otherwise the next agent sends them again, which does no harm.
+        // If this fails, the next agent sends the messages again, which is harmless.
         let _ = timeout(RELAY_PAUSE, self.flush_deletes()).await;
         self.lease.hand_over().await;
     }
 
     async fn keep_sending(&mut self) {
-        // People make the table when they need it.
+        // The outbox table is optional and may be created later.
         loop {
             let reason = match self.tables.has("accede_outbox").await {
                 Ok(true) => break,
@@ -152,12 +152,13 @@ impl Relay {
                 Ok(PassResult::Progress) => pause = RELAY_IDLE_FIRST,
                 Ok(PassResult::NoLease) => sleep(RELAY_IDLE_LONGEST).await,
                 Ok(PassResult::Idle) => {
-                    // Where much waits that cannot be sent, a look takes long.
+                    // A poll is slow if many unsendable messages are waiting, so back off.
                     if let Some(slow) = (clock::now() - begun).checked_sub(RELAY_FAST_POLL) {
                         sleep((slow * RELAY_IDLE_FACTOR).min(RELAY_TOPIC_PAUSE)).await;
                     }
                     pause = match timeout(pause, self.tables.written()).await {
-                        // It may still have to be committed, or decided.
+                        // A message was written, but its local commit or global decision may be
+                        // pending.
                         Ok(()) => RELAY_IDLE_FIRST,
                         Err(_) => (pause * 2).min(RELAY_IDLE_LONGEST),
                     };
@@ -168,7 +169,7 @@ impl Relay {
                     }
                     let failure = reason.downcast_ref::<PhaseTwoError>();
                     self.was_refused |= matches!(failure, Some(PhaseTwoError::Stuck { .. }));
-                    // The trouble may be this agent's alone.
+                    // The failure may affect only this agent, so let another one take over.
                     self.lease.hand_over().await;
                     sleep(RELAY_PAUSE).await;
                 }
@@ -181,7 +182,8 @@ impl Relay {
         self.transport.ready(&mut self.lease).await
     }
 
-    /// Comes before anything is sent. The role of a service that sends no messages needs no privileges.
+    /// Checks, before anything is sent, that sent rows can be deleted. The check is skipped for a
+    /// service that sends no messages, so its database role needs no privileges.
     async fn check_delete(&mut self) -> Result<(), BoxError> {
         let is_due = self.was_refused || self.database.needs_relay.load(Ordering::Relaxed);
         if is_due && !self.can_delete {
@@ -227,8 +229,8 @@ impl Relay {
         self.pass().await
     }
 
-    /// Goes through the table from its beginning, and no further than it reached when the pass began.
-    /// Otherwise:
+    /// Scans the outbox from its start to the last row that existed when the pass began. Without
+    /// that bound:
     ///
     /// 1. The first page is read while row 5 is not committed.
     /// 2. Row 5 commits, and then row 900, the next one of its key.
@@ -315,7 +317,7 @@ impl Relay {
         Ok(())
     }
 
-    /// Sends what can be sent, in requests of a sensible size.
+    /// Sends the sendable messages of a page, in requests of about `RELAY_BATCH_BYTES` at most.
     async fn send_page(&mut self, page: Vec<Waiting>, pass: &mut Pass) -> Result<(), BoxError> {
         let (mut request, mut bytes) = (Vec::new(), 0);
         for waiting in page {
@@ -369,7 +371,7 @@ impl Relay {
                 }
             }
         }
-        // Last, so that a failure does not lose track of the accepted ones.
+        // This comes last, so that a failure here does not lose track of the accepted messages.
         for (row, reason) in impossible {
             self.set_aside(&row, &reason).await?;
         }
@@ -387,7 +389,7 @@ impl Relay {
         Ok(self.tables.set_aside(row, reason).await?)
     }
 
-    /// Leaves a topic alone for a while.
+    /// Pauses a topic after one of its messages was refused.
     fn close(&mut self, topic: &str, refused: &MessageRefused) {
         let pause = match refused.retry_after_ms {
             0 => RELAY_TOPIC_PAUSE,

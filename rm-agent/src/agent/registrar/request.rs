@@ -39,7 +39,7 @@ pub(super) struct Branch {
     resource: Arc<str>,
 }
 
-/// Tells the coordinator that a request is given up, unless it is disarmed.
+/// A guard that withdraws a request at the coordinator when dropped, unless it is disarmed.
 pub(super) struct Withdrawal(Option<(Option<Xid>, Branch)>);
 
 impl Withdrawal {
@@ -88,8 +88,8 @@ impl SessionRegistrar {
         }
     }
 
-    /// Waits until the resource may be used and there is room for the message
-    /// that ends the branch.
+    /// Waits until the resource is attached, and reserves a slot for the message that ends phase
+    /// one.
     async fn admit(&self, resource: &str) -> Result<(Session<BranchFrames>, Slot), Refused> {
         let found = self.resource(resource).ok_or_else(|| {
             Refused::new(
@@ -124,7 +124,7 @@ impl SessionRegistrar {
         Ok((session, slot))
     }
 
-    /// Admits a request and makes its call, all within its patience.
+    /// Admits and sends a request, within `wait_limit` plus a margin for the response.
     pub(super) async fn ask(
         &self,
         xid: Option<Xid>,
@@ -147,11 +147,12 @@ impl SessionRegistrar {
             },
         )));
         let remaining = total_wait.saturating_sub(clock::now().saturating_duration_since(started));
-        // The coordinator must answer before this side gives up.
+        // The coordinator must respond before the agent times out.
         let wait_limit = remaining.saturating_sub(ANSWER_MARGIN);
         let body = body(request, millis(wait_limit));
         match session.call(body, Call::idempotent(remaining)).await {
-            // It went to another connection, where the name stands for another database.
+            // The resource was detached, so the request went over a new connection, on which the
+            // name refers to another database.
             Ok(_) if !self.is_announced(resource) => Err(Refused::new(
                 RefusalCode::ResourceMismatch,
                 format!(
@@ -161,7 +162,7 @@ impl SessionRegistrar {
             )),
             Ok(answer) => Ok((answer, withdrawal)),
             Err(error) => {
-                // What was refused or never sent needs no withdrawal.
+                // A request that was refused or never sent needs no withdrawal.
                 if !matches!(error, SessionError::Unknown { .. }) {
                     withdrawal.disarm();
                 }
@@ -226,7 +227,7 @@ fn shut_down() -> Refused {
     )
 }
 
-/// What a branch is told when its request had no good answer.
+/// Converts a session error to the refusal that the branch's caller sees.
 pub(in crate::agent) fn refused(error: &SessionError) -> Refused {
     let code = match error {
         SessionError::Refused(refusal) => return Refused::from(refusal),

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::store::phase_two::finish::{Ended, Job};
 
-/// Remembers what it was asked for, and does as the test says.
+/// An action that records its calls and returns the result that the test has set.
 struct Recorder {
     asked: Mutex<Vec<(BranchKey, Job, Vec<u8>)>>,
     result: Mutex<Result<Ended, PhaseTwoError>>,
@@ -57,7 +57,7 @@ async fn fixture(database: &Arc<Fake>) -> Fixture {
         .expect("starts");
     let mut connection = agent.coordinator.session().await;
     let mut open = connection.open().await;
-    // Whichever is checked first is shown first, alone.
+    // The resource whose check finishes first is announced alone, before the other.
     while open.resources.len() < 2 {
         connection = agent.coordinator.session().await;
         open = connection.open().await;
@@ -128,7 +128,7 @@ async fn action_is_announced_without_database_id_and_handlers_get_the_payload() 
     );
     assert!(
         database.done.lock().is_empty(),
-        "the database has no part in it"
+        "the database is not involved"
     );
 }
 

@@ -181,7 +181,7 @@ async fn refused_resource_is_left_out_of_the_next_session() {
     let startup = startup.expect_err("one is refused").to_string();
     assert!(startup.contains(reason), "{startup}");
 
-    // Nobody waits for what never comes.
+    // A registration for the refused resource fails immediately instead of waiting.
     let refused = soon(agent.registrar.register(Registration {
         resource: "freeze".into(),
         ..registering::registration(1, Duration::from_secs(3600))
@@ -203,7 +203,7 @@ async fn database_claimed_by_another_cluster_first_is_withdrawn() {
     )
     .await
     .expect("starts");
-    // Shown once with the other, then no more.
+    // The second database is announced once together with the first, and then withdrawn.
     let mut connection = agent.coordinator.session().await;
     let mut most = connection.open().await.resources.len();
     soon(async {

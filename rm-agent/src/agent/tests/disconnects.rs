@@ -9,17 +9,17 @@ use crate::registrar::{Registrar as _, Registration};
 
 const BRANCHES: u64 = 300;
 
-/// What the coordinator has heard, over all connections.
+/// The requests that the coordinator has received, over all connections.
 #[derive(Default)]
 struct Received {
-    /// XIDs by request; a repeat of a request is the same registration.
+    /// XIDs by request id. A retried request counts as the same registration.
     registered: BTreeMap<u64, u64>,
     done: BTreeSet<u64>,
     withdrawn: BTreeSet<u64>,
 }
 
 impl Received {
-    /// Takes a request in and answers it, if it is one that wants an answer.
+    /// Records a request and returns the response to it.
     fn record(&mut self, request: &BranchRequest) -> Option<EventBody> {
         match request.body.as_ref()? {
             RequestBody::Register(register) => {
@@ -48,7 +48,7 @@ impl Received {
     }
 }
 
-/// One branch: registers and ends as its number says.
+/// Registers one branch, which is dropped, withdrawn or done depending on its number.
 async fn branch(registrar: Arc<SessionRegistrar>, number: u64) {
     let registration = Registration {
         xid: xid(number),
@@ -62,7 +62,7 @@ async fn branch(registrar: Arc<SessionRegistrar>, number: u64) {
     };
     let registering = registrar.register(registration);
     if number.is_multiple_of(5) {
-        // Dropped wherever it happens to be.
+        // Drop the registration at an arbitrary point of its progress.
         drop(
             tokio::time::timeout(Duration::from_micros(number), registering)
                 .await
@@ -94,7 +94,7 @@ async fn every_branch_reports_its_outcome_despite_disconnects() {
         .collect();
     let all_reported = |received: &Received| {
         (1..=BRANCHES).all(|number| match number {
-            // It may have been dropped before anything was sent.
+            // The registration may have been dropped before anything was sent.
             dropped if dropped % 5 == 0 => {
                 received.withdrawn.contains(&dropped)
                     || !received.registered.values().any(|xid| *xid == dropped)
@@ -106,14 +106,14 @@ async fn every_branch_reports_its_outcome_despite_disconnects() {
     let mut received = Received::default();
     let mut requests = 0_u64;
     while !(all_reported(&received) && branches.iter().all(|branch| branch.is_finished())) {
-        // The end may come without another request.
+        // Use a timeout, because the last branch may finish without sending another request.
         let next = tokio::time::timeout(Duration::from_millis(50), connection.requests.message());
         let Ok(request) = next.await else { continue };
         let request = request.expect("a sound stream").expect("one more request");
         let answer = received.record(&request).expect("wants an answer");
         requests += 1;
         if requests.is_multiple_of(61) {
-            // Heard, but the answer is lost.
+            // The coordinator has received the request, but its response is lost.
             connection.fail("cut").await;
             connection = agent.coordinator.session().await;
             connection.open().await;
@@ -127,6 +127,6 @@ async fn every_branch_reports_its_outcome_despite_disconnects() {
     assert_eq!(agent.running.status().open_branches, 0);
     assert!(
         received.done.is_disjoint(&received.withdrawn),
-        "one end each"
+        "each branch has one outcome"
     );
 }

@@ -25,18 +25,18 @@ pub(super) enum Operation {
 
 pub(super) struct Fake {
     meta: Mutex<Meta>,
-    /// Whether it can be reached at all.
+    /// Whether the database is reachable.
     up: watch::Sender<bool>,
-    /// Whether phase two gets on; it waits while this is false.
+    /// Phase-two operations block while this is false.
     open: watch::Sender<bool>,
-    /// How many steps of phase two have been begun.
+    /// The number of phase-two operations that have started.
     begun: watch::Sender<usize>,
     pub(super) result: Mutex<Result<(), PhaseTwoError>>,
     pub(super) done: Mutex<Vec<Operation>>,
     pub(super) left: Mutex<Vec<Leftover>>,
-    /// Whether it can undo branches together, all but these.
+    /// The branches that a batch rollback leaves out, or `None` if batches are not supported.
     pub(super) batch_undo_except: Mutex<Option<Vec<BranchKey>>>,
-    /// The cluster that somebody else ties it to right before the agent can.
+    /// A cluster that claims the database just before the agent does.
     pub(super) claimed_first_by: Mutex<Option<[u8; 16]>>,
 }
 
@@ -66,7 +66,7 @@ impl Fake {
         self.meta.lock().cluster_id.map(Uuid::into_bytes)
     }
 
-    /// Throws it away and makes another one in its place.
+    /// Simulates dropping and recreating the database, which gives it a new id.
     pub(super) fn recreate(&self, id: u8) {
         *self.meta.lock() = Meta {
             database_id: Uuid::from_bytes([id; 16]),
@@ -86,13 +86,13 @@ impl Fake {
         self.open.send_replace(true);
     }
 
-    /// Waits until this many steps of phase two have been begun.
+    /// Waits until this many phase-two operations have started.
     pub(super) async fn until_begun(&self, steps: usize) {
         self.begun
             .subscribe()
             .wait_for(|begun| *begun >= steps)
             .await
-            .expect("lives");
+            .expect("the fake owns the sender");
     }
 
     pub(super) fn leave(&self, xid: u64, kind: LeftoverKind, age: Duration) {
@@ -109,7 +109,9 @@ impl Fake {
     async fn step(&self, done: Operation) -> Result<(), PhaseTwoError> {
         self.begun.send_modify(|begun| *begun += 1);
         let mut open = self.open.subscribe();
-        open.wait_for(|open| *open).await.expect("lives");
+        open.wait_for(|open| *open)
+            .await
+            .expect("the fake owns the sender");
         self.done.lock().push(done);
         self.result.lock().clone()
     }

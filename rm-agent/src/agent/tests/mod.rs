@@ -32,7 +32,7 @@ use crate::Error;
 use accede_test_servers::scripted::{CLUSTER, Connection, Coordinator, SOON, soon};
 use fake::Fake;
 
-/// Limits that do not keep a test waiting.
+/// Limits with short backoffs, so that tests run fast.
 fn quick() -> AgentLimits {
     AgentLimits {
         database_backoff_first: Duration::from_millis(5),
@@ -108,7 +108,7 @@ async fn start_with(
     })
 }
 
-/// An agent with one database, attached.
+/// Starts an agent with one database and waits until it is attached.
 async fn attached(limits: AgentLimits, session: SessionLimits) -> (Agent, Connection, Arc<Fake>) {
     let fake = Fake::new(1);
     let mut agent = start(&[("stock-db", &fake)], limits, session)
@@ -136,7 +136,7 @@ impl Agent {
         .await;
     }
 
-    /// Waits until so many orders of the first resource are in hand.
+    /// Waits until the first resource has this many orders in flight.
     async fn until_in_flight(&self, orders: usize) {
         soon(async {
             while self.running.status().resources[0].orders_in_hand < orders {

@@ -34,7 +34,10 @@ async fn commits_share_deletes_and_each_is_answered() {
             (1, 3, 77)
         );
         assert_eq!(finished.resource, "stock-db");
-        assert!(answered.insert(finished.xid), "each is told once");
+        assert!(
+            answered.insert(finished.xid),
+            "each order gets one response"
+        );
     }
     let status = agent.running.status().resources.remove(0);
     assert_eq!(status.committed, 400);
@@ -99,7 +102,7 @@ async fn duplicate_order_gets_in_progress_and_final_response_has_its_attempt() {
     assert_eq!(last.attempt, 2);
     assert_eq!(fake.done.lock().len(), 1, "done once");
 
-    // Once it is finished, a late repeat is carried out again: that is harmless.
+    // A duplicate that arrives after the order has finished runs again, which is harmless.
     send_order(&connection, order(1, Action::RollBack, 3)).await;
     let late = finished(connection.next().await);
     assert_eq!(late.attempt, 3);
@@ -124,7 +127,7 @@ async fn another_order_for_the_same_branch_runs_after_a_failure() {
     let last = finished(connection.next().await);
     assert_eq!(
         last.attempt, 2,
-        "the failure of the first order is not told as the second's"
+        "the first order's failure is not reported for the second"
     );
     let End::Stuck(stuck) = end(&last) else {
         panic!("expected stuck, got {last:?}");
@@ -194,7 +197,7 @@ async fn each_kind_of_failure_gets_its_own_response() {
             "{answer:?}"
         );
     }
-    // One for a resource that this agent does not have gets no answer at all.
+    // An order for a resource that this agent does not have gets no response.
     *fake.result.lock() = Ok(());
     let elsewhere = Order {
         resource: "other-db".into(),
@@ -220,7 +223,7 @@ async fn hanging_database_is_unavailable_and_does_not_delay_others() {
     .await
     .expect("starts");
     let mut connection = agent.coordinator.session().await;
-    // Whichever was ready first opened the session; it is reopened for the other.
+    // The database that was ready first opened the session, which is reopened for the other.
     let mut announced = connection.open().await.resources.len();
     while announced < 2 {
         connection = agent.coordinator.session().await;
@@ -264,7 +267,7 @@ async fn rollbacks_run_concurrently_up_to_the_limit() {
         send_order(&connection, order(number, Action::RollBack, 1)).await;
     }
     soon(fake.until_begun(2)).await;
-    // A commit does not wait for them.
+    // A commit does not wait for the blocked rollbacks.
     send_order(&connection, order(4, Action::Commit, 1)).await;
     soon(fake.until_begun(3)).await;
     fake.release();
@@ -284,7 +287,7 @@ async fn queued_rollbacks_are_batched_and_the_rest_run_individually() {
     fake.hold();
     send_order(&connection, order(1, Action::RollBack, 1)).await;
     soon(fake.until_begun(1)).await;
-    // What an operator forces is looked at row by row.
+    // A forced rollback is never batched.
     send_order(&connection, order(2, Action::RollBackForced, 1)).await;
     soon(fake.until_begun(2)).await;
     for number in 3..=14 {
@@ -296,7 +299,10 @@ async fn queued_rollbacks_are_batched_and_the_rest_run_individually() {
     for _ in 1..=14 {
         let finished = finished(connection.next().await);
         assert!(matches!(end(&finished), End::Finished(_)));
-        assert!(answered.insert(finished.xid), "each is told once");
+        assert!(
+            answered.insert(finished.xid),
+            "each order gets one response"
+        );
     }
     let done = fake.done.lock().clone();
     let mut together: Vec<_> = done
@@ -317,7 +323,7 @@ async fn queued_rollbacks_are_batched_and_the_rest_run_individually() {
     assert_eq!(agent.running.status().resources[0].rolled_back, 14);
 }
 
-/// What goes wrong together is told by those that are undone alone.
+/// A batch's error is not reported. The individual rollback that follows reports its own.
 #[tokio::test]
 async fn failed_rollback_batch_is_retried_per_branch() {
     let (_agent, mut connection, fake) = attached(quick(), session_limits()).await;
@@ -387,7 +393,7 @@ async fn new_xa_branch_waits_while_prepared_backlog_is_full() {
     };
     let in_flight = XA_MAX_BACKLOG as u64;
     fake.hold();
-    // What waits to be prepared is not behind.
+    // A branch that is waiting to be prepared does not count towards the backlog.
     let prepare = Action::Prepare;
     for ask in (1..in_flight).map(of_xa).chain([Order {
         action: prepare.into(),

@@ -68,7 +68,7 @@ async fn accept(connection: &Connection, tag: u64) {
     connection.answer(tag, EventBody::Accepted(Empty {})).await;
 }
 
-/// Registers a branch and answers the request that did it.
+/// Registers a branch, grants the registration, and returns the request.
 async fn registered(agent: &Agent, connection: &mut Connection, number: u64) -> RegisterBranch {
     let registering = register(agent, number, SOON);
     let (tag, asked) = asked(connection).await;
@@ -107,7 +107,7 @@ async fn done_report_is_resent_until_acknowledged() {
     let again = connection.next().await;
     assert_eq!(again, first);
     accept(&connection, again.tag).await;
-    // The acknowledgement is seen before this registration's answer.
+    // This round trip ensures that the agent has processed the acknowledgement.
     registered(&agent, &mut connection, 6).await;
     connection.fail("cut again").await;
 
@@ -145,7 +145,7 @@ async fn a_registration_that_times_out_is_withdrawn() {
     assert_eq!(refused.code, RefusalCode::UnknownOutcome);
     let (_, withdrawal) = withdrawn(&mut connection).await;
     assert_eq!(withdrawal.request, request.request);
-    // The late answer changes nothing.
+    // A late response is ignored.
     grant(&connection, tag, 1).await;
     registered(&agent, &mut connection, 6).await;
     assert_eq!(agent.running.status().open_branches, 1);
@@ -197,7 +197,7 @@ async fn withdrawn_and_doomed_reports_identify_the_branch() {
     };
     assert_eq!(xid, 6);
     assert_eq!(detail.len(), 1024);
-    // A second end of the same branch is a bug of the caller and tells nothing.
+    // Ending a branch twice is a bug in the caller, and sends nothing.
     agent.registrar.done(super::xid(6), 1);
     registered(&agent, &mut connection, 7).await;
 }
@@ -213,9 +213,9 @@ async fn registrations_wait_while_too_many_branches_are_open() {
     let refused = soon(register(&agent, 6, Duration::ZERO))
         .await
         .expect("ran")
-        .expect_err("no room");
+        .expect_err("no free slot");
     assert_eq!(refused.code, RefusalCode::Overloaded);
-    // Room comes back with the acknowledgement, not before.
+    // The slot is freed only when the coordinator acknowledges the message.
     agent.registrar.done(xid(5), 1);
     let done = connection.next().await;
     let waiting = register(&agent, 7, SOON);
@@ -253,7 +253,7 @@ async fn without_a_coordinator_or_database_the_refusal_says_why() {
         .expect_err("unknown");
     assert_eq!(refused.code, RefusalCode::ResourceUnknown);
 
-    // The database is there, but the coordinator never accepts the session.
+    // The database is up, but the coordinator never accepts the session.
     let up = Fake::new(2);
     let mut agent = start(&[("stock-db", &up)], quick(), session_limits())
         .await
@@ -302,10 +302,10 @@ async fn lock_checks_are_sent_and_withdrawn_like_registrations() {
         panic!("expected a check, got {request:?}");
     };
     assert_eq!(withdrawal.request, asked.request);
-    // Outside of any transaction.
+    // A check outside any global transaction sends XID 0.
     assert_eq!((withdrawal.xid, asked.xid), (0, 0));
 
-    // An answer of the wrong kind is no permission.
+    // A response of the wrong type does not count as "the locks are free".
     let checking = check(Some(7));
     let request = connection.next().await;
     grant(&connection, request.tag, 1).await;
@@ -362,17 +362,17 @@ async fn blocked_report_is_dropped_while_disconnected() {
     let (mut agent, mut connection, _) = attached(quick(), session_limits()).await;
     agent.registrar.blocked(xid(5));
     let request = connection.next().await;
-    assert_eq!(request.tag, 0, "nobody waits for an answer");
+    assert_eq!(request.tag, 0, "no response is expected");
     match request.body {
         Some(RequestBody::Blocked(blocked)) => assert_eq!(blocked.xid, 5),
-        other => panic!("expected news, got {other:?}"),
+        other => panic!("expected a blocked report, got {other:?}"),
     }
     connection.fail("cut").await;
     agent.until_disconnected().await;
     agent.registrar.blocked(xid(6));
     let mut connection = agent.coordinator.session().await;
     connection.open().await;
-    // What was said meanwhile is old: the next frame is a registration.
+    // The report made while disconnected was dropped, so the next frame is a registration.
     registered(&agent, &mut connection, 7).await;
 }
 
@@ -383,11 +383,11 @@ async fn saga_step_cannot_register_a_branch_of_its_own_saga() {
     let (agent, mut connection, _) = attached(quick(), session_limits()).await;
     let step = Some(TransactionContext::of_step(xid(7)));
     let joined = scope(step, agent.registrar.register(registration(7, SOON))).await;
-    let refused = joined.expect_err("it would be there twice");
+    let refused = joined.expect_err("a step cannot add a branch to its saga");
     assert_eq!(refused.code, RefusalCode::Invalid);
     let text = refused.to_string();
     assert!(text.contains("make it a step of its own"), "{text}");
-    // Another transaction is its own affair.
+    // A step may still register branches of a different transaction.
     let registrar = Arc::clone(&agent.registrar);
     let registering = tokio::spawn(scope(step, async move {
         registrar.register(registration(8, SOON)).await

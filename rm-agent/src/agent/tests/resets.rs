@@ -20,7 +20,7 @@ fn name_taken(retry_after_ms: u32) -> EventBody {
     })
 }
 
-/// Opens sessions that show nothing until one shows something.
+/// Accepts the agent's next session, and returns it with the database ids that it announces.
 async fn next_session(agent: &mut Agent) -> (Connection, Vec<[u8; 16]>) {
     let mut connection = agent.coordinator.session().await;
     let announced = connection.open().await.resources.into_iter();
@@ -43,7 +43,7 @@ async fn refused_name_is_polled_until_it_is_free() {
     assert_eq!(
         agent.running.status().resources[0].state,
         ResourceState::Known,
-        "it is only a matter of time"
+        "the name will be free soon"
     );
     for answer in [name_taken(0), name_taken(0), EventBody::Accepted(Empty {})] {
         let asked = connection.next().await;
@@ -72,7 +72,7 @@ async fn recreated_database_is_announced_with_its_new_id() {
     fake.recreate(2);
     let (mut connection, mut announced) = next_session(&mut agent).await;
     if announced.is_empty() {
-        // The former one went first.
+        // The old database was withdrawn before the new one was announced.
         (connection, announced) = next_session(&mut agent).await;
     }
     assert_eq!(announced, [[2; 16]]);
@@ -97,7 +97,7 @@ async fn agent_follows_its_adopted_database_to_the_new_cluster() {
     let to = Uuid::from_bytes(CLUSTER);
     fake.leave(1, LeftoverKind::Undo, Duration::ZERO);
     fake.leave(2, LeftoverKind::Marker, Duration::ZERO);
-    let refused = adopt::hand_over(&*fake, to).await.expect("it looks");
+    let refused = adopt::hand_over(&*fake, to).await.expect("the check runs");
     let Adoption::Refused(open) = refused else {
         panic!("{refused:?}");
     };
@@ -110,7 +110,7 @@ async fn agent_follows_its_adopted_database_to_the_new_cluster() {
     let former = Some(ClusterId::from_bytes([9; 16]));
     assert_eq!(adopted, Adoption::Done { former });
     loop {
-        // Openings with the former cluster's id are on their way yet.
+        // Opening frames with the former cluster's id may still arrive.
         let mut connection = agent.coordinator.session().await;
         let open = connection.open().await;
         if open.cluster_id.as_ref() == CLUSTER && open.resources.len() == 1 {

@@ -14,7 +14,7 @@ async fn question(connection: &mut Connection) -> (u64, AskEnded) {
     }
 }
 
-/// Answers one question: 1 is open, 2 has ended, 3 was never begun.
+/// Responds to one query by each XID's last digit: 1 is open, 2 has ended, 3 was never begun.
 async fn answer(connection: &mut Connection) -> AskEnded {
     let (tag, asked) = question(connection).await;
     let states = asked
@@ -45,7 +45,7 @@ async fn sweep_purges_markers_of_ended_transactions_and_counts_orphans() {
     for number in [21, 22, 23] {
         fake.leave(number, LeftoverKind::Marker, OLD);
     }
-    // Young ones are nobody's business yet.
+    // These leftovers are too recent to be swept.
     fake.leave(32, LeftoverKind::Undo, Duration::from_secs(1));
     fake.leave(42, LeftoverKind::Marker, Duration::from_secs(1800));
     let mut agent = start(&[("stock-db", &fake)], limits, session_limits())

@@ -56,7 +56,7 @@ impl Finish for MemoryParticipant {
     ) -> BoxFuture<'a, Result<May, PhaseTwoError>> {
         let mut promises = self.promises.lock();
         let index = promises.iter().position(|promise| promise.key == branch);
-        let index = index.expect("it is one of ours");
+        let index = index.expect("the promise exists");
         let phase = match promises[index].is_pre_committed {
             true => Phase::PreCommitted,
             false => Phase::Prepared,
@@ -121,7 +121,7 @@ fn promise(number: u64, is_pre_committed: bool) -> Promise {
 }
 
 impl Fixture {
-    /// The next question.
+    /// Returns the agent's next query about the state of transactions.
     async fn question(&mut self) -> (u64, AskStanding) {
         loop {
             let request = self.connection.next().await;
@@ -133,7 +133,7 @@ impl Fixture {
         }
     }
 
-    /// What the agent says next that it has seen; its questions stay without an answer.
+    /// Returns the agent's next report on its promises, leaving its queries unanswered.
     async fn seen(&mut self) -> PromisesSeen {
         loop {
             let request = self.connection.next().await;
@@ -170,7 +170,7 @@ impl Fixture {
         .await;
     }
 
-    /// What was done since the last time.
+    /// Returns the steps taken without an order since the last call.
     fn done(&self) -> Vec<(u64, Knows, Vec<u8>)> {
         let done = std::mem::take(&mut *self.participant.done.lock());
         let done = done.into_iter();
@@ -179,13 +179,13 @@ impl Fixture {
     }
 }
 
-/// One promise in each phase; what both do about this answer.
+/// Checks how a prepared and a pre-committed promise react when the coordinator reports `state`.
 async fn assert_reaction(state: State, knows: Knows) {
     let mut f = fixture().await;
     let both = [promise(1, false), promise(2, true)];
     f.participant.promises.lock().extend(both);
     assert_eq!(f.answer(state).await, [1, 2]);
-    // What was not done yet is asked about again; by then the first round is over.
+    // The agent asks again about unfinished promises, which shows that the first round is over.
     let left = |phase| {
         let allowed = may(phase, knows);
         !matches!(allowed, May::Commit | May::Abort)
@@ -262,7 +262,7 @@ async fn waiting_promises_are_reported_until_none_remain() {
     let seen = f.seen().await;
     assert_eq!((seen.waiting, seen.impossible, seen.alone), (1, 0, 0));
     assert_eq!(seen.oldest_ms, 60_000);
-    // One more comes, and goes on by itself as nobody answers.
+    // A pre-committed promise is added. It commits on its own, because the coordinator is silent.
     f.participant.promises.lock().push(promise(2, true));
     let mut alone = 0;
     while alone == 0 {
@@ -288,7 +288,7 @@ async fn promise_unknown_to_coordinator_raises_alarm_and_stays() {
         f.until(|status| status.impossible_promises == 1).await;
         assert!(f.done().is_empty());
         assert_eq!(f.status().promises, 1);
-        // It is over once somebody has brought it in order.
+        // The alarm clears once an operator has removed the promise.
         f.participant.promises.lock().clear();
         f.until(|status| status.impossible_promises == 0).await;
     }

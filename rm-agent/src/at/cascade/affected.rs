@@ -20,7 +20,7 @@ use crate::{
 #[derive(Debug, Default)]
 pub(crate) struct Affected {
     tables: Vec<Rows>,
-    /// How often rows were added.
+    /// The number of calls of `before`, which serves as a sequence number.
     count: usize,
 }
 
@@ -36,7 +36,8 @@ struct Rows {
 struct Row {
     before: Option<RowImage>,
     after: Option<RowImage>,
-    /// When it was last found. A row is found after the rows that it references.
+    /// The sequence number at which the row was last found. A row is found after the rows that it
+    /// references.
     found: usize,
     may_be_deleted: bool,
 }
@@ -78,7 +79,7 @@ impl Affected {
 
     /// Adds the rows that the statement itself wrote, in their order.
     pub(crate) fn written(&mut self, table: &Arc<Table>, changes: &[RowChange]) {
-        // An upsert may meet a row that it has just written.
+        // An upsert may conflict with a row that it has just written.
         let mut own = HashSet::new();
         for (before, after) in changes {
             match before {
@@ -125,8 +126,8 @@ impl Affected {
 }
 
 impl Rows {
-    /// A row that was not deleted must still be there, perhaps with a new primary key. Otherwise a
-    /// row was missed, or one that existed before would be taken for a new one.
+    /// Checks that every row that was not deleted still exists, perhaps under a new primary key.
+    /// Otherwise a row was missed, or an existing row would be mistaken for a new one.
     fn check_moves(&self) -> Result<(), Error> {
         let count = |which: fn(&&Row) -> bool| self.rows.values().filter(which).count();
         let moved = count(|row| row.before.is_some() && row.after.is_none() && !row.may_be_deleted);

@@ -1,8 +1,8 @@
-//! Stores a table's [`Definition`] in a way that agents which do not know it pass over.
+//! Stores a table's [`Definition`] in a form that older agents ignore.
 //!
-//! It follows its table as another table of the same name without rows, for which they have nothing
-//! to undo. Its only column is the first of the key, and its `AS_TEXT` type name is a list of
-//! numbers:
+//! The definition follows its table as a second table with the same name and no rows, so older
+//! agents have nothing to undo for it. Its only column is the first key column, whose `AS_TEXT`
+//! type name holds a list of numbers:
 //!
 //! ```text
 //! format=1, oid, oid of undo_log, newest partition, sum of oids, sum of files, last column,
@@ -36,7 +36,7 @@ pub(super) fn carrier(table: &UndoTable) -> Option<UndoTable> {
     })
 }
 
-/// Replaces each carrier with a definition in the table before it.
+/// Converts each carrier table to the definition of the table that precedes it.
 pub(super) fn attach(stored: Vec<UndoTable>) -> Result<Vec<UndoTable>, DecodeError> {
     let mut tables: Vec<UndoTable> = Vec::with_capacity(stored.len());
     for table in stored {

@@ -1,4 +1,4 @@
-//! Reads the parts of an undo record, and refuses what is truncated or out of range.
+//! Reads the parts of an undo record, and rejects truncated or out-of-range input.
 
 use std::sync::Arc;
 
@@ -81,7 +81,7 @@ impl Input {
         u32::try_from(self.number()?).map_err(|_| ROW_ORDER)
     }
 
-    /// What differs from this image.
+    /// Reads a list of changed columns and applies it to a copy of `from`.
     pub(super) fn changed(&mut self, from: &RowImage) -> Result<RowImage, DecodeError> {
         let width = from.values.len();
         let mut image = from.clone();
@@ -124,7 +124,8 @@ impl Input {
         Ok(Some(RowHistory { began, states }))
     }
 
-    /// A counted list. Nothing is allocated for a count before its items are there.
+    /// Reads a length-prefixed list. Memory is allocated as items are read, not for the claimed
+    /// length.
     pub(super) fn list<T>(
         &mut self,
         limit: usize,

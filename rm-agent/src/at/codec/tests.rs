@@ -208,7 +208,7 @@ fn large_records_are_compressed_and_read_back() {
     assert_eq!(
         pack(record().encode()),
         record().encode(),
-        "small ones are not"
+        "small records are not compressed"
     );
     for length in [1, 3, 5, packed.len() / 2, packed.len() - 1] {
         assert!(UndoRecord::decode(&packed[..length]).is_err(), "{length}");

@@ -73,7 +73,8 @@ fn only_changed_unique_values_are_locked() {
     let other = row(&[Some(b"1"), Some(b"x"), Some(b"q")]);
     let renamed = row(&[Some(b"1"), Some(b"y"), Some(b"p")]);
     let unnamed = row(&[Some(b"1"), None, Some(b"p")]);
-    // The row, and the index whose values are not known and depend on the last column.
+    // Two keys: the row's, and that of the index without known values, which depends on the last
+    // column.
     assert_eq!(keys(&table, Some(&old), Some(&other)), 2);
     assert_eq!(keys(&table, Some(&old), Some(&renamed)), 3);
     assert_eq!(keys(&table, Some(&old), Some(&unnamed)), 2);
@@ -134,7 +135,7 @@ fn foreign_key_takes_a_shared_lock_on_the_referenced_value() {
     assert_eq!(inserted.shared.len(), 1);
     let came = lock(&parent, None, Some(&seven));
     assert!(came.exclusive.is_superset(&inserted.shared));
-    // It stays, whatever else becomes of it.
+    // Changing the parent's other columns does not conflict with a reference to it.
     let changed = lock(&parent, Some(&seven), Some(&renamed));
     assert!(changed.exclusive.is_disjoint(&inserted.shared));
     assert_eq!(

@@ -26,12 +26,12 @@ use crate::at::{
     token::{Token, TokenKind},
 };
 
-/// The single statements of a text, if it has several.
+/// Splits a text into its statements, if it has more than one.
 pub(crate) fn split(sql: &str) -> Option<Vec<&str>> {
     split_by(sql, tokenize)
 }
 
-/// Reads a statement text.
+/// Analyzes one statement.
 pub(crate) fn analyse(sql: &str) -> Result<Analysis, Unsupported> {
     match Reader::new(sql, tokenize, MySqlDialect {})? {
         Some(reader) => nesting::read(&reader.tokens, || reader.read()),
@@ -134,7 +134,7 @@ impl Reader<'_> {
             if let OwnValue::LastInsertId(column) | OwnValue::Kept(column) = own {
                 write.assigned.retain(|name| name != column);
             }
-            // `id = LAST_INSERT_ID(id)` changes nothing but what the driver is told.
+            // `id = LAST_INSERT_ID(id)` changes only the insert id that the driver receives.
             if let OwnValue::LastInsertId(_) = own {
                 uses.functions.retain(|name| name != "last_insert_id");
             }
@@ -193,7 +193,8 @@ impl Reader<'_> {
         })
     }
 
-    /// What it does on a conflict, the columns that it assigns then, and where its rows end.
+    /// Returns the INSERT's conflict action, the columns that it assigns on a conflict, and the
+    /// offset at which its rows end.
     fn conflict(
         &self,
         insert: &Insert,
@@ -234,7 +235,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Where `AS new` begins, behind the rows and before the token `until`.
+    /// Returns the offset of `AS new`, which follows the rows and precedes the token `until`.
     fn alias(&self, until: Option<usize>) -> Result<usize, Unsupported> {
         let before = &self.tokens[..until.unwrap_or(self.tokens.len())];
         let mut words = before.iter().rev();
@@ -243,7 +244,7 @@ impl Reader<'_> {
     }
 }
 
-/// The columns that these assign, with their table's name if they say it.
+/// Returns the assigned columns, each with its table qualifier, if any.
 pub(super) fn assigned(
     assignments: &[Assignment],
 ) -> Result<Vec<(Option<String>, String)>, Unsupported> {
@@ -316,7 +317,7 @@ pub(super) fn plain_table(factor: &TableFactor) -> Result<(TableName, String), U
         partitions,
         json_path: None,
         sample: None,
-        // They go along with the table's name, wherever it is read.
+        // Index hints are allowed: they are copied with the table's name wherever it is used.
         index_hints: _,
     } = factor
     else {

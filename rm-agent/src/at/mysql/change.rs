@@ -62,7 +62,7 @@ impl Reader<'_> {
         Ok(write)
     }
 
-    /// Read once more, with parameters that have numbers.
+    /// Finds escrow deltas by parsing the statement again with numbered parameters.
     fn deltas(&self) -> Deltas {
         let mut text = String::with_capacity(self.sql.len() + 16);
         let (mut from, mut number) = (0, 0);
@@ -85,7 +85,7 @@ impl Reader<'_> {
         }
     }
 
-    /// The values of the assignments from this token on.
+    /// Returns the assigned values, starting at the token `from`.
     fn values(&self, from: usize, end: usize, count: usize) -> Result<Vec<Assigned>, Unsupported> {
         let until = self.tokens.partition_point(|t| t.span.start < end);
         let parts = self.tokens[from..until].split(|t| t.is_symbol(',') && t.depth == 0);
@@ -145,7 +145,7 @@ impl Reader<'_> {
             !delete.order_by.is_empty(),
             delete.limit.is_some(),
         ];
-        // DELETE a FROM a JOIN b, DELETE FROM a USING a JOIN b.
+        // The forms with joins are `DELETE a FROM a JOIN b` and `DELETE FROM a USING a JOIN b`.
         let (tables, name, first) = match (from.as_slice(), &delete.using, delete.tables.as_slice())
         {
             ([tables], None, [name]) if self.word_at(2, "FROM") => (tables, Some(name), 3),
@@ -192,7 +192,8 @@ impl Reader<'_> {
         Ok(write)
     }
 
-    /// The clauses of an UPDATE or DELETE, of which the parser has seen those in `seen`.
+    /// Locates the WHERE, ORDER BY and LIMIT clauses of an UPDATE or DELETE. `seen` says which of
+    /// them the parser found.
     fn change(
         &self,
         kind: WriteKind,
@@ -242,7 +243,7 @@ impl Reader<'_> {
     }
 }
 
-/// Several tables have no common order.
+/// Refuses ORDER BY and LIMIT with a join, because several tables have no common order.
 fn refuse_ordered_join(write: &Write) -> Result<(), Unsupported> {
     if write.joins && (write.order.is_some() || write.limit.is_some()) {
         return Err(Unsupported::new(
@@ -268,7 +269,7 @@ fn written(
     }
 }
 
-/// The table of this name or alias among joined ones.
+/// Finds the joined table with this name or alias.
 fn factor_named(tables: &TableWithJoins, name: &str) -> Result<(TableName, String), Unsupported> {
     let joined = tables.joins.iter().map(|join| &join.relation);
     std::iter::once(&tables.relation)

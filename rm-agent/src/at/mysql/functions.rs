@@ -13,8 +13,8 @@ use super::{
 };
 use crate::at::statement::Unsupported;
 
-/// Built-in functions that neither write nor lock. Whatever is not here may be a
-/// stored or loadable function.
+/// Built-in functions that neither write nor lock. Any other name may be a stored or loadable
+/// function.
 const HARMLESS: &[&str] = &[
     "abs",
     "acos",
@@ -269,7 +269,7 @@ const HARMLESS: &[&str] = &[
     "yearweek",
 ];
 
-/// The same on MariaDB alone.
+/// Harmless built-in functions that only MariaDB has.
 const HARMLESS_ON_MARIADB: &[&str] = &[
     "chr",
     "crc32c",
@@ -291,7 +291,7 @@ const HARMLESS_ON_MARIADB: &[&str] = &[
     "to_char",
 ];
 
-/// The same on MySQL alone.
+/// Harmless built-in functions that only MySQL has.
 const HARMLESS_ON_MYSQL: &[&str] = &[
     "any_value",
     "bin_to_uuid",
@@ -317,13 +317,13 @@ const HARMLESS_ON_MYSQL: &[&str] = &[
     "vector_to_string",
 ];
 
-/// Whether this function, by its name in small letters, is known to be harmless.
-/// `LAST_INSERT_ID` is when it has no argument.
+/// Whether the function with this lowercase name is known to be harmless. `LAST_INSERT_ID` is
+/// harmless only without an argument.
 pub(crate) fn is_harmless(name: &str, has_arguments: bool) -> bool {
     HARMLESS.contains(&name) || name == "last_insert_id" && !has_arguments
 }
 
-/// Whether a function that not every server has is known to be harmless on MySQL, or else on MariaDB.
+/// Whether a server-specific function is known to be harmless on MySQL (`on_mysql`) or on MariaDB.
 pub(crate) fn is_harmless_on_server(name: &str, on_mysql: bool) -> bool {
     let there = if on_mysql {
         HARMLESS_ON_MYSQL
@@ -354,7 +354,7 @@ const AGGREGATES: &[&str] = &[
     "variance",
 ];
 
-/// Whether its rows are not rows of the table.
+/// Whether the query groups, aggregates or deduplicates, so that its rows are not table rows.
 pub(super) fn groups(select: &Select) -> bool {
     struct Aggregates;
     impl Visitor for Aggregates {
@@ -382,7 +382,7 @@ pub(super) fn groups(select: &Select) -> bool {
         || select.projection.visit(&mut Aggregates).is_break()
 }
 
-/// Looks through a statement. Returns what it names.
+/// Walks a statement and returns the tables and functions that it uses.
 pub(super) fn inspect(statement: &Statement) -> Result<Uses, Unsupported> {
     let mut finder = Finder::default();
     match statement.visit(&mut finder) {

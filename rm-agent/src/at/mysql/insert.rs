@@ -16,25 +16,25 @@ use crate::at::{
 /// The columns and rows of an INSERT.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct InsertParts {
-    /// The columns that it names; `None`: all that are visible.
+    /// The column list, or `None` for all visible columns.
     pub(crate) columns: Option<Vec<String>>,
-    /// `None`: a query gives the rows.
+    /// The literal rows, or `None` if a query supplies the rows.
     pub(crate) rows: Option<Vec<Vec<Cell>>>,
     pub(crate) conflict: OnConflict,
-    /// It gives the new row a name, as MariaDB does not: `AS new`.
+    /// Whether the statement has a row alias (`AS new`), which MariaDB does not support.
     pub(crate) names_new_row: bool,
-    /// ON DUPLICATE KEY UPDATE: columns that get their own value.
+    /// The assignments in ON DUPLICATE KEY UPDATE that give a column its own value.
     pub(crate) own: Vec<OwnValue>,
 }
 
-/// An assignment in ON DUPLICATE KEY UPDATE that is there for its effect on the result.
+/// An assignment in ON DUPLICATE KEY UPDATE that is written only for its effect on the result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum OwnValue {
-    /// `id = VALUES(id)`, `id = new.id`: the value with which the row was met.
+    /// `id = VALUES(id)` or `id = new.id`: assigns the value that caused the conflict.
     OfNewRow(String),
-    /// `id = LAST_INSERT_ID(id)`: the one that it has, of which the driver is told.
+    /// `id = LAST_INSERT_ID(id)`: keeps the value, and reports it to the driver.
     LastInsertId(String),
-    /// `id = id`: nothing is to change.
+    /// `id = id`: changes nothing.
     Kept(String),
 }
 
@@ -42,12 +42,12 @@ pub(crate) enum OwnValue {
 #[derive(Debug, Default)]
 pub(super) struct NewRow {
     name: Option<String>,
-    /// Its names of columns, and which ones they are.
+    /// Each column alias, with the column that it refers to.
     columns: Vec<(String, String)>,
 }
 
 impl NewRow {
-    /// `columns`: those that the INSERT names.
+    /// `columns` is the INSERT's column list.
     pub(super) fn of(insert: &Insert, columns: Option<&[String]>) -> Self {
         let Some(alias) = &insert.insert_alias else {
             return Self::default();
@@ -60,7 +60,7 @@ impl NewRow {
         }
     }
 
-    /// The column whose new value this is.
+    /// Returns the column whose new value the expression refers to, if any.
     fn column(&self, value: &Expr) -> Option<String> {
         let name = match value {
             Expr::Identifier(name) => ident(name),
@@ -71,7 +71,7 @@ impl NewRow {
             _ => return None,
         };
         if self.columns.is_empty() {
-            // Without the row's name it is the column of the row that was met.
+            // Without the row alias, a name refers to the column of the existing row.
             return matches!(value, Expr::CompoundIdentifier(_)).then_some(name);
         }
         let mut columns = self.columns.iter();
@@ -80,7 +80,7 @@ impl NewRow {
     }
 }
 
-/// Reads such an assignment.
+/// Recognizes an assignment that gives a column its own value.
 pub(super) fn own_value(assignment: &Assignment, new: &NewRow) -> Option<OwnValue> {
     let AssignmentTarget::ColumnName(target) = &assignment.target else {
         return None;
@@ -118,16 +118,16 @@ pub(super) fn own_value(assignment: &Assignment, new: &NewRow) -> Option<OwnValu
     }
 }
 
-/// What it does with a row that meets a unique value.
+/// What an INSERT does with a row that conflicts on a unique key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum OnConflict {
-    /// Fails.
+    /// The statement fails.
     Fail,
-    /// IGNORE: leaves it out.
+    /// IGNORE: skips the row.
     Ignore,
-    /// ON DUPLICATE KEY UPDATE: changes the row that it meets. Where its assignments begin.
+    /// ON DUPLICATE KEY UPDATE: updates the existing row. Holds the offset of the assignments.
     Update(usize),
-    /// REPLACE: deletes the rows that it meets. Where the word stands.
+    /// REPLACE: deletes the conflicting rows. Holds the span of the keyword.
     Replace(Range<usize>),
 }
 
@@ -144,13 +144,13 @@ pub(crate) struct Cell {
 pub(crate) enum CellKind {
     /// DEFAULT or NULL.
     Absent,
-    /// Constants, parameters and arithmetic: reads the same each time.
+    /// Constants, parameters and arithmetic, which evaluate to the same value each time.
     Plain,
     /// Anything else.
     Other,
 }
 
-/// Reads the values. `end`: where the rows end in the text.
+/// Extracts the columns and rows of an INSERT. `end` is the offset at which its rows end.
 pub(super) fn insert_parts(
     reader: &Reader<'_>,
     insert: &Insert,
@@ -202,7 +202,7 @@ fn row_of_set(reader: &Reader<'_>, until: usize) -> Result<Vec<Cell>, Unsupporte
     cells.collect()
 }
 
-/// The rows after VALUES, of which the parser has seen so many.
+/// Extracts the rows after VALUES. `parsed` is the number of rows that the parser found.
 fn rows(reader: &Reader<'_>, until: usize, parsed: usize) -> Result<Vec<Vec<Cell>>, Unsupported> {
     let word = reader.find(1, "VALUES").or_else(|| reader.find(1, "VALUE"));
     let word = word.ok_or_else(|| reader.parser_mismatch())?;
@@ -244,7 +244,7 @@ fn cell(reader: &Reader<'_>, tokens: &[Token]) -> Result<Cell, Unsupported> {
         && (first.is_word(reader.sql, "DEFAULT") || first.is_word(reader.sql, "NULL"));
     let plain = tokens.iter().all(|token| match token.kind {
         TokenKind::Parameter | TokenKind::Number => true,
-        // X'61' and b'1' are texts here and numbers there.
+        // X'61' and b'1' are strings or numbers depending on the context, so they are not plain.
         TokenKind::Text => reader.sql[token.span.clone()].starts_with(['\'', '"']),
         TokenKind::Symbol(symbol) => matches!(symbol, '+' | '-' | '*'),
         TokenKind::Word => token.is_word(reader.sql, "TRUE") || token.is_word(reader.sql, "FALSE"),

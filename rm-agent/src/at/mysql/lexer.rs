@@ -67,7 +67,7 @@ fn number(text: &mut Scanner<'_>, start: usize) {
 fn word(text: &mut Scanner<'_>, start: usize) -> Result<(), LexError> {
     text.take_while(in_word);
     let word = &text.bytes[start..text.at];
-    // Only these prefixes touch the quote that follows without a space.
+    // Only these prefixes form one token with a quote that directly follows.
     if text.peek(0) == b'\'' && matches!(word, b"b" | b"B" | b"x" | b"X" | b"n" | b"N") {
         text.quoted(b'\'', true)?;
         text.push(TokenKind::Text, start);
@@ -81,7 +81,7 @@ fn line_comment(text: &mut Scanner<'_>) {
     text.take_while(|b| b != b'\n');
 }
 
-/// Comments do not nest. Those that the database runs are refused.
+/// Skips a block comment, which cannot nest. Executable comments are refused.
 fn block_comment(text: &mut Scanner<'_>) -> Result<(), LexError> {
     if text.peek(2) == b'!' || (text.peek(2) == b'M' && text.peek(3) == b'!') {
         return Err(LexError("an executable comment (/*! … */)"));

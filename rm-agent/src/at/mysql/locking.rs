@@ -13,12 +13,12 @@ use crate::at::{
     statement::{LockedTable, Unsupported, Wait},
 };
 
-/// One locking clause. MySQL takes several, each for its own tables.
+/// One locking clause. MySQL accepts several, each for its own tables.
 pub(super) struct LockingClause {
-    /// The tables behind OF, quoted and in small letters; empty: all.
+    /// The tables after OF, quoted and in lowercase. Empty means all tables.
     of: Vec<String>,
     wait: Wait,
-    /// The index of the token after it.
+    /// The index of the first token after the clause.
     next: usize,
 }
 
@@ -58,7 +58,7 @@ impl Reader<'_> {
         Some(LockingClause { of, wait, next })
     }
 
-    /// `None` if the query has no locking clause.
+    /// Analyzes a locking read. Returns `None` if the query has no locking clause.
     pub(super) fn locking_read(&self) -> Result<Option<Locking>, Unsupported> {
         let Some(start) = (0..self.tokens.len()).find(|&i| self.locking_clause(i).is_some()) else {
             return Ok(None);
@@ -133,7 +133,7 @@ fn locked_tables(
     Ok(tables)
 }
 
-/// Collects what is joined, also inside parentheses.
+/// Collects the joined table factors, including those in parentheses.
 fn flatten<'a>(from: &'a TableWithJoins, factors: &mut Vec<&'a TableFactor>) {
     let joined = from.joins.iter().map(|join| &join.relation);
     for factor in std::iter::once(&from.relation).chain(joined) {

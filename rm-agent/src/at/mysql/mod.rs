@@ -14,12 +14,12 @@ pub(crate) mod view;
 /// `sql_select_limit` silently drops rows.
 pub(crate) const NO_LIMIT: &str = "LIMIT 18446744073709551615";
 
-/// A name in backticks.
+/// Quotes a name with backticks.
 pub(crate) fn quote(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
 }
 
-/// `` `schema`.`table` ``.
+/// Quotes a qualified name as `` `schema`.`table` ``.
 pub(crate) fn quote_qualified(schema: &str, name: &str) -> String {
     format!("{}.{}", quote(schema), quote(name))
 }

@@ -9,10 +9,10 @@ use crate::at::{
     statement::{LockedTable, TableName, Unsupported, Wait, WriteKind},
 };
 
-/// What a statement text is.
+/// The classification of a statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Analysis {
-    /// Changes and locks nothing: runs untouched.
+    /// A statement that changes and locks nothing, and runs unmodified.
     Read(Uses),
     /// `SELECT … FOR UPDATE` and its weaker form.
     Locking(Locking),
@@ -20,12 +20,12 @@ pub(crate) enum Analysis {
     Write(Box<Write>),
 }
 
-/// What a statement names.
+/// The tables and functions that a statement uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Uses {
     /// Tables and views.
     pub(crate) tables: Vec<TableName>,
-    /// Functions that are not known to be harmless, in small letters.
+    /// Functions that are not known to be harmless, in lowercase.
     pub(crate) functions: Vec<String>,
 }
 
@@ -36,7 +36,7 @@ pub(crate) struct Locking {
     pub(crate) expected: Expected,
     pub(crate) uses: Uses,
     pub(crate) wait: Wait,
-    /// Where further output columns go.
+    /// The offset at which extra output columns are inserted.
     pub(crate) select_list_end: usize,
     pub(crate) end: usize,
 }
@@ -52,8 +52,8 @@ pub(crate) struct Clause {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Assigned {
     pub(crate) clause: Clause,
-    /// The names in it, in small letters, if it is made of nothing but names, constants,
-    /// parameters and operators: then it reads the same each time.
+    /// The lowercase names in the value, if it consists only of names, constants, parameters and
+    /// operators, and therefore evaluates the same each time.
     pub(crate) names: Option<Vec<String>>,
 }
 
@@ -68,7 +68,7 @@ pub(crate) struct Write {
     pub(crate) assigned: Vec<String>,
     /// UPDATE: their values, in the same order.
     pub(crate) values: Vec<Assigned>,
-    /// UPDATE: the columns, in small letters, that it only adds to or takes from.
+    /// UPDATE: the lowercase columns that it only increments or decrements.
     pub(crate) deltas: Deltas,
     pub(crate) expected: Expected,
     pub(crate) uses: Uses,
@@ -88,7 +88,7 @@ pub(crate) struct Write {
     pub(crate) insert: Option<InsertParts>,
 }
 
-/// What to say about a statement that its first word rules out.
+/// Returns the refusal for a statement that its first keyword rules out.
 pub(super) fn refused_by_name(word: &str) -> Unsupported {
     match word {
         "SAVEPOINT" | "RELEASE" => Unsupported::new(

@@ -3,7 +3,7 @@
 use super::{lexer::tokenize, quote};
 use crate::at::token::TokenKind;
 
-/// How values of a column travel. The numbers are stored in undo records.
+/// How a column's values are transferred. The numbers are stored in undo records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
 pub(crate) enum Class {
@@ -21,13 +21,13 @@ pub(crate) enum Class {
     Text = 0x4d00_0006,
     /// Bytes.
     Bytes = 0x4d00_0007,
-    /// `ENUM`, `SET`, `BIT` and `YEAR`, as the number behind them.
+    /// `ENUM`, `SET`, `BIT` and `YEAR`, as their underlying number.
     Number = 0x4d00_0008,
     /// `UUID`, `INET4` and `INET6`, as texts.
     Literal = 0x4d00_0009,
-    /// No column: what tells two of an index's values apart.
+    /// Not a real column: the collation weight by which an index compares values.
     Weight = 0x4d00_000a,
-    /// MySQL's `JSON`, as a text; MariaDB's is a text by itself.
+    /// MySQL's `JSON`, as text. In MariaDB, `JSON` is already a text type.
     Json = 0x4d00_000b,
 }
 
@@ -78,8 +78,8 @@ impl Class {
         .find(|class| *class as u32 == number)
     }
 
-    /// The expression that shows a value without loss. `column` is written as the
-    /// statement refers to it; `signature` is that of [`signature`].
+    /// Returns the SQL expression that reads a value losslessly. `column` is written as the
+    /// statement refers to it, and `signature` comes from [`signature`].
     pub(crate) fn output(self, column: &str, signature: &str) -> String {
         match self {
             Self::Signed
@@ -117,7 +117,8 @@ impl Class {
     }
 }
 
-/// All that says how a column's values read: its type, character set and collation.
+/// Combines everything that determines how a column's values are interpreted: type, character set
+/// and collation.
 pub(crate) fn signature(
     column_type: &str,
     charset: Option<&str>,
@@ -129,8 +130,8 @@ pub(crate) fn signature(
     }
 }
 
-/// The number behind a value of this ENUM or SET type, even if the value has become a plain string,
-/// as it does in a UNION on MySQL 8.0. `None` for other types.
+/// Returns an SQL expression for the underlying number of an ENUM or SET value. It works even if
+/// the value has become a plain string, as it does in a UNION on MySQL 8.0. `None` for other types.
 pub(crate) fn member_number(value: &str, signature: &str) -> Option<String> {
     let (kind, _) = signature.split_once('(')?;
     // The catalog shows some characters as question marks.
@@ -153,14 +154,14 @@ pub(crate) fn member_number(value: &str, signature: &str) -> Option<String> {
     ))
 }
 
-/// The expression whose bytes are equal when a unique index holds two values of a
-/// character column for equal. `prefix`: how many characters the index looks at.
+/// Returns an SQL expression whose bytes are equal whenever a unique index treats two values of a
+/// character column as equal. `prefix` is the index's prefix length in characters.
 pub(crate) fn weight(column: &str, prefix: Option<u64>) -> String {
     let column = quote(column);
     let text = match prefix {
         Some(length) => format!("LEFT({column}, {length})"),
         None => column,
     };
-    // Most collations do not look at spaces at the end.
+    // Most collations ignore trailing spaces.
     format!("WEIGHT_STRING(RTRIM({text}))")
 }

@@ -38,11 +38,12 @@ const NOT_CALLS: &[&str] = &[
     "varchar",
 ];
 
-/// Functions that have FROM between their arguments.
+/// Functions that take the keyword FROM between their arguments.
 const WITH_FROM: &[&str] = &["extract", "substr", "substring", "trim"];
 
-/// The tables and functions of a view. Unqualified tables are usually WITH queries. `foreign`: the
-/// view's database, if it is not the connection's; its stored functions are named with it.
+/// Returns the tables and functions that a view uses. Unqualified tables are usually WITH queries.
+/// `foreign` is the view's database if it differs from the connection's, and qualifies the view's
+/// stored functions.
 pub(crate) fn uses(definition: &str, foreign: Option<&str>) -> Result<Uses, Unsupported> {
     let mut uses = Uses::default();
     let Some(reader) = Reader::new(definition, tokenize, MySqlDialect {})? else {
@@ -64,7 +65,7 @@ pub(crate) fn uses(definition: &str, foreign: Option<&str>) -> Result<Uses, Unsu
 }
 
 impl Reader<'_> {
-    /// The function whose name begins at `index`, in small letters, unless it is harmless.
+    /// Returns the lowercase name of the function that is called at `index`, unless it is harmless.
     fn called_at(&self, index: usize, foreign: Option<&str>) -> Option<String> {
         if index > 0 && self.symbol_at(index - 1, '.') {
             return None;
@@ -76,7 +77,7 @@ impl Reader<'_> {
         }
         let depth = self.tokens[open].depth;
         let close = (open + 1..self.tokens.len()).find(|&at| self.tokens[at].depth == depth)?;
-        // The columns of a WITH query: name(a, b) as (…).
+        // This is the column list of a WITH query, `name(a, b) as (…)`, not a call.
         if self.word_at(close + 1, "AS") && self.symbol_at(close + 2, '(') {
             return None;
         }

@@ -8,7 +8,7 @@ use sqlparser::ast::{
 use super::RowSelection;
 use crate::at::names::identifier;
 
-/// What a statement names, and with how many rows it has missed none of it.
+/// The rows that a statement names, and how many rows it must affect to have missed none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Expected {
     pub(crate) which: RowSelection,
@@ -16,7 +16,7 @@ pub(crate) struct Expected {
 }
 
 impl Expected {
-    /// Of a statement that writes.
+    /// The expectation for an INSERT, UPDATE or DELETE.
     pub(crate) fn of(statement: &Statement) -> Self {
         match statement {
             Statement::Insert(insert) => Self::of_insert(insert),
@@ -32,7 +32,7 @@ impl Expected {
         }
     }
 
-    /// Of a statement that looks for rows.
+    /// The expectation for a statement that searches for rows with this condition.
     pub(crate) fn of_condition(condition: Option<&Expr>) -> Self {
         Self {
             which: RowSelection::Sought,
@@ -48,13 +48,13 @@ impl Expected {
             || insert.ignore
             || matches!(insert.or, Some(SqliteOnConflict::Ignore));
         let rows = match insert.source.as_ref().map(|source| &*source.body) {
-            // A constraint may leave rows out as well, whatever the statement says.
+            // A constraint's own conflict clause may also skip rows, whatever the statement says.
             Some(SetExpr::Values(values)) => values.rows.len(),
             Some(_) if leaves_out => usize::MAX,
             Some(_) => 0,
             None => 1,
         };
-        // Whether it changes a row that it meets may depend on what that one holds.
+        // Whether an upsert updates a conflicting row may depend on that row's contents.
         let updates = matches!(&insert.on, Some(OnInsert::OnConflict(on))
             if matches!(on.action, OnConflictAction::DoUpdate(_)));
         let which = if updates {
@@ -87,7 +87,7 @@ fn listed(condition: &Expr) -> usize {
             negated: false,
             ..
         } => list.len(),
-        // As many as the array has elements.
+        // The array's length is unknown here.
         Expr::AnyOp {
             compare_op: BinaryOperator::Eq,
             ..
@@ -96,7 +96,8 @@ fn listed(condition: &Expr) -> usize {
     }
 }
 
-/// What stands between the ORs of a condition. They may be many, each a step deeper in the tree.
+/// Returns the operands of a chain of ORs. This is iterative because each OR adds a level to the
+/// tree, and there may be many.
 pub(super) fn alternatives(condition: &Expr) -> Vec<&Expr> {
     let (mut all, mut rest) = (Vec::new(), condition);
     while let Expr::BinaryOp {
@@ -113,8 +114,8 @@ pub(super) fn alternatives(condition: &Expr) -> Vec<&Expr> {
     all
 }
 
-/// The rows that must not be there, or must, for an INSERT … SELECT to make any: the condition on
-/// its own table in `WHERE NOT EXISTS (SELECT … FROM the table WHERE …)`.
+/// For `INSERT … SELECT … WHERE [NOT] EXISTS (SELECT … FROM target WHERE …)`, returns the inner
+/// condition. It names the rows whose presence or absence decides whether anything is inserted.
 pub(super) fn looked_up(insert: &Insert) -> Option<&Expr> {
     let TableObject::TableName(table) = &insert.table else {
         return None;

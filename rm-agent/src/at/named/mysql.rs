@@ -24,19 +24,19 @@ use crate::at::{
 /// A query for the rows that a statement names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NamedImages {
-    /// Takes all the user's parameters.
+    /// The query's text, which takes all the parameters of the user's statement.
     pub(crate) sql: String,
     pub(crate) parameters: usize,
-    /// Which columns of the table's images it shows: of the rows that are named.
+    /// The image columns that the query returns for each named row.
     pub(crate) shown: Vec<usize>,
-    /// Behind them: of a row that is there and has the same value in a unique index. NULLs: there is
-    /// none.
+    /// The image columns that follow them, of an existing row with the same value in a unique
+    /// index. They are NULL if there is no such row.
     pub(crate) found: Vec<usize>,
 }
 
-/// Makes the query. `visible`: the columns that an INSERT without a list gives values; `row`: those
-/// of images that a row's own lock is made of. `None`: the text gives no key or value of a unique
-/// index as a whole.
+/// Builds the query. `visible` lists the columns that an INSERT without a column list fills, and
+/// `row` the image columns that form a row's own lock key. Returns `None` if the statement gives no
+/// complete primary key or unique value.
 pub(crate) fn named_images(
     sql: &str,
     which: RowSelection,
@@ -71,7 +71,7 @@ fn read(
     if !covers(&table.key) {
         let mut outgoing = table.outgoing.iter();
         if indexes.is_empty() {
-            // The row that it refers to may be missing.
+            // The row that a foreign key references may be missing.
             let refers = which == RowSelection::Made && outgoing.any(|key| covers(&key.columns));
             return refers.then(|| NamedImages {
                 sql: query.sql(),
@@ -80,8 +80,7 @@ fn read(
                 found,
             });
         }
-        // The row that has the value now may be another one than the statement looks for, and be
-        // that one again.
+        // Also find the row that has the unique value now: an undo may change which row has it.
         if which == RowSelection::Sought {
             found = row.to_vec();
             query.find(table, &indexes, row);
@@ -95,18 +94,20 @@ fn read(
     })
 }
 
-/// The parts of a query.
+/// The parts of the query under construction.
 struct Query {
     with: String,
     outputs: Vec<String>,
     from: String,
     condition: String,
-    /// Only where it looks at rows: they are read as they are, not as the transaction saw them first.
+    /// Set only if the query reads table rows, which must be the latest versions instead of the
+    /// transaction's snapshot.
     lock: &'static str,
 }
 
 impl Query {
-    /// Shows these columns of the rows that have the same values in one of these indexes.
+    /// Extends the query to return `columns` of the existing rows that have the same values in one
+    /// of `indexes`.
     fn find(&mut self, table: &Table, indexes: &[&[usize]], columns: &[usize]) {
         let outputs = columns.iter().map(|&column| &table.columns[column]);
         let outputs = outputs.map(|column| output(column, "accede_found"));
@@ -142,7 +143,7 @@ impl Query {
     }
 }
 
-/// Whether row locks are made of this column.
+/// Whether this column is part of any lock key.
 fn is_locked(table: &Table, position: usize) -> bool {
     let unique = table.unique.iter().map(|index| &index.columns);
     let outgoing = table.outgoing.iter().map(|key| &key.columns);
@@ -150,24 +151,24 @@ fn is_locked(table: &Table, position: usize) -> bool {
     table.key.contains(&position) || others.any(|columns| columns.contains(&position))
 }
 
-/// The table's own column that a column of its images shows.
+/// Returns the table column from which an image column is derived.
 fn base(table: &Table, position: usize) -> Option<usize> {
     let column = &table.columns[position];
     if column.type_oid != Class::Weight as u32 {
         return Some(position);
     }
-    // The only name in its expression.
+    // A weight's expression names exactly one column.
     let is_in = |base: &table::Column| column.type_name.contains(&quote(&base.name));
     table.columns.iter().position(is_in)
 }
 
-/// What the text gives of a row.
+/// The values that the statement gives for one row.
 type Row<'a> = Vec<Option<&'a Given>>;
 
-/// The rows with those of their columns that row locks are made of.
+/// The named rows, restricted to the columns that are part of lock keys.
 struct Rows<'a> {
     source: Option<Selected>,
-    /// In the order of the text.
+    /// The columns' positions, in the order in which the statement gives them.
     columns: Vec<usize>,
     rows: Vec<Row<'a>>,
 }
@@ -214,8 +215,9 @@ impl<'a> Rows<'a> {
         })
     }
 
-    /// The columns in groups, each a table of its own that all others are combined with: a parameter
-    /// that several rows have in common can appear in the text only once.
+    /// Splits the columns into groups, each of which becomes a derived table that is cross-joined
+    /// with the others. This is needed because a parameter that several rows share can appear only
+    /// once in the text.
     fn groups(&self) -> Vec<(Vec<usize>, &[Row<'a>])> {
         let parameter = |row: usize, column: usize| self.rows.get(row)?[column]?.parameter;
         let first = |column: usize| {
@@ -298,13 +300,13 @@ impl<'a> Rows<'a> {
 
 /// The query that gives an INSERT its rows.
 struct Selected {
-    /// Its part of a WITH clause, as `accede_source`.
+    /// The query as the WITH item `accede_source`.
     part: String,
     parameters: usize,
 }
 
 impl Selected {
-    /// `None` if its parameters, which have numbers, are not written in their order.
+    /// Returns `None` if the numbered parameters do not appear in ascending order.
     fn new(query: &str, columns: usize) -> Option<Self> {
         let dialect = MySqlDialect {};
         let mut tokenizer = Tokenizer::new(&dialect, query).with_unescape(false);
@@ -329,8 +331,8 @@ impl Selected {
     }
 }
 
-/// A value behind so many parameters of the text. It takes those before its own, too, of which
-/// nothing is needed. `None` if its own one is taken already.
+/// Renders a value after `taken` parameters have been consumed. The SQL also consumes, and ignores,
+/// any parameters before the value's own. Returns `None` if that one was already consumed.
 fn render_value(value: Option<&Given>, taken: &mut usize) -> Option<String> {
     let Some(value) = value else {
         return Some("NULL".to_owned());
@@ -345,18 +347,18 @@ fn render_value(value: Option<&Given>, taken: &mut usize) -> Option<String> {
         0 => text,
         _ => {
             let skipped = vec!["ISNULL(?) >= 0"; skipped].join(" AND ");
-            // In an IF a parameter may lose its character set.
+            // Use CASE, because a parameter inside IF may lose its character set.
             format!("CASE WHEN {skipped} THEN {text} END")
         }
     })
 }
 
-/// The expression that shows a column as images of stored rows do. `of`: where it comes from.
+/// Returns the expression that reads a column of the relation `of` in the format of row images.
 fn output(column: &table::Column, of: &str) -> String {
     let name = format!("{of}.{}", quote(&column.name));
     let class = Class::from_number(column.type_oid).unwrap_or(Class::Bytes);
     if class == Class::Weight {
-        // The only name in backticks in it is the column's.
+        // The only backtick-quoted name in a weight's expression is the column's.
         return column.type_name.replacen('`', &format!("{of}.`"), 1);
     }
     if let Some(number) = member_number(&name, &column.type_name) {
@@ -364,7 +366,7 @@ fn output(column: &table::Column, of: &str) -> String {
     }
     let width = column.type_name.split(['(', ')']).nth(1);
     match width.filter(|_| column.type_name.contains("zerofill")) {
-        // Only the columns of a table are filled up.
+        // The server zero-fills only real table columns, so pad explicitly.
         Some(width) if class != Class::Decimal => {
             let filled = format!("LPAD({name}, GREATEST({width}, LENGTH({name})), '0')");
             class.output(&filled, &column.type_name)

@@ -9,8 +9,8 @@ use crate::at::{
     table::{Table, UniqueIndex, quote, quote_qualified},
 };
 
-/// A query for the images of the rows that a statement names; what it does not give is NULL there.
-/// `None`: the text gives no key or value of a unique index as a whole.
+/// Builds a query for the images of the rows that a statement names, with NULL for the columns that
+/// it does not give. Returns `None` if it gives no complete primary key or unique value.
 pub(crate) fn named_images(sql: &str, which: RowSelection, table: &Table) -> Option<String> {
     nesting::read_again(sql, || {
         named(&parse(sql)?, which, table.columns.len())?.query(which, table)
@@ -54,8 +54,7 @@ impl Named {
             (RowSelection::Free, same) => same.map(|same| {
                 format!("{named} WHERE NOT EXISTS (SELECT FROM {composite} AS accede_found WHERE {same})")
             }),
-            // The row that has the value now may be another one than the statement looks for, and be
-            // that one again.
+            // Also find the row that has the unique value now: an undo may change which row has it.
             (RowSelection::Sought | RowSelection::Met, Some(same)) => Some(format!(
                 "{named} UNION ALL SELECT {} FROM {source} AS accede_named JOIN {composite} AS \
                  accede_found ON {same}",
@@ -66,8 +65,8 @@ impl Named {
     }
 }
 
-/// The condition that two rows have the same value in a unique index. `None`: the text gives
-/// nothing that is in an index by itself, or the statement looks for a row by its key.
+/// Returns the SQL condition that two rows have the same value in a unique index. `None` if the
+/// given columns cover no index, or the statement searches by primary key.
 fn same_values(table: &Table, given: &BTreeSet<usize>, which: RowSelection) -> Option<String> {
     let has_key = table.key.iter().all(|column| given.contains(column));
     if has_key && which == RowSelection::Sought {
@@ -82,7 +81,7 @@ fn same_values(table: &Table, given: &BTreeSet<usize>, which: RowSelection) -> O
         let terms = columns.iter().filter(|_| is_known).map(equal);
         is_known.then(|| format!("({})", terms.collect::<Vec<_>>().join(" AND ")))
     };
-    // Rows may have the same value, and one of them is not in the index.
+    // With a partial index, an equal value need not conflict: one row may be outside the index.
     let counts = |index: &&UniqueIndex| which != RowSelection::Free || index.depends_on.is_empty();
     let key = (which == RowSelection::Free)
         .then(|| same(&table.key))
@@ -105,10 +104,10 @@ impl Source {
     }
 }
 
-/// Whether the values of these columns say to which row of another table one refers.
+/// Whether the given columns identify a row that a foreign key references.
 fn refers(table: &Table, given: impl Fn(usize) -> bool) -> bool {
     let mut outgoing = table.outgoing.iter();
-    // What is computed for that comes from one of them.
+    // A position past the table's columns is a value that is computed from one of them.
     outgoing.any(|key| {
         key.columns
             .iter()
@@ -116,14 +115,15 @@ fn refers(table: &Table, given: impl Fn(usize) -> bool) -> bool {
     })
 }
 
-/// Whether the values of these columns make a row lock.
+/// Whether the given columns are enough to compute a lock key.
 fn is_known(table: &Table, given: impl Fn(usize) -> bool) -> bool {
     let columns = table.columns.len();
     table.key.iter().all(|&column| given(column))
         || table.unique.iter().any(|index| {
             let plain = index.columns.iter().filter(|column| **column < columns);
             let mut needed = plain.chain(&index.depends_on).peekable();
-            // What its condition looks at may be missing: then the row has NULL there, or a default.
+            // Columns of the index's predicate may be missing; the row then has NULL or a default
+            // there.
             needed.peek().is_some() && needed.any(|&column| given(column))
         })
 }
@@ -160,7 +160,7 @@ mod tests {
         }
     }
 
-    /// The rows as the query makes them.
+    /// Returns the FROM item with which the generated query produces the rows.
     fn rows(sql: &str, which: RowSelection) -> Option<String> {
         let query = named_images(sql, which, &table())?;
         let (_, from) = query.split_once(" FROM ").expect("a source");

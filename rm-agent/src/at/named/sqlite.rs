@@ -8,19 +8,19 @@ use sqlparser::{
 use super::{Column, Expected, Given, RowSelection, Source, named, parse_counted};
 use crate::at::{names::identifier, nesting};
 
-/// What the database makes of a value when it stores it.
+/// SQLite's type affinity: how a value is converted when it is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Affinity {
-    /// Numbers become texts.
+    /// Numbers are converted to text.
     Text,
-    /// Texts that read as numbers become these.
+    /// Text that looks like a number is converted to that number.
     Number,
-    /// Nothing.
+    /// No conversion.
     None,
 }
 
 impl Affinity {
-    /// That of a column with this declared type.
+    /// The affinity of a column with this declared type.
     pub(crate) fn of(declared: &str) -> Self {
         let declared = declared.to_ascii_uppercase();
         let has = |part: &&str| declared.contains(part);
@@ -42,7 +42,7 @@ impl Affinity {
                 "CASE WHEN typeof({value}) IN ('integer', 'real') THEN CAST({value} AS TEXT) \
                  ELSE {value} END"
             ),
-            // The comparison reads a text as a number only if it is one.
+            // The comparison converts the text to a number only if it is a well-formed number.
             Self::Number => format!(
                 "CASE WHEN typeof({value}) = 'text' AND CAST({value} AS NUMERIC) = {value} \
                  THEN CAST({value} AS NUMERIC) ELSE {value} END"
@@ -52,15 +52,15 @@ impl Affinity {
     }
 }
 
-/// A table as the text of a statement refers to it.
+/// A table's columns, as a statement can refer to them.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Columns<'a> {
     pub(crate) names: &'a [(&'a str, Affinity)],
-    /// Those that an INSERT without a list gives values.
+    /// The columns that an INSERT without a column list fills.
     pub(crate) visible: &'a [usize],
 }
 
-/// The table that a statement writes, and when it has missed some of its rows.
+/// Returns the table that a statement writes, and the rows that it is expected to affect.
 pub(crate) fn target(sql: &str) -> Option<(String, Expected)> {
     nesting::read_again(sql, || {
         let (statement, _) = parse_counted(&SQLiteDialect {}, sql)?;
@@ -100,8 +100,8 @@ fn plain(table: &TableWithJoins) -> Option<&ObjectName> {
 /// The rows that a statement names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NamedValues {
-    /// The clauses behind a WITH, of which the last one is `accede_named`. The column at position 3
-    /// is called `accede_c3` there.
+    /// The items of a WITH clause. The last is `accede_named`, in which the column at position 3 is
+    /// called `accede_c3`.
     pub(crate) with: String,
     /// The columns whose values the text gives.
     pub(crate) given: Vec<usize>,

@@ -25,18 +25,18 @@ use crate::at::{
     table::quote,
 };
 
-/// The single statements of a text, if it has several.
+/// Splits a text into its statements, if it has more than one.
 pub(crate) fn split(sql: &str) -> Option<Vec<&str>> {
     split_by(sql, tokenize)
 }
 
-/// The syntax tree of a statement that [`analyse`] takes.
+/// Returns the syntax tree of a statement that [`analyse`] accepts.
 pub(in crate::at) fn parse(sql: &str) -> Option<Statement> {
     let reader = Reader::new(sql, tokenize, PostgreSqlDialect {}).ok()??;
     reader.tree(&reader.locking_clauses().ok()?).ok()
 }
 
-/// Reads a statement text.
+/// Analyzes one statement.
 pub(crate) fn analyse(sql: &str) -> Result<Analysis, Unsupported> {
     match Reader::new(sql, tokenize, PostgreSqlDialect {})? {
         Some(reader) => nesting::read(&reader.tokens, || reader.read()),
@@ -111,9 +111,9 @@ impl Reader<'_> {
         self.tree_of(&text)
     }
 
-    /// Clauses that the parser does not know in full: row locks, OVERRIDING, and the
-    /// target of ON CONFLICT, which holds no more than columns, immutable expressions
-    /// and names. Also parts of assignments and texts.
+    /// Returns the spans to hide from the parser because it does not fully support them: locking
+    /// clauses, OVERRIDING, subscripts in assignments, Unicode string marks, and the target of ON
+    /// CONFLICT, which holds only columns, immutable expressions and names.
     fn spans_to_blank(&self, locks: &[LockingClause]) -> Vec<Range<usize>> {
         let mut spans: Vec<Range<usize>> = locks.iter().map(|lock| lock.span.clone()).collect();
         let conflict = (1..self.tokens.len()).find(|&i| {
@@ -136,7 +136,7 @@ impl Reader<'_> {
         spans.extend(self.subscripts());
         spans.extend(self.unicode_marks());
         spans.sort_by_key(|span| span.start);
-        // Some lie inside of others.
+        // Drop spans that are nested in others.
         spans.dedup_by(|next, last| next.start < last.end);
         spans
     }
@@ -180,7 +180,7 @@ impl Reader<'_> {
         Ok(Analysis::Write(Box::new(write)))
     }
 
-    /// INSERT and DELETE: what RETURNING shows is the whole image already.
+    /// Analyzes an INSERT or DELETE, for which RETURNING alone yields the complete image.
     pub(in crate::at) fn simple_write(
         &self,
         kind: WriteKind,
@@ -221,7 +221,7 @@ impl Reader<'_> {
         self.find(0, word).ok_or_else(|| self.parser_mismatch())
     }
 
-    /// The parser reads ONLY as a table's name.
+    /// Refuses ONLY, which the parser would take for a table name.
     pub(in crate::at) fn no_only(&self, index: usize) -> Result<(), Unsupported> {
         if self.word_at(index, "ONLY") {
             return Err(Unsupported::new(

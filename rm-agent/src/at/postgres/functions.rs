@@ -10,8 +10,7 @@ use super::{analysis::table_name, settings};
 use crate::at::names::identifier;
 use crate::at::statement::{TableName, Unsupported, Uses};
 
-/// Built-in functions that write, send or change the session beyond what an
-/// undo record can bring back.
+/// Built-in functions that write, send or change the session in ways that an undo cannot reverse.
 const WRITING_BUILT_INS: &[&str] = &[
     "setval",
     "pg_notify",
@@ -32,7 +31,7 @@ pub(crate) fn is_irreversible(function: &str) -> bool {
     WRITING_BUILT_INS.contains(&function) || function.starts_with("lo_")
 }
 
-/// The refusal of such a function.
+/// Returns the refusal for an irreversible function.
 pub(crate) fn irreversible(function: &str) -> Unsupported {
     let advice = match function {
         "pg_notify" => {
@@ -48,7 +47,7 @@ pub(crate) fn irreversible(function: &str) -> Unsupported {
     Unsupported::new(part, advice)
 }
 
-/// Its arguments say whether it does.
+/// Whether this function is allowed depends on its arguments.
 pub(super) const SET_CONFIG: &str = "set_config";
 
 fn is_set_config(name: &ObjectName) -> bool {
@@ -56,7 +55,7 @@ fn is_set_config(name: &ObjectName) -> bool {
     last.is_some_and(|last| identifier(last) == SET_CONFIG)
 }
 
-/// Looks through a statement. Returns what it names.
+/// Walks a statement and returns the tables, functions and settings that it uses.
 pub(crate) fn inspect(statement: &Statement) -> Result<Uses, Unsupported> {
     let mut finder = Finder {
         write_query_allowed: matches!(statement, Statement::Query(_)),
@@ -79,8 +78,8 @@ struct Finder {
     attributes: BTreeSet<String>,
     tables: BTreeSet<TableName>,
     sets: BTreeSet<String>,
-    /// True until the first query was seen: `WITH … UPDATE` is a query whose
-    /// body is the write that the caller looks at.
+    /// True until the first query is visited: `WITH … UPDATE` parses as a query whose body is the
+    /// write that the caller analyzes.
     write_query_allowed: bool,
 }
 

@@ -147,7 +147,7 @@ fn lock_advice(part: &str) -> Unsupported {
     )
 }
 
-/// The text with these parts blanked, which come in order.
+/// Returns `sql[..end]` with each of `parts` replaced by a space. The parts must be sorted.
 pub(in crate::at) fn blank(sql: &str, end: usize, parts: &[Range<usize>]) -> String {
     let mut text = String::with_capacity(end);
     let mut from = 0;

@@ -15,16 +15,16 @@ use crate::at::{
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Rewritten {
     pub(crate) sql: String,
-    /// Whether the last but one, or the last, column is a before image.
+    /// Whether there is a before image, in the last or second-to-last column.
     pub(crate) has_before: bool,
     /// Whether the last column is an after image.
     pub(crate) has_after: bool,
-    /// The before image is a text that `captured` reads, and a last column says
-    /// when the statement began.
+    /// Whether the before image is text that `captured` decodes. An extra last column then holds
+    /// the statement's start time.
     pub(crate) captured: bool,
 }
 
-/// Whether texts mean the same to another session.
+/// An extra image field that says whether other sessions would read the text forms the same way.
 const STYLE: &str = ", pg_catalog.current_setting('DateStyle') LIKE 'ISO%' \
                      AND pg_catalog.current_setting('IntervalStyle') LIKE 'postgres%'";
 
@@ -33,7 +33,8 @@ pub(crate) fn image(table: &Table, reference: &str) -> String {
     image_of(table, reference, &format!("{reference}.tableoid"))
 }
 
-/// The same of a row that may lie nowhere. `home`: the table where it lies, or would.
+/// Like `image`, for a row that may not be stored. `home` is the oid of the table that holds, or
+/// would hold, the row.
 pub(crate) fn image_of(table: &Table, reference: &str, home: &str) -> String {
     let mut sql = format!("ROW({home}, {reference}.*");
     for column in table.columns.iter().filter(|c| c.as_text) {
@@ -41,7 +42,8 @@ pub(crate) fn image_of(table: &Table, reference: &str, home: &str) -> String {
         let _ = write!(sql, ", {}", text_form(&name, column.type_oid));
     }
     for computed in &table.computed {
-        // Its names are those of the row, whatever the statement calls so.
+        // The subquery makes the expression's names refer to this row's columns, whatever else the
+        // statement has in scope.
         let _ = write!(
             sql,
             ", (SELECT {} FROM (SELECT {reference}.*) AS accede_row)",
@@ -88,10 +90,10 @@ pub(crate) fn rewrite(sql: &str, statement: &WriteStatement, table: &Table) -> R
 /// UPDATE's condition to RETURNING.
 const CAPTURED: &str = "'accede.before'";
 
-/// RETURNING shows only the new row. The condition of DO UPDATE sees the old one,
-/// under its lock and in the version that is updated, just before it is updated;
-/// there the image is put aside, and RETURNING of the same row takes it. The
-/// statement's own time in front of it tells it from one that was left there.
+/// Rewrites an upsert, whose RETURNING shows only the new row. The condition of DO UPDATE sees the
+/// old row, locked and in the version that is about to be updated, so it saves the image in a
+/// setting, and RETURNING reads it for the same row. The statement's timestamp is prefixed to tell
+/// the image from a stale one.
 fn rewrite_upsert(sql: &str, statement: &WriteStatement, table: &Table) -> Rewritten {
     let image = image(table, &statement.reference);
     let mut text = sql[statement.body.clone()].to_owned();
@@ -126,8 +128,8 @@ fn rewrite_upsert(sql: &str, statement: &WriteStatement, table: &Table) -> Rewri
     }
 }
 
-/// The image record that a statement, which began at `began`, put aside for this
-/// row; `None` if the row is a new one.
+/// Returns the image record that the statement which started at `began` saved for this row, or
+/// `None` if the row was inserted.
 pub(crate) fn captured(setting: Option<&str>, began: &str) -> Option<Vec<u8>> {
     from_hex(setting?.strip_prefix(began)?.strip_prefix('=')?)
 }
@@ -140,10 +142,9 @@ pub(crate) fn from_hex(hex: &str) -> Option<Vec<u8>> {
         .collect()
 }
 
-/// The rows are first locked in key order and their images read under that
-/// lock, by a sub-query in FROM; then updated. Without the lock, READ COMMITTED
-/// would pair an old before image with a newer row. The sub-query's columns
-/// have reserved names, so the user's unqualified names stay unambiguous.
+/// Rewrites an UPDATE so that a subquery in FROM first locks the rows in key order and reads their
+/// images. Without the lock, READ COMMITTED would pair an old before image with a newer row. The
+/// subquery's columns have reserved names, so the user's unqualified names stay unambiguous.
 fn rewrite_update(sql: &str, statement: &WriteStatement, table: &Table) -> Rewritten {
     let reference = &statement.reference;
     let from = statement.from.clone().map(|from| &sql[from]);
@@ -186,7 +187,7 @@ fn rewrite_update(sql: &str, statement: &WriteStatement, table: &Table) -> Rewri
     }
 }
 
-/// A DELETE in two steps, between which the rows that reference its own are read.
+/// A DELETE in two steps, lock and delete, between which the referencing rows are read.
 #[derive(Debug)]
 pub(crate) struct TwoStepDelete {
     /// Locks the rows. Returns the image, the `tableoid` and the `ctid` of each.
@@ -203,7 +204,8 @@ impl TwoStepDelete {
         let mut lock = prefix.to_owned();
         let place = format!(", {reference}.tableoid::int8, {reference}.ctid::text");
         push_locking_read(&mut lock, (sql, statement), table, &place);
-        // The condition might choose other rows the second time. It only stays to join the tables.
+        // The condition might select different rows the second time. It is kept only to join the
+        // tables.
         let before_rows = match (&statement.from, &statement.condition) {
             (Some(from), Some(condition)) => {
                 format!(
@@ -261,7 +263,7 @@ fn push_locking_read(
     let condition = statement.condition.clone().map(|condition| &sql[condition]);
     let image = image(table, reference);
     let _ = write!(text, "SELECT {image} AS accede_before{outputs}");
-    // By its schema, so that no name of a WITH clause takes its place.
+    // Qualify the table, so that a WITH query cannot shadow it.
     let _ = write!(
         text,
         "\nFROM {}",
@@ -280,8 +282,8 @@ fn push_locking_read(
     let order: Vec<String> = key_of(table)
         .map(|column| format!("{reference}.{column}"))
         .collect();
-    // An UPDATE of a unique column takes the stronger lock later; taking it at
-    // once avoids an upgrade, which can deadlock.
+    // An UPDATE of a unique column takes the stronger lock later. Taking it now avoids an upgrade,
+    // which can deadlock.
     let strength = if statement.kind == WriteKind::Delete || assigns_unique(statement, table) {
         "UPDATE"
     } else {
@@ -294,8 +296,8 @@ fn push_locking_read(
     );
 }
 
-/// What the user's RETURNING lists, if there is one. Its wildcards would also show the sub-query's
-/// columns, so they name their sources.
+/// Appends the user's RETURNING list, if any. Wildcards are qualified with their sources, because
+/// they would otherwise include the subquery's columns.
 fn push_returning(text: &mut String, sql: &str, statement: &WriteStatement) {
     let Some(list) = &statement.returning else {
         return;

@@ -7,14 +7,13 @@ use crate::at::{
     token::{Token, TokenKind},
 };
 
-/// What decides which table a name means, and whose rows are seen.
+/// Parameters that determine which table a name refers to, and which rows are visible.
 pub(crate) const NAMES: &[&str] = &["search_path", "role"];
 
-/// How long statements wait for locks. A branch has a limit of its own for that.
+/// The parameter that limits lock waits. A branch also sets its own limit.
 pub(crate) const LOCK_TIMEOUT: &str = "lock_timeout";
 
-/// Others that touch neither durability nor isolation, neither triggers nor the form in which values
-/// are written.
+/// Other parameters that affect neither durability, isolation, triggers nor the format of values.
 const HARMLESS: &[&str] = &[
     "application_name",
     "client_min_messages",
@@ -42,7 +41,7 @@ const HARMLESS: &[&str] = &[
     "work_mem",
 ];
 
-/// Families of them.
+/// Prefixes of further harmless parameters.
 const HARMLESS_FAMILIES: &[&str] = &[
     "cpu_",
     "enable_",
@@ -67,7 +66,7 @@ fn is_allowed(name: &str) -> bool {
 
 const IN_OPTIONS: &str = "set it in the pool's connection options";
 
-/// Whether a parameter may be set; `locally`: only until the local transaction ends.
+/// Checks that a parameter may be set. `locally` means only until the local transaction ends.
 fn check(name: &str, locally: bool) -> Result<(), Unsupported> {
     if name.starts_with("accede") {
         return Err(Unsupported::new(
@@ -122,7 +121,7 @@ pub(in crate::at) fn set(sql: &str, tokens: &[Token]) -> Result<Vec<String>, Uns
             let names = matches!(token.kind, TokenKind::Word | TokenKind::QuotedIdentifier);
             (names || token.is_symbol('.')) && !token.is_word(sql, "TO")
         });
-        // `SET ROLE admin` has its value behind the name, without a sign between them.
+        // In `SET ROLE admin`, the value follows the name without `=` or TO.
         let mut parts: Vec<&str> = name.map(|token| &sql[token.span.clone()]).collect();
         if parts.get(1).is_some_and(|part| *part != ".") {
             parts.truncate(1);

@@ -31,22 +31,22 @@ const OTHER_WRITES: &[&str] = &[
 /// The names and keywords in a text.
 #[derive(Debug, Default)]
 pub(crate) struct Words {
-    /// Names in front of a parenthesis.
+    /// Names that precede a parenthesis.
     pub(crate) calls: BTreeSet<String>,
-    /// Names behind a dot.
+    /// Names that follow a dot.
     pub(crate) attributes: BTreeSet<String>,
     /// All names and keywords.
     pub(crate) all: BTreeSet<String>,
-    /// Unquoted words that are not behind a dot.
+    /// Unquoted words that do not follow a dot.
     keywords: BTreeSet<String>,
-    /// The fields of `NEW` that it names.
+    /// The fields of `NEW` that the text names.
     fields_of_new: BTreeSet<String>,
-    /// It assigns `NEW` as a whole.
+    /// Whether the text assigns `NEW` as a whole.
     replaces_new: bool,
 }
 
 impl Words {
-    /// `None` if the text is not well-formed.
+    /// Returns `None` if the text cannot be tokenized.
     pub(crate) fn of(text: &str) -> Option<Self> {
         Some(Self::read(text, &tokenize(text).ok()?))
     }
@@ -166,8 +166,8 @@ pub(crate) fn skim(sql: &str) -> Option<Uses> {
     })
 }
 
-/// Whether it is a locking read. The capture does not see the rows that it locks, so the statement
-/// would not wait for their global transactions.
+/// Whether the statement is a locking read. The capture does not see rows that are only locked, so
+/// the statement would not wait for their global transactions.
 fn only_locks(reader: &Reader<'_>) -> Option<bool> {
     let locks = reader.locking_clauses().ok()?;
     let is_write = |token: &Token| {
@@ -181,7 +181,7 @@ fn only_locks(reader: &Reader<'_>) -> Option<bool> {
     Some(!locks.is_empty() && !reader.tokens.iter().any(is_write))
 }
 
-/// What is between the tags of `$tag$…$tag$`.
+/// Returns the body of a `$tag$…$tag$` string.
 fn dollar_quoted(text: &str) -> Option<&str> {
     let tag = &text[..text.strip_prefix('$')?.find('$')? + 2];
     text.strip_prefix(tag)?.strip_suffix(tag)

@@ -6,8 +6,9 @@ use super::analysis::Reader;
 use crate::at::token::TokenKind;
 
 impl Reader<'_> {
-    /// The subscripts of what is assigned: `SET d['a'] = …` assigns the column `d`. Those that call
-    /// something stay, so that the search for functions sees and refuses them.
+    /// Returns the spans of subscripts in assignment targets: `SET d['a'] = …` assigns the column
+    /// `d`. Subscripts with a call are kept, so that the search for functions sees and refuses
+    /// them.
     pub(in crate::at) fn subscripts(&self) -> Vec<Range<usize>> {
         let mut spans = Vec::new();
         let mut in_target = false;
@@ -41,7 +42,8 @@ impl Reader<'_> {
         }
     }
 
-    /// The marks of `U&'…' UESCAPE '…'`: what remains is a text like any other.
+    /// Returns the spans of the marks in `U&'…' UESCAPE '…'`. Without them, it is an ordinary
+    /// string.
     pub(in crate::at) fn unicode_marks(&self) -> Vec<Range<usize>> {
         let mut spans = Vec::new();
         for (index, token) in self.tokens.iter().enumerate() {
@@ -86,7 +88,7 @@ mod tests {
         ] {
             assert_eq!(assigned(sql).join(" "), columns, "{sql}");
         }
-        analyse("UPDATE t SET d[writes()] = '1'").expect_err("a function hides there");
+        analyse("UPDATE t SET d[writes()] = '1'").expect_err("the subscript calls a function");
     }
 
     #[test]
@@ -98,6 +100,6 @@ mod tests {
         ] {
             assigned(sql);
         }
-        analyse("UPDATE t SET U&\"a\" = 1").expect_err("a name");
+        analyse("UPDATE t SET U&\"a\" = 1").expect_err("U& identifiers are refused");
     }
 }

@@ -69,7 +69,7 @@ impl Reader<'_> {
         })))
     }
 
-    /// The FROM clause of an UPDATE, which is not that of IS DISTINCT FROM.
+    /// Finds the FROM clause of an UPDATE, skipping the FROM in IS DISTINCT FROM.
     fn find_from(&self, set: usize) -> Option<usize> {
         (set + 1..self.tokens.len()).find(|&i| {
             self.tokens[i].depth == 0 && self.word_at(i, "FROM") && !self.word_at(i - 1, "DISTINCT")
@@ -93,7 +93,7 @@ fn has_alias(factor: &TableFactor) -> bool {
     matches!(factor, TableFactor::Table { alias: Some(_), .. })
 }
 
-/// What the rows of a FROM clause are called, in order, as `*` shows them.
+/// Returns the names of a FROM clause's row sources, in the order in which `*` expands them.
 fn row_sources(from: &[TableWithJoins]) -> Result<Vec<String>, Unsupported> {
     let unclear = || {
         Unsupported::new(

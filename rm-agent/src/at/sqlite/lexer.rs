@@ -14,7 +14,7 @@ use crate::at::{
 pub(crate) enum Token<'a> {
     /// A keyword or a plain name.
     Word(&'a str),
-    /// A name in quotes of any kind, without them.
+    /// A quoted name, without its quotes.
     Name(String),
     /// `'text'`.
     Text,
@@ -27,7 +27,7 @@ impl Token<'_> {
         matches!(self, Self::Word(found) if found.eq_ignore_ascii_case(word))
     }
 
-    /// The name that it may be, in small letters.
+    /// The token as a lowercase name, if it can be one.
     pub(crate) fn name(&self) -> Option<String> {
         match self {
             Self::Word(name) => Some(name.to_ascii_lowercase()),
@@ -52,8 +52,8 @@ pub(crate) fn one_statement(sql: &str) -> Result<Vec<Token<'_>>, Unsupported> {
     Ok(tokens)
 }
 
-/// Whether the text may make SQLite remove rows that are in the way of others: the word
-/// REPLACE that is not a function's name.
+/// Whether the statement may make SQLite delete conflicting rows: it contains the word REPLACE
+/// other than as a function name.
 pub(crate) fn replaces(tokens: &[Token<'_>]) -> bool {
     tokens.iter().enumerate().any(|(index, token)| {
         token.is_word("REPLACE") && tokens.get(index + 1) != Some(&Token::Symbol(b'('))
@@ -96,7 +96,7 @@ pub(crate) fn tokenize(sql: &str) -> Result<Vec<Token<'_>>, LexError> {
             }
             b'$' | b'@' | b'#' | b':' => {
                 let end = at + 1 + word_length(&bytes[at + 1..]);
-                // Here a parameter's name may go on with anything, even quotes.
+                // In this form, SQLite lets a parameter name continue with anything, even quotes.
                 if end > at + 1
                     && (bytes.get(end) == Some(&b'(') || bytes[end..].starts_with(b"::"))
                 {
@@ -131,7 +131,7 @@ fn word_length(bytes: &[u8]) -> usize {
     bytes.iter().take_while(|&&byte| in_word(byte)).count()
 }
 
-/// Where a text in quotes ends; a doubled quote stands for one.
+/// Returns the offset after a quoted string. A doubled quote is an escaped quote.
 fn quoted(bytes: &[u8], start: usize, quote: u8) -> Result<usize, LexError> {
     let mut at = start + 1;
     loop {
@@ -196,7 +196,7 @@ mod tests {
         for sql in ["SELECT 'x", "SELECT \"x", "SELECT [x", "SELECT /* 1"] {
             assert!(refusal(sql).contains("unterminated"), "{sql}");
         }
-        // To the database this is a parameter, a semicolon, a statement and a comment.
+        // SQLite reads the first text as a parameter, a semicolon, a statement and a comment.
         for sql in [
             "SELECT $x('); DELETE FROM t --'",
             "SELECT :a::b(x)",

@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use crate::at::image::Value;
 
-/// What stands for the type of every column: values bring their own.
+/// The type id of every SQLite column, since each value carries its own type.
 pub(crate) const TYPE: u32 = 0x5351_0001;
 
 const INTEGER: u8 = 1;
@@ -25,13 +25,13 @@ pub(crate) enum Datum<'a> {
     Null,
     Integer(i64),
     Real(f64),
-    /// Not always UTF-8: the database does not look.
+    /// Not always UTF-8, because SQLite does not validate text.
     Text(&'a [u8]),
     Blob(&'a [u8]),
 }
 
 impl<'a> Datum<'a> {
-    /// As an image holds it.
+    /// Encodes the value for a row image.
     pub(crate) fn encode(self) -> Value {
         let (class, number, bytes);
         match self {
@@ -73,7 +73,7 @@ impl<'a> Datum<'a> {
         })
     }
 
-    /// As people read it, and as SQL has it.
+    /// Formats the value as an SQL literal, which is also used in messages.
     pub(crate) fn literal(self) -> String {
         let hex = |bytes: &[u8]| -> String {
             let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -81,7 +81,7 @@ impl<'a> Datum<'a> {
         };
         match self {
             Self::Null => "NULL".to_owned(),
-            // The least integer has no literal: its digits alone are too large.
+            // The minimum integer has no literal, because its absolute value overflows.
             Self::Integer(i64::MIN) => "(-9223372036854775807 - 1)".to_owned(),
             Self::Integer(integer) => integer.to_string(),
             Self::Real(real) if real.is_infinite() => {
@@ -99,19 +99,19 @@ impl<'a> Datum<'a> {
     }
 }
 
-/// How texts of a column are compared.
+/// How a column's text values are compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Collation {
     /// Byte by byte.
     Binary,
-    /// The 26 letters in either case are the same.
+    /// Ignores the case of the 26 ASCII letters.
     NoCase,
-    /// Spaces at the end do not count.
+    /// Ignores trailing spaces.
     RightTrim,
 }
 
 impl Collation {
-    /// The collation of this name; `None` if an application made it.
+    /// Returns the built-in collation with this name, or `None` for a custom one.
     pub(crate) fn named(name: &str) -> Option<Self> {
         [Self::Binary, Self::NoCase, Self::RightTrim]
             .into_iter()
@@ -126,7 +126,7 @@ impl Collation {
         }
     }
 
-    /// Of all values that an index with this collation holds for equal, the same one.
+    /// Returns one canonical form for all values that an index with this collation treats as equal.
     pub(crate) fn canonical(self, value: &Value) -> Value {
         match Datum::decode(value) {
             Some(Datum::Real(real)) => match whole(real) {
@@ -234,7 +234,7 @@ mod tests {
             let encoded = Datum::Real(f64::from_bits(bits)).encode();
             let Some(Datum::Real(real)) = Datum::decode(&encoded) else { panic!("a real") };
             prop_assert_eq!(real.to_bits(), bits);
-            // Whatever the bytes: an answer, no panic.
+            // Decoding arbitrary bytes must not panic.
             let _ = Datum::of_bytes(&bytes);
         }
     }

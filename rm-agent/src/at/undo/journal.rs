@@ -1,9 +1,9 @@
-//! Takes a branch's changes back to a savepoint.
+//! Rolls a branch's recorded changes back to a savepoint.
 
 use super::Changes;
 use crate::at::{image::RowImage, lock_key::LockKeys};
 
-/// A moment to which the changes can be taken back.
+/// A point to which the recorded changes can be rolled back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Mark {
     order: u32,
@@ -11,19 +11,19 @@ pub(crate) struct Mark {
     journal: usize,
 }
 
-/// What was there before a change.
+/// The information that is needed to revert one recorded change.
 #[derive(Debug)]
 pub(super) enum Entry {
     Row {
         table: usize,
         identity: Vec<u8>,
-        /// `None`: the branch had not touched the row.
+        /// `None` if the branch had not touched the row before.
         previous: Option<Previous>,
     },
     NewLocks(LockKeys),
 }
 
-/// What changes of a row's net change with each change.
+/// The fields of a row's net change that a further change overwrites.
 #[derive(Debug)]
 pub(super) struct Previous {
     pub(super) order: u32,
@@ -33,7 +33,7 @@ pub(super) struct Previous {
 }
 
 impl Changes {
-    /// Marks this moment. Every mark is given up by [`release`](Self::release).
+    /// Sets a mark. Every mark must be freed with [`release`](Self::release).
     pub(crate) fn mark(&mut self) -> Mark {
         self.marks += 1;
         Mark {
@@ -43,8 +43,8 @@ impl Changes {
         }
     }
 
-    /// Takes back what came after the mark: images and lock keys. The mark stays;
-    /// later ones must be released.
+    /// Discards the images and lock keys that were recorded after the mark. The mark stays valid,
+    /// and later marks must be released.
     pub(crate) fn roll_back_to_mark(&mut self, mark: Mark) {
         self.moved.clear();
         self.moved_bytes = 0;
@@ -80,7 +80,7 @@ impl Changes {
         }
     }
 
-    /// Gives up so many marks, the last ones; what came after them stays.
+    /// Releases the last `marks` marks, keeping the changes that were recorded after them.
     pub(crate) fn release(&mut self, marks: usize) {
         self.marks = self.marks.saturating_sub(marks);
         if self.marks == 0 {

@@ -72,7 +72,7 @@ fn keeps_one_net_change_per_row() {
     assert_eq!(
         changes.locks().exclusive.len(),
         4,
-        "also the row that came and went"
+        "the row that was inserted and deleted is locked too"
     );
     let undo = changes.take_record();
     let rows: Vec<_> = undo.tables[0]
@@ -202,7 +202,7 @@ fn narrow_record_keeps_always_recorded_columns() {
     assert_eq!(record.tables[0].columns.len(), 4);
 }
 
-/// `value` is unique.
+/// A table whose column `value` is unique.
 fn table_with_unique_value() -> Arc<Table> {
     let mut table = Table::clone(&table());
     table.unique.push(UniqueIndex {
@@ -219,7 +219,7 @@ fn histories(record: &UndoRecord) -> Vec<RowHistory> {
     rows.filter_map(|row| row.history.clone()).collect()
 }
 
-/// A way with one state in between.
+/// A history with one intermediate state.
 fn history(began: u32, left: u32, image: Option<RowImage>) -> RowHistory {
     let states = vec![State { image, left }];
     RowHistory { began, states }
@@ -241,7 +241,7 @@ fn swapping_unique_values_records_the_intermediate_state() {
     record(row([1, 9, 0, 5]), row([1, 2, 0, 5]));
     let undo = changes.take_record();
     assert_eq!(undo.ends, [1, 2, 3, 4]);
-    // The second row's only change says it all.
+    // The second row changed only once, so it needs no history.
     assert_eq!(histories(&undo), [history(1, 4, row([1, 9, 0, 5]))]);
     assert_eq!(UndoRecord::decode(&undo.encode()), Ok(undo));
 }
@@ -264,7 +264,7 @@ fn record_has_no_histories_unless_needed() {
         }
         changes.take_record()
     };
-    // Each row met the unique index once, or was there for a moment only.
+    // Each row changed its unique value only once, or existed only temporarily.
     let rows = [
         (None, row([1, 1, 0, 0])),
         (row([1, 1, 0, 0]), row([1, 1, 0, 7])),
@@ -305,7 +305,7 @@ fn savepoint_rollback_removes_changes_from_histories() {
     assert_eq!(undo.tables[0].rows.len(), 1);
 }
 
-/// Rows with a large value in their last column.
+/// A row with a large value in its last column.
 fn document(id: u8, status: u8, body: u8, length: usize) -> Option<RowImage> {
     let mut image = row([id, status, 0, 0])?;
     image.values[3] = Some(Bytes::from(vec![body; length]));
@@ -328,7 +328,7 @@ fn unchanged_large_values_do_not_count_towards_the_size_limit() {
         let recorded = changes.record(&table, changed.0, changed.1, false);
         recorded.expect("a status is short");
     }
-    // Another one needs them all the same: two fit, each once.
+    // A delete needs the large value after all. Two such rows fit, since each value counts once.
     for id in 0..2 {
         let gone = changes.record(&table, document(id, 2, 7, LONG), None, false);
         gone.expect("it fits");
@@ -357,7 +357,7 @@ fn large_value_is_recorded_only_for_rows_that_change_it() {
     };
     record(document(1, 1, 7, 2_000), document(1, 2, 7, 2_000));
     record(document(2, 1, 7, 2_000), document(2, 1, 8, 2_000));
-    // It was left out, and then changes.
+    // This row's large value is dropped first, and changed afterwards.
     record(document(3, 1, 7, 2_000), document(3, 2, 7, 2_000));
     record(document(3, 2, 7, 2_000), document(3, 2, 9, 2_000));
     let record = changes.take_record();

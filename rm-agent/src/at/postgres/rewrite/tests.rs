@@ -110,7 +110,7 @@ fn saved_image_of_another_statement_is_ignored() {
     assert_eq!(
         captured(Some("12:00"), "12:00"),
         None,
-        "it was taken already"
+        "the image was already consumed"
     );
     assert_eq!(captured(None, "12:00"), None);
 }
