@@ -11,7 +11,7 @@ use accede_proto::v1::{
     Attached, BranchBlocked, BranchDone, BranchDoomed, BranchEvent, BranchRequest, BranchWithdrawn,
     CheckRowLocks, Empty, LocksFree, OpenBranchSession, Refusal, RegisterBranch, Registered,
     branch_event::Body,
-    branch_request::Body as Ask,
+    branch_request::Body as RequestBody,
     branches_server::{Branches, BranchesServer},
     refusal::Code,
 };
@@ -46,7 +46,7 @@ impl Connection {
                     .expect("a valid stream")
                     .expect("one more request");
                 // Agents say this every few seconds, whatever a test is about.
-                if !matches!(request.body, Some(Ask::MessagesSeen(_))) {
+                if !matches!(request.body, Some(RequestBody::MessagesSeen(_))) {
                     return request;
                 }
             }
@@ -66,7 +66,7 @@ impl Connection {
     /// Receives the opening frame and accepts it.
     pub async fn open(&mut self) -> OpenBranchSession {
         let request = self.next().await;
-        let Some(Ask::Open(open)) = request.body else {
+        let Some(RequestBody::Open(open)) = request.body else {
             panic!("expected the opening frame, got {request:?}");
         };
         self.answer(request.tag, attached(&CLUSTER)).await;
@@ -129,7 +129,7 @@ impl Coordinator {
         let serving = tokio::spawn(async move {
             tonic::transport::Server::builder()
                 .initial_stream_window_size(64 * 1024)
-                .add_service(BranchesServer::new(Door(sender)))
+                .add_service(BranchesServer::new(BranchesService(sender)))
                 .serve_with_incoming(TcpListenerStream::new(listener))
                 .await
                 .expect("serves");
@@ -151,12 +151,12 @@ impl Coordinator {
     }
 }
 
-struct Door(mpsc::Sender<Connection>);
+struct BranchesService(mpsc::Sender<Connection>);
 
 type Events = Pin<Box<dyn Stream<Item = Result<BranchEvent, Status>> + Send>>;
 
 #[tonic::async_trait]
-impl Branches for Door {
+impl Branches for BranchesService {
     type SessionStream = Events;
 
     async fn session(

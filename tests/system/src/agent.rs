@@ -14,7 +14,7 @@ use tokio::{sync::mpsc, task::JoinHandle};
 use tokio_stream::wrappers::ReceiverStream;
 
 /// What was done to each branch, by XID and number.
-pub type Done = Arc<Mutex<HashMap<(u64, u32), Action>>>;
+pub type Actions = Arc<Mutex<HashMap<(u64, u32), Action>>>;
 
 /// The resources that the agent serves.
 pub const RESOURCES: [&str; 2] = ["a", "b"];
@@ -27,13 +27,13 @@ pub const AGENT: u64 = 77;
 pub struct Agent {
     task: JoinHandle<()>,
     /// What it did.
-    pub done: Done,
+    pub done: Actions,
 }
 
 impl Agent {
     /// Starts it.
     #[must_use]
-    pub fn start(url: String, done: Done) -> Self {
+    pub fn start(url: String, done: Actions) -> Self {
         let carried = Arc::clone(&done);
         let task = tokio::spawn(async move {
             loop {
@@ -52,7 +52,7 @@ impl Drop for Agent {
     }
 }
 
-async fn serve(url: &str, done: &Done) -> anyhow::Result<()> {
+async fn serve(url: &str, done: &Actions) -> anyhow::Result<()> {
     let mut client = BranchesClient::connect(url.to_owned()).await?;
     let (requests, stream) = mpsc::channel(1024);
     let resources = RESOURCES.iter().enumerate().map(|(i, name)| Resource {
@@ -90,7 +90,7 @@ fn request(tag: u64, body: branch_request::Body) -> BranchRequest {
     }
 }
 
-fn carry_out(order: &Order, done: &Done) -> BranchFinished {
+fn carry_out(order: &Order, done: &Actions) -> BranchFinished {
     let before = done
         .lock()
         .expect("no holder panics")

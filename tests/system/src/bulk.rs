@@ -25,12 +25,12 @@ const WINDOW: u64 = 2_000;
 /// How often the lease is renewed.
 const RENEW: Duration = Duration::from_secs(4);
 /// Longest silence of the coordinator.
-const PATIENCE: Duration = Duration::from_secs(60);
+const SILENCE_LIMIT: Duration = Duration::from_secs(60);
 /// The first client's process number.
 const CLIENT: u64 = 78;
 
 /// Clients that were made.
-static MADE: AtomicU64 = AtomicU64::new(0);
+static CLIENTS_CREATED: AtomicU64 = AtomicU64::new(0);
 
 /// What becomes of the transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,7 +74,7 @@ impl Bulk {
         let open = OpenTransactionSession {
             client_name: "bulk".into(),
             // A process of its own: another one's lease would have it make the same XIDs again.
-            client: CLIENT + MADE.fetch_add(1, Ordering::Relaxed),
+            client: CLIENT + CLIENTS_CREATED.fetch_add(1, Ordering::Relaxed),
             ..Default::default()
         };
         transactions.send(transaction(1, transaction_request::Body::Open(open)))?;
@@ -145,7 +145,7 @@ impl Bulk {
                     let body = transaction_request::Body::Renew(RenewLease { worker });
                     self.transactions.send(transaction(0, body))?;
                 }
-                () = tokio::time::sleep(PATIENCE) => bail!("nothing comes after {progress:?}"),
+                () = tokio::time::sleep(SILENCE_LIMIT) => bail!("nothing comes after {progress:?}"),
             }
         }
     }

@@ -17,10 +17,10 @@ use rand::RngExt as _;
 use tokio::task::JoinSet;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::agent::{AGENT, Done, RESOURCES};
+use crate::agent::{AGENT, Actions, RESOURCES};
 
 /// What clients were told, by XID.
-pub type Promises = Arc<Mutex<Vec<(u64, Decision)>>>;
+pub type Acks = Arc<Mutex<Vec<(u64, Decision)>>>;
 
 /// Rows the load fights over: few enough that requests wait for each other.
 const ROWS: u8 = 64;
@@ -31,7 +31,7 @@ pub struct Load {
     stop: Arc<AtomicBool>,
     tasks: JoinSet<()>,
     /// What they were told.
-    pub promises: Promises,
+    pub acks: Acks,
 }
 
 impl Load {
@@ -39,7 +39,7 @@ impl Load {
     ///
     /// # Errors
     /// If the address is no URL.
-    pub fn start(url: &str, clients: u64, promises: Promises) -> anyhow::Result<Self> {
+    pub fn start(url: &str, clients: u64, acks: Acks) -> anyhow::Result<Self> {
         let transactions = TransactionClient::builder(url)
             .name("load")
             .begin_patience(Duration::from_secs(20))
@@ -49,29 +49,25 @@ impl Load {
         let stop = Arc::new(AtomicBool::new(false));
         let numbers = Arc::new(AtomicU64::new(rand::rng().random::<u32>().into()));
         // Its own: what a load before it left undecided holds its rows until its lease has ended.
-        let shelf = rand::rng().random();
+        let row_prefix = rand::rng().random();
         let mut tasks = JoinSet::new();
         for _ in 0..clients {
             let mut client = Client {
-                shelf,
+                row_prefix,
                 transactions: transactions.clone(),
                 branches: BranchesClient::new(channel.clone()),
                 numbers: Arc::clone(&numbers),
             };
-            let (stop, promises) = (Arc::clone(&stop), Arc::clone(&promises));
+            let (stop, acks) = (Arc::clone(&stop), Arc::clone(&acks));
             tasks.spawn(async move {
                 while !stop.load(Ordering::Relaxed) {
-                    if let Some(promise) = client.one_transaction().await {
-                        promises.lock().expect("no holder panics").push(promise);
+                    if let Some(ack) = client.one_transaction().await {
+                        acks.lock().expect("no holder panics").push(ack);
                     }
                 }
             });
         }
-        Ok(Self {
-            stop,
-            tasks,
-            promises,
-        })
+        Ok(Self { stop, tasks, acks })
     }
 
     /// Lets every client finish what it began.
@@ -87,7 +83,7 @@ impl Load {
 }
 
 struct Client {
-    shelf: [u8; 4],
+    row_prefix: [u8; 4],
     transactions: TransactionClient,
     branches: BranchesClient<Channel>,
     numbers: Arc<AtomicU64>,
@@ -129,7 +125,7 @@ impl Client {
             }),
             resource: resource.to_owned(),
             mode: Mode::At.into(),
-            row_locks: vec![[&self.shelf[..], &[row]].concat().into()],
+            row_locks: vec![[&self.row_prefix[..], &[row]].concat().into()],
             wait_limit_ms: 2_000,
             holds_local_locks: true,
             agent: AGENT,
@@ -165,35 +161,32 @@ impl Client {
 }
 
 /// Questions that are open at the same time.
-const ASKERS: usize = 32;
+const CHECKERS: usize = 32;
 
 /// Every promise that the coordinator does not keep.
 ///
 /// # Errors
 /// If it cannot be asked.
-pub async fn broken_promises(
-    url: &str,
-    promises: &[(u64, Decision)],
-) -> anyhow::Result<Vec<String>> {
+pub async fn lost_decisions(url: &str, acks: &[(u64, Decision)]) -> anyhow::Result<Vec<String>> {
     let client = TransactionsClient::connect(url.to_owned()).await?;
-    let mut askers = JoinSet::new();
-    for part in promises.chunks(promises.len().div_ceil(ASKERS).max(1)) {
+    let mut checkers = JoinSet::new();
+    for part in acks.chunks(acks.len().div_ceil(CHECKERS).max(1)) {
         let (mut client, part) = (client.clone(), part.to_vec());
-        askers.spawn(async move {
-            let mut broken = Vec::new();
-            for (xid, promised) in part {
+        checkers.spawn(async move {
+            let mut lost = Vec::new();
+            for (xid, acknowledged) in part {
                 let outcome = client.get_outcome(GetOutcomeRequest { xid }).await;
                 match outcome {
-                    Ok(found) if found.get_ref().decision() == promised => {}
-                    other => broken.push(format!(
-                        "{xid:016x}: promised {promised:?}, found {other:?}"
+                    Ok(found) if found.get_ref().decision() == acknowledged => {}
+                    other => lost.push(format!(
+                        "{xid:016x}: promised {acknowledged:?}, found {other:?}"
                     )),
                 }
             }
-            broken
+            lost
         });
     }
-    Ok(askers.join_all().await.into_iter().flatten().collect())
+    Ok(checkers.join_all().await.into_iter().flatten().collect())
 }
 
 /// Every branch that was finished against what its client was told.
@@ -201,16 +194,16 @@ pub async fn broken_promises(
 /// # Panics
 /// If another holder of the lock panicked.
 #[must_use]
-pub fn torn_branches(promises: &[(u64, Decision)], done: &Done) -> Vec<String> {
+pub fn mismatched_branches(acks: &[(u64, Decision)], done: &Actions) -> Vec<String> {
     let done = done.lock().expect("no holder panics");
-    let promised: std::collections::HashMap<_, _> = promises.iter().copied().collect();
-    let torn = done.iter().filter_map(|((xid, branch), action)| {
-        let expected = match promised.get(xid)? {
+    let acknowledged: std::collections::HashMap<_, _> = acks.iter().copied().collect();
+    let mismatched = done.iter().filter_map(|((xid, branch), action)| {
+        let expected = match acknowledged.get(xid)? {
             Decision::Commit => Action::Commit,
             _ => Action::RollBack,
         };
         let ok = *action == expected;
         (!ok).then(|| format!("branch {branch} of {xid:016x}: {action:?}, promised {expected:?}"))
     });
-    torn.collect()
+    mismatched.collect()
 }

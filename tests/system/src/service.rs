@@ -17,16 +17,16 @@ use anyhow::{Context as _, bail};
 use tokio::{runtime::Runtime, sync::oneshot};
 
 /// What the service was started with, in words; without them a process is none.
-const ASKED: &str = "ACCEDE_TEST_SERVICE";
+const ARGUMENTS_VARIABLE: &str = "ACCEDE_TEST_SERVICE";
 /// How a line of the service begins; whoever runs it writes lines of its own.
-const DID: &str = "did ";
+const RESULT_PREFIX: &str = "did ";
 /// What it says of work that went well.
-const ALL: &str = "all";
+const SUCCESS: &str = "all";
 
 /// The words that this process was started with, if it is a service.
 #[must_use]
-pub fn asked() -> Option<Vec<String>> {
-    let words = std::env::var(ASKED).ok()?;
+pub fn arguments() -> Option<Vec<String>> {
+    let words = std::env::var(ARGUMENTS_VARIABLE).ok()?;
     Some(words.split(' ').map(str::to_owned).collect())
 }
 
@@ -54,11 +54,11 @@ where
         let (id, xid) = (word().to_owned(), word().parse::<Xid>().expect("an XID"));
         let working = work(xid, word().parse().expect("a number"));
         runtime.spawn(async move {
-            let told = match working.await {
-                Ok(()) => ALL.to_owned(),
+            let result = match working.await {
+                Ok(()) => SUCCESS.to_owned(),
                 Err(error) => error.replace('\n', " "),
             };
-            println!("{DID}{id} {told}");
+            println!("{RESULT_PREFIX}{id} {result}");
         });
     }
 }
@@ -92,30 +92,30 @@ impl Service {
                 &format!("{module}::service_process"),
                 "--nocapture",
             ])
-            .env(ASKED, words.join(" "))
+            .env(ARGUMENTS_VARIABLE, words.join(" "))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()?;
         let orders = child.stdin.take().context("its input")?;
-        let told = BufReader::new(child.stdout.take().context("its output")?);
+        let result = BufReader::new(child.stdout.take().context("its output")?);
         let waiting = Arc::new(Waiting::new(Some(HashMap::new())));
-        let heard = Arc::clone(&waiting);
+        let pending = Arc::clone(&waiting);
         thread::spawn(move || {
-            for line in told.lines().map_while(Result::ok) {
+            for line in result.lines().map_while(Result::ok) {
                 // The first line of all shares it with what the test harness says.
-                let did = line.split_once(DID).map(|(_, did)| did);
-                if let Some((id, told)) = did.and_then(|did| did.split_once(' '))
+                let did = line.split_once(RESULT_PREFIX).map(|(_, did)| did);
+                if let Some((id, result)) = did.and_then(|did| did.split_once(' '))
                     && let Some(waits) = id
                         .parse()
                         .ok()
-                        .and_then(|id| locked(&heard).as_mut()?.remove(&id))
+                        .and_then(|id| locked(&pending).as_mut()?.remove(&id))
                 {
                     // Whoever asked may be gone.
-                    let _ = waits.send(told.to_owned());
+                    let _ = waits.send(result.to_owned());
                 }
             }
             // It is dead: nobody waits for it any longer.
-            *locked(&heard) = None;
+            *locked(&pending) = None;
         });
         Ok(Self {
             child: Mutex::new(child),
@@ -129,7 +129,7 @@ impl Service {
     /// # Errors
     /// If it died, or what it says went wrong.
     pub async fn work(&self, xid: Xid, number: i64) -> anyhow::Result<()> {
-        let (sender, told) = oneshot::channel();
+        let (sender, result) = oneshot::channel();
         let id = number.unsigned_abs();
         // Its input may still take a line after its output has ended.
         locked(&self.waiting)
@@ -137,9 +137,9 @@ impl Service {
             .context("the service was killed")?
             .insert(id, sender);
         writeln!(locked(&self.orders), "{id} {xid} {number}")?;
-        let told = told.await.context("the service was killed")?;
-        if told != ALL {
-            bail!("the service says {told:?}");
+        let result = result.await.context("the service was killed")?;
+        if result != SUCCESS {
+            bail!("the service says {result:?}");
         }
         Ok(())
     }

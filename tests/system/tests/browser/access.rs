@@ -52,7 +52,7 @@ async fn answers(request: RequestBuilder, status: u16, words: &str) -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn visitors_may_do_what_their_roles_say() -> Result<()> {
+async fn console_permissions_follow_the_users_role() -> Result<()> {
     let mut shop = Shop::open(&[]).await?;
     let xid = shop.stuck("refund").await?;
     shop.restart(&[&with_clients(&shop)?])?;
@@ -125,7 +125,7 @@ async fn visitors_may_do_what_their_roles_say() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_daemon_with_tls_is_seen_after_a_login_and_from_afar() -> Result<()> {
+async fn console_works_over_tls_with_a_login_and_as_a_separate_process() -> Result<()> {
     let (mut shop, mut browser) = tokio::try_join!(Shop::open(&[]), Browser::start())?;
     let xid = shop.stuck("refund").await?;
     ensure!(

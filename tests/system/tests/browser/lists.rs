@@ -5,7 +5,7 @@ use anyhow::{Result, ensure};
 use crate::shop::{PAY, Shop, listed};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pages_hold_each_match_once() -> Result<()> {
+async fn paging_lists_each_matching_transaction_once() -> Result<()> {
     let (shop, mut all) = (Shop::open(&[]).await?, Vec::new());
     for number in 0..240 {
         let tx = shop.begin(["a&b = ü", "other"][number % 2]).await?;
@@ -56,7 +56,7 @@ async fn pages_hold_each_match_once() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_transaction_says_what_it_waits_for() -> Result<()> {
+async fn console_shows_what_each_transaction_waits_for() -> Result<()> {
     let shop = Shop::open(&[]).await?;
     let queue = shop.queue("row").await?;
     let xids: Vec<_> = queue.iter().map(|tx| tx.xid()).collect();

@@ -15,7 +15,7 @@ use crate::{proxy::Proxy, shop::Shop, until};
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_query_finds_figures() -> Result<()> {
+async fn every_alert_and_dashboard_query_returns_data() -> Result<()> {
     let (shop, port) = (Shop::open(&[]).await?, free_port().to_string());
     let mut proxy = Proxy::start(&shop).await?;
     let config = json!({

@@ -43,7 +43,7 @@ async function ask(name, path, options) {
 </script>";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_page_of_another_origin_changes_nothing_and_reads_nothing() -> Result<()> {
+async fn cross_origin_page_can_neither_change_nor_read_anything() -> Result<()> {
     let shop = Shop::open(&[]).await?;
     let xid = shop.stuck("refund").await?;
     let (tell, mut told) = mpsc::unbounded_channel();

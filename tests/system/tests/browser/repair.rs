@@ -28,7 +28,7 @@ async fn is_undone(shop: &Shop, xid: Xid) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_alarm_comes_is_repaired_and_goes() -> Result<()> {
+async fn stuck_alert_appears_live_and_clears_after_a_repair() -> Result<()> {
     let (mut shop, mut browser) = tokio::try_join!(Shop::open(&[]), Browser::start())?;
     browser.open(&format!("{}/console", shop.url)).await?;
     browser.sees("Nothing needs attention").await?;
@@ -61,7 +61,7 @@ async fn an_alarm_comes_is_repaired_and_goes() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_same_works_without_a_script() -> Result<()> {
+async fn repair_works_without_javascript() -> Result<()> {
     let (shop, mut browser) = tokio::try_join!(Shop::open(&[]), Browser::start())?;
     let xid = shop.stuck("place-order").await?;
     browser
@@ -86,7 +86,7 @@ async fn the_same_works_without_a_script() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dropped_message_compensates_its_sender() -> Result<()> {
+async fn compensating_a_stuck_message_notifies_its_sender() -> Result<()> {
     let shop = Shop::open(&[]).await?;
     let listen = AddSubscriptionRequest {
         subscription: Some(Subscription {
@@ -104,7 +104,7 @@ async fn a_dropped_message_compensates_its_sender() -> Result<()> {
         .await?;
     until(async || {
         ensure!(
-            shop.heard
+            shop.step_headers
                 .lock()
                 .unwrap()
                 .iter()

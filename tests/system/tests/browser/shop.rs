@@ -38,7 +38,7 @@ pub(crate) struct Shop {
     client: TransactionClient,
     /// The service that does the steps of sagas, and the headers that it was sent.
     pub(crate) steps: String,
-    pub(crate) heard: Arc<Mutex<Vec<HeaderMap>>>,
+    pub(crate) step_headers: Arc<Mutex<Vec<HeaderMap>>>,
     pub(crate) agent: RmAgent,
     pub(crate) daemon: Option<Daemon>,
     port: u16,
@@ -47,8 +47,8 @@ pub(crate) struct Shop {
 
 impl Shop {
     pub(crate) async fn open(flags: &[&str]) -> Result<Self> {
-        let heard = Arc::<Mutex<Vec<HeaderMap>>>::default();
-        let headers = Arc::clone(&heard);
+        let step_headers = Arc::<Mutex<Vec<HeaderMap>>>::default();
+        let headers = Arc::clone(&step_headers);
         let steps = serve(
             Router::new().fallback(async move |step: Uri, sent: HeaderMap| {
                 headers.lock().unwrap().push(sent);
@@ -107,7 +107,7 @@ impl Shop {
             stock,
             client,
             steps,
-            heard,
+            step_headers,
             agent,
             daemon: Some(daemon),
             port,

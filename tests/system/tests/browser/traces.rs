@@ -93,7 +93,7 @@ async fn has(collector: &Collector, front: TraceContext, expected: &[&str]) -> R
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_trace_follows_calls_and_messages_and_outlives_a_crash() -> Result<()> {
+async fn trace_covers_calls_and_messages_across_a_daemon_crash() -> Result<()> {
     let (address, (span, front)) = (format!("127.0.0.1:{}", free_port()), front());
     let flags = [
         &*format!("--trace-endpoint=grpc://{address}"),
@@ -140,7 +140,7 @@ async fn a_trace_follows_calls_and_messages_and_outlives_a_crash() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn waits_failures_and_repairs_reach_a_collector_that_comes_late() -> Result<()> {
+async fn spans_of_waits_failures_and_repairs_reach_a_collector_that_starts_late() -> Result<()> {
     let (address, (span, front)) = (format!("127.0.0.1:{}", free_port()), front());
     let shop = Shop::open(&[&format!("--trace-endpoint=http://{address}")]).await?;
     let mut by_grpc = TransactionsClient::connect(shop.url.clone()).await?;
@@ -171,7 +171,7 @@ async fn waits_failures_and_repairs_reach_a_collector_that_comes_late() -> Resul
     ];
     has(&collector, front, &ways).await?;
     let called_by =
-        TraceContext::parse(shop.heard.lock().unwrap()[0][TRACEPARENT].to_str()?).unwrap();
+        TraceContext::parse(shop.step_headers.lock().unwrap()[0][TRACEPARENT].to_str()?).unwrap();
     until(async || {
         let spans = collector.spans()?;
         ensure!(spans.iter().all(|span| !span.name.contains("unsampled")));

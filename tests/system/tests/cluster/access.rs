@@ -20,16 +20,16 @@ use crate::{
 };
 
 /// A cluster with TLS, and one of its followers.
-async fn protected() -> Result<(World, u8)> {
+async fn tls_cluster() -> Result<(World, u8)> {
     let mut world = World::new()?;
-    world.protect().await?;
-    let leader = world.mend().await?;
+    world.enable_tls().await?;
+    let leader = world.start_all().await?;
     Ok((world, (leader + 1) % 3))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clients_may_do_what_their_roles_say() -> Result<()> {
-    let (world, follower) = protected().await?;
+async fn client_permissions_follow_their_roles() -> Result<()> {
+    let (world, follower) = tls_cluster().await?;
     let url = world.url(follower);
     Lists::start(&world, follower).await?.check(&world).await?;
     world.accede("tls create tls --clients stranger").await?;
@@ -98,8 +98,8 @@ async fn clients_may_do_what_their_roles_say() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn changed_files_count_without_a_restart() -> Result<()> {
-    let (world, follower) = protected().await?;
+async fn changed_access_and_tls_files_apply_without_a_restart() -> Result<()> {
+    let (world, follower) = tls_cluster().await?;
     let (file, url) = (world.path("clients"), world.url(follower));
     let before = fs::read_to_string(&file)?;
     let line = world
@@ -158,8 +158,8 @@ async fn changed_files_count_without_a_restart() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_needs_a_certificate_of_the_authority_for_its_name() -> Result<()> {
-    let (mut world, follower) = protected().await?;
+async fn member_needs_a_certificate_for_its_name_from_the_cluster_ca() -> Result<()> {
+    let (mut world, follower) = tls_cluster().await?;
     world.kill(follower);
     let ip = world.ip(follower);
     world
@@ -190,8 +190,8 @@ async fn a_member_needs_a_certificate_of_the_authority_for_its_name() -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_shows_its_console_to_a_certificate() -> Result<()> {
-    let (mut world, follower) = protected().await?;
+async fn follower_serves_the_console_to_a_client_certificate() -> Result<()> {
+    let (mut world, follower) = tls_cluster().await?;
     let (folder, url) = (world.path("tls"), world.url(follower));
     let shows = async |who: &str, path: &str, words: &str| {
         let flags = format!(

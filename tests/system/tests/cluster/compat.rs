@@ -50,7 +50,7 @@ async fn submit(world: &World, member: u8, saga: &Value) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_serves_them_before_and_after_the_leader_is_killed() -> Result<()> {
+async fn follower_serves_seata_and_dtm_clients_across_a_failover() -> Result<()> {
     let (service, is_open) = (
         TcpListener::bind("127.0.0.1:0").await?,
         Arc::new(AtomicBool::new(false)),
@@ -71,7 +71,7 @@ async fn a_follower_serves_them_before_and_after_the_leader_is_killed() -> Resul
     world.more_settings = format!(
         "seata_listen = 'IP:{SEATA}'\ndtm_listen = 'IP:{DTM}'\nsaga_callbacks = ['{url}']\n"
     );
-    let leader = world.mend().await?;
+    let leader = world.start_all().await?;
     let follower = (leader + 1) % 3;
 
     let mut saga = json!({"gid": "g", "trans_type": "saga", "steps": [{"action": url}]});
@@ -136,7 +136,7 @@ async fn seata_go_uses_all_members_and_gets_its_orders_from_the_next_leader() ->
     const DSN: &str = "ann@tcp(db:3306)/shop";
     let mut world = World::new()?;
     world.more_settings = format!("seata_listen = 'IP:{SEATA}'\n");
-    let leader = world.mend().await?;
+    let leader = world.start_all().await?;
     let followers = [(leader + 1) % 3, (leader + 2) % 3];
     let mut streams = connect_as_go(&world, &[followers[0], followers[1], leader]).await?;
     ask(&mut streams[0], 103, &[&who("1.5.2"), &long(DSN)]).await?;

@@ -18,7 +18,7 @@ enum Fault {
     /// Its clients still reach it.
     CutOffFromPeers,
     /// What it sends still arrives.
-    HearsNoPeer,
+    ReceivesFromNoPeer,
     /// The third member reaches both.
     CutOffFromOne,
     /// No packet tells anybody.
@@ -32,7 +32,7 @@ enum Fault {
 
 const FAULTS: [Fault; 9] = [
     Fault::CutOffFromPeers,
-    Fault::HearsNoPeer,
+    Fault::ReceivesFromNoPeer,
     Fault::CutOffFromOne,
     Fault::ClockJumps,
     Fault::Unplugged,
@@ -55,7 +55,7 @@ fn run(words: &str) -> Result<()> {
 
 /// Every fault hits the leader once. For `ACCEDE_TEST_FAULT_SECONDS`, more follow by a seed.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_lists_stay_right_whatever_fails() -> Result<()> {
+async fn history_stays_consistent_under_every_fault() -> Result<()> {
     if env::var_os(INSIDE).is_none() {
         if let Err(why) = run("unshare --net --mount ip link add switch type bridge") {
             accede_test_servers::skip(&format!("network namespaces need root and iproute2: {why}"));
@@ -86,7 +86,7 @@ async fn the_lists_stay_right_whatever_fails() -> Result<()> {
         return Ok(());
     }
     let mut hosts = Hosts::new().await?;
-    let mut leader = hosts.mend().await?;
+    let mut leader = hosts.heal().await?;
     let lists = Lists::start(&hosts.0, 0).await?;
     let mut random = StdRng::seed_from_u64(setting("ACCEDE_TEST_FAULT_SEED", 1));
     let until = clock::now() + Duration::from_secs(setting("ACCEDE_TEST_FAULT_SECONDS", 0));
@@ -99,17 +99,17 @@ async fn the_lists_stay_right_whatever_fails() -> Result<()> {
                 random.random_range(0..3),
             ),
         };
-        hosts.strike(fault, victim, random.random()).await?;
-        let struck = clock::now();
+        hosts.inject(fault, victim, random.random()).await?;
+        let injected = clock::now();
         lists
-            .go_on()
+            .until_progress()
             .await
             .with_context(|| format!("{fault:?} of member {victim}"))?;
         println!(
             "{fault:?} of member {victim}, with leader {leader}: commits after {:.1?}",
-            struck.elapsed()
+            injected.elapsed()
         );
-        leader = hosts.mend().await?;
+        leader = hosts.heal().await?;
     }
     println!("{} commits are checked", lists.check(&hosts.0).await?);
     Ok(())
@@ -121,7 +121,7 @@ impl Hosts {
     async fn new() -> Result<Self> {
         let mut world = World::new()?;
         world.network = [10, 77, 0];
-        world.protect().await?;
+        world.enable_tls().await?;
         for host in 0..3 {
             let disk = world.path(format!("disk-{host}"));
             run(&format!(
@@ -134,24 +134,25 @@ impl Hosts {
     }
 
     /// Packets go to a hardware address that nobody has.
-    fn lose(&self, from: u8, to: u8) -> Result<()> {
+    fn drop_packets(&self, from: u8, to: u8) -> Result<()> {
         run(&format!(
             "ip -n host-{from} neighbour replace {} dev wire lladdr 02:00:00:00:00:01",
             self.0.ip(to)
         ))
     }
 
-    async fn strike(&mut self, fault: Fault, victim: u8, forward: bool) -> Result<()> {
+    async fn inject(&mut self, fault: Fault, victim: u8, forward: bool) -> Result<()> {
         let others = [(victim + 1) % 3, (victim + 2) % 3];
         match fault {
-            Fault::CutOffFromPeers => others
+            Fault::CutOffFromPeers => others.into_iter().try_for_each(|other| {
+                self.drop_packets(victim, other)
+                    .and(self.drop_packets(other, victim))
+            }),
+            Fault::ReceivesFromNoPeer => others
                 .into_iter()
-                .try_for_each(|other| self.lose(victim, other).and(self.lose(other, victim))),
-            Fault::HearsNoPeer => others
-                .into_iter()
-                .try_for_each(|other| self.lose(other, victim)),
+                .try_for_each(|other| self.drop_packets(other, victim)),
             Fault::CutOffFromOne => {
-                self.lose(victim, others[0])?;
+                self.drop_packets(victim, others[0])?;
                 let status = format!("cluster status --coordinator {}", self.0.url(victim));
                 self.0.until_says(&status, "2 of 3").await
             }
@@ -191,7 +192,7 @@ impl Hosts {
         self.0.start_as(host, command)
     }
 
-    async fn mend(&mut self) -> Result<u8> {
+    async fn heal(&mut self) -> Result<u8> {
         for host in self.0.missing() {
             self.start(host)?;
         }
@@ -202,7 +203,7 @@ impl Hosts {
             ))?;
             self.0.signal(host, Signal::CONT)?;
         }
-        self.0.until_whole().await
+        self.0.until_healthy().await
     }
 }
 

@@ -39,7 +39,7 @@ async fn until_page(world: &World, member: u8, path: &str, status: u16) -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clients_follow_the_leader_and_followers_pass_calls_on() -> Result<()> {
+async fn clients_follow_the_leader_and_followers_forward_calls() -> Result<()> {
     let mut world = World::new()?;
     world.start(0)?;
     world
@@ -47,7 +47,7 @@ async fn clients_follow_the_leader_and_followers_pass_calls_on() -> Result<()> {
         .await?;
     until_page(&world, 0, "/healthz", 200).await?;
     until_page(&world, 0, "/readyz", 503).await?;
-    let leader = world.mend().await?;
+    let leader = world.start_all().await?;
     let follower = (leader + 1) % 3;
     until_page(&world, follower, "/readyz", 200).await?;
     until_page(&world, follower, "/leaderz", 503).await?;
@@ -56,7 +56,7 @@ async fn clients_follow_the_leader_and_followers_pass_calls_on() -> Result<()> {
     let mut unary = TransactionsClient::connect(world.url(follower)).await?;
     let before = begin(&mut unary, 60_000).await?;
     world.kill(leader);
-    lists.go_on().await?;
+    lists.until_progress().await?;
     let after = begin(&mut unary, 60_000).await?;
     let worker = |of: CommitRequest| accede_core::Xid::new(of.xid).unwrap().worker();
     ensure!(
@@ -72,7 +72,7 @@ async fn clients_follow_the_leader_and_followers_pass_calls_on() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_majority_only_local_reads_are_answered() -> Result<()> {
     let mut world = World::new()?;
-    let leader = world.mend().await?;
+    let leader = world.start_all().await?;
     let mut unary = TransactionsClient::connect(world.url(leader)).await?;
     let transaction = begin(&mut unary, 60_000).await?;
     let others = [(leader + 1) % 3, (leader + 2) % 3];
@@ -102,7 +102,7 @@ async fn without_a_majority_only_local_reads_are_answered() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_expires_while_the_daemon_stands_still() -> Result<()> {
+async fn transaction_does_not_time_out_while_the_daemon_is_suspended() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let daemon = Daemon::start(&folder.path().join("data"), free_port()).await?;
     let mut unary = TransactionsClient::connect(daemon.url()).await?;
@@ -124,7 +124,7 @@ async fn a_large_snapshot_is_taken_and_sent_without_an_election() -> Result<()> 
     let mut world = World::new()?;
     world.snapshot_entries = 1_000_000;
     (0..3).try_for_each(|member| start(&mut world, member))?;
-    let leader = world.until_whole().await?;
+    let leader = world.until_healthy().await?;
     let mut bulk = Bulk::connect(&world.url(leader)).await?;
     // With two snapshots, the log before the first is gone.
     for count in [count, 1] {
@@ -134,7 +134,7 @@ async fn a_large_snapshot_is_taken_and_sent_without_an_election() -> Result<()> 
     let follower = (leader + 1) % 3;
     world.wipe(follower)?;
     start(&mut world, follower)?;
-    ensure!(world.until_whole().await? == leader);
+    ensure!(world.until_healthy().await? == leader);
     ensure!(!world.log(leader).contains("no longer the leader"));
     let status = format!(
         "status --json --read local --coordinator {}",

@@ -23,11 +23,11 @@ const CLIENTS: usize = 4;
 /// Lists in use at a time: few enough that transactions wait for each other.
 const LISTS: usize = 8;
 /// After so many commits, other lists are used, so that none grows without a bound.
-const COMMITS_PER_SHELF: usize = 400;
+const COMMITS_PER_GROUP: usize = 400;
 
 /// What clients were told. An unknown outcome is in neither list.
 #[derive(Default)]
-struct Told {
+struct Outcomes {
     /// A list's number, and the list with the transaction at its end.
     committed: Vec<(i64, String)>,
     rolled_back: Vec<String>,
@@ -36,7 +36,7 @@ struct Told {
 struct Shared {
     client: TransactionClient,
     pools: [AtPool; 2],
-    told: Mutex<Told>,
+    outcomes: Mutex<Outcomes>,
     stops: AtomicBool,
 }
 
@@ -70,7 +70,7 @@ impl Lists {
         let shared = Arc::new(Shared {
             client,
             pools,
-            told: Mutex::default(),
+            outcomes: Mutex::default(),
             stops: AtomicBool::new(false),
         });
         let clients = (0..CLIENTS).map(|_| Arc::clone(&shared).work()).collect();
@@ -79,12 +79,12 @@ impl Lists {
             clients,
             agent,
         };
-        lists.go_on().await?;
+        lists.until_progress().await?;
         Ok(lists)
     }
 
     /// Waits until transactions have committed that began after this call.
-    pub(crate) async fn go_on(&self) -> Result<()> {
+    pub(crate) async fn until_progress(&self) -> Result<()> {
         let enough = self.shared.commits() + 3 * CLIENTS;
         eventually("transactions commit", SOON, async || {
             (self.shared.commits() > enough).then_some(())
@@ -122,26 +122,26 @@ impl Lists {
         {
             ensure!(found.insert(xid), "{xid} is there twice");
         }
-        let told = self.shared.told.lock().unwrap();
-        for xid in &told.rolled_back {
+        let outcomes = self.shared.outcomes.lock().unwrap();
+        for xid in &outcomes.rolled_back {
             ensure!(
                 !found.contains(xid.as_str()),
                 "{xid} was rolled back, and is there"
             );
         }
-        for (number, seen) in &told.committed {
+        for (number, seen) in &outcomes.committed {
             let is_kept = contents[0]
                 .iter()
                 .any(|(of, list)| of == number && list.starts_with(seen));
             ensure!(is_kept, "list {number} does not begin with {seen}");
         }
-        Ok(told.committed.len())
+        Ok(outcomes.committed.len())
     }
 }
 
 impl Shared {
     fn commits(&self) -> usize {
-        self.told.lock().unwrap().committed.len()
+        self.outcomes.lock().unwrap().committed.len()
     }
 
     async fn work(self: Arc<Self>) {
@@ -160,16 +160,18 @@ impl Shared {
         };
         let xid = transaction.xid().to_string();
         let number =
-            (self.commits() / COMMITS_PER_SHELF * LISTS + rand::random_range(0..LISTS)) as i64;
+            (self.commits() / COMMITS_PER_GROUP * LISTS + rand::random_range(0..LISTS)) as i64;
         let seen = transaction.scope(self.append(number, &xid)).await;
         let Some(seen) = seen.ok().filter(|_| rand::random_ratio(4, 5)) else {
             // Whatever the answer is, nobody will commit it.
             let _ = transaction.roll_back("it is not wanted").await;
-            return self.told.lock().unwrap().rolled_back.push(xid);
+            return self.outcomes.lock().unwrap().rolled_back.push(xid);
         };
         match transaction.commit().await {
-            Ok(_) => self.told.lock().unwrap().committed.push((number, seen)),
-            Err(CommitError::RolledBack { .. }) => self.told.lock().unwrap().rolled_back.push(xid),
+            Ok(_) => self.outcomes.lock().unwrap().committed.push((number, seen)),
+            Err(CommitError::RolledBack { .. }) => {
+                self.outcomes.lock().unwrap().rolled_back.push(xid)
+            }
             Err(_) => {}
         }
     }

@@ -6,9 +6,9 @@ use anyhow::Result;
 use crate::world::{SOON, World};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lock_and_its_queue_outlive_the_leader() -> Result<()> {
+async fn lock_and_its_waiters_survive_a_failover() -> Result<()> {
     let mut world = World::new()?;
-    let leader = world.mend().await?;
+    let leader = world.start_all().await?;
     let client = TransactionClient::connect(world.url(leader)).await?;
     let lock = client.lock("job").await?;
     let work = lock.run(client.begin(Options::new("work"))).await??;

@@ -12,21 +12,21 @@ use crate::{lists::Lists, world::World};
 #[tokio::test(flavor = "multi_thread")]
 async fn one_node_is_upgraded_grows_to_three_and_restarts_in_turn() -> Result<()> {
     let mut world = World::new()?;
-    let three = std::mem::take(&mut world.listed);
+    let three = std::mem::take(&mut world.configured);
     let old = std::env::var_os("ACCEDE_TEST_OLD_DAEMON").unwrap_or_else(|| binary().into());
     world.start_as(1, Command::new(old))?;
     let lists = Lists::start(&world, 1).await?;
     // Until it has taken snapshots.
     for _ in 0..4 {
-        lists.go_on().await?;
+        lists.until_progress().await?;
     }
-    world.listed = three;
+    world.configured = three;
     let mut leader = 1;
     for _ in 0..3 {
         world.signal(leader, Signal::TERM)?;
         ensure!(world.ended(leader).await?);
-        leader = world.mend().await?;
-        lists.go_on().await?;
+        leader = world.start_all().await?;
+        lists.until_progress().await?;
     }
     world.until_logged(1, "transferred leadership").await?;
     lists.check(&world).await.map(drop)
@@ -35,12 +35,12 @@ async fn one_node_is_upgraded_grows_to_three_and_restarts_in_turn() -> Result<()
 #[tokio::test(flavor = "multi_thread")]
 async fn the_leader_is_replaced_and_a_follower_removed() -> Result<()> {
     let mut world = World::new()?;
-    world.mend().await?;
+    world.start_all().await?;
     let lists = Lists::start(&world, 1).await?;
     world
         .accede(&format!("cluster transfer {}", world.name(2)))
         .await?;
-    world.listed = vec![0, 1, 3];
+    world.configured = vec![0, 1, 3];
     world.start(3)?;
     world
         .accede(&format!(
@@ -53,7 +53,7 @@ async fn the_leader_is_replaced_and_a_follower_removed() -> Result<()> {
     world
         .until_logged(2, "was removed from its cluster")
         .await?;
-    world.until_whole().await?;
+    world.until_healthy().await?;
     world
         .accede(&format!("cluster transfer {}", world.name(3)))
         .await?;
@@ -62,14 +62,14 @@ async fn the_leader_is_replaced_and_a_follower_removed() -> Result<()> {
         .await?;
     ensure!(!world.ended(1).await?);
     world.until_says("cluster status", "2 of 2 voters").await?;
-    lists.go_on().await?;
+    lists.until_progress().await?;
     lists.check(&world).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_goes_on_from_its_last_member_and_from_a_backup() -> Result<()> {
+async fn cluster_recovers_from_its_last_member_and_from_a_backup() -> Result<()> {
     let mut world = World::new()?;
-    let leader = world.mend().await?;
+    let leader = world.start_all().await?;
     let lists = Lists::start(&world, 0).await?;
     world.accede("backup under-load").await?;
     let recover = format!("cluster recover --data-dir disk-{leader}/data --by me --reason fire");
@@ -80,8 +80,8 @@ async fn a_cluster_goes_on_from_its_last_member_and_from_a_backup() -> Result<()
     world.wipe((leader + 2) % 3)?;
     world.kill(leader);
     world.accede(&recover).await?;
-    world.mend().await?;
-    lists.go_on().await?;
+    world.start_all().await?;
+    lists.until_progress().await?;
     lists.check(&world).await?;
 
     world.accede("backup at-rest").await?;
@@ -100,7 +100,7 @@ async fn a_cluster_goes_on_from_its_last_member_and_from_a_backup() -> Result<()
     world
         .accede("restore at-rest --data-dir disk-2/data")
         .await?;
-    world.mend().await?;
+    world.start_all().await?;
     world
         .until_says("tx list --status committed", "append")
         .await?;

@@ -9,22 +9,22 @@ use crate::{lists::Lists, world::World};
 #[tokio::test(flavor = "multi_thread")]
 async fn disks_are_replaced_in_turn_as_soon_as_each_member_is_ready() -> Result<()> {
     let mut world = World::new()?;
-    let leader = world.mend().await?;
+    let leader = world.start_all().await?;
     let lists = Lists::start(&world, leader).await?;
     for member in [(leader + 1) % 3, (leader + 2) % 3, leader] {
         world.wipe(member)?;
         world.start(member)?;
         world.until_ready(member).await?;
     }
-    world.until_whole().await?;
-    lists.go_on().await?;
+    world.until_healthy().await?;
+    lists.until_progress().await?;
     lists.check(&world).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_status_names_recover_only_when_nothing_else_helps() -> Result<()> {
+async fn status_suggests_recover_only_as_a_last_resort() -> Result<()> {
     let mut world = World::new()?;
-    let leader = world.mend().await?;
+    let leader = world.start_all().await?;
     let followers = [(leader + 1) % 3, (leader + 2) % 3];
     let status = |member| format!("cluster status --json --coordinator {}", world.url(member));
     let [of_leader, of_emptied] = [leader, followers[0]].map(status);
@@ -32,11 +32,11 @@ async fn the_status_names_recover_only_when_nothing_else_helps() -> Result<()> {
         world.kill(member);
     }
     world.until_says(&of_leader, "\"leader\":null").await?;
-    let said = world.accede(&of_leader).await.unwrap_err().to_string();
-    let result: serde_json::Value = said.lines().last().unwrap().parse()?;
+    let printed = world.accede(&of_leader).await.unwrap_err().to_string();
+    let result: serde_json::Value = printed.lines().last().unwrap().parse()?;
     ensure!(
         result["voters_present"] == 1 && result["needs_recovery"] == false,
-        "{said}"
+        "{printed}"
     );
 
     for member in followers {
@@ -48,10 +48,10 @@ async fn the_status_names_recover_only_when_nothing_else_helps() -> Result<()> {
         world
             .until_says(&command, "only `accede cluster recover` helps")
             .await?;
-        let said = world.accede(&command).await.unwrap_err().to_string();
+        let printed = world.accede(&command).await.unwrap_err().to_string();
         ensure!(
-            !said.contains("will replace") && !said.contains(" leader  "),
-            "{said}"
+            !printed.contains("will replace") && !printed.contains(" leader  "),
+            "{printed}"
         );
     }
     for member in 0..3 {
@@ -61,12 +61,12 @@ async fn the_status_names_recover_only_when_nothing_else_helps() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_do_not_use_the_addresses_of_clients() -> Result<()> {
+async fn members_reach_each_other_without_the_advertised_address() -> Result<()> {
     let mut world = World::new()?;
-    world.protect().await?;
+    world.enable_tls().await?;
     // Nothing listens there.
     world.more_settings = "advertise = 'IP:17799'\n".to_owned();
-    let leader = world.mend().await?;
+    let leader = world.start_all().await?;
     let at = format!("--coordinator {}", world.url((leader + 1) % 3));
     world.accede(&format!("tx begin {at}")).await?;
     ensure!(
@@ -81,24 +81,24 @@ async fn members_do_not_use_the_addresses_of_clients() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn sessions_work_through_a_balancer_that_always_picks_a_follower() -> Result<()> {
     let mut world = World::new()?;
-    world.protect().await?;
+    world.enable_tls().await?;
     world.more_settings = format!("advertise = '{}'\n", world.ip(2));
-    world.mend().await?;
+    world.start_all().await?;
     world
         .accede(&format!("cluster transfer {}", world.name(0)))
         .await?;
     let lists = Lists::start(&world, 2).await?;
     world.kill(0);
-    world.mend().await?;
-    lists.go_on().await?;
+    world.start_all().await?;
+    lists.until_progress().await?;
     lists.check(&world).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn certificates_and_access_files_do_not_fail_unseen() -> Result<()> {
+async fn certificate_expiry_and_reload_failures_are_reported() -> Result<()> {
     let mut world = World::new()?;
-    world.protect().await?;
-    world.mend().await?;
+    world.enable_tls().await?;
+    world.start_all().await?;
     ensure!(!world.accede("status").await?.contains("Warning"));
     let (ip, name) = (world.ip(1), world.name(1));
     let expiry = "accede_certificate_expiry_timestamp_seconds";

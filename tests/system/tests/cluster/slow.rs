@@ -30,7 +30,7 @@ async fn on_slow_disks(world: &mut World) -> Result<u8> {
             .env("SLOW_DISK", world.path(format!("fsync-{member}")));
         world.start_as(member, command)?;
     }
-    world.until_whole().await
+    world.until_healthy().await
 }
 
 fn set_fsync(world: &World, member: u8, milliseconds: u32) -> Result<()> {
@@ -102,7 +102,7 @@ async fn fail_elections(writes: u32) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn failed_elections_are_logged_and_get_more_time() -> Result<()> {
+async fn failed_elections_are_logged_and_extend_the_timeout() -> Result<()> {
     fail_elections(0).await
 }
 
@@ -112,7 +112,7 @@ async fn failed_elections_are_logged_while_one_survivor_lags() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_whose_disk_hangs_hands_over() -> Result<()> {
+async fn leader_with_a_hung_disk_transfers_leadership() -> Result<()> {
     let mut world = World::new()?;
     let leader = on_slow_disks(&mut world).await?;
     set_fsync(&world, leader, u32::MAX)?;
@@ -171,7 +171,7 @@ async fn relay(listener: TcpListener, to: SocketAddr) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn round_trips_of_200_ms_found_a_cluster_and_fail_over() -> Result<()> {
+async fn cluster_bootstraps_and_fails_over_with_200_ms_round_trips() -> Result<()> {
     let (mut world, mut relays) = (World::new()?, JoinSet::new());
     world.more_settings = "peer_listen = 'IP:17702'\n".to_owned();
     for member in 0..3 {

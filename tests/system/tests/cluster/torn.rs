@@ -24,11 +24,11 @@ async fn all_say(world: &World, words: &str) -> Result<()> {
     for member in [0, 1] {
         let status = format!("cluster status --coordinator {}", world.url(member));
         world.until_says(&status, words).await?;
-        let said = world.accede(&status).await.err().context("it succeeds")?;
+        let printed = world.accede(&status).await.err().context("it succeeds")?;
         let ready = world.get(member, "readyz").await?;
         ensure!(ready.starts_with("503"), "{ready}");
         for text in [
-            said.to_string(),
+            printed.to_string(),
             ready,
             world.get(member, "console/cluster").await?,
         ] {
@@ -48,7 +48,7 @@ async fn all_say(world: &World, words: &str) -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_status_fails_while_a_torn_write_prevents_an_election() -> Result<()> {
     let mut world = World::new()?;
-    world.mend().await?;
+    world.start_all().await?;
     for member in 0..3 {
         world.kill(member);
     }

@@ -29,7 +29,7 @@ pub(crate) struct World {
     /// The first three bytes of the members' addresses.
     pub(crate) network: [u8; 3],
     /// The members in the settings, from the next start on.
-    pub(crate) listed: Vec<u8>,
+    pub(crate) configured: Vec<u8>,
     pub(crate) snapshot_entries: u64,
     /// Lines for the file of settings; `IP` stands for the member's address.
     pub(crate) more_settings: String,
@@ -54,7 +54,7 @@ impl World {
             daemons: BTreeMap::new(),
             folder: folder()?,
             network: [127, rand::random_range(1..255), rand::random()],
-            listed: vec![0, 1, 2],
+            configured: vec![0, 1, 2],
             snapshot_entries: 100,
             more_settings: String::new(),
             has_tls: false,
@@ -80,7 +80,7 @@ impl World {
     }
 
     /// Members that start from now on use TLS, and know the clients `admin` and `shop`.
-    pub(crate) async fn protect(&mut self) -> Result<()> {
+    pub(crate) async fn enable_tls(&mut self) -> Result<()> {
         let members = [0, 1, 2].map(|member| self.name(member)).join(",");
         self.accede(&format!(
             "tls create tls --members {members} --clients admin,shop"
@@ -114,8 +114,8 @@ impl World {
             self.snapshot_entries
         );
         settings += &self.more_settings.replace("IP", &ip.to_string());
-        if !self.listed.is_empty() {
-            let members: Vec<_> = self.listed.iter().map(|one| self.name(*one)).collect();
+        if !self.configured.is_empty() {
+            let members: Vec<_> = self.configured.iter().map(|one| self.name(*one)).collect();
             settings += &format!("members = {members:?}\n");
         }
         if self.has_tls {
@@ -138,22 +138,22 @@ impl World {
     }
 
     /// Starts those that do not run, and waits until all vote. Returns the leader.
-    pub(crate) async fn mend(&mut self) -> Result<u8> {
+    pub(crate) async fn start_all(&mut self) -> Result<u8> {
         for member in self.missing() {
             self.start(member)?;
         }
-        self.until_whole().await
+        self.until_healthy().await
     }
 
     pub(crate) fn missing(&self) -> Vec<u8> {
-        self.listed
+        self.configured
             .iter()
             .copied()
             .filter(|member| !self.daemons.contains_key(member))
             .collect()
     }
 
-    pub(crate) async fn until_whole(&self) -> Result<u8> {
+    pub(crate) async fn until_healthy(&self) -> Result<u8> {
         let leader = eventually("the cluster is whole", SOON, async || {
             let status: Value = self
                 .accede("cluster status --json")
@@ -164,15 +164,15 @@ impl World {
             let members = status["members"].as_array()?.iter();
             let current =
                 members.filter(|one| one["behind_ms"].as_u64().is_some_and(|ms| ms < 600));
-            let count = self.listed.len();
-            let is_whole = status["voters"] == count
+            let count = self.configured.len();
+            let is_healthy = status["voters"] == count
                 && status["voters_present"] == count
                 && current.count() == count;
             let leader = self
-                .listed
+                .configured
                 .iter()
                 .find(|one| status["leader"] == self.name(**one));
-            leader.copied().filter(|_| is_whole)
+            leader.copied().filter(|_| is_healthy)
         });
         leader.await
     }
@@ -302,18 +302,18 @@ impl World {
 
     /// Waits until a command prints these words, with or without success.
     pub(crate) async fn until_says(&self, command: &str, words: &str) -> Result<()> {
-        let said = async || {
+        let printed = async || {
             self.accede(command)
                 .await
                 .unwrap_or_else(|error| error.to_string())
         };
         let waited = eventually(words, SOON, async || {
-            said().await.contains(words).then_some(())
+            printed().await.contains(words).then_some(())
         });
         ensure!(
             waited.await.is_ok(),
             "{command}: no {words:?} in: {}",
-            said().await
+            printed().await
         );
         Ok(())
     }

@@ -12,13 +12,13 @@ use tokio::process::Command;
 
 use crate::SOON;
 
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(crate) struct Fixture {
     pub(crate) daemon: Option<Daemon>,
     port: u16,
     /// Where Seata's clients connect.
-    pub(crate) door: String,
+    pub(crate) seata: String,
     /// Where DTM's SDKs connect, by HTTP and by gRPC.
     pub(crate) dtm: [String; 2],
     /// The only address that the daemon may call.
@@ -34,17 +34,17 @@ pub(crate) fn free_address() -> String {
 
 impl Fixture {
     pub(crate) async fn new() -> Result<Self> {
-        let mut ground = Self {
+        let mut fixture = Self {
             daemon: None,
             port: free_port(),
-            door: String::new(),
+            seata: String::new(),
             dtm: [free_address(), free_address()],
             service: free_address(),
             folder: tempfile::tempdir()?,
             flags: Vec::new(),
         };
-        ground.move_door().await?;
-        Ok(ground)
+        fixture.move_seata_listener().await?;
+        Ok(fixture)
     }
 
     pub(crate) fn url(&self) -> String {
@@ -54,7 +54,7 @@ impl Fixture {
     /// Kills the daemon and starts it again.
     pub(crate) async fn crash(&mut self) -> Result<()> {
         self.daemon = None;
-        let (seata, [http, grpc], service) = (&self.door, &self.dtm, &self.service);
+        let (seata, [http, grpc], service) = (&self.seata, &self.dtm, &self.service);
         let callbacks = format!("http://{service} grpc://{service}");
         let flags = [
             ["--segment-bytes", "8MiB"],
@@ -109,8 +109,8 @@ impl Fixture {
     }
 
     /// The same, with another address for Seata's clients.
-    pub(crate) async fn move_door(&mut self) -> Result<()> {
-        self.door = free_address();
+    pub(crate) async fn move_seata_listener(&mut self) -> Result<()> {
+        self.seata = free_address();
         self.crash().await
     }
 
@@ -131,7 +131,7 @@ impl Fixture {
         let why = async || self.accede(&format!("tx why {xid}")).await;
         let found = eventually(words, SOON, async || {
             // Each look starts a process.
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             why().await.contains(words).then_some(())
         })
         .await;

@@ -3,7 +3,7 @@
 use crate::{reader, repository};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_guide_leads_where_it_says() -> anyhow::Result<()> {
+async fn tutorial_commands_produce_the_documented_output() -> anyhow::Result<()> {
     let _building = repository::BUILDING.lock().await;
     reader::follow(&reader::text_of("getting-started.md")?).await
 }

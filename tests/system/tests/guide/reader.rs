@@ -14,7 +14,7 @@ use accede_test_servers::postgres;
 use accede_tests::daemon::{binary, free_port};
 use anyhow::{Context as _, bail};
 use page::{Action, Step, Xids};
-use terminal::{Busy, Desk, Shell};
+use terminal::{BusyTerminal, Environment, Shell};
 use tokio::time::{sleep, timeout};
 
 use crate::repository;
@@ -74,9 +74,9 @@ impl Ports {
 
 struct Reader {
     ports: Ports,
-    desk: Desk,
+    environment: Environment,
     shell: Shell,
-    busy: HashMap<String, Busy>,
+    busy: HashMap<String, BusyTerminal>,
     xids: Xids,
 }
 
@@ -121,7 +121,7 @@ impl Reader {
             }
             (terminal, Action::Run(program)) => {
                 let folder = self.shell.folder(SOON).await?;
-                let mut running = Busy::run(&self.desk, terminal, &folder, program)?;
+                let mut running = BusyTerminal::run(&self.environment, terminal, &folder, program)?;
                 while !self.xids.recognise(&step.shows, &running.output()?) {
                     sleep(PAUSE).await;
                 }
@@ -188,7 +188,7 @@ pub(crate) async fn follow(page: &str) -> anyhow::Result<()> {
     let installed = home.path().join("installed");
     let path = [installed.join("bin"), programs.to_path_buf()].map(|p| p.display().to_string());
     let path = format!("{}:{}", path.join(":"), std::env::var("PATH")?);
-    let desk = Desk {
+    let environment = Environment {
         logs: home.path().to_path_buf(),
         variables: BTreeMap::from([
             ("PATH", path),
@@ -223,8 +223,8 @@ pub(crate) async fn follow(page: &str) -> anyhow::Result<()> {
     fs::create_dir(&folder)?;
     let mut reader = Reader {
         ports,
-        shell: Shell::open(&desk, &folder)?,
-        desk,
+        shell: Shell::open(&environment, &folder)?,
+        environment,
         busy: HashMap::new(),
         xids: Xids::default(),
     };

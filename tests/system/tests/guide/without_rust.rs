@@ -30,17 +30,17 @@ fn is_long() -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn in_python() -> anyhow::Result<()> {
+async fn tutorial_works_in_python() -> anyhow::Result<()> {
     follow_in("python", "Python").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn in_node() -> anyhow::Result<()> {
+async fn tutorial_works_in_node() -> anyhow::Result<()> {
     follow_in("node", "Node.js").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn in_go_if_long() -> anyhow::Result<()> {
+async fn tutorial_works_in_go_in_long_runs() -> anyhow::Result<()> {
     if is_long() {
         follow_in("go", "Go").await?;
     }
@@ -48,7 +48,7 @@ async fn in_go_if_long() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn in_java_if_long() -> anyhow::Result<()> {
+async fn tutorial_works_in_java_in_long_runs() -> anyhow::Result<()> {
     if is_long() {
         follow_in("java", "Java").await?;
     }

@@ -154,7 +154,7 @@ async fn cancel_at_random(f: &Fixture, seed: u64) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_tables_are_explained_by_the_committed_transactions() -> Result<()> {
+async fn final_tables_match_the_committed_transactions() -> Result<()> {
     let seed = setting("ACCEDE_TEST_SEED", 1);
     let server = Postgres::start_with(SETTINGS);
     let f = Fixture::on(server.url("postgres")).await?;

@@ -6,7 +6,7 @@ use anyhow::Result;
 
 use crate::{
     client::Client,
-    fixture::{Fixture, TAKE, place},
+    fixture::{Fixture, TAKE, port_and_database},
 };
 
 const UNDONE: &[&[&str]] = &[
@@ -297,7 +297,7 @@ const REFUSED: &[(&[&str], &str, &str)] = &[
 ];
 
 #[tokio::test]
-async fn what_cannot_be_undone_is_refused_and_leaves_nothing() -> Result<()> {
+async fn statements_that_cannot_be_undone_are_refused_without_effect() -> Result<()> {
     let f = Fixture::new().await?;
     let mut direct = f.client().await?;
     direct
@@ -364,7 +364,7 @@ async fn a_transaction_that_has_only_read_may_change_its_xid() -> Result<()> {
 }
 
 #[tokio::test]
-async fn the_database_refuses_a_missing_proxy_and_a_lost_xid() -> Result<()> {
+async fn database_refuses_writes_that_bypass_the_proxy_or_lack_a_required_xid() -> Result<()> {
     let f = Fixture::new().await?;
     let mut direct = f.client().await?;
     direct.set(f.begin().await?).await?;
@@ -372,7 +372,7 @@ async fn the_database_refuses_a_missing_proxy_and_a_lost_xid() -> Result<()> {
     assert!(direct.error.contains("without its undo record"));
 
     // The proxy's own connections get the setting too.
-    let database = place(&f.url)?.1;
+    let database = port_and_database(&f.url)?.1;
     let require = format!("ALTER DATABASE {database} SET accede.xid = required");
     direct.ok(&[&require]).await?;
     let (proxy, xid) = (f.proxy(&[]).await?, f.begin().await?);
@@ -394,7 +394,7 @@ async fn the_database_refuses_a_missing_proxy_and_a_lost_xid() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_trigger_that_notifies_must_be_allowed() -> Result<()> {
+async fn notifying_trigger_is_refused_unless_allowed() -> Result<()> {
     let f = Fixture::new().await?;
     let trigger = "CREATE FUNCTION tell() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NOTIFY a; RETURN NULL; END';
                    CREATE TRIGGER tell AFTER UPDATE ON stock FOR EACH ROW EXECUTE FUNCTION tell()";
@@ -413,7 +413,7 @@ async fn a_trigger_that_notifies_must_be_allowed() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_text_may_set_the_isolation_level_before_its_first_write() -> Result<()> {
+async fn multi_statement_query_may_set_the_isolation_level_before_writing() -> Result<()> {
     let f = Fixture::new().await?;
     let (proxy, xid) = (f.proxy(&[]).await?, f.begin().await?);
     let mut client = proxy.client_in(xid).await?;

@@ -58,7 +58,7 @@ pub(crate) struct Proxy {
 }
 
 /// The port and the database of a URL.
-pub(crate) fn place(url: &str) -> Result<(u16, String)> {
+pub(crate) fn port_and_database(url: &str) -> Result<(u16, String)> {
     let options: sqlx::postgres::PgConnectOptions = url.parse()?;
     Ok((
         options.get_port(),
@@ -120,13 +120,13 @@ impl Fixture {
         Ok(Proxy {
             process: Daemon::run(command, http, log)?,
             port,
-            database: place(&self.url)?.1,
+            database: port_and_database(&self.url)?.1,
         })
     }
 
     /// A connection without a proxy.
     pub(crate) async fn client(&self) -> Result<Client> {
-        let (port, database) = place(&self.url)?;
+        let (port, database) = port_and_database(&self.url)?;
         Client::connect(port, &database, "").await
     }
 
@@ -226,7 +226,7 @@ impl Fixture {
     }
 
     /// Waits until a request waits for a row lock at the coordinator.
-    pub(crate) async fn somebody_waits(&self) -> Result<()> {
+    pub(crate) async fn until_lock_wait(&self) -> Result<()> {
         let operator = OperatorClient::connect(self.coordinator_url.clone()).await?;
         until(async || {
             let locks = operator

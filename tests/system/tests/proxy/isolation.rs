@@ -8,7 +8,7 @@ use accede_test_servers::assert_generated;
 use anyhow::{Context as _, Result};
 use sqlx::{Connection as _, PgConnection, Row as _, postgres::PgRow, raw_sql};
 
-use crate::fixture::{Fixture, Proxy, TAKE, place};
+use crate::fixture::{Fixture, Proxy, TAKE, port_and_database};
 
 const READ: &str = "SELECT count FROM stock WHERE product = 1 FOR UPDATE";
 const DELETE: &str = "DELETE FROM stock WHERE product = 1";
@@ -112,7 +112,7 @@ async fn play(
             f.roll_back(holder).await?;
             seen(result)?
         }
-        waits = f.somebody_waits() => {
+        waits = f.until_lock_wait() => {
             waits?;
             let (rolled_back, result) = tokio::join!(f.roll_back(holder), second);
             rolled_back?;
@@ -127,11 +127,11 @@ async fn play(
 }
 
 #[tokio::test]
-async fn the_guide_says_what_is_isolated_less() -> Result<()> {
+async fn guide_isolation_table_matches_the_library_and_the_proxy() -> Result<()> {
     let f = Fixture::new().await?;
     let proxy = f.proxy(&["--lock-wait", "1m"]).await?;
     let (name, coordinator) = (
-        place(&f.url)?.1,
+        port_and_database(&f.url)?.1,
         f.coordinator.as_ref().context("it runs")?.url(),
     );
     let pool = AtPool::builder(&f.url).lock_wait(Duration::from_secs(60));

@@ -18,7 +18,7 @@ use tokio_rustls::{
     },
 };
 
-use crate::fixture::{Fixture, place};
+use crate::fixture::{Fixture, port_and_database};
 
 /// Logs in as `app`. Returns whether the server sees TLS, or the error.
 fn psql(host: &str, port: u16, settings: &str) -> Result<String> {
@@ -71,7 +71,7 @@ async fn secure(f: &Fixture, certificate: &str, key: &str) -> Result<()> {
             "SELECT pg_reload_conf()",
         ])
         .await?;
-    let port = place(&f.url)?.0;
+    let port = port_and_database(&f.url)?.0;
     let has_tls = async || {
         (psql("127.0.0.1", port, "")? == "t")
             .then_some(())

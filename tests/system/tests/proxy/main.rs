@@ -1,10 +1,10 @@
 //! Tests `accede proxy` as a process, with a real coordinator and a real PostgreSQL.
 
-mod answers;
 mod bank;
 mod bouncer;
 mod branches;
 mod client;
+mod commit_responses;
 mod fixture;
 mod isolation;
 mod login;

@@ -53,7 +53,7 @@ async fn a_message_waits_for_the_decision_even_if_its_branch_writes_nothing_else
 }
 
 #[tokio::test]
-async fn a_message_that_would_not_wait_is_refused() -> Result<()> {
+async fn message_that_would_bypass_the_decision_is_refused() -> Result<()> {
     let f = Fixture::new().await?;
     let (proxy, xid) = (f.proxy(&[]).await?, f.begin().await?);
     let mut lost = proxy.client().await?;

@@ -50,7 +50,7 @@ async fn ends_stuck(f: &Fixture, xid: Xid) -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_conflict_in_tables_with_different_types_is_stuck() -> Result<()> {
+async fn undo_conflict_across_different_column_types_is_stuck() -> Result<()> {
     let (f, proxy) = start(
         "CREATE TABLE counter (id int PRIMARY KEY, n bigint); INSERT INTO counter VALUES (1, 5);
          CREATE TABLE product (id int PRIMARY KEY, price int); INSERT INTO product VALUES (1, 9)",
@@ -63,7 +63,7 @@ async fn a_conflict_in_tables_with_different_types_is_stuck() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_change_of_types_needs_no_restart() -> Result<()> {
+async fn column_type_change_needs_no_proxy_restart() -> Result<()> {
     let (f, proxy) = start(ACCOUNT).await?;
     for migration in [
         "",
@@ -79,7 +79,7 @@ async fn a_change_of_types_needs_no_restart() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_column_that_is_kept_in_step_by_a_new_trigger_makes_the_undo_stuck() -> Result<()> {
+async fn new_column_maintained_by_a_trigger_makes_the_undo_stuck() -> Result<()> {
     let (f, proxy) = start(ACCOUNT).await?;
     let xid = branch(&f, &proxy, TAKE).await?;
     let expand = "ALTER TABLE account ADD wide numeric;
@@ -134,7 +134,7 @@ async fn rows_that_could_not_be_restored_are_refused() -> Result<()> {
 }
 
 #[tokio::test]
-async fn an_inserted_row_that_is_gone_is_logged_with_the_xid() -> Result<()> {
+async fn undo_of_an_already_deleted_insert_logs_a_warning_with_the_xid() -> Result<()> {
     let (f, proxy) = start("CREATE TABLE job (id int PRIMARY KEY)").await?;
     let xid = branch(&f, &proxy, "INSERT INTO job VALUES (1)").await?;
     execute(&f, "DELETE FROM job").await?;

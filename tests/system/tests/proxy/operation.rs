@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::fixture::{Fixture, SOON, TAKE};
 
 #[tokio::test]
-async fn a_stop_lets_open_transactions_end() -> Result<()> {
+async fn graceful_stop_lets_open_transactions_finish() -> Result<()> {
     let f = Fixture::new().await?;
     let (mut proxy, xid) = (f.proxy(&[]).await?, f.begin().await?);
     let (mut idle, mut busy) = (proxy.client().await?, proxy.client_in(xid).await?);
@@ -39,7 +39,7 @@ async fn a_stop_lets_open_transactions_end() -> Result<()> {
 }
 
 #[tokio::test]
-async fn plain_traffic_goes_on_without_a_coordinator() -> Result<()> {
+async fn plain_traffic_works_without_a_coordinator() -> Result<()> {
     let mut f = Fixture::new().await?;
     let xid = f.begin().await?;
     f.coordinator.take().context("it runs")?.kill()?;
@@ -86,7 +86,7 @@ async fn plain_traffic_goes_on_without_a_coordinator() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_wrong_start_says_what_to_do() -> Result<()> {
+async fn startup_errors_suggest_a_fix() -> Result<()> {
     let f = Fixture::new().await?;
     let taken = f.coordinator.as_ref().context("it runs")?.addr.to_string();
     let cases: [(&str, &[&str], &str); 5] = [

@@ -5,7 +5,7 @@ use anyhow::Result;
 
 use crate::{
     client::Client,
-    fixture::{Fixture, Proxy, TAKE, place},
+    fixture::{Fixture, Proxy, TAKE, port_and_database},
 };
 
 const LOCAL: &str = "SET accede.xid = 'local'";
@@ -15,8 +15,12 @@ const BULK: &str =
 
 /// A connection as the packages' guides configure it.
 async fn strict(f: &Fixture, proxy: &Proxy, statements: &[&str]) -> Result<Client> {
-    let mut client =
-        Client::connect(proxy.port, &place(&f.url)?.1, "-c accede.xid=required").await?;
+    let mut client = Client::connect(
+        proxy.port,
+        &port_and_database(&f.url)?.1,
+        "-c accede.xid=required",
+    )
+    .await?;
     client.ok(statements).await?;
     Ok(client)
 }
@@ -53,7 +57,7 @@ async fn an_ordinary_write_waits_for_an_undecided_row() -> Result<()> {
         proxy.client_in(xid).await?.ok(&[TAKE]).await?;
         let mut client = strict(&f, &proxy, before).await?;
         client.query(last).send().await?;
-        f.somebody_waits().await?;
+        f.until_lock_wait().await?;
         if commits {
             assert_eq!(f.commit(xid).await?, Status::Committed);
             assert!(!client.answer().await?.contains("error"), "{before:?}");
@@ -103,7 +107,7 @@ async fn an_ordinary_write_waits_for_keys_and_references_too() -> Result<()> {
         proxy.client_in(xid).await?.ok(&[branch]).await?;
         let mut client = strict(&f, &proxy, &[LOCAL]).await?;
         client.pipeline(&[ordinary]).send().await?;
-        f.somebody_waits().await?;
+        f.until_lock_wait().await?;
         f.roll_back(xid).await?;
         assert!(
             client.answer().await?.ends_with("error 40001, idle"),
@@ -130,7 +134,7 @@ async fn an_ordinary_write_does_not_build_on_an_undone_value() -> Result<()> {
 }
 
 #[tokio::test]
-async fn ordinary_work_needs_no_coordinator_and_no_undo() -> Result<()> {
+async fn ordinary_statements_work_without_a_coordinator() -> Result<()> {
     let mut f = Fixture::new().await?;
     let (proxy, xid) = (f.proxy(&[]).await?, f.begin().await?);
     proxy.client_in(xid).await?.ok(&[TAKE]).await?;
@@ -172,7 +176,7 @@ async fn ordinary_work_needs_no_coordinator_and_no_undo() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_write_whose_keys_are_unknown_waits_for_every_undecided_transaction() -> Result<()> {
+async fn write_with_unknown_keys_waits_for_every_undecided_transaction() -> Result<()> {
     let f = Fixture::new().await?;
     let proxy = f.proxy(&["--lock-wait", "2s"]).await?;
     let patient = f.proxy(&[]).await?;
@@ -195,7 +199,7 @@ async fn a_write_whose_keys_are_unknown_waits_for_every_undecided_transaction() 
 }
 
 #[tokio::test]
-async fn a_transaction_that_has_written_keeps_its_scope() -> Result<()> {
+async fn transaction_cannot_change_its_scope_after_a_write() -> Result<()> {
     let f = Fixture::new().await?;
     let (proxy, xid) = (f.proxy(&[]).await?, f.begin().await?);
     let global = format!("SET accede.xid = '{xid}'");

@@ -59,7 +59,7 @@ const SCRIPTS: &[Script] = &[
 ];
 
 #[tokio::test]
-async fn plain_traffic_gets_the_same_answers() -> Result<()> {
+async fn plain_traffic_gets_the_same_responses_as_without_a_proxy() -> Result<()> {
     let f = Fixture::new().await?;
     let proxy = f.proxy(&[]).await?;
     let mut transcripts = Vec::new();
@@ -80,7 +80,7 @@ async fn plain_traffic_gets_the_same_answers() -> Result<()> {
 }
 
 #[tokio::test]
-async fn notifications_and_cancel_requests_pass() -> Result<()> {
+async fn notifications_and_cancel_requests_are_forwarded() -> Result<()> {
     let f = Fixture::new().await?;
     let proxy = f.proxy(&[]).await?;
     let mut client = proxy.client_in(f.begin().await?).await?;

@@ -78,7 +78,7 @@ async fn a_rollback_between_the_commit_and_its_report_undoes_it() -> Result<()> 
 }
 
 #[tokio::test]
-async fn a_killed_proxy_rolls_the_transaction_back() -> Result<()> {
+async fn killing_the_proxy_during_a_commit_rolls_the_transaction_back() -> Result<()> {
     let run = async |point, mode| -> Result<()> {
         let mut race = Race::at(point, mode).await?;
         race.proxy.process.kill()?;
@@ -124,7 +124,7 @@ async fn a_database_that_is_lost_during_the_commit_dooms_the_transaction() -> Re
 }
 
 #[tokio::test]
-async fn a_commit_is_finished_and_reported_without_its_client() -> Result<()> {
+async fn commit_completes_after_its_client_disconnects() -> Result<()> {
     let race = Race::at(Point::Registered, "at").await?;
     drop(race.client);
     race.tripwire.resume();
@@ -138,7 +138,7 @@ async fn a_commit_is_finished_and_reported_without_its_client() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_transaction_that_has_ended_takes_no_write() -> Result<()> {
+async fn write_in_an_ended_transaction_is_refused() -> Result<()> {
     let f = Fixture::new().await?;
     let (proxy, xid) = (
         f.proxy(&[]).await?,

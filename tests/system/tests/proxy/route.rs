@@ -11,7 +11,7 @@ use sqlx::{
     AssertSqlSafe, Either, Executor, PgPool, Postgres, Row as _, Transaction, pool::PoolConnection,
 };
 
-use crate::fixture::{Fixture, Proxy, place};
+use crate::fixture::{Fixture, Proxy, port_and_database};
 
 /// The `application_name` of the sessions that run the application's statements.
 pub(crate) const APPLICATION: &str = "application";
@@ -46,7 +46,7 @@ pub(crate) struct Answer {
 impl Routes {
     pub(crate) async fn new(f: &Fixture) -> Result<Self> {
         let proxy = f.proxy(&["--lock-wait", "1m"]).await?;
-        let name = place(&f.url)?.1;
+        let name = port_and_database(&f.url)?.1;
         let named = |url: &str| format!("{url}?application_name={APPLICATION}");
         let pool = AtPool::builder(&named(&f.url)).lock_wait(Duration::from_secs(60));
         let agent = RmAgent::builder("library")

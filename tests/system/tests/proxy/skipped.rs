@@ -144,7 +144,7 @@ async fn answer_after(
     let mut answer = Box::pin(client.answer());
     tokio::select! {
         answer = &mut answer => anyhow::bail!("it did not wait: {answer:?}"),
-        waits = f.somebody_waits() => waits?,
+        waits = f.until_lock_wait() => waits?,
     }
     let (decided, answer) = tokio::join!(f.decide(first, commits), answer);
     decided?;
@@ -153,7 +153,8 @@ async fn answer_after(
 }
 
 #[tokio::test]
-async fn it_fails_if_the_other_rolls_back_and_stands_if_that_commits() -> Result<()> {
+async fn skipped_write_fails_if_the_other_transaction_rolls_back_and_stands_if_it_commits()
+-> Result<()> {
     let f = fixture().await?;
     let proxy = f.proxy(&["--lock-wait", "1m"]).await?;
     for (first_sql, sql, if_committed) in CASES {
@@ -178,7 +179,7 @@ async fn it_fails_if_the_other_rolls_back_and_stands_if_that_commits() -> Result
 
 /// The application may roll such a local transaction back, and answer "already done".
 #[tokio::test]
-async fn in_a_transaction_the_statement_itself_fails() -> Result<()> {
+async fn skipped_write_in_an_explicit_transaction_fails_before_the_commit() -> Result<()> {
     let f = fixture().await?;
     let proxy = f.proxy(&["--lock-wait", "1m"]).await?;
     for (first_sql, sql, _) in [CASES[0], CASES[3], CASES[6], CASES[12]] {
@@ -194,7 +195,8 @@ async fn in_a_transaction_the_statement_itself_fails() -> Result<()> {
 }
 
 #[tokio::test]
-async fn parameters_of_a_statement_that_was_prepared_earlier_name_the_rows() -> Result<()> {
+async fn bound_parameters_of_an_earlier_prepared_statement_identify_the_missed_rows() -> Result<()>
+{
     let f = fixture().await?;
     let proxy = f.proxy(&["--lock-wait", "1m"]).await?;
     let statements = [
@@ -225,7 +227,7 @@ async fn parameters_of_a_statement_that_was_prepared_earlier_name_the_rows() -> 
 }
 
 #[tokio::test]
-async fn what_depends_on_no_undecided_row_does_not_wait() -> Result<()> {
+async fn statement_that_depends_on_no_undecided_row_does_not_wait() -> Result<()> {
     let f = fixture().await?;
     f.client().await?.ok(&[REQUEST]).await?;
     let proxy = f.proxy(&["--lock-wait", "10m"]).await?;
@@ -261,7 +263,7 @@ async fn what_depends_on_no_undecided_row_does_not_wait() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_later_error_or_a_limit_on_rows_does_not_hide_a_miss() -> Result<()> {
+async fn later_error_or_row_limit_does_not_hide_a_missed_row() -> Result<()> {
     let f = fixture().await?;
     let proxy = f.proxy(&["--lock-wait", "1m"]).await?;
     for has_limit in [false, true] {

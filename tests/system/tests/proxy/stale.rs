@@ -23,7 +23,7 @@ fn assert_stale<T: std::fmt::Debug>(result: sqlx::Result<T>, route: &Route) {
 }
 
 #[tokio::test]
-async fn a_write_after_the_undo_of_what_it_read_fails_and_its_retry_succeeds() -> Result<()> {
+async fn write_after_reading_an_undone_value_fails_and_its_retry_succeeds() -> Result<()> {
     let f = Fixture::new().await?;
     let routes = Routes::new(&f).await?;
     let writes = [
@@ -59,7 +59,7 @@ async fn a_write_after_the_undo_of_what_it_read_fails_and_its_retry_succeeds() -
 }
 
 #[tokio::test]
-async fn a_version_that_comes_back_does_not_pass_for_the_one_that_was_read() -> Result<()> {
+async fn stale_read_is_detected_even_if_the_same_value_is_written_again() -> Result<()> {
     let f = Fixture::new().await?;
     let routes = Routes::new(&f).await?;
     let checked = "UPDATE stock SET count = 0 WHERE product = 1 AND count = 99";
@@ -105,7 +105,7 @@ async fn other_rows_and_later_reads_are_not_affected() -> Result<()> {
 }
 
 #[tokio::test]
-async fn the_library_repeats_only_what_reads_again() -> Result<()> {
+async fn library_retries_only_closures_that_read_the_value_again() -> Result<()> {
     let f = Fixture::new().await?;
     let routes = Routes::new(&f).await?;
     let route @ Route::Library(pool) = &routes.both[1] else {
@@ -147,9 +147,9 @@ async fn the_library_repeats_only_what_reads_again() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_service_needs_only_to_insert_into_undo_log() -> Result<()> {
+async fn stale_read_check_needs_only_the_insert_privilege_on_undo_log() -> Result<()> {
     let f = Fixture::new().await?;
-    let role = format!("service_{}", crate::fixture::place(&f.url)?.1);
+    let role = format!("service_{}", crate::fixture::port_and_database(&f.url)?.1);
     let grants = format!(
         "CREATE ROLE {role}; GRANT INSERT ON undo_log TO {role}; GRANT ALL ON stock TO {role}"
     );
@@ -169,7 +169,7 @@ async fn a_service_needs_only_to_insert_into_undo_log() -> Result<()> {
 }
 
 #[tokio::test]
-async fn the_retry_of_one_row_does_not_excuse_another() -> Result<()> {
+async fn retrying_one_stale_row_does_not_clear_the_check_for_another() -> Result<()> {
     let f = Fixture::new().await?;
     let routes = Routes::new(&f).await?;
     let other = "UPDATE stock SET count = 599 WHERE product = 2";
@@ -194,7 +194,7 @@ async fn the_retry_of_one_row_does_not_excuse_another() -> Result<()> {
 #[tokio::test]
 async fn an_old_snapshot_does_not_hide_the_undo() -> Result<()> {
     let f = Fixture::new().await?;
-    let database = crate::fixture::place(&f.url)?.1;
+    let database = crate::fixture::port_and_database(&f.url)?.1;
     let level =
         format!("ALTER DATABASE {database} SET default_transaction_isolation = 'repeatable read'");
     f.client().await?.ok(&[&level]).await?;

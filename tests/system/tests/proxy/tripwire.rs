@@ -13,7 +13,7 @@ use tokio::{
     task::JoinSet,
 };
 
-use crate::fixture::{SOON, place};
+use crate::fixture::{SOON, port_and_database};
 
 /// The statements that end phase one, in AT and in XA.
 const LAST_STATEMENTS: [&[u8]; 2] = [b"accede_capture.release()", b"PREPARE TRANSACTION"];
@@ -47,7 +47,7 @@ struct State {
 impl Tripwire {
     /// Stops the first commit only.
     pub(crate) async fn new(url: &str, point: Point) -> Result<Self> {
-        let (port, database) = place(url)?;
+        let (port, database) = port_and_database(url)?;
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let url = format!("postgres://postgres@{}/{database}", listener.local_addr()?);
         let state = Arc::new(State {

@@ -201,7 +201,7 @@ async fn an_old_snapshot_does_not_hide_disabled_triggers() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_renamed_column_is_noticed_at_once() -> Result<()> {
+async fn renamed_column_is_detected_immediately() -> Result<()> {
     let f = Fixture::new().await?;
     let (proxy, first, second) = (f.proxy(&[]).await?, f.begin().await?, f.begin().await?);
     proxy.client_in(first).await?.ok(&[TAKE]).await?;
@@ -219,7 +219,7 @@ async fn a_renamed_column_is_noticed_at_once() -> Result<()> {
 
 /// No other session can read the definition of such a table, and the proxy has not needed it before.
 #[tokio::test]
-async fn a_table_that_is_locked_against_all_is_written_or_refused_at_once() -> Result<()> {
+async fn write_to_an_exclusively_locked_table_succeeds_or_fails_without_hanging() -> Result<()> {
     let f = fixture().await?;
     let (proxy, before, xid) = (f.proxy(&[]).await?, f.rows().await?, f.begin().await?);
     let mut client = proxy.client_in(xid).await?;

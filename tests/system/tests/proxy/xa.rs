@@ -7,7 +7,7 @@ use anyhow::Result;
 
 use crate::{
     client::Client,
-    fixture::{Fixture, TAKE, place},
+    fixture::{Fixture, TAKE, port_and_database},
 };
 
 #[tokio::test]
@@ -60,11 +60,15 @@ async fn any_sql_commits_and_rolls_back_without_the_capture() -> Result<()> {
 }
 
 #[tokio::test]
-async fn required_still_refuses_a_lost_xid() -> Result<()> {
+async fn required_setting_refuses_a_write_without_an_xid() -> Result<()> {
     let f = Fixture::new().await?;
     let (proxy, xid) = (f.proxy(&["--mode", "xa"]).await?, f.begin().await?);
-    let mut client =
-        Client::connect(proxy.port, &place(&f.url)?.1, "-c accede.xid=required").await?;
+    let mut client = Client::connect(
+        proxy.port,
+        &port_and_database(&f.url)?.1,
+        "-c accede.xid=required",
+    )
+    .await?;
     assert_eq!(client.run(TAKE).await?, "error 0A000, idle");
     client.set(xid).await?;
     client.ok(&[TAKE]).await?;
@@ -74,7 +78,7 @@ async fn required_still_refuses_a_lost_xid() -> Result<()> {
 }
 
 #[tokio::test]
-async fn what_could_not_be_finished_is_not_prepared() -> Result<()> {
+async fn branch_that_could_not_be_finished_is_not_prepared() -> Result<()> {
     let server = Postgres::start();
     let f = Fixture::on(server.url("postgres")).await?;
     let refusal = f.spawn(&f.url, &["--mode", "xa"])?.refusal().await?;

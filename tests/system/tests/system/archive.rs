@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fs, io::Write as _, path::Path, time::Duration};
 
 use accede_tests::{
-    agent::{Agent, Done},
+    agent::{Actions, Agent},
     bulk::{Bulk, Until},
     daemon::{Daemon, binary, free_port},
     eventually,
@@ -49,7 +49,7 @@ async fn all_archived(folder: &Path, count: u64) -> anyhow::Result<BTreeMap<Stri
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_transaction_stands_there_after_kills() -> anyhow::Result<()> {
+async fn every_transaction_is_archived_despite_kills() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let port = free_port();
     for part in 1..=3 {
@@ -74,7 +74,7 @@ async fn every_transaction_stands_there_after_kills() -> anyhow::Result<()> {
     }
     let daemon = start(folder.path(), port).await?;
     // Finishes what the kills left.
-    let _agent = Agent::start(daemon.url(), Done::default());
+    let _agent = Agent::start(daemon.url(), Actions::default());
     let found = all_archived(folder.path(), 3 * PART).await?;
     let twice = found.values().filter(|times| **times > 1).count();
     println!("{} archived, {twice} of them more than once", found.len());

@@ -36,13 +36,13 @@ struct Service {
 
 impl Service {
     /// `flight run`, `hotel compensate` … in the order of the calls.
-    fn heard(&self) -> Vec<String> {
+    fn call_log(&self) -> Vec<String> {
         let calls = self.calls.lock().expect("nobody panics");
-        let heard = calls.iter().map(|(_, call)| {
+        let call_log = calls.iter().map(|(_, call)| {
             let text = |key: &str| call[key].as_str().unwrap_or_default().to_owned();
             format!("{} {}", text("step"), text("direction"))
         });
-        heard.collect()
+        call_log.collect()
     }
 
     fn call(&self, number: usize) -> (String, Value) {
@@ -113,7 +113,7 @@ impl saga_step_server::SagaStep for Service {
     }
 }
 
-struct Surroundings {
+struct Fixture {
     server: Server,
     transactions: TransactionClient,
     service: Service,
@@ -122,7 +122,7 @@ struct Surroundings {
     _folder: TempDir,
 }
 
-async fn surroundings() -> anyhow::Result<Surroundings> {
+async fn start_fixture() -> anyhow::Result<Fixture> {
     let service = Service::default();
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let http = listener.local_addr()?;
@@ -144,7 +144,7 @@ async fn surroundings() -> anyhow::Result<Surroundings> {
     config.saga_callbacks = vec![format!("http://{http}/steps/"), format!("grpc://{grpc}")];
     let server = Server::start(config).await?;
     let transactions = TransactionClient::connect(format!("http://{}", server.addr())).await?;
-    Ok(Surroundings {
+    Ok(Fixture {
         server,
         transactions,
         service,
@@ -154,7 +154,7 @@ async fn surroundings() -> anyhow::Result<Surroundings> {
     })
 }
 
-impl Surroundings {
+impl Fixture {
     /// A step that answers as the path says.
     fn step(&self, name: &str, what: &str) -> Step {
         Step::callback(name, format!("http://{}/steps/{what}", self.http))
@@ -174,9 +174,9 @@ impl Surroundings {
         }
     }
 
-    async fn until_heard(&self, last: &str) -> anyhow::Result<()> {
+    async fn until_called(&self, last: &str) -> anyhow::Result<()> {
         eventually("the compensations are called", SOON, async || {
-            (self.service.heard().last()? == last).then_some(())
+            (self.service.call_log().last()? == last).then_some(())
         })
         .await
     }
@@ -189,8 +189,9 @@ impl Surroundings {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn services_are_called_with_all_that_they_need() -> anyhow::Result<()> {
-    let s = surroundings().await?;
+async fn callbacks_receive_their_input_earlier_results_and_an_idempotency_key() -> anyhow::Result<()>
+{
+    let s = start_fixture().await?;
     let saga = Saga::builder("trip")
         .timeout(SOON)
         .step(s.step("flight", "ok").input(&json!({"to": "LIS"}))?)
@@ -202,9 +203,9 @@ async fn services_are_called_with_all_that_they_need() -> anyhow::Result<()> {
     assert_eq!(trip.result::<Value>("flight")?, json!({"number": 571}));
     assert_eq!(trip.result::<Value>("car")?, Value::Null);
     assert_eq!(trip.result::<String>("seat")?, "seat 7");
-    let heard = s.service.heard();
+    let call_log = s.service.call_log();
     assert_eq!(
-        heard,
+        call_log,
         [
             "flight run",
             "hotel run",
@@ -231,21 +232,21 @@ async fn services_are_called_with_all_that_they_need() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_answer_has_its_meaning() -> anyhow::Result<()> {
-    let s = surroundings().await?;
+async fn failed_or_invalid_responses_roll_the_saga_back_with_a_reason() -> anyhow::Result<()> {
+    let s = start_fixture().await?;
     assert_eq!(
         s.refused(s.step("hotel", "never")).await?,
         "hotel: sold out"
     );
-    s.until_heard("flight compensate").await?;
-    let heard = s.service.heard();
+    s.until_called("flight compensate").await?;
+    let call_log = s.service.call_log();
     let expected = [
         "flight run",
         "hotel run",
         "hotel compensate",
         "flight compensate",
     ];
-    assert_eq!(heard, expected);
+    assert_eq!(call_log, expected);
     let (key, flight) = s.service.call(3);
     assert!(key.ends_with("-1-compensate"), "{key}");
     assert_eq!(flight["result"], json!({"number": 571}));

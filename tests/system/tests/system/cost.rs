@@ -155,7 +155,7 @@ async fn settled(url: &str) -> anyhow::Result<CoordinatorStatus> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_two_branch_transaction_costs_what_the_architecture_says() -> anyhow::Result<()> {
+async fn two_branch_transaction_has_the_documented_round_trips_and_fsyncs() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let mut config = ServerConfig::new(folder.path().join("data"));
     config.listen.set_port(0);

@@ -8,7 +8,7 @@ use accede_tests::{
     agent::Agent,
     daemon::{Daemon, free_port},
     eventually,
-    load::{Load, broken_promises, torn_branches},
+    load::{Load, lost_decisions, mismatched_branches},
     setting,
 };
 use rand::RngExt as _;
@@ -31,15 +31,15 @@ async fn every_acknowledged_decision_survives_any_number_of_kills() -> anyhow::R
     for kill in 0..kills {
         let uptime = rand::rng().random_range(5..250);
         tokio::time::sleep(Duration::from_millis(uptime)).await;
-        let before = load.promises.lock().expect("no holder panics").clone();
+        let before = load.acks.lock().expect("no holder panics").clone();
         daemon.kill()?;
         daemon = Daemon::start(&data, port).await?;
         // The newest are in most danger; all are looked up in the end.
         let newest = &before[before.len().saturating_sub(NEWEST)..];
-        let broken = broken_promises(&url, newest).await?;
-        assert!(broken.is_empty(), "after kill {kill}: {broken:#?}");
+        let lost = lost_decisions(&url, newest).await?;
+        assert!(lost.is_empty(), "after kill {kill}: {lost:#?}");
     }
-    let promises = std::sync::Arc::clone(&load.promises);
+    let acks = std::sync::Arc::clone(&load.acks);
     load.finish().await;
     let open = eventually("everything ends", Duration::from_secs(60), async || {
         let mut client = OperatorClient::connect(url.clone()).await.ok()?;
@@ -56,16 +56,16 @@ async fn every_acknowledged_decision_survives_any_number_of_kills() -> anyhow::R
         (open == 0 && status.row_locks == 0).then_some(open)
     });
     open.await?;
-    let promises = promises.lock().expect("no holder panics").clone();
-    let broken = broken_promises(&url, &promises).await?;
-    assert!(broken.is_empty(), "in the end: {broken:#?}");
-    let torn = torn_branches(&promises, &agent.done);
-    assert!(torn.is_empty(), "{torn:#?}");
+    let acks = acks.lock().expect("no holder panics").clone();
+    let lost = lost_decisions(&url, &acks).await?;
+    assert!(lost.is_empty(), "in the end: {lost:#?}");
+    let mismatched = mismatched_branches(&acks, &agent.done);
+    assert!(mismatched.is_empty(), "{mismatched:#?}");
     assert!(
-        promises.len() as u64 > kills,
+        acks.len() as u64 > kills,
         "the load got somewhere: {}",
-        promises.len()
+        acks.len()
     );
-    println!("{kills} kills, {} promises, all kept", promises.len());
+    println!("{kills} kills, {} promises, all kept", acks.len());
     Ok(())
 }

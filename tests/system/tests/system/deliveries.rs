@@ -157,14 +157,14 @@ impl Fixture {
         Ok(())
     }
 
-    async fn heard(&self) -> Result<Vec<String>> {
+    async fn recorded(&self) -> Result<Vec<String>> {
         Ok(sqlx::query_scalar("SELECT what FROM heard ORDER BY id")
             .fetch_all(&self.pool)
             .await?)
     }
 }
 
-async fn hear(tx: impl sqlx::PgExecutor<'_>, what: &str) -> sqlx::Result<()> {
+async fn record(tx: impl sqlx::PgExecutor<'_>, what: &str) -> sqlx::Result<()> {
     sqlx::query("INSERT INTO heard (what) VALUES ($1)")
         .bind(what)
         .execute(tx)

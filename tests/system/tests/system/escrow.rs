@@ -10,16 +10,16 @@ use accede_tests::eventually;
 use accede_tm_client::Options;
 use tokio::{sync::Barrier, task::JoinSet};
 
-use crate::stock::{SOON, Surroundings};
+use crate::stock::{Fixture, SOON};
 
 const TAKE: &str = "UPDATE stock SET count = count - $1 WHERE product = 1 AND count >= $1";
 
 /// A hundred are there. All buyers have theirs at the same time, before any of them is decided:
 /// with exclusive locks the second would have to wait for the end of the first.
 #[tokio::test(flavor = "multi_thread")]
-async fn none_waits_for_the_others_and_nothing_is_lost() -> anyhow::Result<()> {
+async fn concurrent_decrements_neither_wait_nor_get_lost() -> anyhow::Result<()> {
     const BUYERS: i64 = 12;
-    let s = Surroundings::new(|pool| pool.escrow_column("stock", "count", 0..=100)).await?;
+    let s = Fixture::new(|pool| pool.escrow_column("stock", "count", 0..=100)).await?;
     let all_have_theirs = Arc::new(Barrier::new(BUYERS as usize));
     let sold = Arc::new(AtomicI64::new(0));
     let mut buyers = JoinSet::new();
@@ -55,8 +55,8 @@ async fn none_waits_for_the_others_and_nothing_is_lost() -> anyhow::Result<()> {
 
 /// What an undecided transaction brought cannot be taken before it is decided.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_may_be_taken_back_is_not_sold() -> anyhow::Result<()> {
-    let s = Surroundings::new(|pool| pool.escrow_column("stock", "count", 0..=200)).await?;
+async fn uncommitted_increment_cannot_be_spent() -> anyhow::Result<()> {
+    let s = Fixture::new(|pool| pool.escrow_column("stock", "count", 0..=200)).await?;
     let delivery = s.transactions.begin(Options::new("delivery")).await?;
     let mut branch = s.pool.begin_in(delivery.xid()).await?;
     sqlx::query("UPDATE stock SET count = count + 50 WHERE product = 1")

@@ -54,7 +54,7 @@ async fn buy(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn none_waits_for_the_others_and_nothing_is_lost() -> anyhow::Result<()> {
+async fn concurrent_decrements_neither_wait_nor_get_lost() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let daemon = Daemon::start(&folder.path().join("data"), free_port()).await?;
     let database = server::database().await;

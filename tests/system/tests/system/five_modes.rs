@@ -56,7 +56,7 @@ const LEFT: &str = "
 /// The process that the tests start is this one once more, with this test alone.
 #[test]
 fn service_process() {
-    service::run_if_asked();
+    service::run_if_service();
 }
 
 struct World {
@@ -199,7 +199,8 @@ enum Killed {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_order_ends_one_way_whoever_is_killed_before_its_end() -> anyhow::Result<()> {
+async fn order_is_atomic_if_the_daemon_or_service_is_killed_before_the_decision()
+-> anyhow::Result<()> {
     let mut w = World::start().await?;
     let mut placed = Vec::new();
     let cases = [Killed::Nobody, Killed::Daemon, Killed::Service];
@@ -255,7 +256,7 @@ async fn while_orders_are_placed(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_killed_daemon_tears_no_order() -> anyhow::Result<()> {
+async fn concurrent_orders_stay_atomic_if_the_daemon_is_killed() -> anyhow::Result<()> {
     let mut w = World::start().await?;
     let placed = while_orders_are_placed(&mut w, async |w| w.restart_daemon().await).await?;
     w.settled(&placed).await?;
@@ -264,7 +265,7 @@ async fn a_killed_daemon_tears_no_order() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_killed_service_tears_no_order() -> anyhow::Result<()> {
+async fn concurrent_orders_stay_atomic_if_the_service_is_killed() -> anyhow::Result<()> {
     let mut w = World::start().await?;
     let placed = while_orders_are_placed(&mut w, async |w| w.restart_service()).await?;
     w.settled(&placed).await?;
@@ -273,19 +274,19 @@ async fn a_killed_service_tears_no_order() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn wrong_mixes_are_refused() -> anyhow::Result<()> {
+async fn second_saga_and_step_on_a_database_resource_are_refused() -> anyhow::Result<()> {
     let w = World::start().await?;
     let shop = w.shop();
     let order = shop.transactions.begin(Options::new("order")).await?;
     shop.work(&order, 1).await?;
     // One saga: a second one is not taken for the first, not even one with the same steps.
-    let refused = |told: Result<_, SagaError>| match told {
+    let refused = |message: Result<_, SagaError>| match message {
         Err(SagaError::Refused { refusal, .. }) => refusal.to_string(),
         other => panic!("{other:?}: not refused"),
     };
     for second in [1, 2] {
-        let told = refused(parcel(second)?.run_in(&order).await);
-        assert!(told.contains("already has a saga"), "{told}");
+        let message = refused(parcel(second)?.run_in(&order).await);
+        assert!(message.contains("already has a saga"), "{message}");
     }
     assert!(shop.end(order, true).await?, "that does no harm");
 
@@ -293,10 +294,10 @@ async fn wrong_mixes_are_refused() -> anyhow::Result<()> {
     let order = shop.transactions.begin(Options::new("order")).await?;
     let step = Step::new("parcel", RESOURCE);
     let saga = Saga::builder("parcel").step(step).build()?;
-    let told = refused(saga.run_in(&order).await);
+    let message = refused(saga.run_in(&order).await);
     assert!(
-        told.contains("has ever served the action \"shop-db\""),
-        "{told}"
+        message.contains("has ever served the action \"shop-db\""),
+        "{message}"
     );
     assert!(!shop.end(order, false).await?);
     w.settled(&[1]).await?;

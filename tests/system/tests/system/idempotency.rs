@@ -85,7 +85,7 @@ impl Coordinator {
     }
 
     /// The first step's branch, once its last attempt came to this.
-    async fn until_trouble(&self, xid: Xid, words: &str) -> anyhow::Result<BranchDetail> {
+    async fn until_problem(&self, xid: Xid, words: &str) -> anyhow::Result<BranchDetail> {
         let address = format!("http://{}", self.server.addr());
         let operator = OperatorClient::connect(address).await?;
         eventually("the trouble is told", SOON, async || {
@@ -124,7 +124,7 @@ fn saga(steps: impl IntoIterator<Item = Step>) -> Saga {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_step_that_is_still_processed_is_waited_for() -> anyhow::Result<()> {
+async fn step_in_progress_is_awaited_without_using_attempts() -> anyhow::Result<()> {
     for strict in [false, true] {
         let (folder, service) = (folder(), Guarded::new(strict));
         let address = listen(service.router()).await;
@@ -140,7 +140,7 @@ async fn a_step_that_is_still_processed_is_waited_for() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_compensation_that_is_still_processed_is_waited_for() -> anyhow::Result<()> {
+async fn compensation_in_progress_is_awaited() -> anyhow::Result<()> {
     for strict in [false, true] {
         let (folder, service) = (folder(), Guarded::new(strict));
         let address = listen(service.router()).await;
@@ -159,7 +159,7 @@ async fn a_compensation_that_is_still_processed_is_waited_for() -> anyhow::Resul
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_next_leader_knows_that_a_step_may_be_processed() -> anyhow::Result<()> {
+async fn restarted_coordinator_knows_that_a_step_may_be_in_progress() -> anyhow::Result<()> {
     let (folder, service) = (folder(), Guarded::new(true));
     let address = listen(service.router()).await;
     let c = Coordinator::start(folder.path(), &steps(address), true).await?;
@@ -184,7 +184,7 @@ async fn the_next_leader_knows_that_a_step_may_be_processed() -> anyhow::Result<
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_refusal_is_in_doubt_only_after_a_call_without_an_answer() -> anyhow::Result<()> {
+async fn conflict_status_is_ambiguous_only_after_an_unanswered_call() -> anyhow::Result<()> {
     let folder = folder();
     let address = listen(scripted(|number, call, headers: &HeaderMap| {
         assert_eq!(headers["accede-attempt"], call.attempt.to_string());
@@ -204,7 +204,7 @@ async fn a_refusal_is_in_doubt_only_after_a_call_without_an_answer() -> anyhow::
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_service_that_compares_bodies_leads_to_its_setting() -> anyhow::Result<()> {
+async fn payload_mismatch_error_suggests_the_strict_setting() -> anyhow::Result<()> {
     let folder = folder();
     let address = listen(scripted(|number, call, _| match (call.direction, number) {
         (Direction::Compensate, _) => Some(answer(204, "")),
@@ -222,7 +222,7 @@ async fn a_service_that_compares_bodies_leads_to_its_setting() -> anyhow::Result
 /// One that was written when 409 meant "cannot be" in each case, and that reads the number of the
 /// attempt: the first needs no look at what was done.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_older_service_is_understood_as_before() -> anyhow::Result<()> {
+async fn service_written_for_the_older_rules_still_works() -> anyhow::Result<()> {
     let folder = folder();
     let address = listen(scripted(|number, call, headers| {
         let key = headers["idempotency-key"].to_str().expect("text");
@@ -244,12 +244,12 @@ async fn an_older_service_is_understood_as_before() -> anyhow::Result<()> {
     let back = c.refused(&trip).await?;
     assert_eq!(back.detail, "car: sold out");
     assert_eq!(c.phase_two(back.xid).await?, PhaseTwo::Stuck);
-    c.until_trouble(back.xid, "spent").await?;
+    c.until_problem(back.xid, "spent").await?;
     c.end().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_load_balancer_without_a_service_is_an_outage() -> anyhow::Result<()> {
+async fn load_balancer_errors_count_as_an_outage_not_as_failures() -> anyhow::Result<()> {
     let (folder, up) = (folder(), Arc::new(AtomicBool::new(false)));
     let is_up = Arc::clone(&up);
     let address = listen(scripted(move |number, call, _| {
@@ -268,7 +268,7 @@ async fn a_load_balancer_without_a_service_is_an_outage() -> anyhow::Result<()> 
     let trip = saga([step("hotel", address, "a"), step("car", address, "b")]);
     let back = c.refused(&trip).await?;
     for status in ["503", "504", "502"] {
-        let branch = c.until_trouble(back.xid, status).await?;
+        let branch = c.until_problem(back.xid, status).await?;
         assert_eq!(branch.failures, 0, "{branch:?}");
     }
     up.store(true, Relaxed);
@@ -300,7 +300,7 @@ impl SagaStep for Dying {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_participant_that_dies_amid_a_call_is_an_outage() -> anyhow::Result<()> {
+async fn participant_crash_during_a_call_counts_as_an_outage() -> anyhow::Result<()> {
     let (folder, dying) = (folder(), Dying::default());
     let (asked, well) = (Arc::clone(&dying.asked), Arc::clone(&dying.well));
     let participant = listen(Routes::new(SagaStepServer::new(dying)).into_axum_router()).await;
@@ -319,7 +319,7 @@ async fn a_participant_that_dies_amid_a_call_is_an_outage() -> anyhow::Result<()
     let c = Coordinator::start(folder.path(), &url, false).await?;
     let trip = ["hotel", "car"].map(|name| Step::callback(name, &url).attempt_timeout(SOON));
     let back = c.refused(&saga(trip)).await?;
-    let branch = c.until_trouble(back.xid, "did not respond").await?;
+    let branch = c.until_problem(back.xid, "did not respond").await?;
     assert_eq!(branch.failures, 0, "{branch:?}");
     well.store(true, Relaxed);
     assert_eq!(c.phase_two(back.xid).await?, PhaseTwo::Finished);

@@ -9,12 +9,12 @@ use accede_tests::eventually;
 use accede_tm_client::{GlobalTransaction, Options};
 use tokio::task::JoinHandle;
 
-use crate::stock::{SOON, Surroundings};
+use crate::stock::{Fixture, SOON};
 use accede_test_servers::assert_generated;
 
 /// How a client asks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Ask {
+enum ReadMode {
     /// A plain local transaction outside of any global one.
     Outside,
     /// A branch that reads by SELECT.
@@ -25,10 +25,10 @@ enum Ask {
     GlobalLock,
 }
 
-use Ask::{Branch, BranchForUpdate, GlobalLock, Outside};
+use ReadMode::{Branch, BranchForUpdate, GlobalLock, Outside};
 
 /// How it reads in the table, and what it costs beside the statements themselves.
-const ASKS: [(Ask, &str, &str); 4] = [
+const READ_MODES: [(ReadMode, &str, &str); 4] = [
     (
         Outside,
         "local transaction outside of any global one, plain SELECT",
@@ -64,8 +64,8 @@ const ANOMALIES: [&str; 9] = [
 ];
 
 /// What docs/guides/at.md says: whether each of the anomalies can happen.
-fn claimed(ask: Ask) -> [bool; 9] {
-    match ask {
+fn claimed(mode: ReadMode) -> [bool; 9] {
+    match mode {
         Outside => [true; 9],
         Branch => [false, true, true, true, true, true, true, false, true],
         BranchForUpdate | GlobalLock => {
@@ -78,25 +78,25 @@ fn claimed(ask: Ask) -> [bool; 9] {
 struct Client {
     tx: AtTransaction,
     global: Option<GlobalTransaction>,
-    ask: Ask,
+    mode: ReadMode,
 }
 
 impl Client {
-    async fn begin(s: &Surroundings, ask: Ask) -> anyhow::Result<Self> {
-        let global = match ask {
+    async fn begin(s: &Fixture, mode: ReadMode) -> anyhow::Result<Self> {
+        let global = match mode {
             Outside | GlobalLock => None,
             Branch | BranchForUpdate => Some(s.transactions.begin(Options::new("client")).await?),
         };
-        let tx = match (&global, ask) {
+        let tx = match (&global, mode) {
             (Some(global), _) => s.pool.begin_in(global.xid()).await?,
             (None, GlobalLock) => s.pool.begin_checked().await?,
             (None, _) => s.pool.begin_plain().await?,
         };
-        Ok(Self { tx, global, ask })
+        Ok(Self { tx, global, mode })
     }
 
     async fn read(&mut self, condition: &str) -> Result<Vec<i64>, sqlx::Error> {
-        let lock = match self.ask {
+        let lock = match self.mode {
             Outside | Branch => "",
             BranchForUpdate | GlobalLock => " FOR UPDATE",
         };
@@ -126,8 +126,8 @@ impl Client {
     }
 
     /// Ends its local transaction and begins the next one of the same transaction.
-    async fn next(&mut self, s: &Surroundings) -> anyhow::Result<()> {
-        let next = match (&self.global, self.ask) {
+    async fn next(&mut self, s: &Fixture) -> anyhow::Result<()> {
+        let next = match (&self.global, self.mode) {
             (Some(global), _) => s.pool.begin_in(global.xid()).await?,
             (None, GlobalLock) => s.pool.begin_checked().await?,
             (None, _) => s.pool.begin_plain().await?,
@@ -146,7 +146,7 @@ impl Client {
 }
 
 /// Two products with a hundred each, once what was played before is over.
-async fn reset(s: &Surroundings) -> anyhow::Result<()> {
+async fn reset(s: &Fixture) -> anyhow::Result<()> {
     let operator = OperatorClient::connect(s.url.clone()).await?;
     eventually("no row is locked", SOON, async || {
         let mut operator = operator.clone();
@@ -161,7 +161,7 @@ async fn reset(s: &Surroundings) -> anyhow::Result<()> {
 }
 
 /// Waits until the task has ended, or stands still at the coordinator or in the database.
-async fn ended_or_waits<T>(s: &Surroundings, task: &JoinHandle<T>) -> anyhow::Result<()> {
+async fn ended_or_waits<T>(s: &Fixture, task: &JoinHandle<T>) -> anyhow::Result<()> {
     let operator = OperatorClient::connect(s.url.clone()).await?;
     eventually("a client ends or waits", SOON, async || {
         let mut operator = operator.clone();
@@ -179,12 +179,12 @@ async fn ended_or_waits<T>(s: &Surroundings, task: &JoinHandle<T>) -> anyhow::Re
 
 /// Runs a client's work until it is not refused for a passing reason.
 async fn until_done<T>(
-    s: Arc<Surroundings>,
-    ask: Ask,
+    s: Arc<Fixture>,
+    mode: ReadMode,
     mut work: impl AsyncFnMut(&mut Client) -> Result<T, sqlx::Error>,
 ) -> anyhow::Result<T> {
     loop {
-        let mut client = Client::begin(&s, ask).await?;
+        let mut client = Client::begin(&s, mode).await?;
         match work(&mut client).await {
             Ok(value) => match client.commit().await {
                 Ok(()) => return Ok(value),
@@ -199,11 +199,11 @@ async fn until_done<T>(
 
 /// A branch has changed a row; somebody else changes it before the rollback. Did that keep the row
 /// from being undone?
-async fn dirty_write(s: &Arc<Surroundings>, ask: Ask) -> anyhow::Result<bool> {
+async fn dirty_write(s: &Arc<Fixture>, mode: ReadMode) -> anyhow::Result<bool> {
     let mut first = Client::begin(s, Branch).await?;
     first.write(1, 50).await?;
     first.next(s).await?;
-    let second = tokio::spawn(until_done(Arc::clone(s), ask, async |c| {
+    let second = tokio::spawn(until_done(Arc::clone(s), mode, async |c| {
         c.write(1, 7).await
     }));
     ended_or_waits(s, &second).await?;
@@ -240,11 +240,11 @@ async fn dirty_write(s: &Arc<Surroundings>, ask: Ask) -> anyhow::Result<bool> {
 }
 
 /// Does anybody see what is undone later?
-async fn dirty_read(s: &Arc<Surroundings>, ask: Ask) -> anyhow::Result<bool> {
+async fn dirty_read(s: &Arc<Fixture>, mode: ReadMode) -> anyhow::Result<bool> {
     let mut writer = Client::begin(s, Branch).await?;
     writer.write(1, 50).await?;
     writer.next(s).await?;
-    let reader = tokio::spawn(until_done(Arc::clone(s), ask, async |c| {
+    let reader = tokio::spawn(until_done(Arc::clone(s), mode, async |c| {
         c.read("product = 1").await
     }));
     ended_or_waits(s, &reader).await?;
@@ -254,11 +254,11 @@ async fn dirty_read(s: &Arc<Surroundings>, ask: Ask) -> anyhow::Result<bool> {
 
 /// Do two reads of a row differ?
 async fn non_repeatable_read(
-    s: &Arc<Surroundings>,
-    ask: Ask,
+    s: &Arc<Fixture>,
+    mode: ReadMode,
     between: bool,
 ) -> anyhow::Result<bool> {
-    let mut reader = Client::begin(s, ask).await?;
+    let mut reader = Client::begin(s, mode).await?;
     let first = reader.read("product = 1").await?;
     if between {
         reader.next(s).await?;
@@ -274,13 +274,13 @@ async fn non_repeatable_read(
 }
 
 /// Two clients read a number and write what they made of it.
-async fn lost_update(s: &Arc<Surroundings>, ask: Ask) -> anyhow::Result<bool> {
-    let mut first = Client::begin(s, ask).await?;
+async fn lost_update(s: &Arc<Fixture>, mode: ReadMode) -> anyhow::Result<bool> {
+    let mut first = Client::begin(s, mode).await?;
     let seen = first.read("product = 1").await?[0];
     let (saw, seen_too) = tokio::sync::oneshot::channel();
     let (go, gone) = tokio::sync::oneshot::channel::<()>();
     let mut signals = Some((saw, gone));
-    let second = tokio::spawn(until_done(Arc::clone(s), ask, async move |c| {
+    let second = tokio::spawn(until_done(Arc::clone(s), mode, async move |c| {
         let seen = c.read("product = 1").await?[0];
         if let Some((saw, gone)) = signals.take() {
             let _ = saw.send(());
@@ -297,13 +297,13 @@ async fn lost_update(s: &Arc<Surroundings>, ask: Ask) -> anyhow::Result<bool> {
 }
 
 /// Each of two clients takes a hundred from its own product, if two hundred are there in all.
-async fn write_skew(s: &Arc<Surroundings>, ask: Ask) -> anyhow::Result<bool> {
-    let mut first = Client::begin(s, ask).await?;
+async fn write_skew(s: &Arc<Fixture>, mode: ReadMode) -> anyhow::Result<bool> {
+    let mut first = Client::begin(s, mode).await?;
     let seen: i64 = first.read("true").await?.iter().sum();
     let (saw, seen_too) = tokio::sync::oneshot::channel();
     let (go, gone) = tokio::sync::oneshot::channel::<()>();
     let mut signals = Some((saw, gone));
-    let second = tokio::spawn(until_done(Arc::clone(s), ask, async move |c| {
+    let second = tokio::spawn(until_done(Arc::clone(s), mode, async move |c| {
         let seen: i64 = c.read("true").await?.iter().sum();
         if let Some((saw, gone)) = signals.take() {
             let _ = saw.send(());
@@ -326,7 +326,7 @@ async fn write_skew(s: &Arc<Surroundings>, ask: Ask) -> anyhow::Result<bool> {
 
 /// Waits until the client has read, or cannot.
 async fn saw_or_waits<T: Send + 'static>(
-    s: &Surroundings,
+    s: &Fixture,
     saw: tokio::sync::oneshot::Receiver<()>,
     client: &JoinHandle<T>,
 ) -> anyhow::Result<()> {
@@ -337,8 +337,8 @@ async fn saw_or_waits<T: Send + 'static>(
 }
 
 /// Do rows appear between two reads?
-async fn phantom(s: &Arc<Surroundings>, ask: Ask) -> anyhow::Result<bool> {
-    let mut reader = Client::begin(s, ask).await?;
+async fn phantom(s: &Arc<Fixture>, mode: ReadMode) -> anyhow::Result<bool> {
+    let mut reader = Client::begin(s, mode).await?;
     let first = reader.read("count > 10").await?;
     let insert = "INSERT INTO stock VALUES (3, 100)";
     let writer = until_done(Arc::clone(s), Branch, async |c| {
@@ -351,12 +351,12 @@ async fn phantom(s: &Arc<Surroundings>, ask: Ask) -> anyhow::Result<bool> {
 }
 
 /// Does anybody find no row, because another transaction has removed it, which is undone later?
-async fn missed(s: &Arc<Surroundings>, ask: Ask, condition: &'static str) -> anyhow::Result<bool> {
+async fn missed(s: &Arc<Fixture>, mode: ReadMode, condition: &'static str) -> anyhow::Result<bool> {
     let mut first = Client::begin(s, Branch).await?;
     let delete = sqlx::query("DELETE FROM stock WHERE product = 1");
     delete.execute(&mut first.tx).await?;
     first.next(s).await?;
-    let second = tokio::spawn(until_done(Arc::clone(s), ask, async move |c| {
+    let second = tokio::spawn(until_done(Arc::clone(s), mode, async move |c| {
         let sql = format!("UPDATE stock SET count = 7 WHERE {condition}");
         let update = sqlx::query(sqlx::AssertSqlSafe(sql));
         Ok(update.execute(&mut c.tx).await?.rows_affected())
@@ -366,34 +366,34 @@ async fn missed(s: &Arc<Surroundings>, ask: Ask, condition: &'static str) -> any
     Ok(second.await?? == 0)
 }
 
-async fn play(s: &Arc<Surroundings>, ask: Ask, anomaly: usize) -> anyhow::Result<bool> {
+async fn play(s: &Arc<Fixture>, mode: ReadMode, anomaly: usize) -> anyhow::Result<bool> {
     reset(s).await?;
     match anomaly {
-        0 => dirty_write(s, ask).await,
-        1 => dirty_read(s, ask).await,
-        2 => non_repeatable_read(s, ask, false).await,
-        3 => non_repeatable_read(s, ask, true).await,
-        4 => lost_update(s, ask).await,
-        5 => write_skew(s, ask).await,
-        7 => missed(s, ask, "product = 1").await,
-        8 => missed(s, ask, "count = 100 AND product < 2").await,
-        _ => phantom(s, ask).await,
+        0 => dirty_write(s, mode).await,
+        1 => dirty_read(s, mode).await,
+        2 => non_repeatable_read(s, mode, false).await,
+        3 => non_repeatable_read(s, mode, true).await,
+        4 => lost_update(s, mode).await,
+        5 => write_skew(s, mode).await,
+        7 => missed(s, mode, "product = 1").await,
+        8 => missed(s, mode, "count = 100 AND product < 2").await,
+        _ => phantom(s, mode).await,
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_way_to_ask_allows_what_the_docs_say() -> anyhow::Result<()> {
-    let s = Arc::new(Surroundings::new(|pool| pool).await?);
+async fn each_read_mode_allows_exactly_the_documented_anomalies() -> anyhow::Result<()> {
+    let s = Arc::new(Fixture::new(|pool| pool).await?);
     let mut table = format!(
         "| how to ask | further round trips | {} |\n",
         ANOMALIES.join(" | ")
     );
     let _ = writeln!(table, "|---|---|{}", "---|".repeat(ANOMALIES.len()));
-    for (ask, name, cost) in ASKS {
+    for (mode, name, cost) in READ_MODES {
         let _ = write!(table, "| {name} | {cost} |");
-        for (anomaly, claim) in claimed(ask).into_iter().enumerate() {
-            let happened = play(&s, ask, anomaly).await?;
-            assert_eq!(happened, claim, "{ask:?}: {}", ANOMALIES[anomaly]);
+        for (anomaly, claim) in claimed(mode).into_iter().enumerate() {
+            let happened = play(&s, mode, anomaly).await?;
+            assert_eq!(happened, claim, "{mode:?}: {}", ANOMALIES[anomaly]);
             let _ = write!(table, " {} |", if happened { "possible" } else { "never" });
         }
         table.push('\n');

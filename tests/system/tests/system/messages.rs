@@ -23,23 +23,23 @@ const ORDERS: i64 = 160;
 /// Who order at the same time.
 const CLIENTS: i64 = 12;
 /// Somebody is killed amid each of so many.
-const A_ROUND: i64 = 40;
+const ROUND_SIZE: i64 = 40;
 /// When so many of them are placed.
-const A_FEW: i64 = 5;
+const PLACED_BEFORE_KILL: i64 = 5;
 
 /// A customer's version is the number of their orders that stand.
 const PLACED: &str = "SELECT id, version FROM customers ORDER BY id";
 const PLANNED: &str = "SELECT customer, version FROM parcels ORDER BY customer";
-const HEARD: &str = "SELECT customer, version FROM heard ORDER BY customer";
+const RECEIVED: &str = "SELECT customer, version FROM heard ORDER BY customer";
 
 /// The process that the tests start is this one once more, with this test alone.
 #[test]
 fn service_process() {
-    service::run_if_asked();
+    service::run_if_service();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_committed_is_heard_once_and_in_order_whoever_is_killed() -> anyhow::Result<()> {
+async fn committed_messages_arrive_once_and_in_order_despite_kills() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let (data, port) = (folder.path().join("data"), free_port());
     let mut daemon = Daemon::start(&data, port).await?;
@@ -61,18 +61,21 @@ async fn what_is_committed_is_heard_once_and_in_order_whoever_is_killed() -> any
         SqlitePool::connect(&mails).await?,
     );
     sqlx::raw_sql(service::ORDERS).execute(&placed).await?;
-    sqlx::raw_sql(service::HEARD).execute(&reserved).await?;
-    sqlx::raw_sql(service::HEARD).execute(&mailed).await?;
+    sqlx::raw_sql(service::RECEIVED).execute(&reserved).await?;
+    sqlx::raw_sql(service::RECEIVED).execute(&mailed).await?;
     sqlx::raw_sql(service::PARCELS).execute(&placed).await?;
     sqlx::raw_sql(service::PARCELS).execute(&reserved).await?;
 
     let words = [&*url, &orders, &stock, &mails];
     let service = Arc::new(RwLock::new(Service::start(module_path!(), &words)?));
     let transactions = TransactionClient::connect(&url).await?;
-    for (round, first) in (1..=ORDERS).step_by(usize::try_from(A_ROUND)?).enumerate() {
+    for (round, first) in (1..=ORDERS)
+        .step_by(usize::try_from(ROUND_SIZE)?)
+        .enumerate()
+    {
         let mut clients = JoinSet::new();
         for client in first..first + CLIENTS {
-            let numbers = (client..first + A_ROUND).step_by(usize::try_from(CLIENTS)?);
+            let numbers = (client..first + ROUND_SIZE).step_by(usize::try_from(CLIENTS)?);
             let (service, transactions) = (Arc::clone(&service), transactions.clone());
             clients.spawn(async move {
                 for number in numbers {
@@ -83,7 +86,7 @@ async fn what_is_committed_is_heard_once_and_in_order_whoever_is_killed() -> any
         }
         let before = sum(&placed).await.unwrap_or_default();
         eventually("some are placed", SOON, async || {
-            (sum(&placed).await? > before + A_FEW).then_some(())
+            (sum(&placed).await? > before + PLACED_BEFORE_KILL).then_some(())
         })
         .await?;
         if round % 2 == 0 {
@@ -99,8 +102,8 @@ async fn what_is_committed_is_heard_once_and_in_order_whoever_is_killed() -> any
 
     let agreed = eventually("all have heard of all orders", SOON, async || {
         let versions: Vec<(i64, i64)> = sqlx::query_as(PLACED).fetch_all(&placed).await.ok()?;
-        let stock: Vec<(i64, i64)> = sqlx::query_as(HEARD).fetch_all(&reserved).await.ok()?;
-        let mails: Vec<(i64, i64)> = sqlx::query_as(HEARD).fetch_all(&mailed).await.ok()?;
+        let stock: Vec<(i64, i64)> = sqlx::query_as(RECEIVED).fetch_all(&reserved).await.ok()?;
+        let mails: Vec<(i64, i64)> = sqlx::query_as(RECEIVED).fetch_all(&mailed).await.ok()?;
         let here = sqlx::query_as(PLANNED).fetch_all(&placed).await.ok()?;
         let there = sqlx::query_as(PLANNED).fetch_all(&reserved).await.ok()?;
         [stock, mails, here, there]

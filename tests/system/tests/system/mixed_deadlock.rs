@@ -11,7 +11,7 @@ use accede_rm_agent::{Error, RefusalCode, is_retryable};
 use accede_tests::clock;
 use accede_tm_client::Options;
 
-use crate::stock::{RESOURCE, SOON, Surroundings, take};
+use crate::stock::{Fixture, RESOURCE, SOON, take};
 
 /// Of every branch's waits; long, so that nothing ends by it that can end otherwise.
 const LOCK_WAIT: Duration = Duration::from_secs(8);
@@ -19,8 +19,8 @@ const LOCK_WAIT: Duration = Duration::from_secs(8);
 /// X holds the row lock on product 1. Y has product 2 locked in the database and waits at the
 /// coordinator for product 1. Then X wants product 2.
 #[tokio::test(flavor = "multi_thread")]
-async fn one_lets_go_long_before_any_time_out() -> anyhow::Result<()> {
-    let s = Surroundings::new(|pool| pool.lock_wait(LOCK_WAIT)).await?;
+async fn deadlock_is_broken_long_before_any_timeout() -> anyhow::Result<()> {
+    let s = Fixture::new(|pool| pool.lock_wait(LOCK_WAIT)).await?;
     let x = s.transactions.begin(Options::new("x")).await?;
     let y = s.transactions.begin(Options::new("y")).await?;
     let mut first = s.pool.begin_in(x.xid()).await?;
@@ -63,9 +63,9 @@ async fn one_lets_go_long_before_any_time_out() -> anyhow::Result<()> {
 /// The same when the one that waits does not say that it holds local locks: nobody can tell it to
 /// let go, so the database's time-out ends the circle.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_nobody_can_see_ends_by_the_lock_time_out() -> anyhow::Result<()> {
+async fn undetectable_deadlock_ends_with_the_lock_timeout() -> anyhow::Result<()> {
     let patience = Duration::from_millis(1_500);
-    let s = Surroundings::new(|pool| pool.lock_wait(patience)).await?;
+    let s = Fixture::new(|pool| pool.lock_wait(patience)).await?;
     let x = s.transactions.begin(Options::new("x")).await?;
     let y = s.transactions.begin(Options::new("y")).await?;
     let mut first = s.pool.begin_in(x.xid()).await?;
@@ -125,8 +125,8 @@ async fn what_nobody_can_see_ends_by_the_lock_time_out() -> anyhow::Result<()> {
 
 /// X has changed a line, and Y has deleted its product locally. The undo of X needs that product.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_delete_of_the_parent_makes_way_for_a_rollback() -> anyhow::Result<()> {
-    let s = Surroundings::new(|pool| pool.lock_wait(LOCK_WAIT)).await?;
+async fn waiting_delete_of_a_parent_row_yields_to_a_rollback() -> anyhow::Result<()> {
+    let s = Fixture::new(|pool| pool.lock_wait(LOCK_WAIT)).await?;
     let lines = "CREATE TABLE line (id int PRIMARY KEY, product bigint REFERENCES stock);
                  INSERT INTO line VALUES (1, 2)";
     sqlx::raw_sql(lines).execute(s.pool.plain()).await?;

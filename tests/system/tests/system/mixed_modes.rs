@@ -24,7 +24,7 @@ const TAKE: &str = "UPDATE stock SET count = count + 10 WHERE product = 1";
 /// An XA branch on a row that an AT branch has changed, which then rolls back: the XA branch must
 /// neither build on it nor stand in its way.
 #[tokio::test(flavor = "multi_thread")]
-async fn xa_beside_at_builds_on_nothing_that_is_undone() -> anyhow::Result<()> {
+async fn xa_branch_does_not_build_on_an_at_change_that_is_undone() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let daemon = Daemon::start(&folder.path().join("data"), free_port()).await?;
     let database = server::database().await;

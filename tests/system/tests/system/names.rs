@@ -58,7 +58,7 @@ async fn database(folder: &Path, name: &str) -> anyhow::Result<String> {
     Ok(url)
 }
 
-fn told(started: Result<RmAgent, Error>) -> String {
+fn error_text(started: Result<RmAgent, Error>) -> String {
     match started {
         Err(Error::Configuration(text)) => text,
         other => panic!("{other:?}"),
@@ -71,7 +71,7 @@ fn states(agent: &RmAgent) -> Vec<ResourceState> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_name_that_is_something_else_ends_the_start() -> anyhow::Result<()> {
+async fn conflicting_resource_name_fails_the_agents_start() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let daemon = Daemon::start(&folder.path().join("data"), free_port()).await?;
     let url = daemon.url();
@@ -79,7 +79,7 @@ async fn a_name_that_is_something_else_ends_the_start() -> anyhow::Result<()> {
 
     // In one agent.
     let both = agent(&url).sqlite("shop-db", &shop);
-    let text = told(both.tcc_unfenced(&Tcc::new(Act("shop-db"))).start().await);
+    let text = error_text(both.tcc_unfenced(&Tcc::new(Act("shop-db"))).start().await);
     assert!(
         text.contains("\"shop-db\" is given twice, to a database and to an action"),
         "{text}"
@@ -92,7 +92,7 @@ async fn a_name_that_is_something_else_ends_the_start() -> anyhow::Result<()> {
     let first = first.start().await?;
     assert_eq!(states(&first), [const { ResourceState::Attached }; 2]);
     let second = agent(&url).tcc_unfenced(&Tcc::new(Act("shop-db")));
-    let text = told(second.start().await);
+    let text = error_text(second.start().await);
     assert!(
         text.contains("announces an action as resource \"shop-db\"")
             && text.contains("\"shop-db\" is the name of a database")
@@ -100,7 +100,7 @@ async fn a_name_that_is_something_else_ends_the_start() -> anyhow::Result<()> {
         "{text}"
     );
     let other = database(folder.path(), "other.db").await?;
-    let text = told(agent(&url).sqlite("freeze", &other).start().await);
+    let text = error_text(agent(&url).sqlite("freeze", &other).start().await);
     assert!(
         text.contains("as resource \"freeze\"")
             && text.contains("\"freeze\" is the name of an action")
@@ -108,7 +108,7 @@ async fn a_name_that_is_something_else_ends_the_start() -> anyhow::Result<()> {
         "{text}"
     );
     // Another database under the name.
-    let text = told(agent(&url).sqlite("shop-db", &other).start().await);
+    let text = error_text(agent(&url).sqlite("shop-db", &other).start().await);
     assert!(
         text.contains("the name \"shop-db\" belongs to database"),
         "{text}"
@@ -118,7 +118,8 @@ async fn a_name_that_is_something_else_ends_the_start() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_starts_before_the_coordinator_is_told_when_it_comes() -> anyhow::Result<()> {
+async fn agent_started_before_the_coordinator_learns_of_a_name_conflict_later() -> anyhow::Result<()>
+{
     let folder = tempfile::tempdir()?;
     let (data, port) = (folder.path().join("data"), free_port());
     let daemon = Daemon::start(&data, port).await?;
@@ -155,8 +156,11 @@ async fn who_starts_before_the_coordinator_is_told_when_it_comes() -> anyhow::Re
     operator.forget_resource(forget).await?;
     let served = async || (states(&second)[0] == ResourceState::Attached).then_some(());
     eventually("it is served without a restart", SOON, served).await?;
-    let told = told(agent(&url).sqlite("shop-db", &shop).start().await);
-    assert!(told.contains("give the database another name"), "{told}");
+    let error_text = error_text(agent(&url).sqlite("shop-db", &shop).start().await);
+    assert!(
+        error_text.contains("give the database another name"),
+        "{error_text}"
+    );
     second.shutdown().await;
     Ok(())
 }

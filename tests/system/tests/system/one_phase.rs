@@ -13,7 +13,7 @@ use accede_tests::{
     eventually, order,
 };
 use accede_tm_client::{CommitError, Options, RollBackCause, TransactionClient};
-use fixture::Fixture;
+use fixture::TestDatabase;
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 
@@ -33,7 +33,7 @@ struct Shop<G> {
     transactions: TransactionClient,
 }
 
-impl<G: Fixture> Shop<G> {
+impl<G: TestDatabase> Shop<G> {
     /// Every second order has one branch, the others two; every fifth is given up. Whether it was
     /// placed.
     async fn order(&self, number: i64) -> anyhow::Result<bool> {
@@ -62,7 +62,7 @@ impl<G: Fixture> Shop<G> {
     }
 }
 
-struct Surroundings<G> {
+struct Fixture<G> {
     data: PathBuf,
     port: u16,
     daemon: Daemon,
@@ -71,7 +71,7 @@ struct Surroundings<G> {
     _folder: TempDir,
 }
 
-async fn surroundings<G: Fixture>() -> anyhow::Result<Surroundings<G>> {
+async fn start_fixture<G: TestDatabase>() -> anyhow::Result<Fixture<G>> {
     let folder = tempfile::tempdir()?;
     let (data, port) = (folder.path().join("data"), free_port());
     let daemon = Daemon::start(&data, port).await?;
@@ -92,7 +92,7 @@ async fn surroundings<G: Fixture>() -> anyhow::Result<Surroundings<G>> {
         money,
         transactions,
     };
-    Ok(Surroundings {
+    Ok(Fixture {
         data,
         port,
         daemon,
@@ -102,7 +102,7 @@ async fn surroundings<G: Fixture>() -> anyhow::Result<Surroundings<G>> {
     })
 }
 
-async fn end<G: Fixture>(shop: Shop<G>, agent: RmAgent) {
+async fn end<G: TestDatabase>(shop: Shop<G>, agent: RmAgent) {
     shop.transactions.shutdown().await;
     agent.shutdown().await;
     for pool in [&shop.stock, &shop.money] {
@@ -110,8 +110,8 @@ async fn end<G: Fixture>(shop: Shop<G>, agent: RmAgent) {
     }
 }
 
-async fn a_single_branch_is_never_prepared_and_two_are<G: Fixture>() -> anyhow::Result<()> {
-    let s = surroundings::<G>().await?;
+async fn a_single_branch_is_never_prepared_and_two_are<G: TestDatabase>() -> anyhow::Result<()> {
+    let s = start_fixture::<G>().await?;
     let order = s.shop.transactions.begin(Options::new("one")).await?;
     order.scope(s.shop.stock.insert("parcels", 1)).await?;
     let status = s.agent.status();
@@ -144,8 +144,9 @@ async fn a_single_branch_is_never_prepared_and_two_are<G: Fixture>() -> anyhow::
     Ok(())
 }
 
-async fn a_session_that_is_lost_before_the_commit_rolls_back<G: Fixture>() -> anyhow::Result<()> {
-    let s = surroundings::<G>().await?;
+async fn a_session_that_is_lost_before_the_commit_rolls_back<G: TestDatabase>() -> anyhow::Result<()>
+{
+    let s = start_fixture::<G>().await?;
     for number in [1, 2] {
         let order = s.shop.transactions.begin(Options::new("lost")).await?;
         let backend = order.scope(s.shop.stock.insert("parcels", number)).await?;
@@ -181,8 +182,8 @@ async fn a_session_that_is_lost_before_the_commit_rolls_back<G: Fixture>() -> an
     Ok(())
 }
 
-async fn a_killed_coordinator_changes_no_outcome<G: Fixture>() -> anyhow::Result<()> {
-    let s = surroundings::<G>().await?;
+async fn a_killed_coordinator_changes_no_outcome<G: TestDatabase>() -> anyhow::Result<()> {
+    let s = start_fixture::<G>().await?;
     let mut orders = JoinSet::new();
     for number in 1..=ORDERS {
         let shop = s.shop.clone();

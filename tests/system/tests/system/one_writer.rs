@@ -24,7 +24,7 @@ const LOCK_WAIT: Duration = Duration::from_secs(8);
 /// How long anything may take that must happen.
 const SOON: Duration = Duration::from_secs(20);
 
-struct Surroundings {
+struct Fixture {
     _daemon: Daemon,
     _folder: tempfile::TempDir,
     agent: RmAgent,
@@ -33,7 +33,7 @@ struct Surroundings {
     url: String,
 }
 
-impl Surroundings {
+impl Fixture {
     /// Starts it; a hundred of each of two products are there.
     async fn new() -> anyhow::Result<Self> {
         let folder = tempfile::tempdir()?;
@@ -113,8 +113,8 @@ async fn take(tx: &mut AtTransaction, product: i64) -> Result<(), sqlx::Error> {
 /// X holds the row lock on product 1; Y has the database's write lock and waits for product 1. The
 /// rollback of X needs the write lock.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_waiter_lets_go_when_the_holder_rolls_back() -> anyhow::Result<()> {
-    let s = Surroundings::new().await?;
+async fn waiter_aborts_when_the_holder_rolls_back() -> anyhow::Result<()> {
+    let s = Fixture::new().await?;
     let x = s.transactions.begin(Options::new("x")).await?;
     let y = s.transactions.begin(Options::new("y")).await?;
     let mut first = s.pool.begin_in(x.xid()).await?;
@@ -150,8 +150,8 @@ async fn a_waiter_lets_go_when_the_holder_rolls_back() -> anyhow::Result<()> {
 
 /// The same, but X wants to go on in the same database: it waits for Y, which waits for X.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_waiter_lets_go_when_the_holder_stands_still() -> anyhow::Result<()> {
-    let s = Surroundings::new().await?;
+async fn waiter_aborts_when_it_blocks_the_holder() -> anyhow::Result<()> {
+    let s = Fixture::new().await?;
     let x = s.transactions.begin(Options::new("x")).await?;
     let y = s.transactions.begin(Options::new("y")).await?;
     let mut first = s.pool.begin_in(x.xid()).await?;
@@ -184,8 +184,8 @@ async fn a_waiter_lets_go_when_the_holder_stands_still() -> anyhow::Result<()> {
 /// The decision to commit frees the rows by itself: Y goes on, and what X leaves behind is cleared
 /// away when Y has let the database go.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_waiter_goes_on_when_the_holder_commits() -> anyhow::Result<()> {
-    let s = Surroundings::new().await?;
+async fn waiter_proceeds_when_the_holder_commits() -> anyhow::Result<()> {
+    let s = Fixture::new().await?;
     let x = s.transactions.begin(Options::new("x")).await?;
     let y = s.transactions.begin(Options::new("y")).await?;
     let mut first = s.pool.begin_in(x.xid()).await?;
@@ -206,8 +206,8 @@ async fn a_waiter_goes_on_when_the_holder_commits() -> anyhow::Result<()> {
 
 /// Many transactions over few rows, some of which roll back: none is lost or counted twice.
 #[tokio::test(flavor = "multi_thread")]
-async fn many_transactions_share_the_file() -> anyhow::Result<()> {
-    let s = Surroundings::new().await?;
+async fn concurrent_transactions_on_one_file_lose_no_update() -> anyhow::Result<()> {
+    let s = Fixture::new().await?;
     let mut tasks = Vec::new();
     for number in 0..24_u32 {
         let (pool, transactions) = (s.pool.clone(), s.transactions.clone());

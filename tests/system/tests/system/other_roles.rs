@@ -44,7 +44,7 @@ fn others(url: &str, is_wanted: impl Fn(&str) -> bool) -> Result<(Vec<String>, S
 }
 
 #[tokio::test]
-async fn on_postgres() -> Result<()> {
+async fn postgres_roles_with_access_are_listed_and_can_be_revoked() -> Result<()> {
     let server = Postgres::start();
     let url = server.url("postgres");
     let mut admin = PgConnection::connect(&url).await?;
@@ -93,7 +93,7 @@ async fn on_postgres() -> Result<()> {
 }
 
 #[tokio::test]
-async fn on_mariadb() -> Result<()> {
+async fn mariadb_users_with_access_are_listed_and_can_be_revoked() -> Result<()> {
     let url = mariadb::database().await;
     let (_, name) = url.rsplit_once('/').expect("a database");
     schema(&["create", &url])?;

@@ -8,7 +8,7 @@ use accede_server::{Server, ServerConfig};
 use accede_tests::{
     agent::Agent,
     eventually,
-    load::{Load, Promises, broken_promises, torn_branches},
+    load::{Acks, Load, lost_decisions, mismatched_branches},
     setting,
 };
 use rand::RngExt as _;
@@ -31,25 +31,22 @@ async fn every_acknowledged_decision_survives_power_losses() -> anyhow::Result<(
     let seed = setting("ACCEDE_TEST_SEED", rand::rng().random());
     println!("ACCEDE_TEST_SEED={seed}");
     let mut fs = SimFs::new(seed);
-    let promises = Promises::default();
-    let done = accede_tests::agent::Done::default();
+    let acks = Acks::default();
+    let done = accede_tests::agent::Actions::default();
     let mut checked = 0;
     for life in 0..lives {
         let server = Server::start(config(&fs)).await?;
         let url = format!("http://{}", server.addr());
-        let before = promises.lock().expect("no holder panics").clone();
-        let broken = broken_promises(&url, &before[checked..]).await?;
-        assert!(
-            broken.is_empty(),
-            "in life {life}, seed {seed}: {broken:#?}"
-        );
+        let before = acks.lock().expect("no holder panics").clone();
+        let lost = lost_decisions(&url, &before[checked..]).await?;
+        assert!(lost.is_empty(), "in life {life}, seed {seed}: {lost:#?}");
         checked = before.len();
         let _agent = Agent::start(url.clone(), Arc::clone(&done));
-        let load = Load::start(&url, CLIENTS, Arc::clone(&promises))?;
+        let load = Load::start(&url, CLIENTS, Arc::clone(&acks))?;
         eventually(
             "the load gets somewhere",
             Duration::from_secs(30),
-            async || (promises.lock().expect("no holder panics").len() > checked).then_some(()),
+            async || (acks.lock().expect("no holder panics").len() > checked).then_some(()),
         )
         .await?;
         tokio::time::sleep(Duration::from_millis(rand::rng().random_range(0..150))).await;
@@ -69,32 +66,29 @@ async fn every_acknowledged_decision_survives_power_losses() -> anyhow::Result<(
     }
     let server = Server::start(config(&fs)).await?;
     let url = format!("http://{}", server.addr());
-    let promises = promises.lock().expect("no holder panics").clone();
-    let broken = broken_promises(&url, &promises).await?;
-    assert!(broken.is_empty(), "in the end, seed {seed}: {broken:#?}");
-    let torn = torn_branches(&promises, &done);
-    assert!(torn.is_empty(), "{torn:#?}");
+    let acks = acks.lock().expect("no holder panics").clone();
+    let lost = lost_decisions(&url, &acks).await?;
+    assert!(lost.is_empty(), "in the end, seed {seed}: {lost:#?}");
+    let mismatched = mismatched_branches(&acks, &done);
+    assert!(mismatched.is_empty(), "{mismatched:#?}");
     assert!(
-        promises.len() as u64 > lives,
+        acks.len() as u64 > lives,
         "the load got somewhere: {}",
-        promises.len()
+        acks.len()
     );
-    println!(
-        "{lives} power losses, {} promises, all kept",
-        promises.len()
-    );
+    println!("{lives} power losses, {} promises, all kept", acks.len());
     server.shutdown().await?;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_disk_acknowledges_nothing_more_and_says_so() -> anyhow::Result<()> {
+async fn full_disk_stops_acknowledgments_and_is_reported() -> anyhow::Result<()> {
     let fs = SimFs::new(1);
     let server = Server::start(config(&fs)).await?;
     let url = format!("http://{}", server.addr());
-    let promises = Promises::default();
+    let acks = Acks::default();
     let _agent = Agent::start(url.clone(), Default::default());
-    let load = Load::start(&url, CLIENTS, Arc::clone(&promises))?;
+    let load = Load::start(&url, CLIENTS, Arc::clone(&acks))?;
     tokio::time::sleep(Duration::from_millis(100)).await;
     fs.set_faults(Faults {
         capacity: Some(0),
@@ -107,9 +101,9 @@ async fn a_full_disk_acknowledges_nothing_more_and_says_so() -> anyhow::Result<(
     drop(server);
     let fs = fs.crash_losing_all();
     let server = Server::start(config(&fs)).await?;
-    let promises = promises.lock().expect("no holder panics").clone();
-    let broken = broken_promises(&format!("http://{}", server.addr()), &promises).await?;
-    assert!(broken.is_empty(), "{broken:#?}");
+    let acks = acks.lock().expect("no holder panics").clone();
+    let lost = lost_decisions(&format!("http://{}", server.addr()), &acks).await?;
+    assert!(lost.is_empty(), "{lost:#?}");
     server.shutdown().await?;
     Ok(())
 }

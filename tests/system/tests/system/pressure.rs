@@ -63,7 +63,7 @@ async fn until_closed(mut connection: TcpStream) -> Result<String> {
 }
 
 #[tokio::test]
-async fn connections_leave_files_for_the_log_and_silent_ones_are_closed() -> Result<()> {
+async fn connections_cannot_exhaust_file_descriptors_and_idle_ones_are_closed() -> Result<()> {
     let home = TempDir::new()?;
     let daemon = limited(&home, "--nofile=64:128").await?;
     ensure!(reading(&daemon, "limits", "Max open files")? == 128);
@@ -102,7 +102,7 @@ async fn connections_leave_files_for_the_log_and_silent_ones_are_closed() -> Res
 }
 
 #[tokio::test]
-async fn lists_are_counted_before_they_are_decoded() -> Result<()> {
+async fn oversized_lists_are_refused_before_they_are_decoded() -> Result<()> {
     let home = TempDir::new()?;
     let daemon = limited(&home, "--data=600000000").await?;
     let before = reading(&daemon, "status", "VmHWM:")?;

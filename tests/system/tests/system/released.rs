@@ -13,7 +13,7 @@ mod savings;
 use accede_tests::daemon::{Daemon, free_port};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_of_the_first_version_does_what_it_did() -> anyhow::Result<()> {
+async fn program_written_for_the_first_release_still_works() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let daemon = Daemon::start(&folder.path().join("coordinator"), free_port()).await?;
     let coordinator = format!("http://{}", daemon.addr);

@@ -20,14 +20,14 @@ const RESOURCE: &str = "booking-db";
 /// Far beyond anything that is waited for.
 const SOON: Duration = Duration::from_secs(60);
 
-struct Surroundings {
+struct Fixture {
     folder: tempfile::TempDir,
     port: u16,
     daemon: Option<Daemon>,
     postgres: postgres::Postgres,
 }
 
-impl Surroundings {
+impl Fixture {
     async fn new() -> anyhow::Result<Self> {
         let mut all = Self {
             folder: tempfile::tempdir()?,
@@ -132,20 +132,20 @@ async fn book(agent: &RmAgent, client: &TransactionClient) -> anyhow::Result<Glo
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_service_starts_after_its_database_was_made_anew() -> anyhow::Result<()> {
-    let all = Surroundings::new().await?;
+async fn service_attaches_after_its_database_is_recreated() -> anyhow::Result<()> {
+    let all = Fixture::new().await?;
     let client = TransactionClient::connect(all.coordinator()).await?;
     let before = all.service("booking").await?;
     book(&before, &client).await?.commit().await?;
     // A wrong URL is refused as long as the right database is served.
     all.make("other").await?;
-    let told = all.service("other").await.expect_err("it is served");
-    let told = told.to_string();
+    let message = all.service("other").await.expect_err("it is served");
+    let message = message.to_string();
     assert!(
-        told.contains("the name \"booking-db\" belongs to database")
-            && told.contains("booking@")
-            && told.contains("give the database another name"),
-        "{told}"
+        message.contains("the name \"booking-db\" belongs to database")
+            && message.contains("booking@")
+            && message.contains("give the database another name"),
+        "{message}"
     );
     before.shutdown().await;
 
@@ -159,8 +159,8 @@ async fn a_service_starts_after_its_database_was_made_anew() -> anyhow::Result<(
     assert_eq!(resource["kind"], "database");
     assert!(resource["agents"][0].to_string().contains("booking@"));
     let forget = ["resource", "forget", RESOURCE];
-    let told = all.accede(&forget).expect_err("it is served");
-    assert!(told.contains("is served by booking@"), "{told}");
+    let message = all.accede(&forget).expect_err("it is served");
+    assert!(message.contains("is served by booking@"), "{message}");
 
     // Under the running service, too.
     all.make("booking").await?;
@@ -176,8 +176,9 @@ async fn a_service_starts_after_its_database_was_made_anew() -> anyhow::Result<(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_name_that_a_transaction_needs_is_kept_until_a_person_ends_it() -> anyhow::Result<()> {
-    let all = Surroundings::new().await?;
+async fn resource_name_stays_reserved_until_its_open_transaction_is_repaired() -> anyhow::Result<()>
+{
+    let all = Fixture::new().await?;
     let client = TransactionClient::connect(all.coordinator()).await?;
     let before = all.service("booking").await?;
     let open = book(&before, &client).await?;
@@ -199,10 +200,10 @@ async fn a_name_that_a_transaction_needs_is_kept_until_a_person_ends_it() -> any
     let forget = [
         "resource", "forget", RESOURCE, "--by", "ann", "--reason", "x",
     ];
-    let told = all.accede(&forget).expect_err("still needed");
+    let message = all.accede(&forget).expect_err("still needed");
     assert!(
-        told.contains(&format!("is needed by transaction {xid}")),
-        "{told}"
+        message.contains(&format!("is needed by transaction {xid}")),
+        "{message}"
     );
     let listed = all.accede(&["resource", "list"]).expect("a list");
     assert_eq!(listed["resources"][0]["open_transactions"], 1);
@@ -224,8 +225,8 @@ async fn a_name_that_a_transaction_needs_is_kept_until_a_person_ends_it() -> any
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn services_follow_a_coordinator_that_lost_its_data() -> anyhow::Result<()> {
-    let mut all = Surroundings::new().await?;
+async fn services_reattach_after_the_coordinator_loses_its_data() -> anyhow::Result<()> {
+    let mut all = Fixture::new().await?;
     let client = TransactionClient::connect(all.coordinator()).await?;
     let service = all.service("booking").await?;
     book(&service, &client).await?.commit().await?;
@@ -241,8 +242,8 @@ async fn services_follow_a_coordinator_that_lost_its_data() -> anyhow::Result<()
     )
     .await?;
     // What only the former coordinator could end keeps the database there.
-    let told = all.adopt("booking").expect_err("a branch is open");
-    assert!(told.contains("1 rows of undo_log"), "{told}");
+    let message = all.adopt("booking").expect_err("a branch is open");
+    assert!(message.contains("1 rows of undo_log"), "{message}");
     let committed = open.commit().await;
     assert!(
         matches!(committed, Err(CommitError::Unknown { .. })),
@@ -273,7 +274,7 @@ async fn services_follow_a_coordinator_that_lost_its_data() -> anyhow::Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_kind_of_database_can_be_handed_over() -> anyhow::Result<()> {
+async fn sqlite_and_mariadb_can_be_adopted_by_another_cluster() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let file = folder.path().join("booking.db");
     let [one, two] = [1, 2].map(|id| ClusterId::from_bytes([id; 16]));

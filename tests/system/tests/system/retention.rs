@@ -32,7 +32,7 @@ async fn known(daemon: &Daemon, count: u64) -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restart_with_other_settings_forgets_more() -> anyhow::Result<()> {
+async fn restart_with_lower_retention_drops_more_transactions() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let (data, port) = (folder.path().join("data"), free_port());
     let daemon = start(&data, port, &[]).await?;

@@ -138,7 +138,7 @@ service!(Flights, "flight.book");
 service!(Hotels, "hotel.book");
 service!(Cars, "car.book");
 
-struct Surroundings {
+struct Fixture {
     data: PathBuf,
     port: u16,
     daemon: Option<Daemon>,
@@ -152,7 +152,7 @@ struct Surroundings {
     _folder: TempDir,
 }
 
-async fn surroundings() -> anyhow::Result<Surroundings> {
+async fn start_fixture() -> anyhow::Result<Fixture> {
     let folder = tempfile::tempdir()?;
     let (data, port) = (folder.path().join("data"), free_port());
     let daemon = Daemon::start(&data, port).await?;
@@ -184,7 +184,7 @@ async fn surroundings() -> anyhow::Result<Surroundings> {
         pools.push(pool);
     }
     let transactions = TransactionClient::connect(daemon.url()).await?;
-    let s = Surroundings {
+    let s = Fixture {
         data,
         port,
         daemon: Some(daemon),
@@ -215,7 +215,7 @@ fn trip(booking: &Booking) -> anyhow::Result<Saga> {
     Ok(saga.build()?)
 }
 
-impl Surroundings {
+impl Fixture {
     async fn count(&self, place: usize, sql: &'static str, trip: i64) -> Option<i64> {
         let count = sqlx::query_scalar(sql).bind(trip);
         count.fetch_one(self.pools[place].plain()).await.ok()
@@ -273,8 +273,8 @@ impl Surroundings {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_saga_is_done_in_order_or_undone_in_reverse() -> anyhow::Result<()> {
-    let s = surroundings().await?;
+async fn saga_runs_in_order_and_compensates_in_reverse() -> anyhow::Result<()> {
+    let s = start_fixture().await?;
     let outcome = trip(&Booking::of(1))?.run(&s.transactions).await?;
     assert!(outcome.result::<String>("car")?.ends_with("car1;"));
     let none = outcome.result::<String>("boat").expect_err("no such step");
@@ -316,8 +316,8 @@ async fn a_saga_is_done_in_order_or_undone_in_reverse() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_saga_goes_on_without_whoever_started_it() -> anyhow::Result<()> {
-    let s = surroundings().await?;
+async fn saga_continues_after_its_caller_is_gone() -> anyhow::Result<()> {
+    let s = start_fixture().await?;
     let front = TransactionClient::connect(format!("http://127.0.0.1:{}", s.port)).await?;
     let waits = Booking {
         waits_at: Some("hotel".to_owned()),
@@ -341,7 +341,7 @@ async fn a_saga_goes_on_without_whoever_started_it() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_coordinator_loses_no_saga() -> anyhow::Result<()> {
-    let s = surroundings().await?;
+    let s = start_fixture().await?;
     let mut trips = JoinSet::new();
     for number in 1..=TRIPS {
         let transactions = s.transactions.clone();

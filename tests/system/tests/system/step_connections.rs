@@ -52,7 +52,7 @@ async fn take(tx: &mut AtTransaction, product: i64) -> Result<(), sqlx::Error> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn branches_that_hold_the_whole_pool_keep_no_step_from_its_end() -> anyhow::Result<()> {
+async fn step_completes_while_waiting_branches_hold_the_whole_pool() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let mut config = ServerConfig::new(folder.path().join("data"));
     config.listen.set_port(0);

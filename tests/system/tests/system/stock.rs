@@ -20,7 +20,7 @@ pub(crate) const RESOURCE: &str = "stock-db";
 pub(crate) const SOON: Duration = Duration::from_secs(20);
 
 /// All that runs.
-pub(crate) struct Surroundings {
+pub(crate) struct Fixture {
     _daemon: Daemon,
     _folder: tempfile::TempDir,
     postgres: postgres::Postgres,
@@ -30,7 +30,7 @@ pub(crate) struct Surroundings {
     pub(crate) url: String,
 }
 
-impl Surroundings {
+impl Fixture {
     /// Starts it; a hundred of each product are there.
     pub(crate) async fn new(
         configure: impl FnOnce(AtPoolBuilder) -> AtPoolBuilder,

@@ -56,7 +56,7 @@ const WAITING: &str =
 /// The process that the tests start is this one once more, with this test alone.
 #[test]
 fn service_process() {
-    service::run_if_asked();
+    service::run_if_service();
 }
 
 struct World {
@@ -166,7 +166,7 @@ async fn end(order: GlobalTransaction, commit: bool) -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_service_killed_at_any_step_tears_no_order() -> anyhow::Result<()> {
+async fn order_stays_atomic_if_the_service_is_killed_at_any_step() -> anyhow::Result<()> {
     // What the client wants, and how it ends whatever it wants.
     let cases = [
         (Point::InTry, true, BARRED),
@@ -219,7 +219,7 @@ async fn a_service_killed_at_any_step_tears_no_order() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_daemon_killed_amid_confirms_and_cancels_loses_none() -> anyhow::Result<()> {
+async fn confirms_and_cancels_complete_after_the_daemon_is_killed() -> anyhow::Result<()> {
     let mut w = World::start(Life::Steady).await?;
     let mut tries = JoinSet::new();
     for number in 1..=MANY {

@@ -35,7 +35,7 @@ const TABLES: &str = "
 struct Accounts {
     account: i64,
     /// Does not get through what it hears of the commit.
-    deaf: AtomicBool,
+    fails_pre_commit: AtomicBool,
 }
 
 macro_rules! accounts {
@@ -49,7 +49,7 @@ macro_rules! accounts {
             }
 
             async fn $announce(&self, _: &mut FencedTransaction, _: ()) -> Result<(), HandlerError> {
-                match self.deaf.load(Ordering::SeqCst) {
+                match self.fails_pre_commit.load(Ordering::SeqCst) {
                     true => Err(HandlerError::retry("not now")),
                     false => Ok(()),
                 }
@@ -71,8 +71,11 @@ accounts!("account.two", two, announce_two, settle_two, release_two);
 
 impl Accounts {
     fn new(account: i64) -> Arc<Self> {
-        let deaf = AtomicBool::new(false);
-        Arc::new(Self { account, deaf })
+        let fails_pre_commit = AtomicBool::new(false);
+        Arc::new(Self {
+            account,
+            fails_pre_commit,
+        })
     }
 
     async fn change(&self, tx: &mut FencedTransaction, how: &str) -> Result<(), sqlx::Error> {
@@ -200,7 +203,7 @@ impl World {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_has_heard_of_the_commit_needs_no_coordinator() -> anyhow::Result<()> {
+async fn precommitted_participant_commits_without_the_coordinator() -> anyhow::Result<()> {
     let mut w = World::start().await?;
     let order = w.transactions.begin(Options::new("order")).await?;
     let xid = order.xid();
@@ -210,7 +213,10 @@ async fn who_has_heard_of_the_commit_needs_no_coordinator() -> anyhow::Result<()
     };
     order.scope(calls).await?;
     w.until("both promised", [9, 1, 9, 1], [0, 0]).await?;
-    w.service.second.deaf.store(true, Ordering::SeqCst);
+    w.service
+        .second
+        .fails_pre_commit
+        .store(true, Ordering::SeqCst);
     order.commit().await?;
     w.until("one has heard", [9, 1, 9, 1], [4, 0]).await?;
     w.kill_daemon()?;
@@ -227,7 +233,10 @@ async fn who_has_heard_of_the_commit_needs_no_coordinator() -> anyhow::Result<()
     .await?;
     assert_eq!(w.is([9, 0, 9, 1], [1, 0]).await, Some(()));
 
-    w.service.second.deaf.store(false, Ordering::SeqCst);
+    w.service
+        .second
+        .fails_pre_commit
+        .store(false, Ordering::SeqCst);
     w.daemon = Some(Daemon::start(&w.data, w.port).await?);
     w.until("both have committed", [9, 0, 9, 0], [1, 1]).await?;
     let outcome = w.outcome(xid).await?;
@@ -237,7 +246,7 @@ async fn who_has_heard_of_the_commit_needs_no_coordinator() -> anyhow::Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_decision_nobody_commits() -> anyhow::Result<()> {
+async fn no_participant_commits_without_a_decision() -> anyhow::Result<()> {
     let mut w = World::start().await?;
     let options = Options::new("order").timeout(Duration::from_secs(6));
     let order = w.transactions.begin(options).await?;
@@ -268,7 +277,7 @@ async fn without_a_decision_nobody_commits() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_agent_that_dies_after_its_yes_holds_up_nobody_for_long() -> anyhow::Result<()> {
+async fn agent_crash_after_its_yes_vote_does_not_block_the_commit() -> anyhow::Result<()> {
     let mut w = World::start().await?;
     let order = w.transactions.begin(Options::new("order")).await?;
     let calls = async {

@@ -135,7 +135,7 @@ async fn run(line: &str, coordinator: &str, folder: &Path) -> Result<(Option<i32
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_works_or_is_explained_and_shows_no_secret() -> Result<()> {
+async fn each_input_works_or_gets_a_clear_error_without_leaking_secrets() -> Result<()> {
     let (folder, url, port) = (
         tempfile::tempdir()?,
         postgres::database().await,
@@ -187,7 +187,7 @@ async fn the_builders_debug_output_shows_no_secret() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_post_without_a_content_type_is_told_what_its_port_takes() -> Result<()> {
+async fn post_without_a_content_type_gets_the_types_that_its_port_accepts() -> Result<()> {
     let (folder, dtm) = (tempfile::tempdir()?, format!("127.0.0.1:{}", free_port()));
     let arguments = ["--dtm-grpc-listen", &dtm];
     let daemon = Daemon::spawn_as(

@@ -85,7 +85,7 @@ async fn stop(mut daemon: Daemon) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_clock_in_2100_spoils_nothing() -> Result<()> {
+async fn clock_in_2100_does_not_break_id_generation() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let folder = folder.path();
     set_clock(folder, "+0d")?;
@@ -104,9 +104,9 @@ async fn a_clock_in_2100_spoils_nothing() -> Result<()> {
     stop(daemon).await
 }
 
-struct Unread;
+struct NoopStateMachine;
 
-impl StateMachine for Unread {
+impl StateMachine for NoopStateMachine {
     type Response = ();
 
     fn apply(&mut self, _: u64, _: &[u8]) {}
@@ -121,7 +121,7 @@ impl StateMachine for Unread {
 }
 
 /// Writes the log of an earlier version: the worker ids 1 and 2 were leased in 2100, and 2 still is.
-async fn spoil(data_dir: &Path) -> Result<()> {
+async fn write_log_from_2100(data_dir: &Path) -> Result<()> {
     let lease = |process| {
         accede_core::Command::LeaseWorker(LeaseWorker {
             process: ProcessId(process),
@@ -137,7 +137,7 @@ async fn spoil(data_dir: &Path) -> Result<()> {
     };
     let mut config = LogConfig::new(data_dir);
     config.segment_bytes = 8 << 20;
-    let log = Log::open(config, Unread).await?;
+    let log = Log::open(config, NoopStateMachine).await?;
     log.leadership()
         .wait_for(|now| matches!(now, Leadership::Leader { .. }))
         .await?;
@@ -153,10 +153,10 @@ async fn spoil(data_dir: &Path) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn worker_ids_that_are_spoilt_are_not_handed_out() -> Result<()> {
+async fn worker_ids_leased_in_2100_are_not_leased_again() -> Result<()> {
     let (folder, port) = (tempfile::tempdir()?, free_port());
     let data_dir = folder.path().join("data");
-    spoil(&data_dir).await?;
+    write_log_from_2100(&data_dir).await?;
     for _ in 0..2 {
         let daemon = Daemon::start(&data_dir, port).await?;
         use_ids(&daemon).await?;

@@ -107,10 +107,10 @@ impl Connection {
 
 #[tokio::test]
 async fn a_grpc_call_is_served_with_any_authority_in_any_encoding() -> Result<()> {
-    let ground = Fixture::new().await?;
+    let fixture = Fixture::new().await?;
     let many = ["accede-1.accede.svc:36790"; 40].join(",");
     let huffman_name = [0x40, 0x88, 0xb8, 0x3b, 0x53, 0x39, 0xec, 0x32, 0x7d, 0x7f];
-    for (address, piece) in ground.dtm.iter().zip([1, usize::MAX]) {
+    for (address, piece) in fixture.dtm.iter().zip([1, usize::MAX]) {
         let mut connection = Connection::open(address, piece).await?;
         for value in [
             "dtmservice",
@@ -146,11 +146,11 @@ async fn a_grpc_call_is_served_with_any_authority_in_any_encoding() -> Result<()
 
 #[tokio::test]
 async fn a_replaced_authority_is_evicted_exactly_when_the_client_evicts_it() -> Result<()> {
-    let ground = Fixture::new().await?;
+    let fixture = Fixture::new().await?;
     // The table holds 4096 bytes, and an entry counts 32 more than its name and value.
     let room = 4096 - 2 * (32 + ":authority".len()) - TWO_HOSTS.len();
     for (length, is_kept) in [(room, true), (room + 1, false)] {
-        let mut connection = Connection::open(&ground.dtm[1], usize::MAX).await?;
+        let mut connection = Connection::open(&fixture.dtm[1], usize::MAX).await?;
         for value in [TWO_HOSTS, &"b".repeat(length)] {
             connection.call(&field(&[0x41], value)).await?;
         }
@@ -162,7 +162,7 @@ async fn a_replaced_authority_is_evicted_exactly_when_the_client_evicts_it() -> 
 
 #[tokio::test]
 async fn damaged_header_blocks_get_a_response_and_cause_no_panic() -> Result<()> {
-    let (ground, mut random) = (Fixture::new().await?, StdRng::seed_from_u64(7));
+    let (fixture, mut random) = (Fixture::new().await?, StdRng::seed_from_u64(7));
     for _ in 0..300 {
         let mut block = block(&field(&[0x41], TWO_HOSTS));
         block[random.random_range(0..20_usize)] = random.random();
@@ -170,22 +170,22 @@ async fn damaged_header_blocks_get_a_response_and_cause_no_panic() -> Result<()>
         block[3] |= random.random::<u8>() & 0x80;
         block.truncate(random.random_range(0..80));
         let flags = END_HEADERS | [0, 0, PADDED, PRIORITY][random.random_range(0..4_usize)];
-        let mut connection = Connection::open(&ground.dtm[1], usize::MAX).await?;
+        let mut connection = Connection::open(&fixture.dtm[1], usize::MAX).await?;
         if let Err(error) = connection.call_with(&[(HEADERS, flags, &block)]).await {
             ensure!(!error.is::<tokio::time::error::Elapsed>(), "{block:?}");
         }
     }
-    let mut connection = Connection::open(&ground.dtm[1], usize::MAX).await?;
+    let mut connection = Connection::open(&fixture.dtm[1], usize::MAX).await?;
     connection.call(&field(&[0x41], TWO_HOSTS)).await?;
-    ensure!(!ground.daemon.as_ref().unwrap().output().contains("panic"));
+    ensure!(!fixture.daemon.as_ref().unwrap().output().contains("panic"));
     Ok(())
 }
 
 #[tokio::test]
 async fn a_web_page_is_refused_even_if_it_claims_to_send_grpc() -> Result<()> {
-    let ground = Fixture::new().await?;
+    let fixture = Fixture::new().await?;
     let (rebound, foreign) = (("host", "shop.example"), ("origin", "http://shop.example"));
-    for address in &ground.dtm {
+    for address in &fixture.dtm {
         for path in [NEW_GID, "/api/dtmsvr/submit"] {
             for kind in [
                 "application/grpc",

@@ -20,7 +20,7 @@ pub(super) struct Call {
 }
 
 pub(super) struct Branches {
-    pub(super) ground: Fixture,
+    pub(super) fixture: Fixture,
     calls: Arc<Mutex<Vec<Call>>>,
 }
 
@@ -34,9 +34,9 @@ fn status(path: &str, earlier: usize) -> StatusCode {
 
 impl Branches {
     pub(super) async fn new() -> Result<Self> {
-        let (ground, calls) = (Fixture::new().await?, Arc::<Mutex<Vec<Call>>>::default());
+        let (fixture, calls) = (Fixture::new().await?, Arc::<Mutex<Vec<Call>>>::default());
         let (listener, known) = (
-            TcpListener::bind(&ground.service).await?,
+            TcpListener::bind(&fixture.service).await?,
             Arc::clone(&calls),
         );
         let answer = async move |method: Method, uri: Uri, headers: HeaderMap, body: String| {
@@ -49,11 +49,11 @@ impl Branches {
             (status(uri.path(), earlier), uri.path().to_owned())
         };
         tokio::spawn(axum::serve(listener, Router::new().fallback(answer)).into_future());
-        Ok(Self { ground, calls })
+        Ok(Self { fixture, calls })
     }
 
     pub(super) fn url(&self, path: &str) -> String {
-        format!("http://{}/{path}", self.ground.service)
+        format!("http://{}/{path}", self.fixture.service)
     }
 
     /// A request with an action for each of these paths. All have the compensation `/undo`.
@@ -71,7 +71,7 @@ impl Branches {
     pub(super) fn request(&self, method: Method, verb: &str) -> reqwest::RequestBuilder {
         reqwest::Client::new().request(
             method,
-            format!("http://{}/api/dtmsvr/{verb}", self.ground.dtm[0]),
+            format!("http://{}/api/dtmsvr/{verb}", self.fixture.dtm[0]),
         )
     }
 
@@ -103,7 +103,7 @@ impl Branches {
 
     /// Waits until `accede tx why` has these words. Returns the calls so far, and forgets them.
     pub(super) async fn calls(&self, gid: &str, words: &str) -> Result<Vec<Call>> {
-        self.ground.until(&format!("dtm:{gid}"), words).await?;
+        self.fixture.until(&format!("dtm:{gid}"), words).await?;
         Ok(std::mem::take(&mut self.calls.lock().unwrap()))
     }
 

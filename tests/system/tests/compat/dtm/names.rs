@@ -13,7 +13,7 @@ fn saga(gid: &str, name: &str) -> Value {
 
 async fn commits(at: &Branches, gid: &str, name: &str) -> Result<()> {
     at.ok("submit", &saga(gid, name)).await?;
-    at.ground
+    at.fixture
         .until(&format!("dtm:{gid}"), "has committed")
         .await
 }
@@ -22,7 +22,7 @@ async fn commits(at: &Branches, gid: &str, name: &str) -> Result<()> {
 async fn fixed_and_mapped_names_are_called_if_all_their_hosts_are_allowed() -> Result<()> {
     let mut at = Branches::new().await?;
     let (own, down, other) = (
-        at.ground.url().replace("http://", ""),
+        at.fixture.url().replace("http://", ""),
         free_address(),
         free_address(),
     );
@@ -33,7 +33,7 @@ async fn fixed_and_mapped_names_are_called_if_all_their_hosts_are_allowed() -> R
         // A second attempt would come too late.
         ["--dtm-retry-interval", "10min"],
     ];
-    at.ground.restart_with(&flags).await?;
+    at.fixture.restart_with(&flags).await?;
     let names = [
         format!("direct:///{down},{own}"),
         format!("dns:///{own}"),
@@ -56,7 +56,7 @@ async fn fixed_and_mapped_names_are_called_if_all_their_hosts_are_allowed() -> R
 
 #[tokio::test]
 async fn an_address_that_clients_cannot_dial_is_refused_with_the_reason() -> Result<()> {
-    let ground = Fixture::new().await?;
+    let fixture = Fixture::new().await?;
     let dtm = "--dtm-listen 127.0.0.1:1 --dtm-registry etcd://127.0.0.1:2/dtmservice";
     let seata = "--seata-listen 127.0.0.1:1 --seata-registry nacos://127.0.0.1:2";
     let malformed = [
@@ -75,7 +75,7 @@ async fn an_address_that_clients_cannot_dial_is_refused_with_the_reason() -> Res
         (seata, "grpc://seata:1", "cannot dial a URL"),
     ]) {
         let words = format!("check-config {flags}?address={address}");
-        let said = ground.accede(&words).await;
+        let said = fixture.accede(&words).await;
         assert!(said.contains(reason), "{address}: {said}");
     }
     Ok(())
@@ -88,10 +88,10 @@ mod on_etcd {
     use crate::dtm::etcd::Etcd;
 
     #[tokio::test]
-    async fn an_address_is_registered_as_people_type_it() -> Result<()> {
-        let (mut ground, address) = (Fixture::new().await?, free_address());
+    async fn advertised_address_is_normalized_before_registration() -> Result<()> {
+        let (mut fixture, address) = (Fixture::new().await?, free_address());
         let etcd = Etcd::start(&[&address]).await?;
-        let port = ground.dtm[1].rsplit(':').next().unwrap().to_owned();
+        let port = fixture.dtm[1].rsplit(':').next().unwrap().to_owned();
         let cases = [
             ("localhost:36790", "localhost:36790"),
             (
@@ -107,7 +107,7 @@ mod on_etcd {
             ("::1", &format!("[::1]:{port}")),
         ];
         let urls = cases.map(|(typed, _)| format!("etcd://{address}/dtmservice?address={typed}"));
-        ground
+        fixture
             .restart_with(&[["--dtm-registry", &urls.join(" ")]])
             .await?;
         for (_, registered) in cases {
@@ -122,8 +122,8 @@ mod on_etcd {
         let (mut at, address) = (Branches::new().await?, free_address());
         let mut etcd = Etcd::start_with_login(&address).await?;
         let (own, file) = (
-            at.ground.url().replace("http://", ""),
-            at.ground.folder.path().join("pw"),
+            at.fixture.url().replace("http://", ""),
+            at.fixture.folder.path().join("pw"),
         );
         std::fs::write(&file, "pw")?;
         let registry = format!(
@@ -135,12 +135,12 @@ mod on_etcd {
             ["--dtm-registry", &registry],
             ["--saga-callbacks", &network],
         ];
-        at.ground.restart_with(&flags).await?;
-        etcd.until_registered(&at.ground.dtm[1]).await?;
+        at.fixture.restart_with(&flags).await?;
+        etcd.until_registered(&at.fixture.dtm[1]).await?;
         etcd.ctl("del --prefix dtmservice/").await?;
-        etcd.until_registered(&at.ground.dtm[1]).await?;
+        etcd.until_registered(&at.fixture.dtm[1]).await?;
 
-        let (go_zero, forbidden) = (format!("etcd://{address}/stock.rpc"), &at.ground.service);
+        let (go_zero, forbidden) = (format!("etcd://{address}/stock.rpc"), &at.fixture.service);
         at.ok("submit", &saga("waits", &go_zero)).await?;
         for (key, value, reason) in [
             ("stock.rpc/v2/7", &own, "no instance is registered"),
@@ -162,11 +162,11 @@ mod on_etcd {
         at.post("submit", &elsewhere, 400, "dtm_registry").await?;
 
         etcd.server.kill().await?;
-        at.ground.until_logged("cannot register", 1).await?;
+        at.fixture.until_logged("cannot register", 1).await?;
         commits(&at, "cached", &go_zero).await?;
         let etcd = Etcd::start_with_login(&address).await?;
-        etcd.until_registered(&at.ground.dtm[1]).await?;
-        at.ground.stop().await?;
+        etcd.until_registered(&at.fixture.dtm[1]).await?;
+        at.fixture.stop().await?;
         ensure!(!etcd.ctl("get --prefix dtmservice/").await?.contains("dtm"));
         Ok(())
     }

@@ -16,7 +16,7 @@ fn registration(at: &Branches, gid: &str, confirm: &str) -> Value {
 }
 
 #[tokio::test]
-async fn a_call_has_what_the_barrier_needs_and_no_secret_is_shown() -> Result<()> {
+async fn branch_call_carries_barrier_parameters_and_secrets_stay_hidden() -> Result<()> {
     let at = Branches::new().await?;
     let more = json!({"payloads": ["{\"名\":1}", ""], "protocol": null, "passthrough_headers": [],
                       "branch_headers": {"Authorization": "Bearer secret", "Content-Length": "9"}});
@@ -43,9 +43,12 @@ async fn a_call_has_what_the_barrier_needs_and_no_secret_is_shown() -> Result<()
             .iter()
             .all(|call| call.headers["authorization"] == "Bearer secret")
     );
-    let shown = at.ground.accede(&format!("tx show dtm:{gid} --json")).await
+    let shown = at
+        .fixture
+        .accede(&format!("tx show dtm:{gid} --json"))
+        .await
         + &at.get("all").await?.to_string()
-        + &at.ground.daemon.as_ref().unwrap().output();
+        + &at.fixture.daemon.as_ref().unwrap().output();
     assert!(
         shown.contains("/500/a") && !shown.contains("secret"),
         "{shown}"
@@ -54,7 +57,7 @@ async fn a_call_has_what_the_barrier_needs_and_no_secret_is_shown() -> Result<()
 }
 
 #[tokio::test]
-async fn only_a_failure_or_a_limit_ends_a_saga() -> Result<()> {
+async fn saga_rolls_back_only_on_a_failure_or_a_limit() -> Result<()> {
     let at = Branches::new().await?;
     let waits = json!({"wait_result": true, "retry_limit": 1});
     for (path, reason, calls) in [
@@ -100,7 +103,7 @@ async fn only_a_failure_or_a_limit_ends_a_saga() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_concurrent_saga_keeps_its_orders() -> Result<()> {
+async fn concurrent_saga_respects_step_dependencies() -> Result<()> {
     let at = Branches::new().await?;
     let more = json!({"custom_data": r#"{"concurrent":true,"orders":{"0":[1]}}"#});
     at.ok(
@@ -129,7 +132,7 @@ async fn a_concurrent_saga_keeps_its_orders() -> Result<()> {
 }
 
 #[tokio::test]
-async fn repeats_change_nothing_and_no_confirm_is_given_up() -> Result<()> {
+async fn duplicate_requests_are_idempotent_and_confirms_are_retried() -> Result<()> {
     let mut at = Branches::new().await?;
     let (tcc, branch) = (
         at.global("tcc", "g", &[], &Value::Null),
@@ -137,7 +140,7 @@ async fn repeats_change_nothing_and_no_confirm_is_given_up() -> Result<()> {
     );
     for (verb, body) in [("prepare", &tcc), ("registerBranch", &branch)] {
         at.ok(verb, body).await?;
-        at.ground.crash().await?;
+        at.fixture.crash().await?;
         at.ok(verb, body).await?;
     }
     at.post(
@@ -178,7 +181,7 @@ async fn repeats_change_nothing_and_no_confirm_is_given_up() -> Result<()> {
 }
 
 #[tokio::test]
-async fn branches_are_finished_one_after_the_other_in_dtms_order() -> Result<()> {
+async fn branches_are_finished_sequentially_in_dtm_order() -> Result<()> {
     let at = Branches::new().await?;
     let newest_first = "/500/b#02 /500/b#02 /500/a#01 /500/a#01";
     let oldest_first = "/500/a#01 /500/a#01 /500/b#02 /500/b#02";
@@ -205,7 +208,7 @@ async fn branches_are_finished_one_after_the_other_in_dtms_order() -> Result<()>
 }
 
 #[tokio::test]
-async fn options_of_a_later_request_count() -> Result<()> {
+async fn options_of_a_later_request_override_earlier_ones() -> Result<()> {
     let mut at = Branches::new().await?;
     let early = json!({"branch_headers": {"Authorization": "old", "tenant": "7"}});
     let late = json!({"branch_headers": {"authorization": "new"}});
@@ -229,7 +232,7 @@ async fn options_of_a_later_request_count() -> Result<()> {
                 .await?;
         }
         at.ok(verb, &global(&at, &late)).await?;
-        at.ground.crash().await?;
+        at.fixture.crash().await?;
         let calls = at.calls(&gid, end).await?;
         assert!(!calls.is_empty());
         for call in calls {
@@ -241,7 +244,7 @@ async fn options_of_a_later_request_count() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_submit_after_the_time_out_is_no_success() -> Result<()> {
+async fn submit_after_the_timeout_fails() -> Result<()> {
     let at = Branches::new().await?;
     let tcc = at.global("tcc", "g", &[], &json!({"timeout_to_fail": 3}));
     at.ok("prepare", &tcc).await?;
@@ -254,7 +257,7 @@ async fn a_submit_after_the_time_out_is_no_success() -> Result<()> {
 }
 
 #[tokio::test]
-async fn only_an_answer_decides_a_prepared_message() -> Result<()> {
+async fn prepared_message_is_decided_only_by_a_definite_answer() -> Result<()> {
     let at = Branches::new().await?;
     let prepared = |gid, check: &str, seconds| {
         at.global(
@@ -303,7 +306,7 @@ async fn a_message_reaches_the_subscribers_of_its_topic_after_its_delay() -> Res
         .header("sec-fetch-site", "cross-site");
     assert!(by_page.send().await?.status().is_client_error());
     at.ok("submit", &message).await?;
-    at.ground.crash().await?;
+    at.fixture.crash().await?;
     let paths = at.paths("g", COMMITTED).await?;
     assert!(
         ["/a#01-01 /b#01-02", "/b#01-01 /a#01-02"].contains(&&*paths),
@@ -322,12 +325,17 @@ async fn a_message_reaches_the_subscribers_of_its_topic_after_its_delay() -> Res
         .send()
         .await?
         .error_for_status()?;
-    assert!(!at.ground.accede("subscription list").await.contains("paid"));
+    assert!(
+        !at.fixture
+            .accede("subscription list")
+            .await
+            .contains("paid")
+    );
     Ok(())
 }
 
 #[tokio::test]
-async fn all_lists_each_transaction_once() -> Result<()> {
+async fn all_endpoint_lists_each_transaction_once() -> Result<()> {
     let at = Branches::new().await?;
     for (gid, kind) in [("1", "tcc"), ("2", "xa"), ("3", "tcc"), ("4", "tcc")] {
         at.ok("prepare", &at.global(kind, gid, &[], &Value::Null))
@@ -357,9 +365,9 @@ async fn all_lists_each_transaction_once() -> Result<()> {
 }
 
 #[tokio::test]
-async fn what_cannot_be_served_is_refused_with_its_reason() -> Result<()> {
+async fn unsupported_requests_are_refused_with_a_reason() -> Result<()> {
     let at = Branches::new().await?;
-    let (own, other) = (&at.ground.service, &at.ground.dtm[1]);
+    let (own, other) = (&at.fixture.service, &at.fixture.dtm[1]);
     let undone_at = |url: String| json!({"steps": [{"action": at.url("a"), "compensate": url}]});
     for (more, reason) in [
         (undone_at(format!("http://{other}/a")), "saga_callbacks"),
@@ -400,7 +408,7 @@ async fn what_cannot_be_served_is_refused_with_its_reason() -> Result<()> {
     assert_eq!(by_link.send().await?.status(), 405);
     assert_eq!(at.get("all").await?["transactions"], json!([]));
     let checked = at
-        .ground
+        .fixture
         .accede("check-config --dtm-listen 0.0.0.0:36789")
         .await;
     assert!(
@@ -411,7 +419,7 @@ async fn what_cannot_be_served_is_refused_with_its_reason() -> Result<()> {
 }
 
 #[tokio::test]
-async fn force_stop_and_repairs_by_gid_end_the_calls() -> Result<()> {
+async fn force_stop_and_repair_by_gid_finish_a_retrying_saga() -> Result<()> {
     let at = Branches::new().await?;
     let undo = at.url("ONGOING");
     let step = |path| json!({"action": at.url(path), "compensate": undo});
@@ -430,9 +438,9 @@ async fn force_stop_and_repairs_by_gid_end_the_calls() -> Result<()> {
         "failed"
     );
 
-    at.ground.repair("dtm:skipped", "--branch 2 skip").await;
-    at.ground.repair("dtm:skipped", "--branch 1 skip").await;
-    at.ground.until("dtm:skipped", ROLLED_BACK).await
+    at.fixture.repair("dtm:skipped", "--branch 2 skip").await;
+    at.fixture.repair("dtm:skipped", "--branch 1 skip").await;
+    at.fixture.until("dtm:skipped", ROLLED_BACK).await
 }
 
 #[tokio::test]
@@ -447,7 +455,7 @@ async fn the_server_wide_options_apply_where_a_request_sets_none() -> Result<()>
     let url = format!("http://{}/", silent.local_addr()?);
     let callbacks = format!("{url} {}", at.url(""));
     let flags = [&flags[..], &[["--saga-callbacks", &callbacks]]].concat();
-    at.ground.restart_with(&flags).await?;
+    at.fixture.restart_with(&flags).await?;
     at.ok("prepare", &at.global("tcc", "late", &[], &Value::Null))
         .await?;
     let own = json!({"timeout_to_fail": 600});
@@ -456,11 +464,11 @@ async fn the_server_wide_options_apply_where_a_request_sets_none() -> Result<()>
     let steps = json!({"steps": [{"action": url}]});
     at.ok("submit", &at.global("msg", "silent", &[], &steps))
         .await?;
-    at.ground
+    at.fixture
         .until("dtm:silent", "the request_timeout of 1.1s expired")
         .await?;
-    at.ground.until("dtm:silent", "retried in 9 min").await?;
-    let ended = at.ground.until("dtm:late", ROLLED_BACK);
+    at.fixture.until("dtm:silent", "retried in 9 min").await?;
+    let ended = at.fixture.until("dtm:late", ROLLED_BACK);
     // DTM's default is 35 s.
     tokio::time::timeout(std::time::Duration::from_secs(30), ended).await??;
     assert_eq!(

@@ -34,11 +34,11 @@ struct Discovery {
 impl Sdk {
     async fn start(
         self,
-        ground: &Fixture,
+        fixture: &Fixture,
         database: &str,
         discovery: &Discovery,
     ) -> Result<Program> {
-        let (build, [http, grpc]) = (|name| program::build("dtm", name), &ground.dtm);
+        let (build, [http, grpc]) = (|name| program::build("dtm", name), &fixture.dtm);
         let (mut command, rest) = match self {
             Self::GoByHttp | Self::GoByGrpc | Self::GoZero | Self::Kratos => (
                 Command::new(build("go").await? + "/service"),
@@ -53,20 +53,20 @@ impl Sdk {
         if self == Self::Python {
             command.arg(build("python").await? + "/service.py");
         }
-        let (door, protocol) = match self {
+        let (coordinator, protocol) = match self {
             Self::GoByGrpc => (grpc, "grpc"),
             Self::GoZero => (&discovery.target, "go-zero"),
             Self::Kratos => (&discovery.target, "kratos"),
             Self::GoByHttp | Self::Java | Self::Python => (http, "http"),
         };
-        command.args([door, &ground.service, &rest, protocol]);
+        command.args([coordinator, &fixture.service, &rest, protocol]);
         Program::start(command.args(&discovery.etcd)).await
     }
 }
 
 struct Shop {
     sdk: Sdk,
-    ground: Fixture,
+    fixture: Fixture,
     database: String,
     discovery: Discovery,
     service: Program,
@@ -76,7 +76,7 @@ impl Shop {
     async fn open(
         sdk: Sdk,
         database: String,
-        ground: Fixture,
+        fixture: Fixture,
         discovery: Discovery,
     ) -> Result<Self> {
         let barrier = match sdk {
@@ -89,10 +89,10 @@ impl Shop {
             &format!("CREATE TABLE note (id serial, what varchar(99)); CREATE {barrier} {BARRIER}"),
         )
         .await?;
-        let service = sdk.start(&ground, &database, &discovery).await?;
+        let service = sdk.start(&fixture, &database, &discovery).await?;
         Ok(Self {
             sdk,
-            ground,
+            fixture,
             database,
             discovery,
             service,
@@ -100,8 +100,8 @@ impl Shop {
     }
 
     /// Waits for the end of a transaction, and compares the notes that it has left. Clears them.
-    async fn left(&self, gid: &str, end: &str, expected: &str) -> Result<()> {
-        self.ground
+    async fn expect_notes(&self, gid: &str, end: &str, expected: &str) -> Result<()> {
+        self.fixture
             .until(&format!("dtm:{gid}"), &format!("has {end}"))
             .await?;
         // Confirms and cancels are made side by side.
@@ -137,10 +137,10 @@ impl Shop {
 
     async fn restart_both(&mut self) -> Result<()> {
         self.service.kill().await?;
-        self.ground.crash().await?;
+        self.fixture.crash().await?;
         self.service = self
             .sdk
-            .start(&self.ground, &self.database, &self.discovery)
+            .start(&self.fixture, &self.database, &self.discovery)
             .await?;
         Ok(())
     }
@@ -149,7 +149,7 @@ impl Shop {
         self.service
             .does(&["saga s1 a lost b", "saga s1 a lost b"])
             .await?;
-        self.left("s1", "committed", "action a, action lost, action b")
+        self.expect_notes("s1", "committed", "action a, action lost, action b")
             .await?;
         self.service.fails("saga s2 a lost refuse b", "").await?;
         // Java's barrier knows nothing of compensations without an action.
@@ -159,14 +159,15 @@ impl Shop {
             ""
         };
         let undone = format!("action a, action lost, {empty}compensate lost, compensate a");
-        self.left("s2", "rolled back", &undone).await?;
+        self.expect_notes("s2", "rolled back", &undone).await?;
         self.crashes_after("saga s3 a b").await?;
-        self.left("s3", "committed", "action a, action b").await
+        self.expect_notes("s3", "committed", "action a, action b")
+            .await
     }
 
     async fn tcc(&mut self) -> Result<()> {
         self.service.does(&["tcc t1 a lost"]).await?;
-        self.left(
+        self.expect_notes(
             "t1",
             "committed",
             "confirm a, confirm lost, try a, try lost",
@@ -174,31 +175,34 @@ impl Shop {
         .await?;
         self.service.fails("tcc t1 a", "").await?;
         self.service.fails("tcc t2 a refuse", "").await?;
-        self.left("t2", "rolled back", "cancel a, try a").await?;
+        self.expect_notes("t2", "rolled back", "cancel a, try a")
+            .await?;
         self.crashes_after("tcc t3 a").await?;
-        self.left("t3", "committed", "confirm a, try a").await
+        self.expect_notes("t3", "committed", "confirm a, try a")
+            .await
     }
 
     async fn messages(&mut self) -> Result<()> {
         self.service.does(&["msg m1 paid lost a"]).await?;
-        self.left("m1", "committed", "msg paid, action lost, action a")
+        self.expect_notes("m1", "committed", "msg paid, action lost, action a")
             .await?;
         self.service.fails("msg m2 refuse a", "sold out").await?;
-        self.left("m2", "rolled back", "").await?;
+        self.expect_notes("m2", "rolled back", "").await?;
         self.dies("msg m3 die-after a").await?;
-        self.left("m3", "committed", "msg die-after, action a")
+        self.expect_notes("m3", "committed", "msg die-after, action a")
             .await?;
         self.dies("msg m4 die-before a").await?;
-        self.left("m4", "rolled back", "").await
+        self.expect_notes("m4", "rolled back", "").await
     }
 
     async fn xa(&mut self) -> Result<()> {
         self.service.does(&["xa x1 a b"]).await?;
-        self.left("x1", "committed", "action a, action b").await?;
+        self.expect_notes("x1", "committed", "action a, action b")
+            .await?;
         self.service.fails("xa x2 a refuse", "sold out").await?;
-        self.left("x2", "rolled back", "").await?;
+        self.expect_notes("x2", "rolled back", "").await?;
         self.crashes_after("xa x3 a").await?;
-        self.left("x3", "committed", "action a").await
+        self.expect_notes("x3", "committed", "action a").await
     }
 
     async fn workflows(&mut self) -> Result<()> {
@@ -208,16 +212,17 @@ impl Shop {
                 .await?
                 == "ABAB"
         );
-        self.left("w1", "committed", "action a, action b").await?;
+        self.expect_notes("w1", "committed", "action a, action b")
+            .await?;
         for _ in 0..2 {
             self.service
                 .fails("workflow w2 a refuse", "sold out")
                 .await?;
         }
-        self.left("w2", "rolled back", "action a, rollback a")
+        self.expect_notes("w2", "rolled back", "action a, rollback a")
             .await?;
         self.dies("workflow w3 a die b").await?;
-        self.left("w3", "committed", "action a, action die, action b")
+        self.expect_notes("w3", "committed", "action a, action die, action b")
             .await?;
         ensure!(self.service.does(&["workflow w3 a die b"]).await? == "ADIEB");
         Ok(())
@@ -242,12 +247,12 @@ mod on_go {
     use super::*;
 
     #[tokio::test]
-    async fn by_http_on_mariadb() -> Result<()> {
+    async fn scenarios_pass_over_http_on_mariadb() -> Result<()> {
         stories(Sdk::GoByHttp, mariadb::database().await).await
     }
 
     #[tokio::test]
-    async fn by_grpc_on_postgres() -> Result<()> {
+    async fn scenarios_pass_over_grpc_on_postgres() -> Result<()> {
         stories(Sdk::GoByGrpc, postgres::database().await).await
     }
 }
@@ -260,40 +265,43 @@ mod on_etcd {
     /// In the target, `ETCD_1` and `ETCD_2` are etcd's addresses, `DTM` is the daemon's, and nothing
     /// listens on `DOWN`.
     async fn transactions_end(sdk: Sdk, target: &str) -> Result<()> {
-        let (mut ground, hosts) = (Fixture::new().await?, [free_address(), free_address()]);
+        let (mut fixture, hosts) = (Fixture::new().await?, [free_address(), free_address()]);
         let etcd = Etcd::start(&[&hosts[0], &hosts[1]]).await?;
-        let name = ground.dtm[1].replace("127.0.0.1", "localhost");
+        let name = fixture.dtm[1].replace("127.0.0.1", "localhost");
         let registry = format!("etcd://{}/dtmservice?address={name}", hosts.join(","));
-        ground
+        fixture
             .restart_with(&[["--dtm-registry", &registry]])
             .await?;
         etcd.until_registered(&name).await?;
         let target = target
             .replace("ETCD_1", &hosts[0])
             .replace("ETCD_2", &hosts[1])
-            .replace("DTM", &ground.dtm[1])
+            .replace("DTM", &fixture.dtm[1])
             .replace("DOWN", &free_address());
         let discovery = Discovery {
             target,
             etcd: hosts.into(),
         };
-        let mut shop = Shop::open(sdk, postgres::database().await, ground, discovery).await?;
+        let mut shop = Shop::open(sdk, postgres::database().await, fixture, discovery).await?;
         let records = if sdk == Sdk::GoZero {
             "stock.rpc/"
         } else {
             "/microservices/stock/"
         };
-        etcd.until_listed(records, &shop.ground.service).await?;
+        etcd.until_listed(records, &shop.fixture.service).await?;
 
         shop.service.does(&["saga s1 a b"]).await?;
-        shop.left("s1", "committed", "action a, action b").await?;
+        shop.expect_notes("s1", "committed", "action a, action b")
+            .await?;
         shop.service.fails("saga s2 a refuse", "").await?;
-        shop.left("s2", "rolled back", "action a, compensate a")
+        shop.expect_notes("s2", "rolled back", "action a, compensate a")
             .await?;
         shop.service.does(&["tcc t1 a"]).await?;
-        shop.left("t1", "committed", "confirm a, try a").await?;
+        shop.expect_notes("t1", "committed", "confirm a, try a")
+            .await?;
         shop.service.does(&["msg m1 paid a"]).await?;
-        shop.left("m1", "committed", "msg paid, action a").await
+        shop.expect_notes("m1", "committed", "msg paid, action a")
+            .await
     }
 
     #[tokio::test]
@@ -326,7 +334,7 @@ mod on_java {
     use super::*;
 
     #[tokio::test]
-    async fn on_mariadb() -> Result<()> {
+    async fn scenarios_pass_on_mariadb() -> Result<()> {
         stories(Sdk::Java, mariadb::database().await).await
     }
 }
@@ -335,7 +343,7 @@ mod on_python {
     use super::*;
 
     #[tokio::test]
-    async fn on_mariadb() -> Result<()> {
+    async fn scenarios_pass_on_mariadb() -> Result<()> {
         stories(Sdk::Python, mariadb::database().await).await
     }
 }

@@ -12,29 +12,29 @@ use super::wire::{AT, Client, DSN, XA};
 use crate::{SOON, fixture::Fixture};
 
 #[tokio::test]
-async fn a_client_in_go_is_repaired_and_hears_of_no_false_commit() -> Result<()> {
-    let ground = Fixture::new().await?;
+async fn stuck_go_branch_is_repaired_and_no_commit_is_reported() -> Result<()> {
+    let fixture = Fixture::new().await?;
     let (mut go, mut second) = (
-        Client::go(&ground, DSN).await?,
-        Client::go(&ground, "").await?,
+        Client::go(&fixture, DSN).await?,
+        Client::go(&fixture, "").await?,
     );
     let xid = go.begin().await?;
     go.register(&xid, AT, "stock:1").await?;
-    ground.accede(&format!("tx rollback {xid}")).await;
+    fixture.accede(&format!("tx rollback {xid}")).await;
     // "Committed" ends no rollback. Then: others have changed the rows.
     go.answer(5, 5).await?;
     go.answer(5, 10).await?;
-    ground.until(&xid, "is stuck").await?;
+    fixture.until(&xid, "is stuck").await?;
     go.send(&frame(ASK, 3, 7, &[&text(&xid), &text("")]))
         .await?;
     ensure!(go.ask(15, &[&text(&xid), &text("")]).await?.fields == [1, 0, 12]);
-    ground.repair(&xid, "apply").await;
-    ground.until(&xid, "cannot overwrite rows").await?;
-    ground.repair(&xid, "accept").await;
+    fixture.repair(&xid, "apply").await;
+    fixture.until(&xid, "cannot overwrite rows").await?;
+    fixture.repair(&xid, "accept").await;
     second.send(&go.order(3, 5).await?).await?;
-    ground.until(&xid, "has rolled back").await?;
+    fixture.until(&xid, "has rolled back").await?;
 
-    let shown = ground.accede("status").await + &ground.daemon.as_ref().unwrap().output();
+    let shown = fixture.accede("status").await + &fixture.daemon.as_ref().unwrap().output();
     ensure!(
         shown.contains("seata:tcp(db:3306)/shop") && !shown.contains("secret"),
         "{shown}"
@@ -43,24 +43,24 @@ async fn a_client_in_go_is_repaired_and_hears_of_no_false_commit() -> Result<()>
 }
 
 #[tokio::test]
-async fn a_branch_of_xa_that_is_gone_does_not_count_as_committed_at_once() -> Result<()> {
-    let ground = Fixture::new().await?;
-    let mut go = Client::go(&ground, DSN).await?;
+async fn missing_xa_branch_is_not_immediately_treated_as_committed() -> Result<()> {
+    let fixture = Fixture::new().await?;
+    let mut go = Client::go(&fixture, DSN).await?;
     let xid = go.begin().await?;
     go.register(&xid, XA, "").await?;
-    ground.accede(&format!("tx commit {xid}")).await;
+    fixture.accede(&format!("tx commit {xid}")).await;
     go.answer(3, 11).await?;
-    ground.until(&xid, "never prepared the branch").await?;
-    ground.repair(&xid, "retry").await;
+    fixture.until(&xid, "never prepared the branch").await?;
+    fixture.repair(&xid, "retry").await;
     go.answer(3, 11).await?;
     go.answer(3, 5).await?;
-    ground.until(&xid, "has committed").await
+    fixture.until(&xid, "has committed").await
 }
 
 #[tokio::test]
-async fn what_cannot_be_served_is_refused_with_its_reason() -> Result<()> {
-    let ground = Fixture::new().await?;
-    let mut go = Client::go(&ground, DSN).await?;
+async fn unsupported_frames_are_refused_with_a_reason() -> Result<()> {
+    let fixture = Fixture::new().await?;
+    let mut go = Client::go(&fixture, DSN).await?;
     let (xid, many) = (
         go.begin().await?,
         (0..600_000)
@@ -99,17 +99,17 @@ async fn what_cannot_be_served_is_refused_with_its_reason() -> Result<()> {
         (with(17, 99), "message type 99"),
         (with(18, 99), "damaged"),
     ] {
-        let mut stream = TcpStream::connect(&ground.door).await?;
+        let mut stream = TcpStream::connect(&fixture.seata).await?;
         stream.write_all(&bytes).await?;
         let ended = timeout(SOON, stream.read_to_end(&mut Vec::new())).await?;
         ensure!(ended.is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionReset));
         accede_tests::eventually(reason, SOON, async || {
-            ground.daemon.as_ref()?.output().find(reason)
+            fixture.daemon.as_ref()?.output().find(reason)
         })
         .await?;
     }
     ensure!(
-        ground
+        fixture
             .accede("check-config --seata-listen 192.0.2.1:8091")
             .await
             .contains("neither TLS nor authentication")

@@ -22,17 +22,17 @@ fn register_tm() -> Vec<u8> {
 }
 
 /// Go reports a failure only if it gets no response, and panics on one of another type.
-async fn gets_no_response(go: &mut Client, ground: &Fixture, code: u8, xid: &str) -> Result<()> {
+async fn gets_no_response(go: &mut Client, fixture: &Fixture, code: u8, xid: &str) -> Result<()> {
     go.send(&frame(ASK, 3, code, &[&text(xid), &text("")]))
         .await?;
-    ground.until(xid, "has rolled back").await?;
+    fixture.until(xid, "has rolled back").await?;
     go.ask(15, &[&text(xid), &text("")]).await.map(drop)
 }
 
 #[tokio::test]
-async fn it_is_recognized_whichever_frame_comes_first() -> Result<()> {
-    let ground = Fixture::new().await?;
-    let mut go = Client::connect(&ground, DSN).await?;
+async fn go_client_is_recognized_whichever_frame_comes_first() -> Result<()> {
+    let fixture = Fixture::new().await?;
+    let mut go = Client::connect(&fixture, DSN).await?;
     let begin = frame(ASK, 2, 1, &[&60_000_i32.to_be_bytes(), &text("order")]);
     go.send(&[&PING[..], &begin, &register_tm()].concat())
         .await?;
@@ -40,37 +40,37 @@ async fn it_is_recognized_whichever_frame_comes_first() -> Result<()> {
     go.read(2).await?;
 
     // Its RegisterTM has gone over another connection.
-    let mut go = Client::connect(&ground, DSN).await?;
+    let mut go = Client::connect(&fixture, DSN).await?;
     go.ask(103, &[&who("1.5.2"), &long(DSN)]).await?;
     let xid = go.begin().await?;
-    ground.accede(&format!("tx rollback {xid}")).await;
-    gets_no_response(&mut go, &ground, 7, &xid).await
+    fixture.accede(&format!("tx rollback {xid}")).await;
+    gets_no_response(&mut go, &fixture, 7, &xid).await
 }
 
 #[tokio::test]
-async fn a_rollback_after_the_timeout_does_not_read_as_a_commit() -> Result<()> {
-    let ground = Fixture::new().await?;
-    let mut go = Client::go(&ground, DSN).await?;
+async fn rollback_after_the_timeout_is_not_mistaken_for_a_commit() -> Result<()> {
+    let fixture = Fixture::new().await?;
+    let mut go = Client::go(&fixture, DSN).await?;
     let xid = go
         .ask(1, &[&1_i32.to_be_bytes(), &text("order")])
         .await?
         .xid();
-    gets_no_response(&mut go, &ground, 9, &xid).await?;
-    ground.until_logged("close to its timeout", 1).await?;
+    gets_no_response(&mut go, &fixture, 9, &xid).await?;
+    fixture.until_logged("close to its timeout", 1).await?;
     Ok(())
 }
 
 #[tokio::test]
-async fn only_a_begin_that_waited_for_a_connection_makes_an_early_rollback_fail() -> Result<()> {
-    let ground = Fixture::new().await?;
-    let mut go = Client::connect(&ground, DSN).await?;
+async fn early_rollback_fails_only_if_its_begin_waited_for_a_connection() -> Result<()> {
+    let fixture = Fixture::new().await?;
+    let mut go = Client::connect(&fixture, DSN).await?;
     go.send(&frame(ONE_WAY, 8, 101, &[&who("1.1.0")])).await?;
     go.read(102).await?;
     let begin = |id| frame(ASK, id, 1, &[&50_000_i32.to_be_bytes(), &text("order")]);
     go.send(&begin(7)).await?;
     let queued = go.read(2).await?.xid();
-    gets_no_response(&mut go, &ground, 9, &queued).await?;
-    ground.until_logged("close to its timeout", 1).await?;
+    gets_no_response(&mut go, &fixture, 9, &queued).await?;
+    fixture.until_logged("close to its timeout", 1).await?;
 
     go.send(&begin(9)).await?;
     let prompt = go.read(2).await?.xid();
@@ -79,9 +79,13 @@ async fn only_a_begin_that_waited_for_a_connection_makes_an_early_rollback_fail(
 }
 
 /// Connects as this application, and announces a resource unless it is empty.
-async fn registered(ground: &Fixture, application: &str, resource: &'static str) -> Result<Client> {
+async fn registered(
+    fixture: &Fixture,
+    application: &str,
+    resource: &'static str,
+) -> Result<Client> {
     let (mut go, who) = (
-        Client::connect(ground, resource).await?,
+        Client::connect(fixture, resource).await?,
         who_of(application, "1.5.2"),
     );
     go.send(&frame(ONE_WAY, 1, 101, &[&who])).await?;
@@ -92,19 +96,19 @@ async fn registered(ground: &Fixture, application: &str, resource: &'static str)
 
 #[tokio::test]
 async fn a_branch_of_an_unregistered_connection_goes_to_the_user_of_its_resource() -> Result<()> {
-    let ground = Fixture::new().await?;
-    let mut other = registered(&ground, "other", "bob:secret@tcp(db:3306)/shop").await?;
+    let fixture = Fixture::new().await?;
+    let mut other = registered(&fixture, "other", "bob:secret@tcp(db:3306)/shop").await?;
     for (kind, resource, rows) in [(AT, DSN, "stock:1"), (TCC, "hold", "")] {
-        let mut owner = registered(&ground, "stock", resource).await?;
-        let mut unregistered = Client::connect(&ground, resource).await?;
+        let mut owner = registered(&fixture, "stock", resource).await?;
+        let mut unregistered = Client::connect(&fixture, resource).await?;
         unregistered.send(&PING).await?;
         let xid = unregistered.begin().await?;
         ensure!(unregistered.register(&xid, kind, rows).await?[0] == 1);
-        ground.accede(&format!("tx rollback {xid}")).await;
+        fixture.accede(&format!("tx rollback {xid}")).await;
         unregistered.order(ROLL_BACK, ROLLED_BACK).await?;
         drop(unregistered);
         owner.answer(ROLL_BACK, ROLLED_BACK).await?;
-        ground.until(&xid, "has rolled back").await?;
+        fixture.until(&xid, "has rolled back").await?;
     }
     // An order would come before this response.
     other.begin().await.map(drop)
@@ -112,59 +116,59 @@ async fn a_branch_of_an_unregistered_connection_goes_to_the_user_of_its_resource
 
 #[tokio::test]
 async fn a_response_on_another_connection_identifies_an_unregistered_one() -> Result<()> {
-    let ground = Fixture::new().await?;
-    let mut stock = registered(&ground, "stock", "hold").await?;
-    let _namesake = registered(&ground, "other", "hold").await?;
-    let mut unregistered = Client::connect(&ground, "hold").await?;
+    let fixture = Fixture::new().await?;
+    let mut stock = registered(&fixture, "stock", "hold").await?;
+    let _namesake = registered(&fixture, "other", "hold").await?;
+    let mut unregistered = Client::connect(&fixture, "hold").await?;
     let xid = stock.begin().await?;
     let refused = unregistered.register(&xid, TCC, "").await?;
     ensure!(String::from_utf8_lossy(&refused).contains("ambiguous"));
 
     stock.register(&xid, TCC, "").await?;
-    ground.accede(&format!("tx commit {xid}")).await;
+    fixture.accede(&format!("tx commit {xid}")).await;
     unregistered
         .send(&stock.order(COMMIT, COMMITTED).await?)
         .await?;
-    ground.until(&xid, "has committed").await?;
+    fixture.until(&xid, "has committed").await?;
     let xid = stock.begin().await?;
     ensure!(unregistered.register(&xid, TCC, "").await?[0] == 1);
-    let shown = ground.accede(&format!("tx show {xid}")).await;
+    let shown = fixture.accede(&format!("tx show {xid}")).await;
     ensure!(shown.contains("seata:stock/hold"), "{shown}");
     Ok(())
 }
 
 #[tokio::test]
 async fn an_idle_connection_takes_over_the_orders_of_a_closed_one() -> Result<()> {
-    let ground = Fixture::new().await?;
-    let mut closed = registered(&ground, "stock", DSN).await?;
-    let mut idle = registered(&ground, "stock", "").await?;
+    let fixture = Fixture::new().await?;
+    let mut closed = registered(&fixture, "stock", DSN).await?;
+    let mut idle = registered(&fixture, "stock", "").await?;
     let xid = closed.begin().await?;
     closed.register(&xid, AT, "stock:1").await?;
     drop(closed);
-    ground.accede(&format!("tx rollback {xid}")).await;
+    fixture.accede(&format!("tx rollback {xid}")).await;
     idle.answer(ROLL_BACK, ROLLED_BACK).await?;
-    ground.until(&xid, "has rolled back").await
+    fixture.until(&xid, "has rolled back").await
 }
 
 #[tokio::test]
-async fn after_a_change_of_password_orders_name_the_new_dsn() -> Result<()> {
-    let ground = Fixture::new().await?;
-    let mut old = registered(&ground, "stock", DSN).await?;
+async fn orders_use_the_new_dsn_after_a_password_change() -> Result<()> {
+    let fixture = Fixture::new().await?;
+    let mut old = registered(&fixture, "stock", DSN).await?;
     let xid = old.begin().await?;
     old.register(&xid, AT, "stock:1").await?;
     drop(old);
-    let mut new = registered(&ground, "stock", "ann:rotated@tcp(db:3306)/shop").await?;
-    ground.accede(&format!("tx rollback {xid}")).await;
+    let mut new = registered(&fixture, "stock", "ann:rotated@tcp(db:3306)/shop").await?;
+    fixture.accede(&format!("tx rollback {xid}")).await;
     new.answer(ROLL_BACK, ROLLED_BACK).await?;
-    ground.until(&xid, "has rolled back").await
+    fixture.until(&xid, "has rolled back").await
 }
 
 #[tokio::test]
-async fn a_silent_xa_branch_holds_back_neither_other_branches_nor_the_response() -> Result<()> {
-    let ground = Fixture::new().await?;
-    let mut prepared = registered(&ground, "stock", DSN).await?;
-    let mut silent = registered(&ground, "account", "ann@tcp(db:3306)/bank").await?;
-    let mut manager = registered(&ground, "front", "").await?;
+async fn unresponsive_xa_branch_delays_neither_other_branches_nor_the_response() -> Result<()> {
+    let fixture = Fixture::new().await?;
+    let mut prepared = registered(&fixture, "stock", DSN).await?;
+    let mut silent = registered(&fixture, "account", "ann@tcp(db:3306)/bank").await?;
+    let mut manager = registered(&fixture, "front", "").await?;
     let xid = manager.begin().await?;
     prepared.register(&xid, XA, "").await?;
     silent.register(&xid, XA, "").await?;
@@ -179,10 +183,10 @@ async fn a_silent_xa_branch_holds_back_neither_other_branches_nor_the_response()
 
 /// Takes two minutes of real time, so only `--long` runs it.
 #[tokio::test]
-async fn in_minutes_silence_ends_an_xa_rollback_only_if_its_database_is_up() -> Result<()> {
-    let ground = Fixture::new().await?;
-    let mut up = registered(&ground, "stock", DSN).await?;
-    let mut down = registered(&ground, "account", "ann@tcp(db:3306)/bank").await?;
+async fn in_minutes_unanswered_xa_rollback_ends_only_if_its_database_is_up() -> Result<()> {
+    let fixture = Fixture::new().await?;
+    let mut up = registered(&fixture, "stock", DSN).await?;
+    let mut down = registered(&fixture, "account", "ann@tcp(db:3306)/bank").await?;
     let mut xids = Vec::new();
     for go in [&mut up, &mut down] {
         let xid = go
@@ -192,10 +196,10 @@ async fn in_minutes_silence_ends_an_xa_rollback_only_if_its_database_is_up() -> 
         go.register(&xid, XA, "").await?;
         xids.push(xid);
     }
-    let mut traffic = registered(&ground, "stock", DSN).await?;
+    let mut traffic = registered(&fixture, "stock", DSN).await?;
     let mut ticks = interval(Duration::from_secs(5));
     let ended = timeout(Duration::from_secs(240), async {
-        while !ground
+        while !fixture
             .accede(&format!("tx why {}", xids[0]))
             .await
             .contains("has rolled back")
@@ -205,42 +209,42 @@ async fn in_minutes_silence_ends_an_xa_rollback_only_if_its_database_is_up() -> 
             down.send(&PING).await?;
             let xid = traffic.begin().await?;
             traffic.register(&xid, XA, "").await?;
-            ground.accede(&format!("tx commit {xid}")).await;
+            fixture.accede(&format!("tx commit {xid}")).await;
             traffic.answer(COMMIT, COMMITTED).await?;
         }
         anyhow::Ok(())
     });
     ended.await??;
-    ground
+    fixture
         .until(&xids[1], "normal after a failed statement")
         .await
 }
 
 #[tokio::test]
-async fn it_gets_its_orders_after_a_restart_without_announcing_anything() -> Result<()> {
-    let mut ground = Fixture::new().await?;
-    let mut go = Client::go(&ground, DSN).await?;
+async fn go_client_gets_orders_after_a_restart_without_registering_its_resource() -> Result<()> {
+    let mut fixture = Fixture::new().await?;
+    let mut go = Client::go(&fixture, DSN).await?;
     let xid = go.begin().await?;
     go.register(&xid, AT, "stock:1").await?;
-    ground.crash().await?;
-    let mut go = Client::connect(&ground, DSN).await?;
+    fixture.crash().await?;
+    let mut go = Client::connect(&fixture, DSN).await?;
     go.send(&register_tm()).await?;
     go.read(102).await?;
-    ground.accede(&format!("tx rollback {xid}")).await;
-    let shown = ground.accede(&format!("tx show {xid} --json")).await;
+    fixture.accede(&format!("tx rollback {xid}")).await;
+    let shown = fixture.accede(&format!("tx show {xid} --json")).await;
     ensure!(!shown.contains("secret"), "{shown}");
     go.answer(ROLL_BACK, ROLLED_BACK).await?;
-    ground.until(&xid, "has rolled back").await
+    fixture.until(&xid, "has rolled back").await
 }
 
 #[tokio::test]
-async fn its_connection_ends_with_a_reset_after_a_stop_and_after_a_crash() -> Result<()> {
-    let mut ground = Fixture::new().await?;
+async fn go_connection_is_reset_after_a_stop_and_after_a_crash() -> Result<()> {
+    let mut fixture = Fixture::new().await?;
     for is_stopped in [false, true] {
-        let mut go = Client::go(&ground, DSN).await?;
+        let mut go = Client::go(&fixture, DSN).await?;
         match is_stopped {
-            true => ground.stop().await?,
-            false => ground.crash().await?,
+            true => fixture.stop().await?,
+            false => fixture.crash().await?,
         }
         let mut last = Vec::new();
         let ended = go.stream.read_to_end(&mut last).await;
@@ -255,15 +259,15 @@ async fn its_connection_ends_with_a_reset_after_a_stop_and_after_a_crash() -> Re
 }
 
 #[tokio::test]
-async fn the_ids_of_a_machines_states_rise_as_text_across_a_restart() -> Result<()> {
-    let mut ground = Fixture::new().await?;
-    let mut go = Client::go(&ground, DSN).await?;
+async fn state_machine_branch_ids_increase_as_text_across_a_restart() -> Result<()> {
+    let mut fixture = Fixture::new().await?;
+    let mut go = Client::go(&fixture, DSN).await?;
     let begin = [&600_000_i32.to_be_bytes()[..], &text("$Saga_trip")];
     let (xid, mut ids) = (go.ask(1, &begin).await?.xid(), Vec::new());
     for state in 0..20 {
         if state == 10 {
-            ground.crash().await?;
-            go = Client::go(&ground, DSN).await?;
+            fixture.crash().await?;
+            go = Client::go(&fixture, DSN).await?;
         }
         let registered = go.register(&xid, STATE_MACHINE, "").await?;
         let id = registered.last_chunk().map(|id| i64::from_be_bytes(*id));

@@ -17,24 +17,24 @@ pub(super) const TABLES: &str = "CREATE TABLE stock (id int PRIMARY KEY, n int);
 /// `databases`: the URLs of that for AT and that for XA.
 pub(super) async fn start(
     version: &str,
-    ground: &Fixture,
+    fixture: &Fixture,
     databases: &[String; 2],
 ) -> Result<Program> {
-    start_with(version, ground, databases, &[]).await
+    start_with(version, fixture, databases, &[]).await
 }
 
 /// The same with environment variables. `SERVERS` replaces the address of the daemon, and `REGISTRY`
 /// makes the client look it up.
 pub(super) async fn start_with(
     version: &str,
-    ground: &Fixture,
+    fixture: &Fixture,
     databases: &[String; 2],
     variables: &[(&str, &str)],
 ) -> Result<Program> {
     let built = program::build("seata", version).await?;
-    let home = tempfile::tempdir_in(&ground.folder)?.keep();
+    let home = tempfile::tempdir_in(&fixture.folder)?.keep();
     let variable = |wanted| variables.iter().find(|(name, _)| *name == wanted);
-    let servers = variable("SERVERS").map_or(&*ground.door, |(_, list)| list);
+    let servers = variable("SERVERS").map_or(&*fixture.seata, |(_, list)| list);
     let main = set_up(&home, version, servers)?;
     if let Some((_, registry)) = variable("REGISTRY") {
         let config = "config { type = file, file.name = file.conf }";
@@ -54,10 +54,10 @@ pub(super) async fn start_with(
 }
 
 /// Writes what docs/guides/from-seata.md tells users to write. Returns the main class.
-fn set_up(home: &Path, version: &str, door: &str) -> Result<&'static str> {
+fn set_up(home: &Path, version: &str, seata: &str) -> Result<&'static str> {
     if version.ends_with("starter") {
         let lines = format!(
-            "seata.registry.type=file\nseata.service.vgroup-mapping.shop=default\nseata.service.grouplist.default={door}"
+            "seata.registry.type=file\nseata.service.vgroup-mapping.shop=default\nseata.service.grouplist.default={seata}"
         );
         fs::write(home.join("application.properties"), lines)?;
         return Ok("Boot");
@@ -68,7 +68,7 @@ fn set_up(home: &Path, version: &str, door: &str) -> Result<&'static str> {
     )?;
     fs::write(
         home.join("file.conf"),
-        format!("service {{ vgroupMapping.shop = default, default.grouplist = {door:?} }}"),
+        format!("service {{ vgroupMapping.shop = default, default.grouplist = {seata:?} }}"),
     )?;
     Ok(match version.split_once('-') {
         Some((_, "dubbo")) => "Dubbo",

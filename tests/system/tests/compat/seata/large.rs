@@ -8,14 +8,14 @@ use super::wire::{AT, Client, DSN, ROLL_BACK, ROLLED_BACK};
 use crate::fixture::Fixture;
 
 #[tokio::test]
-async fn a_loop_has_as_many_branches_as_the_setting_allows() -> Result<()> {
+async fn transaction_accepts_up_to_max_branches() -> Result<()> {
     // More than fit into the low bits of a branch id.
     const MOST: usize = 2_100;
-    let mut ground = Fixture::new().await?;
-    ground
+    let mut fixture = Fixture::new().await?;
+    fixture
         .restart_with(&[["--max-branches", &MOST.to_string()]])
         .await?;
-    let mut go = Client::go(&ground, DSN).await?;
+    let mut go = Client::go(&fixture, DSN).await?;
     let (xid, mut ids) = (go.begin().await?, Vec::new());
     for row in 0..MOST {
         ids.push(go.register(&xid, AT, &format!("stock:{row}")).await?);
@@ -24,15 +24,15 @@ async fn a_loop_has_as_many_branches_as_the_setting_allows() -> Result<()> {
     ensure!(String::from_utf8_lossy(&refused).contains("max_branches"));
 
     // What was accepted stays, whatever the setting is later.
-    ground.restart_with(&[["--max-branches", "1024"]]).await?;
-    let mut go = Client::go(&ground, DSN).await?;
-    ground.accede(&format!("tx rollback {xid}")).await;
+    fixture.restart_with(&[["--max-branches", "1024"]]).await?;
+    let mut go = Client::go(&fixture, DSN).await?;
+    fixture.accede(&format!("tx rollback {xid}")).await;
     for id in ids.iter().rev() {
         let answer = go.order(ROLL_BACK, ROLLED_BACK).await?;
         ensure!(answer[..answer.len() - 1].ends_with(&id[2..]));
         go.send(&answer).await?;
     }
-    ground.until(&xid, "has rolled back").await
+    fixture.until(&xid, "has rolled back").await
 }
 
 #[tokio::test]
@@ -40,25 +40,27 @@ async fn a_branch_locks_a_hundred_thousand_uuids() -> Result<()> {
     let uuid = |row: u32| format!("{row:08x}-0000-4000-8000-000000000000");
     let mut rows = format!("order_item_snapshot_history:{}", uuid(0));
     (1..100_000).try_for_each(|row| write!(rows, ",{}", uuid(row)))?;
-    let mut ground = Fixture::new().await?;
-    let mut go = Client::go(&ground, DSN).await?;
+    let mut fixture = Fixture::new().await?;
+    let mut go = Client::go(&fixture, DSN).await?;
     let xid = go.begin().await?;
     let refused = go.register(&xid, AT, &rows).await?;
     ensure!(String::from_utf8_lossy(&refused).contains("segment_bytes"));
 
-    ground.restart_with(&[["--segment-bytes", "16MiB"]]).await?;
-    let mut go = Client::go(&ground, DSN).await?;
+    fixture
+        .restart_with(&[["--segment-bytes", "16MiB"]])
+        .await?;
+    let mut go = Client::go(&fixture, DSN).await?;
     ensure!(go.register(&xid, AT, &rows).await?[0] == 1);
-    ground.crash().await?;
-    let mut go = Client::go(&ground, DSN).await?;
+    fixture.crash().await?;
+    let mut go = Client::go(&fixture, DSN).await?;
     let (other, last) = (
         go.begin().await?,
         format!("order_item_snapshot_history:{}", uuid(99_999)),
     );
     ensure!(go.register(&other, AT, &last).await?[0] == 0);
-    ground.accede(&format!("tx rollback {xid}")).await;
+    fixture.accede(&format!("tx rollback {xid}")).await;
     go.answer(ROLL_BACK, ROLLED_BACK).await?;
-    ground.until(&xid, "has rolled back").await?;
+    fixture.until(&xid, "has rolled back").await?;
     ensure!(go.register(&other, AT, &last).await?[0] == 1);
     Ok(())
 }

@@ -26,12 +26,12 @@ mod on_java {
     );
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_machine_commits_compensates_and_recovers_in_both_directions() -> Result<()> {
-        let (mut ground, database) = (Fixture::new().await?, postgres::database().await);
+    async fn state_machine_commits_compensates_and_recovers_in_both_directions() -> Result<()> {
+        let (mut fixture, database) = (Fixture::new().await?, postgres::database().await);
         sql(&database, TABLES).await?;
         let urls = [database.clone(), database];
-        let left = async |ground: &Fixture, xid: &str, (end, notes)| {
-            ground.until(xid, end).await?;
+        let left = async |fixture: &Fixture, xid: &str, (end, notes)| {
+            fixture.until(xid, end).await?;
             let found = sql(
                 &urls[0],
                 "SELECT what FROM note ORDER BY id; DELETE FROM note",
@@ -41,14 +41,14 @@ mod on_java {
             Ok(())
         };
         let patient = [("TIMEOUT_MS", "600000"), ("REGISTERS_STATES", "")];
-        let mut service = java::start_with("2.6.0-saga", &ground, &urls, &patient).await?;
+        let mut service = java::start_with("2.6.0-saga", &fixture, &urls, &patient).await?;
         for (line, end) in [
             ("Compensate none", BOOKED),
             ("Compensate refuse", CANCELED),
             // The engine reports that it has to be resumed.
             ("Compensate flaky", BOOKED),
         ] {
-            left(&ground, &service.does(&[line]).await?, end).await?;
+            left(&fixture, &service.does(&[line]).await?, end).await?;
         }
         let errors = service.errors();
         ensure!(
@@ -58,12 +58,14 @@ mod on_java {
         drop(service);
 
         let hasty = [("TIMEOUT_MS", "5000")];
-        let mut service = java::start_with("2.6.0-saga", &ground, &urls, &hasty).await?;
+        let mut service = java::start_with("2.6.0-saga", &fixture, &urls, &hasty).await?;
         for (line, end) in [("Forward die", BOOKED), ("Compensate die", CANCELED)] {
             let xid = service.does(&[line]).await?;
-            ground.restart_with(&[["--seata-plain-xids", "on"]]).await?;
-            service = java::start_with("2.6.0-saga", &ground, &urls, &hasty).await?;
-            left(&ground, &xid, end).await?;
+            fixture
+                .restart_with(&[["--seata-plain-xids", "on"]])
+                .await?;
+            service = java::start_with("2.6.0-saga", &fixture, &urls, &hasty).await?;
+            left(&fixture, &xid, end).await?;
         }
         Ok(())
     }

@@ -121,11 +121,10 @@ async fn start(version: Version) -> Result<(Arc<Mutex<Nacos>>, String)> {
 }
 
 #[tokio::test]
-async fn each_version_keeps_the_record_through_a_deletion_an_expired_token_and_an_upgrade()
--> Result<()> {
+async fn registration_survives_deletion_token_expiry_and_upgrade_in_each_version() -> Result<()> {
     use Version::{Foreign, V2, V3_1, V3_2};
-    let mut ground = Fixture::new().await?;
-    let file = ground.folder.path().join("password");
+    let mut fixture = Fixture::new().await?;
+    let file = fixture.folder.path().join("password");
     std::fs::write(&file, "a+b&c")?;
     let (mut servers, mut urls) = (Vec::new(), Vec::new());
     for (before, after) in [
@@ -143,7 +142,7 @@ async fn each_version_keeps_the_record_through_a_deletion_an_expired_token_and_a
             file.display()
         ));
     }
-    ground
+    fixture
         .restart_with(&[["--seata-registry", &urls.join(" ")]])
         .await?;
     let expected = BTreeSet::from(["TX@@seata-server prod east accede-1 8091".to_owned()]);
@@ -167,12 +166,12 @@ async fn each_version_keeps_the_record_through_a_deletion_an_expired_token_and_a
         )
         .await?;
     }
-    ground
+    fixture
         .until_logged("not the registry's response", 1)
         .await?;
-    let log = ground.daemon.as_ref().unwrap().output();
+    let log = fixture.daemon.as_ref().unwrap().output();
     ensure!(log.matches("cannot register").count() == 1, "{log}");
-    ground.stop().await?;
+    fixture.stop().await?;
     for (nacos, after) in &servers {
         ensure!(nacos.lock().unwrap().instances.is_empty(), "{after:?}");
     }

@@ -24,7 +24,7 @@ const FREE_ROW: &str = "locked UPDATE stock SET n = n + 1 WHERE id = 2";
 
 struct Shop<'a> {
     version: &'a str,
-    ground: Fixture,
+    fixture: Fixture,
     databases: [String; 2],
     front: Program,
     other: Program,
@@ -32,7 +32,7 @@ struct Shop<'a> {
 
 impl Shop<'_> {
     /// What the story has left in the row of AT, in that of XA, and in the notes. Clears all three.
-    async fn left(&self, expected: [&str; 3]) -> Result<()> {
+    async fn expect_state(&self, expected: [&str; 3]) -> Result<()> {
         let (row, [at, xa]) = (
             "SELECT n FROM stock WHERE id = 1; UPDATE stock SET n = 0",
             &self.databases,
@@ -58,16 +58,16 @@ impl Shop<'_> {
             .does(&[&format!("join {xid}"), AT, XA, "Freeze 30", "leave"])
             .await?;
         self.front.does(&["return"]).await?;
-        self.left(["2", "1", &format!("confirm 30 {receipt}")])
+        self.expect_state(["2", "1", &format!("confirm 30 {receipt}")])
             .await?;
         self.front.does(&["order", AT, AT, XA, "Freeze 31"]).await?;
         self.front.fails("throw", "sold out").await?;
-        self.left(["0", "0", &format!("cancel 31 {receipt}")])
+        self.expect_state(["0", "0", &format!("cancel 31 {receipt}")])
             .await?;
         self.front
             .does(&["order", "Freeze slow", "Freeze 2", "return"])
             .await?;
-        self.left([
+        self.expect_state([
             "0",
             "0",
             &format!("confirm slow {receipt}, confirm 2 {receipt}"),
@@ -77,7 +77,7 @@ impl Shop<'_> {
             .does(&["order", "Freeze 1", "Freeze slow"])
             .await?;
         self.front.fails("throw", "sold out").await?;
-        self.left([
+        self.expect_state([
             "0",
             "0",
             &format!("cancel slow {receipt}, cancel 1 {receipt}"),
@@ -85,10 +85,10 @@ impl Shop<'_> {
         .await?;
         if self.version.starts_with('2') {
             let xid = self.front.does(&["order", "Book 0", "return"]).await?;
-            self.ground.until(&xid, "has committed").await?;
+            self.fixture.until(&xid, "has committed").await?;
             self.front.does(&["order", "Book 1", "Book 2"]).await?;
             self.front.fails("throw", "sold out").await?;
-            self.left(["0", "0", "compensate 2 null, compensate 1 null"])
+            self.expect_state(["0", "0", "compensate 2 null, compensate 1 null"])
                 .await?;
         }
         Ok(())
@@ -106,36 +106,36 @@ impl Shop<'_> {
             .await?;
         self.front.fails("throw", "sold out").await?;
         self.other.does(&[AT, "return"]).await?;
-        self.left(["1", "0", ""]).await
+        self.expect_state(["1", "0", ""]).await
     }
 
     async fn rush(&mut self) -> Result<()> {
         let line = [&*AT.replace("at ", "rush ")];
         tokio::try_join!(self.front.does(&line), self.other.does(&line))?;
         let open = async || {
-            self.ground
+            self.fixture
                 .accede("tx list --status active,rolling-back,stuck")
                 .await
                 .find("No transaction")
         };
         eventually("all have ended", SOON, open).await?;
-        let heard = sql(
+        let commits = sql(
             &self.databases[0],
             "SELECT count(*) FROM note; DELETE FROM note",
         )
         .await?;
-        ensure!(heard != "0");
-        self.left([&heard, "0", ""]).await
+        ensure!(commits != "0");
+        self.expect_state([&commits, "0", ""]).await
     }
 
     async fn no_rollback_reads_as_success(&mut self) -> Result<()> {
         let xid = self.front.does(&["hurry"]).await?;
-        self.ground
+        self.fixture
             .until(&xid, "has rolled back because it timed out")
             .await?;
         self.front.fails(AT, "").await?;
         self.front.fails("return", "").await?;
-        self.left(["0", "0", ""]).await
+        self.expect_state(["0", "0", ""]).await
     }
 
     async fn caught_error_in_xa(&mut self) -> Result<()> {
@@ -144,7 +144,7 @@ impl Shop<'_> {
             .fails("xa INSERT INTO stock VALUES (1, 0)", "uplicate")
             .await?;
         self.front.does(&[XA, "return"]).await?;
-        self.left(["1", "1", ""]).await
+        self.expect_state(["1", "1", ""]).await
     }
 
     async fn changed_row(&mut self) -> Result<()> {
@@ -152,18 +152,18 @@ impl Shop<'_> {
         sql(&self.databases[0], "UPDATE stock SET n = 50").await?;
         self.front.fails("throw", "").await?;
         // Older versions take it for a passing failure, until their attempts are used up.
-        self.ground.until(&xid, "see its log").await?;
+        self.fixture.until(&xid, "see its log").await?;
         self.other.does(&["order"]).await?;
         self.other.fails(AT, "Lock").await?;
         self.other.fails("throw", "sold out").await?;
         sql(&self.databases[0], "UPDATE stock SET n = 1").await?;
-        self.ground.repair(&xid, "retry").await;
-        self.ground.until(&xid, "has rolled back").await?;
-        self.left(["0", "0", ""]).await
+        self.fixture.repair(&xid, "retry").await;
+        self.fixture.until(&xid, "has rolled back").await?;
+        self.expect_state(["0", "0", ""]).await
     }
 
     async fn with_rust(&mut self) -> Result<()> {
-        let agent = || RmAgent::builder("wallet").coordinator(self.ground.url());
+        let agent = || RmAgent::builder("wallet").coordinator(self.fixture.url());
         let shared = match &self.databases[0] {
             url if url.starts_with("postgres") => agent().postgres("shared", url),
             url => agent().mariadb("shared", url),
@@ -190,7 +190,7 @@ impl Shop<'_> {
         self.front.fails("throw", "sold out").await?;
         ensure!(sql(&own, "SELECT id FROM paid").await?.is_empty());
 
-        let client = TransactionClient::builder(self.ground.url()).build()?;
+        let client = TransactionClient::builder(self.fixture.url()).build()?;
         let tx = client.begin(Options::new("of Rust")).await?;
         let xid = tx.xid();
         // Each branch is undone by the spelling that it has used.
@@ -205,19 +205,19 @@ impl Shop<'_> {
             ])
             .await?;
         tx.roll_back("no").await?;
-        self.ground
+        self.fixture
             .until(&xid.to_string(), "has rolled back")
             .await?;
         agent.shutdown().await;
-        self.left(["0", "0", ""]).await
+        self.expect_state(["0", "0", ""]).await
     }
 
     async fn killed(mut self) -> Result<()> {
         let xid = self.front.does(&["order", AT, XA]).await?;
-        self.ground.until(&xid, "Nothing is pending").await?;
-        self.ground.crash().await?;
+        self.fixture.until(&xid, "Nothing is pending").await?;
+        self.fixture.crash().await?;
         self.front.does(&[AT, "return"]).await?;
-        self.left(["2", "1", ""]).await?;
+        self.expect_state(["2", "1", ""]).await?;
 
         // Both services die between the phases, and the coordinator in phase two. It comes back elsewhere.
         let (undone, kept) = (
@@ -225,15 +225,15 @@ impl Shop<'_> {
             self.other.does(&["order", XA]).await?,
         );
         drop((self.front, self.other));
-        self.ground.accede(&format!("tx rollback {undone}")).await;
-        self.ground.accede(&format!("tx commit {kept}")).await;
-        self.ground
+        self.fixture.accede(&format!("tx rollback {undone}")).await;
+        self.fixture.accede(&format!("tx commit {kept}")).await;
+        self.fixture
             .until(&undone, "is waiting for an agent")
             .await?;
-        self.ground.move_door().await?;
-        let _successor = java::start(self.version, &self.ground, &self.databases).await?;
-        self.ground.until(&undone, "has rolled back").await?;
-        self.ground.until(&kept, "has committed").await?;
+        self.fixture.move_seata_listener().await?;
+        let _successor = java::start(self.version, &self.fixture, &self.databases).await?;
+        self.fixture.until(&undone, "has rolled back").await?;
+        self.fixture.until(&kept, "has committed").await?;
         for (url, expected) in self.databases.iter().zip(["0", "1"]) {
             ensure!(sql(url, "SELECT n FROM stock WHERE id = 1").await? == expected);
         }
@@ -247,16 +247,16 @@ async fn stories(version: &str, database: impl AsyncFn() -> String) -> Result<()
         .unwrap_or(version.to_owned())
         .split(',')
     {
-        let (ground, databases) = (Fixture::new().await?, [database().await, database().await]);
+        let (fixture, databases) = (Fixture::new().await?, [database().await, database().await]);
         for url in &databases {
             sql(url, TABLES).await?;
         }
-        let start = || java::start(version, &ground, &databases);
+        let start = || java::start(version, &fixture, &databases);
         let (front, other) = tokio::try_join!(start(), start())?;
         let (mut shop, of) = (
             Shop {
                 version,
-                ground,
+                fixture,
                 databases,
                 front,
                 other,
@@ -282,22 +282,27 @@ async fn stories(version: &str, database: impl AsyncFn() -> String) -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn on_postgres() -> Result<()> {
+async fn on_postgres_all_scenarios_pass() -> Result<()> {
     stories("2.6.0", postgres::database).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn on_mariadb() -> Result<()> {
+async fn on_mariadb_all_scenarios_pass() -> Result<()> {
     stories("1.4.2", mariadb::database).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_with_several_servers_and_a_slow_confirm_logs_no_error() -> Result<()> {
-    let (mut ground, database) = (Fixture::new().await?, postgres::database().await);
+    let (mut fixture, database) = (Fixture::new().await?, postgres::database().await);
     sql(&database, TABLES).await?;
     // The default in a cluster, whose followers forward connections in the same way.
-    ground.restart_with(&[["--seata-plain-xids", "on"]]).await?;
-    let (follower, leader) = (TcpListener::bind("127.0.0.1:0").await?, ground.door.clone());
+    fixture
+        .restart_with(&[["--seata-plain-xids", "on"]])
+        .await?;
+    let (follower, leader) = (
+        TcpListener::bind("127.0.0.1:0").await?,
+        fixture.seata.clone(),
+    );
     let servers = format!("{};{leader}", follower.local_addr()?);
     tokio::spawn(async move {
         while let Ok((mut client, _)) = follower.accept().await {
@@ -306,7 +311,7 @@ async fn a_client_with_several_servers_and_a_slow_confirm_logs_no_error() -> Res
         }
     });
     let urls = [database.clone(), database];
-    let mut front = java::start_with("2.6.0", &ground, &urls, &[("SERVERS", &servers)]).await?;
+    let mut front = java::start_with("2.6.0", &fixture, &urls, &[("SERVERS", &servers)]).await?;
     front
         .does(&["order", AT, XA.replace("= 1", "= 2").as_str()])
         .await?;

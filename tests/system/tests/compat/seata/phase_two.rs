@@ -14,10 +14,10 @@ use crate::fixture::Fixture;
 
 #[tokio::test]
 async fn an_unknown_status_of_phase_one_rolls_the_transaction_back() -> Result<()> {
-    let ground = Fixture::new().await?;
-    let mut database = Client::go(&ground, DSN).await?;
-    let mut action = Client::java(&ground, "stock", "hold").await?;
-    let mut reporter = Client::go(&ground, "").await?;
+    let fixture = Fixture::new().await?;
+    let mut database = Client::go(&fixture, DSN).await?;
+    let mut action = Client::java(&fixture, "stock", "hold").await?;
+    let mut reporter = Client::go(&fixture, "").await?;
     // 15 is a failed XA PREPARE in clients after 2.6.0. Go may hide the failure behind a 3.
     for (kind, status) in [(XA, 15), (XA, 3), (XA, 0), (XA, 200), (TCC, 15), (AT, 99)] {
         let client = if kind == TCC {
@@ -31,53 +31,53 @@ async fn an_unknown_status_of_phase_one_rolls_the_transaction_back() -> Result<(
         reporter.report(&xid, &answer, kind, status).await?;
         let ordered = client.answer(ROLL_BACK, ROLLED_BACK).await;
         ordered.with_context(|| format!("type {kind}, status {status}"))?;
-        ground.until(&xid, "has rolled back").await?;
+        fixture.until(&xid, "has rolled back").await?;
     }
     Ok(())
 }
 
 #[tokio::test]
 async fn a_rollback_stops_at_the_newest_branch_that_fails_whatever_its_mode() -> Result<()> {
-    let ground = Fixture::new().await?;
-    let mut database = Client::go(&ground, DSN).await?;
-    let mut action = Client::java(&ground, "stock", "hold").await?;
+    let fixture = Fixture::new().await?;
+    let mut database = Client::go(&fixture, DSN).await?;
+    let mut action = Client::java(&fixture, "stock", "hold").await?;
     let xid = database.begin().await?;
     database.register(&xid, AT, "t:1").await?;
     action.register(&xid, TCC, "").await?;
-    ground.accede(&format!("tx rollback {xid}")).await;
+    fixture.accede(&format!("tx rollback {xid}")).await;
     action.answer(ROLL_BACK, RETRY_ROLLBACK).await?;
     let last = action.order(ROLL_BACK, ROLLED_BACK).await?;
     // An order for the older branch would come before this answer.
     database.begin().await?;
     action.send(&last).await?;
     database.answer(ROLL_BACK, ROLLED_BACK).await?;
-    ground.until(&xid, "has rolled back").await
+    fixture.until(&xid, "has rolled back").await
 }
 
 #[tokio::test]
-async fn an_action_that_its_caller_has_not_announced_goes_to_its_only_provider() -> Result<()> {
-    let mut ground = Fixture::new().await?;
-    let mut caller = Client::java(&ground, "caller", "").await?;
+async fn action_not_announced_by_its_caller_is_routed_to_its_only_provider() -> Result<()> {
+    let mut fixture = Fixture::new().await?;
+    let mut caller = Client::java(&fixture, "caller", "").await?;
     let xid = caller.begin().await?;
     caller.register(&xid, TCC, "").await?;
-    ground.accede(&format!("tx commit {xid}")).await;
-    ground.until(&xid, "is waiting for an agent").await?;
-    ground.crash().await?;
-    let mut provider = Client::java(&ground, "provider", "hold").await?;
+    fixture.accede(&format!("tx commit {xid}")).await;
+    fixture.until(&xid, "is waiting for an agent").await?;
+    fixture.crash().await?;
+    let mut provider = Client::java(&fixture, "provider", "hold").await?;
     provider.answer(COMMIT, COMMITTED).await?;
-    ground.until(&xid, "has committed").await?;
+    fixture.until(&xid, "has committed").await?;
 
     // Two applications with the same name for their own actions stay apart.
-    let mut namesake = Client::java(&ground, "namesake", "hold").await?;
+    let mut namesake = Client::java(&fixture, "namesake", "hold").await?;
     let xid = namesake.begin().await?;
     namesake.register(&xid, TCC, "").await?;
     drop(namesake);
-    ground.accede(&format!("tx commit {xid}")).await;
-    ground
+    fixture.accede(&format!("tx commit {xid}")).await;
+    fixture
         .until(&xid, "no instance of the application \"namesake\"")
         .await?;
 
-    let mut caller = Client::java(&ground, "caller", "").await?;
+    let mut caller = Client::java(&fixture, "caller", "").await?;
     let xid = caller.begin().await?;
     let answer = caller.register(&xid, TCC, "").await?;
     let answer = String::from_utf8_lossy(&answer);
@@ -86,23 +86,23 @@ async fn an_action_that_its_caller_has_not_announced_goes_to_its_only_provider()
 }
 
 #[tokio::test]
-async fn a_failure_ends_the_wait_for_the_response_and_uses_up_no_attempt() -> Result<()> {
-    let ground = Fixture::new().await?;
-    let mut manager = Client::java(&ground, "front", "").await?;
-    let mut action = Client::java(&ground, "stock", "hold").await?;
+async fn failed_branch_lets_the_response_return_early_and_uses_no_attempt() -> Result<()> {
+    let fixture = Fixture::new().await?;
+    let mut manager = Client::java(&fixture, "front", "").await?;
+    let mut action = Client::java(&fixture, "stock", "hold").await?;
     let xid = manager.begin().await?;
     action.register(&xid, TCC, "").await?;
     let roll_back = [&text(&xid)[..], &text("")];
     let fails = action.answer(ROLL_BACK, RETRY_ROLLBACK);
     let both = async { tokio::try_join!(manager.ask(9, &roll_back), fails) };
     timeout(SEATA_END_WAIT, both).await??;
-    let why = ground.accede(&format!("tx why {xid}")).await;
+    let why = fixture.accede(&format!("tx why {xid}")).await;
     ensure!(
         why.contains("see its log") && !why.contains("failed attempt"),
         "{why}"
     );
     action.answer(ROLL_BACK, ROLLED_BACK).await?;
-    ground.until(&xid, "has rolled back").await?;
+    fixture.until(&xid, "has rolled back").await?;
 
     // The same if no attempt can be made.
     let xid = manager.begin().await?;
@@ -113,15 +113,15 @@ async fn a_failure_ends_the_wait_for_the_response_and_uses_up_no_attempt() -> Re
 }
 
 #[tokio::test]
-async fn with_the_strict_setting_a_local_rollback_of_xa_rolls_everything_back() -> Result<()> {
-    let mut ground = Fixture::new().await?;
-    ground.restart_with(&[["--seata-xa-strict", ""]]).await?;
-    let mut java = Client::java(&ground, "stock", DSN).await?;
-    let mut reporter = Client::java(&ground, "stock", "").await?;
+async fn local_xa_rollback_rolls_back_the_transaction_in_strict_mode() -> Result<()> {
+    let mut fixture = Fixture::new().await?;
+    fixture.restart_with(&[["--seata-xa-strict", ""]]).await?;
+    let mut java = Client::java(&fixture, "stock", DSN).await?;
+    let mut reporter = Client::java(&fixture, "stock", "").await?;
     java.resource = DSN;
     let xid = java.begin().await?;
     let registered = java.register(&xid, XA, "").await?;
     reporter.report(&xid, &registered, XA, 3).await?;
     java.answer(ROLL_BACK, ROLLED_BACK).await?;
-    ground.until(&xid, "has rolled back").await
+    fixture.until(&xid, "has rolled back").await
 }

@@ -16,19 +16,19 @@ async fn story<Server>(
     start: impl AsyncFn() -> Result<Server>,
     lists: impl AsyncFn() -> Option<String>,
 ) -> Result<()> {
-    let (mut ground, database) = (Fixture::new().await?, postgres::database().await);
+    let (mut fixture, database) = (Fixture::new().await?, postgres::database().await);
     sql(&database, TABLES).await?;
-    let file = ground.folder.path().join("password");
+    let file = fixture.folder.path().join("password");
     std::fs::write(&file, "wrong\n")?;
     let url = format!("{url}&username=ann&password_file={}", file.display());
     // It starts and serves although the registry is down.
-    ground.restart_with(&[["--seata-registry", &url]]).await?;
-    ground.until_logged("cannot be reached", 1).await?;
+    fixture.restart_with(&[["--seata-registry", &url]]).await?;
+    fixture.until_logged("cannot be reached", 1).await?;
     let registry = start().await?;
-    ground.until_logged("it returned 40", 1).await?;
+    fixture.until_logged("it returned 40", 1).await?;
     std::fs::write(&file, format!("{PASSWORD}\r\n"))?;
 
-    let port = ground.door.rsplit(':').next().unwrap().to_owned();
+    let port = fixture.seata.rsplit(':').next().unwrap().to_owned();
     let until_listed = async |wanted| {
         eventually("the record changes", SOON, async || {
             (lists().await?.contains(&port) == wanted).then_some(())
@@ -38,17 +38,17 @@ async fn story<Server>(
     until_listed(true).await?;
     let urls = [database.clone(), database];
     let variables = [("REGISTRY", of_client)];
-    let mut front = java::start_with("2.6.0-registry", &ground, &urls, &variables).await?;
+    let mut front = java::start_with("2.6.0-registry", &fixture, &urls, &variables).await?;
     let xid = front
         .does(&["order", "at UPDATE stock SET n = 1", "return"])
         .await?;
-    ground.until(&xid, "has committed").await?;
+    fixture.until(&xid, "has committed").await?;
     drop((front, registry));
 
     let _registry = start().await?;
     until_listed(true).await?;
-    ensure!(!ground.daemon.as_ref().unwrap().output().contains(PASSWORD));
-    ground.stop().await?;
+    ensure!(!fixture.daemon.as_ref().unwrap().output().contains(PASSWORD));
+    fixture.stop().await?;
     // Before it could have expired.
     ensure!(lists().await.is_some_and(|list| !list.contains(&port)));
     Ok(())
@@ -60,10 +60,10 @@ async fn a_login_page_is_not_taken_for_a_registration() -> Result<()> {
     let address = listener.local_addr()?;
     let page = axum::Router::new().fallback(async || "<html>Sign in</html>");
     tokio::spawn(async move { axum::serve(listener, page).await });
-    let mut ground = Fixture::new().await?;
+    let mut fixture = Fixture::new().await?;
     let both = format!("nacos://{address},eureka://{address}");
-    ground.restart_with(&[["--seata-registry", &both]]).await?;
-    ground.until_logged("not the registry's response", 2).await
+    fixture.restart_with(&[["--seata-registry", &both]]).await?;
+    fixture.until_logged("not the registry's response", 2).await
 }
 
 mod on_java {
@@ -74,7 +74,7 @@ mod on_java {
     };
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn in_eureka() -> Result<()> {
+    async fn client_finds_the_daemon_in_eureka() -> Result<()> {
         let (built, address) = (program::build("seata", "eureka").await?, free_address());
         let properties = [
             "server.address=127.0.0.1",
@@ -116,7 +116,7 @@ mod on_rnacos {
     use crate::{fixture::free_address, program};
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn in_nacos() -> Result<()> {
+    async fn client_finds_the_daemon_in_nacos() -> Result<()> {
         let (address, grpc) = (free_address(), free_address());
         let port = |address: &str| address.rsplit(':').next().unwrap().parse::<u16>().unwrap();
         let http = reqwest::Client::new();

@@ -29,13 +29,13 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) async fn connect(ground: &Fixture, resource: &'static str) -> Result<Self> {
-        let stream = TcpStream::connect(&ground.door).await?;
+    pub(super) async fn connect(fixture: &Fixture, resource: &'static str) -> Result<Self> {
+        let stream = TcpStream::connect(&fixture.seata).await?;
         Ok(Self { stream, resource })
     }
 
-    pub(super) async fn go(ground: &Fixture, announced: &str) -> Result<Self> {
-        let (mut go, who) = (Self::connect(ground, DSN).await?, who("1.5.2"));
+    pub(super) async fn go(fixture: &Fixture, announced: &str) -> Result<Self> {
+        let (mut go, who) = (Self::connect(fixture, DSN).await?, who("1.5.2"));
         go.send(&frame(ONE_WAY, 1, 101, &[&who])).await?;
         go.read(102).await?;
         go.ask(103, &[&who, &long(announced)]).await?;
@@ -43,8 +43,12 @@ impl Client {
     }
 
     /// Its branches are on the action `hold`.
-    pub(super) async fn java(ground: &Fixture, application: &str, announced: &str) -> Result<Self> {
-        let mut java = Self::connect(ground, "hold").await?;
+    pub(super) async fn java(
+        fixture: &Fixture,
+        application: &str,
+        announced: &str,
+    ) -> Result<Self> {
+        let mut java = Self::connect(fixture, "hold").await?;
         java.ask(103, &[&who_of(application, "1.6.1"), &long(announced)])
             .await?;
         Ok(java)

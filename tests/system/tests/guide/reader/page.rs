@@ -130,7 +130,7 @@ fn is_xid(word: &str) -> bool {
 }
 
 #[test]
-fn differences_that_matter_are_seen() {
+fn output_matching_ignores_only_xids_times_and_spacing() {
     let lines = |text: &str| vec![text.to_owned()];
     let mut xids = Xids::default();
     let list = lines("01c4095368400000  committed  213 ms  2");

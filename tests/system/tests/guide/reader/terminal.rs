@@ -19,13 +19,13 @@ const DONE: &str = "-- done with ";
 
 /// What all terminals share.
 #[derive(Debug)]
-pub(crate) struct Desk {
+pub(crate) struct Environment {
     /// Where their output is kept.
     pub(crate) logs: PathBuf,
     pub(crate) variables: BTreeMap<&'static str, String>,
 }
 
-impl Desk {
+impl Environment {
     fn start(&self, name: &str, folder: &Path, mut command: Command) -> anyhow::Result<Process> {
         let log = self.logs.join(name);
         // Empty, also after an earlier program of the same terminal.
@@ -71,11 +71,11 @@ impl Drop for Process {
 
 /// One that a program keeps busy.
 #[derive(Debug)]
-pub(crate) struct Busy(Process);
+pub(crate) struct BusyTerminal(Process);
 
-impl Busy {
+impl BusyTerminal {
     pub(crate) fn run(
-        desk: &Desk,
+        environment: &Environment,
         name: &str,
         folder: &Path,
         program: &str,
@@ -84,7 +84,7 @@ impl Busy {
         command
             .args(["-c", &format!("exec {program}")])
             .stdin(Stdio::null());
-        desk.start(name, folder, command).map(Self)
+        environment.start(name, folder, command).map(Self)
     }
 
     /// All that it has shown; an error if its program has ended.
@@ -118,10 +118,10 @@ pub(crate) struct Shell {
 }
 
 impl Shell {
-    pub(crate) fn open(desk: &Desk, folder: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn open(environment: &Environment, folder: &Path) -> anyhow::Result<Self> {
         let mut command = Command::new("bash");
         command.stdin(Stdio::piped());
-        let mut process = desk.start("shell", folder, command)?;
+        let mut process = environment.start("shell", folder, command)?;
         let input = process.child.stdin.take().context("its input is piped")?;
         Ok(Self {
             process,

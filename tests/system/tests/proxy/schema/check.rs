@@ -4,7 +4,7 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 
 use super::{fails, prepared, run, schema, succeeds};
-use crate::fixture::{Fixture, TAKE, place};
+use crate::fixture::{Fixture, TAKE, port_and_database};
 
 const AWKWARD: &str = "
 CREATE TABLE plain (id int PRIMARY KEY, n int, f real, d numeric UNIQUE, i int GENERATED ALWAYS AS IDENTITY);
@@ -79,7 +79,7 @@ async fn the_check_refuses_exactly_what_the_proxy_refuses() -> Result<()> {
     run(&fixture, AWKWARD).await?;
     succeeds(&["capture", owner])?;
     run(&fixture, AFTER_THE_CAPTURE).await?;
-    let role = format!("agent_{}", place(owner)?.1);
+    let role = format!("agent_{}", port_and_database(owner)?.1);
     let grant =
         format!("CREATE ROLE {role} LOGIN; GRANT ALL ON ALL TABLES IN SCHEMA public TO {role}");
     run(&fixture, &grant).await?;

@@ -94,7 +94,7 @@ async fn dumps_without_the_captures_schema_or_grants_load_and_are_repaired() -> 
 }
 
 #[tokio::test]
-async fn create_restores_all_that_an_orm_loses() -> Result<()> {
+async fn schema_create_restores_definitions_that_an_orm_dump_loses() -> Result<()> {
     let fixture = prepared().await?;
     let url = &*fixture.url;
     let definitions = || -> Result<Vec<String>> {
@@ -122,7 +122,7 @@ async fn create_restores_all_that_an_orm_loses() -> Result<()> {
 }
 
 #[tokio::test]
-async fn the_check_names_each_loss_by_itself() -> Result<()> {
+async fn schema_check_names_each_damaged_definition() -> Result<()> {
     let fixture = prepared().await?;
     let url = &*fixture.url;
     for (loss, named) in [

@@ -8,35 +8,35 @@ use super::{receiver::Receiver, *};
 #[tokio::test(flavor = "multi_thread")]
 async fn all_commands_work_in_transaction_mode() -> Result<()> {
     let receiver = Receiver::start(|_| Some(StatusCode::OK)).await?;
-    let mut g = Fixture::new(&receiver.url).await?;
-    let bouncer = Bouncer::start(&g.url, "transaction", "default_pool_size = 2").await;
-    g.url.clone_from(&bouncer.url);
+    let mut f = Fixture::new(&receiver.url).await?;
+    let bouncer = Bouncer::start(&f.url, "transaction", "default_pool_size = 2").await;
+    f.url.clone_from(&bouncer.url);
     // Twice, so that each meets what the others have left in the sessions.
     for words in ["create", "check", "capture", "adopt", "capture --remove"].repeat(2) {
-        let said = g.accede(&format!("schema {words} URL --json")).await?;
+        let said = f.accede(&format!("schema {words} URL --json")).await?;
         ensure!(!said.contains("_unknown"), "{said}");
     }
     let aside = "INSERT INTO accede_outbox (topic, body, problem) VALUES ('placed', 'a', 'test'), ('other', 'b', 'test')";
-    sqlx::query(aside).execute(&g.pool).await?;
-    let ids = g.until_listed("URL", &["person"; 2]).await?;
-    g.says(&format!("message show URL {}", ids[0]), "body       a")
+    sqlx::query(aside).execute(&f.pool).await?;
+    let ids = f.until_listed("URL", &["person"; 2]).await?;
+    f.says(&format!("message show URL {}", ids[0]), "body       a")
         .await?;
-    g.accede(&format!(
+    f.accede(&format!(
         "message drop URL {} --compensate --by ann --reason test",
         ids[1]
     ))
     .await?;
-    g.says("message retry URL --stuck --yes", "Retried 1 stuck message")
+    f.says("message retry URL --stuck --yes", "Retried 1 stuck message")
         .await?;
 
-    g.accede(&format!(
+    f.accede(&format!(
         "subscription add placed mail --url {}",
         receiver.url
     ))
     .await?;
-    let _relays = [g.relay()?, g.relay()?];
+    let _relays = [f.relay()?, f.relay()?];
     for number in 0..50 {
-        g.write("placed", "k", number.to_string().as_bytes())
+        f.write("placed", "k", number.to_string().as_bytes())
             .await?;
     }
     let delivered = receiver.until(true, 51).await?;

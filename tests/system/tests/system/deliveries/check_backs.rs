@@ -19,7 +19,7 @@ impl Fixture {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_confirmed_messages_and_those_that_happened_are_sent() -> Result<()> {
+async fn half_message_is_sent_only_if_confirmed_or_its_check_back_says_it_happened() -> Result<()> {
     let receiver = Receiver::start(|call| {
         let question: Value = serde_json::from_str(&call.body).unwrap_or_default();
         Some(match question["key"].as_str() {
@@ -28,42 +28,42 @@ async fn only_confirmed_messages_and_those_that_happened_are_sent() -> Result<()
         })
     });
     let receiver = receiver.await?;
-    let (g, url) = (Fixture::signing(&receiver.url).await?, &receiver.url);
+    let (f, url) = (Fixture::signing(&receiver.url).await?, &receiver.url);
     let new = |key: &str, ms: u32| json!({"answerer": "avatars", "ask_after_ms": ms, "topic": "changed", "key": key, "text": key});
-    let early = g
+    let early = f
         .half("Prepare", &new("early", 1))
         .await
         .expect_err("nobody answers");
     ensure!(early.to_string().contains("subscribe a URL"), "{early}");
-    g.accede(&format!("subscription add changed mail --url {url}/events"))
+    f.accede(&format!("subscription add changed mail --url {url}/events"))
         .await?;
-    g.accede(&format!(
+    f.accede(&format!(
         "subscription add accede.half.avatars avatars --url {url}/check"
     ))
     .await?;
     for wrong in [json!({"answerer": "avatars"}), new(&"k".repeat(2_000), 1)] {
-        g.half("Prepare", &wrong)
+        f.half("Prepare", &wrong)
             .await
             .expect_err("it could never be sent");
     }
 
-    let confirmed = g.half("Prepare", &new("confirmed", 600_000)).await?;
-    let canceled = g.half("Prepare", &new("canceled", 600_000)).await?;
-    let g = g.crash().await?;
+    let confirmed = f.half("Prepare", &new("confirmed", 600_000)).await?;
+    let canceled = f.half("Prepare", &new("canceled", 600_000)).await?;
+    let f = f.crash().await?;
     let mut mixed = confirmed.clone();
     mixed["xid"] = canceled["xid"].clone();
-    g.half("Cancel", &mixed).await.expect_err("another message");
-    g.half("Confirm", &confirmed).await?;
+    f.half("Cancel", &mixed).await.expect_err("another message");
+    f.half("Confirm", &confirmed).await?;
     for _ in 0..2 {
-        g.half("Cancel", &canceled).await?;
+        f.half("Cancel", &canceled).await?;
     }
     for answer in ["happened", "did_not", "still_running", "careless"] {
-        g.half("Prepare", &new(answer, 1)).await?;
+        f.half("Prepare", &new(answer, 1)).await?;
     }
 
-    let open = g.until_listed("", &["confirmation"; 2]).await?;
+    let open = f.until_listed("", &["confirmation"; 2]).await?;
     let asked = async |id: &str, part| {
-        g.accede(&format!("message why {id}"))
+        f.accede(&format!("message why {id}"))
             .await
             .ok()?
             .find(part)
@@ -76,7 +76,7 @@ async fn only_confirmed_messages_and_those_that_happened_are_sent() -> Result<()
         asked(&open[1], "without an answer")
     })
     .await?;
-    g.until_listed("--stuck", &[]).await?;
+    f.until_listed("--stuck", &[]).await?;
     let (sent, questions): (Vec<_>, Vec<_>) = receiver
         .until(true, 6)
         .await?

@@ -149,7 +149,7 @@ impl Client {
         Ok(())
     }
 
-    async fn races(&self, g: &Fixture) -> Result<()> {
+    async fn races(&self, f: &Fixture) -> Result<()> {
         // A caller that goes away leaves its key free.
         let gone = tokio::time::timeout(
             Duration::from_millis(200),
@@ -168,7 +168,7 @@ impl Client {
             "{answers:?}"
         );
         // In a global transaction, the key is taken back with the work.
-        let transactions = TransactionClient::connect(&g.daemon.url()).await?;
+        let transactions = TransactionClient::connect(&f.daemon.url()).await?;
         for (commits, expected) in [(false, "9"), (true, "9"), (true, "9*")] {
             let global = transactions.begin(Options::new("order")).await?;
             let headers = [
@@ -178,7 +178,7 @@ impl Client {
             assert_eq!(self.post("/a", &headers, "tea").await, expected);
             order::end(&transactions, global, commits, SOON).await?;
             let ended = async || {
-                (!g.accede("tx list --json").await.ok()?.contains("rolling")).then_some(())
+                (!f.accede("tx list --json").await.ok()?.contains("rolling")).then_some(())
             };
             eventually("it is undone", SOON, ended).await?;
         }
@@ -187,17 +187,17 @@ impl Client {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn in_axum_on_each_database() -> Result<()> {
-    let g = Fixture::new("").await?;
+async fn repeated_axum_request_takes_effect_once_on_each_database() -> Result<()> {
+    let f = Fixture::new("").await?;
     let (maria, lite) = (
         mariadb::database().await,
-        format!("sqlite://{}", g.folder.path().join("db").display()),
+        format!("sqlite://{}", f.folder.path().join("db").display()),
     );
     schema::create(&maria).await?;
     schema::create(&lite).await?;
-    let agent = g
+    let agent = f
         .agent()
-        .postgres("p", &g.url)
+        .postgres("p", &f.url)
         .mariadb("m", &maria)
         .sqlite("s", &lite)
         .require_transactions()
@@ -209,19 +209,19 @@ async fn in_axum_on_each_database() -> Result<()> {
         shop!(sqlx::Sqlite, agent.sqlite_pool("s")?),
     ] {
         client.repeats().await?;
-        client.races(&g).await?;
+        client.races(&f).await?;
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn in_grpc_web_the_last_frame_decides() -> Result<()> {
+async fn grpc_web_trailer_decides_whether_the_request_commits() -> Result<()> {
     const KIND: (&str, &str) = ("content-type", "application/grpc-web+proto");
-    let g = Fixture::new("").await?;
-    let agent = g.agent().postgres("db", &g.url).start().await?;
+    let f = Fixture::new("").await?;
+    let agent = f.agent().postgres("db", &f.url).start().await?;
     let answer = async |Extension(once): Extension<Once>, status: String| {
         let mut tx = once.transaction().await.expect("a connection");
-        hear(&mut *tx, &status).await.expect("written");
+        record(&mut *tx, &status).await.expect("written");
         (
             [KIND],
             [b"\x80\0\0\0\x0dgrpc-status:", status.as_bytes()].concat(),
@@ -238,7 +238,7 @@ async fn in_grpc_web_the_last_frame_decides() -> Result<()> {
             .send()
             .await?;
     }
-    assert_eq!(g.heard().await?, ["0"]);
+    assert_eq!(f.recorded().await?, ["0"]);
     Ok(())
 }
 
@@ -250,7 +250,7 @@ impl SagaStep for Echo {
     async fn run(&self, request: Request<StepCall>) -> Result<Response<StepResult>, Status> {
         let once: &Once = request.extensions().get().expect("the layer is there");
         let word = &request.get_ref().step;
-        hear(&mut *once.transaction().await.expect("a connection"), word)
+        record(&mut *once.transaction().await.expect("a connection"), word)
             .await
             .expect("written");
         match &**word {
@@ -263,9 +263,9 @@ impl SagaStep for Echo {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn in_tonic() -> Result<()> {
-    let g = Fixture::new("").await?;
-    let agent = g.agent().postgres("db", &g.url).start().await?;
+async fn repeated_tonic_request_takes_effect_once() -> Result<()> {
+    let f = Fixture::new("").await?;
+    let agent = f.agent().postgres("db", &f.url).start().await?;
     let service = IdempotencyLayer::new(agent.pool("db")?).layer(SagaStepServer::new(Echo));
     let address = serve(Routes::new(service).into_axum_router()).await?;
     let mut client = SagaStepClient::connect(format!("http://{address}")).await?;
@@ -291,6 +291,6 @@ async fn in_tonic() -> Result<()> {
             expected.map(Into::into)
         );
     }
-    assert_eq!(g.heard().await?, ["tea"]);
+    assert_eq!(f.recorded().await?, ["tea"]);
     Ok(())
 }

@@ -16,7 +16,7 @@ struct Stock;
 impl Stock {
     #[subscriber(topic = "placed", name = "stock")]
     async fn take(&self, tx: &mut FencedTransaction, what: Received<bool>) -> sqlx::Result<()> {
-        hear(tx, &what.body.to_string()).await
+        record(tx, &what.body.to_string()).await
     }
 }
 
@@ -36,19 +36,19 @@ async fn write(connection: &mut PgConnection, is_new: bool) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn messages_that_get_the_ids_of_lost_ones_are_sent() -> Result<()> {
-    let (g, (server, url)) = (Fixture::new("").await?, server().await?);
-    let agent = g.agent().postgres("db", &g.url);
+async fn new_messages_that_reuse_lost_row_ids_are_sent() -> Result<()> {
+    let (f, (server, url)) = (Fixture::new("").await?, server().await?);
+    let agent = f.agent().postgres("db", &f.url);
     let _agent = agent
         .subscriber("db", &Stock::take_subscriber(&Arc::new(Stock)))
         .start()
         .await?;
-    let _relay = g.command(&format!("relay {url}")).spawn()?;
+    let _relay = f.command(&format!("relay {url}")).spawn()?;
     let mut old = PgConnection::connect(&url).await?;
     let arrived = async |what: &str, count| {
         let all = async || {
-            let heard = g.heard().await.ok()?;
-            (heard.iter().filter(|one| *one == what).count() == count).then_some(())
+            let recorded = f.recorded().await.ok()?;
+            (recorded.iter().filter(|one| *one == what).count() == count).then_some(())
         };
         eventually(&format!("{count} times {what}"), SOON, all).await
     };
@@ -57,7 +57,7 @@ async fn messages_that_get_the_ids_of_lost_ones_are_sent() -> Result<()> {
     server.add_lagging_replica();
 
     // The relay reads the next messages, and waits for the coordinator.
-    let daemon = Pid::from_raw(g.daemon.pid().try_into()?).expect("a process");
+    let daemon = Pid::from_raw(f.daemon.pid().try_into()?).expect("a process");
     kill_process(daemon, Signal::STOP)?;
     let before: String = sqlx::query_scalar("SELECT now()::text")
         .fetch_one(&mut old)
@@ -83,11 +83,11 @@ async fn messages_that_get_the_ids_of_lost_ones_are_sent() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_branch_that_was_lost_before_its_commit_is_reported() -> Result<()> {
-    let (g, (server, url)) = (Fixture::new("").await?, server().await?);
-    let agent = g.agent().postgres("orders", &url).start().await?;
+    let (f, (server, url)) = (Fixture::new("").await?, server().await?);
+    let agent = f.agent().postgres("orders", &url).start().await?;
     let (pool, client) = (
         agent.pool("orders")?,
-        TransactionClient::connect(g.daemon.url()).await?,
+        TransactionClient::connect(f.daemon.url()).await?,
     );
     sqlx::raw_sql("CREATE TABLE orders (id serial PRIMARY KEY)")
         .execute(pool.plain())
@@ -102,7 +102,7 @@ async fn a_branch_that_was_lost_before_its_commit_is_reported() -> Result<()> {
         anyhow::Ok(global)
     };
     let counts = async |count: u32| {
-        let metrics = reqwest::get(g.daemon.url() + "/metrics")
+        let metrics = reqwest::get(f.daemon.url() + "/metrics")
             .await?
             .text()
             .await?;
@@ -115,7 +115,7 @@ async fn a_branch_that_was_lost_before_its_commit_is_reported() -> Result<()> {
     let commit = async |global: accede_tm_client::GlobalTransaction| {
         let show = format!("tx why {}", global.xid());
         order::end(&client, global, true, SOON).await?;
-        let over = async || g.accede(&show).await.ok()?.find("has committed");
+        let over = async || f.accede(&show).await.ok()?.find("has committed");
         eventually("it is over", SOON, over).await
     };
     commit(place().await?).await?;
@@ -127,10 +127,10 @@ async fn a_branch_that_was_lost_before_its_commit_is_reported() -> Result<()> {
     server.fail_over();
     // Its connections have just died, so the first order would fail, and a repeat cannot tell.
     agent.shutdown().await;
-    let _agent = g.agent().postgres("orders", &url).start().await?;
+    let _agent = f.agent().postgres("orders", &url).start().await?;
     commit(lost).await?;
     counts(1).await?;
-    let log = g.daemon.output();
+    let log = f.daemon.output();
     ensure!(
         log.lines()
             .any(|line| line.contains("no undo record") && line.contains(&xid)),

@@ -20,7 +20,7 @@ struct Cache;
 impl Cache {
     #[subscriber(topic = "avatar.changed", name = "cache")]
     async fn renew(&self, tx: &mut FencedTransaction, what: Received<String>) -> sqlx::Result<()> {
-        hear(tx, &what.body).await
+        record(tx, &what.body).await
     }
 }
 
@@ -30,19 +30,19 @@ fn changed(what: &str) -> Message {
         .key(what)
 }
 
-async fn cache(g: &Fixture) -> Result<RmAgent> {
-    Ok(g.agent()
-        .postgres("db", &g.url)
+async fn cache(f: &Fixture) -> Result<RmAgent> {
+    Ok(f.agent()
+        .postgres("db", &f.url)
         .subscriber("db", &Cache::renew_subscriber(&Arc::new(Cache)))
         .start()
         .await?)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_is_delivered_when_it_is_confirmed() -> Result<()> {
-    let g = Fixture::new("").await?;
-    let _cache = cache(&g).await?;
-    let agent = g
+async fn half_message_is_delivered_when_confirmed() -> Result<()> {
+    let f = Fixture::new("").await?;
+    let _cache = cache(&f).await?;
+    let agent = f
         .agent()
         .answers("avatars", async |_| Ok(Answer::DidNot))
         .start()
@@ -67,23 +67,24 @@ async fn one_is_delivered_when_it_is_confirmed() -> Result<()> {
     let slow = agent
         .prepare("avatars", changed("slow"), Duration::ZERO)
         .await?;
-    g.until_listed("", &["confirmation", "confirmation"])
+    f.until_listed("", &["confirmation", "confirmation"])
         .await?;
-    assert!(g.heard().await?.is_empty());
+    assert!(f.recorded().await?.is_empty());
     cancelled.cancel().await;
     for half in [confirmed, slow] {
         assert!(half.confirm().await);
-        g.until_listed("", &[]).await?;
+        f.until_listed("", &[]).await?;
     }
-    assert_eq!(g.heard().await?, ["confirmed", "slow"]);
+    assert_eq!(f.recorded().await?, ["confirmed", "slow"]);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_process_is_asked_after_a_crash_and_what_it_cannot_answer_is_kept() -> Result<()> {
-    let g = Fixture::new("").await?;
-    let _cache = cache(&g).await?;
-    let first = g
+async fn another_process_answers_check_backs_after_a_crash_and_failed_ones_get_stuck() -> Result<()>
+{
+    let f = Fixture::new("").await?;
+    let _cache = cache(&f).await?;
+    let first = f
         .agent()
         .answers("avatars", async |_| Ok(Answer::StillRunning))
         .start()
@@ -96,8 +97,8 @@ async fn another_process_is_asked_after_a_crash_and_what_it_cannot_answer_is_kep
         );
     }
     drop(first);
-    let g = g.crash().await?;
-    let ids = g.until_listed("--stuck", &["agent"; 3]).await?;
+    let f = f.crash().await?;
+    let ids = f.until_listed("--stuck", &["agent"; 3]).await?;
     let asked = AtomicUsize::new(0);
     let answer = move |question: Question| {
         std::future::ready(match question.key.as_deref() {
@@ -108,12 +109,12 @@ async fn another_process_is_asked_after_a_crash_and_what_it_cannot_answer_is_kep
             _ => Ok(Answer::Happened),
         })
     };
-    let _second = g.agent().answers("avatars", answer).start().await?;
-    g.until_listed("", &["person"]).await?;
-    g.says(&format!("message why {}", ids[2]), "half message")
+    let _second = f.agent().answers("avatars", answer).start().await?;
+    f.until_listed("", &["person"]).await?;
+    f.says(&format!("message why {}", ids[2]), "half message")
         .await?;
-    g.accede(&format!("message retry {}", ids[2])).await?;
-    g.until_listed("", &[]).await?;
-    assert_eq!(g.heard().await?, ["stored", "unknown"]);
+    f.accede(&format!("message retry {}", ids[2])).await?;
+    f.until_listed("", &[]).await?;
+    assert_eq!(f.recorded().await?, ["stored", "unknown"]);
     Ok(())
 }

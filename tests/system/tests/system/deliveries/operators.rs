@@ -15,7 +15,7 @@ use super::*;
 
 #[derive(Default)]
 struct Shop {
-    is_mended: AtomicBool,
+    is_fixed: AtomicBool,
 }
 
 impl Shop {
@@ -25,15 +25,15 @@ impl Shop {
         tx: &mut FencedTransaction,
         order: Received<i64>,
     ) -> Result<(), HandlerError> {
-        if order.body < 0 && !self.is_mended.load(Ordering::SeqCst) {
+        if order.body < 0 && !self.is_fixed.load(Ordering::SeqCst) {
             return Err(HandlerError::definite("sold out"));
         }
-        Ok(hear(tx, &order.body.to_string()).await?)
+        Ok(record(tx, &order.body.to_string()).await?)
     }
 
     #[subscriber(topic = "placed.undeliverable", name = "orders")]
     async fn cancel(&self, tx: &mut FencedTransaction, order: Received<i64>) -> sqlx::Result<()> {
-        hear(
+        record(
             tx,
             &format!("{} is {}", order.body, order.headers["dropped-because"]),
         )
@@ -43,51 +43,51 @@ impl Shop {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stuck_message_is_explained_and_retried_or_dropped() -> Result<()> {
-    let (g, shop) = (Fixture::new("").await?, Arc::new(Shop::default()));
-    let agent = g
+    let (f, shop) = (Fixture::new("").await?, Arc::new(Shop::default()));
+    let agent = f
         .agent()
-        .postgres("db", &g.url)
+        .postgres("db", &f.url)
         .subscriber("db", &Shop::take_subscriber(&shop));
     let _agent = agent
         .subscriber("db", &Shop::cancel_subscriber(&shop))
         .start()
         .await?;
     for (key, body) in [("b", "4"), ("a", "-1"), ("a", "-2"), ("a", "3")] {
-        g.write("placed", key, body.as_bytes()).await?;
+        f.write("placed", key, body.as_bytes()).await?;
     }
-    let ids = g
+    let ids = f
         .until_listed("", &["person", "earlier_of_key", "earlier_of_key"])
         .await?;
-    g.says(
+    f.says(
         &format!("message why {}", ids[0].to_uppercase()),
         "sold out",
     )
     .await?;
-    g.says(&format!("message why {}", ids[2]), &ids[0]).await?;
-    g.says(&format!("message show {}", ids[1]), "body       -2")
+    f.says(&format!("message why {}", ids[2]), &ids[0]).await?;
+    f.says(&format!("message show {}", ids[1]), "body       -2")
         .await?;
-    g.says(&format!("message show URL {}", ids[1]), "omit the URL")
+    f.says(&format!("message show URL {}", ids[1]), "omit the URL")
         .await?;
-    g.says(&format!("message retry {}", ids[1]), "is not stuck")
+    f.says(&format!("message retry {}", ids[1]), "is not stuck")
         .await?;
-    g.says("message why something", "not a message id").await?;
-    g.says("message list --key b", "No matching message")
+    f.says("message why something", "not a message id").await?;
+    f.says("message list --key b", "No matching message")
         .await?;
-    g.says("message list --limit 1", "More messages match")
+    f.says("message list --limit 1", "More messages match")
         .await?;
-    g.accede(&format!(
+    f.accede(&format!(
         "message drop {} --compensate --by ann --reason gone",
         ids[0]
     ))
     .await?;
-    g.until_listed("", &["person", "earlier_of_key"]).await?;
+    f.until_listed("", &["person", "earlier_of_key"]).await?;
     // A relay that was killed sends it again.
     let again = "INSERT INTO accede_outbox (message_id, topic, ordering_key, body) \
                  VALUES ($1::uuid, 'placed', 'a', '-2')";
-    sqlx::query(again).bind(&ids[1]).execute(&g.pool).await?;
-    g.until_listed("", &["person", "earlier_of_key", "earlier_of_key"])
+    sqlx::query(again).bind(&ids[1]).execute(&f.pool).await?;
+    f.until_listed("", &["person", "earlier_of_key", "earlier_of_key"])
         .await?;
-    g.says(
+    f.says(
         &format!(
             "message drop {} --compensate --by ann --reason gone",
             ids[1]
@@ -95,44 +95,44 @@ async fn a_stuck_message_is_explained_and_retried_or_dropped() -> Result<()> {
         "sent twice",
     )
     .await?;
-    shop.is_mended.store(true, Ordering::SeqCst);
-    g.accede(&format!("message retry {}", ids[1])).await?;
-    g.until_listed("", &[]).await?;
-    assert_eq!(g.heard().await?, ["4", "-1 is gone", "-2", "3"]);
+    shop.is_fixed.store(true, Ordering::SeqCst);
+    f.accede(&format!("message retry {}", ids[1])).await?;
+    f.until_listed("", &[]).await?;
+    assert_eq!(f.recorded().await?, ["4", "-1 is gone", "-2", "3"]);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_cannot_be_sent_holds_its_key_and_shows_in_the_metrics() -> Result<()> {
-    let g = Fixture::new("").await?;
+async fn unsendable_message_blocks_its_key_and_shows_in_the_metrics() -> Result<()> {
+    let f = Fixture::new("").await?;
     // More than a request to the coordinator can hold.
     let large = vec![b'1'; 20 << 20];
-    g.write("placed", "a", &large).await.expect_err("refused");
+    f.write("placed", "a", &large).await.expect_err("refused");
     // As in a table of an older version.
     let older =
         "ALTER TABLE accede_outbox DROP CONSTRAINT accede_outbox_body_has_at_most_65536_bytes";
-    sqlx::query(older).execute(&g.pool).await?;
-    g.write("placed", "a", &large).await?;
+    sqlx::query(older).execute(&f.pool).await?;
+    f.write("placed", "a", &large).await?;
     for (topic, key, body) in [
         ("placed", "a", b"2"),
         ("plcaed", "a", b"3"),
         ("placed", "b", b"4"),
     ] {
-        g.write(topic, key, body).await?;
+        f.write(topic, key, body).await?;
     }
-    let _agent = g
+    let _agent = f
         .agent()
-        .postgres("db", &g.url)
+        .postgres("db", &f.url)
         .subscriber("db", &Shop::take_subscriber(&Arc::default()))
         .start()
         .await?;
-    let ids = g
+    let ids = f
         .until_listed("URL", &["person", "earlier_of_key", "relay"])
         .await?;
-    g.says(&format!("message why URL {}", ids[0]), "20971520 bytes")
+    f.says(&format!("message why URL {}", ids[0]), "20971520 bytes")
         .await?;
     let shown = async || {
-        let metrics = reqwest::get(g.daemon.url() + "/metrics")
+        let metrics = reqwest::get(f.daemon.url() + "/metrics")
             .await
             .ok()?
             .text()
@@ -144,18 +144,18 @@ async fn what_cannot_be_sent_holds_its_key_and_shows_in_the_metrics() -> Result<
         shown().await?.then_some(())
     })
     .await?;
-    g.says(
+    f.says(
         "message drop URL --key a --yes --by ann --reason wrong",
         "Dropped 1 stuck message",
     )
     .await?;
-    g.accede(&format!(
+    f.accede(&format!(
         "message drop URL {} --by ann --reason wrong",
         ids[2]
     ))
     .await?;
     eventually("they are gone", SOON, async || {
-        (!shown().await? && g.heard().await.ok()? == ["4", "2"]).then_some(())
+        (!shown().await? && f.recorded().await.ok()? == ["4", "2"]).then_some(())
     })
     .await
 }

@@ -10,8 +10,8 @@ use axum::http::StatusCode;
 use super::{receiver::Receiver, *};
 
 async fn subscribed(receiver: &Receiver, settings: &str) -> Result<(Fixture, Child)> {
-    let g = Fixture::new(&receiver.url).await?;
-    g.accede(
+    let f = Fixture::new(&receiver.url).await?;
+    f.accede(
         format!(
             "subscription add placed mail --url {} {settings}",
             receiver.url
@@ -19,12 +19,12 @@ async fn subscribed(receiver: &Receiver, settings: &str) -> Result<(Fixture, Chi
         .trim(),
     )
     .await?;
-    let relay = g.relay()?;
-    Ok((g, relay))
+    let relay = f.relay()?;
+    Ok((f, relay))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_outage_uses_up_no_attempts_and_poison_does() -> Result<()> {
+async fn outage_uses_no_attempts_but_a_poison_message_does() -> Result<()> {
     let is_down = Arc::new(AtomicBool::new(true));
     let down = Arc::clone(&is_down);
     let receiver = Receiver::start(
@@ -34,10 +34,10 @@ async fn an_outage_uses_up_no_attempts_and_poison_does() -> Result<()> {
         },
     );
     let receiver = receiver.await?;
-    let (g, _relay) = subscribed(&receiver, "--attempts 2").await?;
-    g.write("placed", "poison", b"").await?;
+    let (f, _relay) = subscribed(&receiver, "--attempts 2").await?;
+    f.write("placed", "poison", b"").await?;
     for number in 0..30 {
-        g.write(
+        f.write(
             "placed",
             &(number % 5).to_string(),
             number.to_string().as_bytes(),
@@ -46,11 +46,11 @@ async fn an_outage_uses_up_no_attempts_and_poison_does() -> Result<()> {
     }
     // Twice the budget of each key's first message.
     receiver.until(false, 6 * 4).await?;
-    let g = g.crash().await?;
-    g.says("subscription list", "No message is getting through to mail")
+    let f = f.crash().await?;
+    f.says("subscription list", "No message is getting through to mail")
         .await?;
-    g.says("subscription set mail", "2 attempts").await?;
-    g.until_listed("--stuck", &[]).await?;
+    f.says("subscription set mail", "2 attempts").await?;
+    f.until_listed("--stuck", &[]).await?;
     is_down.store(false, SeqCst);
 
     let delivered = receiver.until(true, 30).await?;
@@ -63,7 +63,7 @@ async fn an_outage_uses_up_no_attempts_and_poison_does() -> Result<()> {
             .collect::<Result<_, _>>()?;
         assert_eq!(bodies, (key..30).step_by(5).collect::<Vec<_>>());
     }
-    g.until_listed("", &["person"]).await.map(drop)
+    f.until_listed("", &["person"]).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -74,10 +74,10 @@ async fn throttled_and_hanging_messages_hold_back_only_their_keys() -> Result<()
         _ => Some((StatusCode::OK, [("retry-after", "0")])),
     });
     let receiver = receiver.await?;
-    let (g, _relay) = subscribed(&receiver, "--timeout 10min").await?;
+    let (f, _relay) = subscribed(&receiver, "--timeout 10min").await?;
     for (body, count) in [("throttled", 10), ("hangs", 10), ("fine", 20)] {
         for number in 0..count {
-            g.write("placed", &format!("{body}{number}"), body.as_bytes())
+            f.write("placed", &format!("{body}{number}"), body.as_bytes())
                 .await?;
         }
     }
@@ -87,16 +87,16 @@ async fn throttled_and_hanging_messages_hold_back_only_their_keys() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_url_ends_the_wait_that_the_old_one_asked_for() -> Result<()> {
+async fn changing_the_url_cancels_a_retry_after_delay() -> Result<()> {
     let receiver = Receiver::start(|call| match call.uri.path() {
         "/new" => Some((StatusCode::OK, [("retry-after", "0")])),
         _ => Some((StatusCode::TOO_MANY_REQUESTS, [("retry-after", "600")])),
     });
     let receiver = receiver.await?;
-    let (g, _relay) = subscribed(&receiver, "").await?;
-    g.write("placed", "a", b"").await?;
+    let (f, _relay) = subscribed(&receiver, "").await?;
+    f.write("placed", "a", b"").await?;
     receiver.until(false, 1).await?;
-    g.accede(&format!(
+    f.accede(&format!(
         "subscription add placed mail --url {}/new",
         receiver.url
     ))
@@ -111,26 +111,26 @@ async fn a_new_url_ends_the_wait_that_the_old_one_asked_for() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lone_message_that_times_out_can_be_dropped() -> Result<()> {
     let receiver = Receiver::start(|call| (call.body != "hangs").then_some(StatusCode::OK)).await?;
-    let (g, _relay) = subscribed(&receiver, "--concurrency 1 --timeout 50ms").await?;
-    g.write("placed", "a", b"hangs").await?;
+    let (f, _relay) = subscribed(&receiver, "--concurrency 1 --timeout 50ms").await?;
+    f.write("placed", "a", b"hangs").await?;
     let id = receiver.until(false, 2).await?[0]
         .header("ce-id")
         .to_owned();
-    g.says(&format!("message why {id}"), "did not respond within 50ms")
+    f.says(&format!("message why {id}"), "did not respond within 50ms")
         .await?;
-    g.write("placed", "a", b"next").await?;
-    g.accede(&format!("message drop {id} --by ann --reason malformed"))
+    f.write("placed", "a", b"next").await?;
+    f.accede(&format!("message drop {id} --by ann --reason malformed"))
         .await?;
     receiver.until(true, 1).await?;
-    g.says(
+    f.says(
         "subscription set mail --timeout 0 --concurrency 0",
         "the default settings",
     )
     .await?;
-    g.says("subscription set mail --attempts 1", "expected 2 to")
+    f.says("subscription set mail --attempts 1", "expected 2 to")
         .await?;
-    g.says("subscription set post --attempts 2", "post").await?;
-    g.says(
+    f.says("subscription set post --attempts 2", "post").await?;
+    f.says(
         &format!("subscription add placed.* all --url {}", receiver.url),
         "no wildcards",
     )
@@ -139,44 +139,44 @@ async fn a_lone_message_that_times_out_can_be_dropped() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stuck_messages_are_retried_and_dropped_by_filter() -> Result<()> {
-    let is_mended = Arc::new(AtomicBool::new(false));
-    let mended = Arc::clone(&is_mended);
+    let is_fixed = Arc::new(AtomicBool::new(false));
+    let fixed = Arc::clone(&is_fixed);
     let receiver = Receiver::start(move |_| {
-        Some(if mended.load(SeqCst) {
+        Some(if fixed.load(SeqCst) {
             StatusCode::OK
         } else {
             StatusCode::GONE
         })
     });
     let receiver = receiver.await?;
-    let (g, _relay) = subscribed(&receiver, "").await?;
+    let (f, _relay) = subscribed(&receiver, "").await?;
     for key in ["a", "b", "<c>", "d", "e"] {
-        g.write("placed", key, key.as_bytes()).await?;
+        f.write("placed", key, key.as_bytes()).await?;
     }
-    g.until_listed("", &["person"; 5]).await?;
-    is_mended.store(true, SeqCst);
-    g.says("message retry", "either a message id, or a filter")
+    f.until_listed("", &["person"; 5]).await?;
+    is_fixed.store(true, SeqCst);
+    f.says("message retry", "either a message id, or a filter")
         .await?;
-    g.says("message retry --stuck", "not confirmed").await?;
-    g.says(
+    f.says("message retry --stuck", "not confirmed").await?;
+    f.says(
         "message retry --topic other --yes",
         "No stuck message matches",
     )
     .await?;
-    g.says(
+    f.says(
         "message drop --stuck --compensate --by ann --reason no",
         "needs a message id",
     )
     .await?;
-    g.says(
+    f.says(
         "message drop --key a --yes --by ann --reason test",
         "Dropped 1 stuck message",
     )
     .await?;
 
     let address = "/console/message-repairs";
-    ensure!(g.page("/console/messages").await?.contains(address));
-    let question = g.page(&format!("{address}?verb=drop&key=%3Cc%3E")).await?;
+    ensure!(f.page("/console/messages").await?.contains(address));
+    let question = f.page(&format!("{address}?verb=drop&key=%3Cc%3E")).await?;
     ensure!(
         question.contains("Confirm: drop 1 message") && !question.contains("<c>"),
         "{question}"
@@ -199,7 +199,7 @@ async fn stuck_messages_are_retried_and_dropped_by_filter() -> Result<()> {
             "verb=drop&key={key}&through={through}&fingerprint={fingerprint}&by=ann&reason=test"
         );
         let answer = reqwest::Client::new()
-            .post(g.daemon.url() + address)
+            .post(f.daemon.url() + address)
             .body(form)
             .send()
             .await?;
@@ -207,12 +207,12 @@ async fn stuck_messages_are_retried_and_dropped_by_filter() -> Result<()> {
         ensure!(answer.contains(expected), "{answer}");
     }
 
-    g.says(
+    f.says(
         "message retry --subscription mail --yes --json",
         "\"messages\":3",
     )
     .await?;
-    g.until_listed("", &[]).await?;
+    f.until_listed("", &[]).await?;
     let mut bodies: Vec<_> = receiver
         .until(true, 3)
         .await?

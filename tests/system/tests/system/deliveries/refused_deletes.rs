@@ -143,24 +143,24 @@ const CASES: [Case; 8] = [
     },
 ];
 
-async fn run(g: &Fixture, receiver: &Receiver, number: usize, case: &Case) -> Result<()> {
+async fn run(f: &Fixture, receiver: &Receiver, number: usize, case: &Case) -> Result<()> {
     let topic = format!("case{number}");
     let url = match case.database {
         "postgres" => postgres::database().await,
         "mariadb" => mariadb::database().await,
-        _ => format!("sqlite://{}/{topic}.db", g.folder.path().display()),
+        _ => format!("sqlite://{}/{topic}.db", f.folder.path().display()),
     };
     schema::create(&url).await?;
     let (name, as_user) = user(&url).await?;
     let at = &receiver.url;
-    g.accede(&format!(
+    f.accede(&format!(
         "subscription add {topic} {topic} --url {at}/{topic}"
     ))
     .await?;
     write(&url, &topic, "first").await?;
     execute(&url, &case.cause.replace("{user}", &name)).await?;
 
-    let mut relay = g.command(&format!("relay {as_user} --name db-{topic}"));
+    let mut relay = f.command(&format!("relay {as_user} --name db-{topic}"));
     let ended = timeout(SOON, relay.output()).await.context(case.cause)??;
     let log = String::from_utf8(ended.stderr)?;
     let error = log.lines().last().unwrap_or_default();
@@ -187,36 +187,36 @@ async fn run(g: &Fixture, receiver: &Receiver, number: usize, case: &Case) -> Re
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_command_exits_with_the_remedy() -> Result<()> {
+async fn relay_command_exits_with_an_error_that_names_the_fix() -> Result<()> {
     let receiver = Receiver::start(|_| Some(StatusCode::OK)).await?;
-    let g = Fixture::new(&receiver.url).await?;
+    let f = Fixture::new(&receiver.url).await?;
     let cases = CASES.iter().enumerate();
-    try_join_all(cases.map(|(number, case)| run(&g, &receiver, number, case))).await?;
+    try_join_all(cases.map(|(number, case)| run(&f, &receiver, number, case))).await?;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_that_loses_the_privilege_stops_only_its_relay_and_resumes() -> Result<()> {
     let receiver = Receiver::start(|_| Some(StatusCode::OK)).await?;
-    let g = Fixture::new(&receiver.url).await?;
-    g.accede(&format!("subscription add t s --url {}/t", receiver.url))
+    let f = Fixture::new(&receiver.url).await?;
+    f.accede(&format!("subscription add t s --url {}/t", receiver.url))
         .await?;
-    let (name, as_user) = user(&g.url).await?;
-    let agent = g.agent().postgres("db", &as_user).start().await?;
-    write(&g.url, "t", "first").await?;
-    g.until_listed("URL", &[]).await?;
+    let (name, as_user) = user(&f.url).await?;
+    let agent = f.agent().postgres("db", &as_user).start().await?;
+    write(&f.url, "t", "first").await?;
+    f.until_listed("URL", &[]).await?;
 
     execute(
-        &g.url,
+        &f.url,
         &format!("REVOKE DELETE ON accede_outbox FROM {name}"),
     )
     .await?;
-    write(&g.url, "t", "second").await?;
+    write(&f.url, "t", "second").await?;
     let reason = eventually("it stops", SOON, async || agent.relay_stopped("db")).await?;
     ensure!(agent.status().is_ready());
-    write(&g.url, "t", "last").await?;
+    write(&f.url, "t", "last").await?;
 
-    execute(&g.url, reason.split('`').nth(1).context("a GRANT")?).await?;
+    execute(&f.url, reason.split('`').nth(1).context("a GRANT")?).await?;
     assert_eq!(
         bodies_until_last(&receiver, "t").await?,
         ["first", "second", "last"]

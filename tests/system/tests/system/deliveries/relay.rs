@@ -53,17 +53,17 @@ async fn silencing(url: &str, silenced: Arc<AtomicU32>) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_silent_connection_is_given_up_and_shows_in_the_probe() -> Result<()> {
+async fn unresponsive_connection_times_out_and_fails_the_readiness_probe() -> Result<()> {
     let receiver = Receiver::start(|_| Some(StatusCode::OK)).await?;
-    let g = Fixture::new(&receiver.url).await?;
-    g.accede(&format!(
+    let f = Fixture::new(&receiver.url).await?;
+    f.accede(&format!(
         "subscription add placed mail --url {}",
         receiver.url
     ))
     .await?;
     let (silenced, port) = (Arc::new(AtomicU32::new(0)), free_port());
-    let url = silencing(&g.url, Arc::clone(&silenced)).await?;
-    let _relay = g
+    let url = silencing(&f.url, Arc::clone(&silenced)).await?;
+    let _relay = f
         .command(&format!(
             "relay {url}?sslmode=disable --http-listen 127.0.0.1:{port}"
         ))
@@ -80,11 +80,11 @@ async fn a_silent_connection_is_given_up_and_shows_in_the_probe() -> Result<()> 
         (silenced.load(SeqCst) == 0).then_some(())
     })
     .await?;
-    g.write("placed", "a", b"1").await?;
+    f.write("placed", "a", b"1").await?;
     eventually("it gives up", SOON, || probe(503, "did not respond")).await?;
     receiver.until(true, 1).await?;
     eventually("it is ready again", SOON, || probe(200, "ready")).await?;
-    g.daemon.kill()?;
+    f.daemon.kill()?;
     eventually("it needs the coordinator", SOON, || {
         probe(503, "coordinator")
     })
@@ -92,34 +92,34 @@ async fn a_silent_connection_is_given_up_and_shows_in_the_probe() -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_leader_notices_that_a_relay_is_gone() -> Result<()> {
+async fn dead_relay_is_reported_even_after_a_coordinator_restart() -> Result<()> {
     const SERIES: &str = "accede_outbox_relay_silent_seconds{database=\"db\"} ";
-    async fn silence(g: &Fixture) -> Option<f64> {
-        let metrics = g.page("/metrics").await.ok()?;
+    async fn silence(f: &Fixture) -> Option<f64> {
+        let metrics = f.page("/metrics").await.ok()?;
         metrics.split(SERIES).nth(1)?.lines().next()?.parse().ok()
     }
-    let g = Fixture::new("").await?;
-    let mut relay = g.relay()?;
-    eventually("the relay has reported", SOON, || silence(&g)).await?;
+    let f = Fixture::new("").await?;
+    let mut relay = f.relay()?;
+    eventually("the relay has reported", SOON, || silence(&f)).await?;
     relay.kill().await?;
-    let g = g.crash().await?;
+    let f = f.crash().await?;
     // Longer than between two reports.
     eventually("it is missed", SOON, async || {
-        silence(&g).await.filter(|seconds| *seconds > 7.0)
+        silence(&f).await.filter(|seconds| *seconds > 7.0)
     })
     .await?;
-    let mut relay = g.relay()?;
+    let mut relay = f.relay()?;
     eventually("it is back", SOON, async || {
-        silence(&g).await.filter(|seconds| *seconds < 5.0)
+        silence(&f).await.filter(|seconds| *seconds < 5.0)
     })
     .await?;
     relay.kill().await?;
     let forget = async || {
-        g.accede("resource forget db --by ann --reason retired")
+        f.accede("resource forget db --by ann --reason retired")
             .await
             .ok()
     };
     eventually("the name is free", SOON, forget).await?;
-    assert_eq!(silence(&g).await, None);
+    assert_eq!(silence(&f).await, None);
     Ok(())
 }

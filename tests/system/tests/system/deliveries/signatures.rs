@@ -29,22 +29,22 @@ impl Fixture {
     }
 
     pub(super) async fn signing(url: &str) -> Result<Self> {
-        let g = Self::new(url).await?;
-        g.write_credentials(&[OLD])?;
-        g.crash().await
+        let f = Self::new(url).await?;
+        f.write_credentials(&[OLD])?;
+        f.crash().await
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn messages_and_steps_are_signed_and_secrets_rotate_without_a_restart() -> Result<()> {
     let receiver = Receiver::start(|_| Some(StatusCode::NO_CONTENT)).await?;
-    let g = Fixture::signing(&receiver.url).await?;
-    g.accede(&format!(
+    let f = Fixture::signing(&receiver.url).await?;
+    f.accede(&format!(
         "subscription add placed mail --url {}",
         receiver.url
     ))
     .await?;
-    let _relay = g.relay()?;
+    let _relay = f.relay()?;
     // The statement of the guide.
     let json = r#"{"path": "C:\\tmp", "say": "\"ü\"\n"}"#;
     let insert = "INSERT INTO accede_outbox (topic, ordering_key, headers, body) \
@@ -53,7 +53,7 @@ async fn messages_and_steps_are_signed_and_secrets_rotate_without_a_restart() ->
         .bind("placed")
         .bind("17")
         .bind(r#"{"content-type": "application/json"}"#);
-    insert.bind(json).execute(&g.pool).await?;
+    insert.bind(json).execute(&f.pool).await?;
     let message = receiver.until(true, 1).await?.remove(0);
     assert_eq!(
         (&*message.body, message.header("webhook-id")),
@@ -62,25 +62,25 @@ async fn messages_and_steps_are_signed_and_secrets_rotate_without_a_restart() ->
     assert_eq!(message.header("authorization"), "Bearer hidden-token");
     assert!(is_signed(&message, OLD) && !is_signed(&message, NEW));
 
-    g.write_credentials(&["whsec_hidden"])?;
-    let warned = async || g.accede("status").await.ok()?.find("24 to 64 bytes");
+    f.write_credentials(&["whsec_hidden"])?;
+    let warned = async || f.accede("status").await.ok()?.find("24 to 64 bytes");
     eventually("the mistake is reported", SOON, warned).await?;
-    g.write_credentials(&[NEW, OLD])?;
-    let reloaded = async || g.daemon.output().find("reloaded");
+    f.write_credentials(&[NEW, OLD])?;
+    let reloaded = async || f.daemon.output().find("reloaded");
     eventually("the file is reloaded", SOON, reloaded).await?;
-    let client = TransactionClient::connect(g.daemon.url()).await?;
+    let client = TransactionClient::connect(f.daemon.url()).await?;
     let saga =
         Saga::builder("trip").step(Step::callback("flight", format!("{}/book", receiver.url)));
     saga.build()?.run(&client).await?;
     let step = receiver.until(true, 2).await?.remove(1);
     assert_eq!(step.header("webhook-id"), step.header("idempotency-key"));
     assert!(is_signed(&step, OLD) && is_signed(&step, NEW));
-    assert!(!g.daemon.output().contains("hidden"));
+    assert!(!f.daemon.output().contains("hidden"));
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn secrets_and_queries_are_shown_nowhere() -> Result<()> {
+async fn secrets_and_url_queries_appear_in_no_output() -> Result<()> {
     let echo = |call: &Call| {
         Some((
             StatusCode::GONE,
@@ -88,9 +88,9 @@ async fn secrets_and_queries_are_shown_nowhere() -> Result<()> {
         ))
     };
     let receiver = Receiver::start(echo).await?;
-    let g = Fixture::signing(&receiver.url).await?;
+    let f = Fixture::signing(&receiver.url).await?;
     let url = format!("{}/events?token=hidden-query", receiver.url);
-    let mut shown = g
+    let mut shown = f
         .accede(&format!("subscription add placed mail --url {url}"))
         .await?;
     for wrong in [
@@ -98,15 +98,15 @@ async fn secrets_and_queries_are_shown_nowhere() -> Result<()> {
         "http://ann:hidden@other/",
         "other?hidden",
     ] {
-        let refused = g
+        let refused = f
             .accede(&format!("subscription add placed mail --url {wrong}"))
             .await;
         shown += &refused.expect_err("not allowed").to_string();
     }
-    let _relay = g.relay()?;
-    g.write("placed", "a", b"1").await?;
-    let id = g.until_listed("", &["person"]).await?.remove(0);
-    let client = TransactionClient::connect(g.daemon.url()).await?;
+    let _relay = f.relay()?;
+    f.write("placed", "a", b"1").await?;
+    let id = f.until_listed("", &["person"]).await?.remove(0);
+    let client = TransactionClient::connect(f.daemon.url()).await?;
     let saga = Saga::builder("trip")
         .step(Step::callback("flight", url))
         .build()?;
@@ -116,7 +116,7 @@ async fn secrets_and_queries_are_shown_nowhere() -> Result<()> {
         Some("token=hidden-query")
     );
 
-    let all: Value = serde_json::from_str(&g.accede("tx list --json").await?)?;
+    let all: Value = serde_json::from_str(&f.accede("tx list --json").await?)?;
     let xids = all["transactions"]
         .as_array()
         .context("a list")?
@@ -124,9 +124,9 @@ async fn secrets_and_queries_are_shown_nowhere() -> Result<()> {
         .filter_map(|one| one["xid"].as_str());
     assert_eq!(xids.clone().count(), 2);
     for xid in xids {
-        shown += &g.accede(&format!("tx show {xid} --json")).await?;
-        shown += &g.accede(&format!("tx why {xid}")).await?;
-        shown += &g.page(&format!("/console/tx/{xid}")).await?;
+        shown += &f.accede(&format!("tx show {xid} --json")).await?;
+        shown += &f.accede(&format!("tx why {xid}")).await?;
+        shown += &f.page(&format!("/console/tx/{xid}")).await?;
     }
     for words in [
         "subscription list --json",
@@ -134,7 +134,7 @@ async fn secrets_and_queries_are_shown_nowhere() -> Result<()> {
         "status",
         &format!("message why {id}"),
     ] {
-        shown += &g.accede(words).await?;
+        shown += &f.accede(words).await?;
     }
     for path in [
         "/console/messages",
@@ -142,9 +142,9 @@ async fn secrets_and_queries_are_shown_nowhere() -> Result<()> {
         "/console/tx",
         "/metrics",
     ] {
-        shown += &g.page(path).await?;
+        shown += &f.page(path).await?;
     }
-    shown += &g.daemon.output();
+    shown += &f.daemon.output();
     assert!(shown.contains("no /events?token=… for Bearer …"), "{shown}");
     for secret in ["hidden-", "=hidden", ":hidden@", "?hidden", &OLD[6..]] {
         assert!(

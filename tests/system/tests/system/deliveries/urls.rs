@@ -51,20 +51,20 @@ async fn delivers_in_order(scheme: &str) -> Result<()> {
     };
     let address = serve(routes.route("/", post(by_http))).await?;
     let url = format!("{scheme}://{address}");
-    let g = Fixture::new(&url).await?;
-    g.says(
+    let f = Fixture::new(&url).await?;
+    f.says(
         &format!("subscription add placed mail --url https://{address}"),
         "saga_callbacks",
     )
     .await?;
-    g.accede(&format!("subscription add placed mail --url {url}"))
+    f.accede(&format!("subscription add placed mail --url {url}"))
         .await?;
-    let g = g.crash().await?;
-    g.says("subscription list", &url).await?;
+    let f = f.crash().await?;
+    f.says("subscription list", &url).await?;
     for body in [1, 2, 3] {
-        g.write("placed", "Zoë\r\n", &[body, 0xff]).await?;
+        f.write("placed", "Zoë\r\n", &[body, 0xff]).await?;
     }
-    let _relay = g.relay()?;
+    let _relay = f.relay()?;
     let mut expect = async |body: u8, status| {
         let (headers, found, answer) = tokio::time::timeout(SOON, called.recv())
             .await?
@@ -80,18 +80,18 @@ async fn delivers_in_order(scheme: &str) -> Result<()> {
         assert_eq!(expect(1, status).await?, first);
     }
     let second = expect(2, 410).await?;
-    g.until_listed("", &["person", "earlier_of_key"]).await?;
-    g.says(&format!("message show {second}"), "02ff").await?;
-    g.says(
+    f.until_listed("", &["person", "earlier_of_key"]).await?;
+    f.says(&format!("message show {second}"), "02ff").await?;
+    f.says(
         &format!("message drop {second} --compensate --by ann --reason gone"),
         "placed.undeliverable",
     )
     .await?;
-    g.accede(&format!("message drop {second} --by ann --reason gone"))
+    f.accede(&format!("message drop {second} --by ann --reason gone"))
         .await?;
     expect(3, 204).await?;
-    g.until_listed("", &[]).await?;
-    g.says(
+    f.until_listed("", &[]).await?;
+    f.says(
         "subscription remove mail --by ann --reason done",
         "No messages were waiting",
     )
@@ -99,11 +99,11 @@ async fn delivers_in_order(scheme: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn by_http() -> Result<()> {
+async fn messages_are_delivered_in_order_over_http() -> Result<()> {
     delivers_in_order("http").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn by_grpc() -> Result<()> {
+async fn messages_are_delivered_in_order_over_grpc() -> Result<()> {
     delivers_in_order("grpc").await
 }

@@ -127,8 +127,8 @@ impl Serving {
 }
 
 /// Serves until the standard input ends, if this process was started for that.
-pub(crate) fn run_if_asked() {
-    let Some(words) = service::asked() else {
+pub(crate) fn run_if_service() {
+    let Some(words) = service::arguments() else {
         return;
     };
     let [coordinator, database] = &words[..] else {

@@ -22,7 +22,7 @@ pub(crate) const ORDERS: &str = "
     INSERT INTO customers SELECT n, 0 FROM generate_series(0, 7) n";
 
 /// What a subscription has heard of each customer.
-pub(crate) const HEARD: &str = "
+pub(crate) const RECEIVED: &str = "
     CREATE TABLE heard (customer bigint PRIMARY KEY, version bigint NOT NULL);
     INSERT INTO heard VALUES (0, 0), (1, 0), (2, 0), (3, 0), (4, 0), (5, 0), (6, 0), (7, 0)";
 
@@ -119,8 +119,8 @@ async fn place(orders: AtPool, customer: i64) -> Result<(), sqlx::Error> {
 }
 
 /// Serves until the standard input ends, if this process was started for that.
-pub(crate) fn run_if_asked() {
-    let Some(words) = service::asked() else {
+pub(crate) fn run_if_service() {
+    let Some(words) = service::arguments() else {
         return;
     };
     let [coordinator, orders, stock, mails] = &words[..] else {

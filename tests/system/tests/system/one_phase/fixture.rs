@@ -6,7 +6,7 @@ use sqlx::Row as _;
 use crate::one_phase::{mariadb_server, postgres_server};
 
 /// A pool on a database.
-pub(crate) trait Fixture: Clone + Send + Sync + 'static {
+pub(crate) trait TestDatabase: Clone + Send + Sync + 'static {
     /// An empty database; its URL.
     fn database() -> impl Future<Output = String> + Send;
     /// Has the agent serve it.
@@ -30,7 +30,7 @@ pub(crate) trait Fixture: Clone + Send + Sync + 'static {
     fn close(&self) -> impl Future<Output = ()> + Send;
 }
 
-macro_rules! ground {
+macro_rules! common_methods {
     ($serve:ident, $of:ident, $server:ident, $session:literal, $insert:literal) => {
         async fn database() -> String {
             $server::database().await
@@ -70,8 +70,8 @@ macro_rules! ground {
     };
 }
 
-impl Fixture for AtPool {
-    ground!(
+impl TestDatabase for AtPool {
+    common_methods!(
         postgres,
         pool,
         postgres_server,
@@ -90,8 +90,8 @@ impl Fixture for AtPool {
     }
 }
 
-impl Fixture for mariadb::AtPool {
-    ground!(
+impl TestDatabase for mariadb::AtPool {
+    common_methods!(
         mariadb,
         mariadb_pool,
         mariadb_server,

@@ -216,7 +216,7 @@ async fn hung_services_stop_neither_the_log_nor_healthy_services() -> Result<()>
 }
 
 #[tokio::test]
-async fn idle_connections_to_many_hosts_stay_within_their_share() -> Result<()> {
+async fn idle_connections_to_many_hosts_stay_within_the_descriptor_budget() -> Result<()> {
     let (home, mut urls) = (TempDir::new()?, Vec::new());
     for _ in 0..130 {
         urls.push(healthy(Duration::ZERO).await?.0);

@@ -20,7 +20,7 @@ const XID: &str = "x-accede-xid";
 /// A service that adds to a counter, and answers with the status in its path and the XID that it got.
 /// A request with a content type gets its own body back instead.
 struct Edge {
-    ground: Fixture,
+    fixture: Fixture,
     counter: Counter,
     /// A request to `/202` takes a permit before it is answered.
     gate: Arc<Semaphore>,
@@ -29,8 +29,8 @@ struct Edge {
 
 impl Edge {
     async fn new() -> Result<Self> {
-        let (ground, gate) = (Fixture::new().await?, Arc::new(Semaphore::new(0)));
-        let counter = ground.counter().await?;
+        let (fixture, gate) = (Fixture::new().await?, Arc::new(Semaphore::new(0)));
+        let counter = fixture.counter().await?;
         let (adds, waits) = (counter.clone(), Arc::clone(&gate));
         let handle = async move |Path(status): Path<u16>,
                                  method: Method,
@@ -50,13 +50,13 @@ impl Edge {
             };
             (StatusCode::from_u16(status).expect("a status"), kind, body)
         };
-        let layer = TransactionLayer::new(ground.client.clone(), Options::new("edge"));
+        let layer = TransactionLayer::new(fixture.client.clone(), Options::new("edge"));
         let routes = Router::new().route("/{status}", any(handle)).layer(layer);
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let url = format!("http://{}", listener.local_addr()?);
         tokio::spawn(axum::serve(listener, routes).into_future());
         Ok(Self {
-            ground,
+            fixture,
             counter,
             gate,
             url,
@@ -78,7 +78,7 @@ async fn send(request: reqwest::RequestBuilder) -> Result<(u16, String)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_success_commits_and_any_other_answer_rolls_back() -> Result<()> {
+async fn success_commits_and_any_other_status_rolls_back() -> Result<()> {
     let edge = Edge::new().await?;
     for (status, ending) in [
         (303, "committed"),
@@ -89,7 +89,7 @@ async fn a_success_commits_and_any_other_answer_rolls_back() -> Result<()> {
     ] {
         let (answered, xid) = send(edge.post(status)).await?;
         assert_eq!(answered, status);
-        edge.ground
+        edge.fixture
             .until_says(&format!("tx show {xid}"), ending)
             .await?;
         edge.counter.until(1).await?;
@@ -98,7 +98,7 @@ async fn a_success_commits_and_any_other_answer_rolls_back() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_call_of_grpc_web_ends_as_its_caller_is_told() -> Result<()> {
+async fn grpc_web_outcome_matches_the_status_that_the_caller_gets() -> Result<()> {
     let edge = Edge::new().await?;
     let (worked, failed) = (
         b"\x80\0\0\0\x0dgrpc-status:0",
@@ -115,7 +115,7 @@ async fn a_call_of_grpc_web_ends_as_its_caller_is_told() -> Result<()> {
         ))
     };
     assert_eq!(call(worked).await?, (None, worked[..].into()));
-    edge.ground.until_says("tx list", "committed").await?;
+    edge.fixture.until_says("tx list", "committed").await?;
     assert_eq!(call(failed).await?, (None, failed[..].into()));
     edge.counter.until(1).await?;
     let (status, body) = call(&worked[..12]).await?;
@@ -126,7 +126,7 @@ async fn a_call_of_grpc_web_ends_as_its_caller_is_told() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_xid_from_outside_is_dropped() -> Result<()> {
     let edge = Edge::new().await?;
-    let foreign = edge.ground.client.begin(Options::new("foreign")).await?;
+    let foreign = edge.fixture.client.begin(Options::new("foreign")).await?;
     let foreign = foreign.xid().to_string();
     let (_, seen) = send(edge.post(200).header(XID, &foreign)).await?;
     assert!(!seen.is_empty() && seen != foreign, "{seen}");
@@ -144,7 +144,7 @@ async fn a_double_click_takes_effect_once_even_across_a_crash() -> Result<()> {
     edge.gate.add_permits(1);
     let first = first.await??;
     assert_eq!(first.0, 202);
-    edge.ground = edge.ground.crash().await?;
+    edge.fixture = edge.fixture.crash().await?;
     assert_eq!(send(edge.keyed(202, "k")).await?, first);
     for other in [
         edge.keyed(200, "k"),
@@ -159,7 +159,7 @@ async fn a_double_click_takes_effect_once_even_across_a_crash() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_whose_caller_goes_away_is_undone_and_frees_its_key() -> Result<()> {
+async fn disconnected_request_is_rolled_back_and_frees_its_key() -> Result<()> {
     let edge = Edge::new().await?;
     let first = tokio::spawn(send(edge.keyed(202, "k")));
     edge.counter.until(1).await?;

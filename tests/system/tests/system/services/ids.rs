@@ -8,15 +8,15 @@ use anyhow::Result;
 use super::Fixture;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ids_and_numbers_are_new_after_crashes_and_restarts() -> Result<()> {
-    let mut ground = Fixture::new().await?;
+async fn ids_and_sequence_numbers_stay_unique_across_crashes() -> Result<()> {
+    let mut fixture = Fixture::new().await?;
     let (mut ids, mut numbers) = (BTreeSet::new(), BTreeSet::new());
     let (old_ids, old_sequence) = (
-        ground.client.ids().await?,
-        ground.client.sequence("invoice", 1_000),
+        fixture.client.ids().await?,
+        fixture.client.sequence("invoice", 1_000),
     );
     for _ in 0..3 {
-        let client = TransactionClient::connect(ground.daemon.url()).await?;
+        let client = TransactionClient::connect(fixture.daemon.url()).await?;
         for maker in [&old_ids, &client.ids().await?] {
             let made = (0..20_000)
                 .map(|_| maker.next())
@@ -33,18 +33,18 @@ async fn ids_and_numbers_are_new_after_crashes_and_restarts() -> Result<()> {
             }
         }
         client.shutdown().await;
-        ground = ground.crash().await?;
+        fixture = fixture.crash().await?;
     }
     assert_eq!(numbers.first(), Some(&1_001));
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ids_are_made_while_the_coordinator_is_away() -> Result<()> {
-    let ground = Fixture::new().await?;
-    let ids = ground.client.ids().await?;
-    let xid = ground.client.begin(Options::new("order")).await?.xid();
-    ground.daemon.kill()?;
+async fn ids_are_generated_while_the_coordinator_is_down() -> Result<()> {
+    let fixture = Fixture::new().await?;
+    let ids = fixture.client.ids().await?;
+    let xid = fixture.client.begin(Options::new("order")).await?.xid();
+    fixture.daemon.kill()?;
     // They have a worker id of their own.
     let worker = |id: u64| id % (1 << 13);
     assert_ne!(worker(ids.next()?), worker(xid.as_u64()));

@@ -20,9 +20,9 @@ struct Job {
 }
 
 impl Job {
-    async fn start(ground: &Fixture) -> Result<Self> {
+    async fn start(fixture: &Fixture) -> Result<Self> {
         let script = "(trap '' TERM; echo $ACCEDE_LOCK; exec sleep 600) & wait";
-        let mut command = ground.command("lock run job -- sh -c");
+        let mut command = fixture.command("lock run job -- sh -c");
         let mut program = command.arg(script).stdout(Stdio::piped()).spawn()?;
         let mut output = BufReader::new(program.stdout.take().context("piped")?);
         let mut lock = String::new();
@@ -47,9 +47,9 @@ impl Job {
 }
 
 #[tokio::test]
-async fn the_command_gets_its_words_and_a_token_and_gives_its_exit_code() -> Result<()> {
-    let ground = Fixture::new().await?;
-    let mut command = ground.command("lock run job -- sh -c");
+async fn command_gets_its_arguments_and_a_token_and_its_exit_code_is_returned() -> Result<()> {
+    let fixture = Fixture::new().await?;
+    let mut command = fixture.command("lock run job -- sh -c");
     command.args(["echo \"$ACCEDE_LOCK_TOKEN/$0\"; exit 3", "a  b;$HOME"]);
     let mut tokens = Vec::new();
     for _ in 0..2 {
@@ -63,40 +63,43 @@ async fn the_command_gets_its_words_and_a_token_and_gives_its_exit_code() -> Res
         );
     }
     assert!(tokens[0] < tokens[1]);
-    let missing = ground.command("lock run job -- ./missing").output().await?;
+    let missing = fixture
+        .command("lock run job -- ./missing")
+        .output()
+        .await?;
     assert!(String::from_utf8(missing.stderr)?.contains("cannot run ./missing"));
-    ground
+    fixture
         .accede("lock run job --wait 0s -- true")
         .await
         .map(drop)
 }
 
 #[tokio::test]
-async fn a_second_one_does_not_run_and_a_signal_ends_the_first() -> Result<()> {
-    let ground = Fixture::new().await?;
-    let job = Job::start(&ground).await?;
-    let second = ground
+async fn second_command_is_refused_and_a_signal_stops_the_first() -> Result<()> {
+    let fixture = Fixture::new().await?;
+    let job = Job::start(&fixture).await?;
+    let second = fixture
         .command("lock run job --wait 0s -- echo ran")
         .output()
         .await?;
     assert_eq!((second.status.code(), second.stdout.len()), (Some(75), 0));
     job.signal(Signal::TERM)?;
     assert_eq!(job.exit_code().await?, Some(128 + 15));
-    ground
+    fixture
         .accede("lock run job --wait 0s -- true")
         .await
         .map(drop)
 }
 
 #[tokio::test]
-async fn nothing_of_the_command_outlives_a_lost_lock_or_a_kill() -> Result<()> {
-    let ground = Fixture::new().await?;
-    let job = Job::start(&ground).await?;
-    ground
+async fn command_and_its_children_die_on_a_lost_lock_or_a_kill() -> Result<()> {
+    let fixture = Fixture::new().await?;
+    let job = Job::start(&fixture).await?;
+    fixture
         .accede(&format!("tx rollback {}", job.lock.trim()))
         .await?;
     assert_eq!(job.exit_code().await?, Some(76));
-    let job = Job::start(&ground).await?;
+    let job = Job::start(&fixture).await?;
     job.signal(Signal::KILL)?;
     assert_eq!(job.exit_code().await?, None);
     Ok(())

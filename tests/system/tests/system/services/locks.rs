@@ -19,12 +19,12 @@ async fn is_busy(client: &TransactionClient, name: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn holders_take_turns_across_a_crash_and_their_tokens_grow() -> Result<()> {
-    let ground = Fixture::new().await?;
+async fn lock_stays_exclusive_and_tokens_increase_across_a_crash() -> Result<()> {
+    let fixture = Fixture::new().await?;
     let (count, last_token) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
     let mut holders = JoinSet::new();
     for _ in 0..8 {
-        let client = TransactionClient::connect(ground.daemon.url()).await?;
+        let client = TransactionClient::connect(fixture.daemon.url()).await?;
         let (count, last_token) = (Arc::clone(&count), Arc::clone(&last_token));
         holders.spawn(async move {
             for _ in 0..25 {
@@ -41,7 +41,7 @@ async fn holders_take_turns_across_a_crash_and_their_tokens_grow() -> Result<()>
     }
     let under_way = async || (count.load(SeqCst) > 20).then_some(());
     accede_tests::eventually("some have had their turn", SOON, under_way).await?;
-    let _ground = ground.crash().await?;
+    let _fixture = fixture.crash().await?;
     holders
         .join_all()
         .await
@@ -52,9 +52,9 @@ async fn holders_take_turns_across_a_crash_and_their_tokens_grow() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn shared_holders_and_permits_stand_together() -> Result<()> {
-    let ground = Fixture::new().await?;
-    let client = &ground.client;
+async fn shared_locks_and_permits_allow_concurrent_holders() -> Result<()> {
+    let fixture = Fixture::new().await?;
+    let client = &fixture.client;
     let shared = || client.lock("report").shared().try_now();
     let _readers = (shared().await?, shared().await?);
     assert!(is_busy(client, "report").await);
@@ -67,9 +67,9 @@ async fn shared_holders_and_permits_stand_together() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_holder_takes_it_again_and_other_tasks_do_not() -> Result<()> {
-    let ground = Fixture::new().await?;
-    let client = &ground.client;
+async fn lock_is_reentrant_only_for_its_holder() -> Result<()> {
+    let fixture = Fixture::new().await?;
+    let client = &fixture.client;
     let outer = client.lock("job").await?;
     let inner = outer
         .run(async { client.lock("job").try_now().await })
@@ -77,25 +77,25 @@ async fn the_holder_takes_it_again_and_other_tasks_do_not() -> Result<()> {
     assert_eq!(inner.token(), outer.token());
     inner.release().await?;
     assert!(is_busy(client, "job").await);
-    ground
+    fixture
         .until_says("lock list --names", &outer.xid().to_string())
         .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dropped_waiter_and_a_dropped_holder_leave_it_free() -> Result<()> {
-    let ground = Fixture::new().await?;
-    let holder = ground.client.lock("job").await?;
-    let waiter = tokio::spawn(ground.client.lock("job").wait(SOON).into_future());
-    ground.until_says("lock list --waited-for", "job").await?;
+async fn dropping_the_waiter_and_the_holder_frees_the_lock() -> Result<()> {
+    let fixture = Fixture::new().await?;
+    let holder = fixture.client.lock("job").await?;
+    let waiter = tokio::spawn(fixture.client.lock("job").wait(SOON).into_future());
+    fixture.until_says("lock list --waited-for", "job").await?;
     waiter.abort();
     drop(holder);
-    Ok(ground.client.lock("job").await?.release().await?)
+    Ok(fixture.client.lock("job").await?.release().await?)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_that_is_dropped_at_any_moment_leaves_it_free() -> Result<()> {
-    let ground = Fixture::new().await?;
+async fn request_canceled_at_any_moment_leaves_the_lock_free() -> Result<()> {
+    let fixture = Fixture::new().await?;
     for yields in (0..200).map(|step| step * step / 10) {
         let moment = async {
             for _ in 0..yields {
@@ -103,19 +103,19 @@ async fn a_request_that_is_dropped_at_any_moment_leaves_it_free() -> Result<()> 
             }
         };
         tokio::select! {
-            _ = ground.client.lock("job").into_future() => {}
+            _ = fixture.client.lock("job").into_future() => {}
             () = moment => {}
         }
     }
-    let last = ground.client.lock("job").await?;
+    let last = fixture.client.lock("job").await?;
     // Any task may release it.
     Ok(tokio::spawn(last.release()).await??)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn locks_in_opposite_orders_do_not_wait_for_ever() -> Result<()> {
-    let ground = Fixture::new().await?;
-    let client = &ground.client;
+async fn locking_in_opposite_orders_is_refused_as_a_deadlock() -> Result<()> {
+    let fixture = Fixture::new().await?;
+    let client = &fixture.client;
     let (a, b) = (client.lock("a").await?, client.lock("b").await?);
     let cross = async |held: accede_tm_client::Lock, other: &str| {
         let wanted = async { client.lock(other).wait(10 * SOON).await.map(drop) };
@@ -131,9 +131,11 @@ async fn locks_in_opposite_orders_do_not_wait_for_ever() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_inside_a_transaction_is_refused() -> Result<()> {
-    let ground = Fixture::new().await?;
-    let order = ground.client.begin(Options::new("order")).await?;
-    let refused = order.scope(async { ground.client.lock("job").await }).await;
+    let fixture = Fixture::new().await?;
+    let order = fixture.client.begin(Options::new("order")).await?;
+    let refused = order
+        .scope(async { fixture.client.lock("job").await })
+        .await;
     assert!(
         matches!(refused, Err(Error::LockInTransaction { .. })),
         "{refused:?}"
@@ -142,14 +144,14 @@ async fn a_lock_inside_a_transaction_is_refused() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn work_under_a_lock_that_was_taken_away_is_undone_before_the_next_holder() -> Result<()> {
-    let ground = Fixture::new().await?;
-    let (client, counter) = (&ground.client, ground.counter().await?);
+async fn work_under_a_revoked_lock_is_undone_before_the_next_holder_starts() -> Result<()> {
+    let fixture = Fixture::new().await?;
+    let (client, counter) = (&fixture.client, fixture.counter().await?);
     let lock = client.lock("job").await?;
     let work = lock.run(client.begin(Options::new("work"))).await??;
     work.scope(counter.add()).await?;
     assert_eq!(counter.get().await?, 1);
-    ground
+    fixture
         .accede(&format!("tx rollback {} --reason hangs", lock.xid()))
         .await?;
     let _next = client.lock("job").wait(SOON).await?;

@@ -11,8 +11,8 @@ use tokio::time::timeout;
 
 use super::{Fixture, SOON};
 
-fn announce(ground: &Fixture, endpoint: &str) -> Result<TransactionClient> {
-    Ok(TransactionClient::builder(ground.daemon.url())
+fn announce(fixture: &Fixture, endpoint: &str) -> Result<TransactionClient> {
+    Ok(TransactionClient::builder(fixture.daemon.url())
         .endpoint("stock", endpoint)
         .build()?)
 }
@@ -26,45 +26,45 @@ async fn until_listed(service: &Service, endpoints: &[&str]) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_list_follows_the_processes_and_is_never_emptied() -> Result<()> {
+async fn endpoint_list_tracks_processes_and_never_becomes_empty() -> Result<()> {
     let [a, b, c] = [1, 2, 3].map(|port| format!("http://127.0.0.1:{port}"));
-    let ground = Fixture::new().await?;
-    let stock = ground.client.service("stock")?;
-    let first = announce(&ground, &a)?;
-    let database = format!("sqlite://{}/db?mode=rwc", ground.folder.path().display());
+    let fixture = Fixture::new().await?;
+    let stock = fixture.client.service("stock")?;
+    let first = announce(&fixture, &a)?;
+    let database = format!("sqlite://{}/db?mode=rwc", fixture.folder.path().display());
     accede_rm_agent::schema::create(&database).await?;
     let second = RmAgent::builder("stock")
-        .coordinator(ground.daemon.url())
+        .coordinator(fixture.daemon.url())
         .endpoint(&b);
     let second = second.sqlite("db", &database).start().await?;
     until_listed(&stock, &[&a, &b]).await?;
     let picked = BTreeSet::from([stock.pick().await?, stock.pick().await?]);
     assert_eq!(picked.len(), 2);
 
-    let ground = ground.crash().await?;
+    let fixture = fixture.crash().await?;
     for endpoint in [&a, &b] {
-        ground.until_says("service list stock", endpoint).await?;
+        fixture.until_says("service list stock", endpoint).await?;
     }
     first.shutdown().await;
     until_listed(&stock, &[&b]).await?;
     second.shutdown().await;
-    ground.until_says("service list", "No process").await?;
+    fixture.until_says("service list", "No process").await?;
     assert_eq!(stock.pick().await?, b);
-    let _third = announce(&ground, &c)?;
+    let _third = announce(&fixture, &c)?;
     until_listed(&stock, &[&c]).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_channel_passes_over_an_endpoint_that_is_down() -> Result<()> {
+async fn channel_skips_an_endpoint_that_is_down() -> Result<()> {
     // Any server of gRPC will do.
-    let (ground, other) = (Fixture::new().await?, Fixture::new().await?);
+    let (fixture, other) = (Fixture::new().await?, Fixture::new().await?);
     let urls = [
-        ground.daemon.url(),
+        fixture.daemon.url(),
         other.daemon.url(),
         format!("http://127.0.0.1:{}", free_port()),
     ];
-    let _announced = urls.each_ref().map(|url| announce(&ground, url));
-    let stock = ground.client.service("stock")?;
+    let _announced = urls.each_ref().map(|url| announce(&fixture, url));
+    let stock = fixture.client.service("stock")?;
     until_listed(&stock, &urls.each_ref().map(String::as_str)).await?;
     let mut caller = OperatorClient::new(stock.channel());
     let mut answered = BTreeSet::new();

@@ -231,8 +231,8 @@ impl Accounts {
 const HELD_UP: &str = "SELECT pg_advisory_xact_lock_shared($1)";
 
 /// Serves until the standard input ends, if this process was started for that.
-pub(crate) fn run_if_asked() {
-    let Some(words) = service::asked() else {
+pub(crate) fn run_if_service() {
+    let Some(words) = service::arguments() else {
         return;
     };
     let [coordinator, database, life] = &words[..] else {

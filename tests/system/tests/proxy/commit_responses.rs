@@ -141,7 +141,7 @@ async fn an_autocommit_statement_whose_commit_fails_shows_only_the_error() -> Re
 
 /// Cursors do this, and some never look at what follows their Sync.
 #[tokio::test]
-async fn a_client_that_waits_before_its_sync_gets_its_answers_or_a_rollback() -> Result<()> {
+async fn client_that_reads_before_sync_gets_its_results_or_a_rollback() -> Result<()> {
     let f = Fixture::new().await?;
     let proxy = f.proxy(&[]).await?;
     for (sql, last, status) in [

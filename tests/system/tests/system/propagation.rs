@@ -123,10 +123,10 @@ impl Service {
 
 /// What the front does wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Slip {
+enum Mistake {
     /// Nothing, and the trip is called off in the end.
     None,
-    StatusNotLookedAt,
+    StatusIgnored,
     Spawned,
     ClientWithoutLayer,
     RouteAfterLayer,
@@ -176,63 +176,63 @@ impl Front {
 
 /// One room and some money, all or nothing.
 #[global_transaction(client = front.transactions, name = "trip")]
-async fn trip(front: &Front, slip: Slip, xid: &mut Option<Xid>) -> Result<(), TripError> {
+async fn trip(front: &Front, mistake: Mistake, xid: &mut Option<Xid>) -> Result<(), TripError> {
     *xid = current_xid();
     let post =
         |http: &ClientWithMiddleware, url: String, count: i64| http.post(url).json(&count).send();
     let pay = format!("{}/take", front.wallet.url);
     post(&front.http, format!("{}/take", front.rooms.url), 1).await?;
-    match slip {
-        Slip::None => {
+    match mistake {
+        Mistake::None => {
             post(&front.http, pay, 10).await?;
         }
-        Slip::StatusNotLookedAt => {
+        Mistake::StatusIgnored => {
             post(&front.http, pay, 1_000).await?; // 409, and `Ok`
             return Ok(());
         }
-        Slip::Spawned => {
+        Mistake::Spawned => {
             let call = post(&front.http, pay, 10);
             let _ = tokio::spawn(call).await;
         }
-        Slip::ClientWithoutLayer => {
+        Mistake::ClientWithoutLayer => {
             let http = ClientBuilder::new(reqwest::Client::new()).build();
             post(&http, pay, 10).await?;
         }
-        Slip::RouteAfterLayer => {
+        Mistake::RouteAfterLayer => {
             post(&front.http, format!("{}/forgotten", front.wallet.url), 10).await?;
         }
     }
     Err(TripError::Off("the weather is bad"))
 }
 
-const SLIPS: [Slip; 4] = [
-    Slip::StatusNotLookedAt,
-    Slip::Spawned,
-    Slip::ClientWithoutLayer,
-    Slip::RouteAfterLayer,
+const MISTAKES: [Mistake; 4] = [
+    Mistake::StatusIgnored,
+    Mistake::Spawned,
+    Mistake::ClientWithoutLayer,
+    Mistake::RouteAfterLayer,
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn strict_forms_catch_what_the_others_lose() -> anyhow::Result<()> {
+async fn strict_layers_catch_mistakes_that_the_lenient_ones_miss() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let daemon = Daemon::start(&folder.path().join("data"), free_port()).await?;
     for strict in [true, false] {
         let front = Front::start(&daemon.url(), folder.path(), strict).await?;
-        for slip in [Slip::None].into_iter().chain(SLIPS) {
+        for mistake in [Mistake::None].into_iter().chain(MISTAKES) {
             let [rooms, money] = front.left().await?;
-            let expected = match slip {
+            let expected = match mistake {
                 _ if strict => [rooms, money],
-                Slip::None => [rooms, money],
-                Slip::StatusNotLookedAt => [rooms - 1, money],
+                Mistake::None => [rooms, money],
+                Mistake::StatusIgnored => [rooms - 1, money],
                 _ => [rooms, money - 10],
             };
             let mut xid = None;
-            let ended = trip(&front, slip, &mut xid).await;
+            let ended = trip(&front, mistake, &mut xid).await;
             let outcome = front.transactions.outcome(xid.expect("it began")).await?;
-            let what = format!("{expected:?} are left after {slip:?}, strict: {strict}");
+            let what = format!("{expected:?} are left after {mistake:?}, strict: {strict}");
             let as_expected = async || (front.left().await.ok()? == expected).then_some(());
             eventually(&what, SOON, as_expected).await?;
-            check(slip, strict, &ended, &outcome);
+            check(mistake, strict, &ended, &outcome);
         }
         front.stop().await;
     }
@@ -240,12 +240,12 @@ async fn strict_forms_catch_what_the_others_lose() -> anyhow::Result<()> {
 }
 
 /// What the front is told, and what an operator.
-fn check(slip: Slip, strict: bool, ended: &Result<(), TripError>, outcome: &Outcome) {
+fn check(mistake: Mistake, strict: bool, ended: &Result<(), TripError>, outcome: &Outcome) {
     let why = match outcome {
         Outcome::RolledBack(back) => back.detail.as_str(),
         _ => "",
     };
-    if slip != Slip::StatusNotLookedAt {
+    if mistake != Mistake::StatusIgnored {
         assert!(matches!(ended, Err(TripError::Off(_))), "{ended:?}");
         assert_eq!(why, "the trip is off: the weather is bad");
     } else if strict {
@@ -261,11 +261,11 @@ fn check(slip: Slip, strict: bool, ended: &Result<(), TripError>, outcome: &Outc
 
 /// Code in the page is code of this test and of the examples.
 #[test]
-fn the_page_shows_code_that_exists() -> anyhow::Result<()> {
+fn guide_code_matches_the_sources() -> anyhow::Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let read = |file: &str| std::fs::read_to_string(root.join(file));
     let known = [
-        "tests/system/tests/system/inside.rs",
+        "tests/system/tests/system/propagation.rs",
         "examples/shop/stock/src/main.rs",
         "examples/shop/api/src/home.rs",
     ];

@@ -108,7 +108,7 @@ async fn fill_charts(shop: &Shop) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_page_can_be_read_everywhere() -> Result<()> {
+async fn every_page_is_readable_in_every_size_and_color_scheme() -> Result<()> {
     let looks = [
         ("", 1280, "light"),
         ("-dark", 1280, "dark"),
@@ -124,7 +124,7 @@ async fn every_page_can_be_read_everywhere() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn text_of_users_stays_text() -> Result<()> {
+async fn user_supplied_text_is_escaped() -> Result<()> {
     let text = format!(
         "\"'></title></svg><img src=x><script>x()</script>&lt;\u{202e}🛒{}",
         "W".repeat(60)
