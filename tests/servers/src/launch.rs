@@ -36,7 +36,7 @@ impl Kind {
     pub fn init(self, parent: &Path) -> Result<TempDir> {
         let folder = TempDir::with_prefix_in("accede-server-", parent)?;
         if self == Self::MySql {
-            // Its data is copied when it starts, and it runs as another user.
+            // MySQL runs as another user, and its data is copied into this directory at startup.
             std::fs::set_permissions(&folder, Permissions::from_mode(0o755))?;
             run(Command::new(script("mysql-server")).args(["install".into(), mysql()]))?;
         } else {
@@ -84,7 +84,8 @@ impl Kind {
         [script.into(), name.into(), verb.into(), folder.into()]
     }
 
-    /// Starts a new server, which ends and removes its files when the child's input closes.
+    /// Starts a new server under a supervisor, which stops it and removes its files when the
+    /// supervisor's standard input closes.
     pub(crate) fn supervised(self, parent: &Path, port: u16, options: &str) -> Child {
         let folder = self.init(parent).expect("a new server").keep();
         Command::new(script("supervise"))

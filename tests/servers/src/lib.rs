@@ -66,12 +66,12 @@ pub async fn until<T>(mut attempt: impl AsyncFnMut() -> anyhow::Result<T>) -> an
 pub struct Server {
     /// The server's URL, without a database name.
     pub base_url: String,
-    /// Keeps the pipe open.
+    /// Holds the pipe to the supervisor open. Closing the pipe stops the server.
     supervisor: Option<Child>,
 }
 
 impl Server {
-    /// The one that this variable names, or else a new one.
+    /// Uses the server at the URL in this environment variable, or starts a new one if it is unset.
     fn named_or(variable: &str, start: fn() -> Self) -> Self {
         let named = |url: String| Self {
             base_url: url.trim_end_matches('/').to_owned(),
@@ -85,7 +85,7 @@ impl Server {
     /// # Errors
     /// If waiting for its process fails.
     pub fn stop(self) -> std::io::Result<()> {
-        // Waiting closes the pipe first.
+        // `wait` closes the supervisor's standard input first, which stops the server.
         self.supervisor
             .map_or(Ok(()), |mut supervisor| supervisor.wait().map(drop))
     }

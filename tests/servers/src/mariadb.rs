@@ -14,15 +14,15 @@ pub use killable::MariaDb;
 
 use crate::{Server, free_port, launch::Kind, new_database};
 
-/// Newer versions have snapshot isolation as their default, and older ones may not know it.
-/// The tests' tables pile up, and the agent's search for foreign keys opens all of them. With the
-/// default caches, that takes seconds toward the end of a run.
+/// Snapshot isolation is the default in newer versions, and older ones may not have the option. The
+/// caches are large because the tests' tables pile up, and the agent's search for foreign keys
+/// opens all of them. With the default caches, that takes seconds toward the end of a run.
 const MARIADB: &str = "--max-connections=500 --max-prepared-stmt-count=1000000 \
                        --table-definition-cache=16000 --table-open-cache=16000 \
                        --table-open-cache-instances=1 --innodb-file-per-table=0 \
                        --innodb-buffer-pool-size=64M --loose-innodb-snapshot-isolation=ON";
 
-/// With the settings that MariaDB has by default.
+/// Options that make MySQL behave like MariaDB with its default settings.
 const MYSQL: &str = "--max-connections=500 --max-prepared-stmt-count=1000000 \
     --max-allowed-packet=16M --sort-buffer-size=16M --log-bin-trust-function-creators=1 \
     --cte-max-recursion-depth=10000000 --loose-explain-format=TRADITIONAL \
@@ -35,7 +35,8 @@ pub fn is_mysql() -> bool {
     std::env::var("ACCEDE_TEST_SERVER").is_ok_and(|server| server == "mysql")
 }
 
-/// Where the files go. Branches insist on durability, so fsync is made cheap instead of turned off.
+/// The directory for server files, in memory if possible. Branches require durable commits, so
+/// fsync is made cheap instead of being turned off.
 fn memory() -> PathBuf {
     let shared = Path::new("/dev/shm");
     match shared.is_dir() {

@@ -6,9 +6,9 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-/// Above the ports that Linux hands out by itself, and those that the demo takes.
+/// Above Linux's ephemeral ports and the ports that the demo uses.
 const PORTS: Range<u16> = 61_000..65_500;
-/// How many a process reserves at a time.
+/// The number of ports that a process reserves at a time.
 const BLOCK: u16 = 20;
 
 /// Returns a free port that no other test uses, in this process or another.
@@ -28,7 +28,8 @@ pub fn free_port() -> u16 {
     }
 }
 
-/// A UDP socket on the first port of a block is the lock on it. It stays open until the process ends.
+/// Reserves a block of ports. A UDP socket on the block's first port serves as its lock, and stays
+/// open until the process exits.
 fn reserve() -> Range<u16> {
     let mut blocks = PORTS.step_by(BLOCK.into());
     let locked = blocks.find(|first| {

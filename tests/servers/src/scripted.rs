@@ -26,7 +26,9 @@ pub const CLUSTER: [u8; 16] = [7; 16];
 
 /// Awaits a future that must complete within [`SOON`].
 pub async fn soon<T>(what: impl Future<Output = T>) -> T {
-    timeout(SOON, what).await.expect("it happens soon")
+    timeout(SOON, what)
+        .await
+        .expect("the future completes in time")
 }
 
 /// The server side of one session.
@@ -45,7 +47,7 @@ impl Connection {
                     .await
                     .expect("a valid stream")
                     .expect("one more request");
-                // Agents say this every few seconds, whatever a test is about.
+                // Agents send `MessagesSeen` every few seconds, regardless of the test, so skip it.
                 if !matches!(request.body, Some(RequestBody::MessagesSeen(_))) {
                     return request;
                 }

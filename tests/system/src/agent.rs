@@ -13,7 +13,7 @@ use accede_proto::v1::{
 use tokio::{sync::mpsc, task::JoinHandle};
 use tokio_stream::wrappers::ReceiverStream;
 
-/// What was done to each branch, by XID and number.
+/// The phase-two action that was applied to each branch, by XID and branch number.
 pub type Actions = Arc<Mutex<HashMap<(u64, u32), Action>>>;
 
 /// The resources that the agent serves.
@@ -22,22 +22,22 @@ pub const RESOURCES: [&str; 2] = ["a", "b"];
 /// The process number under which the agent attaches.
 pub const AGENT: u64 = 77;
 
-/// An agent that attaches again whenever its stream breaks; ends when dropped.
+/// An agent that reattaches whenever its stream breaks. It stops when dropped.
 #[derive(Debug)]
 pub struct Agent {
     task: JoinHandle<()>,
-    /// What it did.
+    /// The actions that the agent has applied.
     pub done: Actions,
 }
 
 impl Agent {
-    /// Starts it.
+    /// Starts an agent that connects to `url` and records its actions in `done`.
     #[must_use]
     pub fn start(url: String, done: Actions) -> Self {
         let carried = Arc::clone(&done);
         let task = tokio::spawn(async move {
             loop {
-                // A broken stream is what these tests are about.
+                // These tests break the stream on purpose, so ignore the error and reconnect.
                 let _ = serve(&url, &carried).await;
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
@@ -93,12 +93,12 @@ fn request(tag: u64, body: branch_request::Body) -> BranchRequest {
 fn carry_out(order: &Order, done: &Actions) -> BranchFinished {
     let before = done
         .lock()
-        .expect("no holder panics")
+        .expect("not poisoned")
         .insert((order.xid, order.branch), order.action());
-    // A repeat is fine, another action never is.
+    // An order may be repeated, but never with a different action.
     assert!(
         before.is_none_or(|action| action == order.action()),
-        "branch {} of {:016x} was told {before:?} and then {:?}",
+        "branch {} of {:016x} got the order {before:?} and then {:?}",
         order.branch,
         order.xid,
         order.action()

@@ -20,28 +20,29 @@ use tonic::Streaming;
 
 use crate::agent::{AGENT, RESOURCES};
 
-/// Transactions that are on their way at the same time.
+/// The maximum number of transactions in flight.
 const WINDOW: u64 = 2_000;
 /// How often the lease is renewed.
 const RENEW: Duration = Duration::from_secs(4);
-/// Longest silence of the coordinator.
+/// How long the coordinator may stay silent before the run fails.
 const SILENCE_LIMIT: Duration = Duration::from_secs(60);
 /// The first client's process number.
 const CLIENT: u64 = 78;
 
-/// Clients that were made.
+/// The number of clients created so far.
 static CLIENTS_CREATED: AtomicU64 = AtomicU64::new(0);
 
-/// What becomes of the transactions.
+/// The state to which a run takes each transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Until {
-    /// Registered: their branch holds its row lock and is not done.
+    /// The branch is registered and holds its row lock, but has not reported that it is done.
     Open,
-    /// Committed, and their branch finished.
+    /// The transaction is committed, and its branch has finished phase two.
     Finished,
 }
 
-/// Both sessions with a coordinator. It bounds by itself how much is under way.
+/// A transaction session and a branch session with one coordinator. It limits the number of
+/// transactions in flight itself.
 #[derive(Debug)]
 pub struct Bulk {
     transactions: UnboundedSender<TransactionRequest>,
@@ -53,11 +54,11 @@ pub struct Bulk {
     next: u64,
 }
 
-/// How far a run is.
+/// The progress counters of a run.
 #[derive(Debug, Default)]
 struct Progress {
     begun: u64,
-    /// Refused because their begin had not arrived.
+    /// Registrations that were refused because their transaction's begin had not arrived yet.
     late: u64,
     registered: u64,
     committed: u64,
@@ -73,7 +74,8 @@ impl Bulk {
         let (transactions, requests) = unbounded_channel();
         let open = OpenTransactionSession {
             client_name: "bulk".into(),
-            // A process of its own: another one's lease would have it make the same XIDs again.
+            // Each client needs its own process number. Reusing another client's lease would
+            // generate the same XIDs again.
             client: CLIENT + CLIENTS_CREATED.fetch_add(1, Ordering::Relaxed),
             ..Default::default()
         };
@@ -112,10 +114,10 @@ impl Bulk {
         })
     }
 
-    /// Runs that many transactions.
+    /// Runs `count` transactions up to the state `until`.
     ///
     /// # Errors
-    /// If one of them does not come to where it should.
+    /// If a transaction does not reach that state.
     pub async fn run(&mut self, count: u64, until: Until) -> anyhow::Result<()> {
         let mut progress = Progress::default();
         let mut renew = tokio::time::interval(RENEW);
@@ -215,7 +217,8 @@ impl Bulk {
                 progress.finished += 1;
             }
             Some(branch_event::Body::Attached(_)) => {}
-            // On a busy machine the begin, which goes another way, arrives seconds later.
+            // The begin travels on the other session, and may arrive seconds later on a busy
+            // machine.
             Some(branch_event::Body::Refusal(refusal))
                 if refusal.code() == refusal::Code::NotBegun && progress.late < progress.begun =>
             {

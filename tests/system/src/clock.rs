@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-/// Now, to measure how long something takes.
+/// The current time, for measuring durations.
 #[must_use]
 #[expect(
     clippy::disallowed_methods,

@@ -19,13 +19,13 @@ const START: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub struct Daemon {
     child: Child,
-    /// Where it listens.
+    /// The address on which the daemon listens.
     pub addr: SocketAddr,
     log: PathBuf,
 }
 
-/// The `accede` binary that `ACCEDE_TEST_DAEMON` names, else the one beside this test, built if it
-/// is not there or older than its sources.
+/// The `accede` binary that `ACCEDE_TEST_DAEMON` names. Defaults to the one in this test's target
+/// directory, which is built if it is missing or out of date.
 ///
 /// # Panics
 /// If it cannot be built.
@@ -35,7 +35,7 @@ pub fn binary() -> &'static Path {
     BINARY.get_or_init(|| named().unwrap_or_else(|| built("debug")))
 }
 
-/// The same with optimizations, for tests that measure.
+/// The `accede` binary built with optimizations, for tests that measure performance.
 ///
 /// # Panics
 /// If it cannot be built.
@@ -47,7 +47,7 @@ pub fn release_binary() -> &'static Path {
 /// More transactions than this need a daemon with optimizations.
 pub const MOST_UNOPTIMIZED: u64 = 100_000;
 
-/// The one that handles so many transactions soon enough.
+/// The binary that is fast enough for this number of transactions.
 #[must_use]
 pub fn binary_for(transactions: u64) -> &'static Path {
     match transactions > MOST_UNOPTIMIZED {
@@ -74,7 +74,8 @@ fn built(profile: &str) -> PathBuf {
     target.join(profile).join("accede")
 }
 
-/// Settings of the tests are none of the program's.
+/// Removes the tests' own `ACCEDE_*` variables from a command's environment, so that the program
+/// does not read them as settings.
 pub fn without_settings(command: &mut Command) {
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("ACCEDE_") {
@@ -84,22 +85,22 @@ pub fn without_settings(command: &mut Command) {
 }
 
 impl Daemon {
-    /// Starts it and waits until it serves.
+    /// Starts a daemon and waits until it serves.
     ///
     /// # Errors
-    /// If it ends or does not serve in time; the error holds what it wrote.
+    /// If it exits or does not serve in time. The error contains its output.
     pub async fn start(data_dir: &Path, port: u16) -> anyhow::Result<Self> {
         Self::spawn(data_dir, port)?.serving(START).await
     }
 
-    /// Waits until it serves.
+    /// Waits until the daemon serves as the leader.
     ///
     /// # Errors
     /// As [`Daemon::start`].
     pub async fn serving(self, limit: Duration) -> anyhow::Result<Self> {
         let mut daemon = self;
         let url = daemon.url();
-        // Ends the wait too when the process ends.
+        // The wait also ends if the process exits.
         let serving = crate::eventually("the daemon serves", limit, || {
             let runs = matches!(daemon.child.try_wait(), Ok(None));
             let url = url.clone();
@@ -119,20 +120,20 @@ impl Daemon {
         }
     }
 
-    /// Starts it without waiting.
+    /// Starts a daemon without waiting for it to serve.
     ///
     /// # Errors
-    /// If the process cannot be made.
+    /// If the process cannot be spawned.
     pub fn spawn(data_dir: &Path, port: u16) -> anyhow::Result<Self> {
-        // Snapshots are taken and segments recycled within seconds.
+        // With these settings, snapshots are taken and segments are recycled within seconds.
         let often = ["--snapshot-entries", "2000", "--segment-bytes", "8388608"];
         Self::spawn_as(binary(), data_dir, port, &often)
     }
 
-    /// Starts a binary with further arguments, without waiting.
+    /// Starts a daemon from `binary` with extra arguments, without waiting for it to serve.
     ///
     /// # Errors
-    /// If the process cannot be made.
+    /// If the process cannot be spawned.
     pub fn spawn_as(
         binary: &Path,
         data_dir: &Path,
@@ -151,7 +152,7 @@ impl Daemon {
     /// Starts a command that serves at `addr`, with its output in the file `log`.
     ///
     /// # Errors
-    /// If the process cannot be made.
+    /// If the process cannot be spawned.
     pub fn run(mut command: Command, addr: SocketAddr, log: PathBuf) -> anyhow::Result<Self> {
         let output = std::fs::File::options()
             .create(true)
@@ -167,35 +168,35 @@ impl Daemon {
         Ok(Self { child, addr, log })
     }
 
-    /// Where clients connect to.
+    /// The URL to which clients connect.
     #[must_use]
     pub fn url(&self) -> String {
         format!("http://{}", self.addr)
     }
 
-    /// Its process id.
+    /// The daemon's process id.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// Everything it has written.
+    /// The daemon's log output so far.
     #[must_use]
     pub fn output(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    /// SIGKILL, as by a power button.
+    /// Kills the daemon with SIGKILL.
     ///
     /// # Errors
-    /// If the process cannot be ended.
+    /// If the process cannot be killed.
     pub fn kill(mut self) -> anyhow::Result<()> {
         self.child.kill()?;
         self.child.wait()?;
         Ok(())
     }
 
-    /// Waits until it ends by itself; true if it ended in order.
+    /// Waits until the daemon exits on its own. Returns whether it exited successfully.
     ///
     /// # Errors
     /// If it still runs after `limit`.
@@ -211,7 +212,7 @@ impl Daemon {
 
 impl Drop for Daemon {
     fn drop(&mut self) {
-        // It may be gone already.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

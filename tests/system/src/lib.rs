@@ -12,10 +12,10 @@ pub mod service;
 
 use std::time::Duration;
 
-/// Waits until `condition` answers `Some`, asking again every few milliseconds.
+/// Polls `condition` every few milliseconds until it returns `Some`.
 ///
 /// # Errors
-/// After `limit`; the error names `what`.
+/// If `limit` passes first. The error includes `what`.
 pub async fn eventually<T, F: Future<Output = Option<T>>>(
     what: &str,
     limit: Duration,
@@ -34,10 +34,11 @@ pub async fn eventually<T, F: Future<Output = Option<T>>>(
         .map_err(|_| anyhow::anyhow!("{what}: not within {limit:?}"))
 }
 
-/// The number in an environment variable, or a default: how long tests look.
+/// Reads a number, such as the size or duration of a test, from an environment variable. Returns
+/// `default` if the variable is unset.
 ///
 /// # Panics
-/// If the variable holds no number.
+/// If the value is not a number.
 #[must_use]
 pub fn setting(variable: &str, default: u64) -> u64 {
     std::env::var(variable).map_or(default, |text| {

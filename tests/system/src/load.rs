@@ -19,26 +19,26 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::agent::{AGENT, Actions, RESOURCES};
 
-/// What clients were told, by XID.
+/// The decisions that were acknowledged to clients, with their XIDs.
 pub type Acks = Arc<Mutex<Vec<(u64, Decision)>>>;
 
-/// Rows the load fights over: few enough that requests wait for each other.
+/// The number of rows that the clients compete for: few enough that requests wait for each other.
 const ROWS: u8 = 64;
 
-/// Many clients at once; stops when dropped.
+/// A group of concurrent clients that stops when dropped.
 #[derive(Debug)]
 pub struct Load {
     stop: Arc<AtomicBool>,
     tasks: JoinSet<()>,
-    /// What they were told.
+    /// The decisions that were acknowledged to the clients.
     pub acks: Acks,
 }
 
 impl Load {
-    /// Starts `clients` of them against one coordinator.
+    /// Starts this number of clients against one coordinator.
     ///
     /// # Errors
-    /// If the address is no URL.
+    /// If the address is not a URL.
     pub fn start(url: &str, clients: u64, acks: Acks) -> anyhow::Result<Self> {
         let transactions = TransactionClient::builder(url)
             .name("load")
@@ -48,7 +48,8 @@ impl Load {
         let channel = Endpoint::from_shared(url.to_owned())?.connect_lazy();
         let stop = Arc::new(AtomicBool::new(false));
         let numbers = Arc::new(AtomicU64::new(rand::rng().random::<u32>().into()));
-        // Its own: what a load before it left undecided holds its rows until its lease has ended.
+        // Each load uses its own rows, because the undecided transactions of an earlier load hold
+        // their row locks until its lease expires.
         let row_prefix = rand::rng().random();
         let mut tasks = JoinSet::new();
         for _ in 0..clients {
@@ -62,7 +63,7 @@ impl Load {
             tasks.spawn(async move {
                 while !stop.load(Ordering::Relaxed) {
                     if let Some(ack) = client.one_transaction().await {
-                        acks.lock().expect("no holder panics").push(ack);
+                        acks.lock().expect("not poisoned").push(ack);
                     }
                 }
             });
@@ -70,13 +71,13 @@ impl Load {
         Ok(Self { stop, tasks, acks })
     }
 
-    /// Lets every client finish what it began.
+    /// Stops the load after every client has finished its current transaction.
     pub async fn finish(mut self) {
         self.stop.store(true, Ordering::Relaxed);
         while self.tasks.join_next().await.is_some() {}
     }
 
-    /// Ends every client where it stands.
+    /// Aborts every client, even in the middle of a transaction.
     pub async fn abort(mut self) {
         self.tasks.shutdown().await;
     }
@@ -90,7 +91,8 @@ struct Client {
 }
 
 impl Client {
-    /// What the client was told in the end; `None` if nothing certain.
+    /// Runs a transaction and returns its acknowledged decision, or `None` if the outcome is
+    /// unknown.
     async fn one_transaction(&mut self) -> Option<(u64, Decision)> {
         let options = Options::new("crash").timeout(Duration::from_secs(20));
         let transaction = self.transactions.begin(options).await.ok()?;
@@ -131,7 +133,7 @@ impl Client {
             agent: AGENT,
             ..Default::default()
         };
-        // The same request again is the same request: it may have arrived.
+        // A failed request may still have arrived, so retries reuse its request id.
         for _ in 0..50 {
             match self.branches.register(register.clone()).await {
                 Ok(registered) => {
@@ -160,13 +162,13 @@ impl Client {
     }
 }
 
-/// Questions that are open at the same time.
+/// The number of concurrent outcome queries.
 const CHECKERS: usize = 32;
 
-/// Every promise that the coordinator does not keep.
+/// Lists the acknowledged decisions that the coordinator has lost or changed.
 ///
 /// # Errors
-/// If it cannot be asked.
+/// If the coordinator cannot be reached.
 pub async fn lost_decisions(url: &str, acks: &[(u64, Decision)]) -> anyhow::Result<Vec<String>> {
     let client = TransactionsClient::connect(url.to_owned()).await?;
     let mut checkers = JoinSet::new();
@@ -189,13 +191,13 @@ pub async fn lost_decisions(url: &str, acks: &[(u64, Decision)]) -> anyhow::Resu
     Ok(checkers.join_all().await.into_iter().flatten().collect())
 }
 
-/// Every branch that was finished against what its client was told.
+/// Lists the branches whose phase-two action contradicts the acknowledged decision.
 ///
 /// # Panics
 /// If another holder of the lock panicked.
 #[must_use]
 pub fn mismatched_branches(acks: &[(u64, Decision)], done: &Actions) -> Vec<String> {
-    let done = done.lock().expect("no holder panics");
+    let done = done.lock().expect("not poisoned");
     let acknowledged: std::collections::HashMap<_, _> = acks.iter().copied().collect();
     let mismatched = done.iter().filter_map(|((xid, branch), action)| {
         let expected = match acknowledged.get(xid)? {

@@ -8,10 +8,10 @@ use accede_tm_client::{
 
 use crate::eventually;
 
-/// Commits or rolls back; whether it was committed.
+/// Commits or rolls back `order`, and returns whether it committed.
 ///
 /// # Errors
-/// What the coordinator refuses; when nobody knows `within` that time what became of it.
+/// If the coordinator refuses, or the outcome is still unknown after `within`.
 pub async fn end(
     transactions: &TransactionClient,
     order: GlobalTransaction,
@@ -34,21 +34,23 @@ pub async fn end(
     }
 }
 
-/// What became of it, once somebody knows: whether it was committed.
+/// Waits until a transaction's outcome is known, and returns whether it committed.
 ///
 /// # Errors
-/// When nobody knows `within` that time.
+/// If the outcome is still unknown after `within`.
 pub async fn ended(
     transactions: &TransactionClient,
     xid: Xid,
     within: Duration,
 ) -> anyhow::Result<bool> {
-    eventually("its outcome is told", within, async || {
-        match transactions.outcome(xid).await.ok()? {
-            Outcome::Committed(_) => Some(true),
-            Outcome::RolledBack(_) | Outcome::NotBegun => Some(false),
-            _ => None,
-        }
+    eventually("the outcome is known", within, async || match transactions
+        .outcome(xid)
+        .await
+        .ok()?
+    {
+        Outcome::Committed(_) => Some(true),
+        Outcome::RolledBack(_) | Outcome::NotBegun => Some(false),
+        _ => None,
     })
     .await
 }

@@ -3,40 +3,40 @@
 use anyhow::{Context as _, Result};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-/// The kind of a frame that is answered.
+/// The frame type of a request that expects a response.
 pub const ASK: u8 = 0;
-/// The kind of its answer.
+/// The frame type of a response.
 pub const ANSWER: u8 = 1;
-/// The kind of the server's heartbeats.
+/// The frame type of the server's heartbeats.
 const PONG: u8 = 4;
-/// With the type of the message.
+/// The length of a frame's header, including the message type.
 const HEAD: usize = 18;
 
-/// A field with a short length.
+/// Encodes a string with a 16-bit length prefix.
 #[must_use]
 pub fn text(text: &str) -> Vec<u8> {
     [&(text.len() as u16).to_be_bytes(), text.as_bytes()].concat()
 }
 
-/// A field with a long one.
+/// Encodes a string with a 32-bit length prefix.
 #[must_use]
 pub fn long(text: &str) -> Vec<u8> {
     [&(text.len() as u32).to_be_bytes(), text.as_bytes()].concat()
 }
 
-/// The first fields of a registration.
+/// Encodes the leading fields of a client's registration, for the application `shop`.
 #[must_use]
 pub fn who(version: &str) -> Vec<u8> {
     who_of("shop", version)
 }
 
-/// The same for another application.
+/// Like [`who`], for the given application.
 #[must_use]
 pub fn who_of(application: &str, version: &str) -> Vec<u8> {
     [version, application, "group", ""].map(text).concat()
 }
 
-/// A frame with a message of the type `code`.
+/// Encodes a frame with a message of the type `code`.
 #[must_use]
 pub fn frame(kind: u8, id: u32, code: u8, fields: &[&[u8]]) -> Vec<u8> {
     let body = fields.concat();
@@ -52,19 +52,19 @@ pub fn frame(kind: u8, id: u32, code: u8, fields: &[&[u8]]) -> Vec<u8> {
     .concat()
 }
 
-/// A frame of the server.
+/// A frame that the server has sent.
 #[derive(Debug)]
 pub struct Frame {
-    /// Its answer has the same one.
+    /// The request id, which the response repeats.
     pub id: u32,
-    /// The type of its message.
+    /// The message type.
     pub code: u8,
-    /// The rest.
+    /// The message's encoded fields.
     pub fields: Vec<u8>,
 }
 
 impl Frame {
-    /// Reads the next one that is not a heartbeat.
+    /// Reads the next frame, skipping heartbeats.
     ///
     /// # Errors
     /// If the connection ends.
@@ -85,13 +85,13 @@ impl Frame {
         })
     }
 
-    /// The XID in the answer to a begin.
+    /// The XID in the response to a begin request.
     #[must_use]
     pub fn xid(&self) -> String {
         String::from_utf8_lossy(&self.fields[4..self.fields.len() - 2]).into_owned()
     }
 
-    /// The frame that answers an order with this status.
+    /// Encodes the response to this phase-two order, with the given branch status.
     #[must_use]
     pub fn answer(&self, status: u8) -> Vec<u8> {
         let xid_and_branch = &self.fields[..2 + usize::from(self.fields[1]) + 8];

@@ -1,7 +1,7 @@
 //! Runs a service in its own process, which takes commands on standard input and can be killed.
 //!
 //! The process is the test binary itself, running a single test that must be named
-//! `service_process`. That test checks [`asked`] and then calls [`serve`].
+//! `service_process`. That test checks [`arguments`] and then calls [`serve`].
 
 use std::{
     collections::HashMap,
@@ -16,28 +16,29 @@ use accede_tm_client::Xid;
 use anyhow::{Context as _, bail};
 use tokio::{runtime::Runtime, sync::oneshot};
 
-/// What the service was started with, in words; without them a process is none.
+/// The environment variable with the service's space-separated arguments. A process without it is
+/// not a service.
 const ARGUMENTS_VARIABLE: &str = "ACCEDE_TEST_SERVICE";
-/// How a line of the service begins; whoever runs it writes lines of its own.
+/// Marks the service's result lines, because the test harness prints to the same output.
 const RESULT_PREFIX: &str = "did ";
-/// What it says of work that went well.
+/// The result that the service prints for successful work.
 const SUCCESS: &str = "all";
 
-/// The words that this process was started with, if it is a service.
+/// The arguments of this process, if it was started as a service.
 #[must_use]
 pub fn arguments() -> Option<Vec<String>> {
     let words = std::env::var(ARGUMENTS_VARIABLE).ok()?;
     Some(words.split(' ').map(str::to_owned).collect())
 }
 
-/// Does the work that is ordered, each for a transaction and a number, until the standard input
-/// ends.
+/// Calls `work` with the XID and the number of each command on standard input, until the input
+/// closes.
 ///
 /// # Panics
-/// If an order cannot be read.
+/// If a command cannot be parsed.
 #[expect(
     clippy::print_stdout,
-    reason = "what was done goes to whoever started this process"
+    reason = "the parent process reads the results from standard output"
 )]
 pub fn serve<F>(runtime: &Runtime, work: impl Fn(Xid, i64) -> F)
 where
@@ -49,7 +50,7 @@ where
         let mut word = || {
             words
                 .next()
-                .expect("an order's id, its transaction, its number")
+                .expect("a command has an id, an XID and a number")
         };
         let (id, xid) = (word().to_owned(), word().parse::<Xid>().expect("an XID"));
         let working = work(xid, word().parse().expect("a number"));
@@ -63,10 +64,10 @@ where
     }
 }
 
-/// `None`: the service is dead.
+/// The callers that wait for a result, by command id. `None` once the service has died.
 type Waiting = Mutex<Option<HashMap<u64, oneshot::Sender<String>>>>;
 
-/// The running process; killed when dropped.
+/// A running service process, which is killed when dropped.
 #[derive(Debug)]
 pub struct Service {
     child: Mutex<Child>,
@@ -79,11 +80,11 @@ fn locked<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 }
 
 impl Service {
-    /// Starts it with these words, none of which has a space. `module` is the `module_path!()` of
-    /// its `service_process`.
+    /// Starts a service with these arguments, none of which may contain a space. `module` is the
+    /// `module_path!()` of its `service_process` test.
     ///
     /// # Errors
-    /// If the process cannot be made.
+    /// If the process cannot be spawned.
     pub fn start(module: &str, words: &[&str]) -> anyhow::Result<Self> {
         let (_crate, module) = module.split_once("::").context("a module of the tests")?;
         let mut child = Command::new(std::env::current_exe()?)
@@ -96,13 +97,13 @@ impl Service {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()?;
-        let orders = child.stdin.take().context("its input")?;
-        let result = BufReader::new(child.stdout.take().context("its output")?);
+        let orders = child.stdin.take().context("standard input is piped")?;
+        let result = BufReader::new(child.stdout.take().context("standard output is piped")?);
         let waiting = Arc::new(Waiting::new(Some(HashMap::new())));
         let pending = Arc::clone(&waiting);
         thread::spawn(move || {
             for line in result.lines().map_while(Result::ok) {
-                // The first line of all shares it with what the test harness says.
+                // The first result shares its line with output of the test harness.
                 let did = line.split_once(RESULT_PREFIX).map(|(_, did)| did);
                 if let Some((id, result)) = did.and_then(|did| did.split_once(' '))
                     && let Some(waits) = id
@@ -110,11 +111,11 @@ impl Service {
                         .ok()
                         .and_then(|id| locked(&pending).as_mut()?.remove(&id))
                 {
-                    // Whoever asked may be gone.
+                    // The caller may have stopped waiting.
                     let _ = waits.send(result.to_owned());
                 }
             }
-            // It is dead: nobody waits for it any longer.
+            // The service has died. Dropping the senders fails all callers that wait.
             *locked(&pending) = None;
         });
         Ok(Self {
@@ -124,14 +125,14 @@ impl Service {
         })
     }
 
-    /// Has it do what this number stands for, in a transaction.
+    /// Makes the service do the work for `number` in the transaction `xid`.
     ///
     /// # Errors
-    /// If it died, or what it says went wrong.
+    /// If the service has died or reports an error.
     pub async fn work(&self, xid: Xid, number: i64) -> anyhow::Result<()> {
         let (sender, result) = oneshot::channel();
         let id = number.unsigned_abs();
-        // Its input may still take a line after its output has ended.
+        // Writing to a dead service may still succeed, so check whether its output has closed.
         locked(&self.waiting)
             .as_mut()
             .context("the service was killed")?
@@ -144,10 +145,10 @@ impl Service {
         Ok(())
     }
 
-    /// SIGKILL, whatever it is doing.
+    /// Kills the service with SIGKILL.
     ///
     /// # Errors
-    /// If the process cannot be ended.
+    /// If the process cannot be killed.
     pub fn kill(&self) -> anyhow::Result<()> {
         let mut child = locked(&self.child);
         child.kill()?;
@@ -155,10 +156,10 @@ impl Service {
         Ok(())
     }
 
-    /// Waits until it is dead by its own hand.
+    /// Waits until the service has killed itself.
     ///
     /// # Errors
-    /// If it still lives after `limit`.
+    /// If it is still running after `limit`.
     pub async fn died(&self, limit: Duration) -> anyhow::Result<()> {
         crate::eventually("the service dies", limit, async || {
             locked(&self.child).try_wait().ok()?.map(drop)
@@ -169,15 +170,15 @@ impl Service {
 
 impl Drop for Service {
     fn drop(&mut self) {
-        // It may be gone already.
+        // The process may have exited already.
         let _ = self.kill();
     }
 }
 
-/// SIGKILL for this very process.
+/// Kills the current process with SIGKILL.
 ///
 /// # Panics
-/// If there is no program `kill`.
+/// If the `kill` program is missing.
 pub fn die() -> ! {
     let itself = std::process::id().to_string();
     let killed = Command::new("kill").args(["-KILL", &itself]).status();

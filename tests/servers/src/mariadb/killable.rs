@@ -51,7 +51,7 @@ impl MariaDb {
         self.answers().await;
     }
 
-    /// The URL of one of its databases.
+    /// The URL of a database on this server.
     #[must_use]
     pub fn url(&self, database: &str) -> String {
         format!("mysql://root@127.0.0.1:{}/{database}", self.port)
@@ -71,7 +71,7 @@ impl MariaDb {
 
 impl Drop for MariaDb {
     fn drop(&mut self) {
-        // It may be down already; its files go with it.
+        // The server may already be down. Dropping `home` removes its files.
         let _ = self.server.kill();
         let _ = self.server.wait();
     }

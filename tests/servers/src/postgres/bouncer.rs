@@ -7,7 +7,8 @@ use std::{
 
 use crate::{free_port, is_root};
 
-/// Runs until its standard input is closed, which also happens when this process is killed.
+/// Runs PgBouncer until the script's standard input closes, which also happens when this process is
+/// killed.
 const SCRIPT: &str = r#"
 set -eu
 dir=$(mktemp -d /tmp/accede-bouncer-XXXXXX)
@@ -26,13 +27,14 @@ wait "$pooler" || true
 /// A pooler that stops when it is dropped.
 #[derive(Debug)]
 pub struct Bouncer {
-    /// The same database, through the pooler.
+    /// The URL of the same database, through the pooler.
     pub url: String,
     script: Child,
 }
 
 impl Bouncer {
-    /// Starts one in front of the database at `url`, with this `pool_mode` and further settings.
+    /// Starts PgBouncer in front of the database at `url`, with this `pool_mode` and extra
+    /// settings.
     ///
     /// # Panics
     /// If PgBouncer is not installed.
@@ -45,7 +47,7 @@ impl Bouncer {
              listen_addr = 127.0.0.1\nlisten_port = {own}\nunix_socket_dir =\nauth_type = any\n\
              pool_mode = {mode}\nmax_client_conn = 200\n{settings}\n"
         );
-        // It refuses to run as root.
+        // PgBouncer refuses to run as root.
         let mut command = Command::new(if is_root() { "runuser" } else { "sh" });
         if is_root() {
             command.args(["-u", "postgres", "--", "sh"]);
@@ -74,7 +76,7 @@ impl Bouncer {
 
 impl Drop for Bouncer {
     fn drop(&mut self) {
-        // This closes its input.
+        // `wait` closes the script's standard input, which stops PgBouncer.
         let _ = self.script.wait();
     }
 }

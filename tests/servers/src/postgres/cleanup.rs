@@ -1,7 +1,7 @@
 //! Drops the databases of finished tests. Each takes 8 MB, and a full run creates hundreds.
 //!
-//! Tests hold only a URL, so there is nothing to implement `Drop` for. But each test runs in its own
-//! thread, and the name of its database says which.
+//! Tests hold only a URL, so there is nothing to implement `Drop` for. But each test runs in its
+//! own thread, and the name of its database contains that thread's id.
 
 use std::{path::Path, time::Duration};
 
@@ -9,16 +9,18 @@ use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection};
 
 use crate::Server;
 
-/// Every drop forces a checkpoint. In a batch, only the first has anything to write.
+/// Every `DROP DATABASE` forces a checkpoint. Dropping in batches is cheaper, because only the
+/// first checkpoint has anything to write.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// `DROP DATABASE` would wait for sessions and prepared transactions, and then fail.
+/// Selects the databases without sessions or prepared transactions. On the others, `DROP DATABASE`
+/// would wait and then fail.
 const UNUSED: &str = "SELECT datname::text FROM pg_database d
     WHERE NOT EXISTS (SELECT FROM pg_stat_activity WHERE datid = d.oid)
       AND NOT EXISTS (SELECT FROM pg_prepared_xacts WHERE database = d.datname)";
 
-/// The end of the name of a database that the current thread creates. Without `/proc` it is empty,
-/// and the database is kept.
+/// The suffix that marks a database as owned by the current thread. Without `/proc` the suffix is
+/// empty, and the database is never dropped.
 pub(crate) fn owner_suffix() -> String {
     let thread = std::fs::read_link("/proc/thread-self").ok();
     let id = thread.as_deref().and_then(Path::file_name);
@@ -46,7 +48,7 @@ async fn drop_once(admin: &str) -> sqlx::Result<()> {
         .fetch_all(&mut connection)
         .await?;
     for name in unused.iter().filter(|name| owner_has_ended(name)) {
-        // One that cannot be dropped must not keep the others.
+        // A failure to drop one database must not prevent dropping the others.
         let drop = AssertSqlSafe(format!("DROP DATABASE {name}"));
         let _ = connection.execute(sqlx::raw_sql(drop)).await;
     }

@@ -114,7 +114,7 @@ impl Postgres {
         self.up();
     }
 
-    /// The URL of one of its databases.
+    /// The URL of a database on this server.
     #[must_use]
     pub fn url(&self, database: &str) -> String {
         format!("postgres://postgres@127.0.0.1:{}/{database}", self.port)
@@ -141,7 +141,7 @@ impl Drop for Postgres {
         stop.args(["stop", "--wait", "--silent", "--mode=immediate", "-D"])
             .arg(self.data())
             .stderr(Stdio::null());
-        // It may be down already.
+        // The server may already be down.
         drop(stop.status());
     }
 }

@@ -24,7 +24,7 @@ fn accede(shop: &Shop, words: &str) -> Command {
     command
 }
 
-/// Writes a file of clients. Returns the flag that names it.
+/// Writes a clients file, and returns the flag that points the daemon to it.
 fn with_clients(shop: &Shop) -> Result<String> {
     let line = |name: &str, role: &str| {
         accede_server::access::line_with_token(name, &[role.to_owned()], &format!("{name}-token"))
@@ -82,7 +82,7 @@ async fn console_permissions_follow_the_users_role() -> Result<()> {
         cookie("+bob-token%0D%0A").await?,
     );
 
-    // Updates are shared, but not with those who may not have them.
+    // Live updates of a page are shared between viewers, but only within their permissions.
     let look = |who: &str| {
         http.get(format!("{console}/tx/{xid}"))
             .header("cookie", who)
@@ -172,7 +172,7 @@ async fn console_works_over_tls_with_a_login_and_as_a_separate_process() -> Resu
     })
     .await?;
 
-    // The test's own authority is not one of the browser's.
+    // The browser does not trust the test's CA.
     browser
         .call(
             "Security.setIgnoreCertificateErrors",

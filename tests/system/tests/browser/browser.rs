@@ -19,7 +19,7 @@ const FLAGS: &str = "--headless --remote-debugging-pipe --disable-gpu --disable-
     --disable-background-networking --disable-component-update --disable-sync --disable-dev-shm-usage \
     --hide-scrollbars --no-proxy-server";
 
-/// One tab; ended when dropped.
+/// A browser with one tab, which is killed when dropped.
 pub(crate) struct Browser {
     process: Child,
     answers: BufReader<ChildStdout>,
@@ -34,7 +34,7 @@ impl Browser {
     pub(crate) async fn start() -> Result<Self> {
         let profile = tempfile::tempdir()?;
         let mut process = Command::new("sh")
-            // It reads calls from file 3, and answers on file 4.
+            // Chromium reads calls from file descriptor 3, and responds on descriptor 4.
             .args([
                 "-c",
                 r#"exec "$@" 3<&0 4>&1 </dev/null >/dev/null 2>&1"#,
@@ -43,7 +43,7 @@ impl Browser {
             .arg(chromium()?)
             .args(FLAGS.split(' '))
             .arg("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1")
-            // It does not start as root otherwise.
+            // Chromium does not start as root without this flag.
             .args(
                 rustix::process::geteuid()
                     .is_root()
@@ -147,7 +147,7 @@ impl Browser {
         .await
     }
 
-    /// `\t` is Tab, `\r` is Enter, `↓` the arrow.
+    /// Types these keys. `\t` is Tab, `\r` is Enter, and `↓` is the down arrow.
     pub(crate) async fn press(&mut self, keys: &str) -> Result<()> {
         for key in keys.chars() {
             let mut event = match key {
@@ -178,7 +178,7 @@ impl Browser {
         bail!("the Tab key does not reach {selector}")
     }
 
-    /// Keeps a picture of the whole page, if a folder for that is named.
+    /// Saves a screenshot of the whole page, if `ACCEDE_TEST_SCREENSHOTS` names a directory.
     pub(crate) async fn screenshot(&mut self, name: &str) -> Result<()> {
         if let Some(folder) = std::env::var_os("ACCEDE_TEST_SCREENSHOTS") {
             let picture = self

@@ -43,7 +43,7 @@ impl TraceService for Received {
 }
 
 impl Collector {
-    /// `protocol`: `grpc` or `http`.
+    /// Starts a collector at `address`. `protocol` is `grpc` or `http`.
     pub(crate) async fn start(protocol: &str, address: &str) -> Result<Self> {
         if let Some(program) = std::env::var_os("ACCEDE_TEST_COLLECTOR") {
             let config = serde_json::json!({

@@ -22,7 +22,7 @@ use anyhow::Result;
 /// A browser may start slowly on a loaded machine.
 const SOON: Duration = Duration::from_secs(90);
 
-/// Serves these routes as long as the test runs. Returns their URL.
+/// Serves these routes until the test ends, and returns their URL.
 async fn serve(routes: axum::Router) -> Result<String> {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
     let url = format!("http://{}", listener.local_addr()?);

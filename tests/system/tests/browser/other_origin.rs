@@ -10,8 +10,8 @@ use tokio::{sync::mpsc, time::timeout};
 
 use crate::{SOON, browser::Browser, serve, shop::Shop};
 
-/// Asks the coordinator at `URL` in every way that needs no permission, then tells its own server
-/// what it has heard.
+/// A page that sends the coordinator at `URL` every kind of request that needs no CORS permission,
+/// and then reports the results to its own server.
 const PAGE: &str = r"<!doctype html><title>a page</title>
 <form method=post action=URL/console/repair>
 <input name=xid value=XID><input name=branch value=2><input name=verb value=skip>
@@ -61,8 +61,8 @@ async fn cross_origin_page_can_neither_change_nor_read_anything() -> Result<()> 
         .context("the page's report")?;
     let heard = heard.context("the page's server ended")?;
 
-    // Requests without permission were sent, and their answers kept from the page; all others were
-    // not even sent.
+    // Requests without a CORS preflight were sent, but the page could not read their responses. All
+    // other requests failed.
     let lines: Vec<&str> = heard.lines().collect();
     assert_eq!(lines.len(), 6, "{heard}");
     assert!(

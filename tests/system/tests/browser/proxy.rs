@@ -22,7 +22,7 @@ pub(crate) struct Proxy {
 }
 
 impl Proxy {
-    /// Starts it with the shop's coordinator, and waits until it is ready.
+    /// Starts a proxy for the shop's coordinator, and waits until it is ready.
     pub(crate) async fn start(shop: &Shop) -> Result<Self> {
         let url = postgres::database().await;
         let mut direct = PgConnection::connect(&url).await?;

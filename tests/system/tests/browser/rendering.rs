@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::{browser::Browser, shop::Shop};
 
-/// Lists what is wrong with a page.
+/// A script that lists a page's contrast, layout and escaping problems.
 const FAULTS: &str = r"(() => {
   const faults = [], all = (selector) => [...document.querySelectorAll(selector)];
   const light = (colour) => colour.match(/[\d.]+/g).slice(0, 3).reduce(
@@ -29,7 +29,7 @@ const FAULTS: &str = r"(() => {
   return faults;
 })()";
 
-/// The names are those of a transaction, a step and a row.
+/// Checks every page in each of `looks`, with these names for a transaction, a saga step and a row.
 async fn look_at_all(
     [name, step, row]: [&str; 3],
     looks: &[(&str, u32, &str)],

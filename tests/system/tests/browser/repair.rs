@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::{browser::Browser, shop::Shop, until};
 
-/// From the alarm to the form's second choice, which is apply.
+/// Navigates from the stuck alert to the repair form, and selects its second choice, `apply`.
 async fn choose(browser: &mut Browser) -> Result<()> {
     browser.sees("1 transaction needs manual repair").await?;
     browser.tab_to("#needs a").await?;
@@ -34,7 +34,7 @@ async fn stuck_alert_appears_live_and_clears_after_a_repair() -> Result<()> {
     browser.sees("Nothing needs attention").await?;
     let xid = shop.stuck("place-order").await?;
     choose(&mut browser).await?;
-    // Without a reason nothing is sent. An update keeps the focus and what was typed.
+    // The form is not submitted without a reason. A live update keeps the focus and the typed text.
     browser.press("\rticket").await?;
     shop.publish("order.placed", "no number").await?;
     browser.sees("Stuck 2").await?;

@@ -36,7 +36,7 @@ pub(crate) struct Shop {
     pub(crate) accounts: AtPool,
     stock: AtPool,
     client: TransactionClient,
-    /// The service that does the steps of sagas, and the headers that it was sent.
+    /// The URL of the service that runs saga steps. The next field has the headers of its calls.
     pub(crate) steps: String,
     pub(crate) step_headers: Arc<Mutex<Vec<HeaderMap>>>,
     pub(crate) agent: RmAgent,
@@ -115,14 +115,14 @@ impl Shop {
         })
     }
 
-    /// Kills the daemon, and starts it with these flags. Does not wait for it.
+    /// Kills the daemon and restarts it with these flags, without waiting for it to serve.
     pub(crate) fn restart(&mut self, flags: &[&str]) -> Result<()> {
         self.daemon = None;
         self.daemon = Some(daemon(&self.folder, self.port, flags)?);
         Ok(())
     }
 
-    /// Waits until a page has these words. Returns it.
+    /// Waits until the page at `path` contains these words, and returns the page.
     pub(crate) async fn shows(&self, path: &str, words: &str) -> Result<String> {
         until(async || {
             let page = reqwest::get(format!("{}{path}", self.url))
@@ -135,7 +135,7 @@ impl Shop {
         .await
     }
 
-    /// Waits until there is a transaction for these filters. Returns the first one.
+    /// Waits until a transaction matches these filters, and returns the first match.
     pub(crate) async fn find(&self, filters: &str) -> Result<Xid> {
         let page = self
             .shows(&format!("/console/tx?{filters}"), "/console/tx/")
@@ -150,8 +150,8 @@ impl Shop {
             .await?)
     }
 
-    /// Its branch 2 waits for a row, takes the balance from 160 to 120, and cannot be undone: somebody
-    /// has set it to 95.
+    /// Creates a stuck transaction. Its branch 2 waits for a row lock, changes the balance from 160
+    /// to 120, and cannot be undone because a plain write has since set the balance to 95.
     pub(crate) async fn stuck(&self, name: &str) -> Result<Xid> {
         let first = self.begin("top-up").await?;
         first
@@ -187,7 +187,7 @@ impl Shop {
         Ok(sent.await?.error_for_status().map(drop)?)
     }
 
-    /// A body that is not a number gets stuck.
+    /// Publishes a message. Its delivery gets stuck if the body is not a number.
     pub(crate) async fn publish(&self, topic: &str, body: &str) -> Result<()> {
         let mut tx = self.accounts.begin().await?;
         tx.publish(Message::new(topic, body).key("order-17"))
@@ -195,7 +195,7 @@ impl Shop {
         Ok(tx.commit().await?)
     }
 
-    /// Its step hotel fails again and again.
+    /// Starts a saga whose step `hotel` keeps failing.
     pub(crate) async fn saga(&self, last_step: &str) -> Result<Xid> {
         let step = |name: &str, path: &str| {
             Step::callback(name, format!("{}/{path}", self.steps)).retry_forward()
@@ -213,8 +213,9 @@ impl Shop {
         self.find("name=book-trip&waits-for=next-attempt").await
     }
 
-    /// The second and the last wait for the first, the third for the second. They ask as an agent does,
-    /// but with more patience.
+    /// Begins four transactions that queue for row locks: the second and the fourth wait for the
+    /// first, and the third for the second. They register as an agent would, but with a longer wait
+    /// limit.
     pub(crate) async fn queue(&self, row: &str) -> Result<Vec<GlobalTransaction>> {
         let (branches, other) = (
             BranchesClient::connect(self.url.clone()).await?,

@@ -46,7 +46,7 @@ impl SpanExporter for Keep {
     }
 }
 
-/// The span of a request at the front.
+/// Creates the root span of a request to the front end.
 fn front() -> (tracing::Span, TraceContext) {
     static SET_UP: Once = Once::new();
     SET_UP.call_once(|| {
@@ -66,7 +66,8 @@ fn front() -> (tracing::Span, TraceContext) {
     (span, ids)
 }
 
-/// Waits until these ways lead down from the front. `!` marks an error.
+/// Waits until the trace has these paths of spans below the front end's span. `!` marks a span with
+/// an error.
 async fn has(collector: &Collector, front: TraceContext, expected: &[&str]) -> Result<()> {
     until(async || {
         let mut spans = [collector.spans()?, OF_SERVICES.lock().unwrap().clone()].concat();

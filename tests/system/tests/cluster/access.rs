@@ -19,7 +19,7 @@ use crate::{
     world::{SOON, World},
 };
 
-/// A cluster with TLS, and one of its followers.
+/// Starts a cluster with TLS. Returns it and one of its followers.
 async fn tls_cluster() -> Result<(World, u8)> {
     let mut world = World::new()?;
     world.enable_tls().await?;
@@ -127,7 +127,10 @@ async fn changed_access_and_tls_files_apply_without_a_restart() -> Result<()> {
     world.accede("status").await?;
     fs::write(&file, before)?;
     let is_out = || format!("{:?}", *client.status().borrow()).contains("unknown token");
-    eventually("its session ends", SOON, async || is_out().then_some(())).await?;
+    eventually("the revoked client's session ends", SOON, async || {
+        is_out().then_some(())
+    })
+    .await?;
     ensure!((0..3).all(|member| !world.log(member).contains(&token)));
 
     world
@@ -185,7 +188,8 @@ async fn member_needs_a_certificate_for_its_name_from_the_cluster_ca() -> Result
         "CA=other/ca.pem cluster status --coordinator {}",
         world.url(follower)
     );
-    // It may have been killed before it learned that it is a voter, so its count of them varies.
+    // The member may have been killed before it learned that it is a voter, so the number of voters
+    // that it reports varies.
     world.until_says(&its_view, "There is no quorum").await
 }
 

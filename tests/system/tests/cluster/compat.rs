@@ -28,7 +28,7 @@ async fn ask(seata: &mut TcpStream, code: u8, fields: &[&[u8]]) -> Result<Frame>
     timeout(SOON, Frame::read(seata)).await?
 }
 
-/// Both kinds of clients try again while there is no leader.
+/// Connects a Seata client. Retries while there is no leader, as Seata and DTM clients do.
 async fn connect(world: &World, member: u8) -> Result<TcpStream> {
     eventually("a Seata client is registered", SOON, async || {
         let mut seata = TcpStream::connect((world.ip(member), SEATA)).await.ok()?;
@@ -103,7 +103,7 @@ async fn follower_serves_seata_and_dtm_clients_across_a_failover() -> Result<()>
     is_open.store(true, SeqCst);
     saga["wait_result"] = true.into();
     submit(&world, follower, &saga).await?;
-    // One of the two that are left leads now, and the other one passes on.
+    // One of the two remaining members is now the leader, and the other forwards to it.
     let mut seata = connect(&world, (leader + 2) % 3).await?;
     world.accede(&format!("tx rollback {xid}")).await?;
     let order = timeout(SOON, Frame::read(&mut seata)).await??;

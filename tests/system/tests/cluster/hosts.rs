@@ -15,13 +15,13 @@ const INSIDE: &str = "ACCEDE_TEST_INSIDE_NAMESPACES";
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
-    /// Its clients still reach it.
+    /// The member cannot reach its peers, but clients still reach it.
     CutOffFromPeers,
-    /// What it sends still arrives.
+    /// The member receives nothing from its peers, but its own packets still arrive.
     ReceivesFromNoPeer,
-    /// The third member reaches both.
+    /// The member cannot reach one peer. The third member reaches both.
     CutOffFromOne,
-    /// No packet tells anybody.
+    /// The host drops off the network without closing its connections.
     Unplugged,
     Suspended,
     DiskFull,
@@ -53,7 +53,8 @@ fn run(words: &str) -> Result<()> {
     Ok(())
 }
 
-/// Every fault hits the leader once. For `ACCEDE_TEST_FAULT_SECONDS`, more follow by a seed.
+/// Injects each fault into the leader once. Then injects random faults from a seed, for
+/// `ACCEDE_TEST_FAULT_SECONDS`.
 #[tokio::test(flavor = "multi_thread")]
 async fn history_stays_consistent_under_every_fault() -> Result<()> {
     if env::var_os(INSIDE).is_none() {
@@ -133,7 +134,7 @@ impl Hosts {
         Ok(Self(world))
     }
 
-    /// Packets go to a hardware address that nobody has.
+    /// Drops the packets from one host to another, by sending them to an unused MAC address.
     fn drop_packets(&self, from: u8, to: u8) -> Result<()> {
         run(&format!(
             "ip -n host-{from} neighbour replace {} dev wire lladdr 02:00:00:00:00:01",

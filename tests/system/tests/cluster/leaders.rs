@@ -79,7 +79,7 @@ async fn without_a_majority_only_local_reads_are_answered() -> Result<()> {
     for other in others {
         world.signal(other, Signal::STOP)?;
     }
-    // It is in the leader's log, so "nothing was done" would be a lie.
+    // The commit is in the leader's log and may still take effect, so its outcome is unknown.
     let refused = unary.commit(transaction).await.unwrap_err();
     ensure!(refused.code() == Code::Unknown, "{refused}");
     let at = format!("--coordinator {}", world.url(leader));
@@ -109,14 +109,14 @@ async fn transaction_does_not_time_out_while_the_daemon_is_suspended() -> Result
     let transaction = begin(&mut unary, 4_000).await?;
     let pid = Pid::from_raw(daemon.pid().try_into()?).unwrap();
     kill_process(pid, Signal::STOP)?;
-    // The fault: longer than the time-out, and than the grace after the start.
+    // Stay suspended for longer than the transaction's timeout and the startup grace period.
     tokio::time::sleep(Duration::from_millis(accede_core::limits::GRACE_MS + 500)).await;
     kill_process(pid, Signal::CONT)?;
     ensure!(unary.commit(transaction).await?.get_ref().decision() == Decision::Commit);
     Ok(())
 }
 
-/// `ACCEDE_TEST_OPEN=1000000` makes the snapshot as large as it gets.
+/// `ACCEDE_TEST_OPEN=1000000` tests the largest possible snapshot.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_snapshot_is_taken_and_sent_without_an_election() -> Result<()> {
     let count = setting("ACCEDE_TEST_OPEN", 12_000);
@@ -126,7 +126,7 @@ async fn a_large_snapshot_is_taken_and_sent_without_an_election() -> Result<()> 
     (0..3).try_for_each(|member| start(&mut world, member))?;
     let leader = world.until_healthy().await?;
     let mut bulk = Bulk::connect(&world.url(leader)).await?;
-    // With two snapshots, the log before the first is gone.
+    // After two snapshots, the log before the first one has been purged.
     for count in [count, 1] {
         bulk.run(count, Until::Open).await?;
         println!("{}", world.accede("backup large").await?);

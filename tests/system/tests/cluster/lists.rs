@@ -20,15 +20,15 @@ use crate::world::{SOON, World};
 
 const DATABASES: [&str; 2] = ["left", "right"];
 const CLIENTS: usize = 4;
-/// Lists in use at a time: few enough that transactions wait for each other.
+/// The number of lists in use at a time: few enough that transactions wait for each other.
 const LISTS: usize = 8;
-/// After so many commits, other lists are used, so that none grows without a bound.
+/// After this many commits, the clients move on to new lists, so that no list grows without bound.
 const COMMITS_PER_GROUP: usize = 400;
 
-/// What clients were told. An unknown outcome is in neither list.
+/// The outcomes that clients received. Transactions with an unknown outcome are in neither list.
 #[derive(Default)]
 struct Outcomes {
-    /// A list's number, and the list with the transaction at its end.
+    /// For each commit, the list's number and its contents right after the append.
     committed: Vec<(i64, String)>,
     rolled_back: Vec<String>,
 }
@@ -47,7 +47,7 @@ pub(crate) struct Lists {
 }
 
 impl Lists {
-    /// The clients know one member only, and must find the others.
+    /// Starts the workload. The clients know only one member, and must discover the others.
     pub(crate) async fn start(world: &World, member: u8) -> Result<Self> {
         let (url, credentials) = (world.url(member), world.credentials("shop"));
         let mut agent = RmAgent::builder("lists")
@@ -83,7 +83,7 @@ impl Lists {
         Ok(lists)
     }
 
-    /// Waits until transactions have committed that began after this call.
+    /// Waits until transactions that began after this call have committed.
     pub(crate) async fn until_progress(&self) -> Result<()> {
         let enough = self.shared.commits() + 3 * CLIENTS;
         eventually("transactions commit", SOON, async || {
@@ -92,7 +92,7 @@ impl Lists {
         .await
     }
 
-    /// Stops the load, waits until nothing is left over, and checks the history.
+    /// Stops the load, waits until no transaction or row lock remains, and checks the history.
     pub(crate) async fn check(self, world: &World) -> Result<usize> {
         self.shared.stops.store(true, Relaxed);
         self.clients.join_all().await;
@@ -163,7 +163,7 @@ impl Shared {
             (self.commits() / COMMITS_PER_GROUP * LISTS + rand::random_range(0..LISTS)) as i64;
         let seen = transaction.scope(self.append(number, &xid)).await;
         let Some(seen) = seen.ok().filter(|_| rand::random_ratio(4, 5)) else {
-            // Whatever the answer is, nobody will commit it.
+            // Even if the rollback request fails, the transaction is never committed.
             let _ = transaction.roll_back("it is not wanted").await;
             return self.outcomes.lock().unwrap().rolled_back.push(xid);
         };

@@ -8,7 +8,7 @@ use rustix::process::Signal;
 
 use crate::{lists::Lists, world::World};
 
-/// `ACCEDE_TEST_OLD_DAEMON` names the program of an earlier version to begin with.
+/// `ACCEDE_TEST_OLD_DAEMON` names the binary of an earlier version to upgrade from.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_node_is_upgraded_grows_to_three_and_restarts_in_turn() -> Result<()> {
     let mut world = World::new()?;
@@ -16,7 +16,7 @@ async fn one_node_is_upgraded_grows_to_three_and_restarts_in_turn() -> Result<()
     let old = std::env::var_os("ACCEDE_TEST_OLD_DAEMON").unwrap_or_else(|| binary().into());
     world.start_as(1, Command::new(old))?;
     let lists = Lists::start(&world, 1).await?;
-    // Until it has taken snapshots.
+    // Run the load until the node has taken snapshots.
     for _ in 0..4 {
         lists.until_progress().await?;
     }

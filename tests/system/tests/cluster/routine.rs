@@ -1,4 +1,4 @@
-//! An operator who follows the manual cannot stop the cluster.
+//! Checks that routine operations from the manual cannot take the cluster down.
 
 use std::fs;
 
@@ -64,7 +64,7 @@ async fn status_suggests_recover_only_as_a_last_resort() -> Result<()> {
 async fn members_reach_each_other_without_the_advertised_address() -> Result<()> {
     let mut world = World::new()?;
     world.enable_tls().await?;
-    // Nothing listens there.
+    // Nothing listens on the advertised address.
     world.more_settings = "advertise = 'IP:17799'\n".to_owned();
     let leader = world.start_all().await?;
     let at = format!("--coordinator {}", world.url((leader + 1) % 3));

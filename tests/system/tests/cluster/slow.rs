@@ -1,4 +1,4 @@
-//! Slow disks and networks make a slow cluster, not a dead one.
+//! Checks that slow disks and networks slow a cluster down without stopping it.
 
 use std::{fs, net::SocketAddr, process::Command, time::Duration};
 
@@ -14,7 +14,7 @@ use tokio::{
 
 use crate::world::{SOON, World};
 
-/// Starts a cluster whose disks obey [`set_fsync`]. Returns the leader.
+/// Starts a cluster whose fsync latency is controlled by [`set_fsync`]. Returns the leader.
 async fn on_slow_disks(world: &mut World) -> Result<u8> {
     let library = world.path("slow_disk.so");
     let mut compile = Command::new("cc");
@@ -40,7 +40,7 @@ fn set_fsync(world: &World, member: u8, milliseconds: u32) -> Result<()> {
     )?)
 }
 
-/// Writes and reads at this member, without a single failure once it has a leader.
+/// Checks that writes and reads at this member all succeed once it has a leader.
 async fn serves(world: &World, member: u8) -> Result<()> {
     let at = format!("--coordinator {}", world.url(member));
     world
@@ -71,8 +71,8 @@ async fn fsyncs_of_800_ms_still_elect_a_leader() -> Result<()> {
     serves(&world, survivor).await
 }
 
-/// Kills the leader while the survivors' disks hang, after it has logged so many `writes` that only
-/// the second survivor could store.
+/// Kills the leader while the survivors' disks hang. Before that, the leader logs `writes`
+/// transactions that only the second survivor can store.
 async fn fail_elections(writes: u32) -> Result<()> {
     let mut world = World::new()?;
     world.more_settings = "election_timeout = '1s'\n".to_owned();
@@ -85,8 +85,9 @@ async fn fail_elections(writes: u32) -> Result<()> {
     }
     set_fsync(&world, survivors[1], u32::MAX)?;
     world.kill(leader);
-    // A survivor with the shorter log does not stand, and sees no new term while the other's disk
-    // hangs. Even without writes, the leader's last entry may have reached only one of them.
+    // A survivor with the shorter log does not start an election, and sees no new term while the
+    // other's disk hangs. Even without writes, the leader's last entry may have reached only one of
+    // them.
     let has_logged = |member: &u8| world.log(*member).contains("failed=2 wait=8s");
     eventually("a second election fails", SOON, async || {
         survivors.iter().any(has_logged).then_some(())
@@ -138,7 +139,7 @@ async fn leader_with_a_hung_disk_transfers_leadership() -> Result<()> {
     world.until_ready(leader).await
 }
 
-/// Delays each chunk, without limiting how many are on their way.
+/// Forwards each chunk after 100 ms, without limiting the number of chunks in flight.
 async fn delay(mut from: tcp::OwnedReadHalf, mut to: tcp::OwnedWriteHalf) {
     let (sender, mut chunks) = mpsc::unbounded_channel();
     let read = async move {

@@ -1,4 +1,5 @@
-//! A member with a torn last write: what is saved of it, and what the status says about elections.
+//! Tests a member with a torn last write: the damaged bytes are saved, and the status explains why
+//! no leader is elected.
 
 use std::{fs, os::unix::fs::FileExt as _};
 
@@ -8,7 +9,8 @@ use crate::world::World;
 
 const GARBAGE: &[u8] = b"twenty garbage bytes";
 
-/// Writes garbage at the position in a stopped member's `SYNCED`.
+/// Simulates a torn write: puts garbage into a stopped member's log, at the position that its
+/// `SYNCED` file records.
 fn tear(world: &World, member: u8) -> Result<()> {
     let data = world.path(format!("disk-{member}/data"));
     let synced = fs::read(data.join("SYNCED"))?;
@@ -19,12 +21,17 @@ fn tear(world: &World, member: u8) -> Result<()> {
     Ok(segment.write_all_at(GARBAGE, offset.into())?)
 }
 
-/// The status, the console and `/readyz` of members 0 and 1 all say so, and the status fails.
+/// Checks that the status, the console and `/readyz` of members 0 and 1 all contain `words`, and
+/// that the status command fails.
 async fn all_say(world: &World, words: &str) -> Result<()> {
     for member in [0, 1] {
         let status = format!("cluster status --coordinator {}", world.url(member));
         world.until_says(&status, words).await?;
-        let printed = world.accede(&status).await.err().context("it succeeds")?;
+        let printed = world
+            .accede(&status)
+            .await
+            .err()
+            .context("the status command should fail")?;
         let ready = world.get(member, "readyz").await?;
         ensure!(ready.starts_with("503"), "{ready}");
         for text in [
@@ -63,7 +70,10 @@ async fn the_status_fails_while_a_torn_write_prevents_an_election() -> Result<()
         .find(|name| name.starts_with("damaged-"))
         .context("nothing is saved")?;
     ensure!(fs::read(world.path("disk-1/data").join(&saved))?.starts_with(GARBAGE));
-    ensure!(world.log(1).contains(&saved), "the log does not name it");
+    ensure!(
+        world.log(1).contains(&saved),
+        "the log does not name the saved file"
+    );
 
     world.wipe(2)?;
     world.start(2)?;

@@ -20,7 +20,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 pub(crate) const SOON: Duration = Duration::from_secs(40);
-/// Not the default ports, on which the developer's own coordinator may listen.
+/// Differs from the default port, on which a developer's own coordinator may be listening.
 const PORT: u16 = 17_700;
 
 pub(crate) struct World {
@@ -28,16 +28,16 @@ pub(crate) struct World {
     folder: TempDir,
     /// The first three bytes of the members' addresses.
     pub(crate) network: [u8; 3],
-    /// The members in the settings, from the next start on.
+    /// The members that the settings file lists. A change applies when a member next starts.
     pub(crate) configured: Vec<u8>,
     pub(crate) snapshot_entries: u64,
-    /// Lines for the file of settings; `IP` stands for the member's address.
+    /// Extra lines for the settings file. `IP` is replaced by the member's address.
     pub(crate) more_settings: String,
     has_tls: bool,
 }
 
-/// In memory if there is room: a disk that stalls behind a build would cause elections that no test
-/// has asked for.
+/// Creates the cluster's directory, in memory if there is enough space. A disk that stalls behind a
+/// build would cause unexpected elections.
 fn folder() -> std::io::Result<TempDir> {
     match rustix::fs::statvfs("/dev/shm") {
         Ok(memory) if memory.f_bavail * memory.f_frsize > 4 << 30 => {
@@ -48,7 +48,7 @@ fn folder() -> std::io::Result<TempDir> {
 }
 
 impl World {
-    /// On addresses of loopback that no other test has.
+    /// Prepares a cluster on loopback addresses that no other test uses.
     pub(crate) fn new() -> Result<Self> {
         Ok(Self {
             daemons: BTreeMap::new(),
@@ -79,7 +79,7 @@ impl World {
         format!("{scheme}://{}:{PORT}", self.ip(member))
     }
 
-    /// Members that start from now on use TLS, and know the clients `admin` and `shop`.
+    /// Makes members that start from now on use TLS, and accept the clients `admin` and `shop`.
     pub(crate) async fn enable_tls(&mut self) -> Result<()> {
         let members = [0, 1, 2].map(|member| self.name(member)).join(",");
         self.accede(&format!(
@@ -137,7 +137,7 @@ impl World {
         Ok(())
     }
 
-    /// Starts those that do not run, and waits until all vote. Returns the leader.
+    /// Starts the members that are not running, and waits until all are voters. Returns the leader.
     pub(crate) async fn start_all(&mut self) -> Result<u8> {
         for member in self.missing() {
             self.start(member)?;
@@ -248,11 +248,11 @@ impl World {
         Ok(kill_process(pid.context("a process id")?, signal)?)
     }
 
-    /// Waits until it ends by itself; true if it ended in order.
+    /// Waits until a member exits on its own. Returns whether it exited successfully.
     pub(crate) async fn ended(&mut self, member: u8) -> Result<bool> {
         self.daemons
             .remove(&member)
-            .context("it runs")?
+            .context("the process is running")?
             .ended(SOON)
             .await
     }
@@ -268,8 +268,9 @@ impl World {
         .await
     }
 
-    /// Runs a command as `admin`, at the members that run. Words such as `CA=file` before it change
-    /// the variables `ACCEDE_CLIENT_…`. Returns what it has printed, also in an error.
+    /// Runs a CLI command as `admin` against the running members. Leading words such as `CA=file`
+    /// set the `ACCEDE_CLIENT_…` variables. Returns the output, which is also the error if the
+    /// command fails.
     pub(crate) async fn accede(&self, words: &str) -> Result<String> {
         let mut command = Command::new(binary());
         without_settings(&mut command);
@@ -300,7 +301,7 @@ impl World {
         Ok(printed)
     }
 
-    /// Waits until a command prints these words, with or without success.
+    /// Waits until a command prints these words, whether or not it succeeds.
     pub(crate) async fn until_says(&self, command: &str, words: &str) -> Result<()> {
         let printed = async || {
             self.accede(command)
@@ -320,7 +321,7 @@ impl World {
 }
 
 impl Drop for World {
-    /// Shown if the test fails.
+    /// Prints the end of each member's log, which is shown if the test fails.
     #[expect(clippy::print_stdout, reason = "the test's own output")]
     fn drop(&mut self) {
         for member in 0..4 {

@@ -17,14 +17,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) struct Fixture {
     pub(crate) daemon: Option<Daemon>,
     port: u16,
-    /// Where Seata's clients connect.
+    /// The address of the Seata listener.
     pub(crate) seata: String,
-    /// Where DTM's SDKs connect, by HTTP and by gRPC.
+    /// The addresses of the DTM listeners, for HTTP and for gRPC.
     pub(crate) dtm: [String; 2],
     /// The only address that the daemon may call.
     pub(crate) service: String,
     pub(crate) folder: TempDir,
-    /// Further flags and their values, for the next start. A switch has an empty value.
+    /// Extra flags and their values for the next start. A switch has an empty value.
     pub(crate) flags: Vec<[String; 2]>,
 }
 
@@ -84,7 +84,7 @@ impl Fixture {
         Ok(())
     }
 
-    /// The same, with these flags.
+    /// Kills the daemon and restarts it with these flags.
     pub(crate) async fn restart_with(&mut self, flags: &[[&str; 2]]) -> Result<()> {
         self.flags = flags.iter().map(|flag| flag.map(str::to_owned)).collect();
         self.crash().await
@@ -92,14 +92,14 @@ impl Fixture {
 
     /// Stops the daemon as an operator would.
     pub(crate) async fn stop(&mut self) -> Result<()> {
-        let mut daemon = self.daemon.take().context("it is not running")?;
+        let mut daemon = self.daemon.take().context("the daemon is not running")?;
         let pid = daemon.pid().to_string();
         Command::new("kill").arg(pid).status().await?;
         anyhow::ensure!(daemon.ended(SOON).await?, "{}", daemon.output());
         Ok(())
     }
 
-    /// Waits until the daemon has logged these words so many times.
+    /// Waits until the daemon has logged these words at least `times` times.
     pub(crate) async fn until_logged(&self, words: &str, times: usize) -> Result<()> {
         let log = || self.daemon.as_ref().map(Daemon::output).unwrap_or_default();
         let found = eventually(words, SOON, async || {
@@ -108,7 +108,7 @@ impl Fixture {
         found.await.with_context(log)
     }
 
-    /// The same, with another address for Seata's clients.
+    /// Kills the daemon and restarts it with the Seata listener on a new address.
     pub(crate) async fn move_seata_listener(&mut self) -> Result<()> {
         self.seata = free_address();
         self.crash().await
@@ -126,11 +126,11 @@ impl Fixture {
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
     }
 
-    /// Waits until `accede tx why` has these words.
+    /// Waits until `accede tx why` prints these words.
     pub(crate) async fn until(&self, xid: &str, words: &str) -> Result<()> {
         let why = async || self.accede(&format!("tx why {xid}")).await;
         let found = eventually(words, SOON, async || {
-            // Each look starts a process.
+            // Poll slowly, because each poll starts a process.
             tokio::time::sleep(POLL_INTERVAL).await;
             why().await.contains(words).then_some(())
         })

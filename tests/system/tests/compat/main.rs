@@ -11,5 +11,5 @@ mod sql;
 
 use std::time::Duration;
 
-/// Seata's clients may take over a minute to connect again.
+/// Seata's clients may take over a minute to reconnect.
 const SOON: Duration = Duration::from_secs(150);

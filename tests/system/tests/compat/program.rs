@@ -17,7 +17,7 @@ use crate::SOON;
 const JAVA_FLAGS: &str = "-Xmx256m -XX:TieredStopAtLevel=1 -XX:+UseSerialGC --add-opens java.base/java.lang=ALL-UNNAMED \
     -Dorg.slf4j.simpleLogger.defaultLogLevel=warn";
 
-/// Runs the script `build` of a folder of the tests. Returns where it has put this variant.
+/// Runs the `build` script in a test directory. Returns the output directory of this variant.
 pub(crate) async fn build(folder: &str, variant: &str) -> Result<String> {
     let built = format!("{}/{folder}/{variant}", env!("CARGO_TARGET_TMPDIR"));
     let status = Command::new(format!("{}/{folder}/build", env!("CARGO_MANIFEST_DIR")))
@@ -37,7 +37,7 @@ pub(crate) fn java(built: &str, main: &str) -> Command {
     java
 }
 
-/// Killed when dropped.
+/// A service process, which is killed when dropped.
 pub(crate) struct Program {
     process: Child,
     lines: Lines<BufReader<ChildStdout>>,
@@ -45,7 +45,7 @@ pub(crate) struct Program {
 }
 
 impl Program {
-    /// Waits for its first answer.
+    /// Starts the program and waits for its first response.
     pub(crate) async fn start(command: &mut Command) -> Result<Self> {
         let mut process = command
             .stdin(Stdio::piped())
@@ -73,7 +73,7 @@ impl Program {
         Ok(program)
     }
 
-    /// What it has logged at the level ERROR.
+    /// The lines that the program has logged at the level ERROR.
     pub(crate) fn errors(&self) -> Vec<String> {
         self.errors.lock().unwrap().clone()
     }
@@ -104,7 +104,7 @@ impl Program {
         self.answer().await.context(line.to_owned())
     }
 
-    /// All lines must work. Returns the XID that the first one has begun.
+    /// Sends these commands, all of which must succeed. Returns the XID that the first one began.
     pub(crate) async fn does(&mut self, lines: &[&str]) -> Result<String> {
         let mut xid = String::new();
         for line in lines {

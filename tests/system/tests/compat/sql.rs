@@ -3,7 +3,7 @@
 use anyhow::Result;
 use sqlx::{Connection as _, MySqlConnection, PgConnection, Row as _, raw_sql};
 
-/// The first column of all rows, with commas between them.
+/// Runs SQL and returns the first column of all rows, separated by commas.
 pub(crate) async fn sql(url: &str, text: &str) -> Result<String> {
     let rows: Vec<String> = if url.starts_with("postgres") {
         let text = sqlx::AssertSqlSafe(text.replace("BLOB", "bytea"));

@@ -19,20 +19,20 @@ use tokio::time::{sleep, timeout};
 
 use crate::repository;
 
-/// Far beyond anything that is waited for.
+/// A timeout far longer than any step should take.
 const SOON: Duration = Duration::from_secs(60);
-/// The same for the first build of the libraries.
+/// The timeout for the first build of the libraries.
 const BUILT: Duration = Duration::from_secs(1500);
-/// Commands that may take that long, because they download or compile.
+/// Commands that get the long timeout, because they download or compile.
 const BUILDS: [&str; 4] = ["cargo build", " install", "go build", "mvn "];
 /// Set by `./dev test --long`: `accede` is installed as the page says. Otherwise it is on the path already.
 const INSTALL: &str = "ACCEDE_TEST_INSTALL";
 /// The extensions of the files of a starter project that contain ports.
 const SOURCES: [&str; 5] = ["rs", "py", "js", "go", "java"];
-/// Between two looks at the same thing.
+/// The interval between two polls of a command's output.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// The ports of the guide, each with one that is free here.
+/// Maps each port in the guide to a free port on this machine.
 #[derive(Debug)]
 struct Ports(Vec<(&'static str, String)>);
 
@@ -81,7 +81,7 @@ struct Reader {
 }
 
 impl Reader {
-    /// Does what a page says.
+    /// Runs the steps of a page.
     async fn read(&mut self, page: &str) -> anyhow::Result<()> {
         for step in page::steps(page) {
             let builds = matches!(&step.action, Action::Run(command)
@@ -89,7 +89,7 @@ impl Reader {
             let limit = if builds { BUILT } else { 2 * SOON };
             let followed = timeout(limit, self.follow(&step)).await;
             followed
-                .context("it takes too long")
+                .context("the step timed out")
                 .flatten()
                 .with_context(|| format!("{step:#?}"))?;
         }
@@ -100,7 +100,7 @@ impl Reader {
         match (step.terminal.as_str(), &step.action) {
             (_, Action::Save { name, text }) => {
                 let file = self.shell.folder(SOON).await?.join(name);
-                fs::create_dir_all(file.parent().context("it lies in a folder")?)?;
+                fs::create_dir_all(file.parent().context("the path has a parent")?)?;
                 Ok(fs::write(file, text)?)
             }
             ("install", _) if std::env::var_os(INSTALL).is_none() => Ok(()),
@@ -135,8 +135,8 @@ impl Reader {
         }
     }
 
-    /// Commands that only look are repeated until they show what the guide does: some things take
-    /// a moment.
+    /// Runs a command and checks its output. Read-only commands are repeated until the output
+    /// matches the guide's, because some effects take a moment.
     async fn type_in(&mut self, command: &str, shows: &[String]) -> anyhow::Result<()> {
         let only_looks = command.starts_with("accede tx") || command.starts_with("curl http");
         loop {
@@ -145,13 +145,14 @@ impl Reader {
                 return Ok(());
             }
             if !only_looks {
-                bail!("it shows {output}");
+                bail!("unexpected output: {output}");
             }
             sleep(PAUSE).await;
         }
     }
 
-    /// With the versions that the project is tested with.
+    /// Builds with the project's `Cargo.lock`, to get the dependency versions that it is tested
+    /// with.
     async fn build(&mut self, command: &str) -> anyhow::Result<()> {
         let enter = command.strip_suffix("cargo build").unwrap_or_default();
         self.shell.run(&format!("{enter} true"), SOON).await?;
@@ -171,9 +172,9 @@ pub(crate) fn text_of(page: &str) -> anyhow::Result<String> {
     )?)
 }
 
-/// Does what a page says, with a PostgreSQL server of its own.
+/// Runs the steps of a page, with a PostgreSQL server of its own.
 pub(crate) async fn follow(page: &str) -> anyhow::Result<()> {
-    let programs = binary().parent().context("it lies in a folder")?;
+    let programs = binary().parent().context("the path has a parent")?;
 
     let server = postgres::Postgres::start();
     let url = server.url("postgres");
@@ -217,7 +218,7 @@ pub(crate) async fn follow(page: &str) -> anyhow::Result<()> {
             ("PGUSER", "postgres".to_owned()),
         ]),
     };
-    // It shows its progress where its output is no terminal.
+    // Silence curl, which prints its progress if its output is not a terminal.
     fs::write(home.path().join(".curlrc"), "silent\nshow-error\n")?;
     let folder = home.path().join("empty");
     fs::create_dir(&folder)?;

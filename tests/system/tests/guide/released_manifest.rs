@@ -35,7 +35,7 @@ fn run(command: &mut Command, folder: &Path) -> Result<String> {
 
 /// Writes a program that requires version 0.2.0 and sqlx 0.9.0, and returns its folder.
 fn program_in(home: &Path) -> Result<PathBuf> {
-    // The example's dependencies, which the tutorial builds anyway.
+    // Start from the example, whose dependencies the tutorial builds anyway.
     let example = ["example", "rust", "app", "--from", &repository::URL];
     run(Command::new(binary()).args(example), home)?;
     let app = home.join("app");

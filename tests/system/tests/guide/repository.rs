@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context as _, ensure};
 use tokio::sync::Mutex;
 
-/// Kept between runs, so that the libraries are built once.
+/// A directory that is kept between runs, so that the libraries are built only once.
 const KEPT: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/guide");
 
 /// The URL of a repository with the working tree.
@@ -35,8 +35,8 @@ pub(crate) fn target() -> PathBuf {
     Path::new(KEPT).join("build")
 }
 
-/// Makes a repository with one commit of what is in the working tree. The same tree gives the same
-/// commit, so that what was built from it is found again.
+/// Creates a repository with one commit of the working tree. The same tree yields the same commit,
+/// so that Cargo can reuse earlier builds.
 fn make(project: &Path, at: &Path) -> anyhow::Result<()> {
     if at.exists() {
         fs::remove_dir_all(at)?;

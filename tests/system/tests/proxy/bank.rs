@@ -1,7 +1,8 @@
-//! Concurrent clients use patterns that are correct on one database, among rollbacks and cancels. The
-//! tables must then be explained by the committed transactions alone.
+//! Runs concurrent clients with patterns that are correct on a single database, amid rollbacks and
+//! cancels. The final tables must reflect exactly the committed transactions.
 //!
-//! `ACCEDE_TEST_BANK` sets the number of transactions of each client, and `ACCEDE_TEST_SEED` the seed.
+//! `ACCEDE_TEST_BANK` sets the number of transactions of each client, and `ACCEDE_TEST_SEED` the
+//! seed.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -17,13 +18,14 @@ use crate::{
     route::{APPLICATION, Route, Routes},
 };
 
-/// A commit takes long enough to be hit by a cancel, and is followed by a log line.
+/// Settings that make a commit slow enough to be hit by a cancel, and log a line after it.
 const SETTINGS: &str =
     "-c fsync=on -c commit_delay=2000 -c commit_siblings=0 -c log_min_duration_statement=0";
 
 const CLIENTS: u64 = 8;
 
-/// Accounts 1 to 3 are shared, one for each way to protect a read. Each client has one from 10 on.
+/// Accounts 1 to 3 are shared, one for each way to protect a read. Each client also has its own
+/// account, numbered from 10.
 const TABLES: &str = "
 CREATE TABLE holder (id int PRIMARY KEY);
 CREATE TABLE account (id int PRIMARY KEY, balance int NOT NULL, version int NOT NULL);
@@ -33,22 +35,25 @@ INSERT INTO holder VALUES (1);
 INSERT INTO account SELECT n, 0, 0 FROM generate_series(1, 20) n;
 INSERT INTO voucher SELECT generate_series(0, 9999)";
 
-/// What a transaction sets out to do.
+/// The operation that a transaction attempts.
 #[derive(Clone, Copy, Debug)]
 enum Work {
-    /// Adds to an account, with a read that this statement protects, if any.
+    /// Reads an account and adds an amount. The optional statement takes a lock that protects the
+    /// read.
     Deposit(i32, i32, Option<&'static str>),
-    /// The same with a version column, in autocommit mode.
+    /// Adds an amount with optimistic locking on a version column, in autocommit mode.
     Versioned(i32),
-    /// Makes sure that the request with this key is recorded, with this clause.
+    /// Inserts a request with this key unless it exists, using this conflict clause.
     Request(i32, &'static str),
-    /// Makes sure that this voucher is gone.
+    /// Deletes this voucher if it exists.
     Redeem(i32),
 }
 
 fn setting(name: &str, default: u64) -> u64 {
     let value = std::env::var(name).ok();
-    value.map_or(default, |value| value.parse().expect("it is a number"))
+    value.map_or(default, |value| {
+        value.parse().expect("the variable is a number")
+    })
 }
 
 impl Work {
@@ -70,7 +75,7 @@ impl Work {
         }
     }
 
-    /// Returns false if it has to be tried again.
+    /// Returns false if the operation must be retried.
     async fn attempt(self, route: &Route, xid: Xid) -> sqlx::Result<bool> {
         match self {
             Self::Deposit(id, amount, lock) => {
@@ -126,7 +131,7 @@ impl Work {
     }
 }
 
-/// Runs transactions one after the other, without waiting for the undo of the last one.
+/// Runs transactions sequentially, without waiting for the previous one to be undone.
 async fn client(f: &Fixture, route: &Route, seed: u64, number: u64) -> Result<Vec<(Xid, Work)>> {
     let (mut random, mut all) = (StdRng::seed_from_u64(seed * CLIENTS + number), Vec::new());
     for round in 0..setting("ACCEDE_TEST_BANK", 60) {

@@ -1,4 +1,4 @@
-//! PgBouncer in transaction mode stands behind the proxy, with fewer sessions than there are clients.
+//! Tests PgBouncer in transaction mode behind the proxy, with fewer sessions than clients.
 
 use accede_proto::v1::Status;
 use accede_test_servers::postgres::Bouncer;

@@ -1,4 +1,4 @@
-//! What a client does under an XID is undone exactly, or refused.
+//! Checks that every statement under an XID is either undone exactly or refused.
 
 use accede_proto::v1::Status;
 use accede_proxy_wire::message::frontend::*;
@@ -137,7 +137,7 @@ async fn copies_and_pipelines_commit_and_roll_back() -> Result<()> {
     Ok(())
 }
 
-/// Statements, the answer to the last one, and a part of its error.
+/// Each case has statements, the response to the last one, and a part of its error message.
 const REFUSED: &[(&[&str], &str, &str)] = &[
     (
         &["TRUNCATE line"],

@@ -64,7 +64,7 @@ impl Client {
         self.message(frontend::EXECUTE, "\0\0\0\0\0")
     }
 
-    /// Statements in the extended protocol, before one Sync.
+    /// Queues statements in the extended protocol, followed by one Sync.
     pub(crate) fn pipeline(&mut self, statements: &[&str]) -> &mut Self {
         for sql in statements {
             self.parse("", sql).execute("");
@@ -94,7 +94,7 @@ impl Client {
         self.ok(&[&format!("SET accede.xid = '{xid}'")]).await
     }
 
-    /// Sends what is queued, and describes the answer, such as `row 1, SELECT 1, idle`.
+    /// Sends the queued messages and summarizes the response, such as `row 1, SELECT 1, idle`.
     pub(crate) async fn answer(&mut self) -> Result<String> {
         self.send().await?;
         let mut parts = Vec::new();

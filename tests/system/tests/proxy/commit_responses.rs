@@ -1,4 +1,4 @@
-//! What a client is told about a commit is true.
+//! Checks that the response to a commit matches what happened in the database.
 
 use accede_proto::v1::Status;
 use accede_proxy_wire::message::{backend, frontend::*};
@@ -10,7 +10,7 @@ use crate::{
     route::{Route, Routes},
 };
 
-/// A commit takes 100 ms, and is followed by a log line.
+/// Settings that make each commit take 100 ms, followed by a log line.
 const SLOW_COMMITS: &str = "-c log_min_duration_statement=0 -c max_prepared_transactions=5 -c fsync=on \
                            -c commit_delay=100000 -c commit_siblings=0";
 
@@ -113,12 +113,12 @@ async fn an_autocommit_statement_whose_commit_fails_shows_only_the_error() -> Re
         .message(SYNC, "");
     assert_eq!(client.answer().await?, "error 40000, idle");
 
-    // Beyond the limit, rows arrive, but the command tag does not.
+    // If the result exceeds the proxy's buffer, rows arrive, but the command tag does not.
     let huge = "UPDATE stock SET count = 0 RETURNING repeat('x', 3000000)";
     let answer = client.pipeline(&[huge]).answer().await?;
     assert!(answer.ends_with("x, error 40000, idle"));
 
-    // The client has not heard of the second statement, so its name is free.
+    // The client got no response for the second statement, so that statement's name is free.
     client
         .parse("a", TAKE)
         .execute("a")
@@ -139,7 +139,7 @@ async fn an_autocommit_statement_whose_commit_fails_shows_only_the_error() -> Re
     Ok(())
 }
 
-/// Cursors do this, and some never look at what follows their Sync.
+/// Cursors read results before they send Sync, and some never read what follows it.
 #[tokio::test]
 async fn client_that_reads_before_sync_gets_its_results_or_a_rollback() -> Result<()> {
     let f = Fixture::new().await?;

@@ -1,4 +1,4 @@
-//! A coordinator, a database with cascades and triggers, and proxies.
+//! A fixture with a coordinator, a database with cascades and triggers, and proxies.
 
 use std::{net::SocketAddr, process::Command, time::Duration};
 
@@ -124,7 +124,7 @@ impl Fixture {
         })
     }
 
-    /// A connection without a proxy.
+    /// Connects directly to the database.
     pub(crate) async fn client(&self) -> Result<Client> {
         let (port, database) = port_and_database(&self.url)?;
         Client::connect(port, &database, "").await
@@ -199,7 +199,7 @@ impl Fixture {
             .try_get(0)?)
     }
 
-    /// What [`TAKE`] changes.
+    /// The stock count that [`TAKE`] decrements.
     pub(crate) async fn count(&self) -> Result<i64> {
         self.number("SELECT count FROM stock WHERE product = 1")
             .await
@@ -219,7 +219,8 @@ impl Fixture {
         .await
     }
 
-    /// Waits until a commit through a proxy has collected its changes, and gone on to the coordinator.
+    /// Waits until a commit through a proxy has collected its changes and is registering its
+    /// branch.
     pub(crate) async fn registering(&self) -> Result<()> {
         self.session("state = 'idle in transaction' AND query LIKE '%accede_capture.collect%'")
             .await
@@ -235,12 +236,14 @@ impl Fixture {
                 .await?;
             let mut locks = locks.get_ref().row_locks.iter();
             let is_awaited = locks.any(|lock| !lock.waiting.is_empty());
-            is_awaited.then_some(()).context("nobody waits")
+            is_awaited
+                .then_some(())
+                .context("no request waits for a row lock")
         })
         .await
     }
 
-    /// All rows, in their binary form.
+    /// Returns all rows of the fixture's tables, in binary form.
     pub(crate) async fn rows(&self) -> Result<Vec<(String, Vec<u8>)>> {
         let each = TABLES.map(|table| format!("SELECT '{table}', record_send(t) FROM {table} t"));
         let sql = AssertSqlSafe(each.join(" UNION ALL ") + " ORDER BY 1, 2");
@@ -259,7 +262,7 @@ impl Proxy {
         Ok(client)
     }
 
-    /// The status and the body.
+    /// Fetches a path from the proxy's HTTP listener, and returns the status and the body.
     pub(crate) async fn get(&self, path: &str) -> Result<String> {
         let client = reqwest::Client::builder().no_proxy().build()?;
         let response = client
@@ -273,11 +276,11 @@ impl Proxy {
         ))
     }
 
-    /// Waits until it has exited with an error, and returns what it wrote.
+    /// Waits until the proxy has exited with an error, and returns its output.
     pub(crate) async fn refusal(mut self) -> Result<String> {
         ensure!(
             !self.process.ended(SOON).await?,
-            "it exited without an error"
+            "the proxy exited without an error"
         );
         Ok(self.process.output())
     }

@@ -1,4 +1,4 @@
-//! Plays each row of the table on isolation in docs/guides/proxy.md, with the library and the proxy.
+//! Runs each row of the isolation table in docs/guides/proxy.md, with the library and the proxy.
 
 use std::{fmt::Write as _, time::Duration};
 
@@ -13,7 +13,8 @@ use crate::fixture::{Fixture, Proxy, TAKE, port_and_database};
 const READ: &str = "SELECT count FROM stock WHERE product = 1 FOR UPDATE";
 const DELETE: &str = "DELETE FROM stock WHERE product = 1";
 
-/// What an undecided transaction has done, and what a second one then tries in one local transaction.
+/// Each case has a description, the statement of an undecided transaction, and the statements that
+/// a second transaction then runs in one local transaction.
 const CASES: [(&str, &str, &[&str]); 7] = [
     ("Updating a row that it has updated", TAKE, &[TAKE]),
     (
@@ -48,7 +49,7 @@ const CASES: [(&str, &str, &[&str]); 7] = [
     ),
 ];
 
-/// What the second transaction's last statement returned.
+/// Describes the result of the second transaction's last statement.
 fn seen(result: Result<Vec<PgRow>, sqlx::Error>) -> Result<String> {
     Ok(match result {
         Ok(rows) => match rows
@@ -98,7 +99,8 @@ async fn in_proxy(
     transaction.commit().await.map(|()| rows)
 }
 
-/// Runs `second` while the first transaction is undecided, and rolls the first back if it is waited for.
+/// Runs `second` while the first transaction is undecided, and rolls the first back if `second`
+/// waits for it.
 async fn play(
     (f, proxy): (&Fixture, &Proxy),
     first: &str,
@@ -116,7 +118,8 @@ async fn play(
             waits?;
             let (rolled_back, result) = tokio::join!(f.roll_back(holder), second);
             rolled_back?;
-            // If it held the row in the database, it had to make room for the undo.
+            // If the second transaction held the row's local lock, it had to abort to let the undo
+            // run.
             assert!(result.as_ref().err().is_none_or(is_retryable), "{result:?}");
             "waits".to_owned()
         }
@@ -132,7 +135,10 @@ async fn guide_isolation_table_matches_the_library_and_the_proxy() -> Result<()>
     let proxy = f.proxy(&["--lock-wait", "1m"]).await?;
     let (name, coordinator) = (
         port_and_database(&f.url)?.1,
-        f.coordinator.as_ref().context("it runs")?.url(),
+        f.coordinator
+            .as_ref()
+            .context("the process is running")?
+            .url(),
     );
     let pool = AtPool::builder(&f.url).lock_wait(Duration::from_secs(60));
     let agent = RmAgent::builder("library")

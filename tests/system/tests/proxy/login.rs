@@ -1,4 +1,4 @@
-//! Passwords, TLS on both sides and Unix sockets, with libpq as the client.
+//! Tests passwords, TLS on both sides and Unix sockets, with libpq as the client.
 
 use std::{path::Path, process::Command};
 
@@ -47,7 +47,7 @@ fn certificates(folder: &Path) -> Result<[String; 3]> {
         .map(|file| folder.join(file).display().to_string()))
 }
 
-/// The server writes its own files, so that they belong to its user.
+/// Enables TLS and password logins. The server writes the files itself, so that its user owns them.
 async fn secure(f: &Fixture, certificate: &str, key: &str) -> Result<()> {
     let rules = "host all postgres 127.0.0.1/32 trust\nhost all app 127.0.0.1/32 scram-sha-256\n";
     let [certificate, key] = [certificate, key].map(std::fs::read_to_string);
@@ -132,7 +132,7 @@ async fn scram_passes_through_with_and_without_tls() -> Result<()> {
     let socket = format!("{directory}/.s.PGSQL.6543");
     let unencrypted = format!("{}?sslmode=disable", f.url);
     for _ in 0..2 {
-        // The second replaces the file that the first has left behind.
+        // The second proxy replaces the socket file that the first one left behind.
         let local = f.proxy_to(&unencrypted, &["--listen", &socket]).await?;
         assert_eq!(psql(&directory, 6543, "")?, "f");
         local.process.kill()?;

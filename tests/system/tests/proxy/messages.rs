@@ -1,4 +1,4 @@
-//! A branch's message waits for the global decision.
+//! Checks that a message published by a branch waits for the global decision.
 
 use accede_proto::{Xid, v1::Status};
 use accede_test_servers::until;
@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result};
 
 use crate::fixture::{Fixture, TAKE};
 
-/// Nobody has subscribed, so the relay deletes such a message when it would send it.
+/// The topic has no subscribers, so the relay deletes this message instead of sending it.
 const PUBLISH: &str = "INSERT INTO accede_outbox (topic, ordering_key, body, may_go_unheard) \
                        VALUES ('a', gen_random_uuid(), '', true)";
 
@@ -40,7 +40,7 @@ async fn a_message_waits_for_the_decision_even_if_its_branch_writes_nothing_else
     for (way, commits) in ways.iter().flat_map(|way| [(way, false), (way, true)]) {
         let xid = f.begin().await?;
         proxy.client_in(xid).await?.ok(way).await?;
-        // Once this later one is gone, the relay has passed over the first.
+        // Once this later message is gone, the relay has skipped the first one.
         proxy.client().await?.ok(&[PUBLISH]).await?;
         only_waiting(&f, Some(xid)).await?;
         match commits {

@@ -1,4 +1,5 @@
-//! Undos that meet a migration, an old row or a job worker end exact, stuck or refused.
+//! Checks that a rollback affected by a migration, a legacy row or a job worker is exact or gets
+//! stuck, unless the write was refused.
 
 use accede_proto::Xid;
 use accede_test_servers::until;
@@ -17,7 +18,7 @@ CREATE TRIGGER stamp BEFORE UPDATE ON account FOR EACH ROW EXECUTE FUNCTION stam
 const TAKE: &str = "UPDATE account SET balance = balance - 1 WHERE id = 1";
 const INSERT: &str = "INSERT INTO account VALUES (3, 1)";
 
-/// A database with these tables, and a proxy.
+/// Creates a database with the tables in `setup`, and starts a proxy for it.
 async fn start(setup: &str) -> Result<(Fixture, Proxy)> {
     let f = Fixture::new().await?;
     execute(&f, setup).await?;
@@ -44,7 +45,11 @@ async fn branch(f: &Fixture, proxy: &Proxy, sql: &str) -> Result<Xid> {
 }
 
 async fn ends_stuck(f: &Fixture, xid: Xid) -> Result<()> {
-    let error = f.roll_back(xid).await.err().context("it was rolled back")?;
+    let error = f
+        .roll_back(xid)
+        .await
+        .err()
+        .context("the rollback should get stuck")?;
     ensure!(error.to_string().ends_with("is Stuck"), "{error}");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Starting, monitoring and stopping a proxy.
+//! Tests starting, monitoring and stopping a proxy.
 
 use std::process::Command;
 
@@ -42,7 +42,10 @@ async fn graceful_stop_lets_open_transactions_finish() -> Result<()> {
 async fn plain_traffic_works_without_a_coordinator() -> Result<()> {
     let mut f = Fixture::new().await?;
     let xid = f.begin().await?;
-    f.coordinator.take().context("it runs")?.kill()?;
+    f.coordinator
+        .take()
+        .context("the process is running")?
+        .kill()?;
     let proxy = f.spawn(&f.url, &["--lock-wait", "1s", "--max-connections", "1"])?;
     let mut client = until(async || proxy.client().await).await?;
     client.ok(&[TAKE]).await?;
@@ -88,7 +91,12 @@ async fn plain_traffic_works_without_a_coordinator() -> Result<()> {
 #[tokio::test]
 async fn startup_errors_suggest_a_fix() -> Result<()> {
     let f = Fixture::new().await?;
-    let taken = f.coordinator.as_ref().context("it runs")?.addr.to_string();
+    let taken = f
+        .coordinator
+        .as_ref()
+        .context("the process is running")?
+        .addr
+        .to_string();
     let cases: [(&str, &[&str], &str); 5] = [
         ("mysql://a@127.0.0.1/b", &[], "only PostgreSQL"),
         (&f.url, &["--listen", "0.0.0.0:0"], "--tls-certificate"),

@@ -1,4 +1,5 @@
-//! Writes outside any global transaction never make a rollback stuck, and a closed scope cannot write.
+//! Checks that writes outside any global transaction never make a rollback stuck, and that a closed
+//! scope cannot write.
 
 use accede_proto::v1::Status;
 use anyhow::Result;
@@ -13,7 +14,8 @@ const TOP_UP: &str = "UPDATE stock SET count = count + 50 WHERE product = 1";
 const BULK: &str =
     "INSERT INTO customer (email) SELECT repeat('a', 1000) || n FROM generate_series(1, 3000) n";
 
-/// A connection as the packages' guides configure it.
+/// Connects with `accede.xid=required`, as the client packages' guides do, and runs these
+/// statements.
 async fn strict(f: &Fixture, proxy: &Proxy, statements: &[&str]) -> Result<Client> {
     let mut client = Client::connect(
         proxy.port,

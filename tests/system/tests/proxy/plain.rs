@@ -1,11 +1,11 @@
-//! Without an XID, a client cannot tell the proxy from the database.
+//! Checks that a client without an XID cannot tell the proxy from the database.
 
 use accede_proxy_wire::message::frontend::*;
 use anyhow::Result;
 
 use crate::{client::Client, fixture::Fixture};
 
-/// Queues messages, and returns how many answers they get.
+/// Queues messages, and returns the number of responses to expect.
 type Script = fn(&mut Client) -> usize;
 
 fn one(_: &mut Client) -> usize {
@@ -112,7 +112,7 @@ async fn a_damaged_frame_ends_only_its_own_connection() -> Result<()> {
         assert_eq!(client.raw(frame).answer().await?, "error 08P01, closed");
         assert!(client.error.contains(reason), "{}", client.error);
     }
-    // A gigabyte is announced, and never sent.
+    // The header announces a gigabyte, which is never sent.
     let mut slow = proxy.client_in(f.begin().await?).await?;
     slow.raw(b"Q\x3f\xff\xff\xffSELECT").send().await?;
     assert_eq!(other.run("SELECT 1").await?, "row 1, SELECT 1, idle");

@@ -1,4 +1,4 @@
-//! Whatever happens during a commit, the branch ends as its transaction does.
+//! Checks that a branch's outcome matches its transaction's, whatever happens during its commit.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::{
 
 const MODES: [&str; 2] = ["at", "xa"];
 
-/// A commit that is stopped at a point.
+/// A commit that is paused at a chosen point.
 struct Race {
     f: Fixture,
     tripwire: Tripwire,
@@ -92,7 +92,7 @@ async fn killing_the_proxy_during_a_commit_rolls_the_transaction_back() -> Resul
         );
         assert_nothing_is_left(&race.f).await
     };
-    // Each waits for the coordinator to give up on the branch.
+    // Run the cases concurrently, because each waits for the coordinator to give up on the branch.
     tokio::try_join!(
         run(Point::Registered, "at"),
         run(Point::Committed, "at"),
@@ -168,8 +168,9 @@ async fn a_wait_for_the_coordinator_can_be_canceled() -> Result<()> {
     Ok(())
 }
 
-/// The first holds a row at the coordinator and then waits for it in the database, where the second
-/// holds it while it waits at the coordinator. Neither place sees the whole cycle.
+/// The first transaction holds a row lock and then waits for the row's local lock. The second holds
+/// that local lock while it waits for the row lock. Neither the coordinator nor the database sees
+/// the whole cycle.
 #[tokio::test]
 async fn a_deadlock_across_the_database_and_the_coordinator_is_broken() -> Result<()> {
     let f = Fixture::new().await?;

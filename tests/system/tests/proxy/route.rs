@@ -36,7 +36,8 @@ pub(crate) enum Local {
     Library(Box<AtTransaction>),
 }
 
-/// How many rows a statement has affected, and the numbers in the first one that it has returned.
+/// The number of rows that a statement affected, and the integers in the first row that it
+/// returned.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Answer {
     pub(crate) rows: u64,
@@ -50,7 +51,12 @@ impl Routes {
         let named = |url: &str| format!("{url}?application_name={APPLICATION}");
         let pool = AtPool::builder(&named(&f.url)).lock_wait(Duration::from_secs(60));
         let agent = RmAgent::builder("library")
-            .coordinator(f.coordinator.as_ref().context("it runs")?.url())
+            .coordinator(
+                f.coordinator
+                    .as_ref()
+                    .context("the process is running")?
+                    .url(),
+            )
             .pool(&name, pool)
             .start()
             .await?;
@@ -88,7 +94,8 @@ async fn run<'c>(
 
 async fn joined(pool: &PgPool, xid: Xid) -> sqlx::Result<PoolConnection<Postgres>> {
     let mut connection = pool.acquire().await?;
-    // A cancel may have hit the end of its last transaction, or the reply to its BEGIN.
+    // A cancel may have hit the end of the connection's last transaction, or the reply to its
+    // BEGIN.
     sqlx::raw_sql("ROLLBACK").execute(&mut *connection).await?;
     let set = AssertSqlSafe(format!("SET accede.xid = '{xid}'"));
     sqlx::raw_sql(set).execute(&mut *connection).await?;

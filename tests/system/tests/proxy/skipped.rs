@@ -1,4 +1,4 @@
-//! A statement that did nothing because of an undecided row waits for the decision.
+//! Checks that a statement that had no effect because of an undecided row waits for the decision.
 
 use accede_proto::v1::Status;
 use accede_proxy_wire::message::frontend::{BIND, EXECUTE, SYNC};
@@ -21,7 +21,8 @@ CREATE FUNCTION claim(text) RETURNS void LANGUAGE sql AS 'INSERT INTO request (k
 const REQUEST: &str = "INSERT INTO request (key) VALUES ('a')";
 const DELETE: &str = "DELETE FROM stock WHERE product = 1";
 
-/// What the first transaction does, and then the second, with its answer if the first commits.
+/// Each case has the first transaction's statement, the second's, and the second's response if the
+/// first commits.
 const CASES: &[(&str, &str, &str)] = &[
     (
         REQUEST,
@@ -134,7 +135,8 @@ async fn fixture() -> Result<Fixture> {
     Ok(f)
 }
 
-/// Sends what the client has queued, and decides the first transaction once that waits for it.
+/// Sends the client's queued messages, waits until they block on the first transaction, and decides
+/// that transaction. Returns the client's response.
 async fn answer_after(
     f: &Fixture,
     client: &mut Client,
@@ -143,7 +145,7 @@ async fn answer_after(
 ) -> Result<String> {
     let mut answer = Box::pin(client.answer());
     tokio::select! {
-        answer = &mut answer => anyhow::bail!("it did not wait: {answer:?}"),
+        answer = &mut answer => anyhow::bail!("the statement did not wait: {answer:?}"),
         waits = f.until_lock_wait() => waits?,
     }
     let (decided, answer) = tokio::join!(f.decide(first, commits), answer);
@@ -177,7 +179,8 @@ async fn skipped_write_fails_if_the_other_transaction_rolls_back_and_stands_if_i
     Ok(())
 }
 
-/// The application may roll such a local transaction back, and answer "already done".
+/// The error cannot wait for the commit, because the application may roll such a local transaction
+/// back and respond "already done".
 #[tokio::test]
 async fn skipped_write_in_an_explicit_transaction_fails_before_the_commit() -> Result<()> {
     let f = fixture().await?;
@@ -200,7 +203,7 @@ async fn bound_parameters_of_an_earlier_prepared_statement_identify_the_missed_r
     let f = fixture().await?;
     let proxy = f.proxy(&["--lock-wait", "1m"]).await?;
     let statements = [
-        // Two parameters, of which the first names no row and the second is binary.
+        // Two parameters: the first identifies no row, and the second is in binary format.
         (
             "UPDATE stock SET count = $1 WHERE product = $2",
             "\0\x02\0\0\0\x01\0\x02\0\0\0\x015\0\0\0\x04\0\0\0\x01",

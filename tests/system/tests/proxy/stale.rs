@@ -1,4 +1,4 @@
-//! No write builds on a value that was undone, through the proxy or with the library.
+//! Checks that no write builds on a value that was undone, through the proxy or with the library.
 
 use accede_proto::v1::Status;
 use accede_rm_agent::{Error, is_retryable};
@@ -14,7 +14,7 @@ const SET_600: &str = "UPDATE stock SET count = 600 WHERE product = 1";
 const SET_599: &str = "UPDATE stock SET count = 599 WHERE product = 1";
 
 fn assert_stale<T: std::fmt::Debug>(result: sqlx::Result<T>, route: &Route) {
-    let error = result.expect_err("it built on an undone value");
+    let error = result.expect_err("the write builds on an undone value");
     assert!(is_retryable(&error), "{route:?}: {error}");
     assert!(
         error.to_string().contains("read again"),
@@ -67,7 +67,7 @@ async fn stale_read_is_detected_even_if_the_same_value_is_written_again() -> Res
         let (first, reader, third) = (f.begin().await?, f.begin().await?, f.begin().await?);
         route.run(first, TAKE).await?;
         assert_eq!(route.run(reader, READ).await?.numbers, [99]);
-        // The write then gets another connection than the read.
+        // Occupy the read's connection, so that the write gets another one.
         let _taken = route.begin(f.begin().await?).await?;
         f.roll_back(first).await?;
         route.run(third, TAKE).await?;
@@ -111,7 +111,7 @@ async fn library_retries_only_closures_that_read_the_value_again() -> Result<()>
     let route @ Route::Library(pool) = &routes.both[1] else {
         unreachable!("the second route is the library");
     };
-    // Its statements, and whether it succeeds after an earlier read of an undone value.
+    // Each closure's statements, and whether it succeeds after an earlier read of an undone value.
     let closures: [(&[&str], bool); 4] = [
         (&["SELECT id FROM customer FOR UPDATE", SET_599], false),
         (&[TAKE], true),
@@ -173,7 +173,7 @@ async fn retrying_one_stale_row_does_not_clear_the_check_for_another() -> Result
     let f = Fixture::new().await?;
     let routes = Routes::new(&f).await?;
     let other = "UPDATE stock SET count = 599 WHERE product = 2";
-    // A write can return the rows of others too.
+    // A write can also return rows that other transactions have changed.
     let read =
         "UPDATE customer SET email = email WHERE id = 1 RETURNING (SELECT max(count) FROM stock)";
     for route in &routes.both {

@@ -18,19 +18,19 @@ use crate::fixture::{SOON, port_and_database};
 /// The statements that end phase one, in AT and in XA.
 const LAST_STATEMENTS: [&[u8]; 2] = [b"accede_capture.release()", b"PREPARE TRANSACTION"];
 
-/// The answers to them.
+/// The command tags of the responses to `LAST_STATEMENTS`.
 const LAST_ANSWERS: [&[u8]; 2] = [b"COMMIT\0", b"PREPARE TRANSACTION\0"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Point {
     /// The branch is registered, and the database has not seen its commit.
     Registered,
-    /// The database has committed, and the proxy has not seen the answer.
+    /// The database has committed, and the proxy has not seen the response.
     Committed,
 }
 
 pub(crate) struct Tripwire {
-    /// The database, through the relay.
+    /// The URL of the database, through the relay.
     pub(crate) url: String,
     state: Arc<State>,
     _tasks: JoinSet<()>,
@@ -40,12 +40,12 @@ struct State {
     point: Point,
     is_armed: AtomicBool,
     reached: Notify,
-    /// Whether to go on, or to drop the connection.
+    /// Whether to resume (`true`) or to drop the connection (`false`).
     verdict: watch::Sender<Option<bool>>,
 }
 
 impl Tripwire {
-    /// Stops the first commit only.
+    /// Starts a relay that pauses only the first commit.
     pub(crate) async fn new(url: &str, point: Point) -> Result<Self> {
         let (port, database) = port_and_database(url)?;
         let listener = TcpListener::bind("127.0.0.1:0").await?;

@@ -1,4 +1,5 @@
-//! What the capture has not seen, or could not undo, does not commit, and ordinary work does.
+//! Checks that changes which the capture misses or could not undo do not commit, while ordinary
+//! work does.
 
 use accede_rm_agent::schema;
 use anyhow::Result;
@@ -29,7 +30,7 @@ async fn fixture() -> Result<Fixture> {
     Ok(f)
 }
 
-/// Runs each text through a function, which hides it from both routes.
+/// Runs each statement inside a function, which hides it from the proxy and the library.
 async fn hidden(route: &Route, xid: accede_proto::Xid, texts: &[&str]) -> sqlx::Result<()> {
     let mut local = route.begin(xid).await?;
     for text in texts {
@@ -191,7 +192,10 @@ async fn an_old_snapshot_does_not_hide_disabled_triggers() -> Result<()> {
         .bind(TAKE)
         .execute(&mut *transaction)
         .await?;
-    let error = transaction.commit().await.expect_err("it was not captured");
+    let error = transaction
+        .commit()
+        .await
+        .expect_err("the write was not captured");
     assert!(
         error.to_string().contains("accede schema capture"),
         "{error}"
@@ -217,7 +221,7 @@ async fn renamed_column_is_detected_immediately() -> Result<()> {
     Ok(())
 }
 
-/// No other session can read the definition of such a table, and the proxy has not needed it before.
+/// No other session can read the definition of a locked table, and the proxy has not cached it yet.
 #[tokio::test]
 async fn write_to_an_exclusively_locked_table_succeeds_or_fails_without_hanging() -> Result<()> {
     let f = fixture().await?;

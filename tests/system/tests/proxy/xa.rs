@@ -1,4 +1,4 @@
-//! `--mode xa`: local transactions are prepared instead of recorded.
+//! Tests `--mode xa`, in which local transactions are prepared instead of writing undo records.
 
 use accede_proto::v1::Status;
 use accede_rm_agent::schema;

@@ -19,7 +19,7 @@ async fn start(folder: &Path, port: u16) -> anyhow::Result<Daemon> {
     daemon.serving(SOON).await
 }
 
-/// How often each XID stands in the archive; a torn last line counts for nothing.
+/// Counts the occurrences of each XID in the archive, ignoring a torn last line.
 fn archived(folder: &Path) -> anyhow::Result<BTreeMap<String, u32>> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(folder.join("history"))? {
@@ -57,10 +57,10 @@ async fn every_transaction_is_archived_despite_kills() -> anyhow::Result<()> {
         let mut bulk = Bulk::connect(&daemon.url()).await?;
         bulk.run(PART, Until::Finished).await?;
         drop(bulk);
-        // At once: some of them are not written yet.
+        // Kill the daemon immediately, while some transactions are not archived yet.
         daemon.kill()?;
         if part == 2 {
-            // As if it had been killed in the middle of a line.
+            // Simulate a kill in the middle of writing a line.
             let newest = fs::read_dir(folder.path().join("history"))?
                 .map(|entry| entry.map(|entry| entry.path()))
                 .collect::<Result<Vec<_>, _>>()?
@@ -73,12 +73,13 @@ async fn every_transaction_is_archived_despite_kills() -> anyhow::Result<()> {
         }
     }
     let daemon = start(folder.path(), port).await?;
-    // Finishes what the kills left.
+    // The agent finishes the branches that the kills left open.
     let _agent = Agent::start(daemon.url(), Actions::default());
     let found = all_archived(folder.path(), 3 * PART).await?;
     let twice = found.values().filter(|times| **times > 1).count();
     println!("{} archived, {twice} of them more than once", found.len());
-    // Only those that end while a new daemon looks for what is missing.
+    // Only transactions that end while a restarted daemon looks for missing ones are archived
+    // twice.
     assert!((twice as u64) < PART, "{twice} twice");
     drop(daemon);
     Ok(())

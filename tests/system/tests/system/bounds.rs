@@ -14,20 +14,23 @@ use accede_tests::{
     eventually, setting,
 };
 
-/// Small, so that many snapshots are taken and segments come round.
+/// Small, so that many snapshots are taken and segments are recycled.
 const SNAPSHOT_BYTES: u64 = 1 << 20;
 const SEGMENT_BYTES: u64 = 8 << 20;
 
-/// Bytes of memory of one known transaction of one branch with one row lock, rounded up.
+/// The memory that a retained transaction with one branch and one row lock takes, in bytes, rounded
+/// up.
 const TRANSACTION: u64 = 1_024;
-/// Its bytes in a snapshot, rounded up.
+/// The size of such a transaction in a snapshot, rounded up.
 const IN_SNAPSHOT: u64 = 256;
-/// Threads, connections and requests under way.
+/// The memory for threads, connections and requests in flight.
 const BASE: u64 = 54 << 20;
-/// A daemon that has done nothing, without its code. The histograms of openraft alone would take more.
+/// The memory limit for an idle daemon, excluding its code. openraft's histograms alone would
+/// exceed it.
 const IDLE: u64 = 16 << 20;
 
-/// A daemon for so many transactions that knows at most `known` ended ones.
+/// Starts a daemon that can handle this many `transactions`, and retains at most `known` ended
+/// ones.
 fn start(data: &Path, port: u16, transactions: u64, known: u64) -> anyhow::Result<Daemon> {
     let binary = binary_for(transactions);
     let (snapshot, segment) = (SNAPSHOT_BYTES.to_string(), SEGMENT_BYTES.to_string());
@@ -42,7 +45,7 @@ async fn status(url: &str) -> anyhow::Result<CoordinatorStatus> {
     Ok(client.get_status(GetStatusRequest {}).await?.into_inner())
 }
 
-/// A number of kilobytes from what Linux says of a process, in bytes.
+/// Reads a memory figure from the daemon's `/proc/PID/status`, in bytes.
 fn memory(daemon: &Daemon, what: &str) -> anyhow::Result<u64> {
     let status = fs::read_to_string(format!("/proc/{}/status", daemon.pid()))?;
     let line = status.lines().find_map(|line| line.strip_prefix(what));
@@ -50,11 +53,11 @@ fn memory(daemon: &Daemon, what: &str) -> anyhow::Result<u64> {
     Ok(1024 * number.unwrap_or_default().parse::<u64>()?)
 }
 
-/// Bytes of all files, as they are allocated or as long as they are, whichever is more.
+/// The total length of all files in the data directory.
 fn disk(data: &Path) -> anyhow::Result<u64> {
     let mut bytes = 0;
     for file in fs::read_dir(data)? {
-        // A file that goes away meanwhile takes nothing.
+        // A file that is deleted meanwhile counts as empty.
         bytes += file?.metadata().map_or(0, |file| file.len());
     }
     Ok(bytes)
@@ -69,17 +72,17 @@ async fn finished_transactions_leave_bounded_memory_and_disk() -> anyhow::Result
     let count = setting("ACCEDE_TEST_FINISHED", 20_000);
     let folder = tempfile::tempdir()?;
     let data = folder.path().join("data");
-    // Fewer than there will be, so that the bound is one.
+    // Retain fewer transactions than will run, so that the limit takes effect.
     let known = (count / 2).clamp(MIN_RETENTION_TRANSACTIONS, RETENTION_TRANSACTIONS);
     let daemon = start(&data, free_port(), count, known)?;
     let daemon = daemon.serving(Duration::from_secs(30)).await?;
     let idle = memory(&daemon, "RssAnon")?;
-    assert!(idle < IDLE, "it takes {} MiB when idle", megabytes(idle));
+    assert!(idle < IDLE, "the idle daemon takes {} MiB", megabytes(idle));
     let snapshot = known * IN_SNAPSHOT;
-    // The state, the entries that the log remembers, and a snapshot while it is written.
+    // The state, the log's entry cache, and a snapshot that is being written.
     let memory_bound = BASE + known * TRANSACTION + DEFAULT_CACHE_BYTES as u64 + 2 * snapshot;
-    // Two snapshots and one that is written; the log since the older one, and what comes while a
-    // snapshot is written; the segments that are not full.
+    // The disk holds two snapshots and one that is being written, the log since the older snapshot,
+    // the entries that arrive during a snapshot, and the segments that are not full.
     let log = (SNAPSHOTS_KEPT as u64 + 2) * SNAPSHOT_BYTES;
     let segments = (SPARE_SEGMENTS as u64 + 3) * SEGMENT_BYTES;
     let disk_bound = (SNAPSHOTS_KEPT as u64 + 1) * snapshot + log + segments;
@@ -102,7 +105,7 @@ async fn finished_transactions_leave_bounded_memory_and_disk() -> anyhow::Result
         (open == 0).then_some(status)
     });
     let settled = settled.await?;
-    // Without the program's own code, of which a build without optimizations has over 40 MiB in memory.
+    // Exclude the program's code, which takes over 40 MiB in an unoptimized build.
     let peak = memory(&daemon, "VmHWM")?.saturating_sub(memory(&daemon, "RssFile")?);
     println!(
         "{count} finished: memory {} MiB at most ({} now, {} allowed), data directory {} MiB ({} allowed), {:?}",
@@ -146,8 +149,8 @@ async fn a_restart_with_many_open_transactions_is_quick() -> anyhow::Result<()> 
     let before = status(&daemon.url()).await?;
     daemon.kill()?;
 
-    // 30 seconds for a million, with optimizations. Without them, and with other tests at the same
-    // time, only that it does not grow without measure.
+    // An optimized build gets 30 seconds for a million transactions. An unoptimized one runs
+    // alongside other tests, so it only gets a loose bound.
     let mut limit = Duration::from_secs(1) + Duration::from_micros(30) * u32::try_from(count)?;
     if count <= MOST_UNOPTIMIZED {
         limit *= 10;

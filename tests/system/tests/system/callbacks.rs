@@ -27,7 +27,7 @@ use tonic::{Request, Status};
 
 const SOON: Duration = Duration::from_secs(60);
 
-/// A service that remembers how it was called.
+/// A service that records its calls.
 #[derive(Clone, Default)]
 struct Service {
     calls: Arc<Mutex<Vec<(String, Value)>>>,
@@ -35,9 +35,9 @@ struct Service {
 }
 
 impl Service {
-    /// `flight run`, `hotel compensate` … in the order of the calls.
+    /// The calls in order, such as `flight run` and `hotel compensate`.
     fn call_log(&self) -> Vec<String> {
-        let calls = self.calls.lock().expect("nobody panics");
+        let calls = self.calls.lock().expect("not poisoned");
         let call_log = calls.iter().map(|(_, call)| {
             let text = |key: &str| call[key].as_str().unwrap_or_default().to_owned();
             format!("{} {}", text("step"), text("direction"))
@@ -46,7 +46,7 @@ impl Service {
     }
 
     fn call(&self, number: usize) -> (String, Value) {
-        self.calls.lock().expect("nobody panics")[number].clone()
+        self.calls.lock().expect("not poisoned")[number].clone()
     }
 }
 
@@ -62,7 +62,7 @@ async fn step(
         .expect("a key")
         .to_owned();
     let attempt = {
-        let mut keys = service.keys.lock().expect("nobody panics");
+        let mut keys = service.keys.lock().expect("not poisoned");
         let attempt = keys.entry(key.clone()).or_default();
         *attempt += 1;
         *attempt
@@ -71,7 +71,7 @@ async fn step(
     service
         .calls
         .lock()
-        .expect("nobody panics")
+        .expect("not poisoned")
         .push((key, call));
     match what.as_str() {
         _ if compensates => StatusCode::NO_CONTENT.into_response(),
@@ -103,7 +103,7 @@ impl saga_step_server::SagaStep for Service {
             "step": call.step, "direction": direction,
             "results": call.results.len(), "own": call.result.is_some(),
         });
-        let mut calls = self.calls.lock().expect("nobody panics");
+        let mut calls = self.calls.lock().expect("not poisoned");
         calls.push((call.idempotency_key, named));
         if direction == "run" && call.input == b"\"never\""[..] {
             return Err(Status::failed_precondition("no seat is left"));
@@ -155,12 +155,12 @@ async fn start_fixture() -> anyhow::Result<Fixture> {
 }
 
 impl Fixture {
-    /// A step that answers as the path says.
+    /// A step whose response is selected by the path segment `what`.
     fn step(&self, name: &str, what: &str) -> Step {
         Step::callback(name, format!("http://{}/steps/{what}", self.http))
     }
 
-    /// Runs a saga whose last step cannot be done; why not.
+    /// Runs a saga whose last step fails, and returns the reason for the rollback.
     async fn refused(&self, last: Step) -> anyhow::Result<String> {
         let saga = Saga::builder("trip")
             .timeout(SOON)
@@ -252,7 +252,7 @@ async fn failed_or_invalid_responses_roll_the_saga_back_with_a_reason() -> anyho
     assert_eq!(flight["result"], json!({"number": 571}));
     assert!(
         s.service.call(2).1.get("result").is_none(),
-        "it is not known"
+        "the failed step has no result"
     );
 
     let seat = Step::callback("seat", format!("grpc://{}", s.grpc)).input("never")?;

@@ -26,7 +26,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 type Answers = Arc<Mutex<HashMap<u64, oneshot::Sender<branch_event::Body>>>>;
 
-/// One branch session: counts the answers it waits for, finishes every order.
+/// A branch session that counts its round trips and finishes every order.
 #[derive(Clone)]
 struct Agent {
     requests: mpsc::Sender<BranchRequest>,
@@ -75,8 +75,11 @@ impl Agent {
                         result: Some(branch_finished::Result::Finished(Empty {})),
                     };
                     reader.send(0, Body::Finished(finished)).await;
-                } else if let Some(waiter) =
-                    reader.answers.lock().expect("sound").remove(&event.tag)
+                } else if let Some(waiter) = reader
+                    .answers
+                    .lock()
+                    .expect("not poisoned")
+                    .remove(&event.tag)
                 {
                     let _ = waiter.send(body);
                 }
@@ -99,7 +102,10 @@ impl Agent {
     async fn branch(&self, xid: u64, resource: &str) {
         let tag = self.tags.fetch_add(1, Ordering::Relaxed) + 1;
         let (answer, answered) = oneshot::channel();
-        self.answers.lock().expect("sound").insert(tag, answer);
+        self.answers
+            .lock()
+            .expect("not poisoned")
+            .insert(tag, answer);
         let register = RegisterBranch {
             xid,
             request: Some(RequestId {
@@ -133,7 +139,7 @@ async fn transaction(transactions: TransactionClient, agent: Agent) -> anyhow::R
     Ok(())
 }
 
-/// Its counts once everything is finished.
+/// Waits until all transactions have finished, and returns the coordinator's status.
 async fn settled(url: &str) -> anyhow::Result<CoordinatorStatus> {
     accede_tests::eventually(
         "everything ends",
@@ -166,7 +172,7 @@ async fn two_branch_transaction_has_the_documented_round_trips_and_fsyncs() -> a
     let transactions = TransactionClient::connect(url.clone()).await?;
     transaction(transactions.clone(), agent.clone()).await?;
 
-    // One after the other: nobody shares a forced write.
+    // Sequential transactions cannot share an fsync.
     const ALONE: u64 = 40;
     let before = settled(&url).await?;
     let trips = agent.round_trips.load(Ordering::Relaxed);
@@ -181,16 +187,15 @@ async fn two_branch_transaction_has_the_documented_round_trips_and_fsyncs() -> a
         "one round trip for each register, none for done"
     );
     let forced = after.forced_writes - before.forced_writes;
-    // Two registers and the commit are waited for; begin and done ride along, in whichever order
-    // the two streams deliver them. The finishes ride along with the next transaction, unless they come
-    // before it.
-    // The worker's lease is renewed meanwhile.
+    // Each transaction waits for three fsyncs: two registrations and the commit. Begin and done
+    // share those, in whichever order the two streams deliver them. The phase-two results share an
+    // fsync with the next transaction, unless they arrive before it. Lease renewals add a few more.
     assert!(
         (3 * ALONE..=4 * ALONE + 5).contains(&forced),
         "{forced} for {ALONE}"
     );
 
-    // Many at once share them.
+    // Concurrent transactions share fsyncs.
     const TOGETHER: u64 = 256;
     let mut all = JoinSet::new();
     for _ in 0..TOGETHER {
@@ -202,9 +207,9 @@ async fn two_branch_transaction_has_the_documented_round_trips_and_fsyncs() -> a
     let shared = settled(&url).await?.forced_writes - after.forced_writes;
     assert!(
         shared < TOGETHER,
-        "{shared} forced writes for {TOGETHER} transactions at once"
+        "{shared} fsyncs for {TOGETHER} concurrent transactions"
     );
-    println!("forced writes: {forced} for {ALONE} alone, {shared} for {TOGETHER} together");
+    println!("fsyncs: {forced} for {ALONE} sequential, {shared} for {TOGETHER} concurrent");
     server.shutdown().await?;
     Ok(())
 }

@@ -13,9 +13,9 @@ use accede_tests::{
 };
 use rand::RngExt as _;
 
-/// Clients at work while the daemon dies.
+/// The number of clients that run while the daemon is killed.
 const CLIENTS: u64 = 24;
-/// Promises that are looked up after each kill: those of about its last second.
+/// The number of acknowledged decisions to check after each kill: about the last second's worth.
 const NEWEST: usize = 200;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -31,10 +31,10 @@ async fn every_acknowledged_decision_survives_any_number_of_kills() -> anyhow::R
     for kill in 0..kills {
         let uptime = rand::rng().random_range(5..250);
         tokio::time::sleep(Duration::from_millis(uptime)).await;
-        let before = load.acks.lock().expect("no holder panics").clone();
+        let before = load.acks.lock().expect("not poisoned").clone();
         daemon.kill()?;
         daemon = Daemon::start(&data, port).await?;
-        // The newest are in most danger; all are looked up in the end.
+        // The newest decisions are most at risk. All decisions are checked at the end.
         let newest = &before[before.len().saturating_sub(NEWEST)..];
         let lost = lost_decisions(&url, newest).await?;
         assert!(lost.is_empty(), "after kill {kill}: {lost:#?}");
@@ -56,16 +56,16 @@ async fn every_acknowledged_decision_survives_any_number_of_kills() -> anyhow::R
         (open == 0 && status.row_locks == 0).then_some(open)
     });
     open.await?;
-    let acks = acks.lock().expect("no holder panics").clone();
+    let acks = acks.lock().expect("not poisoned").clone();
     let lost = lost_decisions(&url, &acks).await?;
     assert!(lost.is_empty(), "in the end: {lost:#?}");
     let mismatched = mismatched_branches(&acks, &agent.done);
     assert!(mismatched.is_empty(), "{mismatched:#?}");
     assert!(
         acks.len() as u64 > kills,
-        "the load got somewhere: {}",
+        "too few acknowledged decisions: {}",
         acks.len()
     );
-    println!("{kills} kills, {} promises, all kept", acks.len());
+    println!("{kills} kills, {} decisions, none lost", acks.len());
     Ok(())
 }

@@ -32,7 +32,7 @@ use tokio::{
 
 const SOON: Duration = Duration::from_secs(60);
 
-/// A daemon and a database with a table `heard`.
+/// A daemon and a database whose table `heard` records what handlers have processed.
 struct Fixture {
     daemon: Daemon,
     url: String,
@@ -93,7 +93,8 @@ impl Fixture {
         command
     }
 
-    /// What `accede` prints; an error has what it complains of. `URL` stands for the database's.
+    /// Runs `accede` and returns its output, or its standard error if it fails. `URL` is replaced
+    /// by the database's URL.
     async fn accede(&self, words: &str) -> Result<String> {
         let output = self.command(words).output().await?;
         ensure!(
@@ -113,7 +114,8 @@ impl Fixture {
         Ok(())
     }
 
-    /// Waits until `accede message list` shows messages that wait for these things. Returns their ids.
+    /// Waits until `accede message list` shows messages with these `waits_for` values. Returns
+    /// their ids.
     async fn until_listed(&self, options: &str, wait_for: &[&str]) -> Result<Vec<String>> {
         let words = format!("message list --json {options}");
         eventually(&format!("{words} shows {wait_for:?}"), SOON, async || {
@@ -130,7 +132,7 @@ impl Fixture {
         .await
     }
 
-    /// A relay that runs until it is dropped.
+    /// Starts a relay that runs until it is dropped.
     fn relay(&self) -> Result<Child> {
         Ok(self
             .command("relay URL --name db")
@@ -138,12 +140,12 @@ impl Fixture {
             .spawn()?)
     }
 
-    /// A page of the daemon.
+    /// Fetches a page from the daemon.
     async fn page(&self, path: &str) -> Result<String> {
         Ok(reqwest::get(self.daemon.url() + path).await?.text().await?)
     }
 
-    /// As a program in any language does it.
+    /// Publishes a message with plain SQL, as a program in any language can.
     async fn write(&self, topic: &str, key: &str, body: &[u8]) -> Result<()> {
         let insert = sqlx::query(
             "INSERT INTO accede_outbox (topic, ordering_key, body) VALUES ($1, $2, $3)",

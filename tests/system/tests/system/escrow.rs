@@ -14,8 +14,8 @@ use crate::stock::{Fixture, SOON};
 
 const TAKE: &str = "UPDATE stock SET count = count - $1 WHERE product = 1 AND count >= $1";
 
-/// A hundred are there. All buyers have theirs at the same time, before any of them is decided:
-/// with exclusive locks the second would have to wait for the end of the first.
+/// The stock is 100. All buyers have taken their share before any transaction is decided. With
+/// exclusive locks, the second buyer would have to wait for the first to end.
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_decrements_neither_wait_nor_get_lost() -> anyhow::Result<()> {
     const BUYERS: i64 = 12;
@@ -45,7 +45,7 @@ async fn concurrent_decrements_neither_wait_nor_get_lost() -> anyhow::Result<()>
         buyer??;
     }
     let left = 100 - sold.load(Relaxed);
-    eventually("what was not sold is back", SOON, async || {
+    eventually("the unsold stock is restored", SOON, async || {
         (s.counts().await == [left, 100]).then_some(())
     })
     .await?;
@@ -53,7 +53,7 @@ async fn concurrent_decrements_neither_wait_nor_get_lost() -> anyhow::Result<()>
     Ok(())
 }
 
-/// What an undecided transaction brought cannot be taken before it is decided.
+/// Stock that an undecided transaction has added cannot be taken until that transaction commits.
 #[tokio::test(flavor = "multi_thread")]
 async fn uncommitted_increment_cannot_be_spent() -> anyhow::Result<()> {
     let s = Fixture::new(|pool| pool.escrow_column("stock", "count", 0..=200)).await?;
@@ -74,7 +74,7 @@ async fn uncommitted_increment_cannot_be_spent() -> anyhow::Result<()> {
     order.commit().await?;
     assert_eq!(s.counts().await, [30, 100]);
 
-    // More than there is room for is refused before anybody waits.
+    // An increment beyond the upper bound is refused without waiting.
     let delivery = s.transactions.begin(Options::new("delivery")).await?;
     let mut branch = s.pool.begin_in(delivery.xid()).await?;
     let error = sqlx::query("UPDATE stock SET count = count + 171 WHERE product = 1")

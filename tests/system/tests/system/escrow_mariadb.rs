@@ -20,7 +20,7 @@ use tokio::{sync::Barrier, task::JoinSet};
 const RESOURCE: &str = "stock-db";
 const SOON: Duration = Duration::from_secs(20);
 const TAKE: &str = "UPDATE stock SET count = count - ? WHERE product = 1 AND count >= ?";
-/// How many there are.
+/// The initial stock.
 const STOCK: i64 = 1_000;
 const BUYERS: i64 = 12;
 const ROUNDS: i64 = 5;
@@ -41,7 +41,7 @@ async fn buy(
             .execute(&mut branch)
             .await?;
         branch.commit().await?;
-        // With exclusive locks the second would have to wait for the end of the first.
+        // With exclusive locks, the second buyer would have to wait for the first to end.
         all_have_theirs.wait().await;
         if (number + round) % 3 == 0 {
             order.roll_back("changed my mind").await?;
@@ -90,7 +90,7 @@ async fn concurrent_decrements_neither_wait_nor_get_lost() -> anyhow::Result<()>
     }
     let left = STOCK - sold.load(Relaxed);
     assert!(left > 0 && left < STOCK, "{left}");
-    eventually("what was not sold is back", SOON, async || {
+    eventually("the unsold stock is restored", SOON, async || {
         let counts: Vec<i64> = sqlx::query_scalar("SELECT count FROM stock ORDER BY product")
             .fetch_all(pool.plain())
             .await
@@ -103,7 +103,7 @@ async fn concurrent_decrements_neither_wait_nor_get_lost() -> anyhow::Result<()>
     })
     .await?;
 
-    // Nobody can take what is not there, whoever rolls back.
+    // A decrement below the lower bound is refused, whichever transactions roll back.
     let order = transactions.begin(Options::new("order")).await?;
     let mut branch = pool.begin_in(order.xid()).await?;
     let error = sqlx::query("UPDATE stock SET count = count - ? WHERE product = 1")

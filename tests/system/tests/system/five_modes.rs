@@ -20,9 +20,9 @@ use tokio::{sync::watch, task::JoinSet};
 
 use service::RESOURCE;
 
-/// Far beyond a restart of the daemon or the service.
+/// A timeout far longer than a restart of the daemon or the service.
 const SOON: Duration = Duration::from_secs(60);
-/// Enough that some are under way at any moment.
+/// Enough orders that some are in flight at any moment.
 const ORDERS: i64 = 48;
 
 /// Each mode has a table of its own, in one database: `stock` in AT, `orders` in XA, `accounts` in
@@ -37,7 +37,7 @@ const TABLES: &str = "
     INSERT INTO accounts SELECT n, 1, 0 FROM generate_series(1, 48) n;
     INSERT INTO seats SELECT n, 1, 0 FROM generate_series(1, 48) n";
 
-/// Which orders each table has heard of.
+/// For each table, a query for the orders that took effect in it.
 const PLACED: [&str; 5] = [
     "SELECT id FROM stock WHERE free = 0 ORDER BY 1",
     "SELECT id FROM orders ORDER BY 1",
@@ -46,14 +46,15 @@ const PLACED: [&str; 5] = [
     "SELECT id FROM parcels ORDER BY 1",
 ];
 
-/// What is still under way in the database.
+/// Counts the unfinished work in the database.
 const LEFT: &str = "
     SELECT (SELECT count(*) FROM pg_prepared_xacts WHERE database = current_database())
          + (SELECT count(*) FROM undo_log WHERE log_status = 0)
          + (SELECT count(*) FROM accede_fence WHERE status IN (0, 4))
          + (SELECT sum(frozen)::bigint FROM accounts) + (SELECT sum(frozen)::bigint FROM seats)";
 
-/// The process that the tests start is this one once more, with this test alone.
+/// Not a test: the entry point of the service process, which reruns this binary with only this
+/// test.
 #[test]
 fn service_process() {
     service::run_if_service();
@@ -62,12 +63,12 @@ fn service_process() {
 struct World {
     data: PathBuf,
     port: u16,
-    /// `None`: it is down.
+    /// `None` while the daemon is down.
     daemon: Option<Daemon>,
     url: String,
     database: String,
     pool: PgPool,
-    /// The service that runs now.
+    /// The current service process.
     service: watch::Sender<Arc<Service>>,
     transactions: TransactionClient,
     _folder: TempDir,
@@ -104,7 +105,7 @@ impl World {
         Ok(())
     }
 
-    /// Its successor knows nothing but what is in the database.
+    /// Kills and restarts the service. The new process has no state except the database.
     fn restart_service(&self) -> anyhow::Result<()> {
         self.service.borrow().kill()?;
         let next = Service::start(module_path!(), &[&self.url, &self.database])?;
@@ -123,8 +124,8 @@ impl World {
         sqlx::query_scalar(sql).fetch_all(&self.pool).await.ok()
     }
 
-    /// Waits until each mode did what was decided about these orders, and nothing is left over,
-    /// in the database or at the coordinator.
+    /// Waits until exactly the `placed` orders have taken effect in every mode, and no unfinished
+    /// work remains in the database or at the coordinator.
     async fn settled(&self, placed: &[i64]) -> anyhow::Result<()> {
         let settled = eventually("all is settled", SOON, async || {
             for sql in PLACED {
@@ -155,7 +156,7 @@ impl World {
     }
 }
 
-/// Places orders, whoever serves them.
+/// Places orders through whichever service process is running.
 #[derive(Clone)]
 struct Shop {
     service: watch::Receiver<Arc<Service>>,
@@ -168,7 +169,7 @@ fn parcel(number: i64) -> anyhow::Result<Saga> {
 }
 
 impl Shop {
-    /// The branches in four modes, then the step.
+    /// Runs the AT, XA, TCC and 3PC branches, and then the saga step.
     async fn work(&self, order: &GlobalTransaction, number: i64) -> anyhow::Result<()> {
         let service = Arc::clone(&self.service.borrow());
         service.work(order.xid(), number).await?;
@@ -176,7 +177,7 @@ impl Shop {
         Ok(())
     }
 
-    /// Places an order, or changes its mind about every third; whether it was placed.
+    /// Places an order, but rolls back every third one. Returns whether the order committed.
     async fn order(&self, number: i64) -> anyhow::Result<bool> {
         let options = Options::new("order").timeout(SOON / 2);
         let order = self.transactions.begin(options).await?;
@@ -184,13 +185,13 @@ impl Shop {
         self.end(order, worked.is_ok() && number % 3 != 0).await
     }
 
-    /// Commits or rolls back; whether it was committed.
+    /// Commits or rolls back the order, and returns whether it committed.
     async fn end(&self, order: GlobalTransaction, commit: bool) -> anyhow::Result<bool> {
         order::end(&self.transactions, order, commit, SOON).await
     }
 }
 
-/// Who dies when all branches are done and nothing is decided.
+/// The process to kill after all branches are done and before the decision.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Killed {
     Nobody,
@@ -225,7 +226,8 @@ async fn order_is_atomic_if_the_daemon_or_service_is_killed_before_the_decision(
     Ok(())
 }
 
-/// Places all orders at once, and has something done while they are anywhere.
+/// Places all orders concurrently, and runs `meanwhile` while they are in various stages. Returns
+/// the orders that committed.
 async fn while_orders_are_placed(
     w: &mut World,
     meanwhile: impl AsyncFnOnce(&mut World) -> anyhow::Result<()>,
@@ -279,7 +281,8 @@ async fn second_saga_and_step_on_a_database_resource_are_refused() -> anyhow::Re
     let shop = w.shop();
     let order = shop.transactions.begin(Options::new("order")).await?;
     shop.work(&order, 1).await?;
-    // One saga: a second one is not taken for the first, not even one with the same steps.
+    // A transaction has at most one saga. A second one is not mistaken for a retry of the first,
+    // even if it has the same steps.
     let refused = |message: Result<_, SagaError>| match message {
         Err(SagaError::Refused { refusal, .. }) => refusal.to_string(),
         other => panic!("{other:?}: not refused"),
@@ -290,7 +293,7 @@ async fn second_saga_and_step_on_a_database_resource_are_refused() -> anyhow::Re
     }
     assert!(shop.end(order, true).await?, "that does no harm");
 
-    // No step in a database.
+    // A step cannot use a database as its resource.
     let order = shop.transactions.begin(Options::new("order")).await?;
     let step = Step::new("parcel", RESOURCE);
     let saga = Saga::builder("parcel").step(step).build()?;

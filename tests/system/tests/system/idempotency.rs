@@ -38,7 +38,7 @@ use tonic::{Request, Response, Status, service::Routes};
 use self::service::{Guarded, answer, listen, scripted};
 
 const SOON: Duration = Duration::from_secs(60);
-/// Shorter than slow work takes, which is repeated meanwhile.
+/// The attempt timeout. Slow steps take longer, so they are retried while they still run.
 const ATTEMPT: Duration = Duration::from_millis(300);
 
 struct Coordinator {
@@ -47,7 +47,8 @@ struct Coordinator {
 }
 
 impl Coordinator {
-    /// One that calls a service, which may be strict.
+    /// Starts a coordinator that may call `service`, with the strict idempotency rules if `strict`
+    /// is set.
     async fn start(folder: &Path, service: &str, strict: bool) -> anyhow::Result<Self> {
         let mut config = ServerConfig::new(folder.join("data"));
         config.listen.set_port(0);
@@ -84,11 +85,12 @@ impl Coordinator {
         .await
     }
 
-    /// The first step's branch, once its last attempt came to this.
+    /// Waits until the problem of the first step's branch contains these words, and returns the
+    /// branch.
     async fn until_problem(&self, xid: Xid, words: &str) -> anyhow::Result<BranchDetail> {
         let address = format!("http://{}", self.server.addr());
         let operator = OperatorClient::connect(address).await?;
-        eventually("the trouble is told", SOON, async || {
+        eventually("the problem is reported", SOON, async || {
             let asked = GetTransactionRequest { xid: xid.as_u64() };
             let detail = operator.clone().get_transaction(asked).await.ok()?;
             let branch = detail.into_inner().branches.into_iter().next()?;
@@ -120,7 +122,7 @@ fn step(name: &str, service: SocketAddr, what: &str) -> Step {
 fn saga(steps: impl IntoIterator<Item = Step>) -> Saga {
     let saga = Saga::builder("trip").timeout(SOON);
     let saga = steps.into_iter().fold(saga, |saga, step| saga.step(step));
-    saga.build().expect("sound")
+    saga.build().expect("a valid saga")
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -129,7 +131,8 @@ async fn step_in_progress_is_awaited_without_using_attempts() -> anyhow::Result<
         let (folder, service) = (folder(), Guarded::new(strict));
         let address = listen(service.router()).await;
         let c = Coordinator::start(folder.path(), &steps(address), strict).await?;
-        // The first attempt fails, as nobody answers in time; the others do not count.
+        // The first attempt times out and counts as a failure. The retries during processing do not
+        // count.
         let hotel = step("hotel", address, "slow").retry_backward(2);
         let trip = saga([hotel]).run(&c.transactions).await?;
         assert_eq!(trip.result::<u32>("hotel")?, 571);
@@ -219,8 +222,8 @@ async fn payload_mismatch_error_suggests_the_strict_setting() -> anyhow::Result<
     c.end().await
 }
 
-/// One that was written when 409 meant "cannot be" in each case, and that reads the number of the
-/// attempt: the first needs no look at what was done.
+/// The service was written when 409 always meant a definite failure. It also reads the attempt
+/// number, because a first attempt need not check for earlier work.
 #[tokio::test(flavor = "multi_thread")]
 async fn service_written_for_the_older_rules_still_works() -> anyhow::Result<()> {
     let folder = folder();
@@ -233,7 +236,7 @@ async fn service_written_for_the_older_rules_still_works() -> anyhow::Result<()>
             (_, Direction::Compensate) => Some(answer(204, "")),
             (_, Direction::Run) if call.attempt == 1 => Some(answer(503, "busy")),
             (_, Direction::Run) => {
-                assert_eq!((number, call.attempt), (2, 2), "it has said no");
+                assert_eq!((number, call.attempt), (2, 2), "no retry follows a refusal");
                 Some(answer(409, "sold out"))
             }
         }
@@ -276,7 +279,8 @@ async fn load_balancer_errors_count_as_an_outage_not_as_failures() -> anyhow::Re
     c.end().await
 }
 
-/// Asked to take the hotel back it says so, and does not answer before it is well again.
+/// A participant that signals when it is asked to compensate the hotel, and hangs unless `well` is
+/// set.
 #[derive(Default)]
 struct Dying {
     asked: Arc<Notify>,
@@ -308,10 +312,12 @@ async fn participant_crash_during_a_call_counts_as_an_outage() -> anyhow::Result
     let url = format!("grpc://{}", listener.local_addr()?);
     tokio::spawn(async move {
         while let Ok((mut near, _)) = listener.accept().await {
-            let mut far = TcpStream::connect(participant).await.expect("it listens");
+            let mut far = TcpStream::connect(participant)
+                .await
+                .expect("the participant listens");
             tokio::select! {
                 _ = copy_bidirectional(&mut near, &mut far) => {}
-                // The connection ends with the process.
+                // Drop the connection, as a crash of the process would.
                 () = asked.notified() => {}
             }
         }

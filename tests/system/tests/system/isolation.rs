@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 use crate::stock::{Fixture, SOON};
 use accede_test_servers::assert_generated;
 
-/// How a client asks.
+/// The way in which a client reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ReadMode {
     /// A plain local transaction outside of any global one.
@@ -27,7 +27,7 @@ enum ReadMode {
 
 use ReadMode::{Branch, BranchForUpdate, GlobalLock, Outside};
 
-/// How it reads in the table, and what it costs beside the statements themselves.
+/// Each read mode with its label in the table, and the round trips that it adds to its statements.
 const READ_MODES: [(ReadMode, &str, &str); 4] = [
     (
         Outside,
@@ -63,7 +63,7 @@ const ANOMALIES: [&str; 9] = [
     "row missed by another condition",
 ];
 
-/// What docs/guides/at.md says: whether each of the anomalies can happen.
+/// Whether each of the anomalies can happen, according to docs/guides/at.md.
 fn claimed(mode: ReadMode) -> [bool; 9] {
     match mode {
         Outside => [true; 9],
@@ -74,7 +74,7 @@ fn claimed(mode: ReadMode) -> [bool; 9] {
     }
 }
 
-/// A transaction of a client.
+/// A client's local transaction, and its global one if it has one.
 struct Client {
     tx: AtTransaction,
     global: Option<GlobalTransaction>,
@@ -116,7 +116,7 @@ impl Client {
             .map(drop)
     }
 
-    /// Commits, the global transaction too.
+    /// Commits the local transaction, and then the global one.
     async fn commit(self) -> anyhow::Result<()> {
         self.tx.commit().await?;
         if let Some(global) = self.global {
@@ -125,7 +125,7 @@ impl Client {
         Ok(())
     }
 
-    /// Ends its local transaction and begins the next one of the same transaction.
+    /// Commits the local transaction and begins another in the same global transaction.
     async fn next(&mut self, s: &Fixture) -> anyhow::Result<()> {
         let next = match (&self.global, self.mode) {
             (Some(global), _) => s.pool.begin_in(global.xid()).await?,
@@ -145,7 +145,7 @@ impl Client {
     }
 }
 
-/// Two products with a hundred each, once what was played before is over.
+/// Waits until the previous case has released its row locks, then resets both products to 100.
 async fn reset(s: &Fixture) -> anyhow::Result<()> {
     let operator = OperatorClient::connect(s.url.clone()).await?;
     eventually("no row is locked", SOON, async || {
@@ -160,7 +160,7 @@ async fn reset(s: &Fixture) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits until the task has ended, or stands still at the coordinator or in the database.
+/// Waits until the task has finished, or is blocked at the coordinator or in the database.
 async fn ended_or_waits<T>(s: &Fixture, task: &JoinHandle<T>) -> anyhow::Result<()> {
     let operator = OperatorClient::connect(s.url.clone()).await?;
     eventually("a client ends or waits", SOON, async || {
@@ -177,7 +177,7 @@ async fn ended_or_waits<T>(s: &Fixture, task: &JoinHandle<T>) -> anyhow::Result<
     .await
 }
 
-/// Runs a client's work until it is not refused for a passing reason.
+/// Runs a client's work, and repeats it after retryable errors.
 async fn until_done<T>(
     s: Arc<Fixture>,
     mode: ReadMode,
@@ -197,8 +197,8 @@ async fn until_done<T>(
     }
 }
 
-/// A branch has changed a row; somebody else changes it before the rollback. Did that keep the row
-/// from being undone?
+/// A branch changes a row, and another client changes it again before the rollback. Returns whether
+/// that prevented the undo.
 async fn dirty_write(s: &Arc<Fixture>, mode: ReadMode) -> anyhow::Result<bool> {
     let mut first = Client::begin(s, Branch).await?;
     first.write(1, 50).await?;
@@ -212,7 +212,7 @@ async fn dirty_write(s: &Arc<Fixture>, mode: ReadMode) -> anyhow::Result<bool> {
     second.await??;
     let mut operator = OperatorClient::connect(s.url.clone()).await?;
     let get = accede_proto::v1::GetTransactionRequest { xid: xid.as_u64() };
-    let status = eventually("it ends or is stuck", SOON, async || {
+    let status = eventually("the rollback ends or is stuck", SOON, async || {
         let detail = operator
             .clone()
             .get_transaction(get)
@@ -239,7 +239,7 @@ async fn dirty_write(s: &Arc<Fixture>, mode: ReadMode) -> anyhow::Result<bool> {
     Ok(false)
 }
 
-/// Does anybody see what is undone later?
+/// Returns whether a client can read a change that is later undone.
 async fn dirty_read(s: &Arc<Fixture>, mode: ReadMode) -> anyhow::Result<bool> {
     let mut writer = Client::begin(s, Branch).await?;
     writer.write(1, 50).await?;
@@ -252,7 +252,7 @@ async fn dirty_read(s: &Arc<Fixture>, mode: ReadMode) -> anyhow::Result<bool> {
     Ok(reader.await?? == [50])
 }
 
-/// Do two reads of a row differ?
+/// Returns whether two reads of a row can differ.
 async fn non_repeatable_read(
     s: &Arc<Fixture>,
     mode: ReadMode,
@@ -273,7 +273,7 @@ async fn non_repeatable_read(
     Ok(first != second)
 }
 
-/// Two clients read a number and write what they made of it.
+/// Two clients read a count and each write it back minus 10. Returns whether an update was lost.
 async fn lost_update(s: &Arc<Fixture>, mode: ReadMode) -> anyhow::Result<bool> {
     let mut first = Client::begin(s, mode).await?;
     let seen = first.read("product = 1").await?[0];
@@ -296,7 +296,8 @@ async fn lost_update(s: &Arc<Fixture>, mode: ReadMode) -> anyhow::Result<bool> {
     Ok(s.counts().await[0] != 80)
 }
 
-/// Each of two clients takes a hundred from its own product, if two hundred are there in all.
+/// Each of two clients takes 100 from its own product if the total is 200. Returns whether both
+/// did.
 async fn write_skew(s: &Arc<Fixture>, mode: ReadMode) -> anyhow::Result<bool> {
     let mut first = Client::begin(s, mode).await?;
     let seen: i64 = first.read("true").await?.iter().sum();
@@ -324,7 +325,7 @@ async fn write_skew(s: &Arc<Fixture>, mode: ReadMode) -> anyhow::Result<bool> {
     Ok(s.counts().await.iter().sum::<i64>() < 100)
 }
 
-/// Waits until the client has read, or cannot.
+/// Waits until the client has done its read, or is blocked.
 async fn saw_or_waits<T: Send + 'static>(
     s: &Fixture,
     saw: tokio::sync::oneshot::Receiver<()>,
@@ -336,7 +337,7 @@ async fn saw_or_waits<T: Send + 'static>(
     }
 }
 
-/// Do rows appear between two reads?
+/// Returns whether new rows can appear between two reads.
 async fn phantom(s: &Arc<Fixture>, mode: ReadMode) -> anyhow::Result<bool> {
     let mut reader = Client::begin(s, mode).await?;
     let first = reader.read("count > 10").await?;
@@ -350,7 +351,7 @@ async fn phantom(s: &Arc<Fixture>, mode: ReadMode) -> anyhow::Result<bool> {
     Ok(first != second)
 }
 
-/// Does anybody find no row, because another transaction has removed it, which is undone later?
+/// Returns whether a client can miss a row whose deletion by another transaction is later undone.
 async fn missed(s: &Arc<Fixture>, mode: ReadMode, condition: &'static str) -> anyhow::Result<bool> {
     let mut first = Client::begin(s, Branch).await?;
     let delete = sqlx::query("DELETE FROM stock WHERE product = 1");

@@ -17,22 +17,23 @@ use accede_tm_client::{Options, TransactionClient};
 use sqlx::{MySqlPool, PgPool, SqlitePool};
 use tokio::{sync::RwLock, task::JoinSet};
 
-/// Far beyond a restart of the daemon or the service.
+/// A timeout far longer than a restart of the daemon or the service.
 const SOON: Duration = Duration::from_secs(60);
 const ORDERS: i64 = 160;
-/// Who order at the same time.
+/// The number of concurrent clients.
 const CLIENTS: i64 = 12;
-/// Somebody is killed amid each of so many.
+/// The number of orders per round. One process is killed in each round.
 const ROUND_SIZE: i64 = 40;
-/// When so many of them are placed.
+/// The kill comes after this many orders of the round are placed.
 const PLACED_BEFORE_KILL: i64 = 5;
 
-/// A customer's version is the number of their orders that stand.
+/// A customer's version is the number of their committed orders.
 const PLACED: &str = "SELECT id, version FROM customers ORDER BY id";
 const PLANNED: &str = "SELECT customer, version FROM parcels ORDER BY customer";
 const RECEIVED: &str = "SELECT customer, version FROM heard ORDER BY customer";
 
-/// The process that the tests start is this one once more, with this test alone.
+/// Not a test: the entry point of the service process, which reruns this binary with only this
+/// test.
 #[test]
 fn service_process() {
     service::run_if_service();
@@ -79,7 +80,8 @@ async fn committed_messages_arrive_once_and_in_order_despite_kills() -> anyhow::
             let (service, transactions) = (Arc::clone(&service), transactions.clone());
             clients.spawn(async move {
                 for number in numbers {
-                    // Whoever is killed meanwhile: in the end the databases must agree.
+                    // Kills make some orders fail. The test only requires that the databases agree
+                    // at the end.
                     let _ = place(&transactions, &service, number).await;
                 }
             });
@@ -91,7 +93,7 @@ async fn committed_messages_arrive_once_and_in_order_despite_kills() -> anyhow::
         .await?;
         if round % 2 == 0 {
             service.read().await.kill()?;
-            // Whoever waited for the dead one has let go by now.
+            // Callers that waited for the dead service have released the read lock by now.
             *service.write().await = Service::start(module_path!(), &words)?;
         } else {
             daemon.kill()?;
@@ -100,7 +102,7 @@ async fn committed_messages_arrive_once_and_in_order_despite_kills() -> anyhow::
         clients.join_all().await;
     }
 
-    let agreed = eventually("all have heard of all orders", SOON, async || {
+    let agreed = eventually("all subscribers are up to date", SOON, async || {
         let versions: Vec<(i64, i64)> = sqlx::query_as(PLACED).fetch_all(&placed).await.ok()?;
         let stock: Vec<(i64, i64)> = sqlx::query_as(RECEIVED).fetch_all(&reserved).await.ok()?;
         let mails: Vec<(i64, i64)> = sqlx::query_as(RECEIVED).fetch_all(&mailed).await.ok()?;
@@ -120,7 +122,7 @@ async fn committed_messages_arrive_once_and_in_order_despite_kills() -> anyhow::
     Ok(())
 }
 
-/// One order; every third is taken back.
+/// Places an order, but rolls back every third one.
 async fn place(
     transactions: &TransactionClient,
     service: &RwLock<Service>,

@@ -13,7 +13,8 @@ use accede_tm_client::Options;
 
 use crate::stock::{Fixture, RESOURCE, SOON, take};
 
-/// Of every branch's waits; long, so that nothing ends by it that can end otherwise.
+/// The lock wait limit of every branch. It is long, so that it expires only if nothing else ends
+/// the wait.
 const LOCK_WAIT: Duration = Duration::from_secs(8);
 
 /// X holds the row lock on product 1. Y has product 2 locked in the database and waits at the
@@ -38,7 +39,7 @@ async fn deadlock_is_broken_long_before_any_timeout() -> anyhow::Result<()> {
     take(&mut second, 2).await?;
     second.commit().await?;
     let took = clock::now() - began;
-    let refused = waiting.await?.expect_err("it had to let go");
+    let refused = waiting.await?.expect_err("the waiter must abort");
     assert!(took < LOCK_WAIT / 4, "{took:?}");
     assert!(took >= Duration::from_millis(100), "{took:?}: no deadlock");
     let Some(Error::Refused(why)) = Error::from_sqlx(&refused) else {
@@ -49,7 +50,7 @@ async fn deadlock_is_broken_long_before_any_timeout() -> anyhow::Result<()> {
     assert!(is_retryable(&refused));
 
     x.commit().await?;
-    // Now nobody is in its way.
+    // The retry succeeds, because X has released its locks.
     let mut again = s.pool.begin_in(y.xid()).await?;
     take(&mut again, 2).await?;
     take(&mut again, 1).await?;
@@ -60,8 +61,8 @@ async fn deadlock_is_broken_long_before_any_timeout() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The same when the one that waits does not say that it holds local locks: nobody can tell it to
-/// let go, so the database's time-out ends the circle.
+/// The same deadlock, but the waiter does not report that it holds local locks. The coordinator
+/// cannot tell it to abort, so the database's lock timeout breaks the cycle.
 #[tokio::test(flavor = "multi_thread")]
 async fn undetectable_deadlock_ends_with_the_lock_timeout() -> anyhow::Result<()> {
     let patience = Duration::from_millis(1_500);
@@ -102,7 +103,9 @@ async fn undetectable_deadlock_ends_with_the_lock_timeout() -> anyhow::Result<()
 
     let began = clock::now();
     let mut second = s.pool.begin_in(x.xid()).await?;
-    let error = take(&mut second, 2).await.expect_err("it waits in vain");
+    let error = take(&mut second, 2)
+        .await
+        .expect_err("the local lock wait times out");
     let took = clock::now() - began;
     assert!(
         matches!(
@@ -113,7 +116,7 @@ async fn undetectable_deadlock_ends_with_the_lock_timeout() -> anyhow::Result<()
     );
     assert!(took >= patience / 2 && took < SOON, "{took:?}");
     second.rollback().await?;
-    assert!(!waits.is_finished(), "it was never told to let go");
+    assert!(!waits.is_finished(), "the waiter was not aborted");
 
     x.roll_back("a row was locked").await?;
     waits.await??;
@@ -147,7 +150,7 @@ async fn waiting_delete_of_a_parent_row_yields_to_a_rollback() -> anyhow::Result
         let waiting = tokio::spawn(waiting.commit());
         s.waits_at_the_coordinator(y.xid()).await?;
         x.roll_back("sold out").await?;
-        let refused = waiting.await?.expect_err("it had to let go");
+        let refused = waiting.await?.expect_err("the waiter must abort");
         let Some(Error::Refused(why)) = Error::from_sqlx(&refused) else {
             panic!("{refused}");
         };

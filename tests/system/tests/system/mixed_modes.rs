@@ -21,8 +21,8 @@ const TABLES: &str = "
     INSERT INTO stock VALUES (1, 1)";
 const TAKE: &str = "UPDATE stock SET count = count + 10 WHERE product = 1";
 
-/// An XA branch on a row that an AT branch has changed, which then rolls back: the XA branch must
-/// neither build on it nor stand in its way.
+/// An XA branch writes a row that an AT branch has changed, and the AT branch then rolls back. The
+/// XA branch must neither build on the change nor block its undo.
 #[tokio::test(flavor = "multi_thread")]
 async fn xa_branch_does_not_build_on_an_at_change_that_is_undone() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
@@ -71,7 +71,7 @@ async fn xa_branch_does_not_build_on_an_at_change_that_is_undone() -> anyhow::Re
     let (taken, undone) = tokio::join!(take, undo);
     undone?;
     taken?;
-    assert!(tries.into_inner() > 1, "it let the undo pass");
+    assert!(tries.into_inner() > 1, "the XA branch yielded to the undo");
     second.commit().await?;
     eventually("the row is as the second left it", SOON, async || {
         (number("SELECT count FROM stock WHERE product = 1").await? == 11).then_some(())

@@ -13,10 +13,10 @@ use accede_tests::{
     eventually,
 };
 
-/// Far beyond anything that is waited for.
+/// A timeout far longer than any wait should take.
 const SOON: Duration = Duration::from_secs(60);
 
-/// An action under any name.
+/// A TCC action that does nothing, with the given resource name.
 struct Act(&'static str);
 
 impl TccAction for Act {
@@ -77,7 +77,7 @@ async fn conflicting_resource_name_fails_the_agents_start() -> anyhow::Result<()
     let url = daemon.url();
     let shop = database(folder.path(), "shop.db").await?;
 
-    // In one agent.
+    // The conflict is within one agent.
     let both = agent(&url).sqlite("shop-db", &shop);
     let text = error_text(both.tcc_unfenced(&Tcc::new(Act("shop-db"))).start().await);
     assert!(
@@ -85,7 +85,7 @@ async fn conflicting_resource_name_fails_the_agents_start() -> anyhow::Result<()
         "{text}"
     );
 
-    // In two, whoever comes first.
+    // The conflict is between two agents, whichever kind has the name first.
     let first = agent(&url)
         .sqlite("shop-db", &shop)
         .tcc_unfenced(&Tcc::new(Act("freeze")));
@@ -107,7 +107,7 @@ async fn conflicting_resource_name_fails_the_agents_start() -> anyhow::Result<()
             && text.contains("give the database another name"),
         "{text}"
     );
-    // Another database under the name.
+    // A different database claims the same name.
     let text = error_text(agent(&url).sqlite("shop-db", &other).start().await);
     assert!(
         text.contains("the name \"shop-db\" belongs to database"),
@@ -134,7 +134,7 @@ async fn agent_started_before_the_coordinator_learns_of_a_name_conflict_later() 
         .tcc_unfenced(&Tcc::new(Act("freeze")));
     let second = second.start().await?;
     let _daemon = Daemon::start(&data, port).await?;
-    let settled = eventually("what fits is served", SOON, async || {
+    let settled = eventually("the other action is attached", SOON, async || {
         let states = states(&second);
         (states[1] == ResourceState::Attached).then_some(states)
     });
@@ -146,7 +146,7 @@ async fn agent_started_before_the_coordinator_learns_of_a_name_conflict_later() 
         "{first_states:?}"
     );
 
-    // Somebody decides that the name is the action's from now on.
+    // An operator frees the name, so that the action can have it.
     let mut operator = OperatorClient::connect(url.clone()).await?;
     let forget = ForgetResourceRequest {
         name: "shop-db".to_owned(),
@@ -155,7 +155,7 @@ async fn agent_started_before_the_coordinator_learns_of_a_name_conflict_later() 
     };
     operator.forget_resource(forget).await?;
     let served = async || (states(&second)[0] == ResourceState::Attached).then_some(());
-    eventually("it is served without a restart", SOON, served).await?;
+    eventually("the action attaches without a restart", SOON, served).await?;
     let error_text = error_text(agent(&url).sqlite("shop-db", &shop).start().await);
     assert!(
         error_text.contains("give the database another name"),

@@ -17,9 +17,9 @@ use fixture::TestDatabase;
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 
-/// Far beyond a restart of the daemon.
+/// A timeout far longer than a restart of the daemon.
 const SOON: Duration = Duration::from_secs(60);
-/// Enough that some are under way at any moment.
+/// Enough orders that some are in flight at any moment.
 const ORDERS: i64 = 64;
 
 const TABLES: &str = "
@@ -34,8 +34,8 @@ struct Shop<G> {
 }
 
 impl<G: TestDatabase> Shop<G> {
-    /// Every second order has one branch, the others two; every fifth is given up. Whether it was
-    /// placed.
+    /// Places an order with one branch if its number is odd, and two otherwise. Every fifth order
+    /// is rolled back. Returns whether the order committed.
     async fn order(&self, number: i64) -> anyhow::Result<bool> {
         let order = self.transactions.begin(Options::new("order")).await?;
         let work = order.scope(async {
@@ -115,10 +115,10 @@ async fn a_single_branch_is_never_prepared_and_two_are<G: TestDatabase>() -> any
     let order = s.shop.transactions.begin(Options::new("one")).await?;
     order.scope(s.shop.stock.insert("parcels", 1)).await?;
     let status = s.agent.status();
-    assert_eq!(status.open_branches, 1, "it is kept open");
+    assert_eq!(status.open_branches, 1, "the branch is kept open");
     order.commit().await?;
     assert_eq!(s.agent.status().open_branches, 0);
-    // Whoever hears of the commit sees it.
+    // The row is visible as soon as the commit has returned.
     let parcels = s.shop.stock.numbers("SELECT id FROM parcels").await;
     assert_eq!(parcels, Some(vec![1]));
     assert_eq!(s.shop.stock.prepared().await, Some(0));
@@ -152,8 +152,8 @@ async fn a_session_that_is_lost_before_the_commit_rolls_back<G: TestDatabase>() 
         let backend = order.scope(s.shop.stock.insert("parcels", number)).await?;
         s.shop.stock.terminate(backend).await?;
         if number == 2 {
-            // The second branch has the first one asked for. If it is known to be gone before this
-            // one has ended, this one is refused.
+            // Registering a second branch makes the coordinator ask the first to prepare. If the
+            // first is reported lost before the second has ended, the second is refused.
             let second = order.scope(s.shop.money.insert("bills", number)).await;
             if let Err(error) = second {
                 let refused = Error::from_sqlx(&error);
@@ -164,13 +164,17 @@ async fn a_session_that_is_lost_before_the_commit_rolls_back<G: TestDatabase>() 
                 assert!(is_late, "{error}");
             }
         }
-        let error = order.commit().await.expect_err("its session is gone");
+        let error = order
+            .commit()
+            .await
+            .expect_err("the branch's session is gone");
         let CommitError::RolledBack(back) = error else {
             panic!("{error}");
         };
         assert_eq!(back.cause, RollBackCause::BranchFailed, "{back}");
         let why = back.to_string();
-        // The last comes from an agent that has stopped waiting for the order, and tried to prepare.
+        // The last reason comes from an agent that has stopped waiting for the order, and tried to
+        // prepare.
         let lost = ["is gone", "killed", "is unknown"];
         assert!(lost.iter().any(|words| why.contains(words)), "{why}");
     }
@@ -195,7 +199,7 @@ async fn a_killed_coordinator_changes_no_outcome<G: TestDatabase>() -> anyhow::R
         placed.extend(was_placed.then_some(number));
         anyhow::Ok(())
     };
-    // Some have ended, the others are anywhere.
+    // Wait until some orders have ended, while the others are in various stages.
     for _ in 0..ORDERS / 8 {
         let ended = orders.join_next().await.expect("there are more");
         note(ended?, &mut placed)?;
@@ -207,7 +211,7 @@ async fn a_killed_coordinator_changes_no_outcome<G: TestDatabase>() -> anyhow::R
     }
     placed.sort_unstable();
     assert!(!placed.is_empty(), "some were placed before the kill");
-    eventually("all is as clients were told", SOON, async || {
+    eventually("the tables match the reported outcomes", SOON, async || {
         s.shop.is_settled(&placed).await
     })
     .await?;

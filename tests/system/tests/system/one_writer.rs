@@ -19,9 +19,10 @@ use accede_tests::{
 use accede_tm_client::{Options, TransactionClient};
 
 const RESOURCE: &str = "stock-db";
-/// Of every branch's waits; long, so that nothing ends by it that can end otherwise.
+/// The lock wait limit of every branch. It is long, so that it expires only if nothing else ends
+/// the wait.
 const LOCK_WAIT: Duration = Duration::from_secs(8);
-/// How long anything may take that must happen.
+/// The timeout for anything that is expected to happen.
 const SOON: Duration = Duration::from_secs(20);
 
 struct Fixture {
@@ -34,7 +35,7 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// Starts it; a hundred of each of two products are there.
+    /// Starts a daemon and an agent, with two products that each have a stock of 100.
     async fn new() -> anyhow::Result<Self> {
         let folder = tempfile::tempdir()?;
         let daemon = Daemon::start(&folder.path().join("data"), free_port()).await?;
@@ -81,7 +82,7 @@ impl Fixture {
             .expect("readable")
     }
 
-    /// Waits until nothing is left to finish.
+    /// Waits until phase two has removed all undo records.
     async fn is_clean(&self) -> anyhow::Result<()> {
         eventually("no undo record is left", SOON, async || {
             let left = "SELECT COUNT(*) FROM undo_log WHERE log_status = 0";
@@ -101,7 +102,7 @@ impl Fixture {
     }
 }
 
-/// Takes one of a product.
+/// Decrements a product's stock by one.
 async fn take(tx: &mut AtTransaction, product: i64) -> Result<(), sqlx::Error> {
     sqlx::query("UPDATE stock SET count = count - 1 WHERE product = ?")
         .bind(product)
@@ -127,7 +128,7 @@ async fn waiter_aborts_when_the_holder_rolls_back() -> anyhow::Result<()> {
 
     let began = clock::now();
     x.roll_back("changed its mind").await?;
-    let refused = waiting.await?.expect_err("it had to let go");
+    let refused = waiting.await?.expect_err("the waiter must abort");
     let Some(Error::Refused(why)) = Error::from_sqlx(&refused) else {
         panic!("{refused}");
     };
@@ -148,7 +149,8 @@ async fn waiter_aborts_when_the_holder_rolls_back() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The same, but X wants to go on in the same database: it waits for Y, which waits for X.
+/// Y waits for product 1 as above, but X needs the database again: X waits for Y, which waits for
+/// X.
 #[tokio::test(flavor = "multi_thread")]
 async fn waiter_aborts_when_it_blocks_the_holder() -> anyhow::Result<()> {
     let s = Fixture::new().await?;
@@ -168,7 +170,7 @@ async fn waiter_aborts_when_it_blocks_the_holder() -> anyhow::Result<()> {
     second.commit().await?;
     let took = clock::now() - began;
     assert!(took < LOCK_WAIT / 2, "{took:?}");
-    let refused = waiting.await?.expect_err("it had to let go");
+    let refused = waiting.await?.expect_err("the waiter must abort");
     let Some(Error::Refused(why)) = Error::from_sqlx(&refused) else {
         panic!("{refused}");
     };
@@ -181,8 +183,8 @@ async fn waiter_aborts_when_it_blocks_the_holder() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The decision to commit frees the rows by itself: Y goes on, and what X leaves behind is cleared
-/// away when Y has let the database go.
+/// The commit decision releases the row locks without touching the database. Y proceeds, and the
+/// undo record of X is deleted once Y has released the write lock.
 #[tokio::test(flavor = "multi_thread")]
 async fn waiter_proceeds_when_the_holder_commits() -> anyhow::Result<()> {
     let s = Fixture::new().await?;
@@ -204,7 +206,7 @@ async fn waiter_proceeds_when_the_holder_commits() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Many transactions over few rows, some of which roll back: none is lost or counted twice.
+/// Many transactions update a few rows, and some roll back. No update is lost or applied twice.
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_transactions_on_one_file_lose_no_update() -> anyhow::Result<()> {
     let s = Fixture::new().await?;

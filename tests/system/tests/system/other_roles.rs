@@ -21,7 +21,8 @@ pub(crate) fn schema(words: &[&str]) -> Result<String> {
     Ok(String::from_utf8(output.stdout)?)
 }
 
-/// Each role with `r` and `w` for what it can do, and all statements.
+/// Returns the other roles, each marked with `r` and `w` for its access, and the statements that
+/// revoke it.
 fn others(url: &str, is_wanted: impl Fn(&str) -> bool) -> Result<(Vec<String>, String)> {
     let answer: Value = serde_json::from_str(&schema(&["check", url, "--json"])?)?;
     ensure!(answer["other_roles_unknown"].is_null(), "{answer}");
@@ -77,7 +78,7 @@ async fn postgres_roles_with_access_are_listed_and_can_be_revoked() -> Result<()
     );
     ensure!(!schema(&["check", &url])?.contains("Warning"));
 
-    // A service that gets in only as one of all keeps its access.
+    // A service that has access only through PUBLIC keeps it.
     let public = "GRANT ALL ON ALL TABLES IN SCHEMA public TO PUBLIC";
     raw_sql(public).execute(&mut admin).await?;
     let of_app = url.replace("postgres@", "app@");

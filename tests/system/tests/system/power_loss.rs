@@ -18,7 +18,8 @@ const CLIENTS: u64 = 16;
 fn config(fs: &SimFs) -> ServerConfig {
     let mut config = ServerConfig::new("/data");
     config.listen.set_port(0);
-    // Small, so that segments are changed and recycled and snapshots taken in every life.
+    // Small limits, so that segments are rotated and recycled, and snapshots taken, between any two
+    // power losses.
     config.segment_bytes = accede_server::limits::MIN_SEGMENT_BYTES;
     config.snapshot_entries = 500;
     config.fs = Arc::new(fs.clone());
@@ -37,16 +38,16 @@ async fn every_acknowledged_decision_survives_power_losses() -> anyhow::Result<(
     for life in 0..lives {
         let server = Server::start(config(&fs)).await?;
         let url = format!("http://{}", server.addr());
-        let before = acks.lock().expect("no holder panics").clone();
+        let before = acks.lock().expect("not poisoned").clone();
         let lost = lost_decisions(&url, &before[checked..]).await?;
         assert!(lost.is_empty(), "in life {life}, seed {seed}: {lost:#?}");
         checked = before.len();
         let _agent = Agent::start(url.clone(), Arc::clone(&done));
         let load = Load::start(&url, CLIENTS, Arc::clone(&acks))?;
         eventually(
-            "the load gets somewhere",
+            "the load makes progress",
             Duration::from_secs(30),
-            async || (acks.lock().expect("no holder panics").len() > checked).then_some(()),
+            async || (acks.lock().expect("not poisoned").len() > checked).then_some(()),
         )
         .await?;
         tokio::time::sleep(Duration::from_millis(rand::rng().random_range(0..150))).await;
@@ -66,17 +67,17 @@ async fn every_acknowledged_decision_survives_power_losses() -> anyhow::Result<(
     }
     let server = Server::start(config(&fs)).await?;
     let url = format!("http://{}", server.addr());
-    let acks = acks.lock().expect("no holder panics").clone();
+    let acks = acks.lock().expect("not poisoned").clone();
     let lost = lost_decisions(&url, &acks).await?;
     assert!(lost.is_empty(), "in the end, seed {seed}: {lost:#?}");
     let mismatched = mismatched_branches(&acks, &done);
     assert!(mismatched.is_empty(), "{mismatched:#?}");
     assert!(
         acks.len() as u64 > lives,
-        "the load got somewhere: {}",
+        "too few acknowledged decisions: {}",
         acks.len()
     );
-    println!("{lives} power losses, {} promises, all kept", acks.len());
+    println!("{lives} power losses, {} decisions, none lost", acks.len());
     server.shutdown().await?;
     Ok(())
 }
@@ -101,7 +102,7 @@ async fn full_disk_stops_acknowledgments_and_is_reported() -> anyhow::Result<()>
     drop(server);
     let fs = fs.crash_losing_all();
     let server = Server::start(config(&fs)).await?;
-    let acks = acks.lock().expect("no holder panics").clone();
+    let acks = acks.lock().expect("not poisoned").clone();
     let lost = lost_decisions(&format!("http://{}", server.addr()), &acks).await?;
     assert!(lost.is_empty(), "{lost:#?}");
     server.shutdown().await?;

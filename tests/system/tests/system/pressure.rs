@@ -1,4 +1,5 @@
-//! Clients cannot end the daemon, by their number, their silence or their lists.
+//! Checks that clients cannot bring the daemon down with many connections, idle connections or huge
+//! lists.
 
 mod services;
 
@@ -44,7 +45,7 @@ async fn limited_with(home: &TempDir, limit: &str, more: &[&str]) -> Result<Daem
         .await
 }
 
-/// The first number in a line of one of the process's files in /proc.
+/// Reads the first number after `line` in one of the daemon's files in /proc.
 fn reading(daemon: &Daemon, file: &str, line: &str) -> Result<u64> {
     let text = std::fs::read_to_string(format!("/proc/{}/{file}", daemon.pid()))?;
     let (_, rest) = text.split_once(line).context("no such line")?;
@@ -57,7 +58,7 @@ fn reading(daemon: &Daemon, file: &str, line: &str) -> Result<u64> {
 
 async fn until_closed(mut connection: TcpStream) -> Result<String> {
     let mut answer = Vec::new();
-    // A reset closes it too.
+    // A connection reset also counts as closed.
     let _ = timeout(SOON, connection.read_to_end(&mut answer)).await?;
     Ok(String::from_utf8_lossy(&answer).into_owned())
 }

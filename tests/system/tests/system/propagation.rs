@@ -23,10 +23,10 @@ use axum::{
 };
 use reqwest_middleware::{ClientBuilder, ClientWithMiddleware};
 
-/// Far beyond anything that is waited for.
+/// A timeout far longer than any wait should take.
 const SOON: Duration = Duration::from_secs(60);
 
-/// Takes so many pieces of the only thing that the service has.
+/// Takes `count` items from the service's stock.
 async fn take(State(pool): State<AtPool>, Json(count): Json<i64>) -> (StatusCode, String) {
     let taken = sqlx::query("UPDATE thing SET count = count - ? WHERE count >= ?")
         .bind(count)
@@ -74,7 +74,7 @@ fn strict_client() -> ClientWithMiddleware {
         .build()
 }
 
-/// A service with 100 pieces.
+/// A service with a stock of 100 items.
 struct Service {
     agent: RmAgent,
     url: String,
@@ -121,10 +121,10 @@ impl Service {
     }
 }
 
-/// What the front does wrong.
+/// The mistake that the front end makes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mistake {
-    /// Nothing, and the trip is called off in the end.
+    /// No mistake. The trip is still canceled at the end.
     None,
     StatusIgnored,
     Spawned,
@@ -174,7 +174,7 @@ impl Front {
     }
 }
 
-/// One room and some money, all or nothing.
+/// Books one room and pays for it, atomically.
 #[global_transaction(client = front.transactions, name = "trip")]
 async fn trip(front: &Front, mistake: Mistake, xid: &mut Option<Xid>) -> Result<(), TripError> {
     *xid = current_xid();
@@ -228,7 +228,10 @@ async fn strict_layers_catch_mistakes_that_the_lenient_ones_miss() -> anyhow::Re
             };
             let mut xid = None;
             let ended = trip(&front, mistake, &mut xid).await;
-            let outcome = front.transactions.outcome(xid.expect("it began")).await?;
+            let outcome = front
+                .transactions
+                .outcome(xid.expect("the transaction began"))
+                .await?;
             let what = format!("{expected:?} are left after {mistake:?}, strict: {strict}");
             let as_expected = async || (front.left().await.ok()? == expected).then_some(());
             eventually(&what, SOON, as_expected).await?;
@@ -239,7 +242,7 @@ async fn strict_layers_catch_mistakes_that_the_lenient_ones_miss() -> anyhow::Re
     Ok(())
 }
 
-/// What the front is told, and what an operator.
+/// Checks the result that the front end gets, and the rollback reason that an operator sees.
 fn check(mistake: Mistake, strict: bool, ended: &Result<(), TripError>, outcome: &Outcome) {
     let why = match outcome {
         Outcome::RolledBack(back) => back.detail.as_str(),
@@ -259,7 +262,7 @@ fn check(mistake: Mistake, strict: bool, ended: &Result<(), TripError>, outcome:
     }
 }
 
-/// Code in the page is code of this test and of the examples.
+/// Every line of Rust in the guide must appear in this file or in the examples.
 #[test]
 fn guide_code_matches_the_sources() -> anyhow::Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");

@@ -17,7 +17,7 @@ use serde_json::Value;
 use sqlx::{Connection as _, Executor as _, PgConnection};
 
 const RESOURCE: &str = "booking-db";
-/// Far beyond anything that is waited for.
+/// A timeout far longer than any wait should take.
 const SOON: Duration = Duration::from_secs(60);
 
 struct Fixture {
@@ -53,7 +53,7 @@ impl Fixture {
         format!("http://127.0.0.1:{}", self.port)
     }
 
-    /// Makes a database as `sqlx database reset` does: whatever was there is gone.
+    /// Drops and recreates a database, as `sqlx database reset` does.
     async fn make(&self, name: &str) -> anyhow::Result<()> {
         let mut server = PgConnection::connect(&self.postgres.url("postgres")).await?;
         for sql in [
@@ -80,13 +80,13 @@ impl Fixture {
             .await
     }
 
-    /// Runs `accede` and gives back what its last line says, or the error.
+    /// Runs `accede --json`, and returns the result in its last line or the error message.
     fn accede(&self, arguments: &[&str]) -> Result<Value, String> {
         let ran = Command::new(binary())
             .args(["--json", "--coordinator", &self.coordinator()])
             .args(arguments)
             .output()
-            .expect("it runs");
+            .expect("the process is running");
         let text = String::from_utf8(ran.stdout).expect("text");
         let last = text.lines().last().expect("a result");
         let said: Value = serde_json::from_str(last).expect("JSON");
@@ -120,7 +120,7 @@ async fn until_attached(agent: &RmAgent) -> anyhow::Result<()> {
     .await
 }
 
-/// Takes a room and leaves the decision open.
+/// Books a room, and leaves the transaction undecided.
 async fn book(agent: &RmAgent, client: &TransactionClient) -> anyhow::Result<GlobalTransaction> {
     let global = client.begin(Options::new("book")).await?;
     let mut tx = agent.pool(RESOURCE)?.begin_in(global.xid()).await?;
@@ -137,9 +137,12 @@ async fn service_attaches_after_its_database_is_recreated() -> anyhow::Result<()
     let client = TransactionClient::connect(all.coordinator()).await?;
     let before = all.service("booking").await?;
     book(&before, &client).await?.commit().await?;
-    // A wrong URL is refused as long as the right database is served.
+    // An agent with the wrong URL is refused while the right database is being served.
     all.make("other").await?;
-    let message = all.service("other").await.expect_err("it is served");
+    let message = all
+        .service("other")
+        .await
+        .expect_err("the resource is in use");
     let message = message.to_string();
     assert!(
         message.contains("the name \"booking-db\" belongs to database")
@@ -159,12 +162,12 @@ async fn service_attaches_after_its_database_is_recreated() -> anyhow::Result<()
     assert_eq!(resource["kind"], "database");
     assert!(resource["agents"][0].to_string().contains("booking@"));
     let forget = ["resource", "forget", RESOURCE];
-    let message = all.accede(&forget).expect_err("it is served");
+    let message = all.accede(&forget).expect_err("the resource is in use");
     assert!(message.contains("is served by booking@"), "{message}");
 
-    // Under the running service, too.
+    // Recreating the database also works while the service is running.
     all.make("booking").await?;
-    until(&after, "it is looked at", |state| {
+    until(&after, "the agent notices the reset", |state| {
         *state != ResourceState::Attached
     })
     .await?;
@@ -186,12 +189,12 @@ async fn resource_name_stays_reserved_until_its_open_transaction_is_repaired() -
     before.shutdown().await;
     all.make("booking").await?;
 
-    // It waits for its name, and is told why it does not get it.
+    // The new agent waits for its resource name, and its status explains why.
     let after = all.service("booking").await?;
     let needed = format!("transaction {xid} still needs it; `accede tx why {xid}`");
     until(
         &after,
-        "it is told",
+        "the agent reports the problem",
         |state| matches!(state, ResourceState::Refused { problem } if problem.contains(&needed)),
     )
     .await?;
@@ -209,7 +212,7 @@ async fn resource_name_stays_reserved_until_its_open_transaction_is_repaired() -
     assert_eq!(listed["resources"][0]["open_transactions"], 1);
     assert_eq!(listed["resources"][0]["open_branches"], 1);
 
-    // Nobody can undo what is gone.
+    // The old database is gone, so the branch cannot be undone and must be skipped.
     open.roll_back("the test is over").await?;
     let why = all.accede(&["tx", "why", &xid]).expect("an answer");
     let skip = why["actions"].to_string();
@@ -231,17 +234,18 @@ async fn services_reattach_after_the_coordinator_loses_its_data() -> anyhow::Res
     let service = all.service("booking").await?;
     book(&service, &client).await?.commit().await?;
     let open = book(&service, &client).await?;
-    all.daemon.take().expect("it runs").kill()?;
+    all.daemon.take().expect("the process is running").kill()?;
     std::fs::remove_dir_all(all.data())?;
     all.start_daemon().await?;
 
     until(
         &service,
-        "it is told",
+        "the agent reports the problem",
         |state| matches!(state, ResourceState::Wrong { problem } if problem.contains("accede schema adopt URL")),
     )
     .await?;
-    // What only the former coordinator could end keeps the database there.
+    // The database cannot be adopted while it has branches that only the former coordinator could
+    // end.
     let message = all.adopt("booking").expect_err("a branch is open");
     assert!(message.contains("1 rows of undo_log"), "{message}");
     let committed = open.commit().await;
@@ -249,7 +253,7 @@ async fn services_reattach_after_the_coordinator_loses_its_data() -> anyhow::Res
         matches!(committed, Err(CommitError::Unknown { .. })),
         "{committed:?}"
     );
-    // The front follows as soon as nothing is open there.
+    // The client switches to the new coordinator as soon as it has no open transaction.
     let fresh = eventually("a transaction begins", SOON, async || {
         client.begin(Options::new("book")).await.ok()
     })

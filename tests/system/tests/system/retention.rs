@@ -18,7 +18,7 @@ async fn start(data: &Path, port: u16, arguments: &[&str]) -> anyhow::Result<Dae
     daemon.serving(SOON).await
 }
 
-/// Waits until so many committed transactions are known.
+/// Waits until the daemon retains exactly `count` committed transactions.
 async fn known(daemon: &Daemon, count: u64) -> anyhow::Result<()> {
     let what = format!("{count} are known");
     let url = daemon.url();
@@ -46,7 +46,8 @@ async fn restart_with_lower_retention_drops_more_transactions() -> anyhow::Resul
     known(&daemon, 1_000).await?;
     daemon.kill()?;
 
-    // The larger bound does not bring back what is forgotten; the shorter time forgets the rest.
+    // Raising the count limit does not restore dropped transactions, and the shorter retention time
+    // drops the rest.
     let daemon = start(&data, port, &["--retention", "10s"]).await?;
     known(&daemon, 0).await?;
     Ok(())

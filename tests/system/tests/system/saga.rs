@@ -20,13 +20,13 @@ use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 use tokio::{sync::Semaphore, task::JoinSet};
 
-/// Far beyond a restart of the daemon.
+/// A timeout far longer than a restart of the daemon.
 const SOON: Duration = Duration::from_secs(60);
 const PLACES: [&str; 3] = ["flight", "hotel", "car"];
-/// Enough that some are under way at any moment.
+/// Enough trips that some are in flight at any moment.
 const TRIPS: i64 = 24;
 
-/// `trips` holds what is booked, `journal` what was done when.
+/// `trips` holds the current bookings, and `journal` the time of each booking and cancellation.
 const TABLES: &str = "
     CREATE TABLE trips (trip bigint PRIMARY KEY, after text NOT NULL);
     CREATE TABLE journal (what text NOT NULL, trip bigint NOT NULL,
@@ -35,9 +35,9 @@ const TABLES: &str = "
 #[derive(Clone, Serialize, Deserialize)]
 struct Booking {
     trip: i64,
-    /// The place that has nothing free.
+    /// The service that refuses the booking as sold out.
     sold_out: Option<String>,
-    /// Wait at this place until the test lets go.
+    /// The service whose step blocks until the test releases it.
     waits_at: Option<String>,
 }
 
@@ -72,7 +72,8 @@ impl Place {
             self.waits.add_permits(1);
             let _open = self.gate.acquire().await;
         }
-        // What the steps before returned, those before them included.
+        // Concatenate the results of all earlier steps, each of which includes its predecessors'
+        // results.
         let mut before = String::new();
         for place in PLACES.iter().take_while(|place| **place != self.name) {
             before += &step.result::<String>(place)?;
@@ -95,7 +96,7 @@ impl Place {
         step: &StepInput<Booking>,
     ) -> Result<(), HandlerError> {
         let own: Option<String> = step.own_result()?;
-        let own = own.ok_or_else(|| HandlerError::definite("what was booked?"))?;
+        let own = own.ok_or_else(|| HandlerError::definite("the step's own result is missing"))?;
         assert!(own.ends_with(&format!("{}{};", self.name, step.input.trip)));
         sqlx::query("DELETE FROM trips WHERE trip = $1")
             .bind(step.input.trip)
@@ -145,9 +146,9 @@ struct Fixture {
     agents: Vec<RmAgent>,
     pools: Vec<AtPool>,
     transactions: TransactionClient,
-    /// Lets those go who wait.
+    /// Adding permits releases the blocked steps.
     gate: Arc<Semaphore>,
-    /// Counts those who wait.
+    /// Gets a permit for each step that blocks.
     waits: Arc<Semaphore>,
     _folder: TempDir,
 }
@@ -221,7 +222,7 @@ impl Fixture {
         count.fetch_one(self.pools[place].plain()).await.ok()
     }
 
-    /// At how many places a trip is booked.
+    /// The number of services at which a trip is booked.
     async fn booked(&self, trip: i64) -> Option<i64> {
         let mut booked = 0;
         for place in 0..PLACES.len() {
@@ -231,7 +232,7 @@ impl Fixture {
         Some(booked)
     }
 
-    /// Whether each of these is booked everywhere or nowhere.
+    /// Returns `Some` if each trip is booked at all services or at none, as its flag says.
     async fn is_settled(&self, trips: &[(i64, bool)]) -> Option<()> {
         for (trip, is_booked) in trips {
             let wanted = if *is_booked { 3 } else { 0 };
@@ -242,7 +243,8 @@ impl Fixture {
         Some(())
     }
 
-    /// When a trip was booked and cancelled at each place, by one clock: the places in order.
+    /// Returns the services in the order in which they did `what` (`book` or `cancel`) for a trip.
+    /// Their databases share one clock.
     async fn order_of(&self, what: &'static str, trip: i64) -> anyhow::Result<Vec<&'static str>> {
         let mut times: Vec<(i64, &'static str)> = Vec::new();
         for (place, pool) in PLACES.iter().zip(&self.pools) {
@@ -290,18 +292,18 @@ async fn saga_runs_in_order_and_compensates_in_reverse() -> anyhow::Result<()> {
     };
     assert_eq!(back.cause, RollBackCause::StepFailed);
     assert_eq!(back.detail, "car: sold out");
-    eventually("what was done is compensated", SOON, async || {
+    eventually("the steps are compensated", SOON, async || {
         s.is_settled(&[(1, true), (2, false)]).await
     })
     .await?;
     assert_eq!(s.order_of("book", 2).await?, ["flight", "hotel"]);
     assert_eq!(s.order_of("cancel", 2).await?, ["hotel", "flight"]);
-    // As part of a transaction that its client decides.
+    // A saga can also run inside a transaction that its client decides.
     let transaction = s.transactions.begin(Options::new("trip")).await?;
     trip(&Booking::of(3))?.run_in(&transaction).await?;
     assert_eq!(s.booked(3).await, Some(3));
     transaction.roll_back("changed my mind").await?;
-    eventually("what was done is compensated", SOON, async || {
+    eventually("the steps are compensated", SOON, async || {
         s.is_settled(&[(3, false)]).await
     })
     .await?;
@@ -328,7 +330,7 @@ async fn saga_continues_after_its_caller_is_gone() -> anyhow::Result<()> {
     let task = tokio::spawn(async move { saga.run(&started).await.map(|_| ()) });
     s.waits.acquire().await?.forget();
     task.abort();
-    // Its lease ends with it.
+    // Shutting the client down also ends its lease.
     front.shutdown().await;
     s.gate.add_permits(1_000);
     eventually("the saga is done", SOON, async || {
@@ -347,7 +349,7 @@ async fn a_killed_coordinator_loses_no_saga() -> anyhow::Result<()> {
         let transactions = s.transactions.clone();
         let booking = Booking {
             sold_out: (number % 3 == 0).then(|| "car".to_owned()),
-            // Some stand in the middle of a step when the daemon dies.
+            // Some sagas are blocked in the middle of a step when the daemon dies.
             waits_at: (number % 4 == 0).then(|| "hotel".to_owned()),
             ..Booking::of(number)
         };
@@ -363,7 +365,7 @@ async fn a_killed_coordinator_loses_no_saga() -> anyhow::Result<()> {
     }
     s.waits.acquire_many(TRIPS as u32 / 8).await?.forget();
     let mut s = s;
-    let killed = s.daemon.take().expect("it runs");
+    let killed = s.daemon.take().expect("the process is running");
     killed.kill()?;
     s.daemon = Some(Daemon::start(&s.data, s.port).await?);
     s.gate.add_permits(1_000);
@@ -374,7 +376,7 @@ async fn a_killed_coordinator_loses_no_saga() -> anyhow::Result<()> {
     for (number, booked) in &ended {
         assert_eq!(*booked, number % 3 != 0, "trip {number}");
     }
-    eventually("all is as it was decided", SOON, async || {
+    eventually("the bookings match the decisions", SOON, async || {
         s.is_settled(&ended).await
     })
     .await?;
@@ -387,9 +389,9 @@ async fn a_killed_coordinator_loses_no_saga() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What became of it, once somebody knows.
+/// Waits until a transaction's outcome is known, and returns whether it committed.
 async fn ended(transactions: &TransactionClient, xid: Xid) -> anyhow::Result<bool> {
-    eventually("its outcome is told", SOON, async || {
+    eventually("the outcome is known", SOON, async || {
         match transactions.outcome(xid).await.ok()? {
             Outcome::Committed(_) => Some(true),
             Outcome::RolledBack(_) => Some(false),

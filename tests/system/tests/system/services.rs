@@ -97,7 +97,7 @@ impl Counter {
             .await?)
     }
 
-    /// In the transaction of the running task.
+    /// Increments the counter in the current task's global transaction.
     async fn add(&self) -> Result<()> {
         let mut tx = self.pool.begin().await?;
         sqlx::query("UPDATE counter SET n = n + 1 WHERE id = 1")

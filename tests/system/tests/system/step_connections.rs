@@ -15,7 +15,7 @@ use accede_tests::eventually;
 use accede_tm_client::{Options, Saga, Step, TransactionClient};
 
 const SOON: Duration = Duration::from_secs(60);
-/// All that the application has.
+/// The size of the application's connection pool.
 const CONNECTIONS: u32 = 2;
 
 struct Parcels;
@@ -98,7 +98,7 @@ async fn step_completes_while_waiting_branches_hold_the_whole_pool() -> anyhow::
         let get = GetTransactionRequest {
             xid: other.xid().as_u64(),
         };
-        eventually("it waits for the order's row lock", SOON, async || {
+        eventually("the branch waits for the row lock", SOON, async || {
             let detail = operator.clone().get_transaction(get).await.ok()?;
             (!detail.into_inner().waiting.is_empty()).then_some(())
         })
@@ -110,7 +110,7 @@ async fn step_completes_while_waiting_branches_hold_the_whole_pool() -> anyhow::
     let parcel = Saga::builder("parcel").step(parcel).build()?;
     parcel.run_in(&order).await?;
     for (_, waiting) in &others {
-        assert!(!waiting.is_finished(), "nobody had to let go");
+        assert!(!waiting.is_finished(), "no waiter was aborted");
     }
     order.commit().await?;
     for (other, waiting) in others {

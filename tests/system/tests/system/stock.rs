@@ -14,12 +14,12 @@ use accede_tests::{
 };
 use accede_tm_client::TransactionClient;
 
-/// The operator's name for the database.
+/// The resource name of the database.
 pub(crate) const RESOURCE: &str = "stock-db";
-/// How long anything may take that must happen.
+/// The timeout for anything that is expected to happen.
 pub(crate) const SOON: Duration = Duration::from_secs(20);
 
-/// All that runs.
+/// The running daemon, database, agent and client.
 pub(crate) struct Fixture {
     _daemon: Daemon,
     _folder: tempfile::TempDir,
@@ -31,7 +31,7 @@ pub(crate) struct Fixture {
 }
 
 impl Fixture {
-    /// Starts it; a hundred of each product are there.
+    /// Starts everything, with two products that each have a stock of 100.
     pub(crate) async fn new(
         configure: impl FnOnce(AtPoolBuilder) -> AtPoolBuilder,
     ) -> anyhow::Result<Self> {
@@ -75,7 +75,7 @@ impl Fixture {
         .await
     }
 
-    /// How many there are.
+    /// The stock of each product.
     pub(crate) async fn counts(&self) -> Vec<i64> {
         sqlx::query_scalar("SELECT count FROM stock ORDER BY product")
             .fetch_all(self.pool.plain())
@@ -83,7 +83,7 @@ impl Fixture {
             .expect("readable")
     }
 
-    /// Ends it all.
+    /// Shuts down the client, the agent and the database.
     pub(crate) async fn end(self) {
         self.transactions.shutdown().await;
         self.agent.shutdown().await;
@@ -92,7 +92,7 @@ impl Fixture {
     }
 }
 
-/// Takes one of a product.
+/// Decrements a product's stock by one.
 pub(crate) async fn take(
     tx: &mut accede_rm_agent::AtTransaction,
     product: i64,

@@ -21,39 +21,40 @@ use tokio::task::JoinSet;
 
 use service::{Life, Point};
 
-/// Far beyond a restart of the daemon or the service.
+/// A timeout far longer than a restart of the daemon or the service.
 const SOON: Duration = Duration::from_secs(60);
-/// Enough that many are open when a few are finished: three are finished at a time.
+/// Enough orders that many are still open when a few have finished. Three finish at a time.
 const MANY: i64 = 48;
-/// So many of them are finished when the daemon is killed.
+/// The number of orders that have finished when the daemon is killed.
 const A_FEW: i64 = 6;
 
-/// An account for each order, which takes one from it.
+/// Each order has its own account, from which it takes one unit.
 const TABLES: &str = "
     CREATE TABLE accounts (id bigint PRIMARY KEY, free bigint NOT NULL, frozen bigint NOT NULL,
         spent bigint NOT NULL);
     INSERT INTO accounts SELECT n, 5, 0, 0 FROM generate_series(1, 48) n";
 
-/// What an account and its order's fence hold.
+/// An account's free, frozen and spent amounts, and the status of its order's fence.
 type Books = (i64, i64, i64, Option<i16>);
 const BOOKS: &str = "
     SELECT free, frozen, spent, (SELECT status FROM accede_fence WHERE xid = $2)
     FROM accounts WHERE id = $1";
 
-/// What the books must say.
+/// The expected state after a confirm.
 const SPENT: Books = (4, 0, 1, Some(1));
 const CANCELLED: Books = (5, 0, 0, Some(2));
-/// The cancel came before the try, which may not come any more.
+/// The expected state if the cancel came before the try. The fence blocks a late try.
 const BARRED: Books = (5, 0, 0, Some(3));
 
 const FENCES: &str = "SELECT count(*) FROM accede_fence";
 const FINISHED: &str = "SELECT count(*) FROM accede_fence WHERE status IN (1, 2)";
-/// Orders that are held up.
+/// Counts the confirms and cancels that are blocked on the test's advisory locks.
 const WAITING: &str =
     "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND NOT granted AND database =
         (SELECT oid FROM pg_database WHERE datname = current_database())";
 
-/// The process that the tests start is this one once more, with this test alone.
+/// Not a test: the entry point of the service process, which reruns this binary with only this
+/// test.
 #[test]
 fn service_process() {
     service::run_if_service();
@@ -97,8 +98,8 @@ impl World {
         })
     }
 
-    /// In the place of the one before, which is killed if it is not dead. It knows nothing but
-    /// what is in the database.
+    /// Kills the service if it is still running, and starts a new one, which has no state except
+    /// the database.
     fn next_service(&mut self, life: Life) -> anyhow::Result<()> {
         self.service.kill()?;
         let words = [&*self.url, &self.database, &life.word()];
@@ -121,7 +122,7 @@ impl World {
         select.fetch_one(&self.pool).await.ok()
     }
 
-    /// Waits until an order's account and fence say this.
+    /// Waits until an order's account and fence match `books`.
     async fn settled(&self, number: i64, xid: Xid, books: Books) -> anyhow::Result<()> {
         let settled = eventually("the books are in order", SOON, async || {
             (self.books(number, xid).await? == books).then_some(())
@@ -133,7 +134,7 @@ impl World {
         Err(late.context(format!("order {number}: {found:?}, not {books:?}")))
     }
 
-    /// Waits until nothing at all is left of what was done, and ends.
+    /// Waits until all fences are swept, checks that nothing is frozen, and shuts down.
     async fn end(mut self) -> anyhow::Result<()> {
         self.next_service(Life::Sweeping)?;
         let swept = eventually("no fence is left", SOON, async || {
@@ -151,7 +152,7 @@ impl World {
     }
 }
 
-/// Commits or rolls back, in vain perhaps.
+/// Requests a commit or a rollback, and tolerates an unknown outcome or a commit that rolls back.
 async fn end(order: GlobalTransaction, commit: bool) -> anyhow::Result<()> {
     if !commit {
         return match order.roll_back("changed my mind").await {
@@ -167,7 +168,7 @@ async fn end(order: GlobalTransaction, commit: bool) -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn order_stays_atomic_if_the_service_is_killed_at_any_step() -> anyhow::Result<()> {
-    // What the client wants, and how it ends whatever it wants.
+    // Each case has the crash point, whether the client commits, and the expected final state.
     let cases = [
         (Point::InTry, true, BARRED),
         (Point::InTry, false, BARRED),
@@ -192,8 +193,8 @@ async fn order_stays_atomic_if_the_service_is_killed_at_any_step() -> anyhow::Re
         let xid = order.xid();
         let worked = w.service.work(xid, number).await;
         match point {
-            Point::InTry => assert!(worked.is_err(), "it died before it could tell"),
-            // It may have told its client, who hears sooner than the coordinator.
+            Point::InTry => assert!(worked.is_err(), "the service died before responding"),
+            // The service may have responded to its client, although the coordinator got no report.
             Point::AfterTry => {}
             _ => worked?,
         }
@@ -211,7 +212,7 @@ async fn order_stays_atomic_if_the_service_is_killed_at_any_step() -> anyhow::Re
         w.settled(number, xid, books).await?;
         orders.push((number, xid, books));
     }
-    // Nobody who came later has touched what was over.
+    // Later service processes have not changed the orders that were already finished.
     for (number, xid, books) in orders {
         w.settled(number, xid, books).await?;
     }
@@ -234,7 +235,7 @@ async fn confirms_and_cancels_complete_after_the_daemon_is_killed() -> anyhow::R
         tried.push(done??);
     }
 
-    // One confirm and one cancel stand still, the others come one after the other.
+    // Block one confirm and one cancel, while the others run one after another.
     let mut holder = w.pool.begin().await?;
     sqlx::query("SELECT pg_advisory_xact_lock(1), pg_advisory_xact_lock(3)")
         .execute(&mut *holder)
@@ -246,7 +247,7 @@ async fn confirms_and_cancels_complete_after_the_daemon_is_killed() -> anyhow::R
         orders.push((number, order.xid(), commits));
         ends.spawn(end(order, commits));
     }
-    let amid = eventually("a few are finished, two stand still", SOON, async || {
+    let amid = eventually("a few are finished, two are blocked", SOON, async || {
         let few = w.number(FINISHED).await? >= A_FEW;
         (few && w.number(WAITING).await? == 2).then_some(())
     });
@@ -259,7 +260,7 @@ async fn confirms_and_cancels_complete_after_the_daemon_is_killed() -> anyhow::R
     }
 
     for (number, xid, commits) in orders {
-        // Who was not decided when the daemon died may have been given up.
+        // An order that was undecided when the daemon died may have been rolled back.
         let committed = order::ended(&w.transactions, xid, SOON).await?;
         assert!(commits || !committed, "order {number}");
         let books = if committed { SPENT } else { CANCELLED };

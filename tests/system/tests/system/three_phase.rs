@@ -24,17 +24,17 @@ use sqlx::PgPool;
 use tempfile::TempDir;
 
 const RESOURCE: &str = "shop-db";
-/// Far beyond a restart of the daemon and a new leader's grace.
+/// A timeout far longer than a restart of the daemon plus a new leader's grace period.
 const SOON: Duration = Duration::from_secs(60);
 
 const TABLES: &str = "
     CREATE TABLE accounts (id bigint PRIMARY KEY, free bigint NOT NULL, frozen bigint NOT NULL);
     INSERT INTO accounts VALUES (1, 10, 0), (2, 10, 0)";
 
-/// Promises one of an account.
+/// A 3PC participant that reserves one unit of an account.
 struct Accounts {
     account: i64,
-    /// Does not get through what it hears of the commit.
+    /// Whether the pre-commit handler fails, so that the commit decision is not recorded.
     fails_pre_commit: AtomicBool,
 }
 
@@ -87,12 +87,12 @@ impl Accounts {
     }
 }
 
-/// The service: its agent, and what it can be called for.
+/// The service's agent and its two participants.
 struct Service {
     agent: RmAgent,
     one: Participant<(), sqlx::Error>,
     two: Participant<(), sqlx::Error>,
-    /// Behind the second participant.
+    /// The state of the second participant.
     second: Arc<Accounts>,
 }
 
@@ -121,8 +121,8 @@ impl Service {
         })
     }
 
-    /// What is told about the promises of a participant: how many wait, how many steps were done
-    /// alone.
+    /// From the agent's status: how many of a participant's branches wait for the decision, and how
+    /// many steps it took without the coordinator.
     fn promises(&self, action: &str) -> (u64, u64) {
         let status = self.agent.status();
         let mut resources = status.resources.iter();
@@ -136,7 +136,7 @@ struct World {
     port: u16,
     url: String,
     database: String,
-    /// `None`: it is down.
+    /// `None` while the daemon is down.
     daemon: Option<Daemon>,
     service: Service,
     pool: PgPool,
@@ -173,7 +173,8 @@ impl World {
         self.daemon.take().map_or(Ok(()), Daemon::kill)
     }
 
-    /// Free and frozen of both accounts, and the status of both fences.
+    /// Returns `Some` if both accounts have these free and frozen amounts, and both fences these
+    /// statuses.
     async fn is(&self, money: [i64; 4], fences: [i16; 2]) -> Option<()> {
         let found: Vec<(i64, i64)> =
             sqlx::query_as("SELECT free, frozen FROM accounts ORDER BY id")
@@ -194,7 +195,7 @@ impl World {
     }
 
     async fn outcome(&self, xid: Xid) -> anyhow::Result<Outcome> {
-        eventually("its outcome is told", SOON, async || {
+        eventually("the outcome is known", SOON, async || {
             let outcome = self.transactions.outcome(xid).await.ok()?;
             (outcome != Outcome::Active).then_some(outcome)
         })
@@ -218,10 +219,12 @@ async fn precommitted_participant_commits_without_the_coordinator() -> anyhow::R
         .fails_pre_commit
         .store(true, Ordering::SeqCst);
     order.commit().await?;
-    w.until("one has heard", [9, 1, 9, 1], [4, 0]).await?;
+    w.until("one has precommitted", [9, 1, 9, 1], [4, 0])
+        .await?;
     w.kill_daemon()?;
 
-    // One commits alone; the other waits, which can be seen.
+    // The first participant commits on its own. The second waits, and the agent's status shows
+    // that.
     w.until("one commits alone", [9, 0, 9, 1], [1, 0]).await?;
     eventually("the other waits visibly", SOON, async || {
         let seen = (
@@ -286,7 +289,7 @@ async fn agent_crash_after_its_yes_vote_does_not_block_the_commit() -> anyhow::R
     };
     order.scope(calls).await?;
     w.until("both promised", [9, 1, 9, 1], [0, 0]).await?;
-    // Its process would end in the same way: without a word.
+    // Drop the agent without a shutdown, as a crash of its process would.
     let url = w.url.clone();
     drop(w.service);
     order.commit().await?;
@@ -295,11 +298,11 @@ async fn agent_crash_after_its_yes_vote_does_not_block_the_commit() -> anyhow::R
             .fetch_one(&w.pool)
             .await?,
         2,
-        "it is decided without them"
+        "the commit is decided without the participants"
     );
     w.service = Service::start(url, &w.database).await?;
     let (money, fences) = ([9, 0, 9, 0], [1, 1]);
-    eventually("its successor commits", SOON, async || {
+    eventually("the new agent commits", SOON, async || {
         let found: Vec<i16> =
             sqlx::query_scalar("SELECT status FROM accede_fence ORDER BY branch_id")
                 .fetch_all(&w.pool)

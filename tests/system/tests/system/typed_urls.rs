@@ -10,10 +10,10 @@ use accede_tm_client::TransactionClient;
 use anyhow::{Context as _, Result, ensure};
 use tokio::{process::Command, time::timeout};
 
-/// Every part of every secret has this word.
+/// Every part of every secret contains this word.
 const SECRET: &str = "hush";
 
-/// Each replaces `{PW}`.
+/// A case that contains `{PW}` runs once with each of these passwords.
 const PASSWORDS: [&str; 12] = [
     "hush+hush",
     "hush@hush",
@@ -29,8 +29,9 @@ const PASSWORDS: [&str; 12] = [
     "hush/hush?hush=hush",
 ];
 
-/// The variables and arguments between bars, the exit code, and a part of the output. `{TC}` is the
-/// coordinator's address, `{PG}` that of PostgreSQL, and `{DB}` a database there.
+/// Each case has the variables and arguments separated by bars, the exit code, and a part of the
+/// output. `{TC}` is the coordinator's address, `{PG}` that of PostgreSQL, and `{DB}` a database
+/// there.
 #[rustfmt::skip]
 const CASES: &[(&str, i32, &str)] = &[
     // The coordinator's address, in every command.
@@ -89,7 +90,7 @@ const CASES: &[(&str, i32, &str)] = &[
     ("relay|postgres://postgres@{PG}/{DB}|--undo-url|postgres://postgres:hush#hush@{PG}/{DB}", 2, "%23"),
     ("proxy|postgres://postgres:hush@{PG}/hush?hush@{PG}/{DB}|--listen|127.0.0.1:0", 2, "%2F"),
     ("proxy|postgres:{PW}@{PG}/{DB}", 2, "postgres://"),
-    // Brokers. What is wrong with these depends on the build's features.
+    // Brokers. The exact error depends on the build's features.
     ("relay|postgres://postgres@{PG}/{DB}|--to|ann:{PW}@{TC}", 2, "use nats://"),
     ("RELAY_BROKER_URL=redis://:{PW}@{TC},{TC}|relay|postgres://postgres@{PG}/{DB}", 2, "broker"),
     // Other addresses and lists.

@@ -96,7 +96,7 @@ async fn clock_in_2100_does_not_break_id_generation() -> Result<()> {
     ensure!(daemon.output().matches("beyond the year 2060").count() == 1);
     stop(daemon).await?;
 
-    // This one has never seen the right time.
+    // This daemon starts with the wrong clock, so it has never seen the right time.
     let daemon = start(folder).await?;
     use_ids(&daemon).await?;
     set_clock(folder, "+0d")?;
@@ -120,7 +120,8 @@ impl StateMachine for NoopStateMachine {
     }
 }
 
-/// Writes the log of an earlier version: the worker ids 1 and 2 were leased in 2100, and 2 still is.
+/// Writes a log as an earlier version would have: the worker ids 1 and 2 were leased in 2100, and 2
+/// is still leased.
 async fn write_log_from_2100(data_dir: &Path) -> Result<()> {
     let lease = |process| {
         accede_core::Command::LeaseWorker(LeaseWorker {
@@ -176,7 +177,7 @@ async fn worker_ids_leased_in_2100_are_not_leased_again() -> Result<()> {
                 .workers,
         )
     };
-    // Only the daemon's own remains.
+    // Only the daemon's own lease remains.
     eventually("other leases end", SOON, async || {
         workers().await.filter(|count| *count <= 1)
     })

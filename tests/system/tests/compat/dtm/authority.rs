@@ -1,5 +1,5 @@
-//! The DTM ports take any authority in a gRPC call, but nothing from a web page. The frames are
-//! written by hand, because no HTTP library sends such an authority.
+//! Checks that the DTM listeners accept any `:authority` in a gRPC call, but refuse requests from
+//! web pages. The frames are written by hand, because no HTTP library sends such an authority.
 
 use anyhow::{Result, bail, ensure};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
@@ -31,7 +31,7 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 
-/// An HPACK field: the bytes that give its kind and name, and a value without Huffman coding.
+/// Encodes an HPACK field from the bytes for its kind and name, and a value without Huffman coding.
 fn field(name: &[u8], value: &str) -> Vec<u8> {
     let length = match value.len().checked_sub(127) {
         None => vec![value.len()],
@@ -51,7 +51,7 @@ fn block(authority: &[u8]) -> Vec<u8> {
 struct Connection {
     socket: TcpStream,
     stream: u32,
-    /// The most bytes in one write.
+    /// The maximum number of bytes per write.
     piece: usize,
 }
 
@@ -95,7 +95,7 @@ impl Connection {
             let mut payload = vec![0; usize::from(u16::from_be_bytes([head[1], head[2]]))];
             self.socket.read_exact(&mut payload).await?;
             match (head[3], head[5..] == stream.to_be_bytes()) {
-                // gRPC's prefix, the field's tag and length, and 32 digits.
+                // A gid response has gRPC's prefix, the field's tag and length, and 32 digits.
                 (DATA, true) if payload.len() == 5 + 2 + 32 => return Ok(()),
                 (DATA | RST_STREAM, true) | (GOAWAY, _) => bail!("{head:?} {payload:?}"),
                 (HEADERS, true) => ensure!(head[4] & END_STREAM == 0, "no message"),
@@ -147,7 +147,7 @@ async fn a_grpc_call_is_served_with_any_authority_in_any_encoding() -> Result<()
 #[tokio::test]
 async fn a_replaced_authority_is_evicted_exactly_when_the_client_evicts_it() -> Result<()> {
     let fixture = Fixture::new().await?;
-    // The table holds 4096 bytes, and an entry counts 32 more than its name and value.
+    // HPACK's dynamic table holds 4096 bytes, and an entry counts 32 more than its name and value.
     let room = 4096 - 2 * (32 + ":authority".len()) - TWO_HOSTS.len();
     for (length, is_kept) in [(room, true), (room + 1, false)] {
         let mut connection = Connection::open(&fixture.dtm[1], usize::MAX).await?;
@@ -206,7 +206,7 @@ async fn a_web_page_is_refused_even_if_it_claims_to_send_grpc() -> Result<()> {
                 }
             }
         }
-        // As a proxy that speaks HTTP/2 would forward a page's request.
+        // Send a page's request as an HTTP/2 proxy would forward it.
         let mut connection = Connection::open(address, usize::MAX).await?;
         let origin = field(b"\x00\x06origin", foreign.1);
         for host in [rebound.1, TWO_HOSTS, "localhost"] {

@@ -24,8 +24,8 @@ pub(super) struct Branches {
     calls: Arc<Mutex<Vec<Call>>>,
 }
 
-/// `/409/500/x` answers its first call with 409, its second with 500, and all others with 200. The body is
-/// the path.
+/// The status for a call to `path` after `earlier` identical calls. `/409/500/x` responds to its
+/// first call with 409, to its second with 500, and to all others with 200. The body is the path.
 fn status(path: &str, earlier: usize) -> StatusCode {
     let word = path.split('/').nth(earlier + 1);
     word.and_then(|word| word.parse().ok())
@@ -56,7 +56,8 @@ impl Branches {
         format!("http://{}/{path}", self.fixture.service)
     }
 
-    /// A request with an action for each of these paths. All have the compensation `/undo`.
+    /// Builds a request with a step for each of these paths. Every step has the compensation
+    /// `/undo`.
     pub(super) fn global(&self, kind: &str, gid: &str, paths: &[&str], more: &Value) -> Value {
         let steps = paths
             .iter()
@@ -79,7 +80,7 @@ impl Branches {
         Ok(self.request(Method::GET, verb).send().await?.json().await?)
     }
 
-    /// The answer must have this status and these words.
+    /// Posts a request, and checks that the response has this status and contains these words.
     pub(super) async fn post(
         &self,
         verb: &str,
@@ -101,13 +102,13 @@ impl Branches {
         self.post(verb, body, 200, "SUCCESS").await
     }
 
-    /// Waits until `accede tx why` has these words. Returns the calls so far, and forgets them.
+    /// Waits until `accede tx why` prints these words. Returns the calls so far, and clears them.
     pub(super) async fn calls(&self, gid: &str, words: &str) -> Result<Vec<Call>> {
         self.fixture.until(&format!("dtm:{gid}"), words).await?;
         Ok(std::mem::take(&mut self.calls.lock().unwrap()))
     }
 
-    /// The same, as paths with the branches' ids.
+    /// Like [`Self::calls`], but formats each call as `path#branch_id`.
     pub(super) async fn paths(&self, gid: &str, words: &str) -> Result<String> {
         let short = |call: &Call| {
             let path = call.line.split([' ', '?']).nth(1).unwrap();

@@ -16,7 +16,7 @@ pub(super) struct Etcd {
 }
 
 impl Etcd {
-    /// Starts an empty one that listens on all of these addresses.
+    /// Starts an empty server that listens on all of these addresses.
     pub(super) async fn start(addresses: &[&str]) -> Result<Self> {
         let data = tempfile::tempdir()?;
         let clients = format!("http://{}", addresses.join(",http://"));
@@ -37,7 +37,7 @@ impl Etcd {
         Ok(etcd)
     }
 
-    /// The same, but it requires the login `root` with the password `pw`.
+    /// Like [`Self::start`], but the server requires the user `root` with the password `pw`.
     pub(super) async fn start_with_login(address: &str) -> Result<Self> {
         let mut etcd = Self::start(&[address]).await?;
         for words in [
@@ -72,7 +72,7 @@ impl Etcd {
         .await
     }
 
-    /// Waits for the daemon's records for both frameworks.
+    /// Waits until the daemon is registered for both go-zero and Kratos.
     pub(super) async fn until_registered(&self, address: &str) -> Result<()> {
         self.until_listed("dtmservice/", &format!("\n{address}\n"))
             .await?;

@@ -1,4 +1,5 @@
-//! Branches that name a service instead of an address. The service is the daemon's own health check.
+//! Tests branches that name a service instead of an address. The service is the daemon's own health
+//! check.
 
 use anyhow::Result;
 use serde_json::{Value, json};
@@ -30,7 +31,7 @@ async fn fixed_and_mapped_names_are_called_if_all_their_hosts_are_allowed() -> R
     let flags = [
         ["--saga-callbacks", &format!("grpc://{own} grpc://{down}")],
         ["--dtm-services", &mapped],
-        // A second attempt would come too late.
+        // With this interval, only a first attempt can succeed before the test times out.
         ["--dtm-retry-interval", "10min"],
     ];
     at.fixture.restart_with(&flags).await?;

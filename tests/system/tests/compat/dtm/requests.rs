@@ -277,7 +277,7 @@ async fn prepared_message_is_decided_only_by_a_definite_answer() -> Result<()> {
     at.ok("prepare", &no).await?;
     assert_eq!(at.paths("no", ROLLED_BACK).await?, "/409/q#00");
     at.post("submit", &no, 409, "FAILURE").await?;
-    // DTM's users give such numbers for "never".
+    // DTM's users pass a huge timeout to mean "never".
     let told = prepared("told", "q", i64::MAX);
     at.ok("prepare", &told).await?;
     at.ok("submit", &told).await?;

@@ -80,7 +80,7 @@ impl Shop {
         discovery: Discovery,
     ) -> Result<Self> {
         let barrier = match sdk {
-            // This SDK knows no other name.
+            // The Python SDK supports only this table name.
             Sdk::Python => "DATABASE dtm_barrier; CREATE TABLE dtm_barrier.barrier",
             _ => "TABLE barrier",
         };
@@ -99,12 +99,12 @@ impl Shop {
         })
     }
 
-    /// Waits for the end of a transaction, and compares the notes that it has left. Clears them.
+    /// Waits for a transaction to end, checks the notes that its branches wrote, and clears them.
     async fn expect_notes(&self, gid: &str, end: &str, expected: &str) -> Result<()> {
         self.fixture
             .until(&format!("dtm:{gid}"), &format!("has {end}"))
             .await?;
-        // Confirms and cancels are made side by side.
+        // Confirms and cancels run concurrently, so sort TCC's notes by text.
         let order = if expected.contains("try") {
             "what"
         } else {
@@ -122,14 +122,16 @@ impl Shop {
         Ok(())
     }
 
-    /// The service ends in the middle of this line, and the coordinator is killed before it is back.
+    /// Sends a command during which the service exits, then kills the coordinator and restarts
+    /// both.
     async fn dies(&mut self, line: &str) -> Result<()> {
         let answer = self.service.ask(line).await;
         ensure!(answer.is_err(), "{line}: {answer:?}");
         self.restart_both().await
     }
 
-    /// Both are killed when the coordinator has acknowledged this line, and before any of its calls succeeds.
+    /// Kills and restarts the service and the coordinator after the coordinator has acknowledged
+    /// this command, but before any of its calls succeeds.
     async fn crashes_after(&mut self, line: &str) -> Result<()> {
         self.service.does(&["hold", line]).await?;
         self.restart_both().await
@@ -152,7 +154,7 @@ impl Shop {
         self.expect_notes("s1", "committed", "action a, action lost, action b")
             .await?;
         self.service.fails("saga s2 a lost refuse b", "").await?;
-        // Java's barrier knows nothing of compensations without an action.
+        // Java's barrier does not skip a compensation whose action never ran.
         let empty = if self.sdk == Sdk::Java {
             "compensate refuse, "
         } else {
@@ -257,7 +259,7 @@ mod on_go {
     }
 }
 
-/// The daemon listens on loopback, and the branches have the service's name in etcd.
+/// The daemon listens on loopback, and the branches refer to the service by its name in etcd.
 mod on_etcd {
     use super::*;
     use crate::{dtm::etcd::Etcd, fixture::free_address};

@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use super::java::{self, TABLES};
 use crate::{fixture::Fixture, sql::sql};
 
-/// A URL of the database with a user whose schema has tables of its own.
+/// Creates a database user with its own schema and tables. Returns its URL, for both AT and XA.
 async fn with_own_schema(database: &str, name: &str) -> Result<[String; 2]> {
     let user = format!("{name}_{}", free_port());
     let create = format!("CREATE ROLE {user} LOGIN; CREATE SCHEMA AUTHORIZATION {user}");

@@ -21,7 +21,8 @@ async fn stuck_go_branch_is_repaired_and_no_commit_is_reported() -> Result<()> {
     let xid = go.begin().await?;
     go.register(&xid, AT, "stock:1").await?;
     fixture.accede(&format!("tx rollback {xid}")).await;
-    // "Committed" ends no rollback. Then: others have changed the rows.
+    // The status "committed" does not end a rollback. The second response reports that others have
+    // changed the rows.
     go.answer(5, 5).await?;
     go.answer(5, 10).await?;
     fixture.until(&xid, "is stuck").await?;

@@ -1,4 +1,4 @@
-//! Sends the frames that `seata-go` sends, in the orders that its goroutines allow.
+//! Sends the frames that `seata-go` sends, in each sequence that its goroutines can produce.
 
 use std::{io::ErrorKind, time::Duration};
 
@@ -21,7 +21,8 @@ fn register_tm() -> Vec<u8> {
     frame(ONE_WAY, 1, 101, &[&who("1.1.0")])
 }
 
-/// Go reports a failure only if it gets no response, and panics on one of another type.
+/// Checks that a commit or rollback request gets no response. `seata-go` reports a failure only if
+/// there is no response, and panics on a response of another type.
 async fn gets_no_response(go: &mut Client, fixture: &Fixture, code: u8, xid: &str) -> Result<()> {
     go.send(&frame(ASK, 3, code, &[&text(xid), &text("")]))
         .await?;
@@ -39,7 +40,7 @@ async fn go_client_is_recognized_whichever_frame_comes_first() -> Result<()> {
     go.read(102).await?;
     go.read(2).await?;
 
-    // Its RegisterTM has gone over another connection.
+    // This client has sent its RegisterTM over another connection.
     let mut go = Client::connect(&fixture, DSN).await?;
     go.ask(103, &[&who("1.5.2"), &long(DSN)]).await?;
     let xid = go.begin().await?;
@@ -110,7 +111,7 @@ async fn a_branch_of_an_unregistered_connection_goes_to_the_user_of_its_resource
         owner.answer(ROLL_BACK, ROLLED_BACK).await?;
         fixture.until(&xid, "has rolled back").await?;
     }
-    // An order would come before this response.
+    // If the other application had been sent an order, it would arrive before this response.
     other.begin().await.map(drop)
 }
 
@@ -176,7 +177,7 @@ async fn unresponsive_xa_branch_delays_neither_other_branches_nor_the_response()
     let response = timeout(SEATA_GO_END_WAIT, manager.ask(9, &roll_back));
     let (response, answered) = tokio::join!(response, prepared.answer(ROLL_BACK, ROLLED_BACK));
     answered?;
-    // 4 is "Rollbacking".
+    // Status 4 is "Rollbacking".
     ensure!(response??.fields == [1, 0, 4]);
     silent.read(ROLL_BACK).await.map(drop)
 }
@@ -248,7 +249,8 @@ async fn go_connection_is_reset_after_a_stop_and_after_a_crash() -> Result<()> {
         }
         let mut last = Vec::new();
         let ended = go.stream.read_to_end(&mut last).await;
-        // A byte that starts no frame is an error even if the reset gets lost.
+        // A stop sends a byte that starts no frame, so the client sees an error even if the reset
+        // is lost.
         assert_eq!(last, if is_stopped { vec![0] } else { vec![] });
         assert_eq!(
             ended.map_err(|error| error.kind()),

@@ -14,7 +14,7 @@ pub(super) const TABLES: &str = "CREATE TABLE stock (id int PRIMARY KEY, n int);
     CREATE TABLE undo_log (id serial, branch_id bigint, xid varchar(128), context varchar(128), rollback_info BLOB,
         log_status int, log_created timestamp NULL, log_modified timestamp NULL, UNIQUE (xid, branch_id))";
 
-/// `databases`: the URLs of that for AT and that for XA.
+/// Starts the service. `databases` has the URLs of the AT database and the XA database.
 pub(super) async fn start(
     version: &str,
     fixture: &Fixture,
@@ -23,8 +23,8 @@ pub(super) async fn start(
     start_with(version, fixture, databases, &[]).await
 }
 
-/// The same with environment variables. `SERVERS` replaces the address of the daemon, and `REGISTRY`
-/// makes the client look it up.
+/// Like [`start`], with environment variables. `SERVERS` replaces the address of the daemon, and
+/// `REGISTRY` makes the client look it up.
 pub(super) async fn start_with(
     version: &str,
     fixture: &Fixture,
@@ -53,7 +53,7 @@ pub(super) async fn start_with(
     .await
 }
 
-/// Writes what docs/guides/from-seata.md tells users to write. Returns the main class.
+/// Writes the configuration that docs/guides/from-seata.md describes. Returns the main class.
 fn set_up(home: &Path, version: &str, seata: &str) -> Result<&'static str> {
     if version.ends_with("starter") {
         let lines = format!(

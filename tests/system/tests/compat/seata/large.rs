@@ -1,4 +1,4 @@
-//! Transactions with many branches, and branches with many rows.
+//! Tests transactions with many branches, and branches with many rows.
 
 use std::fmt::Write as _;
 
@@ -9,7 +9,7 @@ use crate::fixture::Fixture;
 
 #[tokio::test]
 async fn transaction_accepts_up_to_max_branches() -> Result<()> {
-    // More than fit into the low bits of a branch id.
+    // More branches than the low bits of a branch id can number.
     const MOST: usize = 2_100;
     let mut fixture = Fixture::new().await?;
     fixture
@@ -23,7 +23,7 @@ async fn transaction_accepts_up_to_max_branches() -> Result<()> {
     let refused = go.register(&xid, AT, "stock:last").await?;
     ensure!(String::from_utf8_lossy(&refused).contains("max_branches"));
 
-    // What was accepted stays, whatever the setting is later.
+    // Registered branches remain valid if the limit is lowered later.
     fixture.restart_with(&[["--max-branches", "1024"]]).await?;
     let mut go = Client::go(&fixture, DSN).await?;
     fixture.accede(&format!("tx rollback {xid}")).await;

@@ -1,5 +1,5 @@
-//! Registration in each generation of Nacos. Its server is in no package registry, so these tests use
-//! a model of its HTTP API.
+//! Tests registration with each generation of Nacos. Its server is in no package registry, so these
+//! tests use a model of its HTTP API.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -22,11 +22,11 @@ use crate::{SOON, fixture::Fixture};
 enum Version {
     /// Has only version 1 of the API.
     V2,
-    /// With version 1 switched off, including its login.
+    /// Has version 1 of the API disabled, including its login.
     V3_1,
-    /// Has only the login of version 1.
+    /// Keeps only the login from version 1 of the API.
     V3_2,
-    /// Another server, which responds to everything with success.
+    /// Not Nacos: a server that responds to everything with success.
     Foreign,
 }
 
@@ -62,7 +62,7 @@ impl Nacos {
         if !is_allowed {
             return refuse(StatusCode::FORBIDDEN);
         }
-        // Version 3 takes a group in the service's name for a part of that name.
+        // Version 3 would treat a group prefix in the service's name as part of that name.
         let service = match is_v1 {
             true => get("serviceName").to_owned(),
             false => format!("{}@@{}", get("groupName"), get("serviceName")),

@@ -31,7 +31,7 @@ struct Shop<'a> {
 }
 
 impl Shop<'_> {
-    /// What the story has left in the row of AT, in that of XA, and in the notes. Clears all three.
+    /// Checks the values of the AT row, the XA row and the notes, and then resets all three.
     async fn expect_state(&self, expected: [&str; 3]) -> Result<()> {
         let (row, [at, xa]) = (
             "SELECT n FROM stock WHERE id = 1; UPDATE stock SET n = 0",
@@ -46,7 +46,8 @@ impl Shop<'_> {
         Ok(())
     }
 
-    /// Each is over when the application hears of it.
+    /// Checks that each commit and rollback is complete by the time the application gets its
+    /// response.
     async fn commit_and_rollback(&mut self) -> Result<()> {
         let receipt = if self.version == "1.4.2" {
             "null"
@@ -151,7 +152,7 @@ impl Shop<'_> {
         let xid = self.front.does(&["order", AT]).await?;
         sql(&self.databases[0], "UPDATE stock SET n = 50").await?;
         self.front.fails("throw", "").await?;
-        // Older versions take it for a passing failure, until their attempts are used up.
+        // Older versions treat the conflict as transient until their attempts are used up.
         self.fixture.until(&xid, "see its log").await?;
         self.other.does(&["order"]).await?;
         self.other.fails(AT, "Lock").await?;
@@ -193,7 +194,7 @@ impl Shop<'_> {
         let client = TransactionClient::builder(self.fixture.url()).build()?;
         let tx = client.begin(Options::new("of Rust")).await?;
         let xid = tx.xid();
-        // Each branch is undone by the spelling that it has used.
+        // Each branch must be undone with the form of the XID under which it registered.
         self.other.does(&[&format!("join {xid}"), AT]).await?;
         sent.insert(XID_HEADER_SEATA, xid.to_seata().parse()?);
         propagate::write(&mut sent, Some(tx.context()));
@@ -219,7 +220,8 @@ impl Shop<'_> {
         self.front.does(&[AT, "return"]).await?;
         self.expect_state(["2", "1", ""]).await?;
 
-        // Both services die between the phases, and the coordinator in phase two. It comes back elsewhere.
+        // Both services die between the phases, and the coordinator dies in phase two. It restarts
+        // on another address.
         let (undone, kept) = (
             self.front.does(&["order", AT]).await?,
             self.other.does(&["order", XA]).await?,
@@ -241,7 +243,8 @@ impl Shop<'_> {
     }
 }
 
-/// `ACCEDE_TEST_SEATA` names other versions, with commas between them.
+/// Runs all scenarios with a client version. `ACCEDE_TEST_SEATA` overrides it with a
+/// comma-separated list.
 async fn stories(version: &str, database: impl AsyncFn() -> String) -> Result<()> {
     for version in std::env::var("ACCEDE_TEST_SEATA")
         .unwrap_or(version.to_owned())
@@ -295,7 +298,8 @@ async fn on_mariadb_all_scenarios_pass() -> Result<()> {
 async fn a_client_with_several_servers_and_a_slow_confirm_logs_no_error() -> Result<()> {
     let (mut fixture, database) = (Fixture::new().await?, postgres::database().await);
     sql(&database, TABLES).await?;
-    // The default in a cluster, whose followers forward connections in the same way.
+    // Plain XIDs are the default in a cluster, whose followers forward connections like the relay
+    // below.
     fixture
         .restart_with(&[["--seata-plain-xids", "on"]])
         .await?;

@@ -18,7 +18,7 @@ async fn an_unknown_status_of_phase_one_rolls_the_transaction_back() -> Result<(
     let mut database = Client::go(&fixture, DSN).await?;
     let mut action = Client::java(&fixture, "stock", "hold").await?;
     let mut reporter = Client::go(&fixture, "").await?;
-    // 15 is a failed XA PREPARE in clients after 2.6.0. Go may hide the failure behind a 3.
+    // Status 15 is a failed XA PREPARE in clients after 2.6.0. Go may report that failure as 3.
     for (kind, status) in [(XA, 15), (XA, 3), (XA, 0), (XA, 200), (TCC, 15), (AT, 99)] {
         let client = if kind == TCC {
             &mut action
@@ -47,7 +47,7 @@ async fn a_rollback_stops_at_the_newest_branch_that_fails_whatever_its_mode() ->
     fixture.accede(&format!("tx rollback {xid}")).await;
     action.answer(ROLL_BACK, RETRY_ROLLBACK).await?;
     let last = action.order(ROLL_BACK, ROLLED_BACK).await?;
-    // An order for the older branch would come before this answer.
+    // If the older branch had been sent an order, it would arrive before this response.
     database.begin().await?;
     action.send(&last).await?;
     database.answer(ROLL_BACK, ROLLED_BACK).await?;
@@ -67,7 +67,7 @@ async fn action_not_announced_by_its_caller_is_routed_to_its_only_provider() -> 
     provider.answer(COMMIT, COMMITTED).await?;
     fixture.until(&xid, "has committed").await?;
 
-    // Two applications with the same name for their own actions stay apart.
+    // Two applications that use the same action name do not get each other's orders.
     let mut namesake = Client::java(&fixture, "namesake", "hold").await?;
     let xid = namesake.begin().await?;
     namesake.register(&xid, TCC, "").await?;
@@ -104,7 +104,7 @@ async fn failed_branch_lets_the_response_return_early_and_uses_no_attempt() -> R
     action.answer(ROLL_BACK, ROLLED_BACK).await?;
     fixture.until(&xid, "has rolled back").await?;
 
-    // The same if no attempt can be made.
+    // The response also returns early if no client is connected to take the order.
     let xid = manager.begin().await?;
     action.register(&xid, TCC, "").await?;
     drop(action);

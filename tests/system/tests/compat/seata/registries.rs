@@ -1,4 +1,4 @@
-//! Seata's Java client finds the daemon in a registry that requires a login.
+//! Checks that Seata's Java client finds the daemon in a registry that requires a login.
 
 use accede_test_servers::postgres;
 use accede_tests::eventually;
@@ -9,7 +9,8 @@ use crate::{SOON, fixture::Fixture, sql::sql};
 
 const PASSWORD: &str = "s3cret-Pw";
 
-/// `start` starts an empty registry, and `lists` returns what it says about Seata's servers.
+/// Runs the registration scenario. `start` starts an empty registry, and `lists` returns the Seata
+/// servers that it lists.
 async fn story<Server>(
     url: &str,
     of_client: &str,
@@ -21,7 +22,7 @@ async fn story<Server>(
     let file = fixture.folder.path().join("password");
     std::fs::write(&file, "wrong\n")?;
     let url = format!("{url}&username=ann&password_file={}", file.display());
-    // It starts and serves although the registry is down.
+    // The daemon starts and serves although the registry is down.
     fixture.restart_with(&[["--seata-registry", &url]]).await?;
     fixture.until_logged("cannot be reached", 1).await?;
     let registry = start().await?;
@@ -49,7 +50,7 @@ async fn story<Server>(
     until_listed(true).await?;
     ensure!(!fixture.daemon.as_ref().unwrap().output().contains(PASSWORD));
     fixture.stop().await?;
-    // Before it could have expired.
+    // The daemon has deregistered itself: the record is gone before it could have expired.
     ensure!(lists().await.is_some_and(|list| !list.contains(&port)));
     Ok(())
 }
@@ -108,7 +109,7 @@ mod on_java {
     }
 }
 
-/// Nacos's own server is in no package registry. This is another implementation of its API.
+/// Nacos's own server is in no package registry. r-nacos is another implementation of its API.
 mod on_rnacos {
     use serde_json::Value;
 

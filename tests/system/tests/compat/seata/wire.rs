@@ -7,24 +7,25 @@ use tokio::{io::AsyncWriteExt as _, net::TcpStream, time::timeout};
 use crate::{SOON, fixture::Fixture};
 
 pub(super) const DSN: &str = "ann:secret@tcp(db:3306)/shop";
-/// A kind of frames, and types of branches.
+/// The frame type of a one-way request. The branch types follow.
 pub(super) const ONE_WAY: u8 = 2;
 pub(super) const AT: u8 = 0;
 pub(super) const TCC: u8 = 1;
 pub(super) const STATE_MACHINE: u8 = 2;
 pub(super) const XA: u8 = 3;
 
-/// Types of orders, and the statuses that answer them.
+/// The message types of phase-two orders, followed by the branch statuses in their responses.
 pub(super) const COMMIT: u8 = 3;
 pub(super) const ROLL_BACK: u8 = 5;
 pub(super) const COMMITTED: u8 = 5;
 pub(super) const ROLLED_BACK: u8 = 8;
 pub(super) const RETRY_ROLLBACK: u8 = 9;
 
-/// One connection for both roles. It gets the orders of the resources that it announces.
+/// One connection for both the TM and the RM role. It gets the orders for the resources that it
+/// announces.
 pub(super) struct Client {
     pub(super) stream: TcpStream,
-    /// What its branches are registered on.
+    /// The resource on which this client registers its branches.
     pub(super) resource: &'static str,
 }
 
@@ -42,7 +43,7 @@ impl Client {
         Ok(go)
     }
 
-    /// Its branches are on the action `hold`.
+    /// Connects as a Java client that registers its branches on the action `hold`.
     pub(super) async fn java(
         fixture: &Fixture,
         application: &str,
@@ -100,7 +101,8 @@ impl Client {
         self.ask(13, &fields).await.map(drop)
     }
 
-    /// Takes an order of this type. Returns the frame that answers it with this status.
+    /// Reads a phase-two order of this type. Returns, without sending it, a response with this
+    /// status.
     pub(super) async fn order(&mut self, code: u8, status: u8) -> Result<Vec<u8>> {
         let order = self.read(code).await?;
         ensure!(

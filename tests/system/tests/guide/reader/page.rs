@@ -2,10 +2,10 @@
 
 use std::collections::HashMap;
 
-/// Something that the reader does in a terminal, and what it shows then.
+/// An action of the reader in a terminal, and the output that the page shows for it.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Step {
-    /// Empty: the one for commands that end.
+    /// The terminal's name. Empty for the main shell, which runs the commands that exit.
     pub(crate) terminal: String,
     pub(crate) action: Action,
     pub(crate) shows: Vec<String>,
@@ -16,15 +16,15 @@ pub(crate) enum Action {
     Run(String),
     /// Ctrl-C.
     Interrupt,
-    /// Saves a program in the directory of the shell.
+    /// Saves a file in the shell's working directory.
     Save {
         name: String,
         text: String,
     },
 }
 
-/// The steps of a page: its blocks of the kind `console`, whose second word names the terminal, and
-/// the blocks of other kinds whose second word names a file.
+/// Extracts the steps of a page from its code blocks. In a `console` block, the second word of the
+/// info string names the terminal. In any other block, it names a file to save.
 pub(crate) fn steps(page: &str) -> Vec<Step> {
     let mut steps = Vec::new();
     for block in page.split("\n```").skip(1).step_by(2) {
@@ -52,7 +52,7 @@ fn commands(terminal: &str, block: &str) -> Vec<Step> {
             Some(command) => Action::Run(command.to_owned()),
             None if line == "^C" => Action::Interrupt,
             None => {
-                let step = steps.last_mut().expect("output stands below its command");
+                let step = steps.last_mut().expect("output follows a command");
                 step.shows.push(line.to_owned());
                 continue;
             }
@@ -66,12 +66,12 @@ fn commands(terminal: &str, block: &str) -> Vec<Step> {
     steps
 }
 
-/// The ids that the guide shows, with those that stand for them in this run.
+/// Maps the XIDs that the guide shows to the actual XIDs of this run.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Xids(HashMap<String, String>);
 
 impl Xids {
-    /// The command with this run's ids.
+    /// Replaces the guide's XIDs in a command with those of this run.
     pub(crate) fn translate(&self, command: &str) -> String {
         self.0
             .iter()
@@ -80,8 +80,8 @@ impl Xids {
             })
     }
 
-    /// Whether a terminal shows these lines, in whatever width. Ids and times may differ; the ids
-    /// are learnt. An ellipsis stands for output that the page leaves out.
+    /// Whether `output` contains these lines, ignoring spacing. XIDs and durations may differ, and
+    /// new XIDs are added to the map. An ellipsis matches output that the page leaves out.
     pub(crate) fn recognise(&mut self, lines: &[String], output: &str) -> bool {
         let (shown, output) = (lines.join(" "), words(output));
         shown
@@ -110,7 +110,7 @@ impl Xids {
     }
 }
 
-/// The words of a text without the points and commas around them; a time is one word, whatever it is.
+/// Splits a text into words without surrounding punctuation. Every duration becomes the same word.
 fn words(text: &str) -> Vec<String> {
     let mut words: Vec<String> = Vec::new();
     for word in text.split_whitespace() {

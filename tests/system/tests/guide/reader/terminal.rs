@@ -17,10 +17,10 @@ use rustix::process::{Pid, Signal, kill_process_group};
 /// Printed after each command, with its exit code.
 const DONE: &str = "-- done with ";
 
-/// What all terminals share.
+/// The log directory and environment variables that all terminals share.
 #[derive(Debug)]
 pub(crate) struct Environment {
-    /// Where their output is kept.
+    /// The directory for the terminals' output.
     pub(crate) logs: PathBuf,
     pub(crate) variables: BTreeMap<&'static str, String>,
 }
@@ -28,7 +28,7 @@ pub(crate) struct Environment {
 impl Environment {
     fn start(&self, name: &str, folder: &Path, mut command: Command) -> anyhow::Result<Process> {
         let log = self.logs.join(name);
-        // Empty, also after an earlier program of the same terminal.
+        // Truncate the log, which may have the output of an earlier program in the same terminal.
         let output = File::create(&log)?;
         without_settings(&mut command);
         let child = command
@@ -43,7 +43,7 @@ impl Environment {
     }
 }
 
-/// A process with all that it starts; killed when dropped.
+/// A process group that is killed when dropped.
 #[derive(Debug)]
 struct Process {
     child: Child,
@@ -57,7 +57,7 @@ impl Process {
 
     fn signal(&self, signal: Signal) {
         let group = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw);
-        // It may be gone already.
+        // The process may have exited already.
         let _ = group.map(|group| kill_process_group(group, signal));
     }
 }
@@ -69,7 +69,7 @@ impl Drop for Process {
     }
 }
 
-/// One that a program keeps busy.
+/// A terminal that is occupied by a long-running program.
 #[derive(Debug)]
 pub(crate) struct BusyTerminal(Process);
 
@@ -87,7 +87,7 @@ impl BusyTerminal {
         environment.start(name, folder, command).map(Self)
     }
 
-    /// All that it has shown; an error if its program has ended.
+    /// Returns the program's output so far, or an error if it has exited.
     pub(crate) fn output(&mut self) -> anyhow::Result<String> {
         let output = self.0.output();
         match self.0.child.try_wait()? {
@@ -96,7 +96,7 @@ impl BusyTerminal {
         }
     }
 
-    /// Ctrl-C; returns when its program has ended.
+    /// Presses Ctrl-C, and waits until the program exits.
     pub(crate) async fn interrupt(mut self, limit: Duration) -> anyhow::Result<()> {
         self.0.signal(Signal::INT);
         let child = &mut self.0.child;
@@ -108,12 +108,12 @@ impl BusyTerminal {
     }
 }
 
-/// One for commands that end.
+/// The terminal for commands that exit on their own.
 #[derive(Debug)]
 pub(crate) struct Shell {
     process: Process,
     input: ChildStdin,
-    /// How much of its output belongs to earlier commands.
+    /// The number of output bytes that belong to earlier commands.
     read: usize,
 }
 
@@ -122,7 +122,11 @@ impl Shell {
         let mut command = Command::new("bash");
         command.stdin(Stdio::piped());
         let mut process = environment.start("shell", folder, command)?;
-        let input = process.child.stdin.take().context("its input is piped")?;
+        let input = process
+            .child
+            .stdin
+            .take()
+            .context("standard input is piped")?;
         Ok(Self {
             process,
             input,
@@ -130,7 +134,7 @@ impl Shell {
         })
     }
 
-    /// What a command shows; an error if it fails.
+    /// Runs a command and returns its output, or an error if it fails.
     pub(crate) async fn run(&mut self, command: &str, limit: Duration) -> anyhow::Result<String> {
         writeln!(self.input, "{command}\necho \"{DONE}$?\"")?;
         let (process, read) = (&self.process, self.read);
@@ -149,7 +153,7 @@ impl Shell {
         Ok(shown)
     }
 
-    /// The folder that it is in.
+    /// The shell's working directory.
     pub(crate) async fn folder(&mut self, limit: Duration) -> anyhow::Result<PathBuf> {
         Ok(self.run("pwd", limit).await?.trim_end().into())
     }

@@ -1,4 +1,4 @@
-//! `accede schema check --proxy`, and the foreign keys of kept tables.
+//! Tests `accede schema check --proxy`, and the foreign keys of kept tables.
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
@@ -43,7 +43,8 @@ const TABLES: [&str; 10] = [
     "late",
 ];
 
-/// Returns how many statements are refused.
+/// Checks that the proxy refuses exactly the statements that `schema check` predicts, and returns
+/// their number.
 async fn check_agrees_with_proxy(fixture: &Fixture, url: &str, flags: &[&str]) -> Result<usize> {
     let (code, printed) = schema(&[&["check", url, "--proxy", "--json"], flags].concat())?;
     let answer: Value = serde_json::from_str(printed.lines().next().context("no output")?)?;

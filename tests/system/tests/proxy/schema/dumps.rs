@@ -1,4 +1,4 @@
-//! Accede's tables and the capture after an application's schema dump and load.
+//! Tests Accede's tables and the capture after an application's schema dump and load.
 
 use std::process::Command;
 
@@ -9,7 +9,7 @@ use sqlx::PgPool;
 use super::{fails, prepared, run, succeeds};
 use crate::fixture::{Fixture, TAKE};
 
-/// What Rails 6.1's schema.rb loses, and what other ORMs change besides.
+/// Simulates what a load from Rails 6.1's schema.rb loses, and what other ORMs change as well.
 const AS_AN_ORM_LOADS: &str = "
 DO $$ DECLARE found record; BEGIN
   FOR found IN SELECT * FROM information_schema.columns WHERE table_schema = 'public'
@@ -55,7 +55,7 @@ async fn reload(fixture: &mut Fixture, flags: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// A captured row is undone, and a kept one stays.
+/// Checks that a rollback undoes a row in a captured table, and leaves a row in a kept table.
 async fn works(fixture: &Fixture) -> Result<()> {
     succeeds(&["check", &fixture.url, "--proxy"])?;
     let before = fixture.count().await?;
@@ -99,12 +99,12 @@ async fn schema_create_restores_definitions_that_an_orm_dump_loses() -> Result<(
     let url = &*fixture.url;
     let definitions = || -> Result<Vec<String>> {
         let dump = output("pg_dump", &["-d", url, "--schema-only"])?;
-        // Newer versions write a random key into a psql command.
+        // Newer versions of `pg_dump` write a random key into a psql command.
         let lines = dump.lines().filter(|line| !line.starts_with('\\'));
         Ok(lines.map(str::to_owned).collect())
     };
     let before = definitions()?;
-    // Rails 6.1 dumps any other form as an empty check, which it cannot load.
+    // Rails 6.1 dumps a check constraint of any other form as an empty one, which it cannot load.
     let unreadable = r"SELECT count(*) FROM pg_constraint WHERE contype = 'c'
         AND conname LIKE 'accede%' AND pg_get_constraintdef(oid) !~ '^CHECK \(\([^\n]+\)\)'";
     ensure!(fixture.number(unreadable).await? == 0);

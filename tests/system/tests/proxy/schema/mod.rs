@@ -1,4 +1,4 @@
-//! Tests `accede schema` against what the proxy then does.
+//! Checks that the reports of `accede schema` match the proxy's behavior.
 
 mod check;
 mod dumps;

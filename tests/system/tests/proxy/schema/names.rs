@@ -1,4 +1,4 @@
-//! Tables and triggers of the application whose names look like Accede's.
+//! Tests application tables and triggers whose names look like Accede's.
 
 use anyhow::{Result, ensure};
 

@@ -33,7 +33,7 @@ async fn half_message_is_sent_only_if_confirmed_or_its_check_back_says_it_happen
     let early = f
         .half("Prepare", &new("early", 1))
         .await
-        .expect_err("nobody answers");
+        .expect_err("no service answers check-backs");
     ensure!(early.to_string().contains("subscribe a URL"), "{early}");
     f.accede(&format!("subscription add changed mail --url {url}/events"))
         .await?;
@@ -44,7 +44,7 @@ async fn half_message_is_sent_only_if_confirmed_or_its_check_back_says_it_happen
     for wrong in [json!({"answerer": "avatars"}), new(&"k".repeat(2_000), 1)] {
         f.half("Prepare", &wrong)
             .await
-            .expect_err("it could never be sent");
+            .expect_err("the message is invalid");
     }
 
     let confirmed = f.half("Prepare", &new("confirmed", 600_000)).await?;
@@ -68,7 +68,7 @@ async fn half_message_is_sent_only_if_confirmed_or_its_check_back_says_it_happen
             .ok()?
             .find(part)
     };
-    eventually("it is asked again", SOON, || {
+    eventually("the check-back is repeated", SOON, || {
         asked(&open[0], "still running")
     })
     .await?;

@@ -68,7 +68,8 @@ type Headers<'a> = &'a [(&'a str, &'a str)];
 const KEY: &str = "Idempotency-Key";
 
 impl Client {
-    /// The count after a success, with a star if it is a repeat; otherwise the status.
+    /// Returns the count after a success, with a star if the response was replayed. Otherwise
+    /// returns the status.
     async fn post(&self, path: &str, headers: Headers<'_>, body: &str) -> String {
         let client = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none());
         let request = client
@@ -150,7 +151,7 @@ impl Client {
     }
 
     async fn races(&self, f: &Fixture) -> Result<()> {
-        // A caller that goes away leaves its key free.
+        // A caller that disconnects leaves its key free.
         let gone = tokio::time::timeout(
             Duration::from_millis(200),
             self.post("/a", &[(KEY, "gone")], "hang"),
@@ -167,7 +168,7 @@ impl Client {
             answers[0] == "8" && answers[1..] == ["8*"; 19],
             "{answers:?}"
         );
-        // In a global transaction, the key is taken back with the work.
+        // In a global transaction, the key is rolled back with the work.
         let transactions = TransactionClient::connect(&f.daemon.url()).await?;
         for (commits, expected) in [(false, "9"), (true, "9"), (true, "9*")] {
             let global = transactions.begin(Options::new("order")).await?;
@@ -180,7 +181,7 @@ impl Client {
             let ended = async || {
                 (!f.accede("tx list --json").await.ok()?.contains("rolling")).then_some(())
             };
-            eventually("it is undone", SOON, ended).await?;
+            eventually("the rollback finishes", SOON, ended).await?;
         }
         Ok(())
     }
@@ -242,7 +243,7 @@ async fn grpc_web_trailer_decides_whether_the_request_commits() -> Result<()> {
     Ok(())
 }
 
-/// Any service of gRPC will do.
+/// A stand-in for an arbitrary gRPC service.
 struct Echo;
 
 #[tonic::async_trait]

@@ -27,7 +27,7 @@ async fn server() -> Result<(Postgres, String)> {
     Ok((server, url))
 }
 
-/// Commits a hundred messages that say whether they are of the new primary.
+/// Commits a hundred messages whose body says whether they were written on the new primary.
 async fn write(connection: &mut PgConnection, is_new: bool) -> Result<()> {
     let insert = "INSERT INTO accede_outbox (topic, body) \
                   SELECT 'placed', $1::text::bytea FROM generate_series(1, 100)";
@@ -66,7 +66,7 @@ async fn new_messages_that_reuse_lost_row_ids_are_sent() -> Result<()> {
     let has_read = "SELECT 1 FROM pg_stat_activity WHERE state = 'idle' \
                     AND query LIKE 'SELECT %body%accede_outbox%' AND query_start > $1::timestamptz";
     let look = PgPool::connect(&url).await?;
-    eventually("the relay has read them", SOON, async || {
+    eventually("the relay has read the messages", SOON, async || {
         sqlx::query(has_read)
             .bind(&before)
             .fetch_one(&look)
@@ -116,7 +116,7 @@ async fn a_branch_that_was_lost_before_its_commit_is_reported() -> Result<()> {
         let show = format!("tx why {}", global.xid());
         order::end(&client, global, true, SOON).await?;
         let over = async || f.accede(&show).await.ok()?.find("has committed");
-        eventually("it is over", SOON, over).await
+        eventually("the commit finishes", SOON, over).await
     };
     commit(place().await?).await?;
     counts(0).await?;
@@ -125,7 +125,8 @@ async fn a_branch_that_was_lost_before_its_commit_is_reported() -> Result<()> {
     let lost = place().await?;
     let xid = lost.xid().to_string();
     server.fail_over();
-    // Its connections have just died, so the first order would fail, and a repeat cannot tell.
+    // Restart the agent. Its connections have just died, so the first order would fail, and a
+    // repeated order cannot tell that the undo record was lost.
     agent.shutdown().await;
     let _agent = f.agent().postgres("orders", &url).start().await?;
     commit(lost).await?;

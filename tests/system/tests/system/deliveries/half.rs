@@ -50,7 +50,7 @@ async fn half_message_is_delivered_when_confirmed() -> Result<()> {
     let unknown = agent
         .prepare("avatras", changed("lost"), NEVER)
         .await
-        .expect_err("nobody answers");
+        .expect_err("no service answers check-backs");
     assert!(
         unknown
             .to_string()
@@ -63,7 +63,7 @@ async fn half_message_is_delivered_when_confirmed() -> Result<()> {
     let cancelled = agent
         .prepare("avatars", changed("cancelled"), NEVER)
         .await?;
-    // The question is answered wrongly, before the work is done.
+    // The check-back comes before the work is done, and wrongly gets the answer `DidNot`.
     let slow = agent
         .prepare("avatars", changed("slow"), Duration::ZERO)
         .await?;

@@ -81,7 +81,7 @@ async fn a_stuck_message_is_explained_and_retried_or_dropped() -> Result<()> {
     ))
     .await?;
     f.until_listed("", &["person", "earlier_of_key"]).await?;
-    // A relay that was killed sends it again.
+    // Simulate a killed relay that sends the message again.
     let again = "INSERT INTO accede_outbox (message_id, topic, ordering_key, body) \
                  VALUES ($1::uuid, 'placed', 'a', '-2')";
     sqlx::query(again).bind(&ids[1]).execute(&f.pool).await?;
@@ -105,10 +105,10 @@ async fn a_stuck_message_is_explained_and_retried_or_dropped() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn unsendable_message_blocks_its_key_and_shows_in_the_metrics() -> Result<()> {
     let f = Fixture::new("").await?;
-    // More than a request to the coordinator can hold.
+    // Larger than a request to the coordinator may be.
     let large = vec![b'1'; 20 << 20];
     f.write("placed", "a", &large).await.expect_err("refused");
-    // As in a table of an older version.
+    // Tables of older versions do not have the size constraint.
     let older =
         "ALTER TABLE accede_outbox DROP CONSTRAINT accede_outbox_body_has_at_most_65536_bytes";
     sqlx::query(older).execute(&f.pool).await?;
@@ -140,7 +140,7 @@ async fn unsendable_message_blocks_its_key_and_shows_in_the_metrics() -> Result<
             .ok()?;
         Some(metrics.contains("accede_outbox_messages{database=\"db\"} 3"))
     };
-    eventually("the metrics show them", SOON, async || {
+    eventually("the metrics count the messages", SOON, async || {
         shown().await?.then_some(())
     })
     .await?;
@@ -154,7 +154,7 @@ async fn unsendable_message_blocks_its_key_and_shows_in_the_metrics() -> Result<
         ids[2]
     ))
     .await?;
-    eventually("they are gone", SOON, async || {
+    eventually("the outbox is drained", SOON, async || {
         (!shown().await? && f.recorded().await.ok()? == ["4", "2"]).then_some(())
     })
     .await

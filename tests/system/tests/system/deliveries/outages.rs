@@ -44,7 +44,7 @@ async fn outage_uses_no_attempts_but_a_poison_message_does() -> Result<()> {
         )
         .await?;
     }
-    // Twice the budget of each key's first message.
+    // Wait for twice the allowed attempts of each key's first message.
     receiver.until(false, 6 * 4).await?;
     let f = f.crash().await?;
     f.says("subscription list", "No message is getting through to mail")

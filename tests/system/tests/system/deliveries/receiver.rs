@@ -1,4 +1,4 @@
-//! A service at a URL, with a ledger of its calls.
+//! An HTTP service that records its calls.
 
 use std::sync::{Arc, Mutex};
 
@@ -50,7 +50,7 @@ impl Receiver {
             let is_ok = response
                 .as_ref()
                 .is_some_and(|response| response.status().is_success());
-            ledger.lock().expect("nobody panics").push((call, is_ok));
+            ledger.lock().expect("not poisoned").push((call, is_ok));
             async {
                 match response {
                     Some(response) => response,
@@ -65,10 +65,11 @@ impl Receiver {
         })
     }
 
-    /// Waits until at least so many calls have succeeded, or have not. Returns them.
+    /// Waits until at least `count` calls have succeeded (or failed, if `succeeded` is false), and
+    /// returns them.
     pub(super) async fn until(&self, succeeded: bool, count: usize) -> Result<Vec<Call>> {
         let enough = async || {
-            let calls = self.calls.lock().expect("nobody panics");
+            let calls = self.calls.lock().expect("not poisoned");
             let found = calls.iter().filter(|(_, is_ok)| *is_ok == succeeded);
             (found.clone().count() >= count).then(|| found.map(|(call, _)| call.clone()).collect())
         };

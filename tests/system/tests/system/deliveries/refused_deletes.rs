@@ -71,13 +71,13 @@ async fn bodies_until_last(receiver: &Receiver, topic: &str) -> Result<Vec<Strin
 
 struct Case {
     database: &'static str,
-    /// `{user}` stands for the relay's.
+    /// The SQL that breaks the relay. `{user}` is replaced by the relay's user.
     cause: &'static str,
-    /// A part of the error.
+    /// A part of the expected error message.
     says: &'static str,
-    /// `None`: the statement in the error.
+    /// The SQL that fixes the problem. `None` means the statement that the error suggests.
     remedy: Option<&'static str>,
-    /// Whether the relay finds out before it sends anything.
+    /// Whether the relay detects the problem before it sends anything.
     is_foreseen: bool,
 }
 
@@ -212,7 +212,7 @@ async fn an_agent_that_loses_the_privilege_stops_only_its_relay_and_resumes() ->
     )
     .await?;
     write(&f.url, "t", "second").await?;
-    let reason = eventually("it stops", SOON, async || agent.relay_stopped("db")).await?;
+    let reason = eventually("the relay stops", SOON, async || agent.relay_stopped("db")).await?;
     ensure!(agent.status().is_ready());
     write(&f.url, "t", "last").await?;
 
@@ -221,7 +221,7 @@ async fn an_agent_that_loses_the_privilege_stops_only_its_relay_and_resumes() ->
         bodies_until_last(&receiver, "t").await?,
         ["first", "second", "last"]
     );
-    eventually("it has no problem", SOON, async || {
+    eventually("the relay recovers", SOON, async || {
         agent.relay_problem("db").is_none().then_some(())
     })
     .await

@@ -13,8 +13,8 @@ use tokio::{
 
 use super::{receiver::Receiver, *};
 
-/// Returns the URL of a proxy that swallows the response to the next `silenced` reads of the outbox,
-/// and says nothing more on those connections.
+/// Returns the URL of a proxy that swallows the next `silenced` reads of the outbox, and never
+/// responds on those connections again.
 async fn silencing(url: &str, silenced: Arc<AtomicU32>) -> Result<String> {
     let (_, rest) = url.split_once('@').context("a user")?;
     let server = rest.split('/').next().context("a host")?.to_owned();
@@ -74,18 +74,18 @@ async fn unresponsive_connection_times_out_and_fails_the_readiness_probe() -> Re
             .ok()?;
         (response.status() == status && response.text().await.ok()?.contains(part)).then_some(())
     };
-    eventually("it is ready", SOON, || probe(200, "ready")).await?;
+    eventually("the relay is ready", SOON, || probe(200, "ready")).await?;
     silenced.store(1, SeqCst);
-    eventually("it waits", SOON, async || {
+    eventually("a read hangs", SOON, async || {
         (silenced.load(SeqCst) == 0).then_some(())
     })
     .await?;
     f.write("placed", "a", b"1").await?;
-    eventually("it gives up", SOON, || probe(503, "did not respond")).await?;
+    eventually("the read times out", SOON, || probe(503, "did not respond")).await?;
     receiver.until(true, 1).await?;
-    eventually("it is ready again", SOON, || probe(200, "ready")).await?;
+    eventually("the relay recovers", SOON, || probe(200, "ready")).await?;
     f.daemon.kill()?;
-    eventually("it needs the coordinator", SOON, || {
+    eventually("the probe reports the lost coordinator", SOON, || {
         probe(503, "coordinator")
     })
     .await
@@ -103,13 +103,13 @@ async fn dead_relay_is_reported_even_after_a_coordinator_restart() -> Result<()>
     eventually("the relay has reported", SOON, || silence(&f)).await?;
     relay.kill().await?;
     let f = f.crash().await?;
-    // Longer than between two reports.
-    eventually("it is missed", SOON, async || {
+    // Seven seconds is longer than the interval between two reports.
+    eventually("the relay is reported silent", SOON, async || {
         silence(&f).await.filter(|seconds| *seconds > 7.0)
     })
     .await?;
     let mut relay = f.relay()?;
-    eventually("it is back", SOON, async || {
+    eventually("the new relay reports", SOON, async || {
         silence(&f).await.filter(|seconds| *seconds < 5.0)
     })
     .await?;

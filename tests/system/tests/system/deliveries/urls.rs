@@ -14,7 +14,7 @@ use tonic::{Request, Response, Status, service::Routes};
 
 use super::*;
 
-/// Hands each call to the test, which says what to answer.
+/// Passes each call to the test, which chooses the response status.
 #[derive(Clone)]
 struct Service(mpsc::UnboundedSender<(HeaderMap, Bytes, oneshot::Sender<u16>)>);
 
@@ -68,11 +68,11 @@ async fn delivers_in_order(scheme: &str) -> Result<()> {
     let mut expect = async |body: u8, status| {
         let (headers, found, answer) = tokio::time::timeout(SOON, called.recv())
             .await?
-            .expect("it serves");
+            .expect("the service is running");
         assert_eq!(found[..], [body, 0xff]);
         assert!(headers["ce-type"] == "placed" && headers["ce-partitionkey"] == "Zo%C3%AB%0D%0A");
         assert_eq!(headers["ce-id"], headers["idempotency-key"]);
-        answer.send(status).expect("it waits");
+        answer.send(status).expect("the call is waiting");
         anyhow::Ok(headers["ce-id"].to_str()?.to_owned())
     };
     let first = expect(1, 503).await?;

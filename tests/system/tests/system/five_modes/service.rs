@@ -12,7 +12,7 @@ use accede_rm_agent::{
 };
 use accede_tests::service;
 
-/// The operator's name for the database.
+/// The resource name of the database.
 pub(crate) const RESOURCE: &str = "shop-db";
 
 struct Accounts;
@@ -80,7 +80,7 @@ impl Parcels {
     }
 }
 
-/// What the process has.
+/// The service's pool and actions.
 #[derive(Clone)]
 struct Serving {
     pool: AtPool,
@@ -109,7 +109,7 @@ impl Serving {
         Ok((agent, serving))
     }
 
-    /// One branch in each mode but a saga, which the coordinator leads.
+    /// Runs one branch in each mode except saga, whose steps the coordinator drives.
     async fn branches(&self, number: i64) -> Result<(), sqlx::Error> {
         sqlx::query("UPDATE stock SET free = free - 1 WHERE id = $1")
             .bind(number)
@@ -126,7 +126,7 @@ impl Serving {
     }
 }
 
-/// Serves until the standard input ends, if this process was started for that.
+/// If this process was started as a service, serves until standard input closes.
 pub(crate) fn run_if_service() {
     let Some(words) = service::arguments() else {
         return;

@@ -18,7 +18,7 @@ use axum::{
 };
 use tokio::{net::TcpListener, sync::Semaphore};
 
-/// How often a slow request is repeated before it ends.
+/// The number of retries that a slow request waits for before it completes.
 const REPEATS: u32 = 3;
 
 pub(crate) type Answer = (StatusCode, String);
@@ -35,7 +35,8 @@ pub(crate) async fn listen(router: Router) -> SocketAddr {
     address
 }
 
-/// Answers as `script` says to the number of the call in its direction, from 1; `None`: never.
+/// A service that responds as `script` says. The script gets the call's number for its step and
+/// direction, counted from 1, and returns `None` to hang.
 pub(crate) fn scripted(
     script: impl Fn(u32, &Call, &HeaderMap) -> Option<Answer> + Clone + Send + Sync + 'static,
 ) -> Router {
@@ -43,7 +44,7 @@ pub(crate) fn scripted(
     let step = async move |headers: HeaderMap, body: Bytes| -> Response {
         let call: Call = serde_json::from_slice(&body).expect("the JSON of a call");
         let number = {
-            let mut calls = calls.lock().expect("nobody panics");
+            let mut calls = calls.lock().expect("not poisoned");
             let number = calls.entry(call.idempotency_key()).or_default();
             *number += 1;
             *number
@@ -56,11 +57,11 @@ pub(crate) fn scripted(
     Router::new().route("/steps/{what}", post(step))
 }
 
-/// A service behind software that knows `Idempotency-Key`, as the header's draft describes it: while
-/// the first request is processed others get 409, and afterwards its answer.
+/// A service behind `Idempotency-Key` middleware, as the header's draft describes it: duplicates
+/// get 409 while the first request is in progress, and its response afterwards.
 #[derive(Clone)]
 pub(crate) struct Guarded {
-    /// It compares the bodies, 422, and reads the key as a quoted string, 400.
+    /// Whether the service refuses a different body with 422, and an unquoted key with 400.
     strict: bool,
     keys: Arc<Mutex<HashMap<String, First>>>,
     repeats: Arc<Semaphore>,
@@ -88,19 +89,19 @@ impl Guarded {
         router.with_state(self.clone())
     }
 
-    /// `hotel run`, `hotel compensate` … in the order in which it was done.
+    /// The completed work in order, such as `hotel run` and `hotel compensate`.
     pub(crate) fn done(&self) -> Vec<String> {
-        self.done.lock().expect("nobody panics").clone()
+        self.done.lock().expect("not poisoned").clone()
     }
 
-    /// Somebody has repeated a request that is still processed.
+    /// Whether a request was retried while it was still in progress.
     pub(crate) fn is_repeated(&self) -> bool {
         self.repeats.available_permits() > 0
     }
 
     /// Whether a request has begun in this direction.
     pub(crate) fn has_begun(&self, direction: Direction) -> bool {
-        let keys = self.keys.lock().expect("nobody panics");
+        let keys = self.keys.lock().expect("not poisoned");
         let end = format!("-{direction}");
         keys.keys().any(|key| key.trim_matches('"').ends_with(&end))
     }
@@ -118,7 +119,7 @@ impl Guarded {
             return answer(409, "sold out");
         }
         let did = format!("{} {}", call.step, call.direction);
-        self.done.lock().expect("nobody panics").push(did);
+        self.done.lock().expect("not poisoned").push(did);
         answer(200, "571")
     }
 }
@@ -137,7 +138,7 @@ async fn guarded(
     let key = key.to_owned();
     let call: Call = serde_json::from_slice(&body).expect("the JSON of a call");
     {
-        let mut keys = service.keys.lock().expect("nobody panics");
+        let mut keys = service.keys.lock().expect("not poisoned");
         match keys.get(&key) {
             Some(first) if service.strict && first.body != body => {
                 return answer(422, "the key was used with another payload").into_response();
@@ -153,11 +154,11 @@ async fn guarded(
             None => keys.insert(key.clone(), First { body, answer: None }),
         };
     }
-    // It goes on when its client is gone.
+    // The work continues even if the client disconnects.
     let work = tokio::spawn(async move {
         let answer = service.work(&what, &call).await;
-        let mut keys = service.keys.lock().expect("nobody panics");
-        keys.get_mut(&key).expect("it is there").answer = Some(answer.clone());
+        let mut keys = service.keys.lock().expect("not poisoned");
+        keys.get_mut(&key).expect("the key is recorded").answer = Some(answer.clone());
         answer
     });
     work.await.expect("it does not panic").into_response()

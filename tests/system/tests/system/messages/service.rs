@@ -21,17 +21,17 @@ pub(crate) const ORDERS: &str = "
     CREATE TABLE customers (id bigint PRIMARY KEY, version bigint NOT NULL);
     INSERT INTO customers SELECT n, 0 FROM generate_series(0, 7) n";
 
-/// What a subscription has heard of each customer.
+/// The latest version that a subscription has received for each customer.
 pub(crate) const RECEIVED: &str = "
     CREATE TABLE heard (customer bigint PRIMARY KEY, version bigint NOT NULL);
     INSERT INTO heard VALUES (0, 0), (1, 0), (2, 0), (3, 0), (4, 0), (5, 0), (6, 0), (7, 0)";
 
-/// What the parcel department has heard, in each of its databases.
+/// The latest version that the parcel subscription has received, in each of its databases.
 pub(crate) const PARCELS: &str = "
     CREATE TABLE parcels (customer bigint PRIMARY KEY, version bigint NOT NULL);
     INSERT INTO parcels VALUES (0, 0), (1, 0), (2, 0), (3, 0), (4, 0), (5, 0), (6, 0), (7, 0)";
 
-/// Orders of these customers are placed in a local transaction alone.
+/// Whether this customer's orders use only a local transaction.
 pub(crate) fn is_plain(customer: i64) -> bool {
     customer % 4 == 3
 }
@@ -72,7 +72,7 @@ impl Shop {
         in_order(heard.execute(&mut *tx).await?.rows_affected())
     }
 
-    /// The parcel's databases change together or not at all.
+    /// Updates the parcels in both databases atomically.
     #[subscriber(topic = "order.placed", name = "parcel.plan")]
     #[global_transaction(client = self.transactions, timeout = "5s")]
     async fn plan(&self, order: Envelope<Placed>) -> Result<(), Box<dyn Error + Send + Sync>> {
@@ -97,7 +97,8 @@ impl Shop {
     }
 }
 
-/// Stuck for ever if a message comes twice, or too early, or of an order that was taken back.
+/// Makes the delivery stuck if a message is a duplicate, is out of order, or belongs to an order
+/// that was rolled back.
 fn in_order(changed: u64) -> Result<(), HandlerError> {
     match changed {
         1 => Ok(()),
@@ -118,7 +119,7 @@ async fn place(orders: AtPool, customer: i64) -> Result<(), sqlx::Error> {
     tx.commit().await
 }
 
-/// Serves until the standard input ends, if this process was started for that.
+/// If this process was started as a service, serves until standard input closes.
 pub(crate) fn run_if_service() {
     let Some(words) = service::arguments() else {
         return;
@@ -148,7 +149,7 @@ pub(crate) fn run_if_service() {
         .agent
         .get_or_init(|| agent)
         .pool("orders-db")
-        .expect("its own");
+        .expect("the agent serves this database");
     service::serve(&runtime, |xid: Xid, number| {
         let customer = number % CUSTOMERS;
         let context = (!is_plain(customer)).then(|| TransactionContext::new(xid));

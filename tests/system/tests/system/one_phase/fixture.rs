@@ -5,27 +5,27 @@ use sqlx::Row as _;
 
 use crate::one_phase::{mariadb_server, postgres_server};
 
-/// A pool on a database.
+/// The operations that these tests need from a pool, for each kind of database.
 pub(crate) trait TestDatabase: Clone + Send + Sync + 'static {
-    /// An empty database; its URL.
+    /// Creates an empty database and returns its URL.
     fn database() -> impl Future<Output = String> + Send;
-    /// Has the agent serve it.
+    /// Adds the database at `url` to an agent.
     fn serve(agent: RmAgentBuilder, resource: &str, url: &str) -> RmAgentBuilder;
-    /// The pool that the agent has for it.
+    /// Returns the agent's pool for this resource.
     fn of(agent: &RmAgent, resource: &str) -> Result<Self, accede_rm_agent::Error>;
-    /// Inserts a number into a table, as a branch of XA; its session.
+    /// Inserts a number into a table in an XA branch. Returns the id of the database session.
     fn insert(
         &self,
         table: &'static str,
         number: i64,
     ) -> impl Future<Output = Result<i64, sqlx::Error>> + Send;
-    /// The integers of a query's first column, if the database answers.
+    /// Returns the integers in a query's first column, or `None` if the query fails.
     fn numbers(&self, sql: &'static str) -> impl Future<Output = Option<Vec<i64>>> + Send;
-    /// How many prepared transactions it has.
+    /// The number of prepared transactions in the database.
     fn prepared(&self) -> impl Future<Output = Option<i64>> + Send;
-    /// Runs a text outside of any transaction.
+    /// Runs SQL outside any transaction.
     fn execute(&self, sql: String) -> impl Future<Output = Result<(), sqlx::Error>> + Send;
-    /// Ends a session, as an operator would.
+    /// Terminates a database session, as an operator would.
     fn terminate(&self, session: i64) -> impl Future<Output = Result<(), sqlx::Error>> + Send;
     fn close(&self) -> impl Future<Output = ()> + Send;
 }
@@ -99,7 +99,8 @@ impl TestDatabase for mariadb::AtPool {
         "INSERT INTO {} VALUES (?)"
     );
 
-    /// The server lists those of all its databases; their names say which.
+    /// The server lists the prepared transactions of all its databases, so filter them by the
+    /// database id in their names.
     async fn prepared(&self) -> Option<i64> {
         let id = "SELECT CAST(REPLACE(database_id, '-', '') AS CHAR) FROM accede_meta";
         let id: String = sqlx::query_scalar(id).fetch_one(self.plain()).await.ok()?;

@@ -1,4 +1,4 @@
-//! Services cannot use up the daemon's file descriptors, by hanging or by their number.
+//! Checks that hung or numerous services cannot exhaust the daemon's file descriptors.
 
 use std::{
     sync::{
@@ -56,7 +56,7 @@ async fn serve(routes: Router) -> Result<String> {
     Ok(url)
 }
 
-/// The URL of a service that takes so long for a call, and the number of its calls.
+/// Starts a service that takes `work` for each call. Returns its URL and its call counter.
 async fn healthy(work: Duration) -> Result<(String, Arc<AtomicUsize>)> {
     let calls = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&calls);
@@ -151,7 +151,7 @@ async fn saga(daemon: &Daemon, url: &str, attempt_timeout_ms: u32) -> Result<u64
         steps: vec![step],
         commit_when_done: true,
     };
-    // The call returns only when the saga has ended, which goes on without it.
+    // The call returns only when the saga has ended, so abandon it once the saga has started.
     tokio::select! {
         ended = client.start_saga(start) => ended.map(drop)?,
         started = until(daemon, xid, |detail| !detail.branches.is_empty()) => started?,
@@ -198,7 +198,7 @@ async fn hung_services_stop_neither_the_log_nor_healthy_services() -> Result<()>
             timeout(SOON, saga(&daemon, hung, 600_000)).await??;
         }
     }
-    // Enough for two more segments.
+    // Publish enough data to fill two more log segments.
     subscribe(&daemon, "healthy", &url, 0).await?;
     for _ in 0..6 {
         publish(&daemon, "healthy", 50, 60_000).await?;
@@ -240,7 +240,7 @@ async fn waiting_for_a_connection_uses_up_no_attempt() -> Result<()> {
     let gated = serve(Router::new().fallback(gated)).await?;
     let daemon = daemon(&home, 128, &[slow.clone(), gated.clone()]).await?;
 
-    // Three at a time take longer than the timeout of one.
+    // At three calls at a time, the whole queue takes longer than the timeout of one call.
     subscribe(&daemon, "slow", &slow, 3_000).await?;
     publish(&daemon, "slow", 120, 1).await?;
 

@@ -79,7 +79,7 @@ impl Accounts {
     }
 }
 
-/// The same by a trait.
+/// Defines actions by implementing the traits.
 struct Mail;
 
 impl TccAction for Mail {
@@ -177,7 +177,7 @@ impl SagaStep for Mail {
 
 type Settle = Handler<Accounts, FencedTransaction, Payment, (), HandlerError>;
 
-/// The same by tables of functions.
+/// Defines actions with function tables.
 fn tables(accounts: &Arc<Accounts>) -> (Tcc<Payment, PaymentError, i64>, SagaAction) {
     let settle: Settle = |service, tx, pay| Box::pin(service.settle(tx, pay));
     let tcc = Tcc::of_service(

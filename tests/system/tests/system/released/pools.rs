@@ -13,7 +13,7 @@ use sqlx::{Database, Executor, Pool};
 
 type Done<T = ()> = Result<T, sqlx::Error>;
 
-/// What PostgreSQL and MariaDB have.
+/// Generates the same uses of the API for PostgreSQL and MariaDB.
 macro_rules! database {
     ($name:ident, $accede:ident, $database:ident, $pool:ident) => {
         mod $name {
@@ -128,7 +128,7 @@ macro_rules! database {
                 done.map(drop)
             }
 
-            /// In a web server everything must be.
+            /// A web server needs all of these futures to be `Send`.
             fn is_send(at: AtPool, xid: Xid) {
                 tokio::spawn(async move {
                     xa(&at, xid).await.unwrap();
@@ -191,7 +191,7 @@ mod on_sqlite {
     }
 }
 
-/// A program's own code over any pool of sqlx.
+/// Application code that is generic over any sqlx pool.
 async fn with_any_database<DB: Database>(pool: Pool<DB>) -> Done
 where
     for<'c> &'c mut DB::Connection: Executor<'c, Database = DB>,
@@ -204,7 +204,7 @@ where
     sqlx::query::<DB>("SELECT 1").execute(&pool).await.map(drop)
 }
 
-/// A program's own trait for the pools of two databases.
+/// An application's trait, implemented for the pools of two databases.
 trait Named {
     fn name(&self) -> String;
 }

@@ -25,7 +25,7 @@ async fn save(bank: &Bank, euros: i64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns what it says.
+/// Runs the program and returns its lines of output.
 pub(crate) async fn run(
     coordinator: &str,
     giro: &str,
@@ -63,7 +63,7 @@ pub(crate) async fn run(
         });
     }
     for (name, pool) in [("giro", &bank.giro), ("savings", &bank.savings)] {
-        // Waits until nothing of this row can be taken back any more.
+        // Waits until no change to this row can be rolled back any more.
         let touch = "UPDATE account SET euros = euros WHERE owner = 'ann' RETURNING euros";
         let euros: i64 = global_lock(sqlx::query_scalar(touch).fetch_one(pool)).await?;
         said.push(format!("{name}: {euros}"));

@@ -37,10 +37,14 @@ impl Edge {
                                  headers: HeaderMap,
                                  body: Bytes| {
             if method == Method::POST {
-                adds.add().await.expect("it adds");
+                adds.add().await.expect("the update succeeds");
             }
             if status == 202 {
-                waits.acquire().await.expect("it is open").forget();
+                waits
+                    .acquire()
+                    .await
+                    .expect("the gate is never closed")
+                    .forget();
             }
             let xid = headers.get(XID).map(|xid| xid.as_bytes().to_vec());
             let kind = headers.get(CONTENT_TYPE).cloned();

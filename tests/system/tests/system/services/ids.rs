@@ -45,7 +45,7 @@ async fn ids_are_generated_while_the_coordinator_is_down() -> Result<()> {
     let ids = fixture.client.ids().await?;
     let xid = fixture.client.begin(Options::new("order")).await?.xid();
     fixture.daemon.kill()?;
-    // They have a worker id of their own.
+    // Ids use a different worker id than XIDs.
     let worker = |id: u64| id % (1 << 13);
     assert_ne!(worker(ids.next()?), worker(xid.as_u64()));
     Ok(())

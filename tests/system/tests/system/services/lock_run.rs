@@ -36,10 +36,14 @@ impl Job {
 
     fn signal(&self, signal: Signal) -> Result<()> {
         let pid = self.program.id().and_then(|id| Pid::from_raw(id as i32));
-        Ok(kill_process(pid.context("it runs")?, signal)?)
+        Ok(kill_process(
+            pid.context("the command is running")?,
+            signal,
+        )?)
     }
 
-    /// The pipe closes only when every process of the command is gone.
+    /// Waits for the exit code. The output pipe closes only when all of the command's processes are
+    /// gone.
     async fn exit_code(mut self) -> Result<Option<i32>> {
         timeout(SOON, self.output.read_to_end(&mut Vec::new())).await??;
         Ok(self.program.wait().await?.code())
@@ -58,7 +62,7 @@ async fn command_gets_its_arguments_and_a_token_and_its_exit_code_is_returned() 
         let said = String::from_utf8(output.stdout)?;
         tokens.push(
             said.strip_suffix("/a  b;$HOME\n")
-                .context("its words")?
+                .context("the arguments are passed unchanged")?
                 .parse::<u64>()?,
         );
     }

@@ -31,7 +31,8 @@ async fn lock_stays_exclusive_and_tokens_increase_across_a_crash() -> Result<()>
                 let lock = client.lock("counter").wait(SOON).await?;
                 ensure!(last_token.swap(lock.token(), SeqCst) < lock.token());
                 let read = count.load(SeqCst);
-                // A round trip between the read and the write.
+                // Put a round trip between the read and the write, so that overlapping holders
+                // would lose updates.
                 client.outcome(lock.xid()).await?;
                 count.store(read + 1, SeqCst);
                 lock.release().await?;
@@ -108,7 +109,7 @@ async fn request_canceled_at_any_moment_leaves_the_lock_free() -> Result<()> {
         }
     }
     let last = fixture.client.lock("job").await?;
-    // Any task may release it.
+    // Any task may release the lock.
     Ok(tokio::spawn(last.release()).await??)
 }
 

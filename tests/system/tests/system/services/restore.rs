@@ -1,4 +1,4 @@
-//! Tests that a restore or a recovery issues no XID, id or fencing token again.
+//! Checks that no XID, id or fencing token is reissued after a restore or a recovery.
 
 use std::{collections::BTreeMap, fs};
 
@@ -19,7 +19,7 @@ use tokio::net::TcpListener;
 
 use super::{Fixture, SOON};
 
-/// The highest id of each worker and the highest token, over all lives of the coordinator.
+/// The highest id of each worker and the highest token, across all restarts of the coordinator.
 #[derive(Default)]
 struct Issued {
     ids: BTreeMap<u16, u64>,
@@ -27,7 +27,8 @@ struct Issued {
 }
 
 impl Issued {
-    /// Growth is a stricter check than uniqueness: overlapping ranges collide only by chance.
+    /// Checks that a worker's ids increase. That is stricter than uniqueness, because overlapping
+    /// ranges collide only by chance.
     fn id(&mut self, what: &str, id: u64) -> Result<()> {
         let worker = Xid::from_u64(id).context("an id")?.parts().worker;
         let before = self.ids.insert(worker, id).unwrap_or(0);
@@ -59,7 +60,8 @@ impl Issued {
         (0..50_000).try_for_each(|_| self.id("an id", ids.next()?))
     }
 
-    /// Seata's and DTM's transactions get their XIDs in the same way as the unary call's.
+    /// Checks the XIDs that the daemon generates. Seata and DTM transactions get theirs in the same
+    /// way as the unary call.
     async fn by_daemon(&mut self, daemon: &Daemon) -> Result<()> {
         let begin = BeginRequest {
             name: "unary".to_owned(),
@@ -99,7 +101,7 @@ impl Issued {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_issued_twice_after_restores_and_a_recovery() -> Result<()> {
-    // It is never called, because no half message falls due.
+    // The subscriber is never called, because no half message falls due.
     let subscriber = TcpListener::bind("127.0.0.1:0").await?;
     let url = format!("http://{}/", subscriber.local_addr()?);
     let (folder, port) = (tempfile::tempdir()?, free_port());

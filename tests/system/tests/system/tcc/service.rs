@@ -1,5 +1,5 @@
-//! The test service: one TCC action on PostgreSQL, which crashes at a chosen point in a chosen
-//! order.
+//! The test service: one TCC action on PostgreSQL, which crashes at a chosen point while it
+//! processes a chosen order.
 
 use std::{
     sync::{
@@ -25,23 +25,23 @@ use tokio::{
     },
 };
 
-/// The operator's name for the database.
+/// The resource name of the database.
 const RESOURCE: &str = "shop-db";
-/// How long what was begun takes at most to be committed.
+/// The timeout for a handler's local transaction to commit.
 const SOON: Duration = Duration::from_secs(60);
 
-/// Where the service dies.
+/// The point at which the service crashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Point {
     /// The try has done its work and is not committed.
     InTry,
-    /// The try is committed, and the coordinator does not hear of it.
+    /// The try is committed, but its report does not reach the coordinator.
     AfterTry,
-    /// The order to confirm has come.
+    /// The order to confirm has arrived.
     BeforeConfirm,
     /// The confirm has done its work and is not committed.
     InConfirm,
-    /// The confirm is committed, and the coordinator does not hear of it.
+    /// The confirm is committed, but its report does not reach the coordinator.
     AfterConfirm,
     BeforeCancel,
     InCancel,
@@ -61,19 +61,19 @@ impl Point {
     ];
 }
 
-/// How the service lives.
+/// How a service process behaves, and when it crashes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Life {
-    /// Until it is killed.
+    /// Runs until it is killed.
     Steady,
-    /// The same, and what is finished is swept away at once.
+    /// Like `Steady`, but sweeps the fences of finished branches immediately.
     Sweeping,
-    /// Until this point of the order of this number.
+    /// Crashes at this point of the order with this number.
     Until(Point, i64),
 }
 
 impl Life {
-    /// As a word of the service's start.
+    /// Encodes this value as an argument of the service process.
     pub(crate) fn word(self) -> String {
         match self {
             Self::Steady => "steady".to_owned(),
@@ -108,15 +108,15 @@ impl Life {
     }
 }
 
-/// What the service says to its coordinator goes through here, until it is shut: what comes after
-/// that is never heard.
+/// A TCP relay for the service's traffic to the coordinator. Once it is shut, nothing more reaches
+/// the coordinator.
 #[derive(Default)]
 struct Gate {
     is_shut: AtomicBool,
 }
 
 impl Gate {
-    /// The URL at which the coordinator is reached through the gate.
+    /// Starts the relay in front of the coordinator, and returns the relay's URL.
     async fn before(self: &Arc<Self>, coordinator: &str) -> anyhow::Result<String> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let url = format!("http://{}", listener.local_addr()?);
@@ -124,7 +124,7 @@ impl Gate {
         let gate = Arc::clone(self);
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
-                // It is down: the client notices, and comes again.
+                // If the coordinator is down, drop the connection. The client will reconnect.
                 let Ok(server) = TcpStream::connect(&address).await else {
                     continue;
                 };
@@ -160,7 +160,7 @@ async fn pass(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, gate: Option<Arc<
 struct Accounts {
     life: Life,
     gate: Arc<Gate>,
-    /// Sees what is committed.
+    /// A separate pool, which sees only committed data.
     pool: PgPool,
 }
 
@@ -208,7 +208,8 @@ impl Accounts {
         }
     }
 
-    /// Dies when it can be seen that so many are frozen. The coordinator hears nothing from now on.
+    /// At the crash point, cuts the service off from the coordinator, and crashes once the
+    /// account's committed frozen amount equals `frozen`.
     fn die_after(&self, point: Point, id: i64, frozen: i64) {
         if !self.is_at(point, id) {
             return;
@@ -216,7 +217,7 @@ impl Accounts {
         self.gate.shut();
         let pool = self.pool.clone();
         tokio::spawn(async move {
-            let committed = eventually("it is committed", SOON, async || {
+            let committed = eventually("the handler's work is committed", SOON, async || {
                 let select = sqlx::query_scalar("SELECT frozen FROM accounts WHERE id = $1");
                 let seen: i64 = select.bind(id).fetch_one(&pool).await.ok()?;
                 (seen == frozen).then_some(())
@@ -227,10 +228,10 @@ impl Accounts {
     }
 }
 
-/// Waits while whoever runs the service holds this number.
+/// Blocks while the test holds the advisory lock with this number.
 const HELD_UP: &str = "SELECT pg_advisory_xact_lock_shared($1)";
 
-/// Serves until the standard input ends, if this process was started for that.
+/// If this process was started as a service, serves until standard input closes.
 pub(crate) fn run_if_service() {
     let Some(words) = service::arguments() else {
         return;
