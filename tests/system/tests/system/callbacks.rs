@@ -189,8 +189,7 @@ impl Fixture {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn callbacks_receive_their_input_earlier_results_and_an_idempotency_key() -> anyhow::Result<()>
-{
+async fn callbacks_get_their_input_earlier_results_and_idempotency_key() -> anyhow::Result<()> {
     let s = start_fixture().await?;
     let saga = Saga::builder("trip")
         .timeout(SOON)

@@ -118,8 +118,7 @@ async fn conflicting_resource_name_fails_the_agents_start() -> anyhow::Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn agent_started_before_the_coordinator_learns_of_a_name_conflict_later() -> anyhow::Result<()>
-{
+async fn agent_started_before_the_coordinator_reports_a_name_conflict() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let (data, port) = (folder.path().join("data"), free_port());
     let daemon = Daemon::start(&data, port).await?;

@@ -13,7 +13,7 @@ use accede_tests::{
     eventually, order,
 };
 use accede_tm_client::{CommitError, Options, RollBackCause, TransactionClient};
-use fixture::TestDatabase;
+use fixture::TestPool;
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 
@@ -33,7 +33,7 @@ struct Shop<G> {
     transactions: TransactionClient,
 }
 
-impl<G: TestDatabase> Shop<G> {
+impl<G: TestPool> Shop<G> {
     /// Places an order with one branch if its number is odd, and two otherwise. Every fifth order
     /// is rolled back. Returns whether the order committed.
     async fn order(&self, number: i64) -> anyhow::Result<bool> {
@@ -71,7 +71,7 @@ struct Fixture<G> {
     _folder: TempDir,
 }
 
-async fn start_fixture<G: TestDatabase>() -> anyhow::Result<Fixture<G>> {
+async fn start_fixture<G: TestPool>() -> anyhow::Result<Fixture<G>> {
     let folder = tempfile::tempdir()?;
     let (data, port) = (folder.path().join("data"), free_port());
     let daemon = Daemon::start(&data, port).await?;
@@ -102,7 +102,7 @@ async fn start_fixture<G: TestDatabase>() -> anyhow::Result<Fixture<G>> {
     })
 }
 
-async fn end<G: TestDatabase>(shop: Shop<G>, agent: RmAgent) {
+async fn end<G: TestPool>(shop: Shop<G>, agent: RmAgent) {
     shop.transactions.shutdown().await;
     agent.shutdown().await;
     for pool in [&shop.stock, &shop.money] {
@@ -110,7 +110,7 @@ async fn end<G: TestDatabase>(shop: Shop<G>, agent: RmAgent) {
     }
 }
 
-async fn a_single_branch_is_never_prepared_and_two_are<G: TestDatabase>() -> anyhow::Result<()> {
+async fn a_single_branch_is_never_prepared_and_two_are<G: TestPool>() -> anyhow::Result<()> {
     let s = start_fixture::<G>().await?;
     let order = s.shop.transactions.begin(Options::new("one")).await?;
     order.scope(s.shop.stock.insert("parcels", 1)).await?;
@@ -144,8 +144,7 @@ async fn a_single_branch_is_never_prepared_and_two_are<G: TestDatabase>() -> any
     Ok(())
 }
 
-async fn a_session_that_is_lost_before_the_commit_rolls_back<G: TestDatabase>() -> anyhow::Result<()>
-{
+async fn a_session_that_is_lost_before_the_commit_rolls_back<G: TestPool>() -> anyhow::Result<()> {
     let s = start_fixture::<G>().await?;
     for number in [1, 2] {
         let order = s.shop.transactions.begin(Options::new("lost")).await?;
@@ -186,7 +185,7 @@ async fn a_session_that_is_lost_before_the_commit_rolls_back<G: TestDatabase>() 
     Ok(())
 }
 
-async fn a_killed_coordinator_changes_no_outcome<G: TestDatabase>() -> anyhow::Result<()> {
+async fn a_killed_coordinator_changes_no_outcome<G: TestPool>() -> anyhow::Result<()> {
     let s = start_fixture::<G>().await?;
     let mut orders = JoinSet::new();
     for number in 1..=ORDERS {

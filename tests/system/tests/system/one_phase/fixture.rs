@@ -6,7 +6,7 @@ use sqlx::Row as _;
 use crate::one_phase::{mariadb_server, postgres_server};
 
 /// The operations that these tests need from a pool, for each kind of database.
-pub(crate) trait TestDatabase: Clone + Send + Sync + 'static {
+pub(crate) trait TestPool: Clone + Send + Sync + 'static {
     /// Creates an empty database and returns its URL.
     fn database() -> impl Future<Output = String> + Send;
     /// Adds the database at `url` to an agent.
@@ -70,7 +70,7 @@ macro_rules! common_methods {
     };
 }
 
-impl TestDatabase for AtPool {
+impl TestPool for AtPool {
     common_methods!(
         postgres,
         pool,
@@ -90,7 +90,7 @@ impl TestDatabase for AtPool {
     }
 }
 
-impl TestDatabase for mariadb::AtPool {
+impl TestPool for mariadb::AtPool {
     common_methods!(
         mariadb,
         mariadb_pool,
