@@ -28,7 +28,7 @@ demo() {
     if [ -z "${ORDER_DATABASE_URL:-}" ] && [[ ! " $* " =~ \ (--help|-h|--stop|--order-database-url)[\ =] ]]; then
         needed=${database:-postgres}
     fi
-    # Unless the user has chosen, any database will do.
+    # If the user chose no database, mode or clients, fall back to SQLite when PostgreSQL cannot be installed.
     if [ -z "$database$mode$(option clients "$@")" ] && ! is_polyglot "$@" && need && ! need "$needed"; then
         say 'Falling back to SQLite, which needs no database server.'
         needed=''
@@ -47,7 +47,7 @@ demo() {
 }
 
 # Runs the demo, and checks that its JSON says that all scenarios ran and passed. Lints the polyglot
-# shop too, which needs what its build installs.
+# shop too, because its linters are installed by its build.
 demo_passes() {
     local database mode scenarios result
     database=$(option database "$@") mode=$(option mode "$@")

@@ -16,7 +16,7 @@ need_fuzzer() {
     return 1
 }
 
-# One target for some seconds, or one input of it.
+# Fuzzes one target for a number of seconds, or replays one input.
 fuzz_one() {
     local name=$1 found=$target/fuzz/corpus/$1
     shift

@@ -10,12 +10,12 @@ as_root() {
 
 has() { PATH=$PATH:/usr/sbin command -v "$1" >/dev/null; }
 
-# Prints the Debian packages that this system lacks for a need.
+# Prints the Debian packages that this system lacks for one named dependency.
 missing_packages() {
     case $1 in
         cc) has cc || echo gcc libc6-dev ;;
         postgres) has initdb || compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || echo postgresql ;;
-        # The server's programs, without a service that starts by itself.
+        # Only the server's binaries, so that no system service is started.
         mariadb)
             { has mariadbd && has mariadb-install-db && has my_print_defaults; } ||
                 echo mariadb-server-core mariadb-client-core

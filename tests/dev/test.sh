@@ -14,10 +14,10 @@ everything=("${core[@]}" --workspace --features 'accede-brokers/all,accede-broke
 # share their dependencies with the tests.
 test_features=(--test session)
 
-# The build sees the agent without sqlx's macros, and the lints see it with them.
+# Build the agent without sqlx's macros and lint it with them, so that both variants are compiled.
 linted=("${everything[@]}" --features accede-rm-agent/check-with-sqlx-macros)
 
-# By DIR:TARGET.
+# The built test executables, and those that an area runs, keyed by DIR:TARGET.
 declare -A executables=() planned=()
 # Cargo's flags for the integration tests and programs that are needed, and for the unit tests.
 targets=() unit_targets=()
@@ -79,7 +79,7 @@ start_databases() {
     export "${variables[@]?}"
 }
 
-# Waits until their files are removed. CI kills whatever is still running when this script ends.
+# Stops the servers and waits until their files are removed. CI kills whatever is still running when this script ends.
 stop_databases() {
     local pid=${databases_PID:-} input=${databases[1]:-}
     [ -n "$pid" ] || return 0
@@ -90,7 +90,7 @@ stop_databases() {
 run_suite() {
     cd "${1%:*}" || return
     if [ "${ACCEDE_TEST_SERVER:-}" = mysql ]; then unset ACCEDE_TEST_MARIADB_URL; fi
-    # The guide compiles for minutes, beside tests that have timeouts.
+    # The guide compiles for minutes, so lower its priority: concurrent tests have timeouts.
     if [ "$area" = guide ]; then renice -n 5 -p "$BASHPID" >/dev/null; fi
     CARGO_MANIFEST_DIR=$PWD "${executables[$1]}" "${@:2}"
 }
@@ -158,14 +158,14 @@ long_steps() {
     step_alone 'package in a clean Debian' coordinator/packaging/check
 }
 
-# Many seeds with optimizations, then the bugs that are planted in the log.
+# Runs the Raft simulator on many seeds, then checks that it detects the log's deliberate bugs.
 simulated_clusters() {
     local run=(cargo test --profile sim --locked -p accede-raft-sim --features planted-bugs)
     ACCEDE_TEST_RAFT_SEEDS=0..1000 "${run[@]}"
     "${run[@]}" -- --ignored
 }
 
-# A daemon of a released commit gets load, is upgraded, and grows to a cluster.
+# Builds the daemon of a released commit, puts load on it, upgrades it and grows it to a cluster.
 upgrade_from() {
     local old=$target/released/$1
     mkdir -p "$old"
@@ -174,7 +174,7 @@ upgrade_from() {
     ACCEDE_TEST_OLD_DAEMON=$old/target/debug/accede run_suite tests/system:cluster one_node_is_upgraded
 }
 
-# The tests of traces again, with the OpenTelemetry Collector as their receiver.
+# Reruns the tracing tests against a real OpenTelemetry Collector.
 traces_in_collector() {
     go build -C tests/system/collector -o "$target/collector" .
     ACCEDE_TEST_COLLECTOR=$target/collector run_suite tests/system:browser traces::
@@ -192,18 +192,18 @@ look_harder() {
     export ACCEDE_TEST_CASES=${ACCEDE_TEST_CASES:-20000}
     export ACCEDE_TEST_FINISHED=${ACCEDE_TEST_FINISHED:-1000000}
     export ACCEDE_TEST_OPEN=${ACCEDE_TEST_OPEN:-1000000}
-    # Statements of the proof that what AT accepts is undone.
+    # The number of generated statements in the test that AT undoes whatever it accepts.
     export ACCEDE_TEST_STATEMENTS=${ACCEDE_TEST_STATEMENTS:-10000}
     # Pairs of transactions on generated constraints, on each database.
     export ACCEDE_TEST_PAIRS=${ACCEDE_TEST_PAIRS:-5000}
-    # Transactions of each client of the bank, among rollbacks and cancels.
+    # Transactions per client in the bank test, which mixes in rollbacks and cancellations.
     export ACCEDE_TEST_BANK=${ACCEDE_TEST_BANK:-2000}
     # The guide's `cargo install`, which takes a release build.
     export ACCEDE_TEST_INSTALL=${ACCEDE_TEST_INSTALL:-1}
     export ACCEDE_TEST_SEATA=${ACCEDE_TEST_SEATA:-1.4.2,1.5.2,1.6.1,1.8.0,2.5.0-starter,2.6.0}
 }
 
-# What the proof of AT ran goes to stderr. With --long --json, a line for each database follows the result.
+# Prints the report of AT's generated-statement test to stderr. With --long --json, a line for each database follows the result.
 show_proof() {
     compgen -G "$logs/proof/*.txt" >/dev/null || return 0
     if $long; then cat "$logs"/proof/*.txt >&2; fi
