@@ -13,15 +13,17 @@ use super::{receiver::Receiver, *};
 async fn execute(url: &str, sql: &str) -> Result<()> {
     let sql = raw_sql(AssertSqlSafe(sql.to_owned()));
     match url.split(':').next() {
-        Some("postgres") => drop(sql.execute(&mut PgConnection::connect(url).await?).await?),
-        Some("mysql") => drop(
-            sql.execute(&mut MySqlConnection::connect(url).await?)
-                .await?,
-        ),
-        _ => drop(
-            sql.execute(&mut SqliteConnection::connect(url).await?)
-                .await?,
-        ),
+        Some("postgres") => _ = sql.execute(&mut PgConnection::connect(url).await?).await?,
+        Some("mysql") => {
+            _ = sql
+                .execute(&mut MySqlConnection::connect(url).await?)
+                .await?
+        }
+        _ => {
+            _ = sql
+                .execute(&mut SqliteConnection::connect(url).await?)
+                .await?
+        }
     }
     Ok(())
 }
