@@ -5,7 +5,8 @@ use std::{collections::BTreeSet, ops::ControlFlow};
 
 use bytes::Bytes;
 use sqlparser::ast::{
-    AssignmentTarget, BinaryOperator, Expr, Ident, SelectItem, Update, visit_expressions,
+    AssignmentTarget, BinaryOperator, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident,
+    SelectItem, TableFactor, Update, visit_expressions,
 };
 
 use super::{
@@ -156,6 +157,10 @@ impl DeltaReader {
                 _ => return None,
             }
         }
+        // Returning the table's name, as in `to_jsonb(stock)`, returns the whole row.
+        if seen.contains(&self.row_name(update)?) {
+            return None;
+        }
         let mut equal = Vec::new();
         if let Some(condition) = &update.selection {
             self.collect_reads(condition, &changed, &mut seen, &mut equal);
@@ -164,7 +169,10 @@ impl DeltaReader {
             && update.table.joins.is_empty()
             && update.order_by.is_empty()
             && update.limit.is_none();
-        if !plain || changed.iter().any(|(column, _)| seen.contains(column)) {
+        if !plain
+            || seen.contains(WILDCARD)
+            || changed.iter().any(|(column, _)| seen.contains(column))
+        {
             return None;
         }
         Some(Deltas {
@@ -209,6 +217,14 @@ impl DeltaReader {
         }
     }
 
+    fn row_name(&self, update: &Update) -> Option<String> {
+        let TableFactor::Table { name, alias, .. } = &update.table.relation else {
+            return None;
+        };
+        let alias = alias.as_ref().map(|alias| &alias.name);
+        alias.or(name.0.last()?.as_ident()).map(self.identifier)
+    }
+
     fn column_of(&self, expr: &Expr) -> Option<String> {
         match expr {
             Expr::Identifier(name) => Some((self.identifier)(name)),
@@ -221,13 +237,31 @@ impl DeltaReader {
         let mut columns = BTreeSet::new();
         let _ = visit_expressions(expr, |expr| {
             columns.extend(self.column_of(expr));
-            // A wildcard may hide columns, so it counts as a column with an impossible name.
-            if matches!(expr, Expr::Wildcard(_) | Expr::QualifiedWildcard(..)) {
-                columns.insert(String::new());
+            if has_wildcard(expr) {
+                columns.insert(WILDCARD.to_owned());
             }
             ControlFlow::<()>::Continue(())
         });
         columns
+    }
+}
+
+/// Stands for any column among those that are read. No column has an empty name.
+const WILDCARD: &str = "";
+
+fn has_wildcard(expr: &Expr) -> bool {
+    let is_row = |argument: &FunctionArg| {
+        matches!(
+            argument,
+            FunctionArg::Unnamed(FunctionArgExpr::QualifiedWildcard(_))
+        )
+    };
+    match expr {
+        Expr::Wildcard(_) | Expr::QualifiedWildcard(..) => true,
+        Expr::Function(function) => {
+            matches!(&function.args, FunctionArguments::List(list) if list.args.iter().any(is_row))
+        }
+        _ => false,
     }
 }
 
@@ -361,6 +395,10 @@ mod tests {
             "UPDATE stock SET count = count - 1 RETURNING count",
             "UPDATE stock SET count = count - 1 RETURNING *",
             "UPDATE stock SET count = count - 1 RETURNING stock.*",
+            "UPDATE stock SET count = count - 1 RETURNING to_jsonb(stock.*)",
+            "UPDATE shop.stock SET count = count - 1 RETURNING to_jsonb(stock)",
+            "UPDATE stock AS s SET count = count - 1 RETURNING s::text",
+            "UPDATE stock SET count = count - 1 WHERE is_plenty(stock.*)",
             "UPDATE stock SET count = count - 1 WHERE count = 7",
             "UPDATE stock SET count = count - 1 WHERE count >= 2",
             "UPDATE stock SET count = count + 1 WHERE count >= 1",
