@@ -346,7 +346,12 @@ impl World {
     /// Whether the run is over. If so, the invariants run their final checks.
     fn is_over(&mut self) -> bool {
         if !self.env.calm || self.env.now < self.next_poll {
-            return self.events > MAX_EVENTS;
+            let is_livelocked = self.events > MAX_EVENTS;
+            if is_livelocked {
+                self.env
+                    .observe(&Observation::Unfinished("the run has too many events"));
+            }
+            return is_livelocked;
         }
         self.next_poll = self.env.now + POLL_MS;
         let calm_for = self.env.now - self.env.plan.calm_at;
