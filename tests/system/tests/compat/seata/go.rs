@@ -3,7 +3,7 @@
 use std::{io::ErrorKind, time::Duration};
 
 use accede_server::limits::SEATA_GO_END_WAIT;
-use accede_tests::seata::{ASK, frame, long, text, who, who_of};
+use accede_tests::seata::{ASK, Frame, frame, long, text, who, who_of};
 use anyhow::{Result, ensure};
 use tokio::{
     io::AsyncReadExt as _,
@@ -93,6 +93,50 @@ async fn registered(
     go.read(102).await?;
     go.ask(103, &[&who, &long(resource)]).await?;
     Ok(go)
+}
+
+#[tokio::test]
+async fn gap_in_the_heartbeats_counts_as_a_delay_of_the_next_begin() -> Result<()> {
+    let fixture = Fixture::new().await?;
+    let mut go = Client::go(&fixture, DSN).await?;
+    go.send(&PING).await?;
+    // No heartbeat arrives until this transaction has timed out.
+    let begin = |ms: i32| [ms.to_be_bytes().to_vec(), text("order")].concat();
+    let clock = go.ask(1, &[&begin(4_000)]).await?.xid();
+    fixture.until(&clock, "has rolled back").await?;
+    go.send(&PING).await?;
+    let xid = go.ask(1, &[&begin(5_000)]).await?.xid();
+    gets_no_response(&mut go, &fixture, 9, &xid).await?;
+    fixture.until_logged("close to its timeout", 1).await
+}
+
+#[tokio::test]
+async fn unregistered_connection_is_closed_while_orders_lack_an_agent() -> Result<()> {
+    let mut fixture = Fixture::new().await?;
+    let mut go = Client::go(&fixture, DSN).await?;
+    let xid = go.begin().await?;
+    go.register(&xid, AT, "stock:1").await?;
+    fixture.crash().await?;
+    // The RegisterTM of this connection was lost.
+    let mut go = Client::connect(&fixture, DSN).await?;
+    go.send(&PING).await?;
+    fixture.accede(&format!("tx rollback {xid}")).await;
+    fixture.until_logged("reconnect and register", 1).await?;
+    ensure!(go.stream.read_to_end(&mut Vec::new()).await.is_err());
+
+    let mut go = Client::connect(&fixture, DSN).await?;
+    go.send(&register_tm()).await?;
+    let (first, second) = (
+        Frame::read(&mut go.stream).await?,
+        Frame::read(&mut go.stream).await?,
+    );
+    let order = if first.code == ROLL_BACK {
+        first
+    } else {
+        second
+    };
+    go.send(&order.answer(ROLLED_BACK)).await?;
+    fixture.until(&xid, "has rolled back").await
 }
 
 #[tokio::test]
