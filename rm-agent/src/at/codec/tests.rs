@@ -188,7 +188,7 @@ fn refuses_other_versions_and_damage() {
         );
     }
     let mut newer = bytes.clone();
-    newer[0] = 4;
+    newer[0] = u8::MAX;
     let error = UndoRecord::decode(&newer).expect_err("unknown version");
     assert!(error.to_string().contains("newer version"));
     let mut longer = bytes;
