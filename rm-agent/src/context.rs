@@ -48,7 +48,7 @@ impl Kind {
     }
 
     /// The lock timeout for a transaction of this kind, which is at most the pool's.
-    pub(crate) fn patience(self, of_pool: Duration) -> Duration {
+    pub(crate) fn lock_wait_limit(self, of_pool: Duration) -> Duration {
         let limit = match self {
             Self::Plain | Self::ReadOnly => None,
             Self::Checked(limit) => limit,

@@ -197,11 +197,11 @@ pub const XA_CLAIM_WAIT: Duration = Duration::from_secs(5);
 pub const XA_ONE_PHASE_WITHIN: Duration = Duration::from_secs(60);
 
 /// How many times an order for an XA branch looks for the prepared transaction and, if there is
-/// none, tries to bar the branch from being prepared later. Several attempts are needed if an agent
+/// none, tries to prevent a later prepare of the branch. Several attempts are needed if an agent
 /// is preparing the branch concurrently.
 pub const XA_BAR_ATTEMPTS: u32 = 10;
 
-/// How long each attempt to bar an XA branch waits for an agent that is preparing the branch.
+/// How long each attempt to fence off an XA branch waits for an agent that is preparing the branch.
 pub const XA_BAR_LOCK_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Delay before the commit or rollback of an XA branch on MariaDB checks again for a prepared

@@ -205,7 +205,10 @@ impl Participant {
     /// The failure that its agent would log.
     pub async fn hear_nothing(&self, xid: Xid, branch: u32, payload: &[u8]) -> Result<(), Trouble> {
         let key = BranchKey { xid, branch };
-        let done = self.0.act_alone(key, Knows::Silence, payload).await;
+        let done = self
+            .0
+            .resolve_without_order(key, Knows::Silence, payload)
+            .await;
         done.map(drop).map_err(to_kit_error)
     }
 }

@@ -40,7 +40,7 @@ test("Prisma keeps XIDs apart", async (t) => {
     (email) => extended.$transaction([add(extended, email)]),
     (email) => prisma.$transaction((local) => local.$transaction((inner) => add(inner, email))),
     async (email) => {
-      // A read that opens the tick's batch must not lend its XID to the writes of others.
+      // A read that opens the tick's batch must not pass its XID to the writes of others.
       const read = prisma.customer.findUnique({ where: { id: 2 } }).then();
       await prisma.$transaction([add(prisma, email)]).finally(() => read);
     },

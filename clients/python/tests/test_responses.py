@@ -226,11 +226,11 @@ def doom():
     accede.roll_back_only("asked")
 
 
-@pytest.mark.parametrize(("trouble", "reason"), [(fail, "RuntimeError"), (doom, "asked")])
-def test_trouble_in_a_short_stream_replaces_the_response(serve, client, trouble, reason):
+@pytest.mark.parametrize(("fault", "reason"), [(fail, "RuntimeError"), (doom, "asked")])
+def test_fault_in_a_short_stream_replaces_the_response(serve, client, fault, reason):
     def body():
         yield b"first"
-        trouble()
+        fault()
 
     with called() as headers:
         response = client.post(serve(body, {"x-own": "1"}), headers=headers)
@@ -239,21 +239,21 @@ def test_trouble_in_a_short_stream_replaces_the_response(serve, client, trouble,
     assert "secret" not in response.text
 
 
-@pytest.mark.parametrize("trouble", [None, fail, doom])
+@pytest.mark.parametrize("fault", [None, fail, doom])
 @pytest.mark.parametrize(
     ("size", "own_headers"),
     [(1, {"content-type": "text/event-stream"}), (MIB + 1, {"content-length": str(MIB + 2)})],
     ids=["events", "long"],
 )
-def test_a_released_stream_is_cut_short_by_trouble(serve, client, size, own_headers, trouble):
+def test_a_released_stream_is_cut_short_by_a_fault(serve, client, size, own_headers, fault):
     arrived = threading.Event()
 
     def body():
         yield bytes(size)
         assert arrived.wait(60)
         yield b"!"
-        if trouble:
-            trouble()
+        if fault:
+            fault()
 
     with (
         called() as headers,
@@ -261,7 +261,7 @@ def test_a_released_stream_is_cut_short_by_trouble(serve, client, size, own_head
     ):
         assert got.status_code == 200
         arrived.set()
-        if trouble:
+        if fault:
             with pytest.raises(httpx.TransportError):
                 got.read()
         else:
@@ -334,10 +334,10 @@ def test_an_abandoned_write_is_marked_and_logged_without_a_long_wait(
     assert any(headers["x-accede-xid"] in it and "still open" in it for it in caplog.messages)
 
 
-@pytest.mark.parametrize(("trouble", "mark"), [(doom, "1"), (int, None)])
-def test_an_error_response_is_kept_and_marked(serve, client, trouble, mark):
+@pytest.mark.parametrize(("fault", "mark"), [(doom, "1"), (int, None)])
+def test_an_error_response_is_kept_and_marked(serve, client, fault, mark):
     def body():
-        trouble()
+        fault()
         yield b"own"
 
     with called() as headers:

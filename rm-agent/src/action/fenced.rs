@@ -338,7 +338,7 @@ impl<F: Fences> Engine<F::Transaction> for Fenced<F> {
         self.0.promises(resource, older_than, limit).await
     }
 
-    async fn act_alone<A: Action<Transaction = F::Transaction>>(
+    async fn resolve_without_order<A: Action<Transaction = F::Transaction>>(
         &self,
         action: &A,
         branch: BranchKey,

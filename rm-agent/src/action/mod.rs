@@ -204,7 +204,7 @@ pub(crate) trait Engine<T>: Send + Sync + 'static {
     ) -> impl Future<Output = Result<Vec<Promise>, PhaseTwoError>> + Send;
 
     /// Advances a 3PC branch without an order, as far as the known state of its transaction allows.
-    fn act_alone<A: Action<Transaction = T>>(
+    fn resolve_without_order<A: Action<Transaction = T>>(
         &self,
         action: &A,
         branch: BranchKey,
@@ -366,7 +366,7 @@ impl<A: Action> Finish for Bound<A> {
         })
     }
 
-    fn act_alone<'a>(
+    fn resolve_without_order<'a>(
         &'a self,
         branch: BranchKey,
         knows: Knows,
@@ -374,7 +374,9 @@ impl<A: Action> Finish for Bound<A> {
     ) -> BoxFuture<'a, Result<May, PhaseTwoError>> {
         Box::pin(async move {
             let engine = self.engine()?;
-            engine.act_alone(&self.action, branch, knows, payload).await
+            engine
+                .resolve_without_order(&self.action, branch, knows, payload)
+                .await
         })
     }
 }

@@ -123,7 +123,7 @@ impl Engine<Unfenced> for UnfencedEngine {
         Ok(Vec::new())
     }
 
-    async fn act_alone<A: Action<Transaction = Unfenced>>(
+    async fn resolve_without_order<A: Action<Transaction = Unfenced>>(
         &self,
         _: &A,
         _: BranchKey,

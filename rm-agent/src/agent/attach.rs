@@ -248,7 +248,7 @@ impl Attachment {
     async fn until_name_is_free(&self, meta: &Meta, after: Duration) {
         let interval = self.session_starter.limits.database_backoff_longest;
         let mut pause = if after.is_zero() { interval } else { after };
-        let ask = RequestBody::AskName(v1::Resource {
+        let request_body = RequestBody::AskName(v1::Resource {
             name: self.resource.name.as_ref().to_owned(),
             database_id: self
                 .identity(meta)
@@ -262,7 +262,7 @@ impl Attachment {
             let session = self.session_starter.session.borrow().clone();
             let Some(session) = session else { continue };
             match session
-                .call(ask.clone(), Call::idempotent(NAME_QUERY_TIMEOUT))
+                .call(request_body.clone(), Call::idempotent(NAME_QUERY_TIMEOUT))
                 .await
             {
                 Ok(_) => return,

@@ -251,11 +251,11 @@ impl Orders {
             branch: key.branch,
         };
         let branches = branches.iter().map(on_wire).collect();
-        let ask = session.call(
+        let report = session.call(
             RequestBody::UndoMissing(UndoMissing { branches }),
             Call::once(REPORT_MISSING_UNDO),
         );
-        let Ok(EventBody::UndoMissing(lost)) = ask.await else {
+        let Ok(EventBody::UndoMissing(lost)) = report.await else {
             return;
         };
         for undo_missing::Branch { xid, branch } in lost.branches {

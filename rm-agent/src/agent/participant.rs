@@ -39,7 +39,7 @@ pub(crate) trait Finish: Send + Sync + 'static {
     }
 
     /// Advances a 3PC branch without an order, as far as the known state of its transaction allows.
-    fn act_alone<'a>(
+    fn resolve_without_order<'a>(
         &'a self,
         branch: BranchKey,
         knows: Knows,

@@ -191,12 +191,14 @@ impl BranchOperation {
             }
             Self::Finish(finish) => {
                 let work = finish.finish(branch, task.work.job, &task.work.payload);
-                handled_within(limit, work).await
+                run_handler_within(limit, work).await
             }
             // Messages are only committed, never rolled back.
             Self::Receive(receive, Job::Commit) => {
                 let work = receive.receive(Some(branch.xid), &task.work.payload);
-                handled_within(limit, work).await.map(|()| Ended::Finished)
+                run_handler_within(limit, work)
+                    .await
+                    .map(|()| Ended::Finished)
             }
             Self::Receive(..) => Ok(Ended::Finished),
             Self::Step(step, job) => {
@@ -206,7 +208,9 @@ impl BranchOperation {
                     Job::RollBack { was_done, policy } => {
                         let undo = (was_done, policy);
                         let work = step.compensate(branch, undo, input, &order);
-                        handled_within(limit, work).await.map(|()| Ended::Finished)
+                        run_handler_within(limit, work)
+                            .await
+                            .map(|()| Ended::Finished)
                     }
                     // Committing a saga step needs no work.
                     Job::Commit | Job::PreCommit | Job::Prepare | Job::CommitOnePhase => {
@@ -214,7 +218,7 @@ impl BranchOperation {
                     }
                     Job::Run => {
                         let limit = Duration::from_millis(order.attempt_timeout_ms.into());
-                        handled_within(limit, step.run(branch, input, &order)).await
+                        run_handler_within(limit, step.run(branch, input, &order)).await
                     }
                 }
             }
@@ -223,7 +227,7 @@ impl BranchOperation {
     }
 }
 
-pub(super) async fn handled_within<T>(
+pub(super) async fn run_handler_within<T>(
     limit: Duration,
     work: impl Future<Output = Result<T, PhaseTwoError>>,
 ) -> Result<T, PhaseTwoError> {

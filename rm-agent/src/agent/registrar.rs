@@ -111,7 +111,7 @@ impl SessionRegistrar {
         let (xid, resource) = (registration.xid, &registration.resource);
         may_join(xid, resource)?;
         let (answer, withdrawal) = self
-            .ask(
+            .send_request(
                 Some(xid),
                 resource,
                 registration.wait_limit,
@@ -155,7 +155,7 @@ impl SessionRegistrar {
 
     async fn check(&self, check: RowCheck, shared: bool) -> Result<(), Refused> {
         let (answer, withdrawal) = self
-            .ask(
+            .send_request(
                 check.xid,
                 &check.resource,
                 check.wait_limit,

@@ -133,7 +133,7 @@ impl Sweeper {
             HashMap::new()
         } else {
             let xids = found.old.iter().map(|one| one.xid).collect();
-            self.ask(session, xids).await?
+            self.query_states(session, xids).await?
         };
         self.prepared.conclude(&self.resource, &found, &states);
         Ok(())
@@ -157,7 +157,7 @@ impl Sweeper {
             return Ok(());
         }
         let xids = found.iter().map(|leftover| leftover.key.xid).collect();
-        let states = self.ask(session, xids).await?;
+        let states = self.query_states(session, xids).await?;
         let mut markers: Vec<BranchKey> = Vec::new();
         for leftover in found {
             let state = states.get(&leftover.key.xid).copied();
@@ -190,7 +190,7 @@ impl Sweeper {
     }
 
     /// Asks the coordinator which of the transactions have ended.
-    async fn ask(
+    async fn query_states(
         &self,
         session: &Session<BranchFrames>,
         xids: BTreeSet<Xid>,

@@ -111,7 +111,7 @@ impl TimeoutResolver {
         let states = if found.is_empty() {
             HashMap::new()
         } else {
-            self.ask(&found).await
+            self.query_states(&found).await
         };
         let mut waiting = 0_u64;
         let mut oldest = Duration::ZERO;
@@ -190,7 +190,7 @@ impl TimeoutResolver {
             TransactionState::Knows(knows) => (knows, None),
             TransactionState::Lost(why) => (Knows::Silence, Some(why)),
         };
-        // `act_alone` consults the table again under the row lock, because an order may arrive
+        // `resolve_without_order` consults the table again under the row lock, because an order may arrive
         // concurrently.
         match (may(phase, knows), lost) {
             (May::Ask | May::Choose | May::Rest, None) => return Resolution::Waiting,
@@ -199,7 +199,9 @@ impl TimeoutResolver {
             }
             (May::PreCommit | May::Commit | May::Abort | May::Never, _) => {}
         }
-        let work = self.finish.act_alone(promise.key, knows, &promise.payload);
+        let work = self
+            .finish
+            .resolve_without_order(promise.key, knows, &promise.payload);
         match within(self.limits.phase_two, work).await {
             Ok(May::PreCommit | May::Commit | May::Abort) => {
                 tracing::info!(
@@ -247,7 +249,7 @@ impl TimeoutResolver {
 
     /// Asks the coordinator for the state of the promises' transactions. Any error counts as no
     /// response.
-    async fn ask(&self, found: &[Promise]) -> HashMap<Xid, TransactionState> {
+    async fn query_states(&self, found: &[Promise]) -> HashMap<Xid, TransactionState> {
         let session = self.session.borrow().clone();
         let Some(session) = session else {
             return HashMap::new();

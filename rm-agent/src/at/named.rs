@@ -61,13 +61,13 @@ enum Source {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RowSelection {
     /// The rows that its condition searches for.
-    Sought,
+    Searched,
     /// The rows that it would write.
-    Made,
+    Written,
     /// The rows that it would write, and the existing rows that conflict with them.
-    Met,
+    WrittenAndConflicting,
     /// The rows that it would write and that conflict with no existing row.
-    Free,
+    NonConflicting,
 }
 
 /// Parses a statement after numbering its `?` parameters, and returns the tree and the number of
@@ -93,13 +93,13 @@ fn parse_counted(dialect: &dyn Dialect, sql: &str) -> Option<(Statement, usize)>
 /// Extracts the rows that a statement names. `width` is the number of columns of the table.
 fn named(statement: &Statement, which: RowSelection, width: usize) -> Option<Named> {
     match (statement, which) {
-        (Statement::Insert(insert), RowSelection::Sought) => sought(looked_up(insert)?),
+        (Statement::Insert(insert), RowSelection::Searched) => sought(looked_up(insert)?),
         (Statement::Insert(insert), _) => inserted(insert, width),
-        (Statement::Update(update), RowSelection::Sought) => sought(update.selection.as_ref()?),
+        (Statement::Update(update), RowSelection::Searched) => sought(update.selection.as_ref()?),
         (Statement::Update(update), _) => assigned(&update.assignments),
-        (Statement::Delete(delete), RowSelection::Sought) => sought(delete.selection.as_ref()?),
+        (Statement::Delete(delete), RowSelection::Searched) => sought(delete.selection.as_ref()?),
         (Statement::Query(query), _) => match (&*query.body, which) {
-            (SetExpr::Select(select), RowSelection::Sought) => sought(select.selection.as_ref()?),
+            (SetExpr::Select(select), RowSelection::Searched) => sought(select.selection.as_ref()?),
             (SetExpr::Insert(inner) | SetExpr::Update(inner) | SetExpr::Delete(inner), _) => {
                 let mut named = named(inner, which, width)?;
                 // The source query may refer to the WITH clause.

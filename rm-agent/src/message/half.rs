@@ -126,7 +126,7 @@ impl HalfMessageChecker {
     pub(crate) fn bind(self, name: &str, coordinator: Coordinator) -> Arc<dyn Receive> {
         Arc::new(Answering {
             topic: format!("{QUESTIONS}{name}"),
-            ask: self.0,
+            check_fn: self.0,
             coordinator,
         })
     }
@@ -134,7 +134,7 @@ impl HalfMessageChecker {
 
 struct Answering {
     topic: String,
-    ask: Box<CheckFn>,
+    check_fn: Box<CheckFn>,
     coordinator: Coordinator,
 }
 
@@ -161,7 +161,7 @@ impl Receive for Answering {
                 body: message.body.to_vec(),
                 age,
             };
-            let answer = catch_panic(async { (self.ask)(question).await }).await;
+            let answer = catch_panic(async { (self.check_fn)(question).await }).await;
             let later = |reason| PhaseTwoError::Unavailable { reason };
             match answer.map_err(|error| error.into_phase_two_error(PhaseTwoError::of_driver))? {
                 // The question is acknowledged only after this, so a crash in between causes at

@@ -68,21 +68,21 @@ pub(super) trait Driver: Database<Arguments: IntoArguments<Self> + Clone + Sync>
         text: String,
     ) -> BoxFuture<'_, Result<Self::QueryResult, sqlx::Error>>;
     /// Like [`send`](Self::send), but returns the rows.
-    fn ask(
+    fn fetch_rows(
         connection: &mut Self::Connection,
         text: String,
     ) -> BoxFuture<'_, Result<Vec<Self::Row>, sqlx::Error>>;
-    /// Reads an integer column of a row from [`ask`](Self::ask).
+    /// Reads an integer column of a row from [`fetch_rows`](Self::fetch_rows).
     ///
     /// # Errors
     /// Fails if the column has another type.
     fn read_int(row: &Self::Row, column: usize) -> Result<i64, sqlx::Error>;
-    /// Reads a text column of a row from [`ask`](Self::ask).
+    /// Reads a text column of a row from [`fetch_rows`](Self::fetch_rows).
     ///
     /// # Errors
     /// Fails if the column has another type.
     fn read_text(row: &Self::Row, column: usize) -> Result<Option<String>, sqlx::Error>;
-    /// Reads a binary column of a row from [`ask`](Self::ask).
+    /// Reads a binary column of a row from [`fetch_rows`](Self::fetch_rows).
     ///
     /// # Errors
     /// Fails if the column has another type.
@@ -122,7 +122,7 @@ macro_rules! driver {
                 Box::pin(sqlx::raw_sql(sqlx::AssertSqlSafe(text)).execute(connection))
             }
 
-            fn ask(
+            fn fetch_rows(
                 connection: &mut Self::Connection,
                 text: String,
             ) -> BoxFuture<'_, Result<Vec<Self::Row>, sqlx::Error>> {

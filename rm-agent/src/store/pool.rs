@@ -319,8 +319,8 @@ impl<DB: Dialect> AtPool<DB> {
     }
 
     /// The lock wait timeout for a local transaction that begins now.
-    pub(super) fn patience(&self) -> Duration {
-        self.kind().patience(self.lock_wait())
+    pub(super) fn lock_wait_limit(&self) -> Duration {
+        self.kind().lock_wait_limit(self.lock_wait())
     }
 
     /// Acquires a connection for a branch, or for work outside a global transaction.
@@ -449,7 +449,7 @@ impl<DB: Dialect> AtPool<DB> {
         F: for<'t> FnMut(&'t mut AtTransaction<DB>, &'t S) -> BoxFuture<'t, Result<T, E>>,
         E: From<sqlx::Error>,
     {
-        retry::repeat(self.patience(), || self.begin(), with, work).await
+        retry::repeat(self.lock_wait_limit(), || self.begin(), with, work).await
     }
 }
 

@@ -68,12 +68,12 @@ struct Reader {
 pub(crate) struct Reads(Mutex<[HashMap<Xid, Reader>; 2]>);
 
 impl Reads {
-    fn with<T>(&self, xid: Xid, look: impl FnOnce(&mut Reader) -> T) -> Option<T> {
+    fn with<T>(&self, xid: Xid, inspect: impl FnOnce(&mut Reader) -> T) -> Option<T> {
         let [newer, older] = &mut *self.0.lock();
         newer
             .get_mut(&xid)
             .or_else(|| older.get_mut(&xid))
-            .map(look)
+            .map(inspect)
     }
 
     /// The snapshot from before the transaction's first read.

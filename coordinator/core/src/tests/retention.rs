@@ -10,7 +10,7 @@ fn ended(w: &mut World, count: usize) -> Vec<Xid> {
     begun
 }
 
-fn take_office(w: &mut World, ms: u64, transactions: u64) {
+fn elect_leader(w: &mut World, ms: u64, transactions: u64) {
     let retention = Retention { ms, transactions };
     let reply = w.apply(Command::TakeOffice(TakeOffice { retention }));
     assert!(matches!(reply, Reply::InOffice(_)));
@@ -22,7 +22,7 @@ fn new_leaders_retention_applies_from_its_first_entry() {
     let mut w = World::new();
     assert_eq!(w.state.retention(), Retention::default());
     let first = ended(&mut w, 1)[0];
-    take_office(&mut w, 20_000, 1_000);
+    elect_leader(&mut w, 20_000, 1_000);
     w.renew();
     w.expire_now();
     assert_eq!(w.state.whereabouts(first), Whereabouts::Known);
@@ -35,7 +35,7 @@ fn new_leaders_retention_applies_from_its_first_entry() {
 fn longer_retention_applies_to_already_ended_transactions() {
     let mut w = World::new();
     let first = ended(&mut w, 1)[0];
-    take_office(&mut w, 2 * limits::RETENTION_MS, 1_000);
+    elect_leader(&mut w, 2 * limits::RETENTION_MS, 1_000);
     w.pass(limits::RETENTION_MS);
     w.expire_now();
     assert_eq!(w.state.whereabouts(first), Whereabouts::Known);
@@ -70,7 +70,7 @@ fn lower_retention_limit_forgets_the_oldest_transactions_in_batches() {
         }
         all.push(last);
     }
-    take_office(&mut w, limits::RETENTION_MS, known as u64);
+    elect_leader(&mut w, limits::RETENTION_MS, known as u64);
     assert_eq!(w.state.counts().committed as usize, known + more);
     assert_eq!(
         w.state.next_deadline(),
@@ -93,13 +93,13 @@ fn lower_retention_limit_forgets_the_oldest_transactions_in_batches() {
 #[test]
 fn out_of_range_retention_is_clamped() {
     let mut w = World::new();
-    take_office(&mut w, 0, 0);
+    elect_leader(&mut w, 0, 0);
     let least = Retention {
         ms: limits::MIN_RETENTION_MS,
         transactions: limits::MIN_RETENTION_TRANSACTIONS,
     };
     assert_eq!(w.state.retention(), least);
-    take_office(&mut w, u64::MAX, u64::MAX);
+    elect_leader(&mut w, u64::MAX, u64::MAX);
     let most = Retention {
         ms: limits::MAX_RETENTION_MS,
         transactions: limits::MAX_RETENTION_TRANSACTIONS,
@@ -118,7 +118,7 @@ fn entry_without_retention_settings_decodes_to_the_legacy_values() {
     assert_eq!(batch.commands, [first]);
 
     let mut w = World::new();
-    take_office(&mut w, 30_000, 2_000);
+    elect_leader(&mut w, 30_000, 2_000);
     let back = State::from_snapshot(&w.state.to_snapshot())
         .expect("a snapshot that was just written decodes");
     assert_eq!(back.retention(), w.state.retention());

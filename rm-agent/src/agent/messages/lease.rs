@@ -18,16 +18,16 @@ use crate::{
 
 pub(super) struct Lease {
     tables: Arc<dyn MessageTables>,
-    applicant: LeaseCandidate,
+    candidate: LeaseCandidate,
     /// Until this instant on the agent's clock, the lease counts as held without a database query.
     until: Option<Instant>,
 }
 
 impl Lease {
-    pub(super) fn new(tables: Arc<dyn MessageTables>, applicant: LeaseCandidate) -> Self {
+    pub(super) fn new(tables: Arc<dyn MessageTables>, candidate: LeaseCandidate) -> Self {
         Self {
             tables,
-            applicant,
+            candidate,
             until: None,
         }
     }
@@ -39,7 +39,7 @@ impl Lease {
         if self.until.is_none_or(|until| until <= now) {
             let try_hold = self
                 .tables
-                .apply_for_lease(&self.applicant, RELAY_TERM)
+                .try_acquire_lease(&self.candidate, RELAY_TERM)
                 .await?;
             self.until = try_hold.then(|| now + RELAY_TERM / 3);
         }
@@ -51,12 +51,13 @@ impl Lease {
         // The lease expires anyway, so do not wait long for an unresponsive database.
         let release = timeout(
             RELAY_TERM / 3,
-            self.tables.apply_for_lease(&self.applicant, Duration::ZERO),
+            self.tables
+                .try_acquire_lease(&self.candidate, Duration::ZERO),
         );
         if self.until.take().is_some()
             && let Ok(Err(reason)) = release.await
         {
-            tracing::debug!(applicant = ?self.applicant, %reason, "could not release a lease");
+            tracing::debug!(applicant = ?self.candidate, %reason, "could not release a lease");
         }
     }
 }

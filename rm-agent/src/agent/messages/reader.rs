@@ -24,7 +24,7 @@ use crate::{
     agent::{
         Receive,
         limits::{PARKED_OUTAGE_PAUSE, RELAY_IDLE_FACTOR, RELAY_IDLE_LONGEST, RELAY_PAUSE},
-        phase_two::handled_within,
+        phase_two::run_handler_within,
     },
     clock,
     store::{
@@ -62,8 +62,8 @@ impl Reader {
     /// Reads messages whenever this agent holds the subscription's lease, until `stop` is
     /// cancelled.
     pub(super) async fn run(self, agent: String, stop: CancellationToken) {
-        let applicant = LeaseCandidate::new(&agent, Some(&self.subscription));
-        let mut lease = Lease::new(Arc::clone(&self.tables), applicant);
+        let candidate = LeaseCandidate::new(&agent, Some(&self.subscription));
+        let mut lease = Lease::new(Arc::clone(&self.tables), candidate);
         let work = async {
             loop {
                 self.until_lease_is(true, &mut lease).await;
@@ -220,7 +220,7 @@ impl Reader {
 
     async fn attempt(&self, message: &MessageDelivery, failures: u32) -> Result<(), ParkReason> {
         let payload = message.encode_to_vec();
-        let handled = handled_within(self.limit, self.receive.receive(None, &payload)).await;
+        let handled = run_handler_within(self.limit, self.receive.receive(None, &payload)).await;
         let Err(error) = handled else {
             self.in_outage.store(false, Ordering::Relaxed);
             return Ok(());

@@ -125,7 +125,7 @@ impl SessionRegistrar {
     }
 
     /// Admits and sends a request, within `wait_limit` plus a margin for the response.
-    pub(super) async fn ask(
+    pub(super) async fn send_request(
         &self,
         xid: Option<Xid>,
         resource: &Arc<str>,

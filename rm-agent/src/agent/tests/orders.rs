@@ -395,11 +395,11 @@ async fn new_xa_branch_waits_while_prepared_backlog_is_full() {
     fake.hold();
     // A branch that is waiting to be prepared does not count towards the backlog.
     let prepare = Action::Prepare;
-    for ask in (1..in_flight).map(of_xa).chain([Order {
+    for next_order in (1..in_flight).map(of_xa).chain([Order {
         action: prepare.into(),
         ..of_xa(in_flight)
     }]) {
-        send_order(&connection, ask).await;
+        send_order(&connection, next_order).await;
     }
     agent.until_in_flight(XA_MAX_BACKLOG).await;
     caught_up().await;

@@ -48,7 +48,7 @@ impl Finish for MemoryParticipant {
         Box::pin(std::future::ready(Ok(self.promises.lock().clone())))
     }
 
-    fn act_alone<'a>(
+    fn resolve_without_order<'a>(
         &'a self,
         branch: BranchKey,
         knows: Knows,

@@ -35,7 +35,7 @@ impl Expected {
     /// The expectation for a statement that searches for rows with this condition.
     pub(crate) fn of_condition(condition: Option<&Expr>) -> Self {
         Self {
-            which: RowSelection::Sought,
+            which: RowSelection::Searched,
             rows: condition.map_or(1, listed),
         }
     }
@@ -58,9 +58,9 @@ impl Expected {
         let updates = matches!(&insert.on, Some(OnInsert::OnConflict(on))
             if matches!(on.action, OnConflictAction::DoUpdate(_)));
         let which = if updates {
-            RowSelection::Met
+            RowSelection::WrittenAndConflicting
         } else {
-            RowSelection::Made
+            RowSelection::Written
         };
         Self { which, rows }
     }

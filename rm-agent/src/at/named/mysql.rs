@@ -72,7 +72,7 @@ fn read(
         let mut outgoing = table.outgoing.iter();
         if indexes.is_empty() {
             // The row that a foreign key references may be missing.
-            let refers = which == RowSelection::Made && outgoing.any(|key| covers(&key.columns));
+            let refers = which == RowSelection::Written && outgoing.any(|key| covers(&key.columns));
             return refers.then(|| NamedImages {
                 sql: query.sql(),
                 parameters,
@@ -81,7 +81,7 @@ fn read(
             });
         }
         // Also find the row that has the unique value now: an undo may change which row has it.
-        if which == RowSelection::Sought {
+        if which == RowSelection::Searched {
             found = row.to_vec();
             query.find(table, &indexes, row);
         }

@@ -33,7 +33,7 @@ impl Named {
                 given.extend(position);
             }
             let is_given = |column: usize| values[column] != "NULL";
-            let refers = which == RowSelection::Made && refers(table, is_given);
+            let refers = which == RowSelection::Written && refers(table, is_given);
             if refers || is_known(table, is_given) {
                 rows.push(format!("ROW({})::{composite}", values.join(", ")));
             }
@@ -51,11 +51,11 @@ impl Named {
             image("accede_named")
         );
         match (which, same_values(table, &given, which)) {
-            (RowSelection::Free, same) => same.map(|same| {
+            (RowSelection::NonConflicting, same) => same.map(|same| {
                 format!("{named} WHERE NOT EXISTS (SELECT FROM {composite} AS accede_found WHERE {same})")
             }),
             // Also find the row that has the unique value now: an undo may change which row has it.
-            (RowSelection::Sought | RowSelection::Met, Some(same)) => Some(format!(
+            (RowSelection::Searched | RowSelection::WrittenAndConflicting, Some(same)) => Some(format!(
                 "{named} UNION ALL SELECT {} FROM {source} AS accede_named JOIN {composite} AS \
                  accede_found ON {same}",
                 image("accede_found")
@@ -69,7 +69,7 @@ impl Named {
 /// given columns cover no index, or the statement searches by primary key.
 fn same_values(table: &Table, given: &BTreeSet<usize>, which: RowSelection) -> Option<String> {
     let has_key = table.key.iter().all(|column| given.contains(column));
-    if has_key && which == RowSelection::Sought {
+    if has_key && which == RowSelection::Searched {
         return None;
     }
     let equal = |column: &usize| {
@@ -82,8 +82,9 @@ fn same_values(table: &Table, given: &BTreeSet<usize>, which: RowSelection) -> O
         is_known.then(|| format!("({})", terms.collect::<Vec<_>>().join(" AND ")))
     };
     // With a partial index, an equal value need not conflict: one row may be outside the index.
-    let counts = |index: &&UniqueIndex| which != RowSelection::Free || index.depends_on.is_empty();
-    let key = (which == RowSelection::Free)
+    let counts =
+        |index: &&UniqueIndex| which != RowSelection::NonConflicting || index.depends_on.is_empty();
+    let key = (which == RowSelection::NonConflicting)
         .then(|| same(&table.key))
         .flatten();
     let indexes = table.unique.iter().filter(counts);
@@ -173,7 +174,7 @@ mod tests {
         let sought = |condition: &str| {
             rows(
                 &format!("DELETE FROM t WHERE {condition}"),
-                RowSelection::Sought,
+                RowSelection::Searched,
             )
         };
         let one = |row: &str| Some(format!("unnest(ARRAY[ROW({row})])"));
@@ -221,13 +222,13 @@ mod tests {
         let terms = crate::limits::MAX_EXPRESSION / 4 - 10;
         let condition = vec!["id = 7"; terms].join(" OR ");
         let sql = format!("DELETE FROM t WHERE {condition}");
-        let query = named_images(&sql, RowSelection::Sought, &table()).expect("it names rows");
+        let query = named_images(&sql, RowSelection::Searched, &table()).expect("it names rows");
         assert_eq!(query.matches("ROW(7,").count(), terms);
     }
 
     #[test]
     fn inserts_and_updates_yield_the_rows_they_would_write() {
-        let made = |sql: &str| rows(sql, RowSelection::Made);
+        let made = |sql: &str| rows(sql, RowSelection::Written);
         assert_eq!(
             made(
                 "INSERT INTO t (email, id) VALUES ($1, 5), (DEFAULT, now()), ('b', DEFAULT) \

@@ -155,7 +155,7 @@ impl Reader<'_> {
             ));
         };
         let main = self.main_keyword("DELETE")?;
-        self.no_only(main + 2)?;
+        self.refuse_only_keyword(main + 2)?;
         let (table, reference) = single_table(table)?;
         let mut write = self.simple_write(
             WriteKind::Delete,
@@ -222,7 +222,7 @@ impl Reader<'_> {
     }
 
     /// Refuses ONLY, which the parser would take for a table name.
-    pub(in crate::at) fn no_only(&self, index: usize) -> Result<(), Unsupported> {
+    pub(in crate::at) fn refuse_only_keyword(&self, index: usize) -> Result<(), Unsupported> {
         if self.word_at(index, "ONLY") {
             return Err(Unsupported::new(
                 "ONLY is not supported",

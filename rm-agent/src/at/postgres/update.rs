@@ -21,7 +21,7 @@ impl Reader<'_> {
     ) -> Result<Analysis, Unsupported> {
         self.no_reserved_names()?;
         let main = self.main_keyword("UPDATE")?;
-        self.no_only(main + 1)?;
+        self.refuse_only_keyword(main + 1)?;
         let (table, reference) = single_table(&update.table)?;
         let set = self
             .find(main, "SET")

@@ -147,7 +147,7 @@ impl OwnTables for MySql {
     /// Statements of other users are visible only with the PROCESS privilege. A replica's
     /// connection is ignored, because it looks like one endless command: `Binlog Dump`, or
     /// `Binlog Dump GTID` on MySQL with GTIDs.
-    fn nobody_is_older(column: &str) -> String {
+    fn no_older_transaction_sql(column: &str) -> String {
         format!(
             "{column} < SYSDATE(6) - INTERVAL
                (SELECT /*M!COALESCE(MAX(p.TIME_MS), 0) * 1000 FROM information_schema.PROCESSLIST p*/
@@ -158,7 +158,10 @@ impl OwnTables for MySql {
         )
     }
 
-    fn look(pool: &MySqlPool, text: String) -> BoxFuture<'_, Result<Vec<MySqlRow>, sqlx::Error>> {
+    fn query_pool(
+        pool: &MySqlPool,
+        text: String,
+    ) -> BoxFuture<'_, Result<Vec<MySqlRow>, sqlx::Error>> {
         Box::pin(look_over_network(pool, text))
     }
 
@@ -167,7 +170,7 @@ impl OwnTables for MySql {
         text: String,
     ) -> BoxFuture<'_, Result<Vec<MySqlRow>, PhaseTwoError>> {
         Box::pin(async move {
-            let done = Self::look(pool.phase_two(), text);
+            let done = Self::query_pool(pool.phase_two(), text);
             done.await.map_err(|error| lock_wait_failure(&error))
         })
     }
@@ -205,11 +208,11 @@ impl OwnTables for MySql {
         pool: &'c AtPool,
         pooled: &'c mut PooledConnection,
         of: &'c MySqlPool,
-        patience: Duration,
+        lock_wait: Duration,
     ) -> BoxFuture<'c, Result<Begun<Self>, Error>> {
         // The lock timeout is in whole seconds. Use at least one, because zero would not wait at
         // all.
-        let message = session::begin(patience.as_secs().max(1));
+        let message = session::begin(lock_wait.as_secs().max(1));
         Box::pin(async move {
             let begin = pooled.first(of, |connection, _| {
                 Box::pin(session::send(connection, message.clone()))
@@ -250,7 +253,7 @@ impl OwnTables for MySql {
     }
 
     /// Closes the connection, because resetting it would lose this library's phase-two settings.
-    fn give_back(pooled: &mut PooledConnection) -> BoxFuture<'_, ()> {
+    fn roll_back_for_reuse(pooled: &mut PooledConnection) -> BoxFuture<'_, ()> {
         Box::pin(pooled.close())
     }
 

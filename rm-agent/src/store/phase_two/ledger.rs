@@ -50,7 +50,7 @@ pub(crate) async fn leftovers<DB: OwnTables>(
         status,
         time,
     } = ledger;
-    let ask = format!(
+    let query = format!(
         "SELECT xid, branch_id, {status}, {} FROM {table} \
          WHERE {} AND (xid > {xid} OR xid = {xid} AND branch_id > {branch}) \
          ORDER BY xid, branch_id LIMIT {}",
@@ -58,7 +58,7 @@ pub(crate) async fn leftovers<DB: OwnTables>(
         DB::is_older(time, older_than),
         limit.min(limits::PHASE_TWO_BATCH),
     );
-    let rows = match DB::look(pool, ask).await {
+    let rows = match DB::query_pool(pool, query).await {
         // A database from an older version has no fence table, and needs one only for modes that
         // use fences.
         Err(error) if ledger == Ledger::FENCES && DB::is_no_table(&error) => return Ok(Vec::new()),
@@ -97,7 +97,7 @@ pub(crate) async fn purge_markers<DB: OwnTables>(
         let delete = format!(
             "DELETE FROM {table} WHERE {status} NOT IN ({LIVE}, {PRE_COMMITTED}) AND {} AND {}",
             DB::is_of_branches(table, branches),
-            DB::nobody_is_older(time),
+            DB::no_older_transaction_sql(time),
         );
         DB::finish(pool, delete).await?;
     }
@@ -107,8 +107,10 @@ pub(crate) async fn purge_markers<DB: OwnTables>(
 /// Reads `accede_meta`.
 pub(crate) async fn read_meta<DB: OwnTables>(pool: &Pool<DB>) -> Result<Meta, Error> {
     let failed = || Error::database("reading accede_meta");
-    let ask = "SELECT database_id, cluster_id FROM accede_meta";
-    let rows = DB::look(pool, ask.to_owned()).await.map_err(failed())?;
+    let query = "SELECT database_id, cluster_id FROM accede_meta";
+    let rows = DB::query_pool(pool, query.to_owned())
+        .await
+        .map_err(failed())?;
     let row = rows.first().ok_or_else(|| Error::Schema {
         reason: "accede_meta is empty".to_owned(),
     })?;
@@ -161,7 +163,7 @@ async fn set_cluster<DB: OwnTables>(
     to: Uuid,
 ) -> Result<(), Error> {
     let update = format!("UPDATE accede_meta SET cluster_id = '{to}' WHERE {condition}");
-    let updated = DB::look(pool, update).await;
+    let updated = DB::query_pool(pool, update).await;
     updated
         .map(drop)
         .map_err(Error::database("binding the database to its cluster"))

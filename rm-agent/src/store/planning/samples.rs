@@ -22,7 +22,7 @@ impl Samples {
         query: &str,
     ) -> Result<Vec<Self>, Error> {
         let read = async {
-            let rows = DB::ask(&mut *pool.acquire().await?, query.to_owned()).await?;
+            let rows = DB::fetch_rows(&mut *pool.acquire().await?, query.to_owned()).await?;
             let column = |row| {
                 let name = |column| DB::read_text(row, column).map(Option::unwrap_or_default);
                 let table = (DB::read_text(row, 0)?, name(1)?);

@@ -184,8 +184,8 @@ impl<DB: Dialect> AtPoolBuilder<DB> {
     }
 
     /// Sets how long a branch waits for locks, both in the database and at the coordinator.
-    pub fn lock_wait(mut self, patience: Duration) -> Self {
-        self.lock_wait = patience;
+    pub fn lock_wait(mut self, timeout: Duration) -> Self {
+        self.lock_wait = timeout;
         self
     }
 

@@ -202,13 +202,13 @@ impl<DB: Poolable> ConnectionCache<DB> {
             return drop(connection.detach());
         };
         if !self.is_enabled || checkouts >= limits::LOANS {
-            return self.give_back(connection);
+            return self.return_to_pool(connection);
         }
         let mut idle_connections = self.idle_connections.lock();
         if idle_connections.waiting > 0 {
             // Release the lock before returning the connection to the pool.
             drop(idle_connections);
-            return self.give_back(connection);
+            return self.return_to_pool(connection);
         }
         idle_connections.cached.push(CachedConnection {
             connection,
@@ -222,7 +222,7 @@ impl<DB: Poolable> ConnectionCache<DB> {
     }
 
     /// Gives a connection without an open transaction back to the pool.
-    pub(in crate::store) fn give_back(&self, connection: PoolConnection<DB>) {
+    pub(in crate::store) fn return_to_pool(&self, connection: PoolConnection<DB>) {
         if self.is_shared {
             nesting::leave(connection);
         }
@@ -244,7 +244,7 @@ impl<DB: Poolable> ConnectionCache<DB> {
         let has_reaper = idle_connections.has_reaper;
         drop(idle_connections);
         for cached in unused {
-            self.give_back(cached.connection);
+            self.return_to_pool(cached.connection);
         }
         has_reaper
     }

@@ -367,7 +367,7 @@ impl<DB: Poolable> Drop for PooledConnection<DB> {
             let session = std::mem::take(&mut self.session);
             connection_cache.check_in(connection, session, self.checkouts + 1);
         } else if let Some(connection_cache) = &self.connection_cache {
-            connection_cache.give_back(connection);
+            connection_cache.return_to_pool(connection);
         }
     }
 }

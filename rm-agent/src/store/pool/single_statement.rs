@@ -41,7 +41,7 @@ impl<DB: Dialect> AtPool<DB> {
         statement: &Statement<DB>,
         kind: Kind,
     ) -> Result<Vec<Step<DB>>, sqlx::Error> {
-        let mut retry = Retry::new(kind.patience(self.lock_wait()));
+        let mut retry = Retry::new(kind.lock_wait_limit(self.lock_wait()));
         loop {
             match self.run_in_own_transaction(statement.clone(), kind).await {
                 Err(error) if retry.may_retry(&error) => retry.pause(Some(&error)).await,

@@ -55,8 +55,8 @@ impl Dialect for Postgres {
 
     fn waits(pool: &AtPool, backend: i64) -> BoxFuture<'_, Option<bool>> {
         Box::pin(async move {
-            let ask = format!("SELECT cardinality(pg_blocking_pids({backend})) > 0");
-            let answer = sqlx::raw_sql(AssertSqlSafe(ask)).fetch_one(pool.phase_two());
+            let query = format!("SELECT cardinality(pg_blocking_pids({backend})) > 0");
+            let answer = sqlx::raw_sql(AssertSqlSafe(query)).fetch_one(pool.phase_two());
             answer.await.ok()?.try_get(0).ok()
         })
     }

@@ -63,8 +63,8 @@ pub(super) async fn defer(
 }
 
 async fn prepare(connection: &mut PgConnection) -> Result<(), sqlx::Error> {
-    let ask = sqlx::raw_sql("SELECT FROM pg_prepared_statements WHERE name = 'accede_message'");
-    if ask.fetch_all(&mut *connection).await?.is_empty() {
+    let query = sqlx::raw_sql("SELECT FROM pg_prepared_statements WHERE name = 'accede_message'");
+    if query.fetch_all(&mut *connection).await?.is_empty() {
         let prepare =
             format!("PREPARE accede_message AS {INSERT} ($1, NULL, NULL, $2, $3, $4, $5, $6)");
         Postgres::send(connection, prepare).await?;

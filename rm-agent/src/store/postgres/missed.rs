@@ -61,10 +61,10 @@ impl AtConnection {
             return Ok(false);
         }
         match misses.which() {
-            RowSelection::Sought => Ok(true),
-            RowSelection::Made => Ok(!self.all_rows_still_conflict(statement, table).await?),
+            RowSelection::Searched => Ok(true),
+            RowSelection::Written => Ok(!self.all_rows_still_conflict(statement, table).await?),
             // The database has locked the conflicting rows, so they are unchanged.
-            RowSelection::Met | RowSelection::Free => Ok(false),
+            RowSelection::WrittenAndConflicting | RowSelection::NonConflicting => Ok(false),
         }
     }
 
@@ -75,7 +75,7 @@ impl AtConnection {
         statement: &Statement,
         table: &Table,
     ) -> Result<bool, Error> {
-        let Some(query) = named_rows_query(statement, RowSelection::Free, table) else {
+        let Some(query) = named_rows_query(statement, RowSelection::NonConflicting, table) else {
             return Ok(false);
         };
         // Use the branch's own connection, because the branch itself may have inserted those rows.

@@ -40,8 +40,8 @@ impl OptionalFunction {
         if self.missing.peek(&()).is_some() {
             return Ok(false);
         }
-        let ask = format!("SELECT to_regproc('{}') IS NOT NULL", self.name);
-        let row = sqlx::raw_sql(AssertSqlSafe(ask)).fetch_one(connection);
+        let query = format!("SELECT to_regproc('{}') IS NOT NULL", self.name);
+        let row = sqlx::raw_sql(AssertSqlSafe(query)).fetch_one(connection);
         let is_installed = row.await?.try_get(0)?;
         if is_installed {
             self.is_installed.store(true, Ordering::Relaxed);

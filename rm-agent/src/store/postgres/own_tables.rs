@@ -120,7 +120,7 @@ impl OwnTables for Postgres {
         is_of_branches(table, branches)
     }
 
-    fn nobody_is_older(column: &str) -> String {
+    fn no_older_transaction_sql(column: &str) -> String {
         format!(
             "{column} < coalesce(
                (SELECT min(a.xact_start) FROM pg_catalog.pg_stat_activity a
@@ -128,7 +128,7 @@ impl OwnTables for Postgres {
         )
     }
 
-    fn look(pool: &PgPool, text: String) -> BoxFuture<'_, Result<Vec<PgRow>, sqlx::Error>> {
+    fn query_pool(pool: &PgPool, text: String) -> BoxFuture<'_, Result<Vec<PgRow>, sqlx::Error>> {
         Box::pin(look_over_network(
             pool,
             format!("{}; {text}", *PHASE_TWO_SETTINGS),

@@ -111,8 +111,8 @@ pub(super) async fn shares_sessions(
             } else {
                 &mut second
             };
-            let ask = sqlx::query_scalar::<_, i32>("SELECT pg_backend_pid()");
-            *session = ask.fetch_one(connection).await?;
+            let query = sqlx::query_scalar::<_, i32>("SELECT pg_backend_pid()");
+            *session = query.fetch_one(connection).await?;
         }
         // A failure to close the probe does not matter.
         let _ = second.close().await;

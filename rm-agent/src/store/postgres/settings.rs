@@ -69,7 +69,7 @@ impl AtConnection {
         sets: Sets,
     ) -> Result<Vec<Step>, sqlx::Error> {
         if sets.names && matches!(self.own_branch().own.names, Names::OfSession) {
-            let row = self.ask(NAMES_QUERY.to_owned()).await?;
+            let row = self.fetch_row(NAMES_QUERY.to_owned()).await?;
             self.own_branch().own.names = Names::Own {
                 restore_sql: restore_names(&row)?,
                 planner: None,
@@ -86,9 +86,9 @@ impl AtConnection {
         Ok(steps)
     }
 
-    pub(super) async fn ask(&mut self, sql: String) -> Result<PgRow, sqlx::Error> {
-        let ask = sqlx::raw_sql(AssertSqlSafe(sql));
-        ask.fetch_one(self.pooled.get()).await
+    pub(super) async fn fetch_row(&mut self, sql: String) -> Result<PgRow, sqlx::Error> {
+        let query = sqlx::raw_sql(AssertSqlSafe(sql));
+        query.fetch_one(self.pooled.get()).await
     }
 
     /// Caps `lock_timeout` at the branch's remaining time. A statement that waited longer, or
@@ -104,7 +104,7 @@ impl AtConnection {
                               BETWEEN '1 ms' AND '{most} ms' THEN ''
                     ELSE pg_catalog.set_config('lock_timeout', '{most}', true) END"
         );
-        self.ask(limit).await.map(drop)
+        self.fetch_row(limit).await.map(drop)
     }
 
     /// The planner for the next statement; `None` if that is the pool's planner.
@@ -118,9 +118,9 @@ impl AtConnection {
             Names::Own { planner: None, .. } => {}
         }
         let failed = || Error::database("reading the search path");
-        let ask = "SELECT pg_catalog.current_schemas(true)::text, current_user::text, \
+        let query = "SELECT pg_catalog.current_schemas(true)::text, current_user::text, \
                    pg_catalog.current_setting('row_security')";
-        let row = self.ask(ask.to_owned()).await.map_err(failed())?;
+        let row = self.fetch_row(query.to_owned()).await.map_err(failed())?;
         let [schemas, role, security] = [0, 1, 2].map(|column| row.try_get::<String, _>(column));
         let schemas = schemas.map_err(failed())?;
         let mut listed = schemas.trim_start_matches('{').split([',', '}']);

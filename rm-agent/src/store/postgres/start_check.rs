@@ -76,11 +76,11 @@ pub(super) async fn check_undoer(undoer: &PgPool, other: &PgPool) -> Result<(), 
     in_time(async {
         let mut databases = Vec::new();
         for pool in [undoer, other] {
-            let ask = sqlx::raw_sql(
+            let query = sqlx::raw_sql(
                 "SELECT current_database()::text || to_regclass('undo_log')::oid::text
                         || (SELECT min(database_id::text) FROM accede_meta)",
             );
-            let row = ask.fetch_one(pool).await.map_err(failed())?;
+            let row = query.fetch_one(pool).await.map_err(failed())?;
             databases.push(row.try_get::<String, _>(0).map_err(failed())?);
         }
         if databases[0] != databases[1] {
@@ -133,8 +133,8 @@ async fn check_columns(pool: &PgPool, columns: &[(&str, &str, &str)]) -> Result<
 
 async fn check_privileges(pool: &PgPool, privileges: &[(&str, &str)]) -> Result<(), Error> {
     for (table, privilege) in privileges {
-        let ask = format!("SELECT has_table_privilege(to_regclass('{table}'), '{privilege}')");
-        let granted = sqlx::raw_sql(AssertSqlSafe(ask)).fetch_one(pool).await;
+        let query = format!("SELECT has_table_privilege(to_regclass('{table}'), '{privilege}')");
+        let granted = sqlx::raw_sql(AssertSqlSafe(query)).fetch_one(pool).await;
         if !granted.map_err(failed())?.try_get(0).map_err(failed())? {
             return Err(Error::Configuration(format!(
                 "the database role has no {privilege} privilege on {table}; run GRANT SELECT, \
@@ -146,13 +146,15 @@ async fn check_privileges(pool: &PgPool, privileges: &[(&str, &str)]) -> Result<
 }
 
 async fn check_key(pool: &PgPool, table: &str) -> Result<(), Error> {
-    let ask = format!(
+    let query = format!(
         "SELECT ARRAY(SELECT a.attname::text FROM unnest(i.indkey::int2[]) k
                 JOIN pg_catalog.pg_attribute a ON a.attrelid = i.indrelid AND a.attnum = k)
          FROM pg_catalog.pg_index i
          WHERE i.indrelid = to_regclass('{table}') AND i.indisprimary"
     );
-    let row = sqlx::raw_sql(AssertSqlSafe(ask)).fetch_optional(pool).await;
+    let row = sqlx::raw_sql(AssertSqlSafe(query))
+        .fetch_optional(pool)
+        .await;
     let row = row.map_err(failed())?;
     let key: Option<Vec<String>> = row
         .map(|row| row.try_get(0))

@@ -63,9 +63,9 @@ impl AtConnection {
         plan: &Plan,
         function: &str,
     ) -> Result<Vec<Step>, sqlx::Error> {
-        let before: Option<i64> = self.ask(WRITTEN_ROWS.to_owned()).await?.try_get(0)?;
+        let before: Option<i64> = self.fetch_row(WRITTEN_ROWS.to_owned()).await?.try_get(0)?;
         let steps = self.run_planned(statement, plan).await?;
-        let after: Option<i64> = self.ask(WRITTEN_ROWS.to_owned()).await?.try_get(0)?;
+        let after: Option<i64> = self.fetch_row(WRITTEN_ROWS.to_owned()).await?.try_get(0)?;
         let reported = steps.iter().filter_map(|step| step.as_ref().left());
         let reported: u64 = reported.map(PgQueryResult::rows_affected).sum();
         let expected = match plan {

@@ -149,8 +149,8 @@ impl AtPool {
         let snapshot = match self.first_reads().current(xid) {
             Some(current) => Some(current),
             None => {
-                let ask = Statement::own(SNAPSHOT.to_owned(), Default::default());
-                let steps: Vec<_> = self.fetch_direct(ask).try_collect().await?;
+                let lookup_query = Statement::own(SNAPSHOT.to_owned(), Default::default());
+                let steps: Vec<_> = self.fetch_direct(lookup_query).try_collect().await?;
                 let mut rows = steps.into_iter().filter_map(Either::right);
                 rows.find_map(|row| snapshot_in(&row))
             }
@@ -186,7 +186,7 @@ impl AtConnection {
     /// Takes the snapshot that the next statement needs, unless it came with BEGIN.
     pub(super) async fn take_snapshot(&mut self) -> Result<(), sqlx::Error> {
         if self.own_branch().basis.needs_snapshot() {
-            let row = self.ask(SNAPSHOT.to_owned()).await?;
+            let row = self.fetch_row(SNAPSHOT.to_owned()).await?;
             self.keep_snapshot(&[row]);
         }
         let xid = self.xid();

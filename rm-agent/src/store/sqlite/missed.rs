@@ -77,13 +77,14 @@ impl Query {
             .collect();
         let mut outgoing = table.outgoing.iter();
         let refers =
-            which == RowSelection::Made && outgoing.any(|key| key.columns.iter().all(is_given));
+            which == RowSelection::Written && outgoing.any(|key| key.columns.iter().all(is_given));
         if !has_key && known.is_empty() && !refers {
             return None;
         }
         // A row that has the unique value now may have been changed from the row that the statement
         // looks for, and an undo may change it back. So its key is needed too.
-        let finds = which == RowSelection::Sought && !has_key || which == RowSelection::Met;
+        let finds = which == RowSelection::Searched && !has_key
+            || which == RowSelection::WrittenAndConflicting;
         let mut outputs: Vec<String> = named.given.iter().map(|c| format!("accede_c{c}")).collect();
         let mut from = "accede_named".to_owned();
         if finds {
@@ -166,7 +167,7 @@ impl AtConnection {
                     keys.shared.clear();
                 }
                 // SQLite does not say which index made it skip a row.
-                if expected.which != RowSelection::Sought && rows < expected.rows {
+                if expected.which != RowSelection::Searched && rows < expected.rows {
                     keys.merge(table.expression_locks());
                 }
             }

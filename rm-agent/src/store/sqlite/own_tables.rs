@@ -87,11 +87,14 @@ impl OwnTables for Sqlite {
 
     /// Always true. Only a branch that began before the row was written could still conflict with
     /// it, and such a branch would have held the write lock and kept the row from being written.
-    fn nobody_is_older(_: &str) -> String {
+    fn no_older_transaction_sql(_: &str) -> String {
         "TRUE".to_owned()
     }
 
-    fn look(pool: &SqlitePool, text: String) -> BoxFuture<'_, Result<Vec<SqliteRow>, sqlx::Error>> {
+    fn query_pool(
+        pool: &SqlitePool,
+        text: String,
+    ) -> BoxFuture<'_, Result<Vec<SqliteRow>, sqlx::Error>> {
         Box::pin(sqlx::raw_sql(AssertSqlSafe(text)).fetch_all(pool))
     }
 
@@ -128,11 +131,11 @@ impl OwnTables for Sqlite {
         pool: &'c AtPool,
         pooled: &'c mut PooledConnection,
         _: &'c SqlitePool,
-        patience: Duration,
+        lock_wait: Duration,
     ) -> BoxFuture<'c, Result<Begun<Self>, Error>> {
         let started = clock::now();
         let remaining =
-            move || patience.saturating_sub(clock::now().saturating_duration_since(started));
+            move || lock_wait.saturating_sub(clock::now().saturating_duration_since(started));
         Box::pin(async move {
             let begin = async {
                 let write_permit = pool.write_queue().acquire_for_branch(remaining()).await;

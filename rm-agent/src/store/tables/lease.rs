@@ -154,7 +154,7 @@ impl<DB: OwnTables> AtPool<DB> {
     }
 
     async fn token_where(&self, condition: &str) -> Result<Option<u64>, Error> {
-        let rows = DB::look(
+        let rows = DB::query_pool(
             self.phase_two(),
             format!("SELECT token FROM accede_lease WHERE {condition}"),
         )

@@ -200,10 +200,13 @@ pub(in crate::store) trait OwnTables: Dialect {
     fn is_of_branches(table: &str, branches: &[BranchKey]) -> String;
 
     /// The SQL condition that every open local transaction began after the timestamp in `column`.
-    fn nobody_is_older(column: &str) -> String;
+    fn no_older_transaction_sql(column: &str) -> String;
 
     /// Runs a single statement on a phase-two connection and returns its rows.
-    fn look(pool: &Pool<Self>, text: String) -> BoxFuture<'_, Result<Vec<Self::Row>, sqlx::Error>>;
+    fn query_pool(
+        pool: &Pool<Self>,
+        text: String,
+    ) -> BoxFuture<'_, Result<Vec<Self::Row>, sqlx::Error>>;
 
     /// Runs a phase-two write, which is durable when this returns.
     fn finish(pool: &AtPool<Self>, text: String) -> BoxFuture<'_, Result<(), PhaseTwoError>> {
@@ -249,13 +252,13 @@ pub(in crate::store) trait OwnTables: Dialect {
     /// Begins a local transaction on a phase-two connection, and runs `text` in it.
     fn open(pool: &AtPool<Self>, text: String) -> BoxFuture<'_, Opened<Self>>;
 
-    /// Begins a local transaction on an application connection from the pool `of`, with `patience`
+    /// Begins a local transaction on an application connection from the pool `of`, with `lock_wait`
     /// as its lock wait timeout.
     fn begin_try<'c>(
         pool: &'c AtPool<Self>,
         pooled: &'c mut PooledConnection<Self>,
         of: &'c Pool<Self>,
-        patience: Duration,
+        lock_wait: Duration,
     ) -> BoxFuture<'c, Result<Begun<Self>, Error>>;
 
     /// Runs the final INSERT and commits durably, unless the database rejects the row.
@@ -273,7 +276,7 @@ pub(in crate::store) trait OwnTables: Dialect {
     }
 
     /// Rolls back a phase-two connection so that it can be reused.
-    fn give_back(pooled: &mut PooledConnection<Self>) -> BoxFuture<'_, ()> {
+    fn roll_back_for_reuse(pooled: &mut PooledConnection<Self>) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             // The connection is closed if this fails, which rolls back as well.
             let _ = pooled.roll_back().await;
@@ -308,7 +311,7 @@ pub(crate) async fn answered<T>(
         })
 }
 
-/// Implements [`OwnTables::look`] for database servers. An unresponsive connection is closed rather
+/// Implements [`OwnTables::query_pool`] for database servers. An unresponsive connection is closed rather
 /// than returned to the pool, which would wait for it without a timeout.
 pub(in crate::store) async fn look_over_network<DB: Dialect>(
     pool: &Pool<DB>,
@@ -316,7 +319,7 @@ pub(in crate::store) async fn look_over_network<DB: Dialect>(
 ) -> Result<Vec<DB::Row>, sqlx::Error> {
     let mut pooled = PooledConnection::new(pool.acquire().await?);
     pooled.mark_dirty();
-    let rows = answered(DB::ask(pooled.get(), text)).await;
+    let rows = answered(DB::fetch_rows(pooled.get(), text)).await;
     if matches!(rows, Ok(_) | Err(sqlx::Error::Database(_))) {
         pooled.clean();
     }

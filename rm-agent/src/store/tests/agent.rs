@@ -34,7 +34,7 @@ async fn next(connection: &mut Connection) -> (u64, RequestBody) {
         let request = connection.next().await;
         match request.body.expect("the request has a body") {
             RequestBody::Blocked(_) => {}
-            ask => return (request.tag, ask),
+            request_body => return (request.tag, request_body),
         }
     }
 }
@@ -80,16 +80,22 @@ pub(super) async fn agent_registers_branches_and_executes_commit_and_rollback_or
             run(&mut tx, &update).await.expect("updates");
             tx.commit().await.expect("commits");
         });
-        let (tag, ask) = next(&mut connection).await;
-        assert!(matches!(ask, RequestBody::Register(_)), "{ask:?}");
+        let (tag, request_body) = next(&mut connection).await;
+        assert!(
+            matches!(request_body, RequestBody::Register(_)),
+            "{request_body:?}"
+        );
         let granted = Registered {
             branch: 1,
             give_up_ms: 20_000,
             keep_open: false,
         };
         connection.answer(tag, EventBody::Registered(granted)).await;
-        let (tag, ask) = next(&mut connection).await;
-        assert!(matches!(ask, RequestBody::Done(_)), "{ask:?}");
+        let (tag, request_body) = next(&mut connection).await;
+        assert!(
+            matches!(request_body, RequestBody::Done(_)),
+            "{request_body:?}"
+        );
         connection.answer(tag, EventBody::Accepted(Empty {})).await;
         soon(working).await.expect("ran");
         let order = EventBody::Order(order(number, action, 1));

@@ -32,7 +32,7 @@ fn slow<DB: Server>() -> String {
 
 /// Runs `branch` while another local transaction holds the locks of `holding`, until the branch has
 /// been reported as blocked `times` times. Then that transaction ends, and the branch must succeed.
-pub(in crate::store) async fn told_while_waiting<DB: Server>(
+pub(in crate::store) async fn assert_reported_as_blocked<DB: Server>(
     f: &Fixture<DB>,
     holding: &str,
     branch: &str,
@@ -59,10 +59,10 @@ pub(in crate::store) async fn told_while_waiting<DB: Server>(
 
 pub(super) async fn statement_waiting_for_a_lock_is_reported_as_blocked_repeatedly<DB: Server>() {
     let f = fixture::<DB>(|builder| builder).await;
-    told_while_waiting(&f, UPDATE, UPDATE, 3).await;
+    assert_reported_as_blocked(&f, UPDATE, UPDATE, 3).await;
     let locking = "SELECT * FROM stock WHERE product = 1 FOR UPDATE";
     f.registrar.release();
-    told_while_waiting(&f, UPDATE, locking, 1).await;
+    assert_reported_as_blocked(&f, UPDATE, locking, 1).await;
 }
 
 pub(super) async fn slow_statement_is_not_reported_as_blocked<DB: Server>() {

@@ -37,7 +37,7 @@ const TABLES: &[&str] = &["person", "post", "reply", "vote", "reason"];
 
 /// Each branch must do what plain SQL does, and its undo must restore every byte.
 async fn undo_each<DB: TestDatabase>(branches: &[&[&str]]) {
-    let f = Fixture::<DB>::new(FORUM).await.undone_together();
+    let f = Fixture::<DB>::new(FORUM).await.with_batch_undo();
     let before = f.dumps(TABLES).await;
     let (plain, mut rejected) = (Fixture::<DB>::new("").await, 0);
     'branches: for (number, statements) in (1..).zip(branches) {

@@ -94,7 +94,9 @@ pub(in crate::store) async fn recorded<DB: Server>(
 ) -> Vec<(Option<RowImage>, Option<RowImage>)> {
     let mut connection = f.pool.plain().acquire().await.expect("a connection");
     let records = "SELECT rollback_info FROM undo_log".to_owned();
-    let records = DB::ask(&mut connection, records).await.expect("readable");
+    let records = DB::fetch_rows(&mut connection, records)
+        .await
+        .expect("readable");
     let records = records.iter().map(|row| {
         let record = DB::read_bytes(row, 0).expect("bytes").expect("one");
         UndoRecord::decode(&record).expect("a record")

@@ -383,7 +383,7 @@ pub(super) async fn changes_to_interdependent_rows_are_undone<DB: TestDatabase>(
 }
 
 pub(super) async fn changes_to_interdependent_rows_are_undone_in_batches<DB: TestDatabase>() {
-    run_cases(&Fixture::<DB>::new("").await.undone_together()).await;
+    run_cases(&Fixture::<DB>::new("").await.with_batch_undo()).await;
 }
 
 /// Runs all cases for a database, and reports every one that cannot be undone.

@@ -133,7 +133,7 @@ impl<DB: TestDatabase> Fixture<DB> {
     }
 
     /// Makes the fixture try a batched undo first, as agents do.
-    pub(in crate::store) fn undone_together(self) -> Self {
+    pub(in crate::store) fn with_batch_undo(self) -> Self {
         Self {
             together: true,
             ..self
@@ -182,7 +182,7 @@ impl<DB: TestDatabase> Fixture<DB> {
     /// Returns a query's rows as comma-separated values, with NULL as an empty string.
     pub(in crate::store) async fn rows(&self, sql: &str) -> Vec<String> {
         let mut connection = self.pool.plain().acquire().await.expect("a connection");
-        let rows = DB::ask(&mut connection, sql.to_owned()).await;
+        let rows = DB::fetch_rows(&mut connection, sql.to_owned()).await;
         let rows = rows.unwrap_or_else(|error| panic!("{sql}: {error}"));
         let show = |row: &DB::Row| {
             let values = (0..row.len()).map(|column| {
@@ -279,7 +279,7 @@ pub(in crate::store) async fn run<'c, DB: TestDatabase>(
 /// The numbers in a query's first column.
 pub(in crate::store) async fn numbers<DB: TestDatabase>(pool: &Pool<DB>, sql: &str) -> Vec<i64> {
     let mut connection = pool.acquire().await.expect("a connection");
-    let rows = DB::ask(&mut connection, sql.to_owned()).await;
+    let rows = DB::fetch_rows(&mut connection, sql.to_owned()).await;
     let rows = rows.unwrap_or_else(|error| panic!("{sql}: {error}"));
     rows.iter()
         .map(|row| DB::read_int(row, 0).unwrap_or_else(|error| panic!("{sql}: {error}")))

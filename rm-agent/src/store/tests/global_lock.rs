@@ -136,12 +136,12 @@ pub(super) async fn global_lock_skips_plain_transactions_spawned_tasks_and_branc
 }
 
 pub(super) async fn lock_check_uses_the_shorter_of_scope_and_pool_timeouts<DB: TestDatabase>() {
-    let patience = Duration::from_secs(20);
-    let f = Fixture::<DB>::with(STOCK, |builder| builder.lock_wait(patience)).await;
+    let lock_wait = Duration::from_secs(20);
+    let f = Fixture::<DB>::with(STOCK, |builder| builder.lock_wait(lock_wait)).await;
     let limit = || f.registrar.last_check().expect("asked").wait_limit;
     let free = global_lock(run(&f.pool, TAKE)).await;
     free.expect("free");
-    assert!(limit() > patience / 2);
+    assert!(limit() > lock_wait / 2);
     let short = Duration::from_secs(3);
     let free = global_lock_within(short, run(&f.pool, TAKE)).await;
     free.expect("free");
@@ -149,7 +149,7 @@ pub(super) async fn lock_check_uses_the_shorter_of_scope_and_pool_timeouts<DB: T
     let long = Duration::from_secs(3_600);
     let free = global_lock_within(long, run(&f.pool, TAKE)).await;
     free.expect("free");
-    assert!(limit() < patience, "the pool's timeout is the upper limit");
+    assert!(limit() < lock_wait, "the pool's timeout is the upper limit");
 }
 
 pub(super) async fn global_lock_checks_every_write_but_no_plain_read<DB: TestDatabase>() {

@@ -378,7 +378,7 @@ pub(super) async fn relay_lease_has_one_holder_at_a_time<DB: TestDatabase>() {
         &LeaseCandidate::new("another", None),
     );
     let lease = async |owner, term| {
-        let lease = f.pool.apply_for_lease(owner, term).await;
+        let lease = f.pool.try_acquire_lease(owner, term).await;
         lease.expect("the table is there")
     };
     assert!(lease(one, SOON).await);

@@ -338,7 +338,7 @@ pub(super) async fn parked_messages_wait_for_the_first_of_their_key<DB: TestData
     for (name, is_free) in [(NAME, true), (NAME, false), ("mail", true)] {
         assert_eq!(
             f.pool
-                .apply_for_lease(&LeaseCandidate::new("me", Some(name)), SOON)
+                .try_acquire_lease(&LeaseCandidate::new("me", Some(name)), SOON)
                 .await,
             Ok(is_free)
         );

@@ -111,7 +111,7 @@ pub(super) async fn relay_sends_in_key_order_and_handles_refusals<DB: TestDataba
     agent.shutdown().await;
     let next = f
         .pool
-        .apply_for_lease(&LeaseCandidate::new("the next agent", None), SOON)
+        .try_acquire_lease(&LeaseCandidate::new("the next agent", None), SOON)
         .await;
     assert!(next.expect("the table is there"), "handed over");
 }

@@ -126,7 +126,9 @@ impl<DB: TestDatabase> Served<DB> {
     }
 
     async fn alone(&self, number: u64, knows: Knows) -> Result<May, PhaseTwoError> {
-        self.finish.act_alone(key(number), knows, PAYLOAD).await
+        self.finish
+            .resolve_without_order(key(number), knows, PAYLOAD)
+            .await
     }
 
     /// The free and frozen amounts of account 1, and the number of pre-commits.

@@ -103,7 +103,7 @@ impl<DB: Dialect> AtConnection<DB> {
                 return Ok(self.pooled.fetch_many(statement));
             }
             let is_locking = matches!(kind, Kind::Branch(_) | Kind::Checked(_));
-            let mut retry = Retry::new(kind.patience(self.pool.lock_wait()));
+            let mut retry = Retry::new(kind.lock_wait_limit(self.pool.lock_wait()));
             loop {
                 match self.run_in_own_transaction(statement.clone()).await {
                     Err(error) if is_locking && retry.may_retry(&error) => {

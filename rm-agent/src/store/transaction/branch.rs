@@ -30,7 +30,7 @@ pub(in crate::store) struct Branch<DB: Dialect> {
     pub(in crate::store) xid: Option<Xid>,
     pub(in crate::store) ending: Ending,
     started: Instant,
-    patience: Duration,
+    lock_wait: Duration,
     /// When the response to BEGIN was received.
     pub(in crate::store) begun: Option<Instant>,
     /// The database session that runs the branch, from the response to BEGIN.
@@ -67,7 +67,7 @@ impl<DB: Dialect> Branch<DB> {
             xid: kind.xid(),
             ending,
             started: clock::now(),
-            patience: kind.patience(pool.lock_wait()),
+            lock_wait: kind.lock_wait_limit(pool.lock_wait()),
             begun: None,
             backend: None,
             changes,
@@ -80,7 +80,7 @@ impl<DB: Dialect> Branch<DB> {
 
     /// The remaining part of the branch's lock wait timeout.
     pub(in crate::store) fn remaining(&self) -> Duration {
-        self.patience
+        self.lock_wait
             .saturating_sub(clock::now().saturating_duration_since(self.started))
     }
 

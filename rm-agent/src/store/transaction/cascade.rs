@@ -209,8 +209,8 @@ impl<DB: Cascading> AtConnection<DB> {
         DB::send(self.pooled.get(), TRIAL.to_owned()).await?;
         let table = &cascade.table;
         let (mut steps, rows) = self.write_observed(statement.clone(), plan, table).await?;
-        let cascading_keys = rows.into_iter().filter(|row| is_cascaded(table, row));
-        let parents: Vec<RowImage> = cascading_keys.filter_map(|(before, _)| before).collect();
+        let cascaded_rows = rows.into_iter().filter(|row| is_cascaded(table, row));
+        let parents: Vec<RowImage> = cascaded_rows.filter_map(|(before, _)| before).collect();
         if !parents.is_empty() {
             cascade.check()?;
             DB::send(self.pooled.get(), format!("ROLLBACK TO {TRIAL}")).await?;

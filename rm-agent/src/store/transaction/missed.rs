@@ -121,15 +121,15 @@ impl ConstraintFailure {
     /// Which of a statement's rows may have caused the violation.
     pub(in crate::store) fn reasons(self) -> &'static [RowSelection] {
         match self {
-            Self::Unique => &[RowSelection::Made],
-            Self::ForeignKey => &[RowSelection::Made, RowSelection::Sought],
+            Self::Unique => &[RowSelection::Written],
+            Self::ForeignKey => &[RowSelection::Written, RowSelection::Searched],
         }
     }
 
     /// Selects the row locks to check among those of the rows that `reason` names.
     pub(in crate::store) fn locks(self, reason: RowSelection, named: Vec<LockKeys>) -> LockKeys {
         let mut keys = merged(named);
-        if self == Self::Unique || reason == RowSelection::Sought {
+        if self == Self::Unique || reason == RowSelection::Searched {
             keys.shared.clear();
         }
         keys

@@ -17,12 +17,12 @@ pub(in crate::store) trait Retryable: Send {
 }
 
 /// Runs `work` in a transaction and commits it. Retries after transient failures until it has made
-/// [`limits::LOCAL_ATTEMPTS`] attempts and the lock wait timeout `patience` has passed.
+/// [`limits::LOCAL_ATTEMPTS`] attempts and the lock wait timeout `lock_wait` has passed.
 ///
 /// # Errors
 /// The last error of `work` or of the commit.
 pub(in crate::store) async fn repeat<X, B, S: ?Sized, T, E, F>(
-    patience: Duration,
+    lock_wait: Duration,
     begin: impl Fn() -> B,
     with: &S,
     mut work: F,
@@ -33,7 +33,7 @@ where
     F: for<'t> FnMut(&'t mut X, &'t S) -> BoxFuture<'t, Result<T, E>>,
     E: From<sqlx::Error>,
 {
-    let mut retry = Retry::new(patience);
+    let mut retry = Retry::new(lock_wait);
     loop {
         let mut transaction = begin().await.map_err(E::from)?;
         match work(&mut transaction, with).await {
@@ -64,9 +64,9 @@ pub(in crate::store) struct Retry {
 }
 
 impl Retry {
-    pub(in crate::store) fn new(patience: Duration) -> Self {
+    pub(in crate::store) fn new(lock_wait: Duration) -> Self {
         Self {
-            until: clock::now() + patience,
+            until: clock::now() + lock_wait,
             attempt: 1,
             pause: limits::LOCAL_BACKOFF,
         }

@@ -39,14 +39,14 @@ impl<DB: Database<Arguments: Clone>> Clone for Statement<DB> {
 }
 
 impl<DB: Driver> Statement<DB> {
-    /// Runs the statement to completion. Each row is passed to `look` as it arrives, so that an
+    /// Runs the statement to completion. Each row is passed to `query_pool` as it arrives, so that an
     /// oversized result is detected before it fills memory. Rows are returned only if `keep` is
     /// set.
     pub(in crate::store) async fn run(
         self,
         connection: &mut DB::Connection,
         keep: bool,
-        mut look: impl FnMut(&DB::Row) -> Result<(), sqlx::Error>,
+        mut inspect: impl FnMut(&DB::Row) -> Result<(), sqlx::Error>,
     ) -> Result<Vec<Step<DB>>, sqlx::Error> {
         let mut steps = Vec::new();
         let mut count = 0;
@@ -61,7 +61,7 @@ impl<DB: Driver> Statement<DB> {
                     }
                     .into());
                 }
-                look(row)?;
+                inspect(row)?;
             }
             if keep || step.is_left() {
                 steps.push(step);

@@ -103,13 +103,13 @@ impl<P: Watched> Watch<P> {
         let Some(backend) = self.backend else {
             return true;
         };
-        let ask = async {
+        let query = async {
             // One query at a time, because the few connections are needed for phase two.
             let _permit = self.pool.questions().acquire().await.ok()?;
             self.pool.waits(backend).await
         };
         !matches!(
-            timeout(limits::BLOCKED_QUESTION, ask).await,
+            timeout(limits::BLOCKED_QUESTION, query).await,
             Ok(Some(false))
         )
     }

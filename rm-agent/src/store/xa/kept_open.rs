@@ -90,7 +90,7 @@ impl<S> KeptOpen<S> {
     /// Removes an open branch so that its order can end it. Waits briefly if the branch is still
     /// being registered, or is just being prepared without an order.
     pub(in crate::store) async fn take(&self, key: BranchKey) -> Option<S> {
-        let look = async {
+        let poll = async {
             loop {
                 let mut settled = std::pin::pin!(self.0.settled.notified());
                 settled.as_mut().enable();
@@ -106,7 +106,7 @@ impl<S> KeptOpen<S> {
                 settled.await;
             }
         };
-        timeout(limits::XA_CLAIM_WAIT, look).await.ok().flatten()
+        timeout(limits::XA_CLAIM_WAIT, poll).await.ok().flatten()
     }
 
     /// Removes the oldest branch if it has been open for at least `than`. The caller holds the
@@ -124,7 +124,7 @@ impl<S> KeptOpen<S> {
 
     /// Returns whether the caller must start the background task, which runs until
     /// [`rest`](Self::rest) returns true.
-    pub(in crate::store) fn tend(&self) -> bool {
+    pub(in crate::store) fn claim_background_task(&self) -> bool {
         !std::mem::replace(&mut self.0.slots.lock().tended, true)
     }
 
@@ -224,7 +224,7 @@ mod tests {
     async fn take_older_returns_the_oldest_open_branch_first() {
         let kept = KeptOpen::<u8>::default();
         kept.allow(2);
-        assert!(kept.tend() && !kept.tend());
+        assert!(kept.claim_background_task() && !kept.claim_background_task());
         for branch in [2, 1] {
             let claim = kept.claim(key(1, branch).xid).expect("room");
             claim.keep(key(1, branch), branch as u8);
@@ -238,6 +238,6 @@ mod tests {
             kept.take_older(Duration::ZERO).map(|(open, _)| open),
             Some(1)
         );
-        assert!(kept.rest() && kept.tend());
+        assert!(kept.rest() && kept.claim_background_task());
     }
 }

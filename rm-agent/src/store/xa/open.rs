@@ -176,28 +176,28 @@ impl<L: Send + 'static> Joined<L> {
             outcome,
         };
         claim.keep(key, open);
-        if pool.kept_open().tend() {
-            tokio::spawn(tend(pool.clone()));
+        if pool.kept_open().claim_background_task() {
+            tokio::spawn(claim_background_task(pool.clone()));
         }
     }
 }
 
 /// Prepares the branches for which no order came, and those whose connection another task needs.
-async fn tend<P: KeepsOpen>(pool: P) {
+async fn claim_background_task<P: KeepsOpen>(pool: P) {
     loop {
         sleep(limits::XA_OPEN_LOOK).await;
-        let patience = if pool.has_waiters() {
+        let max_idle = if pool.has_waiters() {
             Duration::ZERO
         } else {
             limits::XA_KEPT_OPEN
         };
-        while let Some((open, claim)) = pool.kept_open().take_older(patience) {
+        while let Some((open, claim)) = pool.kept_open().take_older(max_idle) {
             let pool = pool.clone();
             tokio::spawn(async move {
                 open.prepare_without_order(&pool).await;
                 drop(claim);
             });
-            if patience.is_zero() {
+            if max_idle.is_zero() {
                 // Free one connection for the waiting task, then check again.
                 break;
             }

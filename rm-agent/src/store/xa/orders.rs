@@ -44,9 +44,9 @@ pub(in crate::store) trait BranchSearch: Send {
     /// its row in `accede_fence`, or `None` if an agent is just ending the branch or has prepared
     /// it. The branch's own uncommitted row blocks this insert from before the prepare until the
     /// branch ends, so this waits only briefly.
-    fn bar(&mut self) -> impl Future<Output = Result<Option<i16>, PhaseTwoError>> + Send;
+    fn fence_off(&mut self) -> impl Future<Output = Result<Option<i16>, PhaseTwoError>> + Send;
 
-    /// Pauses between attempts, for databases on which `bar` does not wait.
+    /// Pauses between attempts, for databases on which `fence_off` does not wait.
     fn pause(&mut self) -> impl Future<Output = ()> + Send {
         async {}
     }
@@ -78,7 +78,7 @@ pub(in crate::store) async fn prepare_open<P: FindsBranches>(
         if search.is_prepared().await? {
             return Ok(Ended::Prepared);
         }
-        match search.bar().await? {
+        match search.fence_off().await? {
             Some(COMMITTED) => {
                 return Err(PhaseTwoError::stuck(format!(
                     "branch {} of transaction {} must be prepared, but was committed here: {} \
@@ -120,7 +120,7 @@ pub(in crate::store) async fn commit_open<P: FindsBranches>(
         if search.commit().await? {
             return Ok(Ended::Finished);
         }
-        match search.bar().await? {
+        match search.fence_off().await? {
             Some(COMMITTED) => return Ok(Ended::Finished),
             Some(status) => return refused(key, status),
             None => {}
@@ -150,7 +150,7 @@ pub(in crate::store) async fn roll_back<P: FindsBranches>(
         if search.roll_back().await? {
             return Ok(());
         }
-        if let Some(status) = search.bar().await? {
+        if let Some(status) = search.fence_off().await? {
             return roll_back_missing(key, status, policy, P::BranchSearch::COMMITS_BY_HAND);
         }
     }

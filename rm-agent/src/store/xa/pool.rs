@@ -251,7 +251,7 @@ impl<DB: Concurrent> XaPool<DB> {
         F: for<'t> FnMut(&'t mut XaTransaction<DB>, &'t S) -> BoxFuture<'t, Result<T, E>>,
         E: From<sqlx::Error>,
     {
-        let patience: Duration = self.at.patience();
-        retry::repeat(patience, || self.begin(), with, work).await
+        let lock_wait: Duration = self.at.lock_wait_limit();
+        retry::repeat(lock_wait, || self.begin(), with, work).await
     }
 }

@@ -15,14 +15,14 @@ import (
 const servicePath = "/test.Service/"
 
 type overGrpc struct {
-	door, own string
-	server    *grpc.Server
+	coordinator, own string
+	server           *grpc.Server
 }
 
-func newGrpc(door, own string) overGrpc {
+func newGrpc(coordinator, own string) overGrpc {
 	server := grpc.NewServer(grpc.UnknownServiceHandler(handle))
-	workflow.InitGrpc(door, own, server)
-	return overGrpc{door, own + servicePath, server}
+	workflow.InitGrpc(coordinator, own, server)
+	return overGrpc{coordinator, own + servicePath, server}
 }
 
 // All methods take a text and return nothing, so that no code has to be generated.
@@ -55,7 +55,7 @@ func (by overGrpc) serve(listener net.Listener) error {
 }
 
 func (by overGrpc) saga(gid string, steps []string) error {
-	saga := dtmgrpc.NewSagaGrpc(by.door, gid)
+	saga := dtmgrpc.NewSagaGrpc(by.coordinator, gid)
 	saga.WaitResult = !held.Load()
 	for _, step := range steps {
 		saga.Add(by.own+"Branch", by.own+"Branch", wrapperspb.String(step))
@@ -64,7 +64,7 @@ func (by overGrpc) saga(gid string, steps []string) error {
 }
 
 func (by overGrpc) tcc(gid string, steps []string) error {
-	return dtmgrpc.TccGlobalTransaction(by.door, gid, func(tcc *dtmgrpc.TccGrpc) error {
+	return dtmgrpc.TccGlobalTransaction(by.coordinator, gid, func(tcc *dtmgrpc.TccGrpc) error {
 		return each(steps, func(step string) error {
 			url := by.own + "Branch"
 			return tcc.CallBranch(wrapperspb.String(step), url, url, url, &emptypb.Empty{})
@@ -73,7 +73,7 @@ func (by overGrpc) tcc(gid string, steps []string) error {
 }
 
 func (by overGrpc) xa(gid string, steps []string) error {
-	return dtmgrpc.XaGlobalTransaction(by.door, gid, func(xa *dtmgrpc.XaGrpc) error {
+	return dtmgrpc.XaGlobalTransaction(by.coordinator, gid, func(xa *dtmgrpc.XaGrpc) error {
 		return each(steps, func(step string) error {
 			return xa.CallBranch(wrapperspb.String(step), by.own+"Xa", &emptypb.Empty{})
 		})
@@ -81,7 +81,7 @@ func (by overGrpc) xa(gid string, steps []string) error {
 }
 
 func (by overGrpc) message(gid string, steps []string, local func(*dtmcli.BranchBarrier) error) error {
-	message := dtmgrpc.NewMsgGrpc(by.door, gid)
+	message := dtmgrpc.NewMsgGrpc(by.coordinator, gid)
 	message.TimeoutToFail = checkBackSeconds
 	for _, step := range steps {
 		message.Add(by.own+"Branch", wrapperspb.String(step))

@@ -12,16 +12,16 @@ import (
 	"github.com/go-resty/resty/v2"
 )
 
-type overHTTP struct{ door, own string }
+type overHTTP struct{ coordinator, own string }
 
 // The SDK sends a bare text without its quotes in some calls, and with them in others.
 type payload struct {
 	Step string `json:"step"`
 }
 
-func newHTTP(door, own string) overHTTP {
-	by := overHTTP{"http://" + door + "/api/dtmsvr", "http://" + own}
-	workflow.InitHTTP(by.door, by.own+"/resume")
+func newHTTP(coordinator, own string) overHTTP {
+	by := overHTTP{"http://" + coordinator + "/api/dtmsvr", "http://" + own}
+	workflow.InitHTTP(by.coordinator, by.own+"/resume")
 	return by
 }
 
@@ -53,7 +53,7 @@ func (overHTTP) serve(listener net.Listener) error {
 }
 
 func (by overHTTP) saga(gid string, steps []string) error {
-	saga := dtmcli.NewSaga(by.door, gid)
+	saga := dtmcli.NewSaga(by.coordinator, gid)
 	saga.WaitResult = !held.Load()
 	for _, step := range steps {
 		saga.Add(by.own+"/branch", by.own+"/branch", payload{step})
@@ -62,7 +62,7 @@ func (by overHTTP) saga(gid string, steps []string) error {
 }
 
 func (by overHTTP) tcc(gid string, steps []string) error {
-	return dtmcli.TccGlobalTransaction(by.door, gid, func(tcc *dtmcli.Tcc) (*resty.Response, error) {
+	return dtmcli.TccGlobalTransaction(by.coordinator, gid, func(tcc *dtmcli.Tcc) (*resty.Response, error) {
 		return nil, each(steps, func(step string) error {
 			url := by.own + "/branch"
 			_, err := tcc.CallBranch(payload{step}, url, url, url)
@@ -72,7 +72,7 @@ func (by overHTTP) tcc(gid string, steps []string) error {
 }
 
 func (by overHTTP) xa(gid string, steps []string) error {
-	return dtmcli.XaGlobalTransaction(by.door, gid, func(xa *dtmcli.Xa) (*resty.Response, error) {
+	return dtmcli.XaGlobalTransaction(by.coordinator, gid, func(xa *dtmcli.Xa) (*resty.Response, error) {
 		return nil, each(steps, func(step string) error {
 			_, err := xa.CallBranch(payload{step}, by.own+"/xa")
 			return err
@@ -81,7 +81,7 @@ func (by overHTTP) xa(gid string, steps []string) error {
 }
 
 func (by overHTTP) message(gid string, steps []string, local func(*dtmcli.BranchBarrier) error) error {
-	message := dtmcli.NewMsg(by.door, gid)
+	message := dtmcli.NewMsg(by.coordinator, gid)
 	message.TimeoutToFail = checkBackSeconds
 	for _, step := range steps {
 		message.Add(by.own+"/branch", payload{step})

@@ -135,7 +135,7 @@ func obey(by protocol, words []string) (result []byte, err error) {
 
 func main() {
 	logger.InitLog("fatal")
-	door, own, place := os.Args[1], os.Args[2], must(url.Parse(os.Args[3]))
+	coordinator, own, place := os.Args[1], os.Args[2], must(url.Parse(os.Args[3]))
 	database = dtmcli.DBConf{
 		Driver: place.Scheme, Host: place.Hostname(), Port: must(strconv.ParseInt(place.Port(), 10, 32)),
 		// The SDK leaves an empty password unquoted, which PostgreSQL's driver misreads.
@@ -150,13 +150,13 @@ func main() {
 	var by protocol
 	switch os.Args[4] {
 	case "grpc":
-		by = newGrpc(door, own)
+		by = newGrpc(coordinator, own)
 	case "go-zero":
-		by = newGoZero(door, own, os.Args[5:])
+		by = newGoZero(coordinator, own, os.Args[5:])
 	case "kratos":
-		by = newKratos(door, os.Args[5:])
+		by = newKratos(coordinator, os.Args[5:])
 	default:
-		by = newHTTP(door, own)
+		by = newHTTP(coordinator, own)
 	}
 	listener := must(net.Listen("tcp", own))
 	go func() { panic(by.serve(listener)) }()

@@ -10,7 +10,7 @@ from urllib.parse import parse_qsl, urlsplit
 import pymysql
 from dtmcli import barrier, msg, saga, tcc, utils
 
-DOOR = f"http://{sys.argv[1]}/api/dtmsvr"
+COORDINATOR = f"http://{sys.argv[1]}/api/dtmsvr"
 OWN, DATABASE = urlsplit(f"http://{sys.argv[2]}"), urlsplit(sys.argv[3])
 BRANCH = f"{OWN.geturl()}/branch"
 CHECK_BACK_SECONDS = 3
@@ -67,7 +67,7 @@ class Branches(BaseHTTPRequestHandler):
 
 
 def run_saga(gid, *steps):
-    plan = saga.Saga(DOOR, gid)
+    plan = saga.Saga(COORDINATOR, gid)
     plan.trans_base.wait_result = not held.is_set()
     for step in steps:
         plan.add({"step": step}, BRANCH, BRANCH)
@@ -79,7 +79,7 @@ def run_tcc(gid, *steps):
         for step in steps:
             transaction.call_branch({"step": step}, BRANCH, BRANCH, BRANCH)
 
-    if not tcc.tcc_global_transaction(DOOR, gid, tries):
+    if not tcc.tcc_global_transaction(COORDINATOR, gid, tries):
         raise utils.DTMFailureError("it was aborted")
 
 
@@ -90,7 +90,7 @@ def run_msg(gid, local, *steps):
         if local == "die-after":
             os._exit(0)
 
-    message = msg.Msg(DOOR, gid)
+    message = msg.Msg(COORDINATOR, gid)
     message.trans_base.timeout_to_fail = CHECK_BACK_SECONDS
     for step in steps:
         message.add({"step": step}, BRANCH)

@@ -120,7 +120,7 @@ pub(super) async fn apply_all(
             .await?;
         if let Some((why, checked)) = &ignored {
             let steps: Vec<&Step> = done[*checked..].iter().filter(of_table).collect();
-            if !references::all_hold(connection, planner, table, &steps).await? {
+            if !references::foreign_keys_hold(connection, planner, table, &steps).await? {
                 return Err(why.clone());
             }
         }

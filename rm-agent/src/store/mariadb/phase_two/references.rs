@@ -23,7 +23,7 @@ use crate::at::{
 };
 
 /// Whether all foreign keys that these steps could have violated still hold.
-pub(super) async fn all_hold(
+pub(super) async fn foreign_keys_hold(
     connection: &mut MySqlConnection,
     planner: &Planner,
     table: &mut CurrentTable,

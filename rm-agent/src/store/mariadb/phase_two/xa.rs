@@ -208,8 +208,8 @@ impl BranchSearch for BranchLookup {
         Ok(ended == End::Done)
     }
 
-    async fn bar(&mut self) -> Result<Option<i16>, PhaseTwoError> {
-        bar(
+    async fn fence_off(&mut self) -> Result<Option<i16>, PhaseTwoError> {
+        fence_off(
             &mut acquire_connection(&self.pool).await?,
             &self.pool,
             self.key,
@@ -431,7 +431,7 @@ async fn listed(pooled: &mut PooledConnection) -> Result<Vec<Listed>, PhaseTwoEr
 
 /// Ensures that a branch which is not prepared never will be. Returns the status of its fence row,
 /// or `None` if an agent is preparing the branch or has prepared it.
-async fn bar(
+async fn fence_off(
     pooled: &mut PooledConnection,
     pool: &AtPool,
     key: BranchKey,

@@ -45,7 +45,7 @@ async fn escrow_lock_requires_equal_delta_and_bound_parameters() {
 }
 
 #[tokio::test]
-async fn non_delta_write_takes_exclusive_row_lock() {
+async fn non_additive_write_locks_an_escrow_row_exclusively() {
     for statements in [
         &["UPDATE stock SET count = 5 WHERE product = 1"][..],
         &["UPDATE stock SET count = count - 1 WHERE product = 1 AND count = 10"],

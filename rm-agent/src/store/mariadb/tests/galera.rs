@@ -67,7 +67,7 @@ struct Cluster {
 static CLUSTER: Mutex<Option<Cluster>> = Mutex::const_new(None);
 
 async fn ready(base_url: &str) -> MySqlConnection {
-    let look = async {
+    let poll = async {
         loop {
             if let Ok(mut connection) = MySqlConnection::connect(&format!("{base_url}/mysql")).await
             {
@@ -80,7 +80,7 @@ async fn ready(base_url: &str) -> MySqlConnection {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), look)
+    tokio::time::timeout(Duration::from_secs(60), poll)
         .await
         .expect("the node is ready within a minute")
 }
@@ -174,12 +174,12 @@ impl PausedNode {
     /// Resumes the node once the task has ended, or waits there in a statement that starts with
     /// `statement`.
     async fn resume_when_waiting<T>(mut self, task: &JoinHandle<T>, statement: &str) {
-        let look = format!(
+        let poll = format!(
             "SELECT COUNT(*) FROM information_schema.PROCESSLIST
              WHERE COMMAND <> 'Sleep' AND INFO LIKE '{statement}%' AND TIME_MS > 50"
         );
         while !task.is_finished() {
-            let waits: i64 = sqlx::query_scalar(sqlx::AssertSqlSafe(look.clone()))
+            let waits: i64 = sqlx::query_scalar(sqlx::AssertSqlSafe(poll.clone()))
                 .fetch_one(&mut self.watching)
                 .await
                 .expect("readable");

@@ -11,7 +11,7 @@ const REPLACE: &str = "RENAME TABLE account TO account_old; CREATE TABLE account
 #[tokio::test]
 async fn undo_is_stuck_if_table_was_renamed_and_replaced() {
     for (sql, why) in [(INSERT, "account_old"), (TAKE, "")] {
-        let f = Fixture::new(ACCOUNT).await.undone_together();
+        let f = Fixture::new(ACCOUNT).await.with_batch_undo();
         let before = f.dump("account").await;
         f.branch(xid(1), &sql).await.expect("commit");
         f.execute(REPLACE).await;

@@ -31,7 +31,7 @@ impl Fixture {
 /// The undo deletes a row temporarily to free its unique value, and must insert it with all its
 /// columns.
 #[tokio::test]
-async fn undo_of_swapped_unique_values_keeps_unrecorded_columns() {
+async fn undo_of_swapped_unique_values_preserves_unrecorded_columns() {
     let f = Fixture::new(
         "CREATE TABLE seats (id INT PRIMARY KEY, seat INT UNIQUE, note TEXT, raw BLOB, ratio DOUBLE,
            bits BIT(9), at TIMESTAMP(6) NULL ON UPDATE CURRENT_TIMESTAMP(6), point GEOMETRY);
@@ -184,7 +184,7 @@ async fn undo_does_not_cascade_to_rows_added_after_branch() {
 
 /// Checks the sizes that docs/guides/at.md quotes.
 #[tokio::test]
-async fn a_wide_row_leaves_a_small_record() {
+async fn update_of_one_column_in_wide_row_writes_small_undo_record() {
     let columns: Vec<String> = (0..40)
         .map(|i| format!("c{i} VARCHAR(100) DEFAULT (REPEAT('x', 100))"))
         .collect();

@@ -284,7 +284,7 @@ async fn database_error_in_prepare_or_one_phase_commit_votes_no() {
     .await;
     for (number, end) in [(1, End::CommitOnePhase), (2, End::Prepare)] {
         g.open(number).await;
-        let why = refused(g.end_patiently(&g.f.pool, number, end).await);
+        let why = refused(g.end_with_retries(&g.f.pool, number, end).await);
         assert!(why.contains("no room"), "{why}");
     }
     assert!(g.fences().await.is_empty(), "no barring row is needed");
@@ -292,7 +292,7 @@ async fn database_error_in_prepare_or_one_phase_commit_votes_no() {
     // The failed branch's connection can be used again.
     g.f.execute("DROP TRIGGER full").await;
     g.open(3).await;
-    let ended = g.end_patiently(&g.f.pool, 3, End::CommitOnePhase).await;
+    let ended = g.end_with_retries(&g.f.pool, 3, End::CommitOnePhase).await;
     assert_eq!(ended, Ok(Ended::Finished));
 }
 
@@ -303,7 +303,7 @@ async fn session_settings_are_restored_after_branch_commits() {
     let settings = "SELECT CAST(CONCAT(@@innodb_lock_wait_timeout, ' ', @@wait_timeout) AS CHAR)";
     let fresh = g.f.rows(settings).await;
     g.open(1).await;
-    let ended = g.end_patiently(&g.f.pool, 1, End::CommitOnePhase).await;
+    let ended = g.end_with_retries(&g.f.pool, 1, End::CommitOnePhase).await;
     assert_eq!(ended, Ok(Ended::Finished));
     let mut tx = g.xa.begin().await.expect("its connection");
     let after: String = sqlx::query_scalar(settings)

@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_that_end_the_local_transaction_are_refused_by_name() {
+    fn transaction_control_commands_are_refused_by_name() {
         for (sql, command) in [
             ("BEGIN", "BEGIN"),
             ("BEGIN NOT ATOMIC COMMIT; END", "BEGIN"),

@@ -88,13 +88,13 @@ impl<'a> Report<'a> {
         publishes: bool,
     ) -> Result<(), Error> {
         let oids: Vec<String> = unsure.iter().map(|(oid, _)| oid.to_string()).collect();
-        let ask = format!(
+        let query = format!(
             "SELECT accede_capture.state(id), accede_capture.identify(id), id::regclass::text
              FROM unnest('{{{}}}'::oid[]) WITH ORDINALITY u(id, n) ORDER BY n",
             oids.join(",")
         );
         let failed = || Error::database("reading the catalog");
-        let rows = sqlx::raw_sql(AssertSqlSafe(ask)).fetch_all(pool.phase_two());
+        let rows = sqlx::raw_sql(AssertSqlSafe(query)).fetch_all(pool.phase_two());
         for (row, (_, seen)) in rows.await.map_err(failed())?.iter().zip(unsure) {
             let column = |index| row.try_get::<&str, _>(index).map_err(failed());
             let (state, id, name) = (column(0)?, table_id(column(1)?)?, column(2)?);

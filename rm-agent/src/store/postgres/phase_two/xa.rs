@@ -151,14 +151,14 @@ impl BranchSearch for BranchLookup {
     const COMMITS_BY_HAND: &'static str = "COMMIT PREPARED";
 
     async fn is_prepared(&mut self) -> Result<bool, PhaseTwoError> {
-        let ask = format!(
+        let query = format!(
             "SELECT FROM pg_catalog.pg_prepared_xacts \
              WHERE gid = '{}' AND database = current_database()",
             self.name
         );
         let pool = self.pool.phase_two();
         let send = self.pooled.first(pool, |connection, _| {
-            Box::pin(sqlx::raw_sql(AssertSqlSafe(ask.clone())).fetch_all(connection))
+            Box::pin(sqlx::raw_sql(AssertSqlSafe(query.clone())).fetch_all(connection))
         });
         let rows = send.await?;
         self.pooled.clean();
@@ -173,8 +173,8 @@ impl BranchSearch for BranchLookup {
         self.end("ROLLBACK").await
     }
 
-    async fn bar(&mut self) -> Result<Option<i16>, PhaseTwoError> {
-        bar(&mut self.pooled, &self.pool, self.key).await
+    async fn fence_off(&mut self) -> Result<Option<i16>, PhaseTwoError> {
+        fence_off(&mut self.pooled, &self.pool, self.key).await
     }
 
     fn obstructed_error(&self) -> PhaseTwoError {
@@ -288,11 +288,11 @@ async fn prefix(pool: &AtPool) -> Result<&str, PhaseTwoError> {
 
 /// Why the database does not let this role end the prepared transaction.
 async fn other_role(pooled: &mut PooledConnection, name: &str) -> Result<String, PhaseTwoError> {
-    let ask = format!(
+    let query = format!(
         "SELECT current_user::text, \
          (SELECT owner::text FROM pg_catalog.pg_prepared_xacts WHERE gid = '{name}')"
     );
-    let rows = sqlx::raw_sql(AssertSqlSafe(ask))
+    let rows = sqlx::raw_sql(AssertSqlSafe(query))
         .fetch_all(pooled.get())
         .await?;
     pooled.clean();
@@ -315,7 +315,7 @@ async fn other_role(pooled: &mut PooledConnection, name: &str) -> Result<String,
 
 /// Writes a fence so that an unprepared branch can never be prepared, and returns the fence's
 /// status. Returns `None` if another agent holds the fence's lock.
-async fn bar(
+async fn fence_off(
     pooled: &mut PooledConnection,
     pool: &AtPool,
     key: BranchKey,

@@ -269,7 +269,7 @@ impl Planner {
             return Ok(answer);
         }
         let read = clock::now();
-        let ask = async |sql: &str| -> Result<Option<Obstacle>, sqlx::Error> {
+        let run_query = async |sql: &str| -> Result<Option<Obstacle>, sqlx::Error> {
             let rows = sqlx::raw_sql(AssertSqlSafe(sql)).fetch_all(&self.shared.undoer);
             let rows = rows.await?;
             let obstacle = rows
@@ -277,10 +277,10 @@ impl Planner {
                 .map(|row| Ok((row.try_get(0)?, row.try_get(1)?)));
             obstacle.transpose()
         };
-        let answer = match ask(&sql).await {
+        let answer = match run_query(&sql).await {
             // Managed services have their own rules for `session_replication_role`, so the query
             // tries to set it.
-            Err(error) if is_replication_role_denied(&error) => ask(MISSING_GRANT).await,
+            Err(error) if is_replication_role_denied(&error) => run_query(MISSING_GRANT).await,
             answer => answer,
         };
         let answer = answer.map_err(Error::database("checking whether rows can be undone"))?;

@@ -68,11 +68,11 @@ impl Local<'_> {
 
     async fn duplicate_keys(&mut self, duplicate: Duplicate<'_>) -> Result<Keys, Error> {
         let pool = self.proxied.pool.sqlx_pool();
-        let ask = |sql: String| {
+        let run_query = |sql: String| {
             sqlx::raw_sql(AssertSqlSafe(format!("{SHORT_LOCK_TIMEOUT}; {sql}"))).fetch_all(pool)
         };
         let index = literal(&quote_qualified(duplicate.schema, duplicate.index));
-        let index = ask(INDEX.replace("$1", &index)).await;
+        let index = run_query(INDEX.replace("$1", &index)).await;
         let Some(index) = index.map_err(looking_up)?.pop() else {
             return Ok(Keys::new());
         };
@@ -84,7 +84,7 @@ impl Local<'_> {
         };
         let (table, mut keys) = (&*info.table, Keys::new());
         for same in conditions(&columns, values) {
-            let found = ask(in_hex(&format!(
+            let found = run_query(in_hex(&format!(
                 "SELECT {} FROM {} accede_found WHERE ({condition}) AND {same}",
                 image_of(table, "accede_found", "accede_found.tableoid"),
                 quote_qualified(&table.schema, &table.name)

@@ -40,7 +40,7 @@ impl Proxied {
 
     async fn read_locked(&self, names: &[String]) -> Result<(), Error> {
         let names: Vec<String> = names.iter().map(|name| literal(name)).collect();
-        let ask = format!(
+        let query = format!(
             "SELECT accede_capture.identify(oid) FROM pg_catalog.pg_class
              WHERE relname = ANY (ARRAY[{}]::name[]) AND accede_capture.state(oid) IN ('captured', 'kept')",
             names.join(", ")
@@ -48,7 +48,7 @@ impl Proxied {
         let failed = || Error::database("reading the catalog");
         let _guard = self.locked.reading.lock().await;
         let mut catalog = self.catalog().await?;
-        let rows = sqlx::raw_sql(AssertSqlSafe(ask))
+        let rows = sqlx::raw_sql(AssertSqlSafe(query))
             .fetch_all(catalog.get())
             .await;
         for row in rows.map_err(failed())? {

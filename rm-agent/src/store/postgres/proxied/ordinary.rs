@@ -155,14 +155,14 @@ impl Local<'_> {
     /// The XIDs of the undo records that meet a condition. `then` runs afterward, in the same round
     /// trip.
     async fn undecided(&mut self, condition: &str, then: &str) -> Result<Vec<i64>, Error> {
-        let ask = format!(
+        let query = format!(
             "SELECT DISTINCT xid FROM undo_log WHERE log_status = {UNDOABLE} AND ({condition}); {then}"
         );
         let proxied = self.proxied;
         let read = async {
             // Avoid the phase-two connections, which may be waiting for this transaction's rows.
             let mut catalog = proxied.catalog().await?;
-            let rows = sqlx::raw_sql(AssertSqlSafe(ask)).fetch_all(catalog.get());
+            let rows = sqlx::raw_sql(AssertSqlSafe(query)).fetch_all(catalog.get());
             let rows = rows
                 .await
                 .map_err(Error::database("looking for undecided rows"))?;

@@ -46,7 +46,7 @@ fn searched_table(sql: &str, found: u64) -> Option<TableName> {
         }
         _ => return None,
     };
-    (expected.which == RowSelection::Sought && found < expected.rows as u64).then_some(table)
+    (expected.which == RowSelection::Searched && found < expected.rows as u64).then_some(table)
 }
 
 impl Local<'_> {
@@ -136,7 +136,7 @@ impl Local<'_> {
                 .map(|info| Arc::clone(&info.table));
             lookups.extend(table.and_then(|table| {
                 Some(Lookup {
-                    query: in_hex(&named_images(sql, RowSelection::Sought, &table)?),
+                    query: in_hex(&named_images(sql, RowSelection::Searched, &table)?),
                     table,
                     is_counted,
                     has_parameters,

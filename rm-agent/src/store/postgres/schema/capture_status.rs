@@ -33,7 +33,7 @@ ORDER BY 2, 1";
 
 pub(super) async fn read(pool: &PgPool) -> Result<CaptureStatus, Error> {
     let read = async {
-        let (problem, kept) = problem_and_kept(pool).await?;
+        let (problem, kept) = problem_and_kept_tables(pool).await?;
         let kept_keys = kept_keys(pool, &kept.unwrap_or_default()).await?;
         Ok(CaptureStatus { problem, kept_keys })
     };
@@ -42,10 +42,10 @@ pub(super) async fn read(pool: &PgPool) -> Result<CaptureStatus, Error> {
 
 /// Returns the capture's problem, if any, and the oids of the kept tables if this role can read
 /// them.
-pub(super) async fn problem_and_kept(
+pub(super) async fn problem_and_kept_tables(
     pool: &PgPool,
 ) -> Result<(Option<String>, Option<HashSet<u32>>), sqlx::Error> {
-    let ask = format!(
+    let query = format!(
         "SELECT CASE
            WHEN n.oid IS NULL THEN CASE WHEN EXISTS (SELECT {WRAPPERS}) THEN
              'the schema accede_capture is missing, as it is after a dump of other schemas' END
@@ -58,7 +58,7 @@ pub(super) async fn problem_and_kept(
          LEFT JOIN pg_catalog.pg_class k ON k.relname = 'kept' AND k.relnamespace = n.oid,
          LATERAL (SELECT has_schema_privilege(n.oid, 'USAGE') AND has_table_privilege(k.oid, 'SELECT')) r (readable)"
     );
-    let row = sqlx::raw_sql(AssertSqlSafe(ask)).fetch_one(pool).await?;
+    let row = sqlx::raw_sql(AssertSqlSafe(query)).fetch_one(pool).await?;
     let problem: Option<String> = row.try_get(0)?;
     let problem =
         problem.map(|what| format!("{what}; run `accede schema capture URL` as the tables' owner"));
@@ -84,8 +84,8 @@ pub(super) async fn kept_keys(
 ) -> Result<Vec<KeptKey>, sqlx::Error> {
     let ids: Vec<String> = kept.iter().map(u32::to_string).collect();
     let ids = ids.join(",");
-    let ask = format!("WITH kept AS (SELECT unnest('{{{ids}}}'::oid[])) {KEYS}");
-    let rows = sqlx::raw_sql(AssertSqlSafe(ask)).fetch_all(pool).await?;
+    let query = format!("WITH kept AS (SELECT unnest('{{{ids}}}'::oid[])) {KEYS}");
+    let rows = sqlx::raw_sql(AssertSqlSafe(query)).fetch_all(pool).await?;
     rows.iter().map(read_key).collect()
 }
 

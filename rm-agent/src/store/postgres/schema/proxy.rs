@@ -65,7 +65,7 @@ pub(crate) async fn check(pool: &AtPool, mode: Mode) -> Result<ProxySupport, Err
     let mut support = ProxySupport::default();
     let mut kept = None;
     if mode == Mode::At {
-        let status = capture_status::problem_and_kept(pool.phase_two()).await;
+        let status = capture_status::problem_and_kept_tables(pool.phase_two()).await;
         (support.problem, kept) = status.map_err(failed())?;
     }
     if support.problem.is_none() {

@@ -46,7 +46,7 @@ WHERE r.oid IS NULL OR NOT r.rolsuper AND r.rolname <> current_user AND r.oid NO
 GROUP BY r.oid, r.rolname ORDER BY 1";
 
 pub(super) async fn others(pool: &PgPool) -> sqlx::Result<Vec<OtherRole>> {
-    let ask = format!(
+    let query = format!(
         "WITH names (name) AS (SELECT unnest(ARRAY[{}])) {OTHERS}",
         all_names()
     );
@@ -59,6 +59,6 @@ pub(super) async fn others(pool: &PgPool) -> sqlx::Result<Vec<OtherRole>> {
             statements: row.try_get(4)?,
         })
     };
-    let rows = sqlx::raw_sql(AssertSqlSafe(ask)).fetch_all(pool).await?;
+    let rows = sqlx::raw_sql(AssertSqlSafe(query)).fetch_all(pool).await?;
     rows.iter().map(read).collect()
 }

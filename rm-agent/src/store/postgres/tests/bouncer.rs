@@ -254,10 +254,10 @@ async fn phase_two_is_durable_and_leaks_no_settings_in_shared_session() {
     assert_eq!(together, Ok(vec![key(1)]));
     let seen = f.dump("(SELECT DISTINCT what, durable FROM seen)").await;
     assert_eq!(seen, ["(DELETE,on)", "(INSERT,on)", "(UPDATE,on)"]);
-    let patience = f
+    let lock_wait = f
         .dump("(SELECT DISTINCT patience FROM seen WHERE what = 'DELETE')")
         .await;
-    assert_eq!(patience, ["(2s)"]);
+    assert_eq!(lock_wait, ["(2s)"]);
     // Another client of the same session must not see phase two's settings.
     let mut other = PgConnection::connect_with(&pool.plain().connect_options())
         .await

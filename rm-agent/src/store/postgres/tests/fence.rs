@@ -30,7 +30,7 @@ async fn steps_force_synchronous_commit_on() {
 }
 
 #[tokio::test]
-async fn query_for_open_promises_uses_partial_index() {
+async fn query_for_open_promises_uses_index() {
     let f = Fixture::new(SETUP).await;
     f.execute(
         "INSERT INTO accede_fence (xid, branch_id, status, resource, created, payload)

@@ -231,7 +231,7 @@ async fn execute_in(f: &Fixture, schema: &str, script: &str) {
 /// rows.
 async fn run_cases(setup: &str, cases: &[MigrationCase]) {
     // Try a batch undo first, and fall back to an individual undo.
-    let f = Fixture::new("").await.undone_together();
+    let f = Fixture::new("").await.with_batch_undo();
     let mut number = 0;
     for (branches, migration, outcomes) in cases {
         for (trigger, outcome) in ["", TRIGGER].iter().zip(outcomes) {
@@ -381,7 +381,7 @@ async fn open_transactions_are_undone_after_a_dump_and_restore() {
     );
     let copy = Fixture::connect(url, |builder| builder)
         .await
-        .undone_together();
+        .with_batch_undo();
     copy.roll_back(xid(1), 1).await.expect("undone");
     assert_eq!(copy.dump("account").await, before);
 }

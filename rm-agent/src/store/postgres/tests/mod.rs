@@ -50,7 +50,7 @@ type Fixture = suite::Fixture<sqlx::Postgres>;
 
 /// A fixture with the capture installed on all tables except those in `keep`.
 async fn captured(setup: &str, keep: &[&str]) -> Fixture {
-    let f = Fixture::new(setup).await.undone_together();
+    let f = Fixture::new(setup).await.with_batch_undo();
     let keep: Vec<String> = keep.iter().map(ToString::to_string).collect();
     let installed = crate::schema::capture(&f.url, &keep).await;
     installed.expect("the capture is installed");

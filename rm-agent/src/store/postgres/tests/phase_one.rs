@@ -219,7 +219,7 @@ async fn conflicting_insert_consumes_one_sequence_value() {
 }
 
 #[tokio::test]
-async fn locking_read_checks_row_locks_and_plain_read_does_not() {
+async fn select_for_update_checks_global_row_locks() {
     let f = Fixture::new(STOCK).await;
     f.branch(xid(40), &["UPDATE stock SET count = 5 WHERE product = 1"])
         .await

@@ -279,7 +279,7 @@ async fn built_in_functions_have_an_allow_list() {
 
 /// Older versions created the fence table without the column `payload`.
 #[tokio::test]
-async fn outdated_fence_table_is_detected_and_upgraded() {
+async fn schema_of_older_version_is_detected_and_upgraded() {
     let f = Fixture::new("ALTER TABLE accede_fence DROP payload").await;
     let error = crate::schema::check(&f.url)
         .await

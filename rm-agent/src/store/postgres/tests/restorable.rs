@@ -69,7 +69,7 @@ const HARMLESS: &[&str] = &[
 
 #[tokio::test]
 async fn a_branch_is_refused_only_if_its_old_values_cannot_be_restored() {
-    let plain = Fixture::new(OLD_ROWS).await.undone_together();
+    let plain = Fixture::new(OLD_ROWS).await.with_batch_undo();
     let with_capture = captured(OLD_ROWS, &[]).await;
     let start = "DO $$ BEGIN DELETE FROM child WHERE false; END $$";
     for (f, start) in [(plain, "SELECT 1"), (with_capture, start)] {

@@ -96,7 +96,7 @@ async fn undo_after_schema_change_loses_no_data() {
 #[tokio::test]
 async fn a_key_that_is_no_longer_unique_makes_the_undo_stuck() {
     let link = "CREATE TABLE link (a int NOT NULL, note text); CREATE UNIQUE INDEX one ON link (a)";
-    let f = Fixture::new(link).await.undone_together();
+    let f = Fixture::new(link).await.with_batch_undo();
     let insert = ["INSERT INTO link VALUES (1, 'same')"];
     f.branch(xid(1), &insert).await.expect("commits");
     f.execute("DROP INDEX one; INSERT INTO link VALUES (1, 'same')")

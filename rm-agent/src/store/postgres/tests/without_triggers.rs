@@ -50,7 +50,7 @@ async fn undo_each(f: &Fixture) {
 
 #[tokio::test]
 async fn triggers_do_not_fire_again_whether_allowed_or_not() {
-    undo_each(&Fixture::new(SHOP).await.undone_together()).await;
+    undo_each(&Fixture::new(SHOP).await.with_batch_undo()).await;
     let allowed = Fixture::with(SHOP, |builder| {
         let builder = builder.allow_trigger_function("stamp");
         builder

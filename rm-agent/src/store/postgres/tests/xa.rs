@@ -201,7 +201,7 @@ async fn deferred_constraint_violation_makes_open_branch_vote_no() {
         g.prepare(number, "INSERT INTO child VALUES (7)")
             .await
             .expect("the constraint is deferred");
-        let why = refused(g.end_patiently(&g.f.pool, number, end).await);
+        let why = refused(g.end_with_retries(&g.f.pool, number, end).await);
         assert!(why.contains("child"), "{why}");
     }
     assert!(

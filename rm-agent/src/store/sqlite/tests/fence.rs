@@ -24,9 +24,9 @@ async fn fenced_transactions_use_synchronous_full_regardless_of_pool() {
         .connect_options(options.synchronous(SqliteSynchronous::Normal))
         .build(f.registrar.clone())
         .expect("a pool");
-    let patience = Duration::from_secs(5);
-    assert_durable(Fences::begin(&pool, patience).await.expect("begins")).await;
-    assert_durable(Fences::begin_step(&pool, patience).await.expect("begins")).await;
+    let lock_wait = Duration::from_secs(5);
+    assert_durable(Fences::begin(&pool, lock_wait).await.expect("begins")).await;
+    assert_durable(Fences::begin_step(&pool, lock_wait).await.expect("begins")).await;
 }
 
 async fn assert_durable(mut tx: FencedTransaction<Sqlite>) {

@@ -24,7 +24,7 @@ async fn accounts() -> Fixture {
 #[tokio::test]
 async fn undo_is_stuck_if_table_was_renamed_and_replaced() {
     for sql in WRITES {
-        let f = accounts().await.undone_together();
+        let f = accounts().await.with_batch_undo();
         let before = f.dump("account").await;
         f.branch(xid(1), &[sql]).await.expect(sql);
         f.execute(&format!(

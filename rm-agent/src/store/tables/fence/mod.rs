@@ -132,14 +132,14 @@ pub(crate) trait Fences: Watched + 'static {
     /// The local transaction that is passed to the application's handlers.
     type Transaction: Send + 'static;
 
-    /// Begins the local transaction of a try, with `patience` as its lock wait timeout.
-    fn begin(&self, patience: Duration) -> BoxFuture<'_, Result<Self::Transaction, Error>>;
+    /// Begins the local transaction of a try, with `lock_wait` as its lock wait timeout.
+    fn begin(&self, lock_wait: Duration) -> BoxFuture<'_, Result<Self::Transaction, Error>>;
 
     /// Begins the local transaction of a saga step or a message handler, on a connection from the
     /// step pool.
     fn begin_step(
         &self,
-        patience: Duration,
+        lock_wait: Duration,
     ) -> BoxFuture<'_, Result<Self::Transaction, PhaseTwoError>>;
 
     /// Assigns the local transaction to this branch.

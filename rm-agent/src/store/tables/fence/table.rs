@@ -24,21 +24,21 @@ const ROLLED_BACK: &str = "it was rolled back when the handler failed to begin a
 impl<DB: OwnTables> Fences for AtPool<DB> {
     type Transaction = FencedTransaction<DB>;
 
-    fn begin(&self, patience: Duration) -> BoxFuture<'_, Result<FencedTransaction<DB>, Error>> {
+    fn begin(&self, lock_wait: Duration) -> BoxFuture<'_, Result<FencedTransaction<DB>, Error>> {
         Box::pin(async move {
             let pooled = self.acquire_connection().await?;
-            begin(self, pooled, self.sqlx_pool(), patience).await
+            begin(self, pooled, self.sqlx_pool(), lock_wait).await
         })
     }
 
     fn begin_step(
         &self,
-        patience: Duration,
+        lock_wait: Duration,
     ) -> BoxFuture<'_, Result<FencedTransaction<DB>, PhaseTwoError>> {
         Box::pin(async move {
             let begun = async {
                 let pooled = self.acquire_for_step().await?;
-                begin(self, pooled, self.steps(), patience).await
+                begin(self, pooled, self.steps(), lock_wait).await
             };
             begun.await.map_err(|error| match error {
                 Error::Database { source, .. } => DB::failure_of_handler(&source),
@@ -130,7 +130,7 @@ impl<DB: OwnTables> Fences for AtPool<DB> {
         let enter = enter::<DB>(&DB::table(self, TABLE), key, resource, Status::Running);
         Box::pin(async move {
             transaction.key = Some(key);
-            let rows = DB::ask(transaction.pooled.get(), enter).await;
+            let rows = DB::fetch_rows(transaction.pooled.get(), enter).await;
             status::<DB>(&rows.map_err(|error| DB::failure(&error))?)
         })
     }
@@ -148,7 +148,7 @@ impl<DB: OwnTables> Fences for AtPool<DB> {
         );
         Box::pin(async move {
             let read = async {
-                let rows = DB::ask(transaction.pooled.get(), select).await?;
+                let rows = DB::fetch_rows(transaction.pooled.get(), select).await?;
                 let row = rows.first().ok_or(sqlx::Error::RowNotFound)?;
                 DB::read_bytes(row, 0)
             };
@@ -214,7 +214,7 @@ impl<DB: OwnTables> Fences for AtPool<DB> {
         limit: usize,
     ) -> BoxFuture<'t, Result<Vec<Promise>, PhaseTwoError>> {
         Box::pin(async move {
-            let rows = DB::look(
+            let rows = DB::query_pool(
                 self.phase_two(),
                 promises::<DB>(resource, older_than, limit),
             )
@@ -239,7 +239,7 @@ impl<DB: OwnTables> Fences for AtPool<DB> {
     fn roll_back(transaction: &mut FencedTransaction<DB>) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             if transaction.begun.is_none() {
-                return DB::give_back(&mut transaction.pooled).await;
+                return DB::roll_back_for_reuse(&mut transaction.pooled).await;
             }
             if transaction.pooled.roll_back().await.is_err() {
                 transaction.pooled.close().await;
@@ -275,9 +275,9 @@ async fn begin<DB: OwnTables>(
     at: &AtPool<DB>,
     mut pooled: PooledConnection<DB>,
     of: &Pool<DB>,
-    patience: Duration,
+    lock_wait: Duration,
 ) -> Result<FencedTransaction<DB>, Error> {
-    let begun = DB::begin_try(at, &mut pooled, of, patience).await?;
+    let begun = DB::begin_try(at, &mut pooled, of, lock_wait).await?;
     nesting::enter::<DB>(pooled.get())
         .await
         .map_err(Error::database("beginning the branch"))?;

@@ -50,9 +50,9 @@ pub(super) async fn check<DB: OwnTables>(pool: &AtPool<DB>) -> Result<(), WriteE
     }
     let opened = answered(async { Ok(DB::open(pool, "SELECT 1".to_owned()).await) }).await;
     let (mut pooled, _) = opened.map_err(|error| DB::failure(&error))??;
-    let left = answered(DB::ask(pooled.get(), statements::<DB>(&rows))).await;
+    let left = answered(DB::fetch_rows(pooled.get(), statements::<DB>(&rows))).await;
     if matches!(left, Ok(_) | Err(sqlx::Error::Database(_))) {
-        DB::give_back(&mut pooled).await;
+        DB::roll_back_for_reuse(&mut pooled).await;
     }
     drop(pooled);
     let error = match left {

@@ -85,12 +85,12 @@ macro_rules! impl_inbox_tables {
             }
 
             async fn is_noted(tx: &mut AtConnection<Self>, id: Uuid, subscription: &str) -> sqlx::Result<bool> {
-                let ask = concat!(
+                let query = concat!(
                     "SELECT 1 FROM accede_inbox WHERE message_id = ", $id, " AND subscription = ", $second,
                     " LIMIT 1"
                 );
-                let ask = sqlx::query(ask).bind(id.to_string()).bind(subscription);
-                Ok(ask.fetch_optional(tx).await?.is_some())
+                let query = sqlx::query(query).bind(id.to_string()).bind(subscription);
+                Ok(query.fetch_optional(tx).await?.is_some())
             }
 
             async fn keep_answer(tx: &mut AtConnection<Self>, id: Uuid, answer: &[u8]) -> sqlx::Result<()> {
@@ -102,8 +102,8 @@ macro_rules! impl_inbox_tables {
             }
 
             async fn answer(tx: &mut AtConnection<Self>, id: Uuid) -> sqlx::Result<Option<Vec<u8>>> {
-                let ask = concat!("SELECT answer FROM accede_answer WHERE message_id = ", $id, " LIMIT 1");
-                sqlx::query_scalar(ask).bind(id.to_string()).fetch_optional(tx).await
+                let query = concat!("SELECT answer FROM accede_answer WHERE message_id = ", $id, " LIMIT 1");
+                sqlx::query_scalar(query).bind(id.to_string()).fetch_optional(tx).await
             }
         }
     )*};

@@ -34,12 +34,17 @@ impl LeaseCandidate {
 pub(crate) trait Leases {
     /// Acquires or renews a lease for `term`, by the database's clock. Returns false if another
     /// agent holds it.
-    async fn apply_for_lease(&self, candidate: &LeaseCandidate, term: Duration) -> DbResult<bool>;
+    async fn try_acquire_lease(&self, candidate: &LeaseCandidate, term: Duration)
+    -> DbResult<bool>;
 }
 
 #[async_trait]
 impl<DB: OwnTables> Leases for AtPool<DB> {
-    async fn apply_for_lease(&self, candidate: &LeaseCandidate, term: Duration) -> DbResult<bool> {
+    async fn try_acquire_lease(
+        &self,
+        candidate: &LeaseCandidate,
+        term: Duration,
+    ) -> DbResult<bool> {
         let (owner, name) = (candidate.owner, DB::text(&candidate.name));
         let (now, until) = (DB::NOW, DB::after(term));
         let (table, row, make) = match candidate.subscription.as_deref().map(DB::text) {

@@ -82,7 +82,7 @@ impl<DB: InboxTables> MessageTables for AtPool<DB> {
         if !self.has(table).await? {
             return Ok(Default::default());
         }
-        let ask = format!(
+        let query = format!(
             "SELECT (SELECT COUNT(*) FROM {table}), {age} \
              FROM (SELECT created FROM {table} WHERE {age} IS NOT NULL ORDER BY id LIMIT 1) oldest WHERE {}",
             DB::is_older("created", at_least),
@@ -94,7 +94,7 @@ impl<DB: InboxTables> MessageTables for AtPool<DB> {
                 Duration::from_millis(count::<DB>(row, 1)?),
             ))
         };
-        Ok(select(self, ask, read).await?.pop().unwrap_or_default())
+        Ok(select(self, query, read).await?.pop().unwrap_or_default())
     }
 }
 
@@ -103,8 +103,8 @@ impl<DB: InboxTables> MessageTables for AtPool<DB> {
 /// # Errors
 /// [`Error::Schema`] if it does not.
 pub(crate) async fn check<DB: OwnTables>(pool: &AtPool<DB>) -> Result<(), Error> {
-    let ask = "SELECT message_id FROM accede_inbox LIMIT 0";
-    let looked = DB::look(pool.phase_two(), ask.to_owned()).await;
+    let query = "SELECT message_id FROM accede_inbox LIMIT 0";
+    let looked = DB::query_pool(pool.phase_two(), query.to_owned()).await;
     looked.map(drop).map_err(missing::<DB>(
         "accede_inbox",
         "checking the database at startup",
@@ -129,17 +129,17 @@ pub(in crate::store) fn missing<DB: OwnTables>(
 
 async fn select<DB: OwnTables, T>(
     pool: &AtPool<DB>,
-    ask: String,
+    query: String,
     read: impl Fn(&DB::Row) -> Result<T, sqlx::Error>,
 ) -> DbResult<Vec<T>> {
-    let rows = DB::look(pool.phase_two(), ask).await;
+    let rows = DB::query_pool(pool.phase_two(), query).await;
     let found = rows.and_then(|rows| rows.iter().map(read).collect());
     found.map_err(|error| refusal::of_read::<DB>(&error))
 }
 
 /// Whether a statement finds a row.
-async fn finds<DB: OwnTables>(pool: &AtPool<DB>, ask: String) -> DbResult<bool> {
-    Ok(!select(pool, ask, |_| Ok(())).await?.is_empty())
+async fn finds<DB: OwnTables>(pool: &AtPool<DB>, query: String) -> DbResult<bool> {
+    Ok(!select(pool, query, |_| Ok(())).await?.is_empty())
 }
 
 fn count<DB: OwnTables>(row: &DB::Row, column: usize) -> Result<u64, sqlx::Error> {

@@ -98,7 +98,7 @@ async fn unsent<DB: InboxTables>(
         wanted.stuck.then(|| "problem IS NOT NULL".to_owned()),
         wanted.subscription.as_ref().map(|_| "FALSE".to_owned()),
     ];
-    let ask = format!(
+    let query = format!(
         "SELECT {}, id, COALESCE({}, 0), COALESCE(xid, 0), {}, problem, \
          (SELECT e.message_id FROM accede_outbox e WHERE e.id < accede_outbox.id \
           AND e.topic = accede_outbox.topic AND e.ordering_key = accede_outbox.ordering_key \
@@ -132,7 +132,7 @@ async fn unsent<DB: InboxTables>(
             ..WaitingMessage::default()
         })
     };
-    select(pool, ask, read).await
+    select(pool, query, read).await
 }
 
 async fn parked<DB: InboxTables>(
@@ -150,7 +150,7 @@ async fn parked<DB: InboxTables>(
             .as_deref()
             .map(|name| format!("subscription = {}", DB::text(name))),
     ];
-    let ask = format!(
+    let query = format!(
         "SELECT delivery, id, {}, subscription, problem, failures, CASE WHEN due IS NULL THEN 1 ELSE 0 END, \
          (SELECT e.message_id FROM accede_parked e WHERE e.id < accede_parked.id \
           AND e.subscription = accede_parked.subscription AND e.key_id = accede_parked.key_id \
@@ -187,7 +187,7 @@ async fn parked<DB: InboxTables>(
             ..WaitingMessage::default()
         })
     };
-    select(pool, ask, read).await
+    select(pool, query, read).await
 }
 
 pub(crate) async fn repair_messages<DB: InboxTables>(
@@ -242,11 +242,11 @@ async fn find_listed_row<DB: InboxTables>(
     found: &WaitingMessage,
 ) -> Result<RowKey, Error> {
     let failed = |reason| failed_while("repairing the message", reason);
-    let ask = format!(
+    let query = format!(
         "SELECT id, message_id FROM {table} WHERE id = {}",
         found.row
     );
-    let rows = select(pool, ask, |row| RowKey::read::<DB>(row, 0)).await;
+    let rows = select(pool, query, |row| RowKey::read::<DB>(row, 0)).await;
     let listed = found
         .message
         .as_ref()

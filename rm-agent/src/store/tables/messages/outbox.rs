@@ -267,7 +267,7 @@ async fn page<DB: OwnTables>(
     } else {
         format!("AND topic NOT IN ({}) ", closed.join(", "))
     };
-    let ask = format!(
+    let query = format!(
         "SELECT {}, id, CASE WHEN problem IS NULL THEN {disposition} ELSE 1 END, {} \
          FROM accede_outbox WHERE {rows} {open}ORDER BY id LIMIT {limit}",
         row::columns::<DB>("problem IS NULL"),
@@ -288,5 +288,5 @@ async fn page<DB: OwnTables>(
                 .transpose()?,
         })
     };
-    select(pool, ask, read).await
+    select(pool, query, read).await
 }

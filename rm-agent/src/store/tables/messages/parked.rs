@@ -81,12 +81,12 @@ pub(crate) trait Parked {
 #[async_trait]
 impl<DB: OwnTables> Parked for AtPool<DB> {
     async fn parked_keys(&self, subscription: &str, keys: &[&str]) -> DbResult<HashSet<String>> {
-        let ask = format!(
+        let query = format!(
             "SELECT DISTINCT key_id FROM accede_parked WHERE subscription = {} AND key_id IN ('{}')",
             DB::text(subscription),
             keys.join("', '")
         );
-        Ok(select(self, ask, |row| text::<DB>(row, 0))
+        Ok(select(self, query, |row| text::<DB>(row, 0))
             .await?
             .into_iter()
             .collect())
@@ -119,7 +119,7 @@ impl<DB: OwnTables> Parked for AtPool<DB> {
             || "GROUP BY key_id".to_owned(),
             |key| format!("AND key_id = '{key}'"),
         );
-        let ask = format!(
+        let query = format!(
             "SELECT id, message_id, failures, delivery \
              FROM (SELECT MIN(id) AS head FROM accede_parked WHERE subscription = {} {of_keys}) heads \
              JOIN accede_parked ON id = head WHERE due <= {} ORDER BY due LIMIT {PARKED_BATCH}",
@@ -133,7 +133,7 @@ impl<DB: OwnTables> Parked for AtPool<DB> {
                 message: decoded::<DB, _>(row, 3)?,
             })
         };
-        select(self, ask, read).await
+        select(self, query, read).await
     }
 
     async fn park_again(&self, row: &RowKey, reason: &ParkReason) -> DbResult {

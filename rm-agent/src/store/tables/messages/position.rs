@@ -17,11 +17,11 @@ pub(crate) trait Positions {
 #[async_trait]
 impl<DB: OwnTables> Positions for AtPool<DB> {
     async fn position(&self, subscription: &str) -> DbResult<Option<String>> {
-        let ask = format!(
+        let query = format!(
             "SELECT offsets FROM accede_position WHERE subscription = {}",
             DB::text(subscription)
         );
-        Ok(select(self, ask, |row| text::<DB>(row, 0)).await?.pop())
+        Ok(select(self, query, |row| text::<DB>(row, 0)).await?.pop())
     }
 
     async fn store_position(&self, subscription: &str, position: &str) -> DbResult {

@@ -55,7 +55,7 @@ impl Write {
             return Ok(rows);
         }
         // That error is worded for phase two. A second attempt returns the database's own.
-        let error = match DB::look(pool.phase_two(), text).await {
+        let error = match DB::query_pool(pool.phase_two(), text).await {
             Ok(rows) => return Ok(rows),
             Err(error) => error,
         };

@@ -51,10 +51,10 @@ impl<DB: OwnTables> Unsettled for AtPool<DB> {
     }
 
     async fn unsettled(&self, after: i64) -> DbResult<Vec<(i64, Publish)>> {
-        let ask = format!(
+        let query = format!(
             "SELECT id, messages FROM accede_unsettled WHERE id > {after} ORDER BY id LIMIT {UNSETTLED_BATCH}"
         );
-        select(self, ask, |row| {
+        select(self, query, |row| {
             Ok((DB::read_int(row, 0)?, decoded::<DB, _>(row, 1)?))
         })
         .await

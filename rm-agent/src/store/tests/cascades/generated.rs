@@ -184,7 +184,7 @@ pub(in crate::store) async fn generated_cascades_are_undone<DB: TestDatabase>() 
     for seed in seeds() {
         let mut random = Random::new(seed);
         let graph = Graph::new(&mut random);
-        let f = Fixture::<DB>::new(&graph.schema).await.undone_together();
+        let f = Fixture::<DB>::new(&graph.schema).await.with_batch_undo();
         for number in 1..=BRANCHES {
             let case = Case::new(number, &mut random);
             undone += u64::from(case.run(&f, &graph, &[]).await.is_some());

@@ -79,7 +79,7 @@ impl<DB: Server> XaFixture<DB> {
     }
 
     /// Retries an order while another session blocks it, as the coordinator does.
-    pub(in crate::store) async fn end_patiently(
+    pub(in crate::store) async fn end_with_retries(
         &self,
         pool: &AtPool<DB>,
         number: u64,
@@ -186,7 +186,7 @@ pub(in crate::store::tests) async fn open_xa_branch_with_a_lost_session_votes_no
     for (number, end) in [(1, End::CommitOnePhase), (2, End::Prepare)] {
         let session = g.open(number).await;
         DB::terminate(g.f.pool.plain(), session).await;
-        refused(g.end_patiently(&g.f.pool, number, end).await);
+        refused(g.end_with_retries(&g.f.pool, number, end).await);
     }
     for number in [1, 2] {
         let why = refused(g.one_phase(&g.f.pool, number).await);
@@ -232,10 +232,10 @@ pub(in crate::store::tests) async fn agents_racing_to_commit_an_open_xa_branch_a
             if number % 3 == 0 {
                 tokio::task::yield_now().await;
             }
-            g.end_patiently(&g.f.pool, number, End::CommitOnePhase)
+            g.end_with_retries(&g.f.pool, number, End::CommitOnePhase)
                 .await
         };
-        let there = g.end_patiently(&elsewhere, number, End::CommitOnePhase);
+        let there = g.end_with_retries(&elsewhere, number, End::CommitOnePhase);
         let ends = match number % 2 {
             0 => tokio::join!(here, there),
             _ => {
@@ -269,7 +269,7 @@ pub(in crate::store::tests) async fn open_xa_branches_commit_while_adjacent_bran
     });
     // Roll back each transaction's second branch, which never ran.
     let elsewhere = &elsewhere;
-    let bar = (10..22).map(|number| async move {
+    let fence_off = (10..22).map(|number| async move {
         let key = BranchKey {
             branch: 2,
             ..key(number)
@@ -277,7 +277,7 @@ pub(in crate::store::tests) async fn open_xa_branches_commit_while_adjacent_bran
         let barred = ends(elsewhere).roll_back_prepared(key, &[0; 8], UndoPolicy::Check);
         barred.await.expect("barred");
     });
-    tokio::join!(join_all(commit), join_all(bar));
+    tokio::join!(join_all(commit), join_all(fence_off));
     assert_eq!(g.fences().await, [1, 3].repeat(12));
 }
 
@@ -294,7 +294,9 @@ pub(in crate::store::tests) async fn open_xa_branch_is_prepared_if_no_order_arri
     timeout(10 * limits::XA_KEPT_OPEN, prepared)
         .await
         .expect("it does not stay open");
-    let ended = g.end_patiently(&g.another(), 1, End::CommitOnePhase).await;
+    let ended = g
+        .end_with_retries(&g.another(), 1, End::CommitOnePhase)
+        .await;
     assert_eq!(ended, Ok(Ended::Finished));
     assert_eq!(g.left().await, 9);
     assert!(g.f.registrar.events().contains(&Event::Done(xid(1), 1)));
@@ -367,11 +369,13 @@ pub(in crate::store::tests) async fn xa_outcome_is_read_from_the_database_after_
             "{lost:?}"
         );
         trips.drop_responses(false);
-        assert_eq!(g.end_patiently(&pool, number, end).await, Ok(ended));
+        assert_eq!(g.end_with_retries(&pool, number, end).await, Ok(ended));
     }
     assert_eq!(g.left().await, 9);
     assert_eq!(g.prepared().await, 1);
-    let ended = g.end_patiently(&g.another(), 2, End::CommitOnePhase).await;
+    let ended = g
+        .end_with_retries(&g.another(), 2, End::CommitOnePhase)
+        .await;
     assert_eq!(ended, Ok(Ended::Finished));
     assert_eq!(g.left().await, 8);
 }
@@ -394,7 +398,7 @@ pub(in crate::store::tests) async fn open_xa_branch_terminated_while_ending_vote
         .await;
     for (number, end) in [(1, End::CommitOnePhase), (2, End::Prepare)] {
         g.open(number).await;
-        refused(g.end_patiently(&g.f.pool, number, end).await);
+        refused(g.end_with_retries(&g.f.pool, number, end).await);
     }
     assert_eq!(g.stock().await, BEFORE);
 }

@@ -13,7 +13,7 @@ use crate::store::tests::{
 };
 
 #[tokio::test]
-async fn accepted_random_statements_are_undone_byte_for_byte() {
+async fn accepted_random_statements_are_undone_exactly() {
     prove::<world::Schemas>(kinds::USER_TYPES, "postgresql").await;
 }
 
