@@ -153,20 +153,22 @@ impl TransactionClientBuilder {
         self
     }
 
-    /// Sets how long `begin` waits for a lease. Defaults to [`limits::BEGIN_PATIENCE`].
+    /// Sets the begin timeout: how long `begin` waits for a lease. Defaults to
+    /// [`limits::BEGIN_PATIENCE`].
     pub fn begin_patience(mut self, patience: Duration) -> Self {
         self.timeouts.begin = patience;
         self
     }
 
-    /// Sets how long a commit is retried before its outcome is reported as unknown. Defaults to
-    /// [`limits::DECISION_PATIENCE`].
+    /// Sets the decision timeout: how long a commit is retried before its outcome is reported as
+    /// unknown. Defaults to [`limits::DECISION_PATIENCE`].
     pub fn decision_patience(mut self, patience: Duration) -> Self {
         self.timeouts.decision = patience;
         self
     }
 
-    /// Sets how long a rollback is retried. Defaults to [`limits::ROLL_BACK_PATIENCE`].
+    /// Sets the rollback timeout: how long a rollback is retried. Defaults to
+    /// [`limits::ROLL_BACK_PATIENCE`].
     pub fn rollback_patience(mut self, patience: Duration) -> Self {
         self.timeouts.roll_back = patience;
         self
@@ -178,7 +180,8 @@ impl TransactionClientBuilder {
         self.rollback_patience(patience)
     }
 
-    /// Sets how long `outcome` waits for a response. Defaults to [`limits::OUTCOME_PATIENCE`].
+    /// Sets the outcome timeout: how long `outcome` waits for a response. Defaults to
+    /// [`limits::OUTCOME_PATIENCE`].
     pub fn outcome_patience(mut self, patience: Duration) -> Self {
         self.timeouts.outcome = patience;
         self
