@@ -153,6 +153,7 @@ long_steps() {
     step_alone 'simulated clusters' simulated_clusters
     step_alone 'upgrade from 30e0147' upgrade_from 30e0147
     step_alone 'upgrade from 9a19cc0' upgrade_from 9a19cc0
+    step_alone 'upgrade from 74c5d9c8' upgrade_from 74c5d9c8 released_cluster
     step_alone 'traces in the collector' traces_in_collector
     step_alone 'package' coordinator/packaging/build
     step_alone 'package in a clean Debian' coordinator/packaging/check
@@ -171,7 +172,7 @@ upgrade_from() {
     mkdir -p "$old"
     git archive "$1" | tar -x -C "$old"
     cargo build --locked --manifest-path "$old/Cargo.toml" --target-dir "$old/target" -p accede-cli
-    ACCEDE_TEST_OLD_DAEMON=$old/target/debug/accede run_suite tests/system:cluster one_node_is_upgraded
+    ACCEDE_TEST_OLD_DAEMON=$old/target/debug/accede run_suite tests/system:cluster one_node_is_upgraded "${@:2}"
 }
 
 # Reruns the tracing tests against a real OpenTelemetry Collector.

@@ -8,13 +8,38 @@ use rustix::process::Signal;
 
 use crate::{lists::Lists, world::World};
 
-/// `ACCEDE_TEST_OLD_DAEMON` names the binary of an earlier version to upgrade from.
+/// The binary of an earlier version to upgrade from, which `ACCEDE_TEST_OLD_DAEMON` names.
+fn old_daemon() -> Command {
+    Command::new(std::env::var_os("ACCEDE_TEST_OLD_DAEMON").unwrap_or_else(|| binary().into()))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn released_cluster_is_upgraded_member_by_member_under_load() -> Result<()> {
+    let mut world = World::new()?;
+    for member in 0..3 {
+        world.start_as(member, old_daemon())?;
+    }
+    for member in 0..3 {
+        world.until_ready(member).await?;
+    }
+    let lists = Lists::start(&world, 0).await?;
+    for member in 0..3 {
+        lists.until_progress().await?;
+        world.signal(member, Signal::TERM)?;
+        ensure!(world.ended(member).await?);
+        world.start(member)?;
+        world.until_ready(member).await?;
+    }
+    world.until_healthy().await?;
+    lists.until_progress().await?;
+    lists.check(&world).await.map(drop)
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn one_node_is_upgraded_grows_to_three_and_restarts_in_turn() -> Result<()> {
     let mut world = World::new()?;
     let three = std::mem::take(&mut world.configured);
-    let old = std::env::var_os("ACCEDE_TEST_OLD_DAEMON").unwrap_or_else(|| binary().into());
-    world.start_as(1, Command::new(old))?;
+    world.start_as(1, old_daemon())?;
     let lists = Lists::start(&world, 1).await?;
     // Run the load until the node has taken snapshots.
     for _ in 0..4 {
