@@ -68,12 +68,12 @@ pub(crate) struct Cli {
     /// Print JSON as the last line of stdout; everything else goes to stderr.
     #[arg(long, global = true)]
     pub(crate) json: bool,
-    /// What to do.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub(crate) command: Verb,
 }
 
-/// What to do.
+/// The subcommands of `accede`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
     /// Run the coordinator in the foreground.
@@ -174,7 +174,7 @@ Examples:
     },
 }
 
-/// What to do with transactions.
+/// The subcommands of `accede tx`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Tx {
     /// List transactions, oldest first.
@@ -233,7 +233,7 @@ Example:
     },
 }
 
-/// `tx begin`.
+/// The arguments of `accede tx begin`.
 #[derive(Debug, Args)]
 pub(crate) struct Begin {
     /// The transaction's name in listings.
@@ -244,7 +244,7 @@ pub(crate) struct Begin {
     pub(crate) timeout: Duration,
 }
 
-/// What to do with the names of databases and actions.
+/// The subcommands of `accede resource`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Resource {
     /// List all resources with their database, their agents and their open work.
@@ -268,7 +268,7 @@ fn user() -> String {
     user.unwrap_or_else(|| "an operator".to_owned())
 }
 
-/// `resource forget`.
+/// The arguments of `accede resource forget`.
 #[derive(Debug, Args)]
 pub(crate) struct Forget {
     /// The resource name to free.
@@ -281,7 +281,7 @@ pub(crate) struct Forget {
     pub(crate) reason: String,
 }
 
-/// `tx list`.
+/// The arguments of `accede tx list`.
 #[derive(Debug, Args)]
 pub(crate) struct List {
     /// Only transactions in these states; may be repeated.
@@ -329,7 +329,7 @@ fn not_blank(text: &str) -> Result<String, String> {
     }
 }
 
-/// What to do with a database. The URL's scheme selects its kind.
+/// The subcommands of `accede schema`. The scheme of the URL selects the kind of database.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Schema {
     /// Create any missing tables, and repair what a schema dump has lost; safe to run again.

@@ -151,9 +151,9 @@ fn data_dir(given: &DataDir) -> Result<PathBuf, Failure> {
     }
 }
 
-/// Runs `work`, then gives the files that root wrote to the owner of the directory, or of its
-/// parent if the directory is new. The packaged service has a dynamic user, so an operator cannot
-/// run commands as that user.
+/// Runs `work`, then changes the owner of root's files in the data directory to the directory's
+/// owner, or to its parent's owner if the directory is new. Operators run these commands as root,
+/// because the packaged systemd service has a dynamic user that they cannot switch to.
 fn keeping_owner<T>(
     data_dir: &Path,
     work: impl FnOnce() -> Result<T, Failure>,
@@ -170,7 +170,7 @@ fn keeping_owner<T>(
         0 => lchown(&path, Some(owner.uid()), Some(owner.gid())),
         _ => Ok(()),
     };
-    // Change only files, so that root keeps lost+found.
+    // Change the owner of regular files only, so that `lost+found` still belongs to root.
     let handed = fs::read_dir(data_dir).and_then(|entries| {
         let mut files = entries
             .flatten()
@@ -183,8 +183,9 @@ fn keeping_owner<T>(
         .map_err(cannot("change the owner of", data_dir))
 }
 
-/// Waits for the lost leases to expire and prints the result. The pause comes last, so that an
-/// interrupted command leaves a complete data directory.
+/// After a restore or recovery, waits until any leases that were granted in the lost part of the
+/// log have expired, and prints the result. The wait comes last, so that an interrupted command
+/// leaves a complete data directory.
 async fn finish(data_dir: &Path, index: u64, output: Output) -> Result<(), Failure> {
     let notice = format!(
         "Waiting {} s for the lost leases to expire. Do not start the coordinator yet …",

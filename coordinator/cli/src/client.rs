@@ -29,7 +29,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum size of a response, in bytes. It has room for a full list of transactions.
 pub(crate) const MAX_RESPONSE_BYTES: usize = 64 * 1024 * 1024;
 
-/// Whom a command asks, and how.
+/// The global flags that say which coordinator a command calls, and how consistent its reads are.
 #[derive(Debug, Args)]
 pub(crate) struct Target {
     /// The coordinator's address, or those of several members with commas between them.

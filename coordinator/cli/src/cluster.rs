@@ -19,8 +19,8 @@ use crate::{
 /// Timeout for a membership change. It is longer than the leader waits for a new member to catch
 /// up.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(660);
-/// Number of retries after a leader change. With the delay below, they give all members time to
-/// learn of the new leader.
+/// Number of retries after a leader change. Together with `RETRY_DELAY`, the retries give all
+/// members time to learn of the new leader.
 const RETRIES: usize = 3;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
@@ -91,8 +91,8 @@ pub(crate) async fn run(args: Cluster, target: &Target, output: Output) -> Resul
     }
 }
 
-/// Makes a call, retrying if the leader has changed. A leader that is being removed transfers its
-/// leadership first.
+/// Makes a call that changes the cluster, and retries if the leader has changed. That happens when
+/// the leader itself is being removed, because it first transfers its leadership.
 async fn change<T>(
     target: &Target,
     call: impl AsyncFn(&mut Coordinator) -> Result<Response<T>, Status>,

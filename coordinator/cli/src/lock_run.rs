@@ -23,8 +23,8 @@ use crate::{args::Run, client::Target, failure::Failure, output::Output};
 const NOT_ACQUIRED: u8 = 75;
 const LOST: u8 = 76;
 const NOT_ALLOWED: u8 = 77;
-/// The grace period between SIGTERM and SIGKILL. A lock counts as lost 5 s before its lease can
-/// expire.
+/// The time between SIGTERM and SIGKILL for a command whose lock is lost. A lock counts as lost 5 s
+/// before its lease can expire, so the command is gone before another holder starts.
 const KILL_GRACE_PERIOD: Duration = Duration::from_secs(3);
 
 /// Takes the lock, runs the command, and releases the lock.
@@ -34,7 +34,8 @@ const KILL_GRACE_PERIOD: Duration = Duration::from_secs(3);
 /// code or that for the lock's outcome.
 pub(crate) async fn run(args: Run, target: &Target, output: Output) -> Result<(), Failure> {
     let addresses = normalize_addresses(&target.addresses).map_err(Failure::usage)?;
-    // Check the credential files first, because the session would treat unusable ones as an outage.
+    // Check the credential files first, because the client would report unusable files as an
+    // unreachable coordinator.
     for address in &addresses {
         Dialer::new(address, &Credentials::from_env()).map_err(Failure::usage)?;
     }
@@ -172,7 +173,8 @@ async fn guard() -> io::Result<(Child, Pid)> {
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()?;
-    // Wait for the guard's first line, after which it ignores the forwarded signals.
+    // Wait for the shell's first line of output. From then on, the shell ignores the signals that
+    // this program forwards to the process group.
     if let Some(stdout_pipe) = &mut guard.stdout {
         tokio::io::AsyncReadExt::read_u8(stdout_pipe).await?;
     }

@@ -24,7 +24,8 @@ impl<'writer> FormatFields<'writer> for EscapedFields {
     }
 }
 
-/// An escaping stderr writer for the JSON log, which passes each event in a single write.
+/// Writes the JSON log to stderr with control characters escaped. Each `write` call receives one
+/// whole log event.
 pub(crate) struct EscapedJson;
 
 impl io::Write for EscapedJson {

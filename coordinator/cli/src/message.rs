@@ -18,7 +18,8 @@ use crate::{
     view::WaitingMessagesView,
 };
 
-/// A listing limit that exceeds the number of deliveries of one message, including duplicates.
+/// The row limit when looking up one message by id. A message has a row per pending delivery, and
+/// this limit exceeds their number, including duplicates.
 const DELIVERIES: u32 = 100;
 
 /// Runs `accede message …`.
@@ -196,8 +197,9 @@ async fn find(which: &MessageRef, coordinator: &Target) -> Result<ListMessagesRe
     Ok(found)
 }
 
-/// Finds the single delivery of a message that is stuck, or is failing in the coordinator. With
-/// `or_unsent`, an unsent message also qualifies.
+/// Finds the one delivery of a message that an operator may repair: a stuck delivery, or one that
+/// the coordinator is retrying after an error. With `or_unsent`, a message that is still in the
+/// outbox also qualifies.
 async fn to_repair(
     which: &MessageRef,
     coordinator: &Target,

@@ -29,12 +29,12 @@ struct Answer {
     sql: Option<&'static str>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     other_roles: Vec<OtherRole>,
-    /// Why the other roles could not be determined.
+    /// The error from looking up which other database roles can access Accede's tables.
     #[serde(skip_serializing_if = "Option::is_none")]
     other_roles_unknown: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     tables: Option<Vec<TableSupport>>,
-    /// Why the supported statements of the tables could not be determined.
+    /// The error from checking which statements AT supports on each of the application's tables.
     #[serde(skip_serializing_if = "Option::is_none")]
     tables_unknown: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]

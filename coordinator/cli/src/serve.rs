@@ -162,9 +162,9 @@ impl Signals {
         })
     }
 
-    /// Waits for a further signal that is not a duplicate of the last one, and returns its name.
-    /// `timeout`, for example, sends each signal to both the process and its group, so the daemon
-    /// receives it twice.
+    /// Waits for a second stop signal and returns its name, ignoring duplicates that closely follow
+    /// the first. The `timeout` command, for example, signals both the process and its group, so
+    /// the daemon receives each signal twice.
     pub(crate) async fn again(&mut self) -> &'static str {
         sleep(SAME_SIGNAL).await;
         // A new listener only receives signals that arrive from now on.

@@ -62,8 +62,8 @@ impl Calls for Visit {
 struct RepairForm {
     resource: String,
     verb: String,
-    /// The highest XID and a fingerprint of the selection that the operator saw. The full list
-    /// would not fit in a form.
+    /// The highest XID among the branches that the operator saw. Together with `fingerprint`, it
+    /// identifies those branches, whose full list would not fit in a form.
     through: u64,
     fingerprint: u64,
     by: String,
@@ -127,7 +127,7 @@ async fn answer(visit: &Visit, step: Step<'_>) -> Response {
         Step::Messages(None) => messages::confirmation_page(visit, &viewer).await,
     };
     let page = page.unwrap_or_else(|refusal| Page::refused(visit, &refusal));
-    // A selection reads every stuck transaction, which is too expensive for live updates.
+    // Disable live updates, because rendering this page reads every stuck transaction.
     Page {
         is_live: false,
         ..page

@@ -27,8 +27,8 @@ const MENU: [(&str, &str); 8] = [
 
 pub(crate) struct Page {
     pub(crate) title: String,
-    /// The page's content. On a live page, each top-level element has an id that the script uses to
-    /// replace it.
+    /// The page's content. On a page with live updates, each top-level element needs an id, by
+    /// which the browser script replaces the element.
     pub(crate) body: Markup,
     pub(crate) status: StatusCode,
     pub(crate) is_live: bool,

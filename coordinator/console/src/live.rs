@@ -26,12 +26,12 @@ use crate::{
     visit::Visit,
 };
 
-/// The header that marks the script's polling requests. A page that a user opens is always rendered
-/// fresh.
+/// The header that marks the browser script's polling requests. Only those may be served from the
+/// cache; a page that a user opens is always rendered fresh.
 const UPDATE: &str = "accede-update";
 
 pub(crate) async fn show(visit: Visit) -> Response {
-    // Authenticate the viewer before serving any shared rendering.
+    // Authenticate the viewer before serving a cached page that was rendered for another viewer.
     let viewer = match visit.viewer().await {
         Ok(viewer) => viewer,
         Err(refusal) => return Page::refused(&visit, &refusal).render(&visit, None),
@@ -78,8 +78,8 @@ async fn update(visit: &Visit, viewer: &Viewer) -> Response {
 struct Rendering {
     page: Page,
     at: Instant,
-    /// The costs of the last two renderings. The lower one is used, because the other may have been
-    /// preempted.
+    /// How long the last two renderings of this page took. The shorter time determines how long the
+    /// page is cached, because the longer one may include time when the thread was preempted.
     costs: [Duration; 2],
 }
 
@@ -91,7 +91,7 @@ impl Rendering {
 
 type Slot = Arc<tokio::sync::Mutex<Option<Rendering>>>;
 
-/// The shared renderings of the pages being viewed, with the time that each was last requested.
+/// The cache of rendered pages that viewers share, with the time that each was last requested.
 #[derive(Default)]
 pub(crate) struct RenderCache(Mutex<HashMap<(String, Rights), (Instant, Slot)>>);
 

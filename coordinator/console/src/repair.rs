@@ -36,8 +36,8 @@ pub(crate) fn section(
     let problem = branch.problem.clone().unwrap_or_default();
     html! {
         @if !offers.is_empty() {
-            // The id includes the attempt, so that a new attempt resets the form. That attempt may
-            // have found different rows.
+            // The element id includes the branch's attempt number, so that a live update resets the
+            // form after a new phase-two attempt, which may have found different rows.
             section id={ "repair-" (number) "-" (branch.attempt) } {
                 h2 { "Branch " (number) " on " (user(&branch.resource)) ": what you can do" }
                 (difference::rows(&problem.difference))

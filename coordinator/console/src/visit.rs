@@ -65,8 +65,8 @@ impl Visit {
             .map_or("", |both| both.as_str())
     }
 
-    /// Returns a client without a response size limit, because the coordinator limits its own
-    /// responses.
+    /// Returns a gRPC client for the coordinator's `Insight` service. The client has no response
+    /// size limit, because the coordinator limits its own responses.
     pub(crate) fn insight(&self) -> InsightClient<GrpcService> {
         InsightClient::new(self.console.service.clone()).max_decoding_message_size(usize::MAX)
     }

@@ -22,28 +22,29 @@ const CONCURRENT_CALLS: usize = 32;
 /// Maximum number of resources that a description lists by name. The rest are only counted.
 const MAX_NAMES_LISTED: usize = 10;
 
-/// The calls that a bulk repair makes.
+/// The gRPC calls to the coordinator that a bulk repair makes.
 pub trait Calls: Sync {
-    /// `Insight.ListMatches`.
+    /// Fetches a page of matching transactions with `Insight.ListMatches`.
     fn search(&self, search: Search) -> impl Future<Output = Answer<Matches>> + Send;
-    /// `Operator.GetTransaction`.
+    /// Fetches one transaction with `Operator.GetTransaction`.
     fn detail(&self, xid: u64) -> impl Future<Output = Answer<TransactionDetail>> + Send;
-    /// `Operator.Repair`.
+    /// Repairs a stuck branch with `Operator.Repair`.
     fn repair(&self, request: RepairRequest) -> impl Future<Output = Answer<()>> + Send;
-    /// `Operator.DropMessage`.
+    /// Drops a message with `Operator.DropMessage`.
     fn drop_message(&self, request: DropMessageRequest) -> impl Future<Output = Answer<()>> + Send;
 }
 
 /// The coordinator's response to a call.
 pub type Answer<T> = Result<T, tonic::Status>;
 
-/// The stuck branches that one verb is to be applied to.
+/// The stuck branches that are selected for one kind of repair, such as retry or skip.
 #[derive(Debug, Default)]
 pub struct Selection {
     verb: RepairVerb,
     /// XIDs and branch numbers, in ascending order.
     pub branches: Vec<(u64, u32)>,
-    /// The number of stuck branches that the verb does not apply to.
+    /// The number of stuck branches that were left out because this kind of repair does not apply
+    /// to them.
     pub unsuited: u64,
     by_resource: BTreeMap<String, u64>,
     effects: BTreeSet<String>,
@@ -141,7 +142,8 @@ impl Selection {
         }
     }
 
-    /// Describes the selection for the operator who is to confirm it, one line per element.
+    /// Returns the lines of text that describe the selected branches to the operator for
+    /// confirmation.
     pub fn describe(&self) -> Vec<String> {
         let verb = words::verb_word(self.verb);
         let mut lines = vec![match self.branches.is_empty() {

@@ -5,9 +5,9 @@ use serde::Serialize;
 
 use crate::{escape, text};
 
-/// The prefix of the `problem` of a member that is needed for an election, as determined by the
-/// daemon's election rule. The flag is part of the text so that older clients show it too. It must
-/// not be reworded.
+/// The prefix with which the daemon marks the `problem` text of a member without which no leader
+/// can be elected. Using the text instead of a new field lets older clients show the mark too.
+/// Clients match on this prefix, so it must not be reworded.
 const NEEDED: &str = "it is needed to elect a leader";
 
 /// Returns the `problem` to report for a member that an election waits for.

@@ -120,8 +120,8 @@ pub fn recover<S: StateMachine>(
     continue_as_single_node(config, opened, last, adjust).map(|()| last.index)
 }
 
-/// Refuses the parent of a data directory. That is an easy mistake, and no daemon would look for
-/// data there.
+/// Fails if the given directory contains a data directory instead of being one. Giving the parent
+/// is an easy mistake, and no daemon would look for data there.
 fn refuse_parent(config: &LogConfig) -> Result<(), OpenError> {
     let (fs, dir) = (config.fs.as_ref(), &config.data_dir);
     let names = fs.list(dir).unwrap_or_default();
@@ -144,8 +144,9 @@ fn open<S: StateMachine>(config: &LogConfig, machine: S) -> Result<Recovered<S>,
     Ok(opened)
 }
 
-/// Makes the node the only voter of a new lineage. The snapshot is written last: the node cannot
-/// lead until it exists, so the operation can be repeated after a crash.
+/// Makes the node the only voter, and gives it a new lineage id so that it refuses its former
+/// peers. The snapshot is written last: the node cannot lead until the snapshot exists, so the
+/// operation can be repeated after a crash.
 fn continue_as_single_node<S: StateMachine>(
     config: &LogConfig,
     mut opened: Recovered<S>,

@@ -133,7 +133,8 @@ impl LogConfig {
         MAX_ENTRY_BYTES.min(usize::try_from(room).unwrap_or(MAX_ENTRY_BYTES))
     }
 
-    /// Returns a timeout between members, in proportion to `election_timeout`.
+    /// Scales the default value of a timeout between members by the ratio of `election_timeout` to
+    /// its default.
     pub fn scaled(&self, by_default: Duration) -> Duration {
         by_default.mul_f64(self.election_timeout.div_duration_f64(ELECTION_MOST))
     }

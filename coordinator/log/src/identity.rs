@@ -13,8 +13,8 @@ use crate::wal::format::{NUMBER_LIMIT, u32_at, u64_at};
 /// Name of the file.
 pub(crate) const NAME: &str = "IDENTITY";
 const MAGIC: &[u8; 8] = b"ACCDIDN\n";
-/// Size of version 1, which holds only the cluster id. It is still written for the first node of a
-/// cluster.
+/// Size of an `IDENTITY` file of version 1, which holds only the cluster id. That version is still
+/// written for the first node of a cluster.
 const BYTES: usize = 32;
 /// Version 2 adds a [`NodeIdentity`].
 const VERSION_WITH_NODE: u32 = 2;
@@ -28,13 +28,13 @@ pub(crate) struct Identity {
     pub(crate) node_identity: Option<NodeIdentity>,
 }
 
-/// A node's id and lineage. They are stored on the same disk as the node's log and vote, so a node
-/// that loses those becomes a new node and cannot vote twice.
+/// A node's id, and the id of its log's history (lineage). Both are stored on the same disk as the
+/// node's log and vote, so a node that loses its disk becomes a new node and cannot vote twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct NodeIdentity {
     pub(crate) node: u64,
-    /// Changes when a cluster is restored from a backup or recovered without its quorum. Logs of
-    /// different lineages are incompatible.
+    /// The id of the log's history. It changes when a cluster is restored from a backup or
+    /// recovered without its quorum. Logs of different lineages are incompatible.
     pub(crate) lineage: u64,
 }
 

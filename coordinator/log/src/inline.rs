@@ -142,8 +142,8 @@ impl<S: StateMachine> InlineLog<S> {
         written.lock().take().unwrap_or_else(unfinished)
     }
 
-    /// Returns whether a snapshot is due according to [`LogConfig::snapshot_every`]. Returns `true`
-    /// only once each time.
+    /// Returns whether a snapshot is due according to [`LogConfig::snapshot_every`]. The call
+    /// clears the flag, so it returns `true` only once per due snapshot.
     pub fn snapshot_wanted(&self) -> bool {
         self.shared.snapshot_due.notified().now_or_never().is_some()
     }
@@ -310,8 +310,8 @@ mod tests {
         let header = crate::wal::format::HEADER_BYTES as usize;
         let lost = fs.damage(&segment, |content| content[header..].fill(0));
         lost.expect("the segment is there");
-        // With an intact `SYNCED` file, recovery would know that the entries were durable and
-        // refuse to start.
+        // Also empty the `SYNCED` file, which records how far the log was fsynced. Otherwise
+        // recovery would know that the erased entries were durable, and refuse to start.
         let lost = fs.damage(&config(&fs).data_dir.join("SYNCED"), Vec::clear);
         lost.expect("the file is there");
         for more in 1..3 {

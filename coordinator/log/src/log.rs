@@ -35,7 +35,7 @@ use crate::wal::tail::Copies;
 /// Whether this replica is currently the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Leadership {
-    /// This replica is the leader. Propose the entry that starts its leadership.
+    /// This replica is the leader. The caller should now propose the first entry of its leadership.
     Leader {
         /// The Raft term, which is higher than that of any other earlier leader.
         term: u64,

@@ -17,7 +17,7 @@ use crate::wal::queue::Wal;
 use crate::wal::recover::{self, RunMode};
 use crate::wal::{LogEntry, Mark};
 
-/// Term of all entries written here.
+/// The Raft term of every entry that this standalone writer appends.
 const TERM: u64 = 1;
 
 /// Appends entries to a dedicated directory. Never point it at the directory of a [`crate::Log`].

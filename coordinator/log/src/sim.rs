@@ -19,10 +19,11 @@ pub const SECTOR: usize = 512;
 /// [`SimFs::operations`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Faults {
-    /// Simulates a power failure: this operation and all later ones fail.
+    /// Simulates a power failure: the file system operation with this number fails, as do all later
+    /// ones.
     pub power_off_at: Option<u64>,
-    /// This file fsync fails once with an I/O error and syncs nothing. Counted from 0 over the
-    /// lifetime of the file system.
+    /// The file fsync with this number fails with an I/O error and syncs nothing. Fsyncs are
+    /// counted from 0 over the lifetime of the file system.
     pub fail_sync: Option<u64>,
     /// Writes fail with "no space left" once the files total this many bytes.
     pub capacity: Option<u64>,

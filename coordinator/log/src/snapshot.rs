@@ -146,8 +146,8 @@ impl Snapshots {
         *latest = Some((coverage, file));
     }
 
-    /// Returns the last entry of the oldest retained snapshot, or `None` until the full number of
-    /// snapshots exists. The log must reach back to that entry.
+    /// Returns the last entry of the oldest retained snapshot, or `None` while there are fewer than
+    /// `SNAPSHOTS_KEPT` snapshots. The log must not be purged beyond that entry.
     pub(crate) fn log_needed_from(&self) -> io::Result<Option<Mark>> {
         let kept = self.list()?;
         Ok(kept.get(SNAPSHOTS_KEPT - 1).map(|(mark, _)| *mark))

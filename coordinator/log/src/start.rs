@@ -228,8 +228,8 @@ impl Start<'_> {
         })?;
         let me = self.identity.node_identity(self.config).node;
         let voters: Vec<u64> = members.voter_ids().collect();
-        // Only the bootstrapping node is checked, because a node that joined later is absent from
-        // earlier memberships.
+        // Detect a wrong `node_id` setting. Only the node that bootstrapped the cluster is checked,
+        // because a node that joined later is absent from earlier memberships.
         let is_unnamed = members.nodes().any(|(_, node)| node.addr.is_empty());
         if self.identity.node_identity.is_none() && is_unnamed && members.get_node(&me).is_none() {
             return Err(OpenError::Config {

@@ -40,8 +40,9 @@ impl World {
     }
 }
 
-/// Commits an entry on a bare majority, made up of the leader `a` and the members in `damaged`,
-/// then corrupts the copies of the latter. No leader may be elected until `a` returns.
+/// Commits an entry on a bare majority (the leader `a` and the members in `damaged`), stops those
+/// members, and corrupts the entry on the members in `damaged`. Checks that no leader is elected
+/// until `a` returns.
 async fn check_no_election_without_former_leader(
     names: &[Name],
     damaged: &[Name],
@@ -57,7 +58,8 @@ async fn check_no_election_without_former_leader(
         world.stop(name, crash_kind).await;
         world.corrupt_commit(name);
     }
-    // The restriction must survive a second start, which finds nothing more to truncate.
+    // A member that truncated its log must still withhold its vote after a second start, which
+    // finds nothing more to truncate.
     for _ in 0..2 {
         for name in &names[1..] {
             world.stop(name, crash_kind).await;

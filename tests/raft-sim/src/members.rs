@@ -49,8 +49,9 @@ async fn bootstrap_waits_until_all_members_respond_with_the_same_member_list() {
     world.until_healthy().await;
 }
 
-/// During the change of voters, the bootstrapping member alone is the old quorum, so the cluster
-/// still depends on it. The status must not show three voters until that change is committed.
+/// While a new cluster grows from one voter to three by joint consensus, it still depends on its
+/// first member, which alone is the old quorum. The status must not show three voters until that
+/// change is committed.
 #[tokio::test(start_paused = true)]
 async fn new_cluster_survives_losing_its_first_member_once_it_shows_three_voters() {
     for seen_by in THREE {

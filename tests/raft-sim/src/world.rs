@@ -191,8 +191,8 @@ impl World {
         }
     }
 
-    /// Returns whether there is a leader and every listed member sees exactly the listed members as
-    /// running voters.
+    /// Returns whether there is a leader and every configured member sees exactly the configured
+    /// members as running voters.
     pub(crate) fn is_healthy(&self) -> bool {
         self.leader().is_some()
             && self.listed.iter().all(|name| {

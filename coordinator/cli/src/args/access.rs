@@ -6,14 +6,14 @@ use clap::{Args, Subcommand};
 
 use super::values::Names;
 
-/// What to do with certificates.
+/// The subcommands of `accede tls`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Tls {
     /// Create NAME.pem and NAME.key for each name, and a CA unless the directory already has one.
     Create(NewCertificates),
 }
 
-/// `tls create`.
+/// The arguments of `accede tls create`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Run it again with the same directory to add names or renew their certificates. Keep ca.key off
@@ -39,14 +39,14 @@ pub(crate) struct NewCertificates {
     pub(crate) days: u32,
 }
 
-/// What to do with tokens.
+/// The subcommands of `accede token`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Token {
     /// Write a new token to a file, and print its line for the clients file.
     Create(NewToken),
 }
 
-/// `token create`.
+/// The arguments of `accede token create`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Example:

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use accede_server::MemberName;
 use clap::{Args, Subcommand, builder::NonEmptyStringValueParser};
 
-/// What to do with the members.
+/// The subcommands of `accede cluster`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Cluster {
     /// Show the leader, and which members are missing and why. Works without a quorum.
@@ -39,7 +39,7 @@ Example:
     Recover(Recover),
 }
 
-/// `cluster recover`.
+/// The arguments of `accede cluster recover`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Decisions that had not reached this member are lost. Make sure that the others cannot come back with
@@ -60,7 +60,7 @@ pub(crate) struct Recover {
     pub(crate) reason: String,
 }
 
-/// `restore`.
+/// The arguments of `accede restore`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 The data directory must be empty or absent. In a cluster, restore one member only, and start the
@@ -80,7 +80,7 @@ pub(crate) struct Restore {
     pub(crate) place: DataDir,
 }
 
-/// Where the daemon keeps its data, said as for `serve`.
+/// The flags that locate the daemon's data directory. They work like those of `accede serve`.
 #[derive(Debug, Args)]
 pub(crate) struct DataDir {
     /// The daemon's data directory. Defaults to ACCEDE_DATA_DIR, or data_dir in the configuration

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 
-/// `example`.
+/// The arguments of `accede example`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 It prints the commands that build and start the services. In languages other than Rust, they reach

@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use super::MAX_LISTED;
 use crate::text;
 
-/// What to do with locks.
+/// The subcommands of `accede lock`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Lock {
     /// List row locks and named locks with their holders and waiters.
@@ -34,7 +34,7 @@ Examples:
     Run(Run),
 }
 
-/// `lock run`.
+/// The arguments of `accede lock run`.
 #[derive(Debug, Args)]
 pub(crate) struct Run {
     /// The lock's name.
@@ -53,7 +53,7 @@ pub(crate) struct Run {
     pub(crate) command: Vec<OsString>,
 }
 
-/// What to do with services.
+/// The subcommands of `accede service`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Service {
     /// List the endpoints that services have announced.
@@ -64,7 +64,7 @@ pub(crate) enum Service {
     },
 }
 
-/// `lock list`.
+/// The arguments of `accede lock list`.
 #[derive(Debug, Args)]
 pub(crate) struct RowLocks {
     /// Only locks on this resource.

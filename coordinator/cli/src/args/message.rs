@@ -6,7 +6,7 @@ use uuid::Uuid;
 use super::not_blank;
 use crate::failure::Failure;
 
-/// What to do with messages that wait.
+/// The subcommands of `accede message`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Message {
     /// List messages, oldest first, with what each is waiting for.
@@ -92,7 +92,7 @@ Examples:
     },
 }
 
-/// One message.
+/// The arguments that identify one message.
 #[derive(Debug, Args)]
 #[command(allow_missing_positional = true)]
 pub(crate) struct MessageRef {
@@ -106,7 +106,7 @@ pub(crate) struct MessageRef {
     pub(crate) subscription: Option<String>,
 }
 
-/// One message, or the stuck ones that match a filter.
+/// The arguments that select either one message, or all stuck messages that match a filter.
 #[derive(Debug, Args)]
 pub(crate) struct MessageFilter {
     /// The database that holds the messages, unless the coordinator does, and then the message id.
@@ -129,7 +129,7 @@ pub(crate) struct MessageFilter {
     pub(crate) yes: bool,
 }
 
-/// The messages that the arguments of a repair select.
+/// The messages that a retry or a drop applies to, as selected on the command line.
 pub(crate) enum Selected {
     One(MessageRef),
     /// All matching messages in the database at this URL, or in the coordinator if there is no URL.

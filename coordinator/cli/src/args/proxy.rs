@@ -7,7 +7,7 @@ use clap::{Args, ValueEnum};
 
 use super::{AgentOptions, values::listen_address};
 
-/// `proxy`.
+/// The arguments of `accede proxy`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Runs beside a service until it is stopped, and is also the database's agent and message relay. The
@@ -37,7 +37,7 @@ pub(crate) struct Proxy {
     /// The certificate that clients are shown, in PEM format.
     #[arg(long, value_name = "FILE", requires = "tls_key")]
     pub(crate) tls_certificate: Option<PathBuf>,
-    /// Its private key, in PEM format.
+    /// The certificate's private key, in PEM format.
     #[arg(long, value_name = "FILE", requires = "tls_certificate")]
     pub(crate) tls_key: Option<PathBuf>,
     /// Accept clients without TLS on an address other than loopback.
@@ -49,7 +49,7 @@ pub(crate) struct Proxy {
     /// How long a branch waits for a lock, in the database or at the coordinator.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = lock_wait)]
     pub(crate) lock_wait: Duration,
-    /// Refuse further clients.
+    /// The maximum number of client connections. Further clients are refused.
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) max_connections: u32,
     /// The number of worker threads.
@@ -77,12 +77,12 @@ pub(crate) struct ProxyCheckOptions {
     pub(crate) behind_pooler: bool,
 }
 
-/// `proxy --mode`.
+/// The values of `accede proxy --mode`.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum ProxyMode {
-    /// It commits immediately, and a rollback undoes its rows.
+    /// The local transaction commits immediately, and a global rollback undoes its rows.
     At,
-    /// It is prepared. For services with one local transaction per request.
+    /// The local transaction is prepared. For services with one local transaction per request.
     Xa,
 }
 

@@ -7,7 +7,7 @@ use clap::Args;
 
 use super::values::listen_address;
 
-/// `relay`.
+/// The arguments of `accede relay`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Runs until it is stopped. Start two or more for failover. A Rust service needs no relay, because its
@@ -27,7 +27,7 @@ pub(crate) struct Relay {
     pub(crate) agent: AgentOptions,
 }
 
-/// The options of a command that is a database's agent.
+/// The options shared by `accede relay` and `accede proxy`, which both run an agent for a database.
 #[derive(Debug, Args)]
 pub(crate) struct AgentOptions {
     /// The name that operators see for the database. Defaults to the last segment of its URL.

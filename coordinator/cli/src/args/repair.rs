@@ -6,7 +6,7 @@ use clap::{Args, ValueEnum, builder::NonEmptyStringValueParser};
 use super::{not_blank, user};
 use crate::{failure::Failure, tx::TransactionRef};
 
-/// `tx repair`.
+/// The arguments of `accede tx repair`.
 #[derive(Debug, Args)]
 #[command(
     override_usage = "\
@@ -87,8 +87,9 @@ impl Repair {
     }
 }
 
-/// The first positional argument, which is either an XID or a verb. clap can skip a positional
-/// argument only if no flag comes between it and the next one.
+/// The first positional argument of `tx repair`: an XID or, if that is omitted, the repair to
+/// perform. One type covers both, because clap can skip an omitted positional argument only if no
+/// flag comes between it and the next one.
 #[derive(Clone, Debug)]
 enum FirstWord {
     Xid(TransactionRef),
@@ -101,7 +102,7 @@ fn first_word(text: &str) -> Result<FirstWord, String> {
         .map_err(|error| format!("{error}; with --status, give retry, apply, accept or skip"))
 }
 
-/// A verb of `tx repair`.
+/// The kinds of repair that `accede tx repair` can perform.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum VerbArg {
     /// Retry with a fresh retry budget.

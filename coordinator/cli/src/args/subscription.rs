@@ -9,7 +9,7 @@ use clap::{Args, Subcommand};
 
 use super::not_blank;
 
-/// What to do with subscriptions.
+/// The subcommands of `accede subscription`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Subscription {
     /// List subscriptions with their agents and the number of waiting messages.
@@ -97,7 +97,7 @@ fn attempts(text: &str) -> Result<u32, String> {
     })
 }
 
-/// `subscription remove`.
+/// The arguments of `accede subscription remove`.
 #[derive(Debug, Args)]
 pub(crate) struct Remove {
     /// The subscription's name.

@@ -19,7 +19,8 @@ impl FromStr for Names {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        // Check before splitting the list, because a password may contain a comma.
+        // Reject a URL with credentials before splitting the list. Its password may contain a
+        // comma, and the error for one piece would then show a part of the password.
         if text.contains('@') {
             return Err("a name must not contain an @".to_owned());
         }
@@ -32,8 +33,8 @@ impl FromStr for Names {
     }
 }
 
-/// Redacts every URL from the command line that appears in an error message. A misplaced URL is
-/// quoted as an unexpected argument, or as the name of something that does not exist.
+/// Hides the passwords of command-line URLs that appear in an error message. An error quotes a URL
+/// if the user gave it in the wrong position, for example in place of a name.
 pub(crate) fn redact_arguments(error: &str) -> String {
     let mut values: Vec<String> = Vec::new();
     for argument in std::env::args_os().skip(1) {

@@ -22,7 +22,7 @@ const TABLES: Files = embedded!(".": "wallet.sql", "booking.sql");
 const PLACEHOLDER: &str = "{{accede}}";
 /// Where a project keeps its own clone of the repository, if it needs one.
 const OWN_CLONE: &str = "accede-source";
-/// The server that the services expect behind their proxies.
+/// The PostgreSQL server to which the example's proxies connect.
 const SERVER: &str = "postgres://postgres@127.0.0.1:5432";
 
 /// The language-specific parts of a starter project.

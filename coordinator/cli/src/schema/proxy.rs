@@ -10,11 +10,11 @@ use serde::Serialize;
 use super::sentence;
 use crate::{args::ProxyCheckOptions, failure::Failure, output::Output, view};
 
-/// What `--json` prints.
+/// What `accede schema check --proxy --json` prints.
 #[derive(Serialize)]
 struct Answer<'a> {
     done: &'static str,
-    /// Whether the exit code is 0.
+    /// Whether the check passed, so that the command exits with 0.
     ready: bool,
     #[serde(flatten)]
     support: &'a ProxySupport,
@@ -24,8 +24,11 @@ struct Answer<'a> {
     other_roles_unknown: Option<String>,
 }
 
+/// Runs `accede schema check --proxy`.
+///
 /// # Errors
-/// When the proxy would not start, or would refuse a write to a table that is not kept.
+/// The proxy would not start, or would refuse a write to a table that was not left out of the
+/// capture with `--keep`.
 pub(super) async fn check(
     url: &str,
     given: &ProxyCheckOptions,
@@ -66,8 +69,8 @@ pub(super) async fn check(
 
 fn pool(url: &str, given: &ProxyCheckOptions) -> AtPoolBuilder {
     let mut pool = AtPool::builder(url);
-    // Read the variable here, because clap would treat it as the flag and reject it in a check
-    // without --proxy.
+    // Read `UNDO_DATABASE_URL` here and not through clap, which would treat the variable like
+    // `--undo-url` and reject it in a check without `--proxy`.
     let from_environment = || std::env::var("UNDO_DATABASE_URL").ok();
     if let Some(url) = given.undo_url.clone().or_else(from_environment) {
         pool = pool.undo_url(&url);
@@ -81,7 +84,7 @@ fn pool(url: &str, given: &ProxyCheckOptions) -> AtPoolBuilder {
     }
 }
 
-/// Replaces the Rust API in the agent's advice with the proxy's flags.
+/// Rewrites the advice for each problem so that it names the proxy's flags instead of Rust methods.
 fn with_flags(mut support: ProxySupport) -> ProxySupport {
     support.problem = support.problem.map(with_proxy_advice);
     for table in &mut support.tables {

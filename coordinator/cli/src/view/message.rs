@@ -11,7 +11,7 @@ pub(super) struct MessageView {
     key: Option<String>,
     /// The subscriptions that have not received the message yet.
     subscriptions: Vec<String>,
-    /// Empty once all deliveries have finished.
+    /// The message's id, or an empty string once all its deliveries have finished.
     message_id: String,
 }
 

@@ -15,9 +15,9 @@ pub(crate) struct ResourcesView {
 #[derive(Debug, Serialize)]
 struct ResourceView {
     name: String,
-    /// `database` or `action`.
+    /// The kind of resource: `database` or `action`.
     kind: &'static str,
-    /// Empty for an action.
+    /// The database's id, or an empty string if the resource is an action.
     database_id: String,
     agents: Vec<String>,
     open_transactions: u64,

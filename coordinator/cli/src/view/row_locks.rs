@@ -84,8 +84,8 @@ impl ModeView {
         }
     }
 
-    /// Returns the note on the lock mode that follows an XID. It is empty for the usual, exclusive
-    /// mode.
+    /// Returns the lock mode in parentheses, with any escrow amounts, for display after an XID.
+    /// Returns an empty string for the usual, exclusive mode.
     fn note(&self) -> String {
         let columns = self.columns.iter();
         let columns = columns.map(|change| format!(" {} {:+}", change.column, change.delta));

@@ -45,9 +45,9 @@ struct AgentView {
 #[derive(Debug, Serialize)]
 struct ResourceView {
     name: String,
-    /// `database` or `action`.
+    /// The kind of resource: `database` or `action`.
     kind: &'static str,
-    /// Empty for an action.
+    /// The database's id, or an empty string if the resource is an action.
     database_id: String,
     attached_agents: u32,
     waiting_orders: u32,

@@ -15,7 +15,8 @@ pub(crate) fn refusals(table: &TableSupport) -> [Option<&Refusal>; 3] {
     [&table.insert, &table.update, &table.delete].map(Option::as_ref)
 }
 
-/// Formats the tables that refuse a statement, with the reasons grouped by their remedy.
+/// Formats the tables on which AT refuses some kind of statement, with the reasons grouped by their
+/// remedy.
 pub(crate) fn table_support(found: &Result<Vec<TableSupport>, String>, output: Output) -> String {
     match found {
         Ok(tables) => by_remedy(tables, false, output),
@@ -82,7 +83,9 @@ fn by_remedy(tables: &[TableSupport], with_alternatives: bool, output: Output) -
         let verdicts = refusals(table).map(|refusal| refusal.map_or("ok", |_| "refused"));
         shown.add_row([&*name].into_iter().chain(verdicts));
         for Refusal { reason, advice, .. } in refusals(table).into_iter().flatten() {
-            // Alternatives follow the first semicolon, and are specific to one table.
+            // The advice has the form "remedy; alternatives". The alternatives are specific to one
+            // table, so they are cut off unless requested, and tables with the same remedy form one
+            // group.
             let remedy = advice
                 .split_once("; ")
                 .filter(|_| !with_alternatives)

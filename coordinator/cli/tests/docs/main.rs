@@ -100,8 +100,8 @@ fn paths_in_architecture_table_exist() {
     assert!(paths > 10);
 }
 
-/// Extracts the excerpts of a file between each pair of first and last lines, as a Markdown code
-/// block.
+/// Returns excerpts of a file as one Markdown code block. Each pair in `bounds` gives the first and
+/// the last line of an excerpt.
 fn parts(file: &str, bounds: &[(&str, &str)]) -> String {
     let text = read(file);
     let cut = |(first, last): &(&str, &str)| {

@@ -98,7 +98,7 @@ fn the_dashboard_has_every_metric() {
             HISTOGRAMS.iter().map(percentiles).collect(),
         ),
     ];
-    // Skip the `_sum` gauge, which is the older name of a counter.
+    // Skip the gauge whose name ends in `_sum`: it only repeats a counter under an older name.
     let mut left: Vec<&Metric> = METRICS
         .iter()
         .filter(|metric| !metric.name.ends_with("_sum"))

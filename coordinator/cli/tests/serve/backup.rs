@@ -44,7 +44,8 @@ async fn transactions(url: String) -> [String; 3] {
     };
     client.roll_back(back).await.expect("rolled back");
     let mut branches = BranchesClient::connect(url).await.expect("it listens");
-    // Open a session to announce the database. Once the session ends, no agent is attached.
+    // Open an agent session to register the database with the coordinator. Once the session ends,
+    // the database has no agent.
     let open = BranchRequest {
         tag: 1,
         body: Some(Body::Open(OpenBranchSession {
@@ -206,7 +207,8 @@ fn restore_uses_the_configured_data_directory_and_detects_its_parent() {
     assert_transactions(&daemon, &xids);
     daemon.stop(Signal::TERM);
 
-    // If the parent directory is empty, the mistake can only be detected when the daemon starts.
+    // Restore into the parent of the data directory by mistake. If that parent is empty, the
+    // restore succeeds, and only the daemon's start can detect the mistake.
     fs::remove_dir_all(&state).expect("removed");
     assert_eq!(restore(&["--data-dir", text(&state)]).0, Some(0));
     let log = &Daemon::start(&data).start_log;

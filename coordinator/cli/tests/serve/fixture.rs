@@ -35,7 +35,7 @@ pub(crate) const HOSTILE: &str =
 
 pub(crate) struct Fixture {
     pub(crate) daemon: Daemon,
-    /// The common prefix of the steps' URLs.
+    /// The common prefix of the URLs at which the test service handles saga steps.
     pub(crate) steps: String,
     is_fixed: Arc<AtomicBool>,
     _folder: TempDir,

@@ -57,7 +57,7 @@ impl Agent {
         }
     }
 
-    /// Answers an order and waits until the answer is in the log.
+    /// Reports the result of a phase-two order, and waits until the coordinator has logged it.
     async fn answer(&mut self, order: &Order, result: branch_finished::Result) {
         let finished = BranchFinished {
             xid: order.xid,

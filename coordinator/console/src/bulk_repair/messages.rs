@@ -31,7 +31,8 @@ struct RepairForm {
     subscription: String,
     topic: String,
     key: String,
-    /// The highest XID and a fingerprint of the selection that the operator saw.
+    /// The highest XID among the messages that the operator saw. Together with `fingerprint`, it
+    /// identifies those messages.
     through: u64,
     fingerprint: u64,
     by: String,

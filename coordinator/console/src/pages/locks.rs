@@ -37,8 +37,9 @@ pub(super) async fn page(visit: &Visit) -> PageResult {
 }
 
 struct Tree<'a> {
-    /// The rows on which each transaction blocks others, each with the number of unlisted waiters.
-    /// Entries are removed as they are drawn, so that nothing is drawn twice.
+    /// For each blocking transaction, the rows on which it makes other transactions wait, each with
+    /// the number of waiters that the response omitted. Entries are removed as they are drawn, so
+    /// that nothing is drawn twice.
     held: BTreeMap<u64, Vec<(&'a RowLockStatus, u64)>>,
     waiters: BTreeSet<u64>,
     known: BTreeMap<u64, &'a Situation>,
@@ -56,7 +57,8 @@ impl<'a> Tree<'a> {
             let mut queue = row.waiting.iter().map(|waiter| waiter.xid);
             let mut ahead: BTreeSet<u64> = row.holders.iter().map(|holder| holder.xid).collect();
             if ahead.is_empty() {
-                // The row is free, but the first request in its queue is waiting for another row.
+                // The row has no holder, so the blocker is the first request in its queue, which is
+                // itself waiting for another row.
                 ahead.extend(queue.next());
             }
             for xid in ahead

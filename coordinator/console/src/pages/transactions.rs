@@ -26,7 +26,8 @@ pub(super) const OPEN: [Status; 6] = [
     Status::Stuck,
 ];
 
-/// A filter's URL values and their meanings. The first is the default.
+/// The choices of a list filter: each value in the URL with its parsed form. The first choice is
+/// the default.
 type Choices<T> = [(&'static str, T)];
 
 const ORDERS: &Choices<bool> = &[("newest", true), ("oldest", false)];

@@ -163,7 +163,7 @@ fn lane(
     }
 }
 
-/// Describes a branch's lane in words.
+/// Summarizes a branch's waits and outcome as text for its row in the timeline.
 fn result(
     decision: Decision,
     decided: Option<u64>,

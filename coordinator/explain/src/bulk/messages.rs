@@ -25,7 +25,7 @@ pub enum Verb {
 }
 
 impl Verb {
-    /// The verb as operators type it.
+    /// Returns the action's name, as operators type it.
     pub fn word(self) -> &'static str {
         match self {
             Self::Retry => "retry",
@@ -33,7 +33,8 @@ impl Verb {
         }
     }
 
-    /// Reports that the verb was applied to `count` messages, without a final period.
+    /// Returns a sentence, without a final period, saying that `count` messages were retried or
+    /// dropped.
     pub fn done(self, count: usize) -> String {
         let messages = text::count(count as u64, "stuck message");
         match self {
@@ -59,7 +60,7 @@ pub fn request(
     }
 }
 
-/// The stuck messages that one verb is to be applied to.
+/// The stuck messages that are selected to be retried or dropped.
 #[derive(Debug)]
 pub struct Selection {
     verb: Verb,
@@ -73,7 +74,8 @@ impl Selection {
     /// Builds a selection from the response to a [`request`].
     pub fn new(verb: Verb, listed: ListMessagesResponse) -> Self {
         let ListMessagesResponse { mut messages, more } = listed;
-        // The listing also includes half messages that are only waiting for their service to start.
+        // Keep only the messages that need an operator. The listing also includes half messages
+        // (prepared, but not yet committed) that are only waiting for their service to start.
         messages.retain(|message| message.waits_for() == For::Person);
         Self {
             verb,
@@ -91,7 +93,8 @@ impl Selection {
             .collect()
     }
 
-    /// Describes the selection for the operator who is to confirm it, one line per element.
+    /// Returns the lines of text that describe the selected messages to the operator for
+    /// confirmation.
     pub fn describe(&self) -> Vec<String> {
         if self.messages.is_empty() {
             return vec!["No stuck message matches.".to_owned()];

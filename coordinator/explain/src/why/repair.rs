@@ -32,8 +32,8 @@ pub fn repairs(summary: &TransactionSummary, branch: &BranchDetail) -> Vec<(Repa
         RepairVerb::Retry,
         "Retries the branch with a fresh retry budget. Use this after you have fixed the cause.",
     );
-    // Only AT checks that the rows are unchanged before undoing them, so only AT has a check to
-    // override.
+    // Only AT checks that the rows are unchanged before undoing them, so `apply`, which overrides
+    // that check, is offered only for AT.
     if summary.decision() == Decision::RollBack && has_rows(branch) && !is_seata_branch(branch) {
         offer(
             RepairVerb::Apply,

@@ -77,7 +77,8 @@ impl Member {
         }
     }
 
-    /// Returns what an empty member is waiting for, if anything.
+    /// Returns why a member with an empty data directory cannot join or bootstrap a cluster yet, or
+    /// `None` if it is not waiting.
     #[must_use]
     pub fn waits_for(&self) -> Option<String> {
         let own = Some(self.hello()).filter(|own| own.cluster.is_empty())?;

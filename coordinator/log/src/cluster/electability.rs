@@ -9,7 +9,7 @@ use super::probe::Reachable;
 use super::view::View;
 use super::wire::Hello;
 
-/// Whether a cluster can get a leader.
+/// Whether a cluster can elect a leader, and what is needed if it cannot.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Electability {
     /// The cluster has a leader, or a reachable member can be elected.
@@ -35,8 +35,9 @@ impl Member {
                 hello.name == *name && is_new
             })
         };
-        // A successor with a longer log may have become a voter since, so the old voter does not
-        // count as lost. That successor reports its own assessment.
+        // A voter's data counts as lost if a new node responds under its name. The exception is a
+        // new node with a longer log than this member's: it may have become a voter since, and
+        // reports its own assessment.
         let is_lost = |id| successor(id).is_some_and(|new| new.last <= own.last);
         let mut electability = assess(view, reachable, is_lost);
         if let Electability::Needs(voters) = &mut electability {
@@ -56,9 +57,10 @@ fn assess(view: &View, reachable: &Reachable, is_lost: impl Fn(u64) -> bool) -> 
         .unwrap_or(0);
     let mut assumed = reachable.clone();
     for hello in assumed.values_mut() {
-        // Every member will soon notice that the leader is gone.
+        // Assume that every member has noticed the loss of the leader, as each soon will.
         hello.is_leaderless = true;
-        // Versions at format level 5 do not report their last entry.
+        // Older versions (format level 5) do not report their last entry, so assume that their log
+        // is as long as the longest one reported.
         hello.last = hello.last.or(longest.filter(|_| hello.has_log));
     }
     if elects(&assumed) {
@@ -97,8 +99,9 @@ mod tests {
     use super::*;
     use crate::cluster::wire::Mark;
 
-    /// Assesses a cluster with one letter per voter: `i` intact, `t` truncated, `d` down, `l` lost,
-    /// `o` older version and lagging, `5` format level 5.
+    /// Returns whether a test cluster can elect a leader. Each letter describes one voter: `i`
+    /// intact, `t` log truncated, `d` down, `l` data lost, `o` older version and lagging, `5` older
+    /// version that does not report its last entry.
     fn electability_of(voters: &str) -> Electability {
         let states = || (0_u64..).zip(voters.chars());
         let view = View {

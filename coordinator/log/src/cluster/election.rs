@@ -45,7 +45,8 @@ pub(super) fn leader_in<'a>(view: &View, reachable: &'a Reachable) -> Option<&'a
 
 /// Returns whether a quorum would vote for `candidate` now.
 pub(super) fn can_win(candidate: &Hello, view: &View, reachable: &Reachable) -> bool {
-    // A member that has truncated its log votes only if this holds.
+    // Whether all voters are reachable and none has a newer log than the candidate. A member that
+    // truncated its log at startup votes only in that case.
     let has_everything = view.voters.iter().flatten().all(|id| {
         reachable
             .get(id)

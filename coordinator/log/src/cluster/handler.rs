@@ -67,8 +67,9 @@ impl Member {
             .chain(further)
             .map_ok(move |request: Request| {
                 let snapshot = admitted.map(|()| collect_chunks(&mut chunks, &request));
-                // The first poll passes a request to the log. Tokio's cooperative budget could
-                // postpone that poll and so reorder the requests.
+                // Requests must reach the log in order, and each does so when its future is first
+                // polled. `unconstrained` keeps Tokio's cooperative scheduling from postponing that
+                // poll.
                 unconstrained(async move {
                     let answer = self.handle(request, snapshot).await;
                     Ok(wire::frame(&answer.unwrap_or_else(|why| refusal(&why))))
@@ -95,8 +96,9 @@ impl Member {
         }
     }
 
-    /// Handles one request. `admitted` is the reason for refusing the peer, or else the snapshot
-    /// that the request installs, which is empty for other requests.
+    /// Handles one request from a peer. `admitted` is an error if the peer may not access the log.
+    /// Otherwise it holds the snapshot's bytes for an install request, and is empty for other
+    /// requests.
     async fn handle(
         &self,
         mut request: Request,
@@ -113,7 +115,8 @@ impl Member {
             return Err(io::Error::other(VOTING_RESTRICTED));
         }
         if let Some(RequestBody::Elect(elect)) = &mut request.body {
-            // Otherwise the replication core would wait for the last leader's lease to expire, and
+            // If the quorum has no leader, treat the vote request as a leadership transfer.
+            // Otherwise openraft would refuse to vote until the last leader's lease expires, and
             // that lease is long to allow for slow disks.
             elect.is_leadership_transfer |= self.quorum_state().is_leaderless;
         }

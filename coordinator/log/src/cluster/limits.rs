@@ -12,7 +12,8 @@ pub const ELECTION_MOST: Duration = Duration::from_millis(1400);
 /// How long a quorum must have been without a leader before the first election. A member that is
 /// restarted or a leadership transfer needs none.
 pub const BEFORE_ELECTION: Duration = Duration::from_millis(700);
-/// The wait after an election starts at twice the election timeout, and doubles up to this many times.
+/// The wait for a leader after an election is initially twice the election timeout. It doubles with
+/// each failed election, up to this many times.
 pub const ELECTION_DOUBLINGS: u32 = 3;
 /// How long a leader goes on while a quorum responds to probes but confirms nothing, as with slow disks.
 pub const SLOW_QUORUM: Duration = Duration::from_secs(7);
@@ -22,7 +23,7 @@ pub const DISK_HANGS: Duration = Duration::from_secs(5);
 pub const LOOK: Duration = Duration::from_millis(50);
 /// How often each member probes the others for their identity and progress.
 pub const ROLL_CALL: Duration = Duration::from_millis(250);
-/// Timeout for that probe, after which a member is considered unreachable.
+/// Timeout for a probe of another member, after which that member is considered unreachable.
 pub const GREETING: Duration = Duration::from_millis(1200);
 /// Timeout for connecting to a member, including name resolution and the TLS handshake.
 pub const CONNECT: Duration = Duration::from_secs(2);
@@ -42,8 +43,8 @@ pub const HELLO_BYTES: usize = 16 * 1024;
 pub const DECISION_WAIT: Duration = Duration::from_millis(10);
 /// Largest message between members, in bytes. It has room for one chunk plus the largest entry.
 pub const MESSAGE_BYTES: usize = 20 * 1024 * 1024;
-/// Maximum number of commit notifications waiting to be applied, for example during a snapshot.
-/// Above this, the member stops responding to heartbeats.
+/// Maximum number of commit notifications from the leader that a member queues while it cannot
+/// apply entries, for example during a snapshot. Above this, it stops responding to heartbeats.
 pub const WAITING_TO_APPLY: u64 = 1_000_000;
 /// Maximum lag behind the leader at which a member may become a voter or the next leader.
 pub const CAUGHT_UP: Duration = Duration::from_secs(1);

@@ -81,7 +81,7 @@ struct Shared {
     network: Box<dyn Network>,
     incarnation: u64,
     requests: AtomicU64,
-    /// `None` while the directory is empty.
+    /// The cluster and node ids from the data directory, or `None` while the directory is empty.
     identity: Mutex<Option<Identity>>,
     replica: Mutex<Option<Arc<dyn Replica>>>,
     probes: watch::Sender<Probes>,
@@ -92,7 +92,8 @@ struct Shared {
     notice: Mutex<Option<String>>,
     /// The voter that an operator is replacing, and the name of its successor.
     replacing: Mutex<Option<(u64, String)>>,
-    /// Held from reading the membership until the resulting change is committed.
+    /// Serializes membership changes: held from reading the membership until the resulting change
+    /// is committed.
     changing: tokio::sync::Mutex<()>,
     stop: CancellationToken,
 }

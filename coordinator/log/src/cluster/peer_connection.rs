@@ -38,7 +38,8 @@ impl PeerConnection {
         request: Request,
     ) -> impl Future<Output = io::Result<Response>> + use<> {
         let (caller, response) = oneshot::channel();
-        // If the request is withheld or the queue is full, the caller sees the node as unreachable.
+        // A member that truncated its log may have to withhold a vote request. In that case, or if
+        // the queue is full, the request is dropped and the caller sees the peer as unreachable.
         if !self.member.abstains_from(&request) {
             let calls = self.calls.take().filter(|calls| !calls.is_closed());
             let calls = calls.unwrap_or_else(|| self.open());
@@ -111,8 +112,9 @@ impl Member {
                 sent.send((caller, limit)).await.map_err(io::Error::other)?;
                 self.0.requests.fetch_add(1, Relaxed);
                 requests.feed(wire::frame(&request)).await?;
-                // Entries are followed by a commit notification. No caller waits for it, so it is
-                // delayed to share a write with the next entries.
+                // A request with entries is followed by an empty append that announces their
+                // commit. No caller waits for that announcement, so delay it to share a socket
+                // write with the next entries.
                 let has_entries = matches!(&request.body, Some(RequestBody::Append(append)) if !append.entries.is_empty());
                 let can_wait = std::mem::replace(&mut follows_entries, has_entries) && !has_entries;
                 next = match can_wait && sent.capacity() > 0 {

@@ -25,8 +25,8 @@ pub(super) struct ProbeResult {
 pub(super) type Reachable = BTreeMap<u64, Hello>;
 
 impl Hello {
-    /// Returns whether both nodes have the same cluster and lineage, so that their logs are
-    /// compatible.
+    /// Returns whether the two nodes' logs are compatible: they belong to the same cluster, and no
+    /// restore or recovery has separated their histories (lineages).
     pub(super) fn has_same_lineage(&self, other: &Self) -> bool {
         self.cluster == other.cluster && self.lineage == other.lineage
     }
@@ -132,8 +132,9 @@ impl Member {
         loop {
             let own = self.hello();
             let hello = self.exchange_hellos(&mut frames, &own, name).await?;
-            // Only committed members receive entries, and a leader of this term or a later one has
-            // all committed entries. So that leader knows this node, unless the node was removed.
+            // A node receives entries only after its addition is committed, and a leader of this
+            // term or a later one has all committed entries. So if this node has entries and such a
+            // leader does not list it, the node was removed.
             let knows = own.has_log && hello.has_same_lineage(&own) && hello.term >= own.term;
             let has_removed_us =
                 knows && !hello.leads.is_empty() && !hello.leads.contains(&own.node);

@@ -41,7 +41,7 @@ pub struct MemberStatus {
     pub version: String,
     /// The index of the last applied entry.
     pub applied: u64,
-    /// See [`Member::behind`].
+    /// How long ago the member was last caught up with the leader; see [`Member::behind`].
     pub behind: Option<Duration>,
     /// A problem that needs an operator's attention.
     pub problem: Option<String>,
@@ -113,7 +113,8 @@ impl Member {
     #[must_use]
     pub fn leader(&self) -> Option<Leader> {
         let (view, mut reachable) = (self.view(), self.reachable());
-        // A member whose disk hangs cannot record the new term.
+        // Prefer a leader that the probes show in a later term, because this member cannot record a
+        // new term while its disk hangs.
         let newer = leader_in(&view, &reachable).filter(|hello| hello.term > view.term);
         let leader = newer.map(|hello| hello.node).or(view.leader);
         let hello = reachable.remove(&leader.filter(|id| *id != view.node)?)?;

@@ -17,12 +17,14 @@ use super::Member;
 use super::limits::LOOK;
 use super::wire::{Hello, Request, RequestBody};
 
-/// The explanation of the restriction that operators and other members see.
+/// The status text of a member whose voting is restricted because it truncated its log at startup.
+/// Operators and other members see it.
 pub(super) const VOTING_RESTRICTED: &str = "it truncated the end of its log; until it has caught up with a leader, it votes only while \
  all voters are reachable";
 
 impl Member {
-    /// Returns whether `request` is a vote request that this member must neither send nor grant.
+    /// Returns whether `request` is a vote request that this member must neither send nor grant,
+    /// because it truncated its log at startup and may have lost acknowledged entries.
     pub(super) fn abstains_from(&self, request: &Request) -> bool {
         if !matches!(request.body, Some(RequestBody::Elect(_))) || !self.hello().is_truncated {
             return false;
@@ -36,8 +38,8 @@ impl Member {
         !self.view().voters.iter().flatten().all(is_covered)
     }
 
-    /// Lifts the voting restriction once this member has every entry that a leader had after the
-    /// truncation. That includes all entries that it may have lost.
+    /// Lets a member that truncated its log at startup vote normally again, once it has every entry
+    /// of a current leader. Those include all entries that the member may have lost.
     pub(super) async fn catch_up_after_truncation(self) {
         if !self.hello().is_truncated {
             return;
@@ -54,7 +56,7 @@ impl Member {
             }
             sleep(LOOK).await;
         }
-        // If this fails, the log has stopped and reports the cause itself.
+        // If clearing the truncation flag fails, the log has stopped and reports the cause itself.
         if let Ok(replica) = self.replica()
             && replica.caught_up().await.is_ok()
         {

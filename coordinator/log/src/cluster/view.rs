@@ -70,7 +70,7 @@ pub(crate) struct View {
 
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
-    /// Empty for a node that has always run alone.
+    /// The member's name, or an empty string for a node that has always run alone.
     pub(crate) name: String,
     /// How long ago the node last responded to this leader, or `None` if it never has.
     pub(crate) since_last_ack: Option<Duration>,

@@ -57,7 +57,7 @@ pub(crate) struct Hello {
     /// A digest of the settings that all members should share.
     #[prost(uint64, tag = "16")]
     pub(crate) settings: u64,
-    /// The last entry of the member's log. Versions at format level 5 do not report it.
+    /// The last entry of the member's log. Older versions (format level 5) do not report it.
     #[prost(message, optional, tag = "17")]
     pub(crate) last: Option<Mark>,
     /// The member's log was truncated and may lack entries that it has acknowledged.

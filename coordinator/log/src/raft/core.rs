@@ -67,7 +67,7 @@ pub(crate) async fn start<S: StateMachine>(
             // `initialize` also starts an election.
             return raft.initialize(members).await.map_err(|e| failed(&e));
         }
-        // The core's metrics are valid only after it has answered a request.
+        // openraft's metrics are valid only after it has answered a request, so make one.
         raft.is_initialized().await.map_err(|e| failed(&e))?;
         let view = view(&raft);
         let fits = view.fits(member.map(Member::name));
@@ -113,9 +113,10 @@ fn announce_bootstrap(config: &LogConfig, cluster: ClusterId) {
 }
 
 fn settings(config: &LogConfig, cluster: ClusterId) -> openraft::Config {
-    // The core also uses these three values as the timeouts for heartbeats, votes and the leader's
-    // lease, all of which wait for fsyncs. The values are therefore long, and the core's timers are
-    // only a fallback: `cluster::election` sends the heartbeats and starts the elections.
+    // openraft uses the heartbeat interval and the election timeouts also as the timeouts for
+    // heartbeats, votes and the leader's lease, all of which wait for fsyncs. The values are
+    // therefore long, and openraft's timers are only a fallback: `cluster::election` sends the
+    // heartbeats and starts the elections.
     let slow_ms = config.scaled(SLOW_QUORUM).as_millis() as u64;
     openraft::Config {
         cluster_name: cluster.to_string(),
@@ -137,7 +138,7 @@ fn settings(config: &LogConfig, cluster: ClusterId) -> openraft::Config {
     }
 }
 
-/// Publishes leadership changes, and records a failure if the core exits unexpectedly.
+/// Publishes leadership changes, and records a failure if openraft exits unexpectedly.
 pub(crate) async fn watch_leadership<S: StateMachine>(
     raft: Core<S>,
     member: Option<Member>,
@@ -152,12 +153,12 @@ pub(crate) async fn watch_leadership<S: StateMachine>(
             .nodes()
             .count()
             > 1;
-        // The core announces a change before it publishes the metrics that the view is built from,
-        // so wait for a round trip through the core.
+        // openraft announces a leadership change before it publishes the metrics that show the
+        // change. Wait for it to answer a request, so that the metrics are current.
         tokio::select! {
             alive = raft.is_initialized() => if alive.is_err() { break },
-            // A core that is blocked on a hung disk does not respond, and must not be reported as
-            // the leader indefinitely.
+            // openraft does not respond while it is blocked on a hung disk. Stop waiting, so that
+            // this node is not reported as the leader indefinitely.
             () = tokio::time::sleep(LOOK), if has_peers => {}
         }
         let view = member.as_ref().map_or_else(|| view(&raft), Member::view);
@@ -197,7 +198,7 @@ pub(crate) async fn manage_snapshots<S: StateMachine>(raft: Core<S>, shared: Log
     }
 }
 
-/// Purges the entries that both snapshots cover. Returns `false` if the core has stopped.
+/// Purges the entries that both retained snapshots cover. Returns `false` if openraft has stopped.
 async fn purge<S: StateMachine>(raft: &Core<S>, shared: &LogShared) -> bool {
     let snapshots = Arc::clone(&shared.snapshots);
     let needed = tokio::task::spawn_blocking(move || snapshots.log_needed_from())

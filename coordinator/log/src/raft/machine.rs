@@ -151,7 +151,7 @@ impl<S: StateMachine> Machine<S> {
 }
 
 impl<S> Drop for Machine<S> {
-    /// The core drops the state machine when it exits. Unless a shutdown was requested, this
+    /// openraft drops the state machine when it exits. Unless a shutdown was requested, this
     /// records a failure, so that the process does not keep running without a log.
     fn drop(&mut self) {
         if !self.shared.stopping.load(Relaxed) {
@@ -291,8 +291,8 @@ impl<S: StateMachine> RaftStateMachine<Types<S::Response>> for Machine<S> {
             membership_entry: meta.last_membership.log_id().as_ref().map(types::mark),
             members: members::encode(meta.last_membership.membership()),
         };
-        // The core purges the log only after this function returns, so a crash in between loses
-        // nothing.
+        // openraft purges the log only after this function has written the received snapshot, so a
+        // crash in between loses nothing.
         self.shared.write(&coverage, &content).await?;
         let machine = Arc::clone(&self.machine);
         let restored = run_blocking(move || machine.lock().restore(&content)).await;

@@ -30,7 +30,7 @@ pub(crate) struct Link(Option<PeerConnection>);
 
 type RpcResult<T, R> = Result<T, RPCError<Types<R>>>;
 
-/// Wraps an error as `Unreachable`, after which the core backs off. It would retry other kinds of
+/// Wraps an error as `Unreachable`, after which openraft backs off. It would retry other kinds of
 /// errors immediately.
 fn unreachable<C: RaftTypeConfig>(error: impl Into<io::Error>) -> Unreachable<C> {
     Unreachable::new(&error.into())
@@ -82,7 +82,8 @@ impl Link {
                 Some(vote) => Err(AppendError::HigherVote(vote.into())),
                 None if response.success => Ok(last.or(previous)),
                 None => {
-                    // Entries that start the log cannot conflict.
+                    // The follower reported a log conflict. That is invalid if the request had no
+                    // previous entry to conflict with.
                     let log_id = previous.ok_or_else(|| unreachable(io::ErrorKind::InvalidData))?;
                     Err(AppendError::Conflict { log_id, hint: None })
                 }
@@ -114,8 +115,8 @@ impl Link {
         vote: RaftVote,
         content: SnapshotContent,
     ) -> io::Result<RaftVote> {
-        // An empty chunk resets the receiver. Sending it first also avoids reading the file for an
-        // unreachable member.
+        // An empty chunk makes the receiver discard any partial snapshot. Sending it first also
+        // avoids reading the snapshot file for an unreachable member.
         self.send(vote, None, RequestBody::Chunk(Bytes::new()))
             .await?;
         let SnapshotContent::OnDisk(file) = content else {

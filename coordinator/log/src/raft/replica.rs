@@ -199,8 +199,9 @@ impl<S: StateMachine> Running<S> {
         last_log_id: Option<LogId>,
         elect: wire::Elect,
     ) -> io::Result<Response> {
-        // The core overrides its lease only for a transfer by the leader that it follows. Reads do not
-        // rely on leases here, so any transfer may.
+        // openraft grants a vote during the leader's lease only for a leadership transfer from the
+        // leader that it follows. Reads here do not rely on leases, so present every transfer as
+        // coming from that leader.
         let leadership_transfer_from = if elect.is_leadership_transfer {
             let own_vote = self.raft.with_raft_state(|state| *state.vote_ref());
             Some(own_vote.await.map_err(io::Error::other)?)

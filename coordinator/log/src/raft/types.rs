@@ -82,7 +82,7 @@ impl<R> Ord for Types<R> {
 
 impl<R: Send + Sync + 'static> RaftTypeConfig for Types<R> {
     type D = Command;
-    /// `None` for entries without a command.
+    /// The state machine's response to an entry, or `None` for an entry without a command.
     type R = Option<R>;
     type NodeId = u64;
     type Node = BasicNode;

@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 
 use crate::fs::{self, Fs};
 
-/// Number of saved writes that are kept. Most power failures under load produce one.
+/// Number of `damaged-*.bin` files that are kept, each a copy of an unreadable last write. Most
+/// power failures under load produce one.
 pub(super) const KEPT: usize = 8;
 
-/// Parses the sequence number from the file name of a saved write.
+/// Parses the sequence number from the name of a `damaged-*.bin` file.
 fn number_of(name: &str) -> Option<u32> {
     let fields = name.strip_prefix("damaged-")?.strip_suffix(".bin")?;
     fields.split_once('-')?.0.parse().ok()
@@ -30,7 +31,8 @@ pub(super) fn save(
         .collect();
     saved.sort_unstable();
     let name_of = |number: u32| format!("damaged-{number:06}-{generation:016x}-{offset}.bin");
-    // Reuse an identical copy, so that repeated failed starts do not evict the older copies.
+    // Reuse the newest file if it has the same bytes, so that repeated failed starts do not evict
+    // the copies of older damaged writes.
     let repeated = saved.pop_if(|(number, name)| {
         *name == name_of(*number)
             && fs::read_file(fs, &dir.join(name)).is_ok_and(|content| content == bytes)

@@ -19,16 +19,18 @@ const VERSION_AT: usize = 8;
 /// Exclusive upper bound for indexes and terms. No real log reaches it, and it leaves room to
 /// increment without overflow.
 pub(crate) const NUMBER_LIMIT: u64 = 1 << 62;
-/// Records start at multiples of this.
+/// The alignment of records in a segment, in bytes.
 pub(crate) const ALIGN: usize = 8;
 /// The most space that a segment needs besides an entry's payload: the record header, padding, and
-/// the reserved records.
+/// the bookkeeping records at the segment's start and end.
 pub(crate) const RECORD_OVERHEAD: u64 = (RECORD_HEADER + ALIGN) as u64 + RESERVED_BYTES as u64;
-/// Bytes kept free at the end of a segment for its seal record.
+/// Bytes kept free at the end of a segment for the seal, the record that marks it as complete.
 pub(crate) const SEAL_BYTES: usize = RECORD_HEADER;
-/// The zeros that follow the last record. Any other bytes there are the remains of a write.
+/// The zeros that are written after a segment's last record. Any other bytes in that place show
+/// that a further write was started.
 pub(crate) const END_MARK: [u8; RECORD_HEADER] = [0; RECORD_HEADER];
-/// Space for the vote, committed and purged records that start a segment, and for its seal.
+/// Space for the records that start a segment (vote, commit position and purge position), and for
+/// the seal record that ends it.
 const RESERVED_BYTES: usize = 3 * (RECORD_HEADER + ALIGN) + SEAL_BYTES;
 
 const MAGIC: &[u8; 8] = b"ACCDLOG\n";
@@ -53,7 +55,7 @@ pub(crate) enum Kind {
     Purged = 6,
     /// Entries after the index are discarded. If the one-byte payload is 0, all entries are.
     Truncate = 7,
-    /// Ends the segment. The log continues in the next generation.
+    /// Ends the segment. The log continues in the next segment.
     Seal = 8,
 }
 
@@ -109,7 +111,8 @@ pub(crate) enum Parsed<'a> {
     Bad(&'static str),
 }
 
-/// The seed of a segment's checksums, derived from the cluster id and the segment's generation.
+/// The seed of a segment's checksums, derived from the cluster id and the segment's generation (its
+/// sequence number).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Salt(u32);
 

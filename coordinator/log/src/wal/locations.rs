@@ -9,8 +9,9 @@ use super::format::{self, Parsed, Salt};
 use crate::config::ClusterId;
 use crate::fs::{FsFile, read_exact_at};
 
-/// Maximum size of an extent with several entries, in bytes. Reading one entry reads its whole
-/// extent.
+/// Maximum size of an extent (a run of consecutive entries whose location is tracked as a unit), in
+/// bytes. Reading one entry reads its whole extent. A single larger entry gets an extent of its
+/// own.
 const EXTENT_BYTES: u32 = 32 * 1024;
 
 /// An entry that has just been written.
@@ -33,11 +34,11 @@ pub(super) struct Extent {
     pub(super) offsets: Range<u32>,
 }
 
-/// The disk locations of consecutive entries. They are tracked per extent, because a log has
-/// millions of small entries and old ones are rarely read.
+/// The disk locations of the log's entries. They are tracked per run of consecutive entries
+/// (extent), because a log has millions of small entries and old ones are rarely read.
 #[derive(Debug, Default)]
 pub(super) struct EntryLocations {
-    /// The extents in index order. Each has at least one entry.
+    /// The runs of entries, in index order. Each has at least one entry.
     extents: VecDeque<Extent>,
 }
 
@@ -71,7 +72,7 @@ impl EntryLocations {
         self.extents = self.within(live).collect();
     }
 
-    /// Returns the extents that overlap `range`, with their indexes clamped to it.
+    /// Returns the runs of entries that overlap the index range `range`, clamped to that range.
     pub(super) fn within(&self, range: Range<u64>) -> impl Iterator<Item = Extent> {
         let before = |extent: &Extent| extent.indexes.end <= range.start;
         let from = self.extents.partition_point(before);
@@ -92,7 +93,7 @@ impl EntryLocations {
 }
 
 impl Extent {
-    /// Reads this extent's entries from its segment file.
+    /// Reads this run of entries from its segment file.
     pub(super) fn read(&self, file: &dyn FsFile, cluster: ClusterId) -> io::Result<Vec<LogEntry>> {
         let start = self.offsets.start as usize;
         let mut bytes = vec![0; self.offsets.len()];

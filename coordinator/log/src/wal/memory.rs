@@ -10,8 +10,9 @@ use super::{LogEntry, Mark, Vote};
 use crate::config::ClusterId;
 use crate::fs::FsFile;
 
-/// The log's index and cache. Invariant: `locations` holds a prefix of the live entries, `cache`
-/// holds a suffix, and every live entry is in at least one of them.
+/// The log's in-memory index and cache. Invariant: of the entries that are neither purged nor
+/// truncated, `locations` holds a prefix, `cache` holds a suffix, and each is in at least one of
+/// them.
 #[derive(Debug)]
 pub(crate) struct Memory {
     cluster: ClusterId,
@@ -59,12 +60,12 @@ impl Memory {
         self.cluster
     }
 
-    /// Index of the oldest live entry, if there is any.
+    /// Index of the oldest entry that has not been purged, if there is any.
     pub(crate) fn first(&self) -> Option<u64> {
         self.live.clone().next()
     }
 
-    /// The last entry, or the purge mark if there are none.
+    /// The position of the last entry or, if the log is empty, of the last purged entry.
     pub(crate) fn last(&self) -> Option<Mark> {
         let cached = self.cache.back().map(|entry| entry.term);
         match cached.or(self.locations.last().map(|extent| extent.term)) {
@@ -169,8 +170,8 @@ impl Memory {
             .within(range.start..range.end.min(self.first_cached()))
     }
 
-    /// Returns a prefix of `range` with about `limit` bytes. It has at least one entry, and exceeds
-    /// the limit by no more than the rest of an extent.
+    /// Shortens an index range to about `limit` bytes of entries. The result has at least one
+    /// entry, and may exceed the limit to finish a run of entries that are read from disk together.
     pub(crate) fn limited(&self, range: Range<u64>, limit: usize) -> Range<u64> {
         let in_files = self.uncached(range.clone());
         let in_files = in_files.map(|extent| (extent.indexes.end, extent.offsets.len()));
@@ -184,7 +185,7 @@ impl Memory {
         range.start..full.map_or(range.end, |(end, _)| end)
     }
 
-    /// Prepares a read of the live entries in `range`.
+    /// Prepares a read of those entries in `range` that are still in the log.
     pub(crate) fn fetch(&self, range: Range<u64>) -> io::Result<Fetch> {
         let with_file = |extent: Extent| match self.files.get(&extent.generation) {
             Some(file) => Ok((extent, Arc::clone(file))),
@@ -201,7 +202,7 @@ impl Memory {
         })
     }
 
-    /// Returns the number of extents and the number of cached entries.
+    /// Returns the sizes of the location index (in runs of entries) and of the cache (in entries).
     #[cfg(test)]
     pub(super) fn kept(&self) -> (usize, usize) {
         (self.locations.len(), self.cache.len())

@@ -90,8 +90,8 @@ pub(crate) enum Op {
     CaughtUp {
         done: Completion,
     },
-    /// Writes the committed mark as the last step of a clean shutdown. Because the mark gets a
-    /// separate write, it proves that all earlier writes were fsynced.
+    /// Writes the commit position as the last step of a clean shutdown. That record gets a separate
+    /// write, so finding it at startup proves that all earlier writes were fsynced.
     Close {
         done: Completion,
     },

@@ -30,7 +30,7 @@ fn spare_name(generation: u64) -> String {
     format!("spare-{generation:016x}.seg")
 }
 
-/// Parses the generation from a segment's file name.
+/// Parses a segment's generation (its sequence number) from its file name.
 pub(crate) fn generation_of(name: &str) -> Option<u64> {
     let digits = name.strip_prefix("log-")?.strip_suffix(".seg")?;
     (digits.len() == 16).then(|| u64::from_str_radix(digits, 16).ok())?
@@ -100,8 +100,8 @@ impl SegmentFactory {
         })
     }
 
-    /// Returns a spare file of the configured size, if there is one. Spares of other sizes are
-    /// deleted along the way.
+    /// Returns a recycled segment file of the configured size, if there is one. Recycled files of
+    /// other sizes are deleted along the way.
     fn spare(&self) -> io::Result<Option<(PathBuf, Box<dyn FsFile>)>> {
         if self.recycling_failed.load(Relaxed) {
             return Ok(None);
@@ -150,11 +150,11 @@ impl SegmentFactory {
         file.sync_data()
     }
 
-    /// Removes a segment from the log. Its records stay in the file, but the next generation's salt
-    /// invalidates their checksums.
+    /// Removes a segment from the log, and may keep its file for reuse. The old records stay in the
+    /// file, but become invalid on reuse, because checksums are seeded with the segment's number.
     ///
     /// After a failure, nothing is recycled until the next start. Removing a newer segment before
-    /// an older one would leave a gap in the generations.
+    /// an older one would leave a gap in the segment numbers.
     fn recycle(&self, generation: u64) {
         if self.recycling_failed.load(Relaxed) {
             return;
@@ -182,8 +182,8 @@ impl SegmentFactory {
         } else {
             self.fs.remove(&path)?;
         }
-        // Fsync after each segment, oldest first, so that a crash cannot leave a gap in the
-        // generations.
+        // Fsync the directory after each removed segment, oldest first, so that a crash cannot
+        // leave a gap in the segment numbers.
         self.fs.sync_dir(&self.dir)
     }
 }

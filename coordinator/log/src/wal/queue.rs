@@ -105,25 +105,27 @@ impl Wal {
             .await
     }
 
-    /// Discards the entries up to `upto`, and returns once that is durable. Segments without live
-    /// entries are then recycled.
+    /// Discards the entries up to `upto`, and returns once that is durable. Segments that hold only
+    /// discarded entries are then recycled.
     pub(crate) async fn purge(&self, upto: Mark) -> io::Result<()> {
         self.shared.memory.lock().purge(upto);
         self.submit_and_wait(|done| Op::Purge { upto, done }).await
     }
 
-    /// Records that a truncated log has caught up, once all queued operations are durable.
+    /// Records that a log that was truncated at startup has caught up with a leader. This takes
+    /// effect once all queued operations are durable.
     pub(crate) async fn caught_up(&self) -> io::Result<()> {
         self.submit_and_wait(|done| Op::CaughtUp { done }).await
     }
 
-    /// Sets the committed mark, which is written together with the next entries.
+    /// Sets the position of the last committed entry, which is written together with the next
+    /// entries.
     pub(crate) fn save_committed(&self, committed: Option<Mark>) {
         self.shared.memory.lock().committed = committed;
     }
 
-    /// Returns the live entries in a range, reading from the segment files those that are no longer
-    /// cached.
+    /// Returns the log's entries in an index range, reading from the segment files those that are
+    /// no longer cached.
     pub(crate) fn read(&self, range: Range<u64>) -> io::Result<Vec<LogEntry>> {
         let fetch = self.shared.memory.lock().fetch(range)?;
         fetch.read()

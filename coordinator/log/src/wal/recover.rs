@@ -127,8 +127,9 @@ fn take_lock(fs: &dyn Fs, dir: &Path) -> Result<Arc<dyn Any + Send + Sync>, Open
     }
 }
 
-/// Creates the first segment and then writes the identity. A directory without an identity counts
-/// as unused, so the leftovers of an earlier attempt are removed.
+/// Initializes a new data directory: creates the first segment and then writes the `IDENTITY` file.
+/// A directory without that file counts as unused, so the leftovers of an earlier attempt are
+/// removed.
 fn first_start(
     factory: &SegmentFactory,
     identity: Identity,
@@ -331,8 +332,8 @@ impl<'a> LogScanner<'a> {
         let (synced, known) = SyncedFile::open(self.factory.fs.as_ref(), &self.factory.dir)?;
         let mark = scan.end..tail.content.len().min(scan.end + END_MARK.len());
         let is_marked = END_MARK.starts_with(&tail.content[mark.clone()]);
-        // Older versions wrote no end mark, so in a recycled segment stale records follow the last
-        // one directly.
+        // Older versions wrote no zeros after the last record, so in a recycled segment the records
+        // from its previous use may follow directly.
         let may_lack_mark = known.is_none() && self.memory.purged.is_some();
         let state = match known {
             Some(known) if known.end > (tail.generation, scan.end as u32) => TailState::Damaged,
@@ -378,8 +379,8 @@ impl<'a> LogScanner<'a> {
             highest: scan.highest,
         };
         if let Some(mark) = self.memory.committed {
-            // The committed mark is past the last entry only if the log has lost committed entries
-            // at its end.
+            // Lower the commit position if it is past the last entry, which happens only if the log
+            // has lost committed entries at its end.
             let last = self.memory.last();
             if last.is_none_or(|last| last.index < mark.index) {
                 self.memory.committed = last;
@@ -396,7 +397,8 @@ impl<'a> LogScanner<'a> {
         Ok((scanned, end))
     }
 
-    /// Checks that no entries are missing between the purge mark and the oldest entry.
+    /// Checks that no entries are missing between the last purged entry and the oldest remaining
+    /// one.
     fn check_start(&self) -> Result<(), OpenError> {
         let expected = self.memory.purged.map_or(0, |mark| mark.index + 1);
         match self.memory.first() {
@@ -409,9 +411,9 @@ impl<'a> LogScanner<'a> {
     }
 }
 
-/// Returns the bytes of an unreadable write that covers at least `known`, without trailing zeros. A
-/// record with an unreadable header may have any length, so the largest possible record is assumed
-/// to follow.
+/// Returns the bytes of an unreadable write, without trailing zeros. The write spans at least the
+/// byte range `known`. A record with an unreadable header may have any length, so the largest
+/// possible record is assumed to follow that range.
 fn remains(content: &[u8], known: Range<usize>) -> &[u8] {
     let end = content.len().min(known.end + MAX_ENTRY_BYTES);
     let bytes = content.get(known.start..end).unwrap_or_default();

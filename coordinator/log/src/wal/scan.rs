@@ -119,8 +119,9 @@ fn apply(
     Ok(())
 }
 
-/// Searches for valid records of this generation at or after `from`, where parsing failed. Returns
-/// the offset of the latest write that any of them belongs to, and the end of the last record.
+/// Searches a segment for valid records at or after the offset `from`, where parsing failed.
+/// Returns the start offset of the latest write that any of them belongs to, and the end offset of
+/// the last record.
 pub(crate) fn last_batch(content: &[u8], from: usize, salt: Salt) -> Option<(u32, usize)> {
     let checksums = PrefixChecksums::new(content);
     let mut found = None;
@@ -154,8 +155,8 @@ mod tests {
     use super::*;
     use crate::config::ClusterId;
 
-    /// Entry payloads can leave such bytes in a segment. Checksumming each apparent record in full
-    /// would take hours.
+    /// Entry payloads can fill a segment with bytes that look like headers of long records.
+    /// Checksumming each apparent record in full would take hours.
     #[test]
     fn scan_is_fast_when_every_offset_looks_like_a_long_record() {
         let mut content = vec![0; HEADER_BYTES as usize];

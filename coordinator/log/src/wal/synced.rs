@@ -20,10 +20,10 @@ const BYTES: usize = 48;
 const HAS_VOTE: u32 = 1;
 const IS_TRUNCATED: u32 = 2;
 
-/// The contents of the `SYNCED` file.
+/// The contents of the `SYNCED` file, which records how far the log was fsynced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Synced {
-    /// The end of the fsynced log, as a segment generation and an offset.
+    /// The end of the fsynced log, as a segment number and an offset.
     pub(super) end: (u64, u32),
     /// A copy of the vote's term and node, so that truncating the log cannot let this node vote
     /// twice.
@@ -59,8 +59,8 @@ impl Synced {
         bytes
     }
 
-    /// Decodes the file. An unreadable file proves nothing durable, and counts as marking the log
-    /// truncated, because it may have had that flag.
+    /// Decodes the `SYNCED` file. If it is unreadable, assumes the worst: nothing is known to be
+    /// fsynced, and the flag for a truncated log is set.
     fn decode(bytes: &[u8]) -> Self {
         let read = |bytes: &[u8]| Self {
             end: (u64_at(bytes, 16), u32_at(bytes, 24)),
@@ -74,7 +74,7 @@ impl Synced {
     }
 }
 
-/// An open `SYNCED` file.
+/// An open `SYNCED` file, which records how far the log was fsynced.
 #[derive(Clone, Debug)]
 pub(crate) struct SyncedFile(Arc<dyn FsFile>);
 

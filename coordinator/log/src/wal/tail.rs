@@ -46,7 +46,7 @@ pub(crate) struct Tail {
     /// The range to overwrite with zeros, so that intact records of a truncated write cannot
     /// reappear after a new record.
     pub(super) stale: Range<usize>,
-    /// The remaining bytes of the unreadable write, from the start of `stale`.
+    /// What is left of the unreadable write, starting at the first byte that will be zeroed.
     pub(super) remains: Vec<u8>,
     pub(super) synced: SyncedFile,
 }
@@ -106,8 +106,8 @@ impl Tail {
         Ok(())
     }
 
-    /// Copies the remains of the write to a file, if there are any. An error leaves the log
-    /// unchanged.
+    /// Copies what is left of the unreadable last write, if anything, to a file. An error leaves
+    /// the log unchanged.
     fn save(&self) -> Result<Option<PathBuf>, OpenError> {
         if self.remains.is_empty() {
             return Ok(None);
@@ -115,8 +115,9 @@ impl Tail {
         let place = (self.generation, self.stale.start);
         match damaged::save(self.fs.as_ref(), &self.dir, place, &self.remains) {
             Ok(path) => Ok(Some(path)),
-            // Segments are preallocated, so the node can run on a full disk. An ordinary power
-            // failure must not keep it from starting.
+            // If the disk is full, skip saving a write that may merely be torn. The node can run on
+            // its preallocated segments, and an ordinary power failure must not keep it from
+            // starting.
             Err(error)
                 if self.state == TailState::Incomplete
                     && matches!(error.kind(), StorageFull | QuotaExceeded) =>

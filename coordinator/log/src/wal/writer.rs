@@ -36,7 +36,7 @@ pub(crate) struct ActiveSegment {
     pub(crate) highest: Option<u64>,
 }
 
-/// A sealed segment that is still part of the log.
+/// A full segment that is no longer written to, but is still part of the log.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SealedSegment {
     pub(crate) generation: u64,
@@ -200,8 +200,8 @@ impl Writer {
         .map(drop)
     }
 
-    /// Adds the committed mark to the pending write if it has advanced. The mark never causes a
-    /// write of its own.
+    /// Adds the commit position to the pending write if it has advanced. A new commit position
+    /// alone never causes a write.
     fn put_committed(&mut self) -> io::Result<()> {
         let committed = self.shared.memory.lock().committed;
         match committed {
@@ -213,8 +213,8 @@ impl Writer {
         }
     }
 
-    /// Puts the committed mark in a separate write, which proves that all earlier writes were
-    /// fsynced.
+    /// Puts the commit position in a separate write at shutdown. Finding that write at startup
+    /// proves that all earlier writes were fsynced.
     fn put_close(&mut self) -> io::Result<()> {
         if !self.buffer.is_empty() {
             self.flush()?;
@@ -269,8 +269,8 @@ impl Writer {
         used + needed as u64 <= self.current.bytes
     }
 
-    /// Seals the current segment and switches to the next, which must not get a record before the
-    /// seal is durable.
+    /// Ends the current segment with a seal record and switches to the next segment, which must not
+    /// get a record before the seal is durable.
     fn roll(&mut self) -> io::Result<()> {
         let seal = Record {
             kind: Kind::Seal,
@@ -325,11 +325,13 @@ impl Writer {
         self.count_segments();
     }
 
-    /// Writes the buffer with one write and one fsync, then updates `SYNCED`.
+    /// Writes the buffer with one write and one fsync, then records the new end in the `SYNCED`
+    /// file.
     fn flush(&mut self) -> io::Result<()> {
         let (watch, bytes) = (Stopwatch::start(), self.buffer.len());
         *self.shared.counters.flushing.lock() = Some(watch);
-        // The end mark always fits, except after a seal.
+        // Append the zeros that mark the end of the log. They always fit, except after the seal
+        // record that ends a segment.
         if self.fits(END_MARK.len()) {
             self.buffer.extend_from_slice(&END_MARK);
         }

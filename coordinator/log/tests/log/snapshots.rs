@@ -121,7 +121,8 @@ async fn renamed_snapshot_counts_as_damaged() {
     assert!(error.to_string().contains("renamed"), "{error}");
 }
 
-/// The identity file distinguishes a first start from a partially copied directory.
+/// A directory without an `IDENTITY` file normally means a first start. If it has snapshots, it was
+/// only partially copied.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn directory_with_snapshots_but_no_identity_is_refused() {
     let (dir, entries) = two_snapshots().await;

@@ -82,13 +82,15 @@ fn filled(seed: u64, count: u64, bytes: usize) -> (SimFs, Vec<LogEntry>) {
     (fs.kill(), entries)
 }
 
-/// Like `filled`, followed by a power failure that reverts `SYNCED` to its initial contents.
+/// Writes entries like `filled`, then simulates a power failure that loses the record of how far
+/// the log was fsynced (the `SYNCED` file).
 fn filled_then_power_failure(seed: u64, count: u64, bytes: usize) -> (SimFs, Vec<LogEntry>) {
     let (fs, entries) = filled(seed, count, bytes);
     (fs.crash_losing_all(), entries)
 }
 
-/// Returns the start, end and batch offset of every record in the first segment.
+/// Returns three offsets for every record in the first segment: its start, its end, and the start
+/// of the write that contained it.
 fn records(fs: &SimFs) -> Vec<(usize, usize, u32)> {
     let content = fs::read_file(fs, &segment(1)).unwrap();
     let mut found = Vec::new();

@@ -6,7 +6,7 @@ use proptest::test_runner::RngSeed;
 use super::*;
 use crate::wal::locations::WrittenEntry;
 
-/// Opens a log whose segments are large enough for several extents.
+/// Opens a log whose segments are so large that the index splits each into several runs of entries.
 fn open_with_large_segments(fs: &SimFs) -> Wal {
     let mut config = config(fs);
     config.segment_bytes = 128 * 1024;
@@ -70,8 +70,8 @@ proptest! {
                     block_on_ready(wal.truncate(live.last().map(mark).or(purged))).unwrap();
                 }
                 Change::Purge(count) => {
-                    // The purge mark never decreases, so always give it the highest term in this
-                    // test.
+                    // The purge position must never decrease, so always give it the highest term
+                    // that this test uses.
                     let upto = Mark { term: 2, index: first + count as u64 - 1 };
                     live.retain(|entry| entry.index > upto.index);
                     purged = Some(upto);

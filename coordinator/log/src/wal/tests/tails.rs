@@ -16,7 +16,8 @@ fn is_truncated(wal: &Wal) -> bool {
     wal.shared.is_truncated.load(Relaxed)
 }
 
-/// Returns the byte range of the last write, whose records have no padding.
+/// Returns the byte range of the last write in a log of `count` entries, which are sized so that
+/// their records have no padding.
 fn last_write(count: u64) -> std::ops::Range<usize> {
     let found = records(&filled(1, count, 24).0);
     let (_, end, start) = found[found.len() - 1];
@@ -95,8 +96,8 @@ fn vote_survives_damage_to_its_record() {
     }
 }
 
-/// If stale records counted as a torn write, every power failure would restrict the members'
-/// voting.
+/// If old records in a reused segment file counted as a torn write, every power failure would make
+/// members truncate their logs, which restricts their voting.
 #[test]
 fn stale_records_in_a_recycled_segment_do_not_count_as_a_torn_write() {
     let mut fs = SimFs::new(4);
@@ -111,7 +112,8 @@ fn stale_records_in_a_recycled_segment_do_not_count_as_a_torn_write() {
     }
 }
 
-/// Returns the contents of the saved writes, oldest first.
+/// Returns the contents of the `damaged-*.bin` files, to which recovery copies unreadable writes,
+/// oldest first.
 fn saved(fs: &SimFs) -> Vec<Vec<u8>> {
     let dir = Path::new("/data");
     let names = fs.list(dir).unwrap().into_iter();
