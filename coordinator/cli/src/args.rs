@@ -413,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn serve_collects_setting_flags() {
+    fn serve_parses_setting_flags_into_name_value_pairs() {
         let cli = Cli::try_parse_from([
             "accede",
             "serve",

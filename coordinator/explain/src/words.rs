@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_are_hex() {
+    fn xids_and_bytes_are_formatted_as_hex() {
         assert_eq!(xid(0x1f), "000000000000001f");
         assert_eq!(waiter(0x1f), "000000000000001f");
         assert_eq!(waiter(0), "a local transaction");

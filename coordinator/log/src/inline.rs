@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn failed_entry_may_or_may_not_survive_a_crash() {
+    fn entry_whose_proposal_failed_may_or_may_not_survive_a_crash() {
         let mut found = BTreeSet::new();
         for seed in 0..40 {
             let fs = SimFs::new(seed);

@@ -89,7 +89,7 @@ async fn check_no_election_without_former_leader(
 }
 
 #[tokio::test(start_paused = true)]
-async fn truncated_member_does_not_elect_a_leader_that_lacks_its_lost_entry() {
+async fn member_that_truncated_its_log_does_not_elect_a_leader_that_lacks_the_lost_entry() {
     for crash_kind in [SimFs::kill, SimFs::crash_losing_all] {
         check_no_election_without_former_leader(THREE, &["b"], crash_kind).await;
         check_no_election_without_former_leader(FIVE, &["b", "c"], crash_kind).await;

@@ -184,7 +184,7 @@ async fn member_that_once_ran_standalone_stops_when_it_finds_the_cluster() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn member_with_newer_format_level_leads_only_upgraded_members() {
+async fn member_with_a_newer_data_format_is_elected_and_followed_only_by_upgraded_members() {
     let mut world = World::bootstrapped(THREE).await;
     world.level = 2;
     world.crash("b").await;
@@ -207,7 +207,7 @@ async fn member_with_newer_format_level_leads_only_upgraded_members() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn recovered_member_runs_alone_and_refuses_its_former_peers() {
+async fn member_recovered_after_quorum_loss_runs_alone_and_refuses_its_former_peers() {
     let mut world = World::bootstrapped(THREE).await;
     for name in THREE {
         world.crash(name).await;

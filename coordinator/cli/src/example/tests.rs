@@ -94,7 +94,7 @@ fn the_path_of_a_clone_is_escaped_for_each_manifest() {
 }
 
 #[test]
-fn invalid_from_values_are_refused() {
+fn invalid_library_source_in_the_from_flag_is_refused() {
     for &language in Language::value_variants() {
         for (from, expected) in [
             ("git@example.org:accede.git", "ssh://git@host/path"),
@@ -108,7 +108,7 @@ fn invalid_from_values_are_refused() {
 }
 
 #[test]
-fn only_rust_runs_on_sqlite() {
+fn sqlite_is_refused_for_examples_in_languages_other_than_rust() {
     let mut given = example(Language::Go, URL);
     given.database = Some(ExampleDatabase::Sqlite);
     assert!(refusal(&given).contains("needs PostgreSQL"));

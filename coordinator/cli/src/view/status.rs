@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn agents_and_resources_are_listed() {
+    fn status_lists_agents_and_resources() {
         let view = StatusView::from(CoordinatorStatus {
             transactions: [("stuck".to_owned(), 2), ("active".to_owned(), 1)].into(),
             agents: vec![AttachedAgent {

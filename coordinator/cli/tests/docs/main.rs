@@ -124,7 +124,7 @@ fn parts(file: &str, bounds: &[(&str, &str)]) -> String {
 }
 
 #[test]
-fn the_tutorial_and_the_readme_show_the_services() {
+fn code_in_the_tutorial_and_the_readme_matches_the_example_services() {
     let (booking, wallet) = (
         "coordinator/cli/examples/booking.rs",
         "coordinator/cli/examples/wallet.rs",

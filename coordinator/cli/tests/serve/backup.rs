@@ -170,7 +170,7 @@ fn text(path: &Path) -> &str {
 }
 
 #[test]
-fn restore_uses_the_configured_data_directory_and_detects_its_parent() {
+fn restore_uses_the_configured_data_directory_and_restoring_into_its_parent_is_reported() {
     const BOOTSTRAPPING: &str = "bootstrapping a new, empty cluster";
     let dir = directory();
     let [state, backup, config] =

@@ -11,7 +11,8 @@ use crate::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lock_run_accepts_utf_16_tokens_and_distinguishes_refusal_from_a_busy_lock() -> Result<()> {
+async fn lock_run_accepts_utf_16_token_files_but_fails_for_a_wrong_role_or_a_missing_file()
+-> Result<()> {
     let folder = tempfile::tempdir()?;
     let path = |name: &str| folder.path().join(name).display().to_string();
     let mut clients = Vec::new();

@@ -46,7 +46,7 @@ async fn a_stuck_compensation_holds_back_earlier_steps() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn running_url_step_is_described_as_a_call_from_the_coordinator() -> Result<()> {
+async fn running_saga_step_with_a_url_is_described_as_a_call_from_the_coordinator() -> Result<()> {
     let fixture = Fixture::open(&[]).await?;
     let xid = fixture.saga("trip", &["slow"]).await?;
     eventually("the compensation is called", TIMEOUT, async || {
@@ -58,7 +58,7 @@ async fn running_url_step_is_described_as_a_call_from_the_coordinator() -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_named_lock_waits_for_its_holder() -> Result<()> {
+async fn console_shows_that_a_held_named_lock_waits_for_its_holder_to_release_it() -> Result<()> {
     assert_eq!(accede_explain::words::LOCKS, accede_core::LOCKS);
     let fixture = Fixture::open(&[]).await?;
     let mut locks = LocksClient::connect(fixture.daemon.url()).await?;

@@ -216,7 +216,7 @@ fn row_lock_wait_names_the_blocking_transactions() {
 }
 
 #[test]
-fn requested_commit_names_branches_without_a_local_commit() {
+fn pending_commit_names_the_branches_that_have_not_committed_locally() {
     let mut detail = transaction(
         Status::Active,
         vec![
@@ -405,7 +405,7 @@ fn explanation_serializes_to_json() {
 }
 
 #[test]
-fn stuck_tcc_branch_shows_its_mode_and_is_not_offered_apply() {
+fn stuck_tcc_branch_shows_its_mode_and_is_not_offered_the_apply_repair() {
     let confirm = BranchDetail {
         mode: Mode::Tcc.into(),
         payload_bytes: 27,

@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn electability_matches_the_election_rule() {
+    fn voter_states_determine_whether_a_leader_can_be_elected_and_which_voters_are_needed() {
         let needs = |ids: &[u64]| Electability::Needs(ids.iter().copied().collect());
         for (voters, expected) in [
             ("iid", Electability::Leader),

@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn version_1_matches_golden_file_and_damage_counts_as_truncation() {
+    fn synced_file_matches_its_golden_file_and_marks_the_log_truncated_if_damaged() {
         let golden = include_bytes!("../../tests/golden/synced-v1/SYNCED");
         let synced = Synced {
             end: (3, 5280),

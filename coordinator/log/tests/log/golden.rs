@@ -43,7 +43,7 @@ async fn format_version_1_directory_opens() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "writes the directory of the current version; only for a new version"]
-async fn write_golden() {
+async fn write_golden_directory_for_a_new_format_version() {
     assert!(
         !golden().exists(),
         "a golden directory is never written again"

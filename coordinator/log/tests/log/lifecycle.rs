@@ -36,7 +36,7 @@ async fn acknowledged_entries_survive_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_second_daemon_is_refused() {
+async fn opening_a_data_directory_that_is_in_use_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = open(config(dir.path())).await;
     let second =

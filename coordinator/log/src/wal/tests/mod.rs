@@ -182,7 +182,7 @@ fn torn_tail_loses_only_the_torn_records() {
 }
 
 #[test]
-fn corruption_after_power_failure_is_truncated_in_last_write_and_refused_elsewhere() {
+fn after_power_failure_a_corrupt_last_write_is_truncated_but_earlier_damage_is_an_error() {
     let (pristine, entries) = filled(3, 9, 20);
     let found = records(&pristine);
     let last_batch = found.iter().map(|(_, _, batch)| *batch).max().unwrap() as usize;
@@ -253,7 +253,7 @@ fn missing_identity_file_is_refused_if_the_log_has_entries() {
 }
 
 #[test]
-fn another_cluster_and_newer_versions_are_refused() {
+fn files_of_another_cluster_or_a_newer_format_version_are_refused() {
     let (fs, _) = filled(7, 5, 10);
     let mut other = config(&fs);
     other.cluster_id = Some(ClusterId(9));

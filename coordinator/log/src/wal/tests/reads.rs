@@ -47,7 +47,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
     #[test]
-    fn range_reads_match_a_model_of_the_live_entries(
+    fn range_reads_match_a_model_after_random_appends_truncations_and_purges(
         changes in prop::collection::vec((change(), 0..200_u64, 0..200_u64), 1..40),
     ) {
         let mut fs = SimFs::new(1);

@@ -159,7 +159,7 @@ fn damaged_write_is_saved_completely_despite_power_failure_during_recovery() {
 }
 
 #[test]
-fn only_the_newest_damaged_writes_are_kept() {
+fn recovery_keeps_copies_of_only_the_newest_damaged_writes() {
     let (mut fs, _) = filled(1, 4, 24);
     for round in 1..=12 {
         fs.damage(&segment(1), |content| content[last_write(4).end] = round)
@@ -172,7 +172,7 @@ fn only_the_newest_damaged_writes_are_kept() {
 }
 
 #[test]
-fn on_a_full_disk_only_a_write_that_may_be_torn_is_erased_without_a_copy() {
+fn full_disk_lets_recovery_erase_a_torn_write_without_a_copy_but_not_a_damaged_durable_one() {
     for ((fs, _), starts) in [
         (filled(1, 4, 24), false),
         (filled_then_power_failure(1, 4, 24), true),
