@@ -28,17 +28,17 @@ pub struct Binding {
 }
 
 impl Binding {
-    /// HTTP, gRPC and NATS, whose headers are lines of ASCII.
+    /// The encoding for HTTP, gRPC and NATS, whose headers are lines of ASCII.
     pub const HTTP: Self = Self {
         prefix: "ce-",
         escapes: true,
     };
-    /// Kafka's headers, and the fields of an entry in Redis.
+    /// The encoding for Kafka's headers, and for the fields of a Redis stream entry.
     pub const KAFKA: Self = Self {
         prefix: "ce_",
         escapes: false,
     };
-    /// AMQP.
+    /// The encoding for AMQP.
     pub const AMQP: Self = Self {
         prefix: "cloudEvents_",
         escapes: false,

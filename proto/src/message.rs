@@ -6,16 +6,17 @@ use uuid::Uuid;
 
 use crate::v1::{ListMessagesRequest, MessageDelivery, OutgoingMessage};
 
-/// The topic prefix for half-message check-backs. A service that handles them for a name subscribes
-/// to this prefix followed by that name.
+/// The topic prefix for check-backs, which ask a sender whether its half (prepared, but
+/// unconfirmed) message should be delivered. A service that answers them for a name subscribes to
+/// this prefix followed by that name.
 pub const QUESTIONS: &str = "accede.half.";
 
-/// How long the work of a half message can be reported as still running before the message is
-/// stuck.
+/// How long a sender may report that the work behind a half (prepared, but unconfirmed) message is
+/// still running, before the message is stuck.
 pub const HALF_MESSAGE_PATIENCE: Duration = Duration::from_secs(3600);
 
 impl MessageDelivery {
-    /// Returns the id as a string, or an empty string if it is not a UUID.
+    /// Returns the message's id as a string, or an empty string if it is not a UUID.
     #[must_use]
     pub fn id(&self) -> String {
         let id = Uuid::from_slice(&self.message_id);

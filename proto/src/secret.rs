@@ -4,7 +4,7 @@
 //! URL parser would mistake parts of such a password for the host, the path or the name of an
 //! option.
 
-/// The remedy for a URL that [`is_ambiguous`].
+/// The advice to show for a URL whose password is not percent-encoded; see [`is_ambiguous`].
 pub const HOW_TO_ENCODE: &str =
     "in a password, encode % @ : / ? # & as %25 %40 %3A %2F %3F %23 %26";
 
@@ -29,7 +29,8 @@ pub fn redact(text: &str) -> String {
     };
     match shown.get(login_end..).filter(|rest| !rest.is_empty()) {
         Some(rest) => format!("{scheme}…{rest}{more}"),
-        // Either the login has a question mark, or the query has an @.
+        // Either the login has a question mark, or the query has an @. The two cannot be told
+        // apart, so hide everything after the scheme.
         None => format!("{scheme}…"),
     }
 }

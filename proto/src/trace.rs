@@ -8,9 +8,9 @@ pub const TRACEPARENT: &str = "traceparent";
 /// A span and its trace. It is displayed in the format of the `traceparent` header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TraceContext {
-    /// Never 0.
+    /// The trace's id, which is never 0.
     pub trace_id: u128,
-    /// Never 0.
+    /// The span's id, which is never 0.
     pub span_id: u64,
     /// Whether the trace is recorded.
     pub sampled: bool,
@@ -28,7 +28,7 @@ impl TraceContext {
             u128::from_str_radix(parts.next().filter(is_hex)?, 16).ok()
         };
         let (version, trace_id, span_id, flags) = (hex(2)?, hex(32)?, hex(16)?, hex(2)?);
-        // Later versions may add parts.
+        // Later versions of the header's format may append further fields.
         let is_known = version != 0xff && (version > 0 || parts.next().is_none());
         (is_known && trace_id != 0 && span_id != 0).then_some(Self {
             trace_id,

@@ -5,11 +5,11 @@ use std::{fmt, num::NonZeroU64, str::FromStr};
 /// The HTTP header and gRPC metadata key that carries an [`Xid`] between services.
 pub const XID_HEADER: &str = "x-accede-xid";
 
-/// The equivalent header of Seata's clients. It is accepted, but never sent automatically.
+/// The header in which Seata's clients carry the XID. It is accepted, but never sent automatically.
 pub const XID_HEADER_SEATA: &str = "tx_xid";
 
-/// Seata's clients expect an address before the number. They find undo records by the whole text, so it
-/// must not change when the coordinator moves.
+/// The dummy address that precedes an XID for Seata's clients, which expect one. They find undo
+/// records by the whole text, so the address must not change when the coordinator moves.
 const SEATA_ADDRESS: &str = "0.0.0.0:0:";
 
 const WORKER_BITS: u32 = 13;
@@ -77,7 +77,7 @@ impl Xid {
         NonZeroU64::new(bits).map(Self)
     }
 
-    /// The wire form.
+    /// Returns the XID as the number that is sent on the wire.
     #[must_use]
     pub fn as_u64(self) -> u64 {
         self.0.get()

@@ -30,7 +30,8 @@ fn generated_code_is_current() -> Result<()> {
     check("proto", &ACCEDE, configure().bytes("."), Some("accede.bin"))?;
     let dtm = configure().bytes(".").btree_map(".").build_client(false);
     check("proto/dtm", &["dtm.proto", "kept.proto"], dtm, None)?;
-    // The Java and Go versions of the shop accept the same messages as JSON.
+    // The shop example's messages also get serde support, because its Java and Go versions accept
+    // them as JSON.
     let json = "#[derive(serde::Serialize, serde::Deserialize)]";
     let shop = configure().message_attribute(".", json);
     check("examples/shop/api", &["shop/v1/shop.proto"], shop, None)

@@ -12,16 +12,17 @@ use accede_rm_agent::proxied::{Mode, Token, scan};
 use self::markers::Markers;
 pub(crate) use self::reads::only_reads;
 
-/// Enough for `ROLLBACK TRANSACTION AND NO CHAIN` and `SET SESSION accede.xid TO '…'`.
+/// How many leading tokens of a statement are kept: enough for `ROLLBACK TRANSACTION AND NO CHAIN`
+/// and `SET SESSION accede.xid TO '…'`.
 const FIRST_TOKENS: usize = 8;
 
-/// Statements that change only rows, so the capture records their changes.
+/// The first keywords of statements that change at most rows, so the capture records their changes.
 const WORK: &[&str] = &[
     "select", "insert", "update", "delete", "with", "values", "table", "merge", "call", "do",
     "explain", "execute", "prepare", "declare", "fetch", "move",
 ];
 
-/// Statements that change nothing that a rollback would have to undo.
+/// The first keywords of statements that change nothing that a rollback would have to undo.
 const NEUTRAL: &[&str] = &[
     "set",
     "reset",
@@ -59,7 +60,7 @@ pub fn classify(sql: &[u8], mode: Mode) -> Statement {
     });
     add(current);
     match whole {
-        // The part that could not be read may hold further statements.
+        // The part of the text that could not be tokenized may hold further statements.
         _ if !is_readable && sql.trim_end_matches([';', ' ', '\n']).contains(';') => {
             Statement::HiddenEnd(refusal(
                 "this text is malformed or uses a U& identifier, so the proxy cannot tell its \
@@ -73,7 +74,7 @@ pub fn classify(sql: &[u8], mode: Mode) -> Statement {
     }
 }
 
-/// The first tokens of one statement, and the markers found in all of it.
+/// The first tokens of one statement, and the relevant keywords and function calls anywhere in it.
 struct Start<'a> {
     tokens: [Token<'a>; FIRST_TOKENS],
     length: usize,
@@ -129,7 +130,8 @@ impl<'a> Start<'a> {
         } else if let Some(level) = self.isolation_level() {
             Statement::Isolated(level, Statement::Neutral.into())
         } else if self.is(0, &["show"]) && is_name(self.tokens[1], "accede") {
-            // The server learns the XID only from the join, so this statement needs one.
+            // The server learns the XID only when the proxy joins the local transaction to the
+            // global one. Classify `SHOW accede.…` as work, which triggers that join.
             Statement::Work
         } else if self.is(0, &["lock"]) {
             Statement::Lock(self.names.clone())
@@ -166,8 +168,8 @@ impl<'a> Start<'a> {
             || self.is(0, &["cluster"]) && self.length == 1
     }
 
-    /// Returns a search if the statement may have no effect, depending on whether certain rows
-    /// exist.
+    /// Returns a `Search` if the statement's effect depends on finding rows, as with UPDATE, DELETE
+    /// and SELECT FOR UPDATE.
     fn search(&self) -> Option<Search> {
         let markers = &self.markers;
         let is_search = match () {
@@ -244,7 +246,8 @@ impl<'a> Start<'a> {
             _ => "?",
         };
         Some(match (value, value.parse()) {
-            // The default value of `accede.xid` may be `required`.
+            // Treat `SET LOCAL accede.xid TO DEFAULT` as setting `required`, which may be the
+            // default.
             _ if self.is(1, &["local"])
                 && self.is(self.length.min(FIRST_TOKENS) - 1, &["default"]) =>
             {
@@ -285,7 +288,8 @@ fn is_name(token: Token<'_>, name: &str) -> bool {
 }
 
 /// Classifies a statement that changes `accede.xid` on the server but not in the proxy. Outside a
-/// global transaction, it may switch `required` on and off.
+/// global transaction, such a statement may clear the setting or set it to `required`. Any other
+/// value is refused.
 fn bypasses_proxy(how: &str, value: &str, then: Statement) -> Statement {
     let advice = "send SET accede.xid = '…' on its own, or SET accede.xid = '' to leave the global \
                   transaction";

@@ -7,7 +7,8 @@ use crate::Mode;
 /// The settings of a proxy.
 #[derive(Clone)]
 pub struct Config {
-    /// The database. Clients are connected to its server with its TLS settings, but log in themselves.
+    /// The database's URL. Clients are connected to its server with its TLS settings, but log in
+    /// with their own credentials.
     pub url: String,
     /// Where clients connect.
     pub listen: Address,

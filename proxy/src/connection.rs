@@ -60,7 +60,8 @@ async fn read_startup(mut client: Stream, shared: &Shared) -> io::Result<Startup
     loop {
         let start = client.read_u32().await?.to_be_bytes();
         if let (startup::HANDSHAKE, Some(acceptor), false) = (start[0], &shared.tls, has_tls) {
-            // With sslnegotiation=direct, these bytes are part of the handshake.
+            // With sslnegotiation=direct, the bytes that were already read are the start of the TLS
+            // handshake.
             let (input, output) = tokio::io::split(client);
             let whole = tokio::io::join(io::Cursor::new(start).chain(input), output);
             (client, has_tls) = (Box::new(acceptor.accept(whole).await?), true);
@@ -114,8 +115,8 @@ async fn dispatch(
         Startup::Cancel(key) => {
             shared.cancels.cancel(key);
             let mut server = shared.upstream.connect().await?;
-            // Wait until the server has handled the request. The client waits for this connection
-            // to close, so that the request cannot cancel its next statement.
+            // Wait until the server has handled the cancel request. The client waits for this
+            // connection to close, so that the request cannot cancel its next statement.
             let forward = async {
                 server.write_all(packet).await?;
                 server.flush().await?;

@@ -42,8 +42,8 @@ const START_CHECK: Duration = Duration::from_secs(3);
 pub struct Proxy {
     shared: Arc<Shared>,
     tasks: TaskTracker,
-    /// Stops the HTTP listener. It runs until the shutdown is complete, so that it can report on
-    /// it.
+    /// Stops the HTTP listener, which keeps running until the proxy has shut down, so that health
+    /// checks can see the shutdown.
     stopped: CancellationToken,
     address: Address,
     http_address: Option<SocketAddr>,
@@ -134,8 +134,8 @@ impl Proxy {
     }
 
     /// Stops accepting clients, and closes each connection when its transaction has ended. Returns
-    /// how many were still in one after [`DRAIN`]; the database rolls those back when the process
-    /// exits.
+    /// how many connections were still in a transaction after [`DRAIN`]; the database rolls those
+    /// back when the process exits.
     pub async fn shutdown(self) -> usize {
         self.shared.stopping.cancel();
         self.tasks.close();

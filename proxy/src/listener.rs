@@ -85,7 +85,7 @@ impl Listener {
 impl Drop for Listener {
     fn drop(&mut self) {
         if let Address::Unix(path) = &self.address {
-            // If this fails, the next start removes the socket file.
+            // If the socket file cannot be removed now, the next start removes it.
             let _ = fs::remove_file(path);
         }
     }

@@ -1,4 +1,5 @@
-//! Drives a session: relays its bytes and commits its branches.
+//! Drives one client's connection: relays its bytes to and from the server, and commits its
+//! branches.
 
 mod pipes;
 
@@ -22,7 +23,8 @@ use crate::{Shared, classify, sqlstate, stream::Stream};
 /// How long a closing connection may take to write its remaining output.
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The SQL rules for one connection.
+/// Classifies one connection's SQL, and provides the statements that join it to a global
+/// transaction.
 struct Sql<'a> {
     shared: &'a Shared,
     /// Whether the client is connected to the database that the proxy's agent serves.
@@ -131,7 +133,8 @@ impl<'a> Relay<'a> {
 
     async fn relay(&mut self) -> Result<(), ErrorResponse> {
         let shared = self.shared;
-        // Each connection waits on its own token, so that they do not contend for a lock.
+        // Each connection waits on its own cancellation token, so that connections do not contend
+        // for the shared token's lock.
         let stopping = shared.stopping.child_token();
         let mut stop = std::pin::pin!(stopping.cancelled());
         let mut xid = None;
@@ -156,7 +159,8 @@ impl<'a> Relay<'a> {
             if std::mem::replace(&mut xid, self.session.xid()) != xid && xid.is_some() {
                 shared.branches.caught_up().await;
             }
-            // Do not stop during a login: a server that refuses it sends its error and disconnects.
+            // Do not close a connection during its login: a server that refuses the login sends its
+            // own error and disconnects.
             let can_stop = self.session.is_idle() && self.session.is_logged_in();
             tokio::select! {
                 biased;
@@ -208,7 +212,8 @@ impl<'a> Relay<'a> {
         let mut result = self.confirm(&mut local, doubts).await;
         if commits && result.is_ok() {
             result = local.commit(self, has_changes).await;
-            // A deferred constraint is checked only at the commit.
+            // A deferred unique constraint fails only at the commit. The conflicting row may still
+            // be undone, so wait for its transaction as for any other unique violation.
             if let Some(error) = result.as_ref().err().and_then(sqlstate::duplicate) {
                 let doubts = vec![Doubt::Duplicate(error.clone())];
                 result = self.confirm(&mut local, doubts).await.and(result);
@@ -241,7 +246,7 @@ impl<'a> Relay<'a> {
         let (mut last, mut has_skipped): (Option<(Search, u64)>, _) = (None, false);
         for doubt in doubts {
             match doubt {
-                // One call to `doubt_skipped` covers all skipped inserts.
+                // One check covers all INSERTs that inserted nothing, so only the first needs it.
                 Doubt::Skipped if std::mem::replace(&mut has_skipped, true) => {}
                 Doubt::Skipped => local.doubt_skipped(self).await?,
                 Doubt::Missed(search, rows) => {

@@ -11,7 +11,8 @@ use accede_rm_agent::{
     },
 };
 
-/// The agent's advice names the Rust API. These are the proxy's equivalents.
+/// Pairs of advice in the agent's error messages, which names the Rust API, and the equivalent
+/// advice for users of the proxy.
 const ADVICE_REPLACEMENTS: [(&str, &str); 5] = [
     (
         "call `AtPool::builder(url).undo_url(\"postgres://…\")`",

@@ -1,7 +1,7 @@
 //! Support code for the attribute macros. Do not use it directly.
 //!
-//! The empty argument fixes the function's return type before the compiler checks the rules and the
-//! body, so that compile errors name the correct type.
+//! The `PhantomData` argument of each `run` function fixes the function's return type before the
+//! compiler checks the rules and the body, so that compile errors name the correct type.
 
 use std::{
     fmt::{Debug, Display},
@@ -42,7 +42,7 @@ impl<E: Display> Displayed for &&Told<'_, E> {
     }
 }
 
-/// Formats other errors that implement `Debug`.
+/// Formats errors that implement `Debug` but not `Display`.
 pub trait Debugged {
     /// Returns the error's `Debug` output.
     fn text(&self) -> String;
@@ -54,7 +54,7 @@ impl<E: Debug> Debugged for &Told<'_, E> {
     }
 }
 
-/// The fallback for all other errors.
+/// Formats errors that implement neither `Display` nor `Debug`.
 pub trait Silent {
     /// Describes the error by its type name.
     fn text(&self) -> String;
@@ -92,7 +92,7 @@ pub async fn run<T, E: HoldsTransactionError>(
         .await
 }
 
-/// Runs the body and rolls back on the errors that the rule matches.
+/// Runs the body and rolls back on the errors that the attribute's `rollback_on` function selects.
 ///
 /// # Errors
 /// See [`TransactionClient::run_judging`].
@@ -111,7 +111,7 @@ pub async fn run_rolling_back_on<T, E: HoldsTransactionError>(
         .await
 }
 
-/// Runs the body and commits despite the errors that the rule matches.
+/// Runs the body and commits despite the errors that the attribute's `commit_on` function selects.
 ///
 /// # Errors
 /// See [`TransactionClient::run_judging`].

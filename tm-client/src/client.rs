@@ -51,10 +51,11 @@ pub(crate) struct Inner {
     pub(crate) worker: Arc<Worker>,
     pub(crate) session: Session<TransactionFrames>,
     pub(crate) timeouts: Timeouts,
-    /// The runtime that rolls back dropped transactions, even if they are dropped on another
-    /// thread.
+    /// The runtime that rolls back transactions whose guards are dropped unfinished, even on
+    /// another thread.
     pub(crate) runtime: Handle,
-    /// Limits the number of concurrent rollbacks of dropped transactions.
+    /// Limits the number of concurrent rollbacks of transactions whose guards were dropped
+    /// unfinished.
     pub(crate) dropped: Arc<Semaphore>,
     pub(crate) hooks: Hooks,
     pub(crate) ids: OnceCell<Arc<parking_lot::Mutex<XidGenerator>>>,
@@ -381,7 +382,8 @@ impl TransactionClient {
                 Err(missing) => missing,
             };
             let wait_result = match missing {
-                // Release the slot immediately. The next attempt acquires it again.
+                // Wait for room in the send queue, but release it immediately. The next attempt
+                // reserves it again.
                 Missing::QueueSlot => timeout_at(until, self.inner.session.send_slot())
                     .await
                     .map(drop),

@@ -18,7 +18,7 @@ use crate::{
 #[derive(Clone, Debug)]
 pub struct Ids {
     generator: Arc<Mutex<XidGenerator>>,
-    /// Keeps the lease alive.
+    /// Keeps the client alive, and with it the lease under which ids are generated.
     _client: TransactionClient,
 }
 

@@ -181,7 +181,7 @@ impl IntoFuture for LockRequest {
 pub struct Lock {
     client: TransactionClient,
     held: Arc<Held>,
-    /// `None` while the lock is being acquired.
+    /// The fencing token, or `None` while the lock is being acquired.
     token: Option<u64>,
     is_ending: bool,
 }

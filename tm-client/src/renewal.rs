@@ -11,7 +11,7 @@ use tokio::{
 
 use crate::{clock, limits, worker::Worker};
 
-/// How long one renewal may take. The next attempt sends a new request.
+/// The timeout of one request to renew the lease. The next attempt sends a new request.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Renews the lease until the session is closed.

@@ -1,4 +1,5 @@
-//! Sequences that allocate short numbers in segments and prefetch the next segment.
+//! Sequences of short unique numbers. They reserve a range of numbers (a segment) at a time, and
+//! prefetch the next range.
 
 use std::{fmt, ops::Range, pin::Pin, sync::Arc};
 
@@ -23,7 +24,7 @@ pub struct Sequence {
 #[derive(Default)]
 struct Segments {
     current: Range<u64>,
-    /// The size of the last segment, and when it was requested.
+    /// The size of the last range of numbers that was reserved, and when it was requested.
     last_fetch: Option<(u32, Instant)>,
     next: Option<JoinHandle<Result<Range<u64>, BoxError>>>,
 }
@@ -76,7 +77,8 @@ impl Sequence {
         }
     }
 
-    /// Caps the segment size, and thus the gaps, below [`limits::LARGEST_SEGMENT`].
+    /// Caps how many numbers are reserved at once, and thus how many are skipped after a restart,
+    /// below [`limits::LARGEST_SEGMENT`].
     #[must_use]
     pub fn most_at_once(self, count: u32) -> Self {
         Self {
@@ -85,7 +87,8 @@ impl Sequence {
         }
     }
 
-    /// Returns the next number. Waits only if both segments are exhausted.
+    /// Returns the next number. Waits only if the current and the prefetched range of numbers are
+    /// both used up.
     ///
     /// # Errors
     /// [`Error::NoNumber`] if the source failed or went backward. The next call tries the source
@@ -96,7 +99,7 @@ impl Sequence {
             let was_prefetched = segments.next.is_some();
             let mut next = self.await_next(&mut segments).await;
             if next.is_err() && was_prefetched {
-                // The prefetch may have failed long ago, so try once more.
+                // The prefetch of the next range may have failed long ago, so fetch once more.
                 next = self.await_next(&mut segments).await;
             }
             segments.current = next.map_err(|error| Error::NoNumber {
@@ -106,7 +109,8 @@ impl Sequence {
         let number = segments.current.start;
         segments.current.start += 1;
         let size = segments.last_fetch.map_or(0, |(size, _)| u64::from(size));
-        // Prefetch once a tenth of the segment is used, which gives the source plenty of time.
+        // Prefetch the next range of numbers once a tenth of the current range is used, which gives
+        // the counter plenty of time to respond.
         if (segments.current.end - segments.current.start).saturating_mul(10) <= size * 9 {
             self.prefetch(&mut segments);
         }

@@ -31,7 +31,8 @@ pub struct GlobalTransaction {
     doom: DoomWatch,
     /// Set if the coordinator refused the begin request.
     refused: RefusedCell,
-    /// Set once a decision was requested, so that dropping does nothing.
+    /// Set once a commit or a rollback was requested, so that dropping the guard does not roll
+    /// back.
     ending: bool,
 }
 
@@ -110,7 +111,7 @@ impl GlobalTransaction {
         if let Err(error) = self.client.inner.hooks.before_commit(&self).await {
             return Err(self.prevented(error).await);
         }
-        // Check again, because a call made by a hook may have doomed the transaction.
+        // Check again, because a call made by a hook may have marked the transaction rollback-only.
         if let Some(reason) = self.doom.reason() {
             return Err(self.doomed(&reason).await);
         }
@@ -120,7 +121,7 @@ impl GlobalTransaction {
         result
     }
 
-    /// Rolls back instead of committing, because the transaction is doomed.
+    /// Rolls back instead of committing, because the transaction is marked rollback-only.
     async fn doomed(self, reason: &str) -> CommitError {
         let (xid, reason) = (self.xid(), reason.to_owned());
         self.roll_back_instead(reason.clone()).await;
@@ -138,7 +139,7 @@ impl GlobalTransaction {
     async fn roll_back_instead(self, reason: String) {
         let xid = self.xid();
         if let Err(error) = self.roll_back(reason).await {
-            // The transaction rolls back at its timeout.
+            // Only log the failure, because the transaction rolls back at its timeout anyway.
             tracing::warn!(
                 %xid,
                 %error,

@@ -57,12 +57,13 @@ struct State {
     shut_down: bool,
 }
 
-/// What a begin has to wait for.
+/// What the client has to wait for before it can begin a transaction.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Missing {
     /// A valid lease. Wait for [`Worker::changed`].
     Xid(NoXid),
-    /// Capacity for another unlogged begin request. Wait for [`Worker::changed`].
+    /// Room for another begin request that the coordinator has not confirmed yet. Wait for
+    /// [`Worker::changed`].
     BeginCapacity,
     /// A slot in the session's queue.
     QueueSlot,
@@ -157,8 +158,8 @@ impl Worker {
         self.state.lock().shut_down
     }
 
-    /// Returns how long the holder of a lock may keep working, or `None` if the lease under which
-    /// the lock was acquired has ended.
+    /// Returns until when the holder of a named lock may keep working, or `None` if the lease under
+    /// which the lock was acquired has ended.
     pub(crate) fn safe_until(&self, lock: Xid) -> Option<Instant> {
         let state = self.state.lock();
         state
@@ -202,7 +203,8 @@ impl Worker {
             give_up_begins(state);
         }
         state.generator.grant(terms, sent);
-        // Zero means that no begin has been logged.
+        // The lease reports the highest XID whose begin request is logged, or zero if there is
+        // none.
         state.begins.logged_through(lease.begun_through);
         tracing::debug!(worker = terms.worker, ttl = ?terms.ttl, "acquired a lease");
         self.changed.notify_waiters();
@@ -250,7 +252,8 @@ impl Worker {
         }
         state.begins.refused(xid);
         if let Some(cell) = state.open.get(&xid) {
-            // The cell may already be set by the same refusal of an earlier attempt.
+            // The refusal may already be recorded from an earlier attempt to send this begin
+            // request.
             let _ = cell.set(refusal);
         }
         drop(state);
@@ -258,7 +261,8 @@ impl Worker {
     }
 }
 
-/// Fails the unlogged begins of an ended lease, which the coordinator will no longer accept.
+/// Fails the unconfirmed begin requests of an ended lease, which the coordinator will no longer
+/// accept.
 fn give_up_begins(state: &mut State) {
     for (begin, _) in state.begins.take_all() {
         let cell = Xid::from_u64(begin.xid).and_then(|xid| state.open.get(&xid));

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LeaseTerms {
     pub(crate) worker: u16,
-    /// Time parts in `[floor_ms, ceiling_ms)` may be used.
+    /// The lease permits XIDs whose millisecond field is in `[floor_ms, ceiling_ms)`.
     pub(crate) floor_ms: u64,
     pub(crate) ceiling_ms: u64,
     pub(crate) ttl: Duration,
@@ -64,7 +64,7 @@ pub enum NoXid {
 #[derive(Debug, Default)]
 pub(crate) struct XidGenerator {
     lease: Option<Lease>,
-    /// Time part and sequence of the newest id of this worker.
+    /// The millisecond field and the sequence number of this worker's newest XID.
     last: Option<(u64, u16)>,
 }
 
@@ -72,7 +72,7 @@ pub(crate) struct XidGenerator {
 struct Lease {
     terms: LeaseTerms,
     ends: Instant,
-    /// The time part that corresponds to `base_at`.
+    /// The value of an XID's millisecond field that corresponds to the instant `base_at`.
     base_ms: u64,
     base_at: Instant,
 }
@@ -131,12 +131,13 @@ impl XidGenerator {
         }
         let elapsed = now.saturating_duration_since(lease.base_at).as_millis();
         let elapsed = u64::try_from(elapsed).unwrap_or(u64::MAX);
-        // Cap the time part, so that a clock that outruns the renewals does not exhaust the range.
+        // Cap the XID's millisecond field, so that a clock that outruns the lease renewals does not
+        // exhaust the leased range.
         let clock = lease
             .base_ms
             .saturating_add(elapsed)
             .min(lease.terms.ceiling_ms - 1);
-        // Skip time part zero, which for worker 0 would produce the invalid id zero.
+        // Skip millisecond zero, which for worker 0 would produce the invalid XID zero.
         let least = clock.max(lease.terms.floor_ms).max(1);
         let (time_ms, sequence) = match self.last {
             Some((time, sequence)) if time >= least && sequence < XidParts::MAX_SEQUENCE => {

@@ -16,7 +16,8 @@ pub enum Error {
     /// No connection was available within the pool's timeout.
     #[error("cannot get a database connection: {0}")]
     Pool(#[from] PoolError),
-    /// The connection was lost while it sent the XID. A retry gets another one.
+    /// The connection was lost while the XID was sent to the proxy. A retry gets another
+    /// connection.
     #[error("cannot send the XID to accede proxy: {0}")]
     Join(#[from] diesel::result::Error),
     /// The Tokio runtime shut down before the work started.
@@ -66,8 +67,9 @@ impl XidPool {
         }
     }
 
-    /// Blocks until a connection is free, and returns it in the current transaction. Another thread
-    /// has one only inside [`context::sync_scope`], so async code should prefer [`run`](Self::run).
+    /// Blocks until a connection is free, and returns it in the current transaction. A thread other
+    /// than the task's has a current transaction only inside [`context::sync_scope`], so async code
+    /// should prefer [`run`](Self::run).
     ///
     /// # Errors
     /// If there is no connection.

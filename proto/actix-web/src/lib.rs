@@ -147,7 +147,8 @@ fn refuse(refusal: &Refusal) -> HttpResponse {
         .body(refusal.to_string())
 }
 
-/// A streaming response is produced after the handler returns, but still in its transaction.
+/// A response body that is polled in the request's transaction, because a streaming body is
+/// produced after the handler returns.
 struct ScopedBody(BoxBody, Option<TransactionContext>);
 
 impl MessageBody for ScopedBody {

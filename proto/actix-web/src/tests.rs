@@ -1,4 +1,4 @@
-//! Runs the test cases of the tower layers on a real actix-web server.
+//! Tests the middleware on a real actix-web server, with the same cases as the tower middleware.
 
 use std::{convert::Infallible, io, net::SocketAddr};
 
@@ -68,7 +68,8 @@ fn requests_run_in_their_transactions_or_are_refused() -> io::Result<()> {
         let (without_deadline, with_deadline) = (&*format!("{XID} false"), &*format!("{XID} true"));
         for (line, headers, status, text) in [
             ("POST /plain/mirror", own, 200, without_deadline),
-            // The worker's next request does not inherit the transaction.
+            // The next request on the same server thread does not inherit the previous request's
+            // transaction.
             ("POST /plain/mirror", "", 200, "none"),
             (
                 "POST /strict/mirror",

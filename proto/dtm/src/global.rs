@@ -14,14 +14,16 @@ use crate::{
     wire,
 };
 
-/// The `branch_id` of a check-back, and of the call that resumes a workflow.
+/// The `branch_id` that DTM sends when it asks a service whether a prepared message should be sent
+/// (a check-back), and when it resumes a workflow.
 pub const QUESTION: &str = "00";
 
-/// DTM's defaults.
+/// DTM's default timeouts, in milliseconds.
 const TIMEOUT_MS: u64 = 35_000;
 const REQUEST_TIMEOUT_MS: u64 = 3_000;
 const RESUME_MS: u64 = 10_000;
-/// The width of the barrier's columns. MySQL would truncate longer names, so two could collide.
+/// The width of the columns in DTM's barrier table. MySQL would truncate longer names, so two could
+/// collide.
 const MAX_NAME_CHARACTERS: usize = 128;
 const MAX_HEADERS: usize = 256;
 /// Headers that apply to a single request and must not be sent to branches. They arrive here from
@@ -46,7 +48,8 @@ pub struct Defaults {
     pub request_timeout: Duration,
     /// DTM's `TimeoutToFail`.
     pub timeout_to_fail: Duration,
-    /// DTM's `RetryInterval`. Zero leaves the delays to the backoff.
+    /// DTM's `RetryInterval`. With zero, the coordinator's own backoff sets the delay between
+    /// retries.
     pub retry_interval: Duration,
 }
 
@@ -60,7 +63,7 @@ impl Default for Defaults {
     }
 }
 
-/// A validated request with defaults applied.
+/// A validated prepare, submit or abort request, with defaults applied.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Global {
     /// The caller's id for the transaction.
@@ -69,11 +72,11 @@ pub struct Global {
     pub kind: Kind,
     /// The steps of a saga or a message.
     pub steps: Vec<Step>,
-    /// For a message: its steps run concurrently.
+    /// Whether the steps of a message run concurrently.
     pub concurrent: bool,
     /// The callback to call if a prepared message or a workflow gets no further request.
     pub question: Option<Branch>,
-    /// How its branches are called.
+    /// The options for calling the transaction's branches.
     pub options: Options,
     /// The timeout after which an undecided transaction rolls back, if any.
     pub timeout_ms: Option<u64>,
@@ -83,7 +86,8 @@ pub struct Global {
     pub rollback_reason: String,
     /// For a finished workflow: its result or its error.
     pub ending: Option<Result<Vec<u8>, String>>,
-    /// Whether the request sets the time after which it is rolled back, checked or resumed.
+    /// Whether the request itself sets the time after which the transaction is rolled back, a
+    /// prepared message is checked back, or a workflow is resumed.
     pub sets_timeout: bool,
 }
 
@@ -293,7 +297,7 @@ fn question(kind: Kind, url: String, custom: &CustomData) -> Result<Option<Branc
                 "the data of the workflow",
                 custom.data.as_deref().unwrap_or_default(),
             )?;
-            // Over gRPC, the input is sent as field 1 of a message.
+            // Over gRPC, the workflow's input is sent as field 1 of a protobuf message.
             let is_grpc = matches!(Target::of(&url), Ok(Target::Grpc { .. }));
             let op = name(
                 "the name of the workflow",

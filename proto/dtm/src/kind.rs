@@ -9,7 +9,7 @@ use crate::Error;
 pub enum Kind {
     /// The coordinator calls actions, and compensations if one fails.
     Saga,
-    /// The client tries; the coordinator confirms or cancels.
+    /// The client calls each try, and the coordinator calls confirm or cancel.
     Tcc,
     /// The client prepares; the coordinator commits or rolls back.
     Xa,

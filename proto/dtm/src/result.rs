@@ -4,7 +4,7 @@ use http::StatusCode;
 use serde_json::{Value, json};
 use tonic::{Code, Status};
 
-/// These keywords take precedence over the HTTP status, wherever they appear in a body.
+/// DTM's result keywords. Anywhere in a response body, they take precedence over the HTTP status.
 const FAILURE: &str = "FAILURE";
 const ONGOING: &str = "ONGOING";
 
@@ -66,8 +66,8 @@ pub enum Error {
 }
 
 impl Error {
-    /// Returns the HTTP status and body. A DTM keyword inside a gid or a quoted response does not
-    /// change their meaning.
+    /// Returns the HTTP status and body for this error. A result keyword such as `FAILURE` inside a
+    /// gid or a quoted response does not change how a client classifies them.
     #[must_use]
     pub fn to_http(&self) -> (StatusCode, Value) {
         let text = self.to_string().replace(ONGOING, "ongoing");

@@ -1,9 +1,9 @@
 //! Parses the names by which go-zero, Kratos and gRPC's own resolvers address a service.
 
-/// What a name refers to.
+/// A parsed service name: fixed addresses, or an entry in a service registry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Service<'a> {
-    /// Comma-separated addresses: `host:port`, or the same after `direct:///`, `dns:///` or
+    /// Comma-separated `host:port` addresses, optionally after `direct:///`, `dns:///` or
     /// `passthrough:///`.
     Hosts(&'a str),
     /// go-zero's `etcd://HOSTS/KEY`, or `etcd:///HOSTS?key=KEY`.
@@ -15,7 +15,7 @@ pub enum Service<'a> {
     },
     /// Kratos's `discovery:///NAME`.
     Kratos(&'a str),
-    /// A name in any other registry.
+    /// A name in a service registry other than go-zero's and Kratos's.
     Other,
 }
 
@@ -69,7 +69,8 @@ mod tests {
                 Kratos("shop.stock.service"),
             ),
             ("discovery://default/stock", Kratos("stock")),
-            // These name a resolver that the operator has not configured.
+            // These URLs name a DNS server or a service registry that the operator has not
+            // configured.
             ("dns://192.0.2.1/stock:9000", Other),
             ("consul://consul:8500/stock.rpc?wait=14s", Other),
             ("k8s://shop/stock:9000", Other),

@@ -8,10 +8,12 @@ use sha2::{Digest as _, Sha256};
 
 use crate::{Error, Kind, kept::Branch};
 
-/// Bounds the work of sorting. The coordinator has lower limits of its own.
+/// Maximum number of steps in a request, which bounds the work of sorting them by dependency. The
+/// coordinator has lower limits of its own.
 const MAX_STEPS: usize = 1_024;
 
-/// A step, which is sorted after every step that it depends on.
+/// A step of a saga or a message. In a request's list, it comes after every step that it depends
+/// on.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Step {
     /// The branch to call.
@@ -20,19 +22,20 @@ pub struct Step {
     pub after: Vec<u16>,
 }
 
-/// A step on the wire.
+/// A step as it appears in a request's JSON.
 #[derive(Deserialize)]
 pub(crate) struct Urls {
     action: Option<String>,
     compensate: Option<String>,
-    /// Where older SDKs put the payload.
+    /// The step's payload, in the field that older SDKs use.
     data: Option<String>,
 }
 
 /// The dependencies of each step, by step index.
 pub(crate) type Orders = BTreeMap<usize, Option<BTreeSet<usize>>>;
 
-/// Builds the steps of a request. Without `orders`, each step depends on the previous step.
+/// Builds the steps of a request. Without explicit dependencies in `orders`, each step depends on
+/// the previous step.
 pub(crate) fn read(
     kind: Kind,
     urls: Vec<Urls>,

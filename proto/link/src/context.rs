@@ -125,9 +125,8 @@ pub fn current() -> Option<TransactionContext> {
     in_scope().flatten()
 }
 
-/// Returns the context of the task's scope, which is `Some(None)` if the task is deliberately
-/// outside any transaction. Returns `None` if the task has no scope at all, as after
-/// `tokio::spawn`.
+/// Returns the transaction that the enclosing `scope` call set, or `Some(None)` if that call
+/// deliberately set none. Returns `None` outside any `scope` call, as after `tokio::spawn`.
 pub(crate) fn in_scope() -> Option<Option<TransactionContext>> {
     CURRENT.try_with(|context| *context).ok()
 }

@@ -27,7 +27,7 @@ pub fn one_line(text: fmt::Arguments<'_>, limit: usize) -> String {
 struct Line {
     text: String,
     limit: usize,
-    /// Whitespace was skipped. A single space is written before the next character.
+    /// Whether whitespace was just skipped, so that one space is written before the next character.
     gap: bool,
 }
 

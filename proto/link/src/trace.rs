@@ -19,19 +19,20 @@ pub trait Bridge: Sync {
 
 static BRIDGE: OnceLock<&dyn Bridge> = OnceLock::new();
 
-/// Installs the bridge for this process. Only the first call has an effect.
+/// Installs the adapter to the application's tracing library for this process. Only the first call
+/// has an effect.
 pub fn install(bridge: &'static dyn Bridge) {
     BRIDGE.get_or_init(|| bridge);
 }
 
-/// Returns the current span, or `None` if no bridge is installed.
+/// Returns the current span's trace context, or `None` if no tracing adapter is installed.
 #[must_use]
 pub fn current() -> Option<TraceContext> {
     BRIDGE.get()?.current()
 }
 
-/// Creates a child of the span in a `traceparent` header. No span is created without a bridge or a
-/// valid header.
+/// Creates a child of the span in a `traceparent` header. No span is created if no tracing adapter
+/// is installed or the header is invalid.
 pub fn continued(traceparent: Option<&str>, make: impl FnOnce() -> Span) -> Span {
     let Some((bridge, parent)) = BRIDGE.get().zip(traceparent.and_then(TraceContext::parse)) else {
         return Span::none();

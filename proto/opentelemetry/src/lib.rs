@@ -32,7 +32,7 @@ impl Bridge for OpenTelemetry {
             true,
             TraceState::NONE,
         );
-        // This fails for a span that the application filters out.
+        // Setting the parent fails for a span that the application filters out, which is harmless.
         let _ = span.set_parent(Context::new().with_remote_span_context(remote));
     }
 }

@@ -7,15 +7,15 @@ use core::fmt::Write as _;
 /// A participant's durable progress through 3PC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Phase {
-    /// It has not voted.
+    /// The participant has not voted.
     Working,
-    /// It voted yes and must be able to commit.
+    /// The participant voted yes and must be able to commit.
     Prepared,
-    /// It has recorded the commit decision.
+    /// The participant has recorded the commit decision.
     PreCommitted,
-    /// It has committed.
+    /// The participant has committed.
     Committed,
-    /// It has released its reservation.
+    /// The participant has aborted and released its reservation.
     Aborted,
 }
 
@@ -55,7 +55,7 @@ pub enum May {
 }
 
 impl Phase {
-    /// Every phase.
+    /// Every phase of a participant.
     pub const ALL: [Self; 5] = [
         Self::Working,
         Self::Prepared,
@@ -78,7 +78,7 @@ impl Phase {
 }
 
 impl Knows {
-    /// Every variant.
+    /// Everything that a participant can know about the transaction.
     pub const ALL: [Self; 5] = [
         Self::Silence,
         Self::Undecided,
@@ -120,10 +120,11 @@ pub const fn may(phase: Phase, knows: Knows) -> May {
     match (phase, knows) {
         (Phase::Working, Knows::Silence | Knows::Undecided) => May::Choose,
         (Phase::Working, Knows::RollingBack) => May::Abort,
-        // A pre-commit needs this participant's yes vote.
+        // This cannot happen, because a commit decision needs this participant's yes vote.
         (Phase::Working, Knows::PreCommitted | Knows::Committing) => May::Never,
 
-        // After voting yes it must wait: a timeout does not reveal what the others received.
+        // After voting yes, the participant must wait: a timeout does not reveal what the other
+        // participants were told.
         (Phase::Prepared, Knows::Silence | Knows::Undecided) => May::Ask,
         (Phase::Prepared, Knows::PreCommitted) => May::PreCommit,
         (Phase::Prepared, Knows::Committing) => May::Commit,

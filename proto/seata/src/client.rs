@@ -7,7 +7,7 @@ use crate::{Failure, FailureCode, GlobalStatus, Reply};
 pub enum Client {
     /// `seata-all`, with its major and minor version.
     Java(u16, u16),
-    /// `seata-go`, whose version is not meaningful. It is recognized by how it registers.
+    /// `seata-go`, which reports no meaningful version and is recognized by how it registers.
     Go,
 }
 
@@ -23,7 +23,8 @@ impl Client {
         matches!(self, Self::Java(major, minor) if (major, minor) >= version)
     }
 
-    /// Whether the client accepts individual responses to merged requests.
+    /// Whether the client accepts a separate response to each request of a batch (Seata's merged
+    /// message).
     #[must_use]
     pub fn takes_single_answers(self) -> bool {
         self.is_java_from((2, 3))
@@ -35,28 +36,31 @@ impl Client {
         self.is_java_from((1, 5))
     }
 
-    /// Java's version 1.6 and Go roll back instead of committing when they detect a timeout, and
-    /// report success to the application unless that rollback fails.
+    /// Whether the client hides timeouts. Java 1.6 and Go clients roll back instead of committing
+    /// when they detect a timeout, and report success to the application unless that rollback
+    /// fails.
     #[must_use]
     pub fn hides_time_outs(self) -> bool {
         matches!(self, Self::Java(1, 6) | Self::Go)
     }
 
-    /// Whether `seata-go` claims this version when it announces a resource.
+    /// Whether the client may really be `seata-go`, which reports these Java versions when it
+    /// registers a resource.
     #[must_use]
     pub fn may_be_go(self) -> bool {
         matches!(self, Self::Java(1, 1 | 5))
     }
 
-    /// These versions prepare an XA branch when its connection is closed, where frameworks swallow
-    /// errors, and report a failed prepare in the same way as a local rollback.
+    /// Whether the client may hide a failed XA prepare. Java clients 2.4 to 2.6 prepare a branch
+    /// when its connection is closed, where frameworks swallow errors, and report a failed prepare
+    /// in the same way as a local rollback.
     #[must_use]
     pub fn may_hide_failed_prepare(self) -> bool {
         matches!(self, Self::Java(2, 4..=6))
     }
 
-    /// Returns the code for a conflict that cannot be resolved by waiting while holding local
-    /// locks.
+    /// Returns this client's failure code for a row lock conflict that waiting cannot resolve while
+    /// the client holds its local locks.
     #[must_use]
     pub fn fail_fast(self) -> FailureCode {
         match self {
@@ -66,17 +70,18 @@ impl Client {
         }
     }
 
-    /// Returns the reply that makes a commit, a rollback or a query fail. The libraries ignore a
-    /// failure in the regular response. Java fails on a response of another type. Go would panic on
-    /// that, so it gets no response and times out.
+    /// Returns the reply that makes a commit, a rollback or a query fail in the client. Clients
+    /// ignore a failure in the regular response, so Java clients get a response of the wrong type,
+    /// which raises an error. Go clients would panic on that type, so they get no response and time
+    /// out.
     #[must_use]
     pub fn error(self, text: String) -> Option<Reply> {
         (self != Self::Go).then_some(Reply::GlobalBegin(Err(Failure(FailureCode::Other, text))))
     }
 
     /// Returns the reply to the commit of a transaction that is rolling back. The application would
-    /// see "Rollbacked" as a success. Before 1.6.1 and in Go, it would see every status as a
-    /// success.
+    /// take the status "Rollbacked" for a success. With Go clients and Java clients before 1.6.1,
+    /// it would take every status for a success.
     #[must_use]
     pub fn not_committed(self) -> Option<Reply> {
         match self.is_java_from((1, 7)) {

@@ -67,9 +67,10 @@ impl Decoder for Frames {
     type Item = (u32, Incoming);
     type Error = Unreadable;
 
-    /// Does not reserve memory for bytes that have not arrived.
+    /// Decodes the next frame, without reserving memory for bytes that have not arrived.
     fn decode(&mut self, bytes: &mut BytesMut) -> Result<Option<Self::Item>, Unreadable> {
-        // A client that starts with protocol version 2 falls back to the version of the response.
+        // Accept protocol version 2 too, because such a client falls back to the version 1 of the
+        // response.
         if bytes.len() > 2 && !(bytes.starts_with(&MAGIC) && matches!(bytes[2], 1 | 2)) {
             return Err(Unreadable::Protocol);
         }

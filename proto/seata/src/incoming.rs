@@ -9,7 +9,8 @@ use crate::{Client, GlobalStatus, Unreadable};
 pub enum Incoming {
     /// A heartbeat, which must be echoed.
     Heartbeat,
-    /// The first message, which is sent again for each resource that is added later.
+    /// A client's registration. It is the first message, and is sent again for each resource that
+    /// is added later.
     Hello(Hello),
     /// A request, whose response must use the frame's id.
     Request(Request),
@@ -26,7 +27,7 @@ pub struct Hello {
     pub client: Client,
     /// The name of the application.
     pub application: String,
-    /// Its transaction service group.
+    /// The application's transaction service group.
     pub group: String,
     /// Comma-separated database URLs and action names. `None` for a transaction manager.
     pub resources: Option<String>,
@@ -43,7 +44,7 @@ pub enum Request {
     GlobalCommit(String),
     GlobalRollback(String),
     GlobalStatus(String),
-    /// Sent only by Seata's state machine engine.
+    /// Reports a transaction's status. Sent only by Seata's saga state machine engine.
     GlobalReport(String, GlobalStatus),
     BranchRegister(Branch),
     GlobalLockQuery(Branch),
@@ -58,11 +59,11 @@ pub enum Request {
 /// A branch registration or a lock query.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Branch {
-    /// Empty in a lock query from outside any transaction.
+    /// The XID. Empty in a lock query from outside any transaction.
     pub xid: String,
-    /// Its mode.
+    /// The branch's mode.
     pub kind: BranchType,
-    /// As in [`Hello::resources`].
+    /// The database URL or action name.
     pub resource: String,
     /// The lock keys, in the format that [`names::lock_keys`](crate::names::lock_keys) parses.
     pub rows: String,
@@ -88,9 +89,11 @@ pub enum BranchStatus {
     PhaseOneFailed,
     /// Phase one timed out.
     PhaseOneTimedOut,
-    /// The commit failed and can be retried. A state machine asks for forward recovery with this.
+    /// The commit failed and can be retried. Seata's saga engine uses this status to ask for
+    /// forward recovery.
     RetryCommit,
-    /// The rollback failed and can be retried. A state machine asks for compensation with this.
+    /// The rollback failed and can be retried. Seata's saga engine uses this status to ask for
+    /// compensation.
     RetryRollback,
     /// XA only: the database has nothing to commit.
     ReadOnly,
@@ -111,7 +114,8 @@ pub enum BranchStatus {
 /// The result of an order.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Finished {
-    /// The message of an exception. If set, the other fields are empty.
+    /// The message of the exception that the client raised, if any. If set, the other fields are
+    /// empty.
     pub failure: Option<String>,
     /// The XID from the order.
     pub xid: String,
@@ -164,7 +168,8 @@ impl Incoming {
                     let code = fields.0.try_get_u16()?;
                     all.push((0, fields.request(code)?));
                 }
-                // Clients that expect all responses in one frame may omit the ids.
+                // The ids of the batched requests follow. Clients that expect all responses in one
+                // frame may omit them.
                 for (id, _) in &mut all {
                     *id = fields.0.try_get_u32().unwrap_or(0);
                 }

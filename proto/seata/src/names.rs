@@ -7,11 +7,12 @@ use sha2::{Digest as _, Sha256};
 pub const PREFIX: &str = "seata:";
 
 const NUMBER_BITS: u32 = 11;
-/// Java's ids are signed.
+/// The mask that keeps a branch id positive, because Java's ids are signed.
 const POSITIVE: u64 = i64::MAX.unsigned_abs();
 
-/// Returns Seata's id for a branch. Applications use it as a key on its own, so it differs between
-/// transactions. The id of one of the first 2,047 branches recurs after 12 days at the earliest.
+/// Returns Seata's id for a branch. Applications use the id as a key without the XID, so ids differ
+/// between transactions. The id of one of a transaction's first 2,047 branches recurs after 12 days
+/// at the earliest.
 #[must_use]
 pub fn branch_id(xid: u64, number: u32) -> u64 {
     let base = match number >> NUMBER_BITS {
@@ -39,12 +40,12 @@ fn scattered(xid: u64) -> u64 {
     hash.first_chunk().copied().map_or(0, u64::from_be_bytes)
 }
 
-/// A database or an action.
+/// The Accede resource for a Seata resource id: a database or a named action.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Resource {
     /// The name, without user names and passwords.
     pub name: String,
-    /// The id of a database.
+    /// The database's id, which is a hash of its name. `None` for an action.
     pub database: Option<[u8; 16]>,
 }
 
@@ -68,11 +69,11 @@ impl Resource {
     }
 }
 
-/// The placeholder for the application in the name of an action that no application has announced
-/// yet.
+/// Replaces the application's name in an action's resource name, as long as no application has
+/// registered that action.
 pub const ANY_APPLICATION: &str = "*";
 
-/// The application whose action `given` has this resource name.
+/// Returns the application in the resource name `name`, if that name refers to the action `given`.
 #[must_use]
 pub fn provider<'a>(name: &'a str, given: &str) -> Option<&'a str> {
     let (application, action) = name.strip_prefix(PREFIX)?.split_once('/')?;

@@ -21,7 +21,7 @@ pub enum Outgoing {
     Order(Order),
 }
 
-/// The response to the request of the same name.
+/// The response to a client's request. Each variant is named after the request that it answers.
 #[derive(Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "Seata's own names")]
 pub enum Reply {
@@ -44,13 +44,13 @@ pub struct Failure(pub FailureCode, pub String);
 /// The failure codes that clients act on. The numbers of most other codes differ between versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailureCode {
-    /// The message describes the failure.
+    /// Any other failure, which only the message describes.
     Other = 0,
-    /// The client retries as many times as it is configured to.
+    /// A row is locked. The client retries as many times as it is configured to.
     LockConflict = 2,
-    /// The client rolls its local transaction back immediately.
+    /// A row is locked, and the client must roll its local transaction back instead of retrying.
     FailFast = 20,
-    /// The equivalent code before Seata 2.0.
+    /// The code for `FailFast` in clients before Seata 2.0.
     FailFastInVersion1 = 19,
 }
 
@@ -71,13 +71,14 @@ pub enum GlobalStatus {
     RollbackFailed = 12,
     TimeoutRollbacked = 13,
     TimeoutRollbackFailed = 14,
-    /// The transaction is unknown. From a state machine: it failed and has nothing to compensate.
+    /// The transaction is unknown. When Seata's saga engine reports this status, the saga failed
+    /// and has nothing to compensate.
     Finished = 15,
 }
 
 impl GlobalStatus {
-    /// Interprets the status that a state machine reports. As in Seata, one whose outcome is unknown
-    /// is compensated.
+    /// Interprets the status that Seata's saga engine reports. As in Seata, a saga whose outcome is
+    /// unknown is compensated.
     #[must_use]
     pub fn reported(number: u8) -> Self {
         use GlobalStatus::*;

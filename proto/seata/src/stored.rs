@@ -6,10 +6,10 @@
 /// The content of a branch's payload.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stored<'a> {
-    /// The branch was registered with an XID that has no address. Clients find undo records and XA
-    /// branches by the exact text.
+    /// Whether the branch was registered with an XID that lacks Seata's `host:port:` prefix. Orders
+    /// must repeat the XID's exact text, by which clients find undo records and XA branches.
     pub is_plain: bool,
-    /// The client's id for the resource, if the client will not announce it again. Otherwise empty.
+    /// The client's id for the resource, if the client will not register it again. Otherwise empty.
     pub resource: &'a str,
     /// The application data.
     pub data: &'a str,
@@ -32,7 +32,7 @@ impl<'a> Stored<'a> {
         }
     }
 
-    /// Returns the payload.
+    /// Encodes these fields as a branch's payload.
     #[must_use]
     pub fn to_bytes(self) -> Vec<u8> {
         if !self.is_plain && self.resource.is_empty() && !self.data.starts_with('\0') {

@@ -119,8 +119,9 @@ impl<'a> Markers<'a> {
         };
         if self.follows(3, &["set_config"]) && name.eq_ignore_ascii_case("'accede.xid'") {
             self.sets_xid = Some(match value.starts_with('\'') {
-                // A parameter may be empty. If it is not, only the capture of AT mode would refuse
-                // the writes, so other modes cannot allow it.
+                // The value is not a literal, so it may be empty or an XID. Assume that it is empty
+                // only in AT mode, where the capture would refuse writes under an XID that was set
+                // in this way.
                 false if mode == Mode::At => "",
                 _ => value.trim_matches('\''),
             });

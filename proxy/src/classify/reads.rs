@@ -9,7 +9,7 @@ const BEFORE_PARENTHESIS: &str = "select from join on using where having by and 
 /// Words that mark a write or a lock.
 const WRITES: &str = "insert update delete merge share into";
 
-/// Whether the SQL certainly does not write. A false negative only costs a round trip.
+/// Whether the SQL certainly does not write. Mistaking a read for a write only costs a round trip.
 pub(crate) fn only_reads(sql: &[u8]) -> bool {
     let sql = String::from_utf8_lossy(sql);
     let is_among =

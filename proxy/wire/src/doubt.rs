@@ -4,13 +4,14 @@ use bytes::Bytes;
 
 use crate::{ErrorResponse, message::string};
 
-/// A response that depends on rows which another global transaction may still undo. The caller must
-/// confirm it before the client relies on it.
+/// A response that depends on rows which another global transaction may still undo. The proxy must
+/// wait until no rollback can change the response before the client relies on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Doubt {
-    /// The statement affected this many rows, which may be fewer than it would after a rollback.
+    /// The statement affected this many rows, but might find more if another global transaction
+    /// rolls back.
     Missed(Search, u64),
-    /// An INSERT inserted nothing.
+    /// An INSERT inserted nothing, perhaps because of a conflicting row that may still be undone.
     Skipped,
     /// A statement failed with this unique violation.
     Duplicate(ErrorResponse),
@@ -32,8 +33,8 @@ pub struct Search {
 pub(crate) const NONE: &[u8] = b"\0\0";
 
 impl Search {
-    /// Creates a search. `is_plural` means that it may match several rows. The session adds the
-    /// text and the parameters.
+    /// Describes a statement that looks up rows. `is_plural` means that it may match several rows.
+    /// The session adds the text and the parameters.
     #[must_use]
     pub fn new(is_plural: bool) -> Self {
         Self {
@@ -48,7 +49,7 @@ impl Search {
         &self.sql
     }
 
-    /// Whether the two searches differ at most in their parameter values.
+    /// Whether the two statements differ at most in their parameter values.
     #[must_use]
     pub fn is_like(&self, other: &Self) -> bool {
         (&self.sql, &self.types) == (&other.sql, &other.types)
@@ -84,18 +85,20 @@ impl Search {
 }
 
 impl Doubt {
-    /// The doubt, if any, about a statement that has returned only its first rows.
+    /// Returns what must be rechecked for a statement that has returned only its first rows: it may
+    /// have missed rows, if it can match several.
     pub(crate) fn of_suspended(search: &Search) -> Option<Self> {
         search.is_plural.then(|| Self::Missed(search.clone(), 0))
     }
 
-    /// Whether this doubt can be confirmed now. A failed transaction cannot run statements, so all
-    /// doubts except duplicates wait for a rollback to a savepoint.
+    /// Whether this response can be rechecked now. A failed transaction cannot run statements, so
+    /// only unique violations are rechecked before a rollback to a savepoint.
     pub(crate) fn is_due(&self, has_failed: bool) -> bool {
         !has_failed || matches!(self, Self::Duplicate(_))
     }
 
-    /// The doubt, if any, about a statement that has completed with this command tag.
+    /// Returns what must be rechecked, if the command tag shows that the statement may have missed
+    /// rows or that an INSERT inserted nothing.
     pub(crate) fn of(search: Option<&Search>, tag: &[u8]) -> Option<Self> {
         let tag = std::str::from_utf8(string(tag).0).ok()?;
         let rows = tag.rsplit(' ').next().and_then(|rows| rows.parse().ok());

@@ -26,7 +26,7 @@ pub mod codes {
     pub const FIRST_CHANGE: &str = "AC000";
 }
 
-/// The body of an ErrorResponse. One from the server reaches the client unchanged.
+/// The body of an ErrorResponse. An error from the server reaches the client unchanged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ErrorResponse(Bytes);
 
@@ -91,7 +91,7 @@ impl fmt::Display for ErrorResponse {
 
 impl std::error::Error for ErrorResponse {}
 
-/// A field of an error or a notice.
+/// Returns the field with this type byte from the body of an error or a notice.
 pub(crate) fn field(body: &[u8], tag: u8) -> Option<&str> {
     let mut fields = body.split(|&byte| byte == 0);
     let value = fields.find_map(|field| field.strip_prefix(&[tag]))?;

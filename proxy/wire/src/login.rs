@@ -42,7 +42,8 @@ impl Login {
         output: &mut BytesMut,
     ) -> Result<(), ErrorResponse> {
         match (tag, body.split_first_chunk()) {
-            // The server sees the proxy's address, so a rule that trusts it would admit everybody.
+            // The server asked for no password. It sees only the proxy's address, so a `trust` rule
+            // for that address would admit every client of the proxy.
             (backend::AUTHENTICATION, Some((&OK, _)))
                 if !self.challenged && !self.client.is_local =>
             {

@@ -49,7 +49,7 @@ pub mod backend {
 /// The size of a message's type and length.
 pub const HEADER_BYTES: usize = 5;
 
-/// The start of a message.
+/// The header of a message: its type and length.
 #[derive(Clone, Copy, Debug)]
 pub struct Header {
     /// The type byte.
@@ -59,7 +59,7 @@ pub struct Header {
 }
 
 impl Header {
-    /// Returns `None` if more input is needed.
+    /// Parses a message's header. Returns `None` if more input is needed.
     ///
     /// # Errors
     /// If the length is impossible.

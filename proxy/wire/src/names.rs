@@ -8,10 +8,10 @@ use std::collections::{HashMap, VecDeque};
 
 use crate::{ErrorResponse, Statement, codes, limits};
 
-/// The server truncates names to this length.
+/// PostgreSQL truncates the names of prepared statements and portals to this length.
 const NAME_BYTES: usize = 63;
 
-/// The two namespaces.
+/// Whether a name belongs to a prepared statement or a portal, which have separate namespaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Space {
     Prepared,
@@ -20,7 +20,7 @@ pub(crate) enum Space {
 
 #[derive(Debug, Default)]
 pub(crate) struct Names {
-    /// Indexed by [`Space`].
+    /// The names that the server has confirmed, with one map for each [`Space`].
     confirmed: [HashMap<Box<[u8]>, Statement>; 2],
     unconfirmed: VecDeque<(Space, Box<[u8]>, Statement)>,
 }
@@ -43,7 +43,9 @@ impl Names {
         self.find(space, name).cloned().unwrap_or_default()
     }
 
-    /// Returns the change that binds the name to this statement, unless nothing needs to be stored.
+    /// Returns the change that makes a prepared statement's or portal's name refer to this
+    /// statement. Returns `None` for a new name of ordinary work, which unknown names are assumed
+    /// to be.
     pub(crate) fn change(&self, space: Space, name: &[u8], to: &Statement) -> Option<Change> {
         let is_full = self.confirmed[space as usize].len() >= limits::MAX_NAMES;
         let to = match to {
@@ -54,8 +56,9 @@ impl Names {
         is_change.then(|| Change(space, significant(name).into(), to.clone()))
     }
 
-    /// Records the change of a message that was sent. [`confirm`](Self::confirm) or
-    /// [`discard`](Self::discard) follows, in the order of the messages.
+    /// Tentatively records the name that a sent Parse, Bind or Close changes.
+    /// [`confirm`](Self::confirm) or [`discard`](Self::discard) follows, in the order of the
+    /// messages.
     pub(crate) fn propose(&mut self, Change(space, name, to): Change) -> Result<(), ErrorResponse> {
         if self.confirmed[space as usize].len() >= limits::MAX_NAMES && to != Statement::Work {
             let message = format!(
@@ -101,6 +104,6 @@ impl Names {
     }
 }
 
-/// A name and the statement that it will refer to.
+/// The name of a prepared statement or portal, and the statement that the name will refer to.
 #[derive(Debug)]
 pub(crate) struct Change(Space, Box<[u8]>, Statement);

@@ -1,4 +1,4 @@
-//! The messages that the server has not answered yet. Each answer belongs to the oldest one.
+//! The messages that the server has not answered yet. Each answer belongs to the oldest of them.
 
 use crate::{
     ErrorResponse, Scope, Search, Statement,
@@ -15,7 +15,7 @@ pub(crate) struct Sent {
     pub(crate) creates: Option<Box<[u8]>>,
 }
 
-/// The sender of a message, which receives the response.
+/// Who sent a message to the server, and therefore receives the response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Owner {
     Client,
@@ -28,7 +28,7 @@ pub(crate) enum Owner {
     /// The proxy sent a message that is meant to fail. The client gets this error instead of the
     /// server's.
     Refusal(ErrorResponse),
-    /// The caller, while it commits a branch.
+    /// The proxy sent the message while it checks or commits a branch.
     Commit,
 }
 
@@ -37,11 +37,11 @@ pub(crate) enum Owner {
 pub(crate) enum Effect {
     #[default]
     None,
-    /// The oldest unconfirmed name is confirmed.
+    /// The oldest pending change to the name of a prepared statement or portal becomes permanent.
     Name,
     /// The statement has run.
     Ran(Statement),
-    /// The transaction belongs to this scope.
+    /// The local transaction now belongs to this scope, such as a global transaction.
     Joined(Scope),
 }
 
@@ -75,7 +75,8 @@ impl Sent {
         matches!(self.effect, Effect::Ran(Statement::Copy))
     }
 
-    /// The search that this message runs, if any.
+    /// Returns the statement that this message runs, if that statement looks up rows and may miss
+    /// some.
     pub(crate) fn search(&self) -> Option<&Search> {
         match &self.effect {
             Effect::Ran(Statement::Search(search)) => Some(search),

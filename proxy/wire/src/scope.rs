@@ -1,4 +1,5 @@
-//! The scope of a connection's local transactions.
+//! Whether a connection's local transactions belong to a global transaction, as set by
+//! `accede.xid`.
 
 use accede_proto::Xid;
 

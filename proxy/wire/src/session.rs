@@ -20,13 +20,13 @@ use crate::{
 /// The input and output buffers of a session.
 #[derive(Debug, Default)]
 pub struct Buffers {
-    /// The caller appends what it reads from the client.
+    /// Input from the client. The I/O loop appends what it reads.
     pub from_client: BytesMut,
-    /// The caller appends what it reads from the server.
+    /// Input from the server. The I/O loop appends what it reads.
     pub from_server: BytesMut,
-    /// The caller removes what it has written to the client.
+    /// Output for the client. The I/O loop removes what it has written.
     pub to_client: BytesMut,
-    /// The caller removes what it has written to the server.
+    /// Output for the server. The I/O loop removes what it has written.
     pub to_server: BytesMut,
 }
 
@@ -61,26 +61,32 @@ struct Transaction {
     is_opening: bool,
     /// The proxy opened the transaction for statements in autocommit mode, and must end it.
     is_wrapped: bool,
-    /// The scope of the last join that was sent, if one was.
+    /// The value of `accede.xid` that the proxy last sent to the server in this transaction, if
+    /// any.
     target: Option<Scope>,
-    /// The transaction has run a [`Statement::Outside`](crate::Statement::Outside).
+    /// The client has cleared `accede.xid` on the server in this transaction; see
+    /// [`Statement::Outside`](crate::Statement::Outside).
     is_outside: bool,
-    /// A rollback to a savepoint was sent after the last join, and may have undone it.
+    /// A rollback to a savepoint may have undone the proxy's last setting of `accede.xid` on the
+    /// server, so the proxy must set it again.
     must_rejoin: bool,
-    /// The transaction was already open when the client set its XID, so it may have written without
-    /// a join.
+    /// The transaction was already open when the client set its XID, so it may have written before
+    /// the server knew that XID.
     is_late: bool,
-    /// The scope of the last join that succeeded.
+    /// The value of `accede.xid` that the server last accepted from the proxy in this transaction.
     joined: Scope,
     backend: Option<i64>,
-    /// The snapshot that the transaction's first join returned.
+    /// The snapshot that the server returned when the proxy first set `accede.xid` in this
+    /// transaction.
     snapshot: Option<String>,
     has_changes: bool,
     /// The server has sent rows to the client since the last command tag.
     has_rows: bool,
-    /// The client has received results while the transaction was wrapped.
+    /// The client has received results from a transaction that the proxy opened for autocommit
+    /// statements and has not committed yet.
     has_released: bool,
-    /// The responses that the caller has not confirmed yet.
+    /// The responses that another global transaction's rollback could invalidate, and that have not
+    /// been rechecked yet.
     doubts: Vec<Doubt>,
 }
 
@@ -88,7 +94,7 @@ struct Transaction {
 #[derive(Debug)]
 enum Lock {
     None,
-    /// The message waits until the caller has taken these table names.
+    /// The LOCK TABLE is held back until `lock_wanted` has returned these table names.
     Waiting(Vec<String>),
     Announced,
 }
@@ -131,7 +137,7 @@ pub struct Session<R> {
     rules: R,
     login: Option<Login>,
     cancel_key: Option<Vec<u8>>,
-    /// The scope that the client has set.
+    /// The value of `accede.xid` that the client has set.
     scope: Scope,
     transaction: Transaction,
     names: Names,
@@ -211,8 +217,9 @@ impl<R: Rules> Session<R> {
     /// Whether to read from the client.
     pub fn wants_client(&self) -> bool {
         let is_short = |buffer: &BytesMut| buffer.len() < limits::BUFFERED_BYTES;
-        // The proxy answers some statements itself, so the output to the client counts too. Its
-        // limit is higher, because a client may write all its requests before it reads.
+        // The proxy answers some statements itself, so a full output buffer to the client also
+        // stops reading. That buffer's limit is higher, because a client may write all its requests
+        // before it reads.
         is_short(&self.io.to_server)
             && self.io.to_client.len() < 4 * limits::BUFFERED_BYTES
             && (!self.is_blocked || is_short(&self.io.from_client))
@@ -242,12 +249,14 @@ impl<R: Rules> Session<R> {
         self.scope.xid()
     }
 
-    /// The snapshot that the first join of the open transaction returned.
+    /// The snapshot that the server returned when the proxy first set `accede.xid` in the open
+    /// transaction.
     pub fn snapshot(&self) -> Option<&str> {
         self.transaction.snapshot.as_deref()
     }
 
-    /// Returns the names in a LOCK TABLE, once. The next [`advance`](Self::advance) sends it.
+    /// Returns the table names of a held-back LOCK TABLE, once. The next [`advance`](Self::advance)
+    /// sends that statement to the server.
     pub fn lock_wanted(&mut self) -> Option<Vec<String>> {
         let Lock::Waiting(names) = &mut self.lock else {
             return None;
@@ -291,7 +300,7 @@ impl<R: Rules> Session<R> {
         self.scope() != Scope::Plain || self.transaction.target.is_some()
     }
 
-    /// The scope of the next statement.
+    /// The value of `accede.xid` under which the next statement runs.
     fn scope(&self) -> Scope {
         match self.scope {
             Scope::Plain if self.transaction.is_outside => Scope::Local,
@@ -299,7 +308,8 @@ impl<R: Rules> Session<R> {
         }
     }
 
-    /// Whether the open transaction has joined a scope whose commits the caller checks.
+    /// Whether the proxy checks and commits the open transaction itself, instead of relaying its
+    /// COMMIT.
     fn is_checked(&self) -> bool {
         self.rules.checks(self.transaction.joined)
     }

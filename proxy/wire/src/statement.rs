@@ -1,5 +1,5 @@
-//! What the session needs to know about SQL. It reads and writes none itself, except transaction
-//! control.
+//! What the session needs to know about SQL. The session itself parses no SQL, and generates only
+//! transaction control statements.
 
 use accede_proto::Xid;
 
@@ -13,16 +13,17 @@ pub enum Statement {
     Work,
     /// A query that calls no function which could write. Used only in [`Scope::Local`].
     Read,
-    /// Like `Work`, but it may switch the connection to COPY FROM STDIN.
+    /// A statement that may read or write rows, and may switch the connection to COPY FROM STDIN.
     Copy,
-    /// Like `Work`, but it looks up rows and may not find all of them.
+    /// A statement that looks up rows, and may miss some that another global transaction has
+    /// changed but may still restore.
     Search(Search),
-    /// Sets this isolation level, which must come before the join, and then runs the inner
-    /// statement.
+    /// Sets this isolation level, which must happen before the proxy sets the XID on the server,
+    /// and then runs the inner statement.
     Isolated(&'static str, Box<Statement>),
     /// A statement that writes nothing, and may have to run before the transaction has a snapshot.
     Neutral,
-    /// Like `Neutral`, but it locks tables whose names are among these.
+    /// LOCK TABLE, with all words and quoted names in it, which include the tables' names.
     Lock(Vec<String>),
     /// Removes the prepared statement with this name, or all prepared statements.
     Deallocate(Option<Box<[u8]>>),
@@ -32,7 +33,7 @@ pub enum Statement {
     Commit,
     /// ROLLBACK or ABORT.
     Rollback,
-    /// A rollback to a savepoint, which may also undo the join.
+    /// A rollback to a savepoint, which may also undo the proxy's setting of the XID on the server.
     RollbackTo,
     /// `SET accede.xid`, which the proxy answers itself.
     SetXid(Option<Xid>),
@@ -48,21 +49,23 @@ pub enum Statement {
     },
     /// A statement that cannot be undone. Refused under an XID, and treated as `Work` otherwise.
     Irreversible(ErrorResponse),
-    /// Like `Irreversible`, but it cannot run inside a transaction, so the proxy opens none for it.
+    /// A statement that cannot be undone and cannot run inside a transaction, so the proxy opens
+    /// none for it. Refused under an XID.
     Standalone(ErrorResponse),
     /// Ends a transaction in a way that the proxy cannot intercept. Refused under an XID and in a
     /// branch.
     HiddenEnd(ErrorResponse),
-    /// Always refused.
+    /// A statement that is always refused, with this error.
     Invalid(ErrorResponse),
 }
 
 /// A statement of the proxy's own: its text, and its parameters in text format.
 pub type Request = (String, Vec<String>);
 
-/// The SQL side of a session.
+/// Classifies SQL for a session, and provides the statements that join a global transaction.
 pub trait Rules {
-    /// Classifies a text. Without an XID, only the start of a long text is given.
+    /// Classifies the SQL text of a Query or a Parse message. Without an XID, only the start of a
+    /// long text is given.
     fn classify(&self, sql: &[u8]) -> Statement;
 
     /// The statements that move the open transaction from one global transaction to another. They
@@ -70,18 +73,20 @@ pub trait Rules {
     /// add its snapshot.
     fn join(&self, from: Option<Xid>, to: Option<Xid>) -> Vec<Request>;
 
-    /// Like [`join`](Self::join), for any two scopes. `from` is `None` if the transaction has not
-    /// run any work yet.
+    /// Like [`join`](Self::join), between any two values of `accede.xid`. `from` is `None` if the
+    /// transaction has not run any work yet.
     fn enter(&self, from: Option<Scope>, to: Scope) -> Vec<Request> {
         self.join(from.and_then(Scope::xid), to.xid())
     }
 
-    /// Whether the caller checks and commits the transactions of this scope.
+    /// Whether the proxy itself checks and commits the transactions that run under this value of
+    /// `accede.xid`.
     fn checks(&self, scope: Scope) -> bool {
         scope.xid().is_some()
     }
 
-    /// Whether a whole text, which is [`Statement::Work`], is a [`Statement::Read`].
+    /// Whether a text that was classified as [`Statement::Work`] certainly writes nothing, which
+    /// makes it a [`Statement::Read`].
     fn only_reads(&self, _sql: &[u8]) -> bool {
         false
     }

@@ -5,7 +5,7 @@ use url::Url;
 
 use crate::Error;
 
-/// The URL of one server, and the option in it that is not meant for the broker's client.
+/// The URL of one server, and its `durable` option, which is not passed on to the broker's client.
 #[derive(Clone)]
 pub(crate) struct Address {
     pub(crate) url: Url,
@@ -58,7 +58,8 @@ impl Address {
                 let query = format!("?bootstrap.servers={}{others}", hosts.join(","));
                 Ok(vec![at(first, &query)?])
             }
-            // Agents could settle on different servers, each of which holds only some messages.
+            // Refuse a list of Redis servers: agents could connect to different ones, each of which
+            // holds only some messages.
             ("redis" | "rediss", [_, _, ..]) => Err(invalid(
                 "lists several Redis servers, but Sentinel and Redis Cluster are not supported; give \
                  one address that always leads to the primary",

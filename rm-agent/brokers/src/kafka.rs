@@ -189,7 +189,7 @@ struct Producer {
     producer: Client<FutureProducer>,
     admin: Admin,
     is_durable: bool,
-    /// The topics that have passed `check`.
+    /// The topics that were found to exist and not to lose acknowledged messages.
     checked_topics: HashSet<String>,
 }
 

@@ -80,7 +80,7 @@ pub trait Sender: Send {
         Duration::ZERO
     }
 
-    /// Fails if the broker may have lost messages that had not settled.
+    /// Fails if the broker may have lost messages that it had confirmed but not yet made durable.
     async fn is_unbroken(&mut self) -> Result<(), Error> {
         Ok(())
     }
@@ -128,7 +128,7 @@ trait Kind: Sync {
     ) -> Result<Box<dyn Receiver>, Error>;
 }
 
-/// The schemes of URLs, and the brokers of this build.
+/// The brokers that this build supports, each with its URL schemes.
 const KINDS: &[(&[&str], &dyn Kind)] = &[
     #[cfg(feature = "nats")]
     (&["nats"], &nats::Nats),
@@ -143,7 +143,7 @@ const KINDS: &[(&[&str], &dyn Kind)] = &[
 /// A broker's address. Its `Debug` output omits the password.
 #[derive(Clone)]
 pub struct Broker {
-    /// Never empty.
+    /// The addresses of the broker's servers. Never empty.
     addresses: Vec<Address>,
     /// The index of the address to try first.
     current: Arc<AtomicUsize>,

@@ -111,7 +111,8 @@ impl Connection {
             single_login_options(url).tls_client_config(tls::client_config().map_err(unavailable)?);
         let options = match requires_tls {
             true => options.require_tls(true),
-            // Otherwise the client would require TLS because it has a TLS configuration.
+            // Make TLS optional explicitly, because a client with a TLS configuration would
+            // otherwise require it.
             false => options.tls_optional(),
         };
         let client =
@@ -297,8 +298,8 @@ struct Consumer {
 }
 
 impl Consumer {
-    /// Converts a message. `position` is its sequence number and its time in the stream, because
-    /// numbers are reused if a stream is recreated.
+    /// Converts a NATS message to a delivery for the agent. `position` is its sequence number and
+    /// its time in the stream, because numbers are reused if a stream is recreated.
     fn read(
         &self,
         headers: Option<&HeaderMap>,

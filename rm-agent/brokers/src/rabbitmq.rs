@@ -124,7 +124,8 @@ impl OpenChannel {
         for (name, value) in [
             ("x-queue-type", AMQPValue::LongString("quorum".into())),
             ("x-single-active-consumer", AMQPValue::Boolean(true)),
-            // If a policy limits its length, a full queue would drop its oldest messages.
+            // Reject new messages when a policy's length limit is reached. By default, a full queue
+            // drops its oldest messages.
             ("x-overflow", AMQPValue::LongString("reject-publish".into())),
             // By default, RabbitMQ 4 drops a message after 20 deliveries. With no limit at all, a
             // requeued message would lose its position in the queue.
@@ -210,7 +211,8 @@ impl Sender for OpenChannel {
             }
             returned.extend(confirmation.take_message());
         }
-        // A returned message is attached to an arbitrary confirmation, so it is matched by its id.
+        // The client attaches a returned (unroutable) message to an arbitrary confirmation, so
+        // match it by its id.
         let ids = returned
             .iter()
             .filter_map(|back| back.properties.message_id().as_ref());
@@ -235,7 +237,7 @@ struct Queue {
     runtime: Handle,
 }
 
-/// Closes the channel before dropping the consumer, which would cancel it. After a cancellation,
+/// Closes the channel first, because dropping the consumer cancels it. After a cancellation,
 /// RabbitMQ delivers later messages while the earlier ones stay with the open channel.
 impl Drop for Queue {
     fn drop(&mut self) {

@@ -15,7 +15,7 @@ use redis::{
 
 use crate::{Address, Error, Kind, Receiver, Refused, Sender, limits, tls, unavailable};
 
-/// The field of an entry that holds the message's body.
+/// The field of a stream entry that holds the message's body.
 const BODY: &str = "data";
 
 /// The advice for a user that lacks a permission. `-@dangerous` removes `INFO`, without which a
@@ -158,8 +158,8 @@ impl Sender for Writer {
             .collect()
     }
 
-    /// Not zero even with `appendfsync always`: replication is asynchronous, and a lagging replica
-    /// may not even be connected.
+    /// Redis can lose a confirmed message for a while even with `appendfsync always`: replication
+    /// is asynchronous, and a lagging replica may not even be connected.
     fn settles_after(&self) -> Duration {
         limits::REDIS_SETTLES
     }

@@ -5,8 +5,8 @@
 
 use rustls::crypto::{CryptoProvider, ring};
 
-/// Installs a default provider for clients that need one, unless the application has installed its
-/// own.
+/// Installs a default rustls crypto provider for clients that need one, unless the application has
+/// installed its own.
 pub fn ensure_default_provider() {
     if CryptoProvider::get_default().is_none() {
         // This fails only if another thread has just installed a provider.
@@ -15,7 +15,7 @@ pub fn ensure_default_provider() {
 }
 
 /// Builds a configuration that trusts the system's certificate authorities. It installs no default
-/// provider, because most connections turn out not to need TLS.
+/// crypto provider, because most connections turn out not to need TLS.
 #[cfg(feature = "nats")]
 pub(crate) fn client_config() -> Result<rustls::ClientConfig, rustls::Error> {
     let provider = CryptoProvider::get_default().cloned();

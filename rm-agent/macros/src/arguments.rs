@@ -6,7 +6,7 @@ use syn::{
     parse::{ParseStream, Parser as _},
 };
 
-/// A key that names a method.
+/// A key of the attribute whose value names a method, such as `confirm`.
 pub(crate) struct Key {
     pub(crate) name: &'static str,
     pub(crate) example: &'static str,

@@ -76,7 +76,8 @@ impl AtDatabase {
     }
 }
 
-/// The pool's counterpart of a transaction's lock guard. A pool needs no lock.
+/// Gives a pool the same `executor` method as a transaction's mutex guard, so that one macro runs
+/// statements on both.
 struct PoolGuard<'a>(&'a Pool);
 
 impl PoolGuard<'_> {

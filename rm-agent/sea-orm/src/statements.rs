@@ -7,7 +7,7 @@ use sea_orm::{DbBackend, DbErr, QueryResult, RuntimeErr, Statement, Values};
 use sea_query_sqlx::SqlxValues;
 use sqlx::{AssertSqlSafe, Database, IntoArguments, query::Query};
 
-/// A value of one of three types, depending on the database.
+/// A value whose type depends on the database: PostgreSQL, MySQL or SQLite.
 #[derive(Clone, Debug)]
 pub(crate) enum Backend<P, M, S> {
     Postgres(P),

@@ -28,7 +28,8 @@ pub struct AtDatabaseTransaction {
 struct Shared {
     backend: DbBackend,
     open: Mutex<Open>,
-    /// The transactions that were dropped since the last statement.
+    /// The numbers of the transactions that were dropped since the last statement, and still have
+    /// to be rolled back.
     dropped: parking_lot::Mutex<Vec<u64>>,
 }
 
@@ -135,8 +136,8 @@ impl AtDatabaseTransaction {
     /// Waits for the connection, and first rolls back the transactions that were dropped.
     async fn acquire(&self) -> Result<MutexGuard<'_, Open>, DbErr> {
         let mut open = self.shared.open.lock().await;
-        // An entry is removed only after its rollback completes, because this future may be
-        // canceled.
+        // A dropped transaction stays in the list until its rollback completes, because this future
+        // may be canceled.
         while let Some(dropped) = self.shared.outermost_dropped(&open) {
             open.end(dropped, false).await?;
         }

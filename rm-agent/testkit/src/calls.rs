@@ -1,4 +1,5 @@
-//! Tests TCC and 3PC actions, which are called first and finished after the decision.
+//! Tests TCC and 3PC actions, which the application calls in phase one and the agent finishes after
+//! the decision.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -102,7 +103,8 @@ where
         })
     }
 
-    /// Resets the data and runs the transactions. Returns the numbers of those that committed.
+    /// Resets the data and runs the transactions. Returns the indexes of the transactions that
+    /// committed.
     async fn play(
         &self,
         scripts: &[Script],

@@ -228,7 +228,8 @@ impl Inner {
         let entry = Entry {
             index: self.index,
             at: self.now,
-            // XIDs must be above those of earlier runs, whose fences are still there.
+            // Use the real time, so that XIDs exceed those of earlier runs, whose fence rows are
+            // still in the database.
             wall: WallTime(clock::unix_ms()),
             command,
         };
@@ -353,7 +354,7 @@ impl Registrar for Coordinator {
     }
 
     fn check_locks(&self, _: RowCheck) -> BoxFuture<'_, Result<(), Refused>> {
-        // Actions have no row locks.
+        // TCC, 3PC and saga branches take no row locks, so the check always passes.
         Box::pin(async { Ok(()) })
     }
 

@@ -268,7 +268,7 @@ impl TestKit {
         Ok(Self { place, coordinator })
     }
 
-    /// Sets up a trial of a TCC action.
+    /// Sets up a trial, a run of fault-injection cases, for a TCC action.
     ///
     /// # Errors
     /// [`Error::Configuration`] if the action is already in use by a kit or an agent, or its
@@ -282,8 +282,9 @@ impl TestKit {
         self.trial(Callable::Tcc(action.clone()))
     }
 
-    /// Sets up a trial of a 3PC participant. In addition to the TCC cases, the participant receives
-    /// a pre-commit, commits on its own after a timeout, and then still receives the order.
+    /// Sets up a fault-injection trial of a 3PC participant. In addition to the TCC cases, the
+    /// participant receives a pre-commit, commits on its own after a timeout, and then still
+    /// receives the order.
     ///
     /// # Errors
     /// The same as [`tcc`](Self::tcc).
@@ -299,8 +300,8 @@ impl TestKit {
         self.trial(Callable::ThreePhase(participant.clone()))
     }
 
-    /// Sets up a trial of the saga steps that use this kit's database. Pass no steps for a saga
-    /// that has only [callbacks](Trial::callback).
+    /// Sets up a fault-injection trial of the saga steps that use this kit's database. Pass no
+    /// steps for a saga that has only [callbacks](Trial::callback).
     ///
     /// # Errors
     /// The same as [`tcc`](Self::tcc).
@@ -312,7 +313,7 @@ impl TestKit {
         trial.steps(self, steps)
     }
 
-    /// Sets up a trial of a subscriber whose handler runs in one local transaction.
+    /// Sets up a fault-injection trial of a subscriber whose handler runs in one local transaction.
     ///
     /// # Errors
     /// The same as [`tcc`](Self::tcc).

@@ -13,10 +13,11 @@ use crate::{
     trial::Trial,
 };
 
-/// One in this many cases starts by crashing the agent at every step in turn. Random crashes could
-/// all miss the few steps between a handler's work and the commit.
+/// One in this many cases starts by crashing the agent at every await point in turn. Random crashes
+/// could all miss the few points between a handler's work and the commit.
 const SWEEP_EVERY: u64 = 8;
-/// Maximum number of steps in such a sweep, whose duration is quadratic in this number.
+/// Maximum number of await points at which the agent is crashed in turn. The duration is quadratic
+/// in this number.
 const SWEEP_STEPS: usize = 100;
 
 /// The subscriber under test.
@@ -55,7 +56,8 @@ impl Trial<Messages> {
         Ok(report)
     }
 
-    /// Returns the states without faults after the first message and after both messages.
+    /// Returns the observed states after a fault-free delivery of the first message, and of both
+    /// messages.
     async fn without_faults(&self, message: impl Fn(u64) -> Message) -> Result<Vec<String>, Rule> {
         self.reset_data().await?;
         let mut left = Vec::new();
@@ -119,8 +121,8 @@ impl Trial<Messages> {
         }
     }
 
-    /// Crashes the agent one step later each time, until a delivery completes. Returns the last
-    /// step that was tried.
+    /// Crashes the agent one await point later each time, until the message is handled. Returns the
+    /// last point that was tried.
     async fn die_at_each_step(&self, message: &Message) -> usize {
         for step in 1..=SWEEP_STEPS {
             if polled(step, self.subject.0.receive(message))

@@ -1,4 +1,4 @@
-//! Runs a transaction according to its script.
+//! Runs a transaction with the faults that were generated for it.
 
 use std::{future::Future, sync::Arc, time::Duration};
 
@@ -15,13 +15,13 @@ use crate::{
     script::{Delivery, Script, TryFault},
 };
 
-/// Maximum number of attempts per order. The locks of a crashed agent's database session are
-/// released soon.
+/// Maximum number of attempts per order. Retries are needed until the database has released the
+/// locks of a crashed agent's session.
 const ATTEMPTS: u32 = 200;
 /// The delay between attempts.
 const PAUSE: Duration = Duration::from_millis(25);
 
-/// Why a script could not be run to its end.
+/// Why a test transaction could not be run to its end.
 #[derive(Debug)]
 pub(crate) enum Failure {
     /// A handler fails to carry out the decision.
@@ -30,7 +30,7 @@ pub(crate) enum Failure {
     NotEnded,
 }
 
-/// Runs the script of one transaction.
+/// Runs one transaction and injects the faults that were generated for it.
 pub(crate) struct ScriptRunner<'a, A, E, O> {
     pub(crate) coordinator: &'a Coordinator,
     pub(crate) action: &'a Callable<A, E, O>,
@@ -60,7 +60,7 @@ where
         }
     }
 
-    /// Runs the try. The inner error says why the transaction cannot commit.
+    /// Runs phase one of the action. The inner error says why the transaction cannot commit.
     pub(crate) async fn try_it(&self, arguments: A) -> Result<Result<(), String>, Failure> {
         let mut call = Box::pin(self.action.call_in(self.xid, arguments));
         let ended = match self.script.try_fault {

@@ -1,8 +1,8 @@
-//! The results of a trial.
+//! The results of a test run: a summary, or the rule that was violated.
 
 use std::fmt;
 
-/// The summary of a trial in which every rule held.
+/// The summary of a test run in which the handlers violated no rule.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Report {
@@ -22,7 +22,7 @@ pub struct Report {
 pub enum Rule {
     /// The observed state is what the committed transactions alone would have produced.
     SameAsUndisturbed {
-        /// The state that they produce.
+        /// The state that the committed transactions produce without faults.
         expected: String,
         /// The observed state.
         found: String,
@@ -44,7 +44,7 @@ pub enum Rule {
     /// The coordinator compensates steps in exactly the reverse order of their starts, and passes
     /// each step the results of those before it. A violation is a bug in Accede.
     Order(String),
-    /// The test's own invariant.
+    /// The invariant that the test supplied holds.
     Invariant(String),
     /// The test itself works: its `reset` and `observe` succeed, and so does a try without faults.
     Test(String),

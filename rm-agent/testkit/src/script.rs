@@ -1,4 +1,4 @@
-//! Generates the events of one case from its seed.
+//! Generates the transactions and faults of one test case from its seed.
 
 use std::fmt;
 
@@ -8,12 +8,12 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 /// Maximum number of polls of a future before its agent crashes. A try takes about ten.
 pub(crate) const MAX_POLLS: usize = 14;
 
-/// The fault that is injected into a try.
+/// The fault that is injected into phase one: the try of a TCC action, or a 3PC vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TryFault {
     /// The try runs without a fault.
     Undisturbed,
-    /// The agent crashes after this many polls.
+    /// The agent crashes after the try's future was polled this many times.
     Dies(usize),
     /// The transaction is rolled back after this many polls, so the cancel overtakes the try or
     /// runs concurrently with it.
@@ -23,7 +23,7 @@ pub(crate) enum TryFault {
 /// An extra delivery of an order, which precedes the delivery that is reported to the coordinator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Delivery {
-    /// The agent crashes after this many polls.
+    /// The agent crashes after the order's future was polled this many times.
     Dies(usize),
     /// The order is executed once, and its result is ignored.
     Once,
@@ -31,10 +31,10 @@ pub(crate) enum Delivery {
     Twice,
 }
 
-/// One transaction with one branch.
+/// The faults and the requested decision for one test transaction, which has one branch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Script {
-    /// The transaction's number, which selects its arguments.
+    /// The transaction's index in its test case, which selects the action's arguments.
     pub(crate) number: u64,
     pub(crate) try_fault: TryFault,
     /// The decision to request if the try succeeds.
@@ -46,7 +46,7 @@ pub(crate) struct Script {
     pub(crate) times_out_after_pre_commit: bool,
 }
 
-/// Transactions that work on the same data.
+/// A test case: transactions that work on the same data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Case {
     pub(crate) scripts: Vec<Script>,
@@ -93,7 +93,7 @@ impl Script {
         }
     }
 
-    /// Returns a script without faults.
+    /// Describes a test transaction into which no faults are injected.
     pub(crate) fn without_faults(number: u64, wanted: Decision) -> Self {
         Self {
             number,

@@ -1,4 +1,4 @@
-//! The configuration shared by all trials.
+//! The configuration that test runs of all kinds of handlers share.
 
 use std::{fmt, future::Future, ops::Range, sync::Arc};
 

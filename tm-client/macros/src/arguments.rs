@@ -28,7 +28,7 @@ pub(crate) struct Arguments {
     pub(crate) rule: Rule,
 }
 
-/// Which errors roll back.
+/// Which of the function's errors roll the transaction back.
 pub(crate) enum Rule {
     All,
     RollBackOn(Expr),

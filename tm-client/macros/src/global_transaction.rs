@@ -133,8 +133,8 @@ fn text() -> TokenStream {
     }
 }
 
-/// Wraps the body in a future. The dead branch gives the compiler the return type before it reaches
-/// the first `?`.
+/// Wraps the function's body in a future. An unreachable `return` tells the compiler the return
+/// type before it reaches the first `?`.
 fn work(returned: &Type, statements: &[syn::Stmt]) -> TokenStream {
     quote! {
         async move {

@@ -87,7 +87,7 @@ impl Open {
             .ok_or(Refusal::AnswerBody)?;
         let verdict = answer.verdict(protocol);
         if verdict != Verdict::Success {
-            // If this fails, the transaction rolls back at its timeout.
+            // If the rollback request fails, the transaction rolls back at its timeout.
             let _ = self
                 .transaction
                 .roll_back(format!("the response was not a success: {answer}"))

@@ -1,6 +1,7 @@
 //! A channel for tonic clients that balances calls across a service's endpoints.
 //!
-//! tonic's own balancer also picks endpoints that are down. This one uses only open connections.
+//! tonic's own balancer also picks endpoints that are down. This channel uses only open
+//! connections.
 
 use std::{
     collections::HashMap,

@@ -158,7 +158,7 @@ enum Step {
     /// The clock jumps to this many milliseconds after the start, also backwards.
     Clock(u64),
     Make(u16),
-    /// Renews the lease and raises its ceiling by this much.
+    /// Renews the lease and extends its XID range by this many milliseconds.
     Renew(u64),
     /// Grants a new range, for another worker number or for the same number after its lease ended.
     NewLease {

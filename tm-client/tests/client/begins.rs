@@ -31,7 +31,8 @@ fn is_begin((_, ask): &Frame) -> bool {
 
 #[tokio::test]
 async fn begin_and_commit_need_two_messages_and_one_round_trip() {
-    // The fake never confirms begins, so `begin` cannot have waited for a response.
+    // The fake coordinator never confirms begin requests, so `begin` cannot have waited for a
+    // response.
     let fake = Fake::start_with(silent()).await;
     let client = client(&fake).await;
     let transaction = client
@@ -161,7 +162,8 @@ async fn a_refused_begin_fails_the_next_call_with_its_reason() {
     let refused = client.begin(Options::new("unwanted")).await.unwrap();
     let also = client.begin(Options::new("unwanted")).await.unwrap();
     let fine = client.begin(options()).await.unwrap();
-    // The response to this commit arrives after both refusals.
+    // Once this commit returns, the client has received the refusals of both earlier begin
+    // requests.
     fine.commit().await.unwrap();
     let before = fake.frames().len();
     let xid = refused.xid();
@@ -256,7 +258,8 @@ async fn begins_are_not_lost_or_reordered_when_connections_break() {
         })
         .collect();
     for _ in 0..BREAKS {
-        // Wait for progress, so that each break interrupts a new session in the middle of its work.
+        // Wait for more begin requests, so that each broken connection interrupts a new session in
+        // the middle of its work.
         let wanted = fake.begins().len() + TASKS;
         fake.until("more work", |frames| {
             frames.iter().filter(|frame| is_begin(frame)).count() >= wanted
@@ -306,7 +309,8 @@ async fn begin_fails_when_too_many_begins_are_unlogged() {
     };
     assert!(matches!(error, Error::TooManyBegins { .. }), "{error}");
     assert_eq!(open.len(), limits::MAX_UNLOGGED_BEGINS);
-    // Capacity returns when the client learns that begins are logged.
+    // The client can begin transactions again once the coordinator confirms the pending begin
+    // requests.
     fake.script(|script| script.logs_begins = true);
     fake.log_quietly(open[9].xid().as_u64());
     fake.break_connections();

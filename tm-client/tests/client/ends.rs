@@ -48,7 +48,8 @@ async fn unanswered_commit_is_unknown_and_its_outcome_can_be_queried() {
     assert!(error.is_unknown());
     assert!(error.to_string().contains(&xid.to_string()), "{error}");
     assert_eq!(client.outcome(xid).await.unwrap(), Outcome::Active);
-    // An unknown commit must never be turned into a rollback by the guard.
+    // After a commit with an unknown outcome, dropping the transaction's guard must not send a
+    // rollback.
     assert_eq!(fake.is_decided(xid.as_u64()), None);
     fake.script(|script| script.answers_outcome_queries = false);
     let error = client.outcome(xid).await.unwrap_err();
@@ -133,7 +134,7 @@ async fn a_dropped_guard_rolls_back() {
     let (fake, client) = on_commit(OnCommit::Decides).await;
     let transaction = client.begin(options()).await.unwrap();
     let dropped = transaction.xid().as_u64();
-    // This also works on a thread without a runtime.
+    // Dropping the guard also rolls back on a thread without a Tokio runtime.
     std::thread::spawn(move || drop(transaction))
         .join()
         .unwrap();
@@ -173,7 +174,8 @@ async fn an_abandoned_commit_is_not_rolled_back() {
     .await;
     commit.abort();
     assert!(commit.await.is_err());
-    // If the guard had sent a rollback, the fake would have handled it before this query.
+    // If the dropped guard had sent a rollback, the fake coordinator would have handled it before
+    // this query.
     assert_eq!(client.outcome(xid).await.unwrap(), Outcome::Active);
 }
 

@@ -87,13 +87,14 @@ struct State {
     frames: Vec<Frame>,
     sessions: usize,
     next_worker: u32,
-    /// Differs between fakes, because an XID is doomed for all tests of the process.
+    /// The start of the leased XID range. It differs between fake coordinators, because the
+    /// rollback-only mark of an XID is shared by all tests in the process.
     floor_ms: u64,
     begun: BTreeSet<u64>,
     decided: BTreeMap<u64, Outcome>,
 }
 
-/// The running service.
+/// A running fake coordinator.
 #[derive(Debug)]
 pub struct Fake {
     pub address: SocketAddr,

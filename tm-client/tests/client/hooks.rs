@@ -41,7 +41,8 @@ fn short(ended: &Ended) -> String {
     }
 }
 
-/// Adds one hook of each kind. They log that they ran, and in which context or with which outcome.
+/// Adds a `before_commit` and an `after_end` hook. They log that they ran, and in which context or
+/// with which outcome.
 fn note_both(client: &TransactionClient, log: &Log, name: &'static str) -> Result<(), Error> {
     let (before, after) = (log.clone(), log.clone());
     client.before_commit(move || async move {

@@ -147,7 +147,8 @@ async fn a_doomed_transaction_does_not_commit() {
     assert_eq!(status.code(), tonic::Code::Aborted);
 }
 
-/// A `before_commit` hook runs after all other work, and can still doom the transaction.
+/// A `before_commit` hook runs after all other work, and can still mark the transaction
+/// rollback-only.
 #[tokio::test]
 async fn before_commit_hook_can_doom_the_transaction() {
     let fake = Fake::start().await;

@@ -1,4 +1,4 @@
-//! The same operations on each driver, with two connections.
+//! Implements the tests' operations for each driver, on a pool of two connections.
 
 use accede_proxy_hooks::{deadpool_postgres::with_hooks, diesel::XidPool};
 use anyhow::Result;

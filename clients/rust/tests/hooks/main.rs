@@ -1,4 +1,4 @@
-//! The hooks against a real coordinator, proxy and PostgreSQL.
+//! Tests the pool hooks that send the XID, against a real coordinator, proxy and PostgreSQL.
 
 mod drivers;
 mod rig;
@@ -16,7 +16,7 @@ use rig::Rig;
 
 const CUSTOMERS: usize = 18;
 const PLAIN: &str = "SET LOCAL accede.xid = ''";
-/// Each customer's counter, which a trigger keeps, and the totals of their orders.
+/// Selects each customer's order count, which a trigger maintains, and the totals of the orders.
 const ORDERS: &str = "SELECT concat(c.orders, ': ', string_agg(total::text, ' ' ORDER BY total)) \
                       FROM customer c JOIN orders o ON o.customer_id = c.id \
                       GROUP BY c.id ORDER BY c.id";
@@ -26,7 +26,8 @@ fn insert(customer: usize, total: u32) -> String {
     format!("INSERT INTO orders (customer_id, total) VALUES ({customer}, {total})")
 }
 
-/// Runs three local transactions. Other tasks can use the connection between them.
+/// Changes a customer's orders in three local transactions. Other tasks can use the connection
+/// between them.
 async fn write(driver: &impl Driver, customer: usize, is_plain: bool) -> Result<()> {
     let delete = format!("DELETE FROM orders WHERE customer_id = {customer} AND total = 10");
     for mut statements in [
@@ -51,8 +52,8 @@ fn refused_without_xid(result: Result<()>) -> Result<()> {
     Ok(())
 }
 
-/// Keeps its transaction open until all tasks have written, so that the proxy would still accept a
-/// write that used this XID by mistake.
+/// Writes in a global transaction that stays open until all tasks have written, so that the proxy
+/// would still accept another task's write that used this XID by mistake.
 #[global_transaction(client = rig.transactions, name = "write", timeout = "120s")]
 async fn write_globally(
     rig: &Rig,

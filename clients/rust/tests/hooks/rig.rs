@@ -1,4 +1,4 @@
-//! A database, a coordinator and a proxy.
+//! The test environment: a database, a coordinator and a proxy.
 
 use std::{net::SocketAddr, process::Command};
 

@@ -1,7 +1,7 @@
 //! Marks transactions as rollback-only, regardless of what their code returns.
 //!
-//! Contexts are copied and passed around manually, so they cannot hold the mark. It is stored
-//! process-wide by XID for as long as a local task would act on it.
+//! Contexts are copied and passed around manually, so they cannot hold the mark. The mark is stored
+//! process-wide by XID for as long as a `DoomWatch` for that transaction exists.
 
 use std::{
     collections::{HashMap, hash_map::Entry},
@@ -15,7 +15,8 @@ use parking_lot::Mutex;
 use super::{NoTransaction, joinable};
 use crate::reason::one_line;
 
-/// Maximum length of a reason, in bytes. It is sent in headers and stored in the coordinator's log.
+/// Maximum length of a rollback-only reason, in bytes. The reason is sent in headers and stored in
+/// the coordinator's log.
 const MAX_REASON_BYTES: usize = 512;
 
 static WATCHED: LazyLock<Mutex<HashMap<Xid, Watched>>> = LazyLock::new(Mutex::default);
@@ -26,7 +27,8 @@ struct Watched {
     doom: Option<Arc<str>>,
 }
 
-/// Observes whether a transaction is [doomed](doom) in this process.
+/// Observes whether a transaction is [doomed](doom), that is, marked rollback-only, in this
+/// process.
 ///
 /// The client that begins a transaction holds a watch until the transaction ends, and
 /// [`IncomingXidLayer`](crate::propagate::IncomingXidLayer) holds one until its service responds.
@@ -45,7 +47,7 @@ impl DoomWatch {
         Self { xid }
     }
 
-    /// Returns why the transaction must roll back, if it is doomed.
+    /// Returns why the transaction must roll back, if it is marked rollback-only.
     #[must_use]
     pub fn reason(&self) -> Option<Arc<str>> {
         WATCHED.lock().get(&self.xid)?.doom.clone()

@@ -32,7 +32,7 @@ pub enum Verdict {
 pub struct Answer {
     status: StatusCode,
     headers: HeaderMap,
-    /// Passed to outer layers, but not replayed for retries.
+    /// The response's extensions, which are passed to outer layers but not stored for retries.
     extensions: Extensions,
     body: Bytes,
     trailers: HeaderMap,
@@ -73,7 +73,7 @@ pub async fn whole(body: Body) -> Option<(Bytes, HeaderMap)> {
 }
 
 impl Answer {
-    /// Buffers a response. Returns `None` in the same cases as [`whole`].
+    /// Buffers a response. Returns `None` if its body is incomplete or too large.
     pub async fn read(response: Response<Body>) -> Option<Self> {
         let (head, body) = response.into_parts();
         let (body, trailers) = whole(body).await?;
@@ -128,8 +128,8 @@ impl Answer {
 
     /// Classifies the response as a caller that uses this protocol would.
     pub fn verdict(&self, request_protocol: Protocol) -> Verdict {
-        // Other redirects are normal responses to a form. 307 and 308 ask the caller to repeat the
-        // request, so they count as refusals.
+        // 307 and 308 ask the caller to repeat the request, so they count as refusals. Other
+        // redirects are normal responses to a submitted form.
         let is_refused = self.status.as_u16() >= 400
             || matches!(
                 self.status,
@@ -144,7 +144,8 @@ impl Answer {
         };
         let nothing_failed =
             !is_refused && [&in_headers, &in_trailers, &in_body].into_iter().all(is_ok);
-        // Browsers do not see trailers.
+        // Count only the statuses that the caller can see. gRPC-Web and Connect clients do not read
+        // HTTP trailers.
         let seen = match request_protocol {
             Protocol::Http if nothing_failed => return Verdict::Success,
             Protocol::Http if is_refused => return Verdict::Failure,
@@ -170,7 +171,7 @@ impl Answer {
         }
     }
 
-    /// Converts this into the response to a retry.
+    /// Converts this stored response into the HTTP response to a retried request.
     pub fn into_replay(self) -> Response<Body> {
         let mut response = self.into_response();
         response

@@ -19,7 +19,7 @@ pub enum Protocol {
     ConnectStream,
 }
 
-/// The flags of the last frame, if it is not compressed.
+/// The flags that mark the final, uncompressed status frame of a gRPC-Web or a Connect body.
 const WEB_TRAILERS: u8 = 0x80;
 const CONNECT_END: u8 = 0x02;
 
@@ -55,7 +55,7 @@ impl Protocol {
         }
     }
 
-    /// Builds an error response from the layer itself in this protocol's format.
+    /// Builds an error response of the idempotency layer, in this protocol's format.
     pub fn refusal(self, codes: (StatusCode, Code), text: String) -> Response<Body> {
         let is_grpc = matches!(self, Self::Grpc | Self::GrpcWeb | Self::GrpcWebText);
         let mut response = crate::propagate::plain_response(codes, text, is_grpc, Body::new);
@@ -66,8 +66,8 @@ impl Protocol {
         response
     }
 
-    /// Returns the statuses in a body, or `None` if the body is truncated or its last frame is
-    /// invalid.
+    /// Returns the gRPC statuses in a response body, or `None` if the body is truncated or its last
+    /// frame is invalid.
     pub(super) fn statuses_in(self, body: &[u8]) -> Option<Vec<Code>> {
         match self {
             Self::Http | Self::Grpc => Some(Vec::new()),

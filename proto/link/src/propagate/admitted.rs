@@ -39,7 +39,8 @@ impl Admitted {
         span(context).in_scope(|| sync_scope(context, || scope(context, handler())))
     }
 
-    /// The response that replaces a successful one, if a call has doomed the transaction.
+    /// Returns the error that replaces a successful response, if the transaction was marked
+    /// rollback-only while the handler ran.
     pub fn doomed(&mut self) -> Option<Refusal> {
         let (xid, reason) = (self.context?.xid(), self.watch.take()?.reason()?);
         Some(Refusal::Doomed { xid, reason })

@@ -28,7 +28,7 @@ pub enum InvalidHeader {
     Xid {
         /// The name of the header.
         header: &'static str,
-        /// What is wrong.
+        /// Why the value is not an XID.
         reason: ParseXidError,
     },
     /// The value is not ASCII text.
@@ -48,7 +48,7 @@ pub enum InvalidHeader {
         /// The conflicting XID.
         second: Xid,
     },
-    /// The time left is not a number.
+    /// The value of the deadline header is not a number.
     #[error(
         "header {DEADLINE_HEADER}: {value:?} is not a number of milliseconds between 0 and 4294967295"
     )]

@@ -9,8 +9,8 @@ use tokio::task;
 
 use crate::context::{in_scope, is_open_here};
 
-/// Maximum number of routes to warn about, once each. It covers a program's calls, but limits the
-/// warnings if its paths contain ids.
+/// Maximum number of routes (method and path) to warn about, once each. The limit prevents endless
+/// warnings if paths contain ids.
 const MAX_ROUTES: usize = 64;
 
 static WARNED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
@@ -26,8 +26,8 @@ pub(super) struct Origin {
 }
 
 impl Origin {
-    /// Returns the origin of a clone made in the current task. `before` is the origin of the client
-    /// that is being cloned.
+    /// Returns the transaction and task to record for a client that is cloned in the current task.
+    /// `before` is what the original client recorded.
     pub(super) fn of_clone(before: Option<Self>) -> Option<Self> {
         match in_scope() {
             Some(context) => context
@@ -36,20 +36,21 @@ impl Origin {
                     xid: context.xid(),
                     task: task::try_id(),
                 }),
-            // A task without a scope clones the client again for each call, so keep the origin.
+            // A spawned task that has lost the context clones the client again for each call, so
+            // keep the transaction that the original client recorded.
             None => before,
         }
     }
 
-    /// Returns the XID if the current task has lost the transaction: it is a different task, it has
-    /// no scope, and the transaction is still open.
+    /// Returns the XID if the current task has lost the transaction: the client was cloned in
+    /// another task, this task has no transaction context, and the transaction is still open.
     pub(super) fn lost(self) -> Option<Xid> {
         let lost = in_scope().is_none() && self.task != task::try_id() && is_open_here(self.xid);
         lost.then_some(self.xid)
     }
 }
 
-/// Logs a warning, once per method and path.
+/// Warns that a request was sent without its transaction, once per method and path.
 pub(super) fn warn(method: &Method, path: &str, xid: Option<Xid>) {
     let route = format!("{method} {path}");
     let mut warned = WARNED.lock();

@@ -58,8 +58,8 @@ impl<S: Clone> Clone for OutgoingXid<S> {
     }
 }
 
-/// A bitwise copy does not record where it was created. Clients that hold a connection are not
-/// `Copy`.
+/// Unlike a clone, a copy does not record the current transaction, so it cannot warn when a spawned
+/// task loses that transaction. Clients that hold a connection are not `Copy`.
 impl<S: Copy> Copy for OutgoingXid<S> {}
 
 impl<S, B> Service<Request<B>> for OutgoingXid<S>

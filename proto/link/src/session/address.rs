@@ -68,8 +68,8 @@ pub(super) struct Members {
     all: Vec<String>,
     given: usize,
     at: usize,
-    /// A leader hint, which is tried next. The rotation keeps its position, in case this process
-    /// cannot reach the leader.
+    /// The leader's address as a follower reported it, which is tried next. The position in the
+    /// address list is kept, in case this process cannot reach the leader.
     leader: Option<String>,
 }
 
@@ -95,8 +95,8 @@ impl Members {
         self.leader.as_ref().unwrap_or(&self.all[self.at])
     }
 
-    /// Moves to the leader that the current member named, or else to the next member. A hint from
-    /// an address that was itself a hint is ignored. Returns whether a hint is followed.
+    /// Moves to the leader that the current member named, or else to the next member. Two redirects
+    /// in a row are not followed. Returns whether the redirect is followed.
     pub(super) fn next_member(&mut self, named: Option<&str>) -> bool {
         let left = self.current().to_owned();
         let named = named.filter(|_| self.leader.is_none());

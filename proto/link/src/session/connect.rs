@@ -124,9 +124,9 @@ impl<F: Frames> Runner<F> {
         }
     }
 
-    /// Moves to another member, even after an open connection was lost, because its member may have
-    /// crashed. Returns true if a follower redirected to the leader, which does not count as a
-    /// failure.
+    /// Selects another member to connect to, even after an open connection was lost, because the
+    /// previous member may have crashed. Returns true if a follower redirected to the leader, which
+    /// does not count as a failure.
     fn next_member(&mut self, problem: &ConnectProblem, was_open: bool) -> bool {
         let is_redirected = match problem {
             ConnectProblem::Refused { refusal, .. } => {
@@ -141,8 +141,9 @@ impl<F: Frames> Runner<F> {
         self.members.next_member(leader)
     }
 
-    /// Asks the role whether to leave the cluster once every address belongs to a different
-    /// cluster. A single such address may be a mistake while the right coordinator is down.
+    /// Once every address belongs to a different cluster, asks the session's owner whether to leave
+    /// the previous cluster. One foreign address may be a mistake while the right coordinator is
+    /// down.
     fn leave_cluster_if_gone(&mut self, problem: &ConnectProblem) {
         if !matches!(problem, ConnectProblem::OtherCluster { .. }) {
             self.other_cluster_attempts = 0;
@@ -273,7 +274,8 @@ impl<F: Frames> Runner<F> {
         if let Some(list) = self.headers.response_header(header::MEMBERS) {
             self.members.learn(list);
         }
-        // Start writing the queue only now, so that the role's frames are sent first.
+        // Start sending queued frames only now, so that the frames that the session's owner resends
+        // go first.
         self.shared.go_live(self.generation, writable, again);
         self.start(address, cluster);
         Ok(events)
@@ -417,8 +419,8 @@ impl<F: Frames> Runner<F> {
     }
 }
 
-/// A guard that wakes the writer when its connection ends for any reason, so that the writer exits.
-/// Otherwise the writer would keep the transport alive.
+/// A guard that wakes the outbound stream's writer when the connection ends for any reason, so that
+/// the writer exits. Otherwise the writer would keep the transport alive.
 struct Writer(Arc<Notify>);
 
 impl Drop for Writer {

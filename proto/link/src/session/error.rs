@@ -56,7 +56,7 @@ pub enum SessionError {
     InvalidAddress {
         /// The configured address.
         address: String,
-        /// What is wrong with it.
+        /// What is wrong with the address.
         reason: String,
     },
     /// The list of addresses is empty. Fix the configuration.

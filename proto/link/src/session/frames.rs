@@ -172,7 +172,7 @@ pub struct Outbound<R> {
     headers: Arc<Headers>,
 }
 
-/// The headers of one stream.
+/// The gRPC metadata of one stream: the request's `authorization` header and the response headers.
 #[derive(Default)]
 pub(super) struct Headers {
     pub(super) authorization: Option<AsciiMetadataValue>,

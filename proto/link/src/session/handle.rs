@@ -1,4 +1,4 @@
-//! The handle through which a role uses its session.
+//! The handle through which a client or an agent uses its session with the coordinator.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -49,7 +49,7 @@ pub struct Call {
 }
 
 impl Call {
-    /// A call that can be resent.
+    /// Returns the options for a call that can be resent after a connection failure.
     #[must_use]
     pub fn idempotent(patience: Duration) -> Self {
         Self {
@@ -58,7 +58,7 @@ impl Call {
         }
     }
 
-    /// A call that is sent at most once.
+    /// Returns the options for a call that is sent at most once.
     #[must_use]
     pub fn once(patience: Duration) -> Self {
         Self {
@@ -174,8 +174,8 @@ impl<F: Frames> Session<F> {
         }
     }
 
-    /// Waits for a slot and sends a frame that needs no response. The frame is not kept after it is
-    /// written.
+    /// Waits for room in the send queue and sends a frame that needs no response. The frame is not
+    /// kept after it is written.
     ///
     /// # Errors
     /// [`SessionError::TooLarge`], [`SessionError::Closed`].
@@ -184,8 +184,8 @@ impl<F: Frames> Session<F> {
         self.send_slot().await?.send(body)
     }
 
-    /// Reserves a slot for a frame that needs no response, so that it can be sent later without
-    /// waiting, for example while holding a lock.
+    /// Reserves room in the send queue for a frame that needs no response, so that it can be sent
+    /// later without waiting, for example while holding a lock.
     ///
     /// # Errors
     /// [`SessionError::Closed`].
@@ -197,7 +197,7 @@ impl<F: Frames> Session<F> {
         })
     }
 
-    /// Reserves a slot for a frame that needs no response, without waiting.
+    /// Reserves room in the send queue for a frame that needs no response, without waiting.
     ///
     /// # Errors
     /// [`SessionError::Busy`] if no slot is free, and [`SessionError::Closed`].
@@ -290,7 +290,8 @@ fn check_length<F: Frames>(shared: &Shared<F>, body: &F::Ask) -> Result<(), Sess
     Ok(())
 }
 
-/// Removes a call from the table of requests in flight, even if its future is dropped.
+/// A guard that removes a call from the table of requests in flight, even if the call's future is
+/// dropped.
 struct OpenCall<F: Frames> {
     shared: Arc<Shared<F>>,
     tag: Option<u64>,
@@ -340,7 +341,7 @@ impl<F: Frames> Drop for OpenCall<F> {
     }
 }
 
-/// A reserved slot for one frame that needs no response.
+/// Reserved room in the send queue for one frame that needs no response.
 pub struct SendSlot<'a, F: Frames> {
     permit: SemaphorePermit<'a>,
     session: &'a Session<F>,
@@ -366,8 +367,9 @@ impl<F: Frames> fmt::Debug for SendSlot<'_, F> {
     }
 }
 
-/// A reserved slot for one delivery. Reserve it before the event that you must report, so that the
-/// report never waits and is never lost.
+/// A reserved slot for one delivery: a frame that is resent until the coordinator acknowledges it.
+/// Reserve the slot before the event that you must report, so that the report never waits and is
+/// never lost.
 pub struct DeliverySlot<F: Frames> {
     permit: OwnedSemaphorePermit,
     shared: Arc<Shared<F>>,

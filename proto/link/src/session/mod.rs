@@ -1,8 +1,8 @@
 //! A multiplexed stream to the coordinator that reconnects automatically.
 //!
-//! A [`Session`] belongs to one process and one role. It connects to the leader in the background
-//! and retries indefinitely. Requests wait for a connection for as long as their caller allows.
-//! There are three ways to send:
+//! A [`Session`] belongs to one client or agent. It connects to the leader in the background and
+//! retries indefinitely. Requests wait for a connection for as long as their caller allows. There
+//! are three ways to send:
 //!
 //! | method | response | after a connection failure |
 //! |---|---|---|

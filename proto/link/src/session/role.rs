@@ -46,7 +46,8 @@ pub trait Role<F: Frames>: Send + Sync + 'static {
     /// Handles a notification: an event with tag 0.
     fn news(&self, news: F::Answer);
 
-    /// Called when a delivery is refused permanently. It will not be resent.
+    /// Called when the coordinator permanently refuses a frame that awaits its acknowledgment. The
+    /// frame will not be resent.
     fn delivery_refused(&self, body: &F::Ask, refusal: &Refusal) {
         tracing::warn!(?body, reason = %refusal.message, "the coordinator refused a message");
     }
@@ -59,9 +60,9 @@ pub trait Role<F: Frames>: Send + Sync + 'static {
 pub struct QueuedFrames<'a, F: Frames>(pub(super) &'a Shared<F>);
 
 impl<F: Frames> QueuedFrames<'_, F> {
-    /// Drops the frames, because [`Role::opened`] returns them or because they are obsolete. A role
-    /// that stores its own frames must call this under the lock that it uses to store and send
-    /// them, so that none is lost or duplicated.
+    /// Drops the queued frames, because [`Role::opened`] returns them again or because they are
+    /// obsolete. A session owner that stores its own frames must call this under the lock that it
+    /// uses to store and send them, so that none is lost or duplicated.
     pub fn discard(&self) {
         self.0.discard_plain();
     }

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Frames, Role, SessionError, SessionLimits, SessionStatus, limits};
 
-/// How many entries of abandoned calls the queue may hold before they are removed.
+/// How many leftover entries of abandoned calls the send queue may hold before it is cleaned up.
 const STALE_ENTRIES: usize = 1024;
 
 pub(super) type Waiter<F> = oneshot::Sender<Result<<F as Frames>::Answer, SessionError>>;
@@ -26,7 +26,7 @@ pub(super) struct Shared<F: Frames> {
     pub(super) status: watch::Sender<SessionStatus>,
     /// Stops the session's task immediately.
     pub(super) cancel: CancellationToken,
-    /// Counts how often the role asked for a new opening frame.
+    /// Counts how often the session's owner has asked to reopen the stream.
     pub(super) reopen: watch::Sender<u64>,
     /// Notified when a closing session has no queued frames and no requests in flight.
     pub(super) drained: Notify,
@@ -37,10 +37,10 @@ struct State<F: Frames> {
     last_tag: u64,
     live: Option<Live>,
     closing: bool,
-    /// The writer ends its stream as soon as nothing is queued.
+    /// Whether the writer must end the outbound stream as soon as nothing is queued.
     finishing: bool,
     queue: VecDeque<Queued<F>>,
-    /// Number of `Queued::Plain` entries in `queue`.
+    /// Number of frames in `queue` that need no response.
     plain: usize,
     open: HashMap<u64, Open<F>>,
 }
@@ -56,10 +56,11 @@ enum Queued<F: Frames> {
     /// A frame that needs no response.
     Plain {
         body: F::Ask,
-        /// Whether the frame holds one of the `plain_permits`. Frames that a role resends do not.
+        /// Whether the frame counts against the limit on queued frames. Frames that the session's
+        /// owner resends after a reconnect do not.
         holds_permit: bool,
     },
-    /// The tag of a request whose body is in `State::open`.
+    /// A request that awaits a response, identified by its tag. Its body is in `State::open`.
     Open(u64),
 }
 
@@ -141,8 +142,8 @@ impl<F: Frames> Shared<F> {
         self.add(body, Kind::Call { waiter, idempotent }, false)
     }
 
-    /// Queues a delivery. This also works while closing, so that outstanding reports are still
-    /// sent.
+    /// Queues a frame that is resent until it is acknowledged. This also works while the session is
+    /// closing, so that outstanding reports are still sent.
     pub(super) fn add_delivery(
         &self,
         body: F::Ask,
@@ -170,7 +171,7 @@ impl<F: Frames> Shared<F> {
         Ok(tag)
     }
 
-    /// Queues a frame that needs no response. The caller has acquired its permit.
+    /// Queues a frame that needs no response. The caller has already reserved room in the queue.
     pub(super) fn add_plain(&self, body: F::Ask) -> Result<(), SessionError> {
         let mut state = self.state.lock();
         if self.cancel.is_cancelled() {
@@ -207,8 +208,8 @@ impl<F: Frames> Shared<F> {
     }
 
     /// Starts writing after the opening response. The frames in `first` are sent first, then the
-    /// unanswered calls and deliveries of earlier connections in their original order, then the
-    /// frames queued in the meantime.
+    /// unanswered requests of earlier connections in their original order, then the frames queued
+    /// in the meantime.
     pub(super) fn go_live(&self, generation: u64, writable: &Arc<Notify>, first: Vec<F::Ask>) {
         let mut state = self.state.lock();
         let State {
@@ -223,7 +224,8 @@ impl<F: Frames> Shared<F> {
         for tag in again.into_iter().rev() {
             queue.push_front(Queued::Open(tag));
         }
-        // These frames need no permits, because the role limits their number.
+        // Resent frames do not count against the queue's limit, because the session's owner bounds
+        // their number.
         *plain += first.len();
         for body in first.into_iter().rev() {
             queue.push_front(Queued::Plain {
@@ -319,7 +321,7 @@ impl<F: Frames> Shared<F> {
                     }
                     Ok(refusal) => Err(SessionError::Refused(refusal)),
                 };
-                // The caller may have been dropped just now.
+                // Sending fails if the caller's future was dropped just now, which is harmless.
                 drop(waiter.send(result));
             }
             Kind::Delivery { .. } => {
@@ -340,13 +342,15 @@ impl<F: Frames> Shared<F> {
 
     fn keep_for_later(&self, tag: u64) {
         if let Some(open) = self.state.lock().open.get_mut(&tag) {
-            // Discount only this attempt, because an earlier leader may have executed the request.
+            // Subtract only this attempt from the count of sends, because an earlier leader may
+            // have executed the request.
             open.written = open.written.saturating_sub(1);
             open.not_executed = true;
         }
     }
 
-    /// Resends a delivery after a delay. Returns false if the tag does not belong to a delivery.
+    /// Resends a refused frame after a delay, if it is a frame that is kept until acknowledged.
+    /// Returns false for any other tag.
     fn retry_delivery(self: &Arc<Self>, tag: u64, refusal: &Refusal) -> bool {
         let state = self.state.lock();
         let is_delivery = state
@@ -368,8 +372,8 @@ impl<F: Frames> Shared<F> {
         true
     }
 
-    /// Queues an unanswered delivery again, unless the connection has changed. A new connection
-    /// resends it anyway.
+    /// Queues an unacknowledged frame again, unless the connection has changed. A new connection
+    /// resends the frame anyway.
     fn queue_again(&self, tag: u64, generation: u64) {
         let mut state = self.state.lock();
         if state.live.as_ref().map(|live| live.generation) != Some(generation) {

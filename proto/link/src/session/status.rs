@@ -22,7 +22,7 @@ pub enum SessionStatus {
         /// The coordinator's cluster.
         cluster: ClusterId,
     },
-    /// Closed by this process.
+    /// This process has closed the session.
     Closed,
 }
 

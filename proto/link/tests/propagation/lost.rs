@@ -33,7 +33,8 @@ async fn client_cloned_in_a_transaction_warns_when_a_spawned_task_loses_it() {
     let outside = OutgoingXid::new(client());
     let kept = scope(Some(xid.into()), async {
         let clone = || outside.clone();
-        // These calls must not cause a warning.
+        // These calls keep the transaction or leave it on purpose, so they must not cause a
+        // warning.
         let inside = clone();
         post(clone(), "/lost/inside").await;
         suspend(post(inside.clone(), "/lost/suspended")).await;
@@ -41,7 +42,7 @@ async fn client_cloned_in_a_transaction_warns_when_a_spawned_task_loses_it() {
         task.unwrap().await.unwrap();
         let on_purpose = suspend(post(inside.clone(), "/lost/on-purpose"));
         tokio::spawn(on_purpose).await.unwrap();
-        // These calls lose the transaction.
+        // These calls lose the transaction through `tokio::spawn`.
         for _ in 0..2 {
             let stock = clone();
             tokio::spawn(async move { post(stock.clone(), "/lost/spawned").await })
@@ -51,7 +52,8 @@ async fn client_cloned_in_a_transaction_warns_when_a_spawned_task_loses_it() {
         inside
     })
     .await;
-    // No warning for the same task after its scope, or for a task that outlives the transaction.
+    // There is no warning for the same task after it has left the transaction, or for a task that
+    // outlives the transaction.
     post(kept.clone(), "/lost/after").await;
     drop(open);
     tokio::spawn(post(kept, "/lost/outlived")).await.unwrap();

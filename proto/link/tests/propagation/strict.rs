@@ -28,7 +28,7 @@ use tower::{Layer, Service, ServiceExt};
 
 use super::{Mirror, connect, listen};
 
-/// Each test uses its own XIDs, because doom marks are shared by the whole process.
+/// Each test uses its own XIDs, because rollback-only marks are shared by the whole process.
 fn xid(number: u64) -> Xid {
     Xid::from_u64(0x57_0000 + number).unwrap()
 }
@@ -137,7 +137,8 @@ async fn an_allowed_status_does_not_hide_that_the_called_service_is_doomed() {
     });
     let headers = response.await.unwrap().into_parts().0.headers;
 
-    // Doom marks are shared by the whole process, so the caller uses a different XID.
+    // Rollback-only marks are shared by the whole process, so the caller uses a different XID than
+    // the called service.
     let replay = tower::service_fn(|_: Request<()>| {
         let mut response = Response::new(());
         (*response.status_mut(), *response.headers_mut()) =
@@ -190,7 +191,7 @@ async fn doomed_http_participant_replaces_success_with_an_error() {
     assert_eq!(ask("/careful").await, own);
 }
 
-/// A layer that dooms the transaction and then lets the call succeed.
+/// A layer that marks the transaction rollback-only and then lets the call succeed.
 #[derive(Clone)]
 struct Dooming<S>(S);
 

@@ -39,7 +39,8 @@ async fn open_calls_deliveries_and_frames_are_bounded() {
             .call(register(2), Call::once(Duration::from_millis(20)))
             .await
             .expect_err("nobody answers");
-        // Until the first call's task has run, this call gets the only slot.
+        // Retry until the first call's task has taken the session's only call slot, which makes
+        // this call fail as busy.
         if !matches!(error, SessionError::NotSent { .. }) {
             break error;
         }

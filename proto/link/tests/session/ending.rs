@@ -18,7 +18,7 @@ async fn close_waits_for_pending_requests_and_refuses_new_calls() {
         .await
         .expect_err("closing");
     assert!(matches!(refused, SessionError::Closed), "{refused:?}");
-    // A delivery whose slot was reserved earlier is still sent.
+    // A frame whose slot was reserved before the session began to close is still sent.
     slot.deliver(done(3)).expect("queued");
     connection.answer(request.tag, granted(1)).await;
     assert_eq!(soon(open).await.expect("ran").expect("granted"), granted(1));

@@ -147,7 +147,7 @@ async fn other_cluster_is_refused_with_both_cluster_ids() {
         text.contains("07070707-0707") && text.contains("09090909-0909"),
         "{text}"
     );
-    // The coordinator may be the first to notice the mismatch.
+    // The coordinator, instead of the client, may be the one to notice that the cluster ids differ.
     let mut connection = coordinator.session().await;
     connection
         .refuse(Code::OtherCluster, "this is cluster 0707")
@@ -181,8 +181,9 @@ async fn session_switches_cluster_only_if_its_role_agrees_and_all_addresses_chan
         assert_eq!(opened_by(&mut one).await, [9; 16]);
         assert_eq!(opened_by(&mut two).await, [9; 16]);
     }
-    // The role has now refused to leave after a full round. Even once it agrees, the session stays
-    // while an address is down, because that may be the right cluster.
+    // Both addresses belong to another cluster, and the session's owner has declined to switch.
+    // Even once the owner agrees, the session does not switch while an address is down, because
+    // that address may belong to the right cluster.
     assert_eq!(opened_by(&mut one).await, [9; 16]);
     drop(two);
     *role.leaves.lock() = true;

@@ -138,7 +138,8 @@ async fn refusals_and_notifications_reach_the_caller_or_the_role() {
     let error = soon(unknown).await.expect("ran").expect_err("unknown");
     assert!(matches!(error, SessionError::Unknown { .. }), "{error:?}");
 
-    // A delivery is resent after a transient refusal, but not after a permanent one.
+    // A frame that awaits acknowledgment is resent after a transient refusal, but not after a
+    // permanent one.
     let slot = session.delivery_slot().await.expect("open");
     slot.deliver(done(3)).expect("queued");
     let request = connection.next().await;
@@ -159,7 +160,8 @@ async fn refusals_and_notifications_reach_the_caller_or_the_role() {
     assert_eq!(*role.refused.lock(), ["too late"]);
 }
 
-/// Breaks the connection at random moments. Every delivery must arrive eventually, and in order.
+/// Breaks the connection at random moments. Every frame that awaits acknowledgment must arrive
+/// eventually, and in order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deliveries_arrive_in_order_despite_random_disconnects() {
     const COUNT: u64 = 400;

@@ -48,7 +48,7 @@ pub(crate) fn xid(request: &BranchRequest) -> u64 {
     }
 }
 
-/// A role that records the callbacks that it receives.
+/// A session owner that records the callbacks that it receives.
 #[derive(Default)]
 pub(crate) struct Recorder {
     pub(crate) news: Mutex<Vec<Body>>,
@@ -58,7 +58,7 @@ pub(crate) struct Recorder {
     pub(crate) discard: bool,
     pub(crate) rejects: Option<String>,
     pub(crate) disconnects: Mutex<u32>,
-    /// Whether the role agrees to leave its cluster.
+    /// Whether this session owner agrees to switch to another cluster.
     pub(crate) leaves: Mutex<bool>,
 }
 

@@ -79,7 +79,7 @@ impl<R: Rules> Session<R> {
                 self.expect(tag, Owner::Client, Effect::None);
             }
             TERMINATE | FLUSH => {}
-            // These are leftovers of a failed COPY.
+            // Drop COPY messages that the client sent before it learned that its COPY had failed.
             COPY_DATA | COPY_DONE | COPY_FAIL => return Ok(Verdict::Drop),
             _ if self.is_skipping => return Ok(Verdict::Drop),
             _ => return self.request_from_client(header),
@@ -91,8 +91,8 @@ impl<R: Rules> Session<R> {
         match tag {
             COPY_DATA | FLUSH | TERMINATE => {}
             COPY_DONE | COPY_FAIL => (self.is_copying, self.needs_flush) = (false, true),
-            // The server ignores a Sync unless the COPY has already failed. The proxy could not
-            // tell whether to expect a response, so it drops the message.
+            // During a COPY, the server ignores a Sync unless the COPY has already failed. The
+            // proxy could not tell whether to expect a response, so it drops the Sync.
             SYNC => return Ok(Verdict::Drop),
             _ => {
                 return Err(damaged(
@@ -130,7 +130,8 @@ impl<R: Rules> Session<R> {
             Statement::Outside { refusal, .. } if self.scope.is_guarded() => {
                 return Ok(self.refuse(tag, &refusal));
             }
-            // An earlier transaction may still be ending, which would reset `is_outside`.
+            // Wait for outstanding responses first. An earlier transaction may still be ending,
+            // which would erase the record that this statement cleared `accede.xid`.
             Statement::Outside { .. } if !self.is_up_to_date() => return Ok(Verdict::Wait),
             Statement::Outside { then, .. } => {
                 self.step_outside(tag);
@@ -151,8 +152,8 @@ impl<R: Rules> Session<R> {
         };
         let runs = matches!(tag, QUERY | EXECUTE | FUNCTION_CALL);
         match &statement {
-            // Preparing a statement does not run it, but takes table locks that a later join could
-            // mistake for writes.
+            // Preparing a statement takes table locks, which the proxy would later mistake for
+            // writes made without the XID. So set the XID on the server before the Parse.
             Statement::Work | Statement::Copy | Statement::Search(_)
                 if tag == PARSE && self.is_in_block() =>
             {
@@ -219,19 +220,19 @@ impl<R: Rules> Session<R> {
         Ok(Verdict::Pass)
     }
 
-    /// Puts the rest of the transaction in [`Scope::Local`].
+    /// Takes the rest of the transaction out of any global transaction, into [`Scope::Local`].
     fn step_outside(&mut self, tag: u8) {
         if self.transaction.joined.is_guarded() {
-            // The transaction must leave its guarded scope first, which fails if it has written in
-            // that scope.
+            // The transaction still has a previous XID, or `closed`, set on the server. Clear that
+            // value first, which fails if the transaction has written under it.
             self.join(tag, None);
         }
         self.transaction.is_outside = true;
         self.transaction.is_late |= self.is_in_block() || self.is_unsynced;
     }
 
-    /// Records the statement name in the Parse that was just sent, in case its response has to be
-    /// discarded.
+    /// Records the statement name in the Parse that was just sent, so that the statement can be
+    /// closed again if an error replaces the Parse's response.
     fn note_created(&mut self, header: Header) {
         let head = header.body(&self.io.from_client, limits::HEAD_BYTES);
         let name = head.map(|head| string(head).0);
@@ -240,8 +241,9 @@ impl<R: Rules> Session<R> {
         }
     }
 
-    /// Returns the statement that a message refers to, and the name that the message defines.
-    /// Returns `None` if too little of the message has arrived.
+    /// Returns the classification of the statement that a client's message refers to, and the
+    /// prepared statement or portal that the message defines or closes. Returns `None` if too
+    /// little of the message has arrived.
     fn inspect(&self, header: Header) -> Option<(Statement, Option<Change>)> {
         let is_read_whole = matches!(header.tag, QUERY | PARSE) && self.is_involved();
         let is_too_long = is_read_whole && header.length > limits::MAX_STATEMENT_BYTES;
@@ -292,9 +294,9 @@ impl<R: Rules> Session<R> {
         }
     }
 
-    /// Whether a commit that the proxy cannot intercept is refused. A client that has only cleared
-    /// `accede.xid` on the server may end that transaction in any way, and then skips the wait for
-    /// undecided rows.
+    /// Whether to refuse a commit that the proxy cannot intercept, such as `COMMIT AND CHAIN`. A
+    /// client that has only cleared `accede.xid` on the server may end that transaction in any way,
+    /// and then does not wait for rows that a global transaction may still undo.
     fn must_intercept_commit(&self) -> bool {
         let target = self
             .transaction
@@ -303,7 +305,8 @@ impl<R: Rules> Session<R> {
         self.scope != Scope::Plain || target.is_some()
     }
 
-    /// Adds the parameters of a Bind to a search. Returns `None` if they have not arrived.
+    /// Adds the parameter values of a Bind to a statement that looks up rows, so that the lookup
+    /// can be rechecked. Returns `None` if the values have not arrived.
     fn with_values(&self, search: Search, header: Header) -> Option<Statement> {
         if self.scope() == Scope::Plain {
             return Some(Statement::Work);
@@ -317,7 +320,8 @@ impl<R: Rules> Session<R> {
         self.transaction.status != Status::Idle || self.transaction.is_opening
     }
 
-    /// Makes the statement that follows run in a transaction that belongs to the client's scope.
+    /// Sets the client's value of `accede.xid` on the server ahead of the next statement, and
+    /// begins a transaction first if none is open.
     ///
     /// No Sync comes in between, so the server skips the statement if any of this fails.
     fn join(&mut self, tag: u8, isolation: Option<&str>) {
@@ -335,7 +339,8 @@ impl<R: Rules> Session<R> {
             self.transaction.is_wrapped = true;
         }
         if let Some(level) = isolation {
-            // The join takes a snapshot, after which only the same level may be set again.
+            // Set the isolation level first. Setting `accede.xid` takes a snapshot, after which the
+            // level cannot be changed.
             let set = format!("SET TRANSACTION ISOLATION LEVEL {level}");
             self.send_command(&set, &owner, Effect::None);
         }
@@ -371,7 +376,7 @@ impl<R: Rules> Session<R> {
     }
 }
 
-/// Adds the SQL text to a statement, if it is a search.
+/// Stores the SQL text in a statement that looks up rows, so that the lookup can be rechecked.
 fn with_text(statement: Statement, text: &[u8]) -> Statement {
     match statement {
         Statement::Search(search) => search

@@ -1,4 +1,4 @@
-//! Lets the caller use the server connection to check or commit a branch.
+//! Lets the proxy run its own statements on the server connection, to check or commit a branch.
 
 use bytes::Bytes;
 
@@ -21,7 +21,8 @@ pub(super) enum Trigger {
     Execute,
     /// The ReadyForQuery after statements in autocommit mode.
     Autocommit,
-    /// A ReadyForQuery after responses that must be confirmed. Nothing is committed.
+    /// A ReadyForQuery after responses that another transaction's rollback could invalidate. They
+    /// are rechecked, and nothing is committed.
     Doubts,
 }
 
@@ -29,9 +30,9 @@ pub(super) enum Trigger {
 #[derive(Debug)]
 pub(super) struct Commit {
     trigger: Trigger,
-    /// The commit has been returned to the caller.
+    /// Whether `commit_wanted` or `check_wanted` has already returned this commit.
     is_taken: bool,
-    /// `None` for a transaction without an XID.
+    /// The branch to commit, or `None` for a transaction without an XID.
     branch: Option<Branch>,
     pub(super) rows: Rows,
     /// The parameter types of the last statement that was described.
@@ -40,8 +41,8 @@ pub(super) struct Commit {
 }
 
 impl<R: Rules> Session<R> {
-    /// Starts a commit if the caller checks this transaction and it can commit. Returns whether a
-    /// commit was started.
+    /// Starts a commit, if the transaction is one that the proxy commits itself and it can commit.
+    /// Returns whether a commit was started.
     pub(super) fn start_commit(&mut self, trigger: Trigger) -> bool {
         let can_commit = self.transaction.status == Status::Open || trigger == Trigger::Doubts;
         self.commit = (can_commit && self.is_checked()).then(|| Commit {
@@ -70,12 +71,13 @@ impl<R: Rules> Session<R> {
         (!std::mem::replace(&mut commit.is_taken, true)).then_some(wanted)
     }
 
-    /// Whether the branch is only to be checked, not committed.
+    /// Whether the branch's responses are only to be rechecked, without committing the branch.
     pub fn only_checks(&self) -> bool {
         matches!(&self.commit, Some(commit) if commit.trigger == Trigger::Doubts)
     }
 
-    /// Returns the answers to confirm.
+    /// Removes and returns the responses that must be rechecked now, because another global
+    /// transaction's rollback could invalidate them.
     pub fn take_doubts(&mut self) -> Vec<Doubt> {
         let has_failed = self.transaction.status == Status::Failed;
         let is_due = |doubt: &mut Doubt| doubt.is_due(has_failed);
@@ -88,8 +90,8 @@ impl<R: Rules> Session<R> {
         self.send_sync(&Owner::Commit);
     }
 
-    /// Like [`ask`](Self::ask), but also makes the server infer the parameter types of a search,
-    /// for [`ask_with`](Self::ask_with).
+    /// Like [`ask`](Self::ask), but also makes the server infer the parameter types of the client's
+    /// statement `search`, for [`ask_with`](Self::ask_with).
     pub fn ask_and_describe(&mut self, requests: &[Request], search: &Search) {
         self.send_requests(requests);
         self.send_parse(NAME, (search.sql(), &search.types), &Owner::Commit);
@@ -97,8 +99,8 @@ impl<R: Rules> Session<R> {
         self.send_sync(&Owner::Commit);
     }
 
-    /// Like [`ask`](Self::ask), with a query in between that gets the parameters of the search that
-    /// was described last.
+    /// Like [`ask`](Self::ask), but runs `query` between `before` and `after`, with the parameter
+    /// values of the client's statement `search` and the types that the server last inferred.
     pub fn ask_with(&mut self, [before, after]: &[Request; 2], query: &str, search: &Search) {
         let types = self.commit.as_ref().map(|commit| commit.types.clone());
         self.send_requests(std::slice::from_ref(before));
@@ -131,7 +133,8 @@ impl<R: Rules> Session<R> {
         )
     }
 
-    /// After an error, returns the rows that came before it.
+    /// After one of the proxy's own statements has failed, returns the rows that came before the
+    /// error.
     pub fn take_rows(&mut self) -> Rows {
         let rows = self.commit.as_mut().map(|commit| &mut commit.rows);
         rows.map(std::mem::take).unwrap_or_default()

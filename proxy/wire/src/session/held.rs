@@ -1,8 +1,8 @@
 //! Holds responses back while they may still have to be replaced with an error.
 //!
 //! In autocommit mode, the commit comes after the statement's response, and many drivers return as
-//! soon as they see a row or a command tag. Responses that must be confirmed are held for the same
-//! reason.
+//! soon as they see a row or a command tag. Responses that another transaction's rollback could
+//! invalidate are held for the same reason.
 
 use bytes::BytesMut;
 
@@ -22,7 +22,8 @@ pub(super) struct Held {
     /// The client has sent a Flush and no Sync since, so it cannot continue until it has read the
     /// held responses.
     pub(super) is_awaited: bool,
-    /// The client's scope before the first held response.
+    /// The client's value of `accede.xid` before the first held response, which is restored if the
+    /// responses are discarded.
     scope: Scope,
     /// The names of the statements whose ParseComplete is held.
     pub(super) parsed: Vec<Box<[u8]>>,
@@ -35,7 +36,8 @@ impl Held {
 }
 
 impl<R> Session<R> {
-    /// Returns the buffer for a response with this type and body length.
+    /// Returns the buffer for a response with this type and body length: the client's output, or
+    /// the buffer of responses that are held back.
     pub(super) fn output_for(&mut self, tag: u8, length: usize) -> &mut BytesMut {
         use backend::*;
         let transaction = &self.transaction;

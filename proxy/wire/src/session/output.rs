@@ -17,7 +17,8 @@ pub(super) const NAME: &[u8] = b"accede\0";
 /// log.
 const REFUSED: &[u8] = b"accede proxy refused a statement";
 
-/// The length up to which a text without parameters is a fixed command, such as `SAVEPOINT accede`.
+/// The length up to which SQL without parameters counts as a fixed command, such as
+/// `SAVEPOINT accede`, whose prepared statement is reused.
 const COMMAND_BYTES: usize = 32;
 
 impl<R> Session<R> {

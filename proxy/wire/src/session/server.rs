@@ -49,7 +49,8 @@ impl<R: Rules> Session<R> {
         }
         let mut is_dropped = false;
         if tag == NOTICE_RESPONSE {
-            // A notice may quote a long statement, but its code comes first.
+            // A notice may be long because it quotes a statement. Its SQLSTATE comes first, so read
+            // only the start.
             let Some(head) = header.body(input, limits::HEAD_BYTES) else {
                 return Ok(0);
             };
@@ -154,7 +155,8 @@ impl<R: Rules> Session<R> {
         Ok(())
     }
 
-    /// Inspects a command tag or an error for the client, and records reads and doubts.
+    /// Inspects a command tag or an error on its way to the client. Records whether rows were read,
+    /// and whether another transaction's rollback could invalidate the response.
     fn examine(&mut self, tag: u8, body: &[u8]) {
         if matches!(body, b"DEALLOCATE ALL\0" | b"DISCARD ALL\0") {
             self.prepared.clear();
@@ -171,7 +173,8 @@ impl<R: Rules> Session<R> {
             Doubt::of(sent.and_then(Sent::search), body)
         } else {
             let error = ErrorResponse::read(body);
-            // The statements have completed, but their transaction will not commit.
+            // If an autocommit transaction fails after its statements have completed, it will not
+            // commit, so the client must not get their held results.
             let comes_late = sent.is_none_or(|sent| ends_with_ready(sent.tag));
             if self.transaction.is_wrapped && (comes_late || error.is_fatal()) {
                 self.discard_held();
@@ -188,8 +191,8 @@ impl<R: Rules> Session<R> {
         }
     }
 
-    /// Sends ReadyForQuery to the client, after any doubts are confirmed and a wrapped transaction
-    /// has ended.
+    /// Sends ReadyForQuery to the client, after uncertain responses are rechecked and any
+    /// transaction that the proxy opened for autocommit statements has ended.
     pub(super) fn ready_for_client(&mut self) {
         let (is_wrapped, has_failed) = (
             self.transaction.is_wrapped,
@@ -203,10 +206,11 @@ impl<R: Rules> Session<R> {
         if is_wrapped && self.start_commit(Trigger::Autocommit) {
             self.transaction.is_wrapped = false;
         } else if has_doubts && self.start_commit(Trigger::Doubts) {
-            // `end_commit` calls this method again.
+            // Nothing to send yet: `end_commit` calls this method again after the responses are
+            // rechecked.
         } else if is_wrapped {
-            // Either the transaction has failed, and COMMIT rolls it back, or its scope needs no
-            // checks.
+            // A plain COMMIT ends the transaction that the proxy opened: either the transaction has
+            // failed and is rolled back, or it needs no checks.
             self.transaction.is_wrapped = false;
             self.send_command("COMMIT", &Owner::Ahead { of_query: false }, Effect::None);
             self.send_sync(&Owner::Client);
@@ -232,7 +236,8 @@ impl<R: Rules> Session<R> {
             return;
         };
         let is_complete = sent.is_completed_by(tag);
-        // A Query ends with ReadyForQuery even if it fails, and may contain another COPY.
+        // A Query ends with ReadyForQuery even if it fails, so a command tag marks its success.
+        // After a COPY's tag, the same Query may still start another COPY.
         let has_succeeded = match ends_with_ready(sent.tag) {
             true => tag == COMMAND_COMPLETE && !sent.may_copy(),
             false => is_complete,
@@ -288,8 +293,8 @@ impl<R: Rules> Session<R> {
             return;
         };
         let skips_query = failed.owner == Owner::Ahead { of_query: true };
-        // One of the proxy's statements may be missing on the server, or its Parse may be skipped
-        // now.
+        // The error may mean that one of the proxy's prepared statements is missing on the server,
+        // or make the server skip its Parse. Prepare them all again when they are next needed.
         if self
             .unanswered
             .iter()

@@ -123,7 +123,8 @@ impl Receiver for Group {
             let (partition, offset) = (record.partition(), record.offset());
             self.received
                 .insert((self.topic.clone(), partition), Offset::Offset(offset + 1));
-            // A gap may mean deleted records, but Kafka's transaction markers also leave gaps.
+            // A gap in the offsets may mean deleted records, but Kafka's transaction markers also
+            // leave gaps. Ask which offsets Kafka retains to tell the two apart.
             let expected = self.position.as_ref().and_then(|read| read.next(partition));
             let mut retained = None;
             if expected.is_some_and(|next| next < offset) && !compared.contains(&partition) {
@@ -145,8 +146,9 @@ impl Receiver for Group {
         Ok(messages)
     }
 
-    /// Only stores the offsets. The client commits them in the background and retries on failure. A
-    /// synchronous commit can block forever if the broker dies.
+    /// Acknowledges records by only storing their offsets. The client commits them in the
+    /// background and retries on failure. A synchronous commit can block forever if the broker
+    /// dies.
     async fn acknowledge(&mut self) -> Result<(), Error> {
         let offsets = TopicPartitionList::from_topic_map(&std::mem::take(&mut self.received));
         offsets
@@ -162,7 +164,8 @@ impl Receiver for Group {
         let partitions = self.ask(committed).await?;
         let cluster =
             self.ask(|consumer, _| Ok(consumer.client().fetch_cluster_id(limits::REQUEST)));
-        // Without the id, the stored position would look like another cluster's, and be overwritten.
+        // Without the cluster id, the stored position would look like another cluster's, and be
+        // overwritten.
         let cluster = cluster
             .await?
             .ok_or_else(|| unavailable("Kafka did not send its cluster id in time"))?;

@@ -1,7 +1,8 @@
 //! A subscription's position in a topic, stored in the subscriber's database.
 //!
 //! Kafka drops the offsets of a group that has had no member for a week. It then replays the topic,
-//! after the inbox has forgotten those messages. It also skips deleted records without an error.
+//! after the subscriber has deleted the records with which it detects duplicates. It also skips
+//! deleted records without an error.
 
 use std::{collections::BTreeMap, fmt, ops::Range};
 
@@ -24,7 +25,7 @@ struct PartitionPosition {
 }
 
 impl Position {
-    /// Restores the position from `stored`, if that belongs to this source.
+    /// Restores the position from `stored`, if that belongs to the cluster and topic in `source`.
     pub(super) fn new(source: String, subscription: &str, stored: Option<&str>) -> Self {
         let read = |word: &str| {
             let mut numbers = word.split(':');

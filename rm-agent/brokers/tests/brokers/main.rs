@@ -207,7 +207,8 @@ impl Shop {
                 Ok(())
             })
             .await?;
-            // An acknowledgement may be lost with its connection.
+            // Acknowledged messages may come again first, because an acknowledgement can be lost
+            // with its connection.
             assert!(got.ends_with(&sent[acknowledged..count]), "{got:?}");
             if acknowledges {
                 receiver.acknowledge().await?;

@@ -57,7 +57,7 @@ fn admin(server: &Server) -> Result<Admin> {
 }
 
 /// Simulates a week without a consumer, after which Kafka has dropped the group's offsets and the
-/// inbox has dropped its entries.
+/// subscriber has dropped its deduplication records.
 async fn expired_offsets_replay_nothing(shop: &Shop, admin: &Admin) -> Result<()> {
     until(async || {
         let deleted = admin

@@ -58,7 +58,8 @@ async fn missing_permission_error_lists_the_required_grants() -> Result<()> {
     let _agent = shop.agent().await?;
     shop.place(1..=3).await?;
     shop.until("SELECT min(version) = 3 FROM heard").await?;
-    // The reader continues only after an acknowledgment, so this checks that permission too.
+    // A fourth message is read only after the first three are acknowledged, so this also checks the
+    // permission to acknowledge.
     shop.place(4..=4).await?;
     shop.until("SELECT min(version) = 4 FROM heard").await
 }
@@ -82,8 +83,8 @@ async fn messages_are_sent_again_when_a_replica_without_them_takes_over() -> Res
     shop.until("SELECT count(*) = 1 FROM accede_unsettled")
         .await?;
     until(async || has_entries(4).await).await?;
-    // Simulate a failover: the server replaces its data with the other's, then becomes primary
-    // again.
+    // Simulate a failover: the server copies its data from a second server that lacks the messages,
+    // then becomes primary again.
     run_command(&of_replica, "CONFIG SET repl-diskless-sync-delay 0").await?;
     run_command(
         &url,

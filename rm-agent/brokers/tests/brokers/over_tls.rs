@@ -98,12 +98,13 @@ async fn nats() -> Result<()> {
     };
     let url = format!("nats://{}/SHOP?tls=required&durable=true", server.address());
     Shop::new(&url).await?.is_refused("has no stream").await?;
-    // Install a provider only now, because the test's own client needs it.
+    // Install a rustls crypto provider only now, for the test's own NATS client. The code under
+    // test must not have installed one.
     let installed = rustls::crypto::ring::default_provider().install_default();
     ensure!(installed.is_ok(), "the application can still choose");
     let nats = async_nats::jetstream::new(async_nats::connect(server.address()).await?);
     nats.create_stream(on_nats::stream()).await?;
-    // TLS is also used without the option if the server requires it.
+    // TLS is also used without `tls=required` in the URL if the server requires it.
     Broker::new(&url.replace("tls=required&", ""))?
         .sender()
         .await?;

@@ -99,7 +99,8 @@ where
     service.commit(place("global")).await??;
     place("local").await?;
     assert_eq!(tag::Entity::find().count(&plain).await?, 3);
-    // Without a subscriber, committed messages stay in the outbox. The relay deletes the others.
+    // Without a subscriber, committed messages stay in the outbox. The relay deletes those of
+    // rolled-back transactions.
     let sql = "SELECT body FROM accede_outbox ORDER BY id";
     let bodies = sea_orm::Statement::from_string(plain.get_database_backend(), sql);
     accede_test_servers::until(async || {

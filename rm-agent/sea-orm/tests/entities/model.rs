@@ -1,4 +1,4 @@
-//! Authors with books, which have tags.
+//! The entities of the tests: authors with books, which have tags.
 
 pub(crate) mod author {
     use sea_orm::entity::prelude::*;

@@ -1,4 +1,4 @@
-//! The state of a saga while its case runs.
+//! The state of a saga while its test case runs.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use crate::{play::retry_until_done, report::Rule};
 pub(super) struct RunningSaga {
     pub(super) script: Script,
     pub(super) xid: Xid,
-    /// The number of orders to run a step so far.
+    /// How many orders to run a step, as opposed to compensating one, the saga has had so far.
     pub(super) ordered: u32,
     pub(super) branches: BTreeMap<u32, Branch>,
 }
@@ -62,7 +62,7 @@ impl DueOrder {
         (self.saga, self.order.branch) == (other.saga, other.order.branch)
     }
 
-    /// Describes the call, for reports.
+    /// Describes the step or compensation that this order calls, for reports.
     pub(super) fn call(&self) -> String {
         let step = self.order.step.as_deref().map_or("", |step| &step.name);
         let what = match self.runs() {

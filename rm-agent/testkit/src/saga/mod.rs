@@ -35,7 +35,7 @@ pub struct Steps {
     participants: BTreeMap<String, Participant>,
 }
 
-/// The plans of the sagas of a case, by their numbers.
+/// The plan of each saga in a test case, indexed by the saga's number.
 type Plans = Vec<Vec<StepPlan>>;
 
 /// Caches the state that each set of steps produces without faults.
@@ -117,7 +117,8 @@ impl Trial<Steps> {
             seed,
             story: story.clone(),
         };
-        // Report the first wrong observation, even if the case later failed for another reason.
+        // Report the first observed state that is wrong, even if the case later failed for another
+        // reason.
         for observation in observations {
             let expected = self.expected(plans, expected, observation.done).await?;
             if expected != observation.seen {

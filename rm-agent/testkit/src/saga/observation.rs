@@ -1,8 +1,8 @@
-//! The state observed after a call.
+//! The state of the test's data, as observed after a step or a compensation was called.
 
 use crate::report::{Call, Rule};
 
-/// The kind of call that preceded an observation.
+/// The kind of call after which the test's data was observed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     /// A step completed or was refused.

@@ -86,11 +86,13 @@ pub(super) enum Ended {
     Compensated,
 }
 
-/// Maximum number of polls before a callback service crashes. Callbacks have few await points.
+/// Maximum number of times that a callback's future is polled before its simulated crash. Callbacks
+/// have few await points.
 const MAX_CALLBACK_POLLS: usize = 4;
 
 impl Participant {
-    /// Converts a crash point, given in polls of an agent, to one that suits this participant.
+    /// Scales the number of polls before a simulated crash, which was chosen for an agent, to suit
+    /// this participant.
     pub(super) fn polls(&self, polls: usize) -> usize {
         match self {
             Self::Agent(_) => polls,

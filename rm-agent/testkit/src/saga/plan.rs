@@ -6,7 +6,8 @@ use accede_tm_client::Saga;
 
 use super::Steps;
 
-/// Converts a plan. An error names the step that the trial cannot run.
+/// Converts a saga's plan to the coordinator's format. An error names the step that the kit cannot
+/// run.
 pub(super) fn read(saga: &Saga, steps: &Steps) -> Result<Vec<StepPlan>, String> {
     saga.plan()
         .iter()

@@ -1,4 +1,4 @@
-//! Runs sagas according to their scripts, and checks the effect of every call.
+//! Runs sagas with the faults that were generated for them, and checks the effect of every call.
 
 use std::{collections::BTreeMap, mem};
 
@@ -27,7 +27,7 @@ const RESTART_PERCENT: u32 = 4;
 /// The probability, in percent, that a call is repeated after all sagas have ended.
 const FINAL_REPEAT_PERCENT: u32 = 50;
 
-/// Runs one case.
+/// Runs the sagas of one test case.
 pub(super) struct CaseRunner<'a> {
     trial: &'a Trial<Steps>,
     plans: &'a Plans,
@@ -388,7 +388,8 @@ impl<'a> CaseRunner<'a> {
         self.record_result_if_any(&due, Some(ended)).await
     }
 
-    /// Records a result, if there is one, without reporting it to the coordinator.
+    /// Records the result of a step or a compensation, if it returned one, without reporting it to
+    /// the coordinator.
     async fn record_result_if_any(
         &mut self,
         due: &DueOrder,

@@ -1,4 +1,4 @@
-//! Generates the events of one saga case from its seed.
+//! Generates the faults of one saga test case from its seed.
 
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
@@ -18,26 +18,27 @@ pub(super) enum Disruption {
     Overtaken(usize),
 }
 
-/// The script of one saga.
+/// The plan that one saga runs, and the fault that interrupts it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Script {
     /// The index of the saga's plan.
     pub(super) number: u64,
-    /// The disruption, if any, and how many orders to run a step precede it.
+    /// The event that keeps the saga from completing, if any, and how many orders to run a step
+    /// precede that event.
     pub(super) disruption: Option<(u32, Disruption)>,
 }
 
 /// A faulty delivery of an order, which precedes the delivery that succeeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Delivery {
-    /// The participant crashes after this many polls.
+    /// The participant crashes after its future was polled this many times.
     Dies(usize),
     /// The order is executed, but the response is lost.
     Lost,
     /// The order is delivered twice concurrently.
     Twice,
-    /// The participant crashes after this many polls, and the attempt times out. Not used for
-    /// compensations.
+    /// The participant crashes after its future was polled this many times, and the attempt times
+    /// out. Not used for compensations.
     TimesOut(usize),
 }
 
@@ -49,7 +50,7 @@ impl EventGenerator {
         Self(StdRng::seed_from_u64(seed))
     }
 
-    /// The sagas of a case; `longest` is the number of steps of its longest plan.
+    /// Generates the sagas of a test case. `longest` is the number of steps in the longest plan.
     pub(super) fn scripts(&mut self, longest: usize) -> Vec<Script> {
         let count = self.0.random_range(1..=2);
         (0..count).map(|n| self.script(n, longest)).collect()

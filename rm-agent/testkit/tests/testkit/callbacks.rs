@@ -184,7 +184,8 @@ async fn different_response_to_a_duplicate_call_is_detected() {
         let broken = violation(fault).await;
         match &broken.rule {
             Rule::Repeated(call) => assert!(call.call.ends_with("gets a different response")),
-            // The first response was lost, so the refusal looks like a step without an effect.
+            // If the first response was lost, the kit sees only the refusal of the duplicate, and
+            // reports the first call's effect as an unexpected state.
             Rule::SameAsUndisturbed { .. } => assert_eq!(fault, Fault::RefusesRepeats),
             _ => panic!("{broken}"),
         }
@@ -210,7 +211,8 @@ async fn step_that_runs_after_its_compensation_is_detected() {
 
 #[tokio::test]
 async fn compensation_that_responds_before_it_finishes_is_detected() {
-    // The kit must detect this, because an earlier step's compensation could overtake the late one.
+    // The kit must detect a compensation that responds before it takes effect, because an earlier
+    // step's compensation could overtake it.
     let broken = violation(Fault::CompensatesLate).await;
     assert!(matches!(broken.rule, Rule::Compensated(_)), "{broken}");
 }

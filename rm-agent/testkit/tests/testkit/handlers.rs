@@ -128,7 +128,7 @@ async fn trial(fault: Fault) -> Trial<Calls<Amount, AccountError, i64>> {
     observed(kit.tcc(&freeze).expect("bound"), pool)
 }
 
-/// Makes the trial reset and observe the accounts.
+/// Configures the test run to reset the accounts before each case and to read their state.
 fn observed<O: 'static>(
     trial: Trial<Calls<Amount, AccountError, O>>,
     pool: PgPool,
@@ -276,7 +276,7 @@ async fn misconfigured_trial_is_reported_and_refused_try_rolls_back() {
 
 /// A participant of 3PC.
 struct Promise {
-    /// Abort refunds the amount, but does not unfreeze it.
+    /// Whether to plant a bug: abort refunds the amount, but does not unfreeze it.
     careless: bool,
 }
 
@@ -387,7 +387,7 @@ type Ledger = Arc<Mutex<BTreeMap<(u64, u32), (i64, State)>>>;
 #[derive(Clone)]
 struct Counter {
     ledger: Ledger,
-    /// Counts a duplicate confirm again.
+    /// Whether to plant a bug: a duplicate confirm is counted again.
     careless: bool,
 }
 
@@ -412,7 +412,7 @@ impl TccAction for Counter {
         tokio::task::yield_now().await;
         let key = (tx.xid().as_u64(), tx.branch());
         let mut ledger = self.ledger.lock().expect("not poisoned");
-        // The cancel may have arrived first.
+        // Fail the try if the branch's cancel has arrived first.
         match ledger.entry(key).or_insert((amount, State::Tried)).1 {
             State::Tried => Ok(()),
             _ => Err(AccountError::NotEnough),

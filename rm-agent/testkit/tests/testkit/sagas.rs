@@ -80,7 +80,8 @@ async fn correct_sequential_steps_pass() {
 #[tokio::test]
 async fn correct_concurrent_steps_pass() {
     for (database, trial) in on_each_database(Fault::None).await {
-        // Each seat comes with a bed, so both are either booked or released together.
+        // The saga books one hotel bed per flight seat, so the numbers of seats and beds must stay
+        // equal.
         let trial = trial.cases(100).invariant(|seen| {
             let numbers = seen.split(|c: char| !c.is_ascii_digit());
             let numbers: Vec<i64> = numbers.filter_map(|n| n.parse().ok()).collect();

@@ -94,7 +94,8 @@ macro_rules! on_each_database {
         #[tokio::test(flavor = "multi_thread")]
         async fn sqlxs_own_connection_is_refused_if_its_writes_could_not_be_undone() -> Result {
             let (pool, service, _home) = start().await?;
-            // The builder copies the options of the application's pool.
+            // Check that an `AtPoolBuilder` can be created from the application's pool, whose
+            // options it copies.
             drop(any::AtPoolBuilder::from(&pool));
             service.commit(async {
                 let mut tx = service.pool.begin().await?;
@@ -178,7 +179,8 @@ async fn capture_undoes_copy_and_writes_through_raw_sqlx_connections() -> Result
     service.commit(work()).await??;
     assert_eq!(sum().await?, 132);
 
-    // An error that the application swallows must not read as a commit.
+    // If the application ignores a failed statement, the commit must fail instead of reporting
+    // success.
     let swallows = async {
         let mut tx = service.pool.begin().await?;
         takes_acquire(&mut *tx).await?;

@@ -24,7 +24,7 @@ pub(crate) struct Booking {
     pub(crate) seats: i64,
 }
 
-/// Returns a trial for each database, with the database's name.
+/// Returns a test run of the travel saga for each database, with the database's name.
 pub(crate) async fn on_each_database(fault: Fault) -> Vec<(&'static str, Trial<Steps>)> {
     let mut trials = vec![
         ("PostgreSQL", postgres::trial(fault).await),
@@ -37,7 +37,8 @@ pub(crate) async fn on_each_database(fault: Fault) -> Vec<(&'static str, Trial<S
     trials
 }
 
-/// The steps, over a module's `FencedTransaction`, `Pool` and SQL.
+/// Defines the travel saga's steps with the `FencedTransaction`, `Pool` and SQL of the enclosing
+/// module.
 macro_rules! travel {
     () => {
         use std::sync::{Arc, Mutex};
