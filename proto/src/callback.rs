@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn http_statuses_map_to_the_documented_verdicts() {
+    fn http_statuses_map_to_success_permanent_failure_or_retry_as_documented() {
         for (status, verdict) in [
             (200, Verdict::Done),
             (204, Verdict::Done),

@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn foreign_events_are_identified_by_source_and_id_or_by_position() {
+    fn events_of_other_producers_are_identified_by_source_and_id_or_by_broker_position() {
         let id = |source: &str, id: &str, place| {
             let headers = [
                 ("Ce-Source".into(), source.into()),

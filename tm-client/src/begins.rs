@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn pending_begins_are_full_at_the_limit() {
+    fn queue_of_unconfirmed_begin_requests_reports_full_at_its_limit() {
         let all: Vec<u64> = (1..=MAX_UNLOGGED_BEGINS as u64).collect();
         let mut begins = kept(&all[1..]);
         assert!(!begins.is_full());

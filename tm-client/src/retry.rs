@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn active_outcome_is_retried_only_if_a_decision_is_wanted() {
+    fn undecided_response_is_retried_only_if_the_caller_waits_for_a_decision() {
         let xid = Xid::from_u64(9).expect("an id");
         let open = || {
             Ok(transaction_event::Body::Outcome(v1::Outcome {

@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn both_segments_are_used_while_the_source_is_down() {
+    async fn current_and_prefetched_ranges_supply_numbers_while_the_counter_is_down() {
         let (counter, sequence) = counted();
         expect(&sequence, 1..=10).await;
         counter.is_down.store(true, Relaxed);
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_source_that_has_lost_its_counter_is_refused() {
+    async fn sequence_fails_when_its_counter_has_gone_backward() {
         let (counter, sequence) = counted();
         expect(&sequence, 1..=5).await;
         counter.value.store(0, Relaxed);
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn segments_shrink_when_they_last_long() {
+    async fn reserved_range_shrinks_when_numbers_are_used_slowly() {
         let (counter, sequence) = counted();
         expect(&sequence, 1..=100).await;
         tokio::time::advance(3 * limits::SEGMENT_LASTS).await;

@@ -57,7 +57,7 @@ fn invalid_request_error_names_the_problem() {
 }
 
 #[test]
-fn dtm_keywords_in_an_error_message_do_not_change_its_verdict() {
+fn result_keywords_in_an_error_message_do_not_change_how_it_is_classified() {
     let text = || "gid FAILURE-ONGOING".to_owned();
     for (error, verdict) in [
         (Error::Failure(text()), Verdict::Failure),

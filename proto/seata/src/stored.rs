@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_format_is_stable_and_older_payloads_are_plain_data() {
+    fn payload_format_is_stable_and_older_payloads_are_read_as_application_data() {
         for (is_plain, resource, data, payload) in [
             (false, "", "", ""),
             (false, "", "{}", "{}"),

@@ -173,7 +173,7 @@ fn sql_is_classified_by_its_keywords() {
 }
 
 #[test]
-fn only_queries_without_unknown_calls_are_reads() {
+fn query_counts_as_read_only_unless_it_writes_or_calls_an_unknown_function() {
     for (sql, expected) in [
         (
             "SELECT COUNT(*) FROM t WHERE (a IN (1) AND (b = 'f(x)'));",

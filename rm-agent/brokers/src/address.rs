@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn the_servers_of_a_list_share_the_rest_of_the_url() {
+    fn servers_listed_in_one_url_share_its_login_path_and_query() {
         for (url, expected) in [
             ("nats://a:1, [::1]:2,/S", "nats://a:1/S nats://[::1]:2/S"),
             ("nats://a:1/, nats://b:2/S,", "nats://a:1/S nats://b:2/S"),

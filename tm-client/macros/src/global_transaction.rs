@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn function_is_kept_next_to_the_compile_error() {
+    fn misused_attribute_emits_the_original_function_next_to_the_compile_error() {
         let text = expanded(
             quote! {},
             &quote! { async fn go() -> Result<(), E> { Ok(()) } },

@@ -24,7 +24,7 @@ fn without_a_lease_there_are_no_ids() {
 }
 
 #[test]
-fn ids_start_at_the_floor_and_follow_time() {
+fn ids_start_at_the_beginning_of_the_leased_range_and_follow_the_clock() {
     let start = clock::now();
     let mut generator = XidGenerator::default();
     generator.grant(terms(5, 1000, 9000), start);
@@ -84,7 +84,7 @@ fn no_id_is_generated_after_the_lease_expires() {
 }
 
 #[test]
-fn a_fast_clock_does_not_use_the_range_up() {
+fn fast_clock_does_not_exhaust_the_leased_id_range() {
     let start = clock::now();
     let mut generator = XidGenerator::default();
     generator.grant(terms(1, 10, 20), start);
@@ -190,7 +190,7 @@ proptest! {
     /// For any sequence of clock jumps and leases, ids are unique, increase per worker, lie in the
     /// leased range, and are generated only while the lease is valid.
     #[test]
-    fn ids_are_unique(steps in steps()) {
+    fn ids_are_unique_across_clock_jumps_and_lease_changes(steps in steps()) {
         let start = clock::now();
         let mut now = start;
         let mut generator = XidGenerator::default();

@@ -91,7 +91,7 @@ async fn begins_of_many_tasks_go_out_in_the_order_of_their_ids() {
 }
 
 #[tokio::test]
-async fn unlogged_begins_are_sent_again_in_order_before_all_else() {
+async fn unconfirmed_begin_requests_are_resent_first_and_in_order_after_a_reconnect() {
     let fake = Fake::start_with(silent()).await;
     let client = client(&fake).await;
     let mut open = Vec::new();
@@ -152,7 +152,7 @@ async fn begins_queued_while_disconnected_are_sent_once() {
 }
 
 #[tokio::test]
-async fn a_refused_begin_fails_the_next_call_with_its_reason() {
+async fn commit_after_a_refused_begin_fails_with_the_refusals_reason() {
     let fake = Fake::start_with(Script {
         refuses: "unwanted",
         ..Script::default()
@@ -293,7 +293,7 @@ async fn begins_are_not_lost_or_reordered_when_connections_break() {
 }
 
 #[tokio::test]
-async fn begin_fails_when_too_many_begins_are_unlogged() {
+async fn begin_fails_when_too_many_begin_requests_are_unconfirmed() {
     let fake = Fake::start_with(silent()).await;
     let client = builder(fake.url())
         .begin_patience(Duration::from_millis(200))

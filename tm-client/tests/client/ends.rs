@@ -130,7 +130,7 @@ async fn outcome_of_an_unknown_xid_is_not_begun_or_forgotten() {
 }
 
 #[tokio::test]
-async fn a_dropped_guard_rolls_back() {
+async fn dropping_an_unfinished_transaction_rolls_it_back() {
     let (fake, client) = on_commit(OnCommit::Decides).await;
     let transaction = client.begin(options()).await.unwrap();
     let dropped = transaction.xid().as_u64();
@@ -163,7 +163,7 @@ async fn a_dropped_guard_rolls_back() {
 }
 
 #[tokio::test]
-async fn an_abandoned_commit_is_not_rolled_back() {
+async fn dropping_the_commit_future_sends_no_rollback() {
     let (fake, client) = on_commit(OnCommit::Silent).await;
     let transaction = client.begin(options()).await.unwrap();
     let xid = transaction.xid();
@@ -212,7 +212,7 @@ async fn shutdown_ends_the_lease_and_stops_begins() {
 }
 
 #[tokio::test]
-async fn an_overloaded_coordinator_gets_commits_and_no_begins_for_a_while() {
+async fn after_an_overload_refusal_begins_fail_for_a_while_but_commits_succeed() {
     let (_fake, client) = on_commit(OnCommit::OverloadedOnce).await;
     let begin = async |name| client.begin(accede_tm_client::Options::new(name)).await;
     let earlier = begin("earlier").await.expect("begun");

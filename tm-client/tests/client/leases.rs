@@ -37,7 +37,7 @@ async fn a_lease_is_renewed_before_it_ends() {
 }
 
 #[tokio::test]
-async fn a_lost_lease_stops_begins_with_a_reason() {
+async fn begin_fails_with_a_reason_after_the_lease_has_expired() {
     let fake = Fake::start_with(Script {
         ttl_ms: 300,
         renewal: OnRenewal::Silent,
@@ -70,7 +70,7 @@ async fn a_lost_lease_stops_begins_with_a_reason() {
 }
 
 #[tokio::test]
-async fn ended_lease_is_replaced_and_its_unlogged_begins_fail() {
+async fn ended_lease_is_replaced_and_its_unconfirmed_begin_requests_fail() {
     let fake = Fake::start_with(Script {
         ttl_ms: 600,
         logs_begins: false,

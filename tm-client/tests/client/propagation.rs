@@ -182,7 +182,7 @@ async fn only_the_function_that_began_the_transaction_rolls_it_back() {
 }
 
 #[tokio::test]
-async fn a_rule_may_commit_in_spite_of_an_error() {
+async fn error_that_the_rollback_predicate_excludes_commits_the_transaction() {
     let fake = Fake::start().await;
     let client = client(&fake).await;
     let mut seen = None;
@@ -218,7 +218,7 @@ async fn run_returns_an_error_if_the_commit_fails() {
 }
 
 #[tokio::test]
-async fn a_panic_rolls_back() {
+async fn panic_in_the_work_rolls_the_transaction_back() {
     let fake = Fake::start().await;
     let client = client(&fake).await;
     let task = tokio::spawn(async move {

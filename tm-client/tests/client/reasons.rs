@@ -100,7 +100,7 @@ async fn rollback_reason_uses_display_then_debug_then_the_type_name() {
 }
 
 #[tokio::test]
-async fn run_judging_takes_the_rollback_reason_from_the_verdict() {
+async fn run_judging_sends_the_rollback_reason_that_its_closure_returns() {
     let fake = Fake::start().await;
     let client = client(&fake).await;
     let run = async |verdict: fn(&Both) -> Option<String>| {
@@ -130,7 +130,7 @@ async fn ignores_failed_call(client: &TransactionClient) -> Result<(), TripError
 }
 
 #[tokio::test]
-async fn a_doomed_transaction_does_not_commit() {
+async fn rollback_only_transaction_does_not_commit() {
     let fake = Fake::start().await;
     let client = client(&fake).await;
     let ended = ignores_failed_call(&client).await;
@@ -150,7 +150,7 @@ async fn a_doomed_transaction_does_not_commit() {
 /// A `before_commit` hook runs after all other work, and can still mark the transaction
 /// rollback-only.
 #[tokio::test]
-async fn before_commit_hook_can_doom_the_transaction() {
+async fn before_commit_hook_can_mark_the_transaction_rollback_only() {
     let fake = Fake::start().await;
     let client = client(&fake).await;
     let transaction = client.begin(Options::new("test")).await.unwrap();

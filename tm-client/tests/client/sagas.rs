@@ -45,7 +45,7 @@ async fn same_plan_is_resent_after_a_lost_response() {
 }
 
 #[tokio::test]
-async fn rollback_names_the_failed_step() {
+async fn saga_rollback_error_names_the_failed_step() {
     let fake = Fake::start().await;
     let client = client(&fake).await;
     let error = saga(&["a", "never"]).run(&client).await.unwrap_err();

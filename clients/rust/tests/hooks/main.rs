@@ -125,12 +125,12 @@ async fn only_the_innermost_context_counts<D: Driver>() -> Result<()> {
 }
 
 #[tokio::test]
-async fn diesel_keeps_transactions_apart_on_shared_connections() -> Result<()> {
+async fn diesel_tasks_that_share_connections_write_under_their_own_xids() -> Result<()> {
     many_transactions_share_two_connections::<XidPool>().await
 }
 
 #[tokio::test]
-async fn tokio_postgres_keeps_transactions_apart_on_shared_connections() -> Result<()> {
+async fn tokio_postgres_tasks_that_share_connections_write_under_their_own_xids() -> Result<()> {
     many_transactions_share_two_connections::<deadpool_postgres::Pool>().await
 }
 

@@ -120,7 +120,7 @@ mod tests {
     use crate::context::{TransactionContext, sync_scope};
 
     #[test]
-    fn first_doom_reason_is_kept_while_a_watch_exists() {
+    fn first_rollback_only_reason_is_kept_while_the_transaction_is_watched() {
         let xid = Xid::from_u64(0xd00d).expect("an id");
         let within = |reason: &str| sync_scope(Some(xid.into()), || doom(reason));
         assert!(within("nobody hears it").is_ok());
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn doom_fails_without_a_joinable_transaction() {
+    fn marking_rollback_only_fails_without_a_joinable_transaction() {
         assert_eq!(doom("x"), Err(NoTransaction));
         let step = TransactionContext::of_step(Xid::from_u64(1).expect("an id"));
         assert_eq!(sync_scope(Some(step), || doom("x")), Err(NoTransaction));

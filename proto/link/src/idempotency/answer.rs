@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn verdict_is_unclear_unless_http_and_grpc_statuses_are_unambiguous() {
+    fn response_with_ambiguous_http_and_grpc_statuses_is_neither_success_nor_failure() {
         use Verdict::{Failure, Success, Unclear};
         for (kind, status, statuses, expected) in [
             ("text/html", 201, ["", ""], Success),

@@ -65,7 +65,7 @@ async fn client_cloned_in_a_transaction_warns_when_a_spawned_task_loses_it() {
 }
 
 #[tokio::test]
-async fn strict_client_warns_about_writes_from_tasks_without_a_scope() {
+async fn strict_client_warns_about_writes_from_tasks_without_a_transaction_context() {
     log::listen();
     let strict = StrictOutgoingXidLayer::default().layer(client());
     let xid = Xid::from_u64(0x1058).unwrap();

@@ -106,7 +106,7 @@ async fn call(method: Method, path: &str) {
 }
 
 #[tokio::test]
-async fn an_error_status_dooms_the_transaction_of_the_call() {
+async fn error_status_marks_the_callers_transaction_rollback_only() {
     let watch = DoomWatch::new(xid(3));
     scope(Some(xid(3).into()), async {
         call(Method::POST, "/200").await;
@@ -123,7 +123,7 @@ async fn an_error_status_dooms_the_transaction_of_the_call() {
 }
 
 #[tokio::test]
-async fn an_allowed_status_does_not_hide_that_the_called_service_is_doomed() {
+async fn rollback_only_mark_reaches_the_caller_even_with_an_allowed_status() {
     let not_found = || async {
         doom("half of the work is done").unwrap();
         StatusCode::NOT_FOUND
@@ -153,7 +153,7 @@ async fn an_allowed_status_does_not_hide_that_the_called_service_is_doomed() {
 }
 
 #[tokio::test]
-async fn only_the_transaction_of_the_call_is_doomed() {
+async fn failed_call_marks_only_its_own_transaction_rollback_only() {
     let (outer, inner) = (DoomWatch::new(xid(7)), DoomWatch::new(xid(8)));
     scope(Some(xid(7).into()), async {
         scope(Some(xid(8).into()), call(Method::POST, "/409")).await;
@@ -168,7 +168,7 @@ async fn only_the_transaction_of_the_call_is_doomed() {
 }
 
 #[tokio::test]
-async fn doomed_http_participant_replaces_success_with_an_error() {
+async fn http_success_becomes_an_error_if_the_transaction_is_rollback_only() {
     let careless = || async {
         call(Method::POST, "/409").await;
         "booked"
@@ -214,7 +214,7 @@ impl<S: Service<Request<B>>, B> Service<Request<B>> for Dooming<S> {
 }
 
 #[tokio::test]
-async fn doomed_tonic_participant_responds_with_aborted() {
+async fn tonic_service_responds_with_aborted_if_the_transaction_is_rollback_only() {
     let (listener, address) = listen().await;
     tokio::spawn(
         Server::builder()
@@ -232,7 +232,7 @@ async fn doomed_tonic_participant_responds_with_aborted() {
 
 #[cfg(feature = "reqwest")]
 #[tokio::test]
-async fn strict_reqwest_middleware_dooms_on_an_unchecked_error_status() {
+async fn strict_reqwest_middleware_marks_rollback_only_on_an_unchecked_error_status() {
     use accede_link::propagate::StrictOutgoingXidMiddleware;
 
     let (listener, address) = listen().await;

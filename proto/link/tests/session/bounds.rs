@@ -19,7 +19,7 @@ async fn call_times_out_and_its_late_response_is_ignored() {
 }
 
 #[tokio::test]
-async fn open_calls_deliveries_and_frames_are_bounded() {
+async fn pending_calls_and_queued_or_unacknowledged_frames_are_bounded() {
     let limits = SessionLimits {
         open_calls: 1,
         open_deliveries: 1,

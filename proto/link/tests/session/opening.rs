@@ -164,7 +164,7 @@ async fn other_cluster_is_refused_with_both_cluster_ids() {
 }
 
 #[tokio::test]
-async fn session_switches_cluster_only_if_its_role_agrees_and_all_addresses_changed() {
+async fn session_switches_cluster_only_if_its_owner_agrees_and_all_addresses_are_foreign() {
     let (mut one, mut two) = (Coordinator::start().await, Coordinator::start().await);
     let role = Arc::new(Recorder::default());
     let options = SessionOptions {
@@ -235,7 +235,7 @@ async fn session_moves_to_the_next_member_after_not_leader() {
 }
 
 #[tokio::test]
-async fn opening_response_rejected_by_the_role_shows_in_the_status() {
+async fn opening_response_rejected_by_the_session_owner_shows_in_the_status() {
     let mut coordinator = Coordinator::start().await;
     let role = Arc::new(Recorder {
         rejects: Some("the database belongs elsewhere".into()),

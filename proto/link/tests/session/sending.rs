@@ -25,7 +25,7 @@ async fn responses_are_matched_to_calls_in_any_order() {
 }
 
 #[tokio::test]
-async fn broken_connection_resends_idempotent_calls_and_leaves_others_unknown() {
+async fn after_a_disconnect_idempotent_calls_are_resent_and_other_calls_end_as_unknown() {
     let (mut coordinator, session, mut connection, role) =
         opened(quick(), Recorder::default()).await;
     let once = call(&session, 1, Call::once(SOON));
@@ -57,7 +57,7 @@ async fn broken_connection_resends_idempotent_calls_and_leaves_others_unknown() 
 }
 
 #[tokio::test]
-async fn reconnect_sends_role_frames_then_deliveries_then_new_calls() {
+async fn reconnect_sends_the_owners_frames_then_unacknowledged_frames_then_new_calls() {
     let role = Recorder {
         discard: true,
         ..Recorder::default()
@@ -118,7 +118,7 @@ async fn many_frames_keep_their_order() {
 }
 
 #[tokio::test]
-async fn refusals_and_notifications_reach_the_caller_or_the_role() {
+async fn refusals_and_notifications_reach_the_caller_or_the_session_owner() {
     let (_coordinator, session, mut connection, role) = opened(quick(), Recorder::default()).await;
     connection.answer(0, granted(77)).await;
     let refused = call(&session, 1, Call::idempotent(SOON));
@@ -163,7 +163,7 @@ async fn refusals_and_notifications_reach_the_caller_or_the_role() {
 /// Breaks the connection at random moments. Every frame that awaits acknowledgment must arrive
 /// eventually, and in order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deliveries_arrive_in_order_despite_random_disconnects() {
+async fn frames_resent_until_acknowledged_arrive_in_order_despite_random_disconnects() {
     const COUNT: u64 = 400;
     let seed: u64 = rand::random();
     let mut random = seed;

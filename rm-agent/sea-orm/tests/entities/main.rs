@@ -115,17 +115,17 @@ where
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn on_postgres() -> Result<(), BoxError> {
+async fn seaorm_writes_are_undone_by_a_rollback_on_postgres() -> Result<(), BoxError> {
     everything_is_undone::<sqlx::Postgres>(&postgres::database().await).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn on_mariadb() -> Result<(), BoxError> {
+async fn seaorm_writes_are_undone_by_a_rollback_on_mariadb() -> Result<(), BoxError> {
     everything_is_undone::<sqlx::MySql>(&mariadb::database().await).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn on_sqlite() -> Result<(), BoxError> {
+async fn seaorm_writes_are_undone_by_a_rollback_on_sqlite() -> Result<(), BoxError> {
     let home = tempfile::tempdir()?;
     everything_is_undone::<sqlx::Sqlite>(&format!("sqlite://{}/db?mode=rwc", home.path().display()))
         .await

@@ -157,7 +157,7 @@ async fn violation(fault: Fault) -> Broken {
 }
 
 #[tokio::test]
-async fn correct_callback_service_passes() {
+async fn correct_callback_service_passes_the_kits_checks() {
     let report = run_trial(Fault::None).await;
     let report = report.unwrap_or_else(|broken| panic!("{broken}"));
     assert_eq!(report.cases, 200);

@@ -182,7 +182,7 @@ async fn correct_tcc_handlers_pass() {
 }
 
 #[tokio::test]
-async fn two_transactions_on_the_same_account_pass() {
+async fn correct_tcc_handlers_pass_with_two_transactions_on_the_same_account() {
     let same = |_| Amount {
         account: 1,
         amount: 30,
@@ -249,7 +249,7 @@ async fn consistently_wrong_handler_is_detected_only_by_the_invariant() {
 }
 
 #[tokio::test]
-async fn misconfigured_trial_is_reported_and_refused_try_rolls_back() {
+async fn misconfigured_test_is_reported_and_a_refused_tcc_try_rolls_back() {
     let kit = TestKit::without_database();
     let action = Tcc::new(Counter {
         ledger: Arc::default(),

@@ -137,7 +137,7 @@ async fn permanently_failing_compensation_is_detected() {
 }
 
 #[tokio::test]
-async fn step_that_uses_process_state_instead_of_results_is_detected() {
+async fn step_that_reads_process_memory_instead_of_earlier_step_results_is_detected() {
     for broken in violation(Fault::Remembers).await {
         assert!(
             matches!(broken.rule, Rule::SameAsUndisturbed { .. }),
@@ -182,7 +182,7 @@ async fn invalid_plan_is_detected_before_faults_are_injected() {
 }
 
 #[tokio::test]
-async fn steps_need_a_kit_with_their_database() {
+async fn saga_step_is_refused_by_a_kit_without_a_database_or_if_already_in_use() {
     let (kit, pool, _) = postgres::kit().await;
     let travel = Arc::new(postgres::Travel {
         fault: Fault::None,

@@ -74,7 +74,7 @@ macro_rules! on_each_database {
         }
 
         #[tokio::test(flavor = "multi_thread")]
-        async fn begin_with_applies_to_one_transaction() -> Result {
+        async fn custom_begin_statement_sets_the_isolation_level_and_cannot_hide_a_write() -> Result {
             let (pool, service, _home) = start().await?;
             let begin = "BEGIN ISOLATION LEVEL SERIALIZABLE";
             let work = async || {
