@@ -53,9 +53,9 @@ impl AtConnection {
             .await
     }
 
-    /// Sends BEGIN and the lock timeout in one message. For an unknown session, the message also
-    /// queries the backend process id, which is needed to check whether the branch is blocked, and
-    /// whether the INSERT for undo records is prepared.
+    /// Sends BEGIN and the lock timeout in one message. If the session's state is not cached, the
+    /// message also queries the backend process id, which is needed to check whether the branch is
+    /// blocked, and whether the INSERT for undo records is prepared.
     pub(super) async fn begin_as_branch(&mut self) -> Result<(), sqlx::Error> {
         let remaining = self.own_branch().remaining();
         let lock_timeout = remaining.max(limits::MIN_LOCK_TIMEOUT).as_millis();
@@ -107,8 +107,9 @@ pub(super) async fn begin_non_branch(
     only_reads: bool,
     modes: Modes,
 ) -> Result<(), sqlx::Error> {
-    // The application's changes to its session are not tracked, so forget the session's state. If
-    // it deallocates the outbox statement, one commit fails, as sqlx's own statements would.
+    // The application's changes to its session are not tracked, so forget the session's cached
+    // state, except that the outbox INSERT is prepared. If the application deallocates that
+    // statement, one commit fails, as it would for sqlx's own prepared statements.
     *pooled.session() = Session {
         message_prepared: pooled.session().message_prepared,
         ..Session::default()

@@ -28,8 +28,8 @@ use crate::{
 
 /// The SQL expression for the timestamp of a row that the local transaction needs in order to
 /// commit. It enforces the deadline: once `$left` has passed since BEGIN on the database's clock,
-/// it is NULL, which the table rejects. It also turns `synchronous_commit` on if that is off,
-/// because a commit that a database crash could lose must not be reported as done.
+/// the expression is NULL, which the table rejects. It also turns `synchronous_commit` on if that
+/// is off, because a commit that a database crash could lose must not be reported as done.
 macro_rules! in_time {
     ($left:literal) => {
         concat!(
@@ -56,15 +56,16 @@ pub(super) fn insert_undo_record(table: &str) -> String {
     )
 }
 
-/// Tests whether the session has prepared [`insert_undo_record`]. Parsing that statement costs the
-/// database as much as the branch's own change.
+/// An SQL condition that tests whether the session has prepared [`insert_undo_record`]. Parsing
+/// that statement costs the database as much as the branch's own change.
 pub(super) const IS_PREPARED: &str =
     "EXISTS (SELECT FROM pg_prepared_statements WHERE name = 'accede_undo_record')";
 
-/// The name of the statement that writes the fences of XA.
+/// The name of the prepared statement that inserts an XA branch's fence row.
 pub(super) const FENCE_STATEMENT: &str = "accede_xa_fence";
 
-/// Prepares the fence statement. This is done once per session, to save parsing it for each branch.
+/// The SQL that prepares the INSERT of an XA branch's fence row. It runs once per session, to save
+/// parsing the INSERT for each branch.
 pub(super) fn prepare_fence(table: &str, status: i16) -> String {
     format!(
         concat!(
@@ -84,17 +85,22 @@ pub(in crate::store) struct PgBranchState {
     pub(super) names: Names,
     /// An XA statement may have deallocated the session's prepared statements.
     pub(super) may_have_deallocated: bool,
-    /// Set once the capture is on. From then on it records all changes.
+    /// Set once the branch has switched on the capture triggers, which record all its later
+    /// changes.
     pub(super) capture: Option<Capture>,
-    /// An allowed trigger may have written rows that were not recorded.
+    /// A trigger that the application has allowed may have written rows that are missing from the
+    /// undo record.
     pub(super) hides_writes: bool,
-    /// The database has migration 0008.
+    /// The database has migration 0008, so a branch can detect that a row was undone after it was
+    /// read.
     pub(super) tracks_undos: bool,
-    /// The branch runs above READ COMMITTED, so its own connection cannot see a later undo.
+    /// The branch runs above READ COMMITTED, so its connection cannot see an undo that commits
+    /// after the branch's snapshot.
     pub(super) keeps_snapshot: bool,
     /// The value for `undo_log.row_keys`, once the branch has an undo record.
     pub(super) row_keys: Option<String>,
-    /// The check for undone rows that the commit message must run first.
+    /// The check that none of the branch's rows was undone after it was read. It runs first in the
+    /// message that commits the branch.
     pub(super) check: Option<Check>,
 }
 
@@ -116,7 +122,8 @@ impl Branch {
         Written::new(locks, Some(&record))
     }
 
-    /// The check of the branch's rows, its undo record and COMMIT, as one message.
+    /// The SQL that checks that none of the branch's rows was undone meanwhile, inserts the undo
+    /// record and commits, all in one round trip.
     fn commit_message(&self, joined: &Joined, session: Session) -> String {
         let left = self.left(joined.sent, joined.registered.give_up);
         let (restore_sql, xid, number) = (
@@ -160,8 +167,8 @@ impl AtConnection {
         joined: Joined,
         outcome: &mut Outcome,
     ) -> Result<(), NotCommitted> {
-        // A failed message leaves the session in an unknown state, so the next transaction queries
-        // it.
+        // A failed commit message leaves the session's state unknown. Clear the cached state, so
+        // that the next transaction queries it again.
         let session = std::mem::take(self.pooled.session());
         let message = branch.commit_message(&joined, session);
         outcome.sent = true;
@@ -183,9 +190,9 @@ impl AtConnection {
         Ok(())
     }
 
-    /// Prepares an XA branch that runs beside AT branches. The database's locks keep others from
-    /// building on its rows, but it may have built on their undecided rows, so it takes row locks
-    /// too.
+    /// Prepares an XA branch in a database that AT branches also write. The database's locks
+    /// protect the XA branch's own changes, but it may have changed rows that an AT branch can
+    /// still undo, so it takes the coordinator's row locks too.
     pub(super) async fn prepare_beside_at(
         &mut self,
         xid: Xid,

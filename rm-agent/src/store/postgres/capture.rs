@@ -26,7 +26,7 @@ use crate::{error::Error, store::transaction::watch::Watch};
 #[derive(Debug, Default)]
 pub(super) struct Setup {
     pub(super) installed: bool,
-    /// The tables whose rows stay after a rollback.
+    /// The oids of the kept tables: those whose changes a global rollback does not undo.
     pub(super) kept: HashSet<u32>,
 }
 
@@ -39,8 +39,8 @@ impl Setup {
         if !installed.fetch_one(&mut *connection).await? {
             return Ok(Self::default());
         }
-        // Read both sources: a schema dump has only the marker triggers, and an older capture only
-        // the table.
+        // Read both lists of kept tables: a database restored from a schema dump has only the
+        // marker triggers, and an older version of the capture has only `accede_capture.kept`.
         let kept = sqlx::query_scalar(
             "SELECT name::oid::int8 FROM accede_capture.kept
              UNION SELECT tgrelid::int8 FROM pg_catalog.pg_trigger
@@ -55,12 +55,12 @@ impl Setup {
     }
 }
 
-/// The capture in a branch that has switched it on.
+/// The state of the capture triggers in a branch that has switched them on.
 #[derive(Debug, Default)]
 pub(super) struct Capture {
-    /// Restores the session's role and search path, which a function may have changed.
+    /// The SQL that restores the session's role and search path, which a function may have changed.
     restore_names: String,
-    /// The database has the capture of an earlier version.
+    /// The capture in the database was installed by an earlier version of Accede.
     is_outdated: bool,
 }
 
@@ -94,7 +94,8 @@ impl AtConnection {
         Ok(())
     }
 
-    /// Records the changes of statements that the agent does not see.
+    /// Switches the capture on, so that it records the changes of statements that the agent does
+    /// not see, such as COPY.
     pub(super) async fn capture_everything(&mut self) -> Result<(), sqlx::Error> {
         let is_on = self.own_branch().own.capture.is_some();
         if !is_on && !Setup::read(self.pooled.get()).await?.installed {
@@ -131,7 +132,8 @@ impl AtConnection {
         resume.await.map(drop)
     }
 
-    /// Adds the captured images to the branch's changes. Fails if anything else was written.
+    /// Adds the captured images to the branch's changes. Fails if the branch made a write that was
+    /// not captured.
     pub(super) async fn collect_captured(&mut self, branch: &mut Branch) -> Result<(), Error> {
         let Some(Capture {
             restore_names,
@@ -140,7 +142,7 @@ impl AtConnection {
         else {
             return Ok(());
         };
-        // Deferred triggers may write too.
+        // Run deferred triggers now, so that their writes are captured too.
         let take = format!(
             "SET CONSTRAINTS ALL IMMEDIATE; {restore_names}\
              SELECT kind, content FROM accede_capture.take('library', {}{})",
@@ -152,7 +154,7 @@ impl AtConnection {
         let watch = Watch::new(&self.pool, branch.xid, branch.backend);
         let rows = watch.over(take).await;
         let rows = rows.map_err(Error::database("committing the branch"))?;
-        // Restoring the names returns a row too.
+        // Skip the row without a `kind`, which comes from restoring the role and search path.
         let kinds = rows.iter().filter_map(|row| {
             let kind = row.try_get("kind").ok()?;
             Some(row.try_get("content").map(|content| (kind, content)))

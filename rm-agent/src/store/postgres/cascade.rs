@@ -1,4 +1,5 @@
-//! The queries that find the rows of a cascade on PostgreSQL.
+//! The queries that find the rows which a foreign key action, such as ON DELETE CASCADE, changes on
+//! PostgreSQL.
 
 use std::sync::Arc;
 
@@ -27,7 +28,8 @@ use crate::{
     },
 };
 
-/// Runs a DELETE that cascades through foreign keys. Also returns the rows that it found.
+/// Runs a DELETE that cascades through foreign keys. Returns its results, and which rows it
+/// matched.
 pub(super) async fn delete(
     connection: &mut PgConnection,
     statement: Statement,
@@ -91,8 +93,8 @@ impl Cascading for Postgres {
     }
 }
 
-/// Locks and reads the rows with the keys of these images, or with `link` those that reference
-/// them.
+/// Locks and reads the rows of `parent` that have the keys of `rows`. With `link`, locks and reads
+/// the child rows that reference them instead.
 async fn read(
     connection: &mut PgConnection,
     (parent, rows): (&Table, &[RowImage]),

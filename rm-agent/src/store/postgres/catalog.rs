@@ -42,9 +42,9 @@ pub(super) struct TableInfo {
     pub(super) obstacle: Option<Obstacle>,
     /// The oid of the role that read this metadata.
     pub(super) reader: u32,
-    /// Row-level security hides rows from that role.
+    /// Row-level security hides rows of the table from the role that read this metadata.
     pub(super) row_security: bool,
-    /// That role may run SELECT … FOR UPDATE on the table.
+    /// The role that read this metadata may run SELECT … FOR UPDATE on the table.
     pub(super) may_lock: bool,
     /// The capture is installed on the table.
     pub(super) has_capture: bool,
@@ -175,8 +175,8 @@ pub(super) async fn name_of(
     Ok(name.map(|(schema, name)| TableName::qualified(&schema, &name)))
 }
 
-/// Returns an obstacle if this is one of Accede's own tables. The oid decides, because the
-/// application may have a table of the same name.
+/// Returns the reason to refuse writes to the table, if it is one of Accede's own. The oid decides,
+/// because the application may have a table of the same name.
 async fn own_obstacle(
     connection: &mut PgConnection,
     oid: i64,

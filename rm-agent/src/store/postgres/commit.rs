@@ -40,7 +40,8 @@ pub(super) struct CommitInquiry {
 }
 
 impl CommitInquiry {
-    /// `id` is the transaction id that the statement before the commit returned, if it arrived.
+    /// Starts to find out whether a commit took effect despite `error`. `id` is the PostgreSQL
+    /// transaction id that the statement before the commit returned, if it arrived.
     pub(super) fn new(xid: Xid, error: sqlx::Error, id: Option<&str>) -> Self {
         let is_orderly = session_survives(&error);
         Self {
@@ -52,7 +53,8 @@ impl CommitInquiry {
         }
     }
 
-    /// The query to run next. It must run on the same connection, so that the commit has ended.
+    /// The query for the transaction's status, or `None` if there is nothing more to ask. It must
+    /// run on the commit's connection, so that the commit has ended by then.
     pub(super) fn question(&self) -> Option<String> {
         let id = self.id.filter(|_| self.attempts < ATTEMPTS)?;
         Some(format!("SELECT pg_catalog.pg_xact_status('{id}')"))

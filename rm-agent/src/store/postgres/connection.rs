@@ -24,14 +24,14 @@ pub(in crate::store) struct Session {
     pub(super) xa: XaSession,
 }
 
-/// The session state known to XA. It is tracked separately, because XA statements may change a
-/// session in ways that AT statements cannot.
+/// The cached state of a database session for XA branches. It is separate from AT's, because XA
+/// statements may change a session in ways that AT statements cannot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::store) enum XaSession {
-    /// The state must be queried when the next branch begins.
+    /// The session's state is not cached, and must be queried when the next branch begins.
     #[default]
     Unknown,
-    /// The state has been queried.
+    /// The session's state has been queried and is cached here.
     Known {
         /// The id of the session's backend process.
         backend: i64,

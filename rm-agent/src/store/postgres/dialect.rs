@@ -1,4 +1,4 @@
-//! The engine's dialect implementation for PostgreSQL.
+//! Implements the agent's `Dialect` trait for PostgreSQL.
 
 use std::sync::Arc;
 

@@ -34,8 +34,8 @@ pub(super) fn images(
     let before = captured(setting.as_deref(), &began)
         .map(|record| decode(&record, &plan.table))
         .transpose()?;
-    // A trigger may suppress the update of DO UPDATE. That row's saved image is then left over, and
-    // must not be attributed to the next inserted row.
+    // A trigger may suppress the update of `ON CONFLICT DO UPDATE`. The before image saved for that
+    // row is then left over, and must not be attributed to the next inserted row.
     let is_own = |before: &RowImage| {
         let same = |&column: &usize| {
             let after = after.as_ref().map(|after| &after.values[column]);

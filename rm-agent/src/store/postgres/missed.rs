@@ -1,4 +1,5 @@
-//! Finds the rows that a statement missed, and waits until no undo can change that: see [`missed`].
+//! Finds the rows that a statement looked for but did not find, or could not insert, and waits
+//! until no undo can change that result: see [`missed`].
 
 use std::sync::Arc;
 
@@ -28,17 +29,18 @@ pub(super) fn constraint_failure(error: &sqlx::Error) -> Option<ConstraintFailur
     }
 }
 
-/// The query for the rows that a statement names. It takes all of the statement's parameters, so
-/// its text must be unique to the statement, even if another one names the same rows.
+/// The query for the rows that a statement identifies by key or unique value. The query takes all
+/// of the statement's parameters, so its text must differ for each statement, even if two identify
+/// the same rows.
 fn named_rows_query(statement: &Statement, which: RowSelection, table: &Table) -> Option<Arc<str>> {
     let sql = statement.sql.as_str();
     Some(for_table(named_images(sql, which, table)?, table, sql).into())
 }
 
 impl AtConnection {
-    /// If a statement has missed rows, waits until no transaction can undo the change that caused
-    /// the miss. Returns whether to run the statement again, because the rows may have changed
-    /// meanwhile.
+    /// If a statement found or inserted fewer rows than it specifies, waits until no transaction
+    /// can undo the change that caused this. Returns whether to run the statement again, because
+    /// the rows may have changed meanwhile.
     ///
     /// # Errors
     /// The coordinator's refusal of the wait for a row lock.
@@ -108,7 +110,7 @@ impl AtConnection {
         self.settle(&keys, Wait::Block).await.map(drop)
     }
 
-    /// The row locks of each row that a statement names.
+    /// The lock keys of each row that a statement identifies by key or unique value.
     async fn named(
         &self,
         statement: &Statement,

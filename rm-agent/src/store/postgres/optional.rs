@@ -6,7 +6,8 @@ use sqlx::{AssertSqlSafe, PgConnection, Row as _};
 
 use crate::{clock, store::planning::metadata_cache::MetadataCache};
 
-/// An SQL function that is optional: without it, the library behaves like the earlier version.
+/// An SQL function that a database may lack because an earlier version of Accede set it up. The
+/// library then behaves like that version.
 #[derive(Debug)]
 pub(super) struct OptionalFunction {
     name: &'static str,

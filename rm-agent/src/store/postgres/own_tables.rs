@@ -64,7 +64,8 @@ impl OwnTables for Postgres {
         )
     }
 
-    /// A database in SQL_ASCII holds any bytes, and fails the statement if they are not UTF-8.
+    /// Converts `text` to bytes: UTF-8, or unchanged in a `SQL_ASCII` database, which may hold
+    /// invalid UTF-8 that would fail the conversion.
     fn as_bytes(text: &str) -> String {
         format!(
             "convert_to({text}, CASE getdatabaseencoding() WHEN 'SQL_ASCII' THEN 'SQL_ASCII' ELSE 'UTF8' END)"
@@ -85,8 +86,8 @@ impl OwnTables for Postgres {
         format!("now() - {} * interval '1 millisecond'", time.as_millis())
     }
 
-    /// Uses a subquery, which PostgreSQL hashes. A list of pairs would be planned as a long chain
-    /// of ORs.
+    /// The SQL condition that selects these message rows. It uses a subquery, which PostgreSQL
+    /// hashes; a list of pairs would be planned as a long chain of ORs.
     fn is_one_of(rows: &[RowKey]) -> String {
         let uuids: Vec<&str> = rows.iter().map(|row| &*row.message_id).collect();
         format!(
@@ -175,7 +176,8 @@ impl OwnTables for Postgres {
 
     fn refusal(error: &sqlx::Error) -> Option<Refusal> {
         let is_outage = matches!(Self::failure(error), PhaseTwoError::Unavailable { .. });
-        // The message depends on the server's locale, and the code is that of a missing privilege.
+        // Recognize a row-level security error by the server routine that raised it: its message
+        // depends on the locale, and its SQLSTATE is that of a missing privilege.
         let server_error = error.as_database_error()?;
         let server_error = server_error.try_downcast_ref::<sqlx::postgres::PgDatabaseError>()?;
         match sql_state(error)?.as_str() {

@@ -148,9 +148,9 @@ impl PhaseTwo for Postgres {
     }
 }
 
-/// Undoes a branch. The result is durable on return; a repeated call finds the marker and does
-/// nothing. `was_done` means that the branch reported its local commit, so its undo record must
-/// exist.
+/// Undoes a branch. The result is durable on return; a repeated call finds the branch marked as
+/// undone in `undo_log` and does nothing. `was_done` means that the branch reported its local
+/// commit, so its undo record must exist.
 pub(crate) async fn roll_back(
     pool: &AtPool,
     key: BranchKey,
@@ -160,8 +160,8 @@ pub(crate) async fn roll_back(
     let mut obstacle = None;
     for strategy in UndoStrategy::ALL {
         match roll_back_once(pool, key, was_done, policy, strategy).await {
-            // Prefer the error of a replay: it retraces the branch's own steps, so only another
-            // writer's change can obstruct it.
+            // Prefer the error of the replay strategy: it retraces the branch's own steps, so only
+            // another writer's change can make it violate a constraint.
             Err(Failure::Obstructed(why)) if strategy == UndoStrategy::Replay => {
                 obstacle = Some(why)
             }
@@ -179,7 +179,7 @@ pub(super) async fn release_after_error(pooled: &mut PooledConnection, why: &Pha
     if matches!(why, PhaseTwoError::Unavailable { .. }) {
         pooled.close().await;
     } else {
-        // The connection is closed if this fails, which rolls back as well.
+        // If the ROLLBACK fails, the connection is closed, which rolls back as well.
         let _ = pooled.roll_back().await;
     }
 }
@@ -234,8 +234,9 @@ async fn roll_back_inside(
     policy: UndoPolicy,
     strategy: UndoStrategy,
 ) -> Result<String, Failure> {
-    // This INSERT waits for a branch that is committing right now, because that branch holds the
-    // key of its undo row. If the marker is inserted first, the branch's late commit fails.
+    // Insert a marker row in place of the undo record, unless the record exists. The INSERT waits
+    // for a branch that is committing right now, because both rows have the same key. If the marker
+    // is inserted first, the branch's late commit fails.
     let fresh = sqlx::query(
         "INSERT INTO undo_log (xid, branch_id, rollback_info, log_status, log_created)
          VALUES ($1, $2, '', $3, clock_timestamp()) ON CONFLICT (xid, branch_id) DO NOTHING",

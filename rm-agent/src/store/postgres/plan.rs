@@ -51,7 +51,7 @@ pub(super) use write::WritePlan;
 /// The advice for everything that only the capture can record.
 pub(super) const INSTALL_CAPTURE: &str = "run `accede schema capture URL`";
 
-/// How one statement text runs.
+/// How the agent runs one SQL text inside a global transaction.
 #[derive(Debug)]
 pub(in crate::store) enum Plan {
     /// The statement runs unchanged.
@@ -82,7 +82,7 @@ pub(in crate::store) enum Plan {
 #[derive(Debug)]
 pub(super) struct Planner {
     shared: Arc<Shared>,
-    /// Statements run under the role and the search path of the session.
+    /// This planner is for statements under the session's own role and search path.
     is_of_session: bool,
     plans: MetadataCache<Arc<str>, Arc<Plan>>,
     tables: MetadataCache<TableName, Arc<TableInfo>>,
@@ -101,7 +101,7 @@ struct Shared {
     undoer: PgPool,
     functions: MetadataCache<String, Writes>,
     setup: MetadataCache<(), Arc<Setup>>,
-    /// The tables that the capture has reported.
+    /// The metadata of the tables in which the capture has reported writes.
     written: MetadataCache<TableId, Arc<TableInfo>>,
     /// The results of queries on `undoer`, by query text.
     undoer_answers: MetadataCache<String, Option<(String, String)>>,
@@ -119,7 +119,7 @@ struct Planning<'a> {
     since: Instant,
     /// Set if the statement needs the capture: the error to return if that is not installed.
     needs_capture: Option<Error>,
-    /// Why the capture cannot record one of the statement's tables.
+    /// The error to return if one of the statement's tables cannot be recorded by the capture.
     defeats_capture: Option<Error>,
     /// A function that the statement calls, which may write although it is declared not to.
     undeclared: Option<String>,
@@ -182,7 +182,7 @@ impl Planner {
         Ok(plan)
     }
 
-    /// The table with this id from the capture. Fails if its rows cannot be undone.
+    /// The metadata of a table that the capture has reported. Fails if its rows cannot be undone.
     pub(super) async fn captured_table(
         &self,
         id: TableId,
@@ -194,8 +194,8 @@ impl Planner {
         Ok(info)
     }
 
-    /// The table with this id from the capture, whether or not its rows can be undone. A migration
-    /// changes the id, so it is noticed immediately.
+    /// The metadata of a table that the capture has reported, whether or not its rows can be
+    /// undone. A migration changes `id`, so the cache is never stale.
     pub(super) async fn written_table(
         &self,
         id @ (oid, _): TableId,
@@ -218,8 +218,8 @@ impl Planner {
         Ok(info)
     }
 
-    /// Renews a cached definition that cannot have changed, and that a table lock keeps from being
-    /// reread.
+    /// Caches a table's metadata again with a fresh timestamp. For a table that the branch has
+    /// locked with LOCK TABLE, which can be neither altered nor reread meanwhile.
     pub(super) fn renew_written(&self, id: TableId, info: Arc<TableInfo>) {
         self.shared.written.insert(id, info, clock::now());
     }
@@ -292,7 +292,8 @@ impl Planning<'_> {
         }
         match (self.needs_capture.take(), self.undeclared.take()) {
             (Some(refusal), _) => Err(refusal),
-            // The rows of an allowed trigger would be counted too.
+            // Detect the function's writes by counting written rows, unless an allowed trigger
+            // writes too, whose rows would distort the count.
             (None, Some(function)) if !self.hides_writes => {
                 Ok(Plan::Counted(Box::new(plan), function))
             }

@@ -120,8 +120,8 @@ impl AtPool {
         }
     }
 
-    /// Whether a pooler was declared, so that only a local transaction keeps its session between
-    /// messages.
+    /// Whether the application called `behind_pooler`. The session may then change between any two
+    /// messages outside a local transaction.
     pub(super) fn is_behind_pooler(&self) -> bool {
         self.own().behind_pooler
     }
@@ -143,7 +143,7 @@ impl AtPool {
             if self.sessions_stay() && pooler::shares_sessions(&mut probe, &options).await? {
                 self.mark_sessions_shared();
             }
-            // The probe is finished, so a failure to close it does not matter.
+            // The test connection has done its job, so a failure to close it does not matter.
             let _ = probe.close().await;
             Ok(())
         };
@@ -175,7 +175,7 @@ impl AtPool {
         if matches!(kind, Kind::Plain) {
             return Ok(!Postgres::needs_transaction(self, statement));
         }
-        // Several statements in one text are one branch.
+        // A text with several statements needs a local transaction, so that they form one branch.
         if self.is_behind_pooler() || statement.split(analysis::split).is_some() {
             return Ok(false);
         }

@@ -102,7 +102,8 @@ pub(super) async fn shares_sessions(
     options: &PgConnectOptions,
 ) -> Result<bool, Error> {
     let probe = async {
-        // This connection is new too, so the driver gives the statements of both the same names.
+        // The second connection is new like the first, so sqlx gives their prepared statements the
+        // same names.
         let mut second = PgConnection::connect_with(options).await?;
         let mut seen = [0; 4];
         for (turn, session) in seen.iter_mut().enumerate() {
@@ -114,7 +115,7 @@ pub(super) async fn shares_sessions(
             let query = sqlx::query_scalar::<_, i32>("SELECT pg_backend_pid()");
             *session = query.fetch_one(connection).await?;
         }
-        // A failure to close the probe does not matter.
+        // A failure to close the test connection does not matter.
         let _ = second.close().await;
         Ok::<_, sqlx::Error>(seen)
     };

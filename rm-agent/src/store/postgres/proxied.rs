@@ -56,7 +56,8 @@ pub trait Connection: Send {
         statement: &Self::Statement,
     ) -> impl Future<Output = Result<Rows, sqlx::Error>> + Send;
 
-    /// Runs a query with the statement's parameters, between two requests.
+    /// Runs `query` with the parameters of the client's `statement`, after the first request in
+    /// `around` and before the second.
     fn ask_with(
         &mut self,
         around: &[Request; 2],
@@ -68,12 +69,12 @@ pub trait Connection: Send {
     fn rows_before_error(&mut self) -> Rows;
 }
 
-/// How branches end.
+/// Whether the proxy runs branches in AT or XA mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
     /// Branches commit with an undo record of the captured changes.
     At,
-    /// Branches are prepared.
+    /// Branches end with PREPARE TRANSACTION.
     Xa,
 }
 
@@ -84,7 +85,8 @@ pub enum Scope {
     Plain,
     /// The local transaction is a branch of this global transaction.
     Global(Xid),
-    /// The local transaction belongs to no global one, but waits for undecided rows.
+    /// The local transaction belongs to no global one, but commits only once no global transaction
+    /// can undo the rows that it wrote.
     Local,
     /// The global transaction accepts no more work, so the local one may only read.
     Closed,
@@ -120,9 +122,10 @@ pub struct Local<'a> {
     scope: Scope,
     branch: Branch,
     canceled: Canceled<'a>,
-    /// The lock keys of the rows whose results [`confirm`](Self::confirm) still has to confirm.
+    /// The lock keys behind results such as "no such row" or "duplicate key", which
+    /// [`confirm`](Self::confirm) has yet to check with the coordinator.
     unconfirmed: answers::Keys,
-    /// The lookups for the last statement that may have missed rows.
+    /// The queries for the rows that the last statement may have looked for and not found.
     lookups: Vec<searches::Lookup>,
 }
 
@@ -156,7 +159,8 @@ SELECT (SELECT relnamespace::regnamespace::text FROM pg_catalog.pg_class WHERE o
                   AND tgname = 'accede_note_undone' AND tgenabled = 'A')
               THEN 'the database lacks migration 0008; run `accede schema create URL`' END";
 
-/// A write to a foreign table needs no transaction id.
+/// An SQL condition that the transaction has written or locked rows. It also checks the locks on
+/// foreign tables, because a write to those assigns no transaction id.
 const HAS_WRITTEN: &str = "(pg_current_xact_id_if_assigned() IS NOT NULL OR EXISTS (
     SELECT FROM pg_catalog.pg_foreign_table f WHERE EXISTS (
       SELECT FROM pg_catalog.pg_locks l
@@ -167,7 +171,7 @@ fn request(sql: impl Into<String>) -> Request {
 }
 
 impl Proxied {
-    /// Uses the agent's pool for the same database.
+    /// Creates the proxy's branch handling for a database, with the agent's pool for that database.
     #[must_use]
     pub fn new(pool: AtPool, mode: Mode) -> Self {
         Self {
@@ -203,8 +207,9 @@ impl Proxied {
         self.facts.get_or_try_init(read).await
     }
 
-    /// The statements that move an open transaction from one scope to another, unless it has
-    /// written. `from` is `None` if it has not run any work. The last statement returns the backend
+    /// The statements that make an open local transaction join `to`, for example as a branch of a
+    /// global transaction. They fail if it has already written in another scope. `from` is its
+    /// current scope, or `None` if it has not run any work. The last statement returns the backend
     /// process id and the snapshot.
     #[must_use]
     pub fn join(&self, from: Option<Scope>, to: Scope) -> Vec<Request> {
@@ -228,7 +233,8 @@ impl Proxied {
                HINT = 'Begin and commit the local transaction inside the global one.';
              END IF; END $$"
         );
-        // An empty accede.xid lifts `required`, and NULL restores it.
+        // A role may set `accede.xid` to `required` to forbid writes outside global transactions.
+        // An empty value lifts that, and NULL restores the role's setting.
         let join = "SELECT pg_backend_pid(),
             set_config('accede.xid', CASE WHEN $1 <> '' THEN '' END, true),
             CASE WHEN $1 = 'closed' THEN set_config('transaction_read_only', 'on', true) END,
@@ -258,13 +264,15 @@ impl Proxied {
         Watch::new(&self.pool, Some(xid), backend).over(wait).await
     }
 
-    /// Whether a client's connection stays the same session of the database.
+    /// Whether a connection always keeps its database session, so that there is no transaction
+    /// pooler in between.
     #[must_use]
     pub fn sessions_stay(&self) -> bool {
         self.pool.sessions_stay()
     }
 
-    /// Notes that a client has read under `xid`, no earlier than the snapshot of a join.
+    /// Records that a client has read under `xid`, so that a later write fails if its rows were
+    /// undone after `snapshot`, which the join returned.
     pub fn note_read(&self, xid: Xid, snapshot: &str) {
         if let Some(snapshot) = Snapshot::parse(snapshot) {
             self.pool.first_reads().note(xid, snapshot);
@@ -325,8 +333,8 @@ impl Proxied {
 }
 
 impl Local<'_> {
-    /// Translates an error for the client. After a retryable error, notes that the client will read
-    /// again.
+    /// Translates an error for the client. After a retryable error, records that the client will
+    /// repeat its reads in the retry.
     #[must_use]
     pub fn failed(&self, error: Error) -> Error {
         let error = undone::explain(error, &self.branch.basis);
@@ -348,8 +356,8 @@ async fn with_catalog_timeout<T>(
     timeout(time_limit, work).await.map_err(timed_out)?
 }
 
-/// Runs `wait` until the client cancels. It must not use the client's connection, so that it is
-/// safe to drop.
+/// Runs `wait` until the client cancels its statement. `wait` must not use the client's connection,
+/// so that it is safe to drop.
 async fn unless_canceled<T>(
     canceled: &mut Canceled<'_>,
     wait: impl Future<Output = Result<T, Error>>,
@@ -361,7 +369,7 @@ async fn unless_canceled<T>(
     }
 }
 
-/// The kind and the content of each row from the capture.
+/// Splits each row that the capture returned into its columns `kind` and `content`.
 fn kinds(rows: &[Vec<String>]) -> Result<Vec<(&str, &str)>, Error> {
     let mut kinds = Vec::with_capacity(rows.len());
     for row in rows {

@@ -139,7 +139,8 @@ pub(crate) async fn tables(url: &str) -> Result<Vec<TableSupport>, Error> {
     Ok(all)
 }
 
-/// See [`Samples::read`].
+/// Lists the writable columns of the application's tables, from which [`Samples::read`] builds
+/// sample statements.
 const COLUMNS: &str = concat!(
     "WITH own AS (",
     include_str!("own_tables.sql"),

@@ -16,7 +16,7 @@ pub(super) enum Names {
     /// The session's own search path and role.
     #[default]
     OfSession,
-    /// The branch has changed them, at least temporarily.
+    /// The branch has changed its search path or role, at least temporarily.
     Own {
         /// The SQL that restores the session's search path and role.
         restore_sql: String,

@@ -1,4 +1,5 @@
-//! Runs statements that write or lock rows, and reruns them if a missed row may have been restored.
+//! Runs statements that write or lock rows, and reruns a statement if an undo may have restored a
+//! row that it did not find.
 
 use sqlx::{Row as _, postgres::PgQueryResult};
 
@@ -143,7 +144,7 @@ impl AtConnection {
         }
     }
 
-    /// Runs a write once. Also returns the rows that it wrote.
+    /// Runs a write once. Returns its results, and which rows it wrote.
     async fn write(
         &mut self,
         watch: &Watch<AtPool>,

@@ -111,7 +111,8 @@ impl Trigger {
             return Vec::new();
         }
         if self.function == "moddatetime" {
-            // PostgreSQL's own extension; the column is its argument.
+            // `moddatetime` comes with PostgreSQL, and sets the column named in its argument to the
+            // current time.
             let argument = self.definition.rsplit_once("moddatetime('");
             let argument = argument.and_then(|(_, rest)| rest.split_once('\''));
             return argument
@@ -244,13 +245,13 @@ impl RowOperation {
         operation
     }
 
-    /// The operations that will undo these ones, as far as the statement's text shows.
+    /// The operations that the undo of `self` will perform, as far as the statement's text shows.
     pub(super) fn undone(&self, table: &Table) -> Self {
         let opposites = [(INSERT, DELETE), (DELETE, INSERT), (UPDATE, UPDATE)].into_iter();
         let opposites = opposites.filter(|(event, _)| self.events & event != 0);
         let mut events = opposites.fold(0, |all, (_, opposite)| all | opposite);
         if self.assigns_key(table) {
-            // The undo deletes the row, and inserts one with the old key.
+            // To undo a key change, the undo deletes the row and inserts one with the old key.
             events |= INSERT | DELETE;
         }
         Self {
@@ -347,7 +348,8 @@ mod tests {
                  END IF; RETURN NEW; END;",
                 vec!["updated_at"],
             ),
-            // Not stamps: the value derives from the row, or is not always set in the same way.
+            // No timestamp or version columns: the value derives from the row, or is not always set
+            // in the same way.
             (
                 "BEGIN NEW.balance = NEW.balance - NEW.fee; RETURN NEW; END",
                 vec![],

@@ -53,7 +53,8 @@ pub(super) fn statement(check: &Check) -> String {
     format!("SELECT {CHECK}('{}')", arguments(check).join("', '"))
 }
 
-/// Runs a check on one of the pool's own connections, which has a new snapshot.
+/// Checks that none of the keys in `check` was undone. Runs on a phase-two connection, whose new
+/// snapshot sees the latest undos.
 pub(super) async fn check_on_own_connection(pool: &AtPool, check: &Check) -> Result<(), Error> {
     let checked = sqlx::raw_sql(AssertSqlSafe(statement(check)))
         .execute(pool.phase_two())
@@ -144,7 +145,8 @@ fn note(basis: &mut Basis, plan: &Plan, query: Option<&SqlStr>) {
 }
 
 impl AtPool {
-    /// Takes a snapshot ahead of a read that runs outside of any local transaction.
+    /// Records a database snapshot before `xid` reads outside any local transaction, so that a
+    /// later write can detect rows that were undone since.
     pub(super) async fn note_read(&self, xid: Xid) -> Result<(), sqlx::Error> {
         let snapshot = match self.first_reads().current(xid) {
             Some(current) => Some(current),
@@ -163,7 +165,8 @@ impl AtPool {
 }
 
 impl AtConnection {
-    /// Records the reads that the next statement's changes may depend on.
+    /// Records what the next statement reads and overwrites, for the check at commit that no row
+    /// was undone after it was read.
     pub(super) fn note_statement(&mut self, sql: Option<&SqlStr>, plan: &Plan) {
         let Some(Branch { basis, xid, .. }) = &mut self.branch else {
             return;
@@ -174,7 +177,8 @@ impl AtConnection {
         }
     }
 
-    /// Keeps the snapshot that is among these rows, if any.
+    /// Stores the database snapshot in `rows`, if any, as the time of the branch's first read,
+    /// unless it already has one.
     pub(super) fn keep_snapshot(&mut self, rows: &[PgRow]) {
         let basis = &mut self.own_branch().basis;
         basis.snapshot = basis
@@ -183,7 +187,8 @@ impl AtConnection {
             .or_else(|| rows.iter().find_map(snapshot_in));
     }
 
-    /// Takes the snapshot that the next statement needs, unless it came with BEGIN.
+    /// Queries the database's current snapshot before the branch's first read, unless it was
+    /// returned with BEGIN.
     pub(super) async fn take_snapshot(&mut self) -> Result<(), sqlx::Error> {
         if self.own_branch().basis.needs_snapshot() {
             let row = self.fetch_row(SNAPSHOT.to_owned()).await?;

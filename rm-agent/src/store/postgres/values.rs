@@ -120,8 +120,9 @@ fn keyed(mut sql: String, key: &impl Hash) -> String {
     sql
 }
 
-/// The text of a statement whose parameter types follow from the table's columns and from `more`.
-/// The database does not plan a statement again if it uses only the row type of an altered table.
+/// Makes `sql` unique to the table's columns and to `more`, from which its parameter types follow,
+/// so that it is prepared again when they change. The database does not plan a statement again if
+/// it uses only the row type of an altered table.
 pub(super) fn for_table(sql: String, table: &Table, more: impl Hash) -> String {
     let types: Vec<u32> = table.columns.iter().map(|column| column.type_oid).collect();
     let columns = table.definition.iter().flat_map(|known| &known.columns);
@@ -149,7 +150,8 @@ pub(super) fn is_rejected_value(error: &sqlx::Error) -> bool {
         || state == codes::INTERNAL_ERROR && names_parameter(error)
 }
 
-/// The context of an error in a receive function names the parameter as `$n`, in any language.
+/// Whether an error arose while the server decoded a parameter. Its context then names the
+/// parameter as `$n`, in any language.
 fn names_parameter(error: &sqlx::Error) -> bool {
     let context = of_server(error).and_then(PgDatabaseError::r#where);
     context.is_some_and(|context| context.contains('$'))

@@ -202,9 +202,8 @@ impl AtConnection {
             .map_err(|error| commit_error(xid, error))
     }
 
-    /// Writes the undo record. Its time is NULL, which the table refuses, once the
-    /// give-up time has passed on the database's clock, counted from when the branch
-    /// began.
+    /// Inserts the undo record. Once the branch's deadline has passed on the database's clock, the
+    /// record's timestamp is NULL, so the table rejects it.
     async fn write_undo(&mut self, branch: &Branch, joined: Joined) -> Result<(), sqlx::Error> {
         let Some(begun) = &branch.own.0 else {
             return Err(sqlx::Error::RowNotFound);

@@ -29,7 +29,8 @@ pub(super) const DELETED: i64 = 1;
 pub(super) const UPDATED: i64 = 2;
 /// The kind of log entry that holds the key that an updated row will have.
 pub(super) const NEW_KEY: i64 = 3;
-/// The kind of log entry that holds another whole row which has that new key, and must be replaced.
+/// The kind of log entry that holds a whole row which an UPDATE replaces by giving its key to
+/// another row.
 pub(super) const CONFLICTING: i64 = 4;
 
 /// The capture log and triggers that exist on a connection.

@@ -71,7 +71,7 @@ impl Catalog {
     }
 }
 
-/// One column of an image.
+/// One column of a row image.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Column {
     pub(super) name: Arc<str>,
@@ -109,7 +109,7 @@ pub(super) struct Incoming {
     pub(super) columns: Vec<usize>,
     /// The collations of the referenced columns.
     pub(super) collations: Vec<Collation>,
-    /// A delete changes the referencing rows.
+    /// Deleting a referenced row changes the referencing rows, through an ON DELETE action.
     pub(super) delete_changes: bool,
 }
 
@@ -124,7 +124,7 @@ pub(super) struct Outgoing {
     pub(super) columns: Vec<usize>,
 }
 
-/// One table.
+/// The metadata of one table.
 #[derive(Debug)]
 pub(in crate::store) struct TableInfo {
     pub(super) root: i64,
@@ -136,15 +136,16 @@ pub(in crate::store) struct TableInfo {
     /// The positions in `columns` that identify a row: the rowid, or the primary key of a WITHOUT
     /// ROWID table.
     pub(super) key: Vec<usize>,
-    /// The declared primary key.
+    /// The positions of the declared primary key's columns.
     primary: Vec<usize>,
     /// The collations of the columns of `key`.
     pub(super) collations: Vec<Collation>,
-    /// The table as row locks see it: a column for each part of the key and of each unique index,
-    /// with values in canonical form.
+    /// A synthetic table from which lock keys are computed. It has a column for each part of the
+    /// key and of each unique index, with values normalized so that equal ones are identical.
     locks: Table,
-    /// Where the columns of `locks` come from. Without a collation the value stays as it is,
-    /// because an expression can tell 1 from 1.0.
+    /// For each column of `locks`, the real column that it comes from, and the collation that
+    /// normalizes its value. Without a collation the value stays as it is, because an expression
+    /// can tell 1 from 1.0.
     sources: Vec<(usize, Option<Collation>)>,
     pub(super) incoming: Vec<Incoming>,
     pub(super) outgoing: Vec<Outgoing>,

@@ -144,8 +144,8 @@ async fn read_log(
                 if before.is_some() && before != row.before {
                     table.add_locks(locks, row.before.as_ref(), before.as_ref());
                 }
-                // An inserted row keeps its position when it is updated, so that the undo deletes
-                // it only after all rows that came to reference it.
+                // An inserted row keeps its place in the undo order when it is updated, so that the
+                // undo deletes it only after all rows that came to reference it.
                 if row.before.is_some() || kind == DELETED || kind == INSERTED {
                     row.order = order;
                 }

@@ -13,7 +13,8 @@ pub(super) type PooledConnection = connection::PooledConnection<Sqlite>;
 pub(in crate::store) struct Session {
     /// Held while a write transaction may be open.
     pub(super) write_permit: Option<WritePermit>,
-    /// A setting was changed and not restored, so the connection must not be reused.
+    /// A PRAGMA of the connection was changed and not restored, so the connection must not be
+    /// reused.
     pub(super) poisoned: bool,
 }
 

@@ -1,4 +1,4 @@
-//! The engine's dialect implementation for SQLite.
+//! Implements the agent's `Dialect` trait for SQLite.
 
 use std::{str::FromStr as _, sync::Arc};
 
@@ -58,7 +58,8 @@ impl Dialect for Sqlite {
         Box::pin(start_check::check_fences(pool.phase_two()))
     }
 
-    /// A branch waits only before it has a session, so there is nothing to query.
+    /// Never reports a branch as blocked: on SQLite it waits only for the write lock at its start,
+    /// so there is nothing to query.
     fn waits(_: &AtPool, _: i64) -> BoxFuture<'_, Option<bool>> {
         Box::pin(std::future::ready(None))
     }
@@ -101,7 +102,8 @@ impl Dialect for Sqlite {
         Box::pin(connection.begin_as_branch())
     }
 
-    /// A query is planned as a whole, and is refused if it has several statements.
+    /// Never splits a text into statements: on SQLite it is planned as a whole, and refused if it
+    /// has several.
     fn split(_: &str) -> Option<Vec<&str>> {
         None
     }
@@ -141,7 +143,8 @@ impl Dialect for Sqlite {
         Box::pin(async move { Ok(connection.run_planned(statement, plan).await?) })
     }
 
-    /// Excludes the agent's own row from the count of changed rows that is checked at commit.
+    /// Excludes a row that the agent itself has written from the count of changed rows, which the
+    /// commit compares with the captured changes.
     fn after_own_row(connection: &mut AtConnection) {
         let begun = connection.own_branch().own.begun();
         begun.session.total_changes += 1;

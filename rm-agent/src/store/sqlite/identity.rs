@@ -18,7 +18,8 @@ pub(super) fn fingerprint(sql: &str) -> u64 {
     first.fold(0, |number, &byte| number << 8 | u64::from(byte))
 }
 
-/// The identity that a branch records for a table.
+/// The text that identifies a table in an undo record: its root page and the hashes of its
+/// triggers.
 pub(super) fn of(table: &TableInfo) -> Arc<str> {
     let triggers = table.triggers.iter().map(|t| t.fingerprint.to_string());
     let parts: Vec<String> = [table.root.to_string()]
@@ -28,7 +29,7 @@ pub(super) fn of(table: &TableInfo) -> Arc<str> {
     parts.join(" ").into()
 }
 
-/// The root page and the fingerprints that a branch has recorded.
+/// The table's root page and the hashes of its triggers, as stored in an undo record.
 fn recorded(undo: &UndoTable) -> Option<(i64, Vec<&str>)> {
     let mut parts = undo.columns.first()?.text_type.as_deref()?.split(' ');
     Some((parts.next()?.parse().ok()?, parts.collect()))
@@ -59,8 +60,8 @@ pub(super) fn changed_trigger(catalog: &Catalog, undo: &UndoTable) -> Option<Str
 mod tests {
     use super::*;
 
-    /// Undo records store fingerprints. These are the first bytes of SHA-256's published test
-    /// vector.
+    /// Undo records store these hashes, so they must never change. The expected value is the start
+    /// of SHA-256's published test vector.
     #[test]
     fn trigger_fingerprint_is_stable() {
         assert_eq!(fingerprint("abc"), 0xba78_16bf_8f01_cfea);

@@ -1,4 +1,5 @@
-//! Finds the rows that a statement missed, and waits until no undo can change that: see [`missed`].
+//! Finds the rows that a statement looked for but did not find, or could not insert, and waits
+//! until no undo can change that result: see [`missed`].
 //!
 //! The branch holds the database's write lock throughout, so a missed row cannot reappear and no
 //! statement runs twice.
@@ -47,13 +48,14 @@ impl Target {
     }
 }
 
-/// A query for the rows that a statement names.
+/// A query for the rows that a statement identifies by key or unique value.
 #[derive(Debug)]
 struct Query {
     sql: String,
-    /// The columns whose values the statement gives. The query returns them first.
+    /// The columns for which the statement specifies values. The query returns those values first.
     given: Vec<usize>,
-    /// The query also returns the keys of existing rows that have those values.
+    /// The query also returns the keys of the existing rows that have the values which the
+    /// statement specifies.
     finds: bool,
 }
 
@@ -131,8 +133,8 @@ impl Query {
 }
 
 impl AtConnection {
-    /// Runs a statement that changes rows of these tables. If it missed rows, waits until no other
-    /// transaction can undo the change that caused the miss.
+    /// Runs a statement that changes rows of these tables. If it found or inserted fewer rows than
+    /// it specifies, waits until no other transaction can undo the change that caused this.
     pub(super) async fn run_write(
         &mut self,
         statement: &Statement,
@@ -166,7 +168,8 @@ impl AtConnection {
                     keys = found.missed(self.named_locks(statement, &query, table).await?);
                     keys.shared.clear();
                 }
-                // SQLite does not say which index made it skip a row.
+                // SQLite does not say which index made an INSERT skip a row, so include the locks
+                // of all expression indexes.
                 if expected.which != RowSelection::Searched && rows < expected.rows {
                     keys.merge(table.expression_locks());
                 }
@@ -201,7 +204,7 @@ impl AtConnection {
         Ok(found)
     }
 
-    /// The row locks of each row that a statement names.
+    /// The lock keys of each row that a statement identifies by key or unique value.
     async fn named_locks(
         &mut self,
         statement: &Statement,
@@ -229,14 +232,15 @@ fn constraint_failure(error: &sqlx::Error) -> Option<ConstraintFailure> {
     }
 }
 
-/// SQLite names the violated index if it is on an expression, and its columns otherwise.
+/// Whether a unique violation is of an index on an expression. SQLite's message names such an
+/// index, and only the columns of any other.
 fn names_an_index(error: &sqlx::Error) -> bool {
     let error = error.as_database_error();
     error.is_some_and(|error| error.message().contains("failed: index '"))
 }
 
-/// Whether a statement that has written some rows may have missed others. This is only a keyword
-/// search, which saves parsing most statements.
+/// Whether a statement may specify several rows, so that it can write some and still not find or
+/// insert the rest. This is only a keyword search, which saves parsing most statements.
 fn names_several(sql: &str) -> bool {
     let has = |word: &[u8]| {
         let mut parts = sql.as_bytes().windows(word.len());

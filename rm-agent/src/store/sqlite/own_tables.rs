@@ -85,8 +85,9 @@ impl OwnTables for Sqlite {
         format!("(xid, branch_id) IN (VALUES {})", values.join(", "))
     }
 
-    /// Always true. Only a branch that began before the row was written could still conflict with
-    /// it, and such a branch would have held the write lock and kept the row from being written.
+    /// The SQL condition that no transaction older than a row of Accede's tables is still open. It
+    /// is always true on SQLite: such a transaction would have held the write lock, and kept the
+    /// row from being written.
     fn no_older_transaction_sql(_: &str) -> String {
         "TRUE".to_owned()
     }

@@ -150,9 +150,9 @@ async fn roll_back_joined(
     Ok(joined.branches)
 }
 
-/// Undoes a branch. Durable when it returns; a repeat finds the marker and does
-/// nothing. `was_done`: the branch reported its local commit, so its undo record must
-/// be there.
+/// Undoes a branch durably. A repeated call finds the branch marked as undone in `undo_log` and
+/// does nothing. `was_done` means that the branch reported its local commit, so its undo record
+/// must exist.
 pub(crate) async fn roll_back(
     pool: &AtPool,
     key: BranchKey,
@@ -172,7 +172,7 @@ async fn roll_back_inside(
     policy: UndoPolicy,
 ) -> Result<(), PhaseTwoError> {
     // A branch that was committing held the write lock, so it has ended by now. If the branch has
-    // not begun yet, the marker row makes it fail later.
+    // not begun yet, a marker row written in place of its undo record makes its commit fail.
     let row = sqlx::query(
         "SELECT rollback_info, log_status FROM main.undo_log WHERE xid = ? AND branch_id = ?",
     )
@@ -199,7 +199,8 @@ async fn roll_back_inside(
     mark(pooled, key, UNDONE).await
 }
 
-/// Writes a marker row with this status and no undo record to `undo_log`.
+/// Writes a row with this status and no row images to `undo_log`, to mark the branch as rolled
+/// back.
 async fn mark(
     pooled: &mut PooledConnection,
     key: BranchKey,

@@ -111,8 +111,8 @@ fn refuse(part: impl Into<String>, advice: impl Into<String>) -> Error {
 }
 
 /// Classifies a statement by its first word: true if it is harmless, false if its bytecode must be
-/// inspected, and an error if it may not run. This comes first, because some PRAGMAs take effect as
-/// soon as they are parsed.
+/// inspected, and an error if it may not run. This runs before SQLite sees the statement, because
+/// some PRAGMAs take effect as soon as they are parsed.
 fn starts_harmlessly(tokens: &[Token<'_>]) -> Result<bool, Error> {
     let word = match tokens.first() {
         None => return Ok(true),
@@ -158,7 +158,8 @@ struct Program {
     written: BTreeSet<(i64, i64)>,
     functions: BTreeSet<String>,
     virtual_write: bool,
-    /// An operation that changes something other than rows.
+    /// The name of an opcode in the program that changes something other than rows, if there is
+    /// one.
     other: Option<String>,
 }
 

@@ -10,7 +10,8 @@ use sqlx_core::ext::async_stream::TryAsyncStream;
 use super::{AtPool, Statement, Step};
 use crate::context::Kind;
 
-/// Sent before each use of a connection, because its previous user may have switched it off.
+/// Makes a connection read-only. Sent before each use, because the previous user may have switched
+/// `query_only` off.
 pub(super) const QUERY_ONLY: &str = "PRAGMA query_only = ON";
 pub(super) const BEGIN: &str = "PRAGMA query_only = ON; BEGIN";
 

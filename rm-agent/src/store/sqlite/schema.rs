@@ -112,7 +112,7 @@ pub(crate) async fn tables(url: &str) -> Result<Vec<TableSupport>, Error> {
     Ok(all)
 }
 
-/// See [`Samples::read`].
+/// Lists the writable columns of all tables, from which [`Samples::read`] builds sample statements.
 const COLUMNS: &str = "
 SELECT NULL, t.name, c.name, c.pk > 0 FROM pragma_table_list t, pragma_table_xinfo(t.name) c
 WHERE t.schema = 'main' AND t.type IN ('table', 'virtual') AND substr(t.name, 1, 7) <> 'sqlite_'

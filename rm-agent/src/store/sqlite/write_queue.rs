@@ -11,7 +11,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// Decides which connection of a pool may write next.
 #[derive(Clone, Debug)]
 pub(super) struct WriteQueue {
-    /// Held by the one branch that waits for `writer`.
+    /// Held by the only branch that may queue for `writer`, so that phase-two work waits behind at
+    /// most one branch.
     branch: Arc<Semaphore>,
     /// Held by the connection that writes.
     writer: Arc<Semaphore>,

@@ -26,10 +26,11 @@ const SQL: &str = concat!(
     include_str!("view.sql"),
 );
 
-/// How long one attempt waits for a table's lock. Other writers of the table queue up behind it.
+/// How long one attempt to install or remove the capture waits for a table's lock. The table's
+/// writers queue up behind the attempt.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// The pause between attempts, in which the queued writers catch up.
+/// The pause between attempts to lock a table, in which the table's queued writers catch up.
 const PAUSE: Duration = Duration::from_secs(1);
 
 const ATTEMPTS: u32 = 30;
@@ -38,7 +39,8 @@ const TO_INSTALL: &str = "FROM accede_capture.tables WHERE needs = 'install'";
 
 const TO_MARK: &str = "FROM accede_capture.tables WHERE needs = 'mark'";
 
-/// The wrappers of `accede_capture.record` in the application's schemas.
+/// The FROM and WHERE clauses that select the functions in the application's schemas that wrap
+/// `accede_capture.record`.
 pub(in crate::store::postgres) const WRAPPERS: &str = "FROM pg_catalog.pg_proc
     WHERE proname = 'accede_capture_record' AND prosrc LIKE '%accede_capture.record(%'";
 

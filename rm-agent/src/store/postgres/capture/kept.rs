@@ -21,11 +21,12 @@ use crate::{
     },
 };
 
-/// A query for the branch's own connection, and the refusal if it returns a row.
+/// A query that looks for a foreign key violation on the branch's own connection, and the error
+/// that refuses the branch if the query returns a row.
 pub(in crate::store::postgres) type Probe = (String, Error);
 
-/// Returns a probe for each foreign key between a changed table and a kept one that was written
-/// too.
+/// Returns a query that looks for violations of each foreign key between a table that the undo
+/// would restore and a kept (never undone) table that the branch also wrote.
 pub(in crate::store::postgres) async fn probes(
     planner: &Planner,
     connection: &mut PgConnection,
@@ -54,7 +55,8 @@ fn keys_from<'a>(child: &Table, parent: &'a Table) -> Vec<&'a IncomingKey> {
     keys.filter(|key| key.child_table == child).collect()
 }
 
-/// The undo removes the values that the branch has added, so no kept row may reference them.
+/// Checks a foreign key whose child table is kept (never undone). The undo removes the key values
+/// that the branch has added to the parent, so no child row may reference them.
 async fn of_kept_child(
     connection: &mut PgConnection,
     (table, rows): (&Table, &[&UndoRow]),
@@ -82,7 +84,8 @@ async fn of_kept_child(
     }))
 }
 
-/// The undo restores the references that the branch has removed, so their kept rows must exist.
+/// Checks a foreign key whose parent table is kept (never undone). The undo restores the references
+/// that the branch has removed, so the parent rows must still exist.
 async fn of_kept_parent(
     connection: &mut PgConnection,
     (table, rows): (&Table, &[&UndoRow]),
@@ -130,7 +133,8 @@ fn only_in<'a>(
     (!has_null && !other.as_ref().is_some_and(is_same)).then_some(image)
 }
 
-/// These columns of the images as a row source, and the list of their names. `None` without images.
+/// Returns `columns` of the images as an SQL table expression, and the list of the columns' names.
+/// `None` if there are no images.
 async fn values(
     connection: &mut PgConnection,
     table: &Table,

@@ -40,7 +40,7 @@ struct Note {
 }
 
 impl Note {
-    /// Reads `oid,hex,hex`.
+    /// Parses a captured change from `oid,hex,hex`: the table, the row before and the row after.
     fn read(text: &str) -> Option<Self> {
         let mut fields = text.split(',');
         let table = fields.next()?.parse().ok()?;
@@ -67,7 +67,8 @@ fn by_table(notes: &[Note]) -> BTreeMap<u32, Vec<&Note>> {
     by_table
 }
 
-/// The row locks of the rows that INSERTs have skipped, in the tables that a branch can write.
+/// The lock keys of the rows that `INSERT … ON CONFLICT` has skipped, in the tables that a branch
+/// can write.
 pub(in crate::store::postgres) async fn skipped_keys(
     planner: &Planner,
     connection: &mut PgConnection,
@@ -94,8 +95,8 @@ pub(in crate::store::postgres) struct Touched {
     pub(in crate::store::postgres) orphans: bool,
 }
 
-/// Computes the lock keys of the rows in a report. Ignores tables that no branch can write, unless
-/// they take part in a foreign key.
+/// Computes the lock keys of the rows that the capture has reported. Ignores tables that no branch
+/// can write, unless they take part in a foreign key.
 pub(in crate::store::postgres) async fn touched(
     planner: &Planner,
     connection: &mut PgConnection,
@@ -128,7 +129,7 @@ pub(in crate::store::postgres) async fn touched(
     Ok(touched)
 }
 
-/// Records the changes in a report, in their order.
+/// Adds the row changes that the capture has reported to the branch, in their original order.
 pub(in crate::store::postgres) async fn record(
     planner: &Planner,
     connection: &mut PgConnection,
@@ -149,7 +150,7 @@ async fn record_as_planned(
     branch: &mut Branch,
 ) -> Result<(), Error> {
     let mut notes = Note::read_all(&report.images)?;
-    // A note without rows represents a message in the outbox.
+    // A captured change with neither a before nor an after row represents a message in the outbox.
     let messages = notes.extract_if(.., |note| note.rows == [None, None]);
     branch.publishes |= messages.count() > 0;
     if notes.len() > 2 * limits::MAX_ROWS_PER_BRANCH {
@@ -187,8 +188,8 @@ async fn record_as_planned(
     Ok(())
 }
 
-/// Checks that the undoing role can reverse these changes. A SECURITY DEFINER trigger may write
-/// tables that the pool's role cannot.
+/// Checks that the database role that runs undos can reverse these changes. A SECURITY DEFINER
+/// trigger may write tables that the pool's role cannot.
 async fn check_undoer(planner: &Planner, table: &Table, notes: &[&Note]) -> Result<(), Error> {
     let events = notes
         .iter()
@@ -197,8 +198,8 @@ async fn check_undoer(planner: &Planner, table: &Table, notes: &[&Note]) -> Resu
     planner.check_undoer(table, undo).await
 }
 
-/// Decodes the notes into the images that a rewritten statement would return, so that the capture
-/// and the parser produce the same lock keys.
+/// Decodes captured changes into the images that a rewritten statement would return, so that the
+/// capture and the parser produce the same lock keys.
 async fn read_images(
     connection: &mut PgConnection,
     info: &TableInfo,
@@ -215,7 +216,7 @@ async fn decode_all(
     records: &[&Vec<u8>],
 ) -> Result<Vec<RowImage>, sqlx::Error> {
     let table = &*info.table;
-    // This also checks that the records have the columns that `table` describes.
+    // Decoding also checks that the captured rows have the columns that `table` describes.
     let plain = Table {
         computed: Vec::new(),
         ..table.clone()
@@ -245,7 +246,8 @@ async fn decode_all(
     rows.iter().map(|row| image(row, &mut 1, table)).collect()
 }
 
-/// A binary record with the table's oid as an additional first field.
+/// Returns `record`, a row in PostgreSQL's binary format, with the table's oid as an additional
+/// first field.
 fn with_oid(record: &[u8], table: u32) -> Vec<u8> {
     const OID_TYPE: u32 = 26;
     let Some((count, fields)) = record.split_first_chunk() else {
@@ -274,17 +276,18 @@ fn array(element_type: u32, elements: &[&Vec<u8>]) -> Bytes {
     array.into()
 }
 
-/// The latest state of each noted row, by its table and key; `None` if it is gone.
+/// The latest image of each captured row, by its table and key; `None` if the row was deleted.
 #[derive(Default)]
 struct Rows(HashMap<(u32, Vec<u8>), Option<RowImage>>);
 
 impl Rows {
-    /// Checks that a change continues the row's history. False if it repeats earlier notes.
+    /// Checks that a captured change starts from the row's latest known image. Returns false if the
+    /// change only repeats earlier ones.
     fn follow(&mut self, table: &Table, (before, after): &RowChange) -> Result<bool, Error> {
         let key = |row: &RowImage| (table.oid, identity(table, row));
         let [old, new] = [before, after].map(|row| row.as_ref().map(key));
         let state = |key: &Option<_>| self.0.get(key.as_ref()?);
-        // A move between partitions can be noted as a delete, an insert, and again as an update.
+        // A move between partitions can be captured as a delete, an insert, and again as an update.
         if state(&old) == Some(&None) && state(&new) == Some(after) {
             return Ok(false);
         }

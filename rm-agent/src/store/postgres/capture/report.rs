@@ -16,14 +16,15 @@ pub(in crate::store::postgres) type TableId = (u32, i64);
 /// The capture's report of the writes of a local transaction.
 #[derive(Debug, Default)]
 pub(in crate::store::postgres) struct Report<'a> {
-    /// Notes of the changed rows.
+    /// The changed rows, each with its table and its values before and after, still encoded as
+    /// text.
     pub(in crate::store::postgres) images: Vec<&'a str>,
-    /// Notes of the rows that ON CONFLICT kept from being inserted.
+    /// The rows that ON CONFLICT kept from being inserted, still encoded as text.
     pub(in crate::store::postgres) skipped: Vec<&'a str>,
     pub(super) kept: Vec<TableId>,
     /// The tables that the transaction has locked against all other sessions, with LOCK TABLE.
     locked: Vec<TableId>,
-    /// The transaction may see an old state of the database.
+    /// The transaction reads from a snapshot that may not show the database's latest state.
     pub(in crate::store::postgres) has_old_snapshot: bool,
     fingerprints: HashMap<u32, i64>,
 }
@@ -47,8 +48,8 @@ pub(in crate::store::postgres) fn unknown_format() -> Error {
 }
 
 impl<'a> Report<'a> {
-    /// Parses rows of kind and content. `publishes` is true if the agent itself has written to the
-    /// outbox.
+    /// Parses the `(kind, content)` rows that the capture returns. `publishes` is true if the agent
+    /// itself has written to the outbox.
     pub(in crate::store::postgres) async fn read(
         pool: &AtPool,
         rows: &[(&'a str, &'a str)],
@@ -78,9 +79,10 @@ impl<'a> Report<'a> {
         Ok(report)
     }
 
-    /// Classifies relations by the current catalog, which decides the triggers that PostgreSQL
-    /// fires. The branch's locks keep the relations from changing. Each oid comes with the
-    /// [`TableId`] that the branch saw, or `None` if the branch dropped the relation.
+    /// Classifies the written relations that the branch could not classify reliably from its own
+    /// snapshot. Uses the current catalog, which decides the triggers that PostgreSQL fires. The
+    /// branch's locks keep the relations from changing. Each oid comes with the [`TableId`] that
+    /// the branch saw, or `None` if the branch dropped the relation.
     async fn resolve_unsure(
         &mut self,
         pool: &AtPool,
@@ -116,7 +118,8 @@ impl<'a> Report<'a> {
         Ok(())
     }
 
-    /// The written tables whose definitions no other session can read now.
+    /// The tables that the transaction has both written and locked with LOCK TABLE, so that no
+    /// other session can read their definitions now.
     pub(in crate::store::postgres) fn locked(&self) -> impl Iterator<Item = TableId> {
         let is_written =
             |id: &TableId| self.fingerprints.contains_key(&id.0) || self.kept.contains(id);

@@ -18,9 +18,9 @@ static SQL: LazyLock<String> = LazyLock::new(|| {
 pub(super) struct Composites {
     /// The oids of the composite types in `pg_class`.
     pub(super) relations: Vec<u32>,
-    /// The value of [`stamp_of`].
+    /// A number that changes when one of the composite types is altered; see [`stamp_of`].
     pub(super) stamp: i64,
-    /// A layout for each of the given types that is or contains a composite type.
+    /// The attribute layout of each requested type that is or contains a composite type.
     pub(super) layouts: Vec<Layout>,
 }
 
@@ -30,8 +30,8 @@ pub(super) struct Layout {
     /// A 24-bit hash of the order, names and types of all attributes. It survives a dump and
     /// restore.
     pub(super) hash: u32,
-    /// How many attribute numbers were ever assigned. It reveals an attribute that was dropped and
-    /// added again, but a dump and restore resets it.
+    /// How many attribute numbers the composite types have ever assigned. The count reveals an
+    /// attribute that was dropped and added again, but a dump and restore resets it.
     pub(super) numbered: u32,
 }
 
@@ -47,7 +47,8 @@ pub(super) async fn read(
     json(&query.fetch_one(connection).await?, 0)
 }
 
-/// An expression whose value changes with the attributes of an array of relations.
+/// An SQL expression whose value changes when an attribute of one of `relations`, an SQL array of
+/// oids, is altered.
 pub(super) fn stamp_of(relations: &str) -> String {
     format!(
         "(SELECT coalesce(sum(xmin::text::int8), 0)::int8 FROM pg_catalog.pg_attribute

@@ -21,7 +21,8 @@ const HASH: ValueType = ValueType {
 #[derive(Clone, Debug)]
 pub(super) struct ValueKind {
     value_type: ValueType,
-    /// Equal values have equal hashes in the database.
+    /// The database has a hash function for the value's type, under which equal values have equal
+    /// hashes.
     hashes: bool,
     /// The quoted name of the value's collation, if that treats different strings as equal.
     collation: Option<String>,
@@ -67,7 +68,8 @@ impl ValueKind {
             let row = format!("ROW(({value}){collate})");
             (format!("pg_catalog.hash_record_extended({row}, 0)"), HASH)
         } else {
-            // All values except NULL share one lock.
+            // The type can be neither compared by bytes nor hashed, so all values except NULL share
+            // one lock.
             ("true".to_owned(), self.value_type)
         };
         let made = format!("CASE WHEN pg_catalog.num_nulls({value}) = 0 THEN {made} END");
@@ -90,7 +92,7 @@ fn compute(table: &mut Table, expression: String, value_type: ValueType) -> usiz
     table.columns.len() + position
 }
 
-/// The columns of a table, or the parts of an index, with their kinds.
+/// Reads the name and `ValueKind` (how values compare) of each column of a table or index.
 async fn read_kinds(
     connection: &mut PgConnection,
     relation: i64,
@@ -101,8 +103,8 @@ async fn read_kinds(
     columns.iter().map(kind).collect()
 }
 
-/// Reads the unique indexes and exclusion constraints of a table whose columns are known, with
-/// their kinds.
+/// Reads the unique indexes and exclusion constraints into `table`, whose columns must already be
+/// read. `kinds` says how the values of each column compare.
 pub(super) async fn read_indexes(
     connection: &mut PgConnection,
     table: &mut Table,
@@ -200,7 +202,8 @@ pub(super) async fn read_incoming(
         .iter()
         .flat_map(|key| key.columns.clone())
         .collect();
-    // An undo without triggers checks the foreign keys itself, with these values.
+    // Always record the referenced columns: an undo with triggers disabled needs their values to
+    // check the foreign keys itself.
     table.recorded.clone_from(&referenced);
     let locked: Vec<(usize, usize)> = referenced
         .into_iter()
@@ -330,7 +333,7 @@ WHERE i.indrelid = $1::int8::oid AND (i.indisunique OR i.indisexclusion)
   AND k.part <= i.indnkeyatts
 ORDER BY x.relname, k.part";
 
-/// The kinds of the columns of another table, or of the parts of an index.
+/// Returns the name of each column of a table or index, and how its values compare.
 const KINDS_SQL: &str = concat!(
     "
 SELECT a.attname::text, ",

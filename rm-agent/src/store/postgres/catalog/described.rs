@@ -18,7 +18,7 @@ use crate::{
 /// How many bits of a transaction id are used to distinguish the versions of a column.
 const VERSION_BITS: u32 = 18;
 
-/// The bits of a type's hash that a dump and restore keeps.
+/// How many low bits of a column type's hash stay the same after a dump and restore.
 const PORTABLE_BITS: u32 = 24;
 
 static SQL: LazyLock<String> =
@@ -28,7 +28,7 @@ static SQL: LazyLock<String> =
 #[derive(Debug, Deserialize)]
 pub(in crate::store::postgres) struct Described {
     pub(in crate::store::postgres) oid: u32,
-    /// The value of [`stamp_sql`](Self::stamp_sql).
+    /// A number that changes when the table is altered; see [`stamp_sql`](Self::stamp_sql).
     pub(in crate::store::postgres) stamp: i64,
     /// The `pg_class` oids of the composite types in the table's columns.
     #[serde(skip)]
@@ -141,7 +141,8 @@ impl Described {
         self.columns.iter().find(|column| column.name == name)
     }
 
-    /// The digest of the partitions whose oids are at most `newest`.
+    /// A checksum of the oids and file numbers of the table's partitions, leaving out those with
+    /// oids above `newest`.
     pub(in crate::store::postgres) fn storage(&self, newest: u32) -> Storage {
         let leaves = self.leaves.iter().filter(|(oid, _)| *oid <= newest);
         leaves.fold(Storage::default(), |sum, &(oid, file)| Storage {
@@ -170,8 +171,8 @@ impl Described {
 }
 
 impl DescribedColumn {
-    /// Whether the type has the name and modifier that a branch saw, or a composite the same
-    /// attributes.
+    /// Whether the column's type has the name and modifier that the branch saw or, for a composite
+    /// type, the attributes that the branch saw.
     pub(in crate::store::postgres) fn has_type_like(&self, seen: ColumnDefinition) -> bool {
         (self.type_hash ^ seen.type_hash).trailing_zeros() >= PORTABLE_BITS
     }

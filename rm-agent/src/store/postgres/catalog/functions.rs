@@ -26,9 +26,9 @@ pub(in crate::store::postgres) enum Writes {
     Irreversibly(String),
 }
 
-/// Looks up the definitions of names, except those known to be harmless. Returns whether each is
-/// volatile, whether it is native code, and its body. The name `f` is a function, `.f` a function
-/// that is called like a column of a row, and `@v` a view.
+/// Looks up the definitions of the named functions and views, except those known to be harmless.
+/// Returns whether each is volatile, whether it is native code, and its body. The name `f` is a
+/// function, `.f` a function that is called like a column of a row, and `@v` a view.
 const DEFINITIONS_SQL: &str = "
 SELECT name, p.provolatile = 'v', n.nspname = 'pg_catalog' OR l.lanname IN ('c', 'internal'),
        CASE WHEN l.lanname IN ('sql', 'plpgsql')
@@ -142,7 +142,8 @@ const HARMLESS_EXTENSION_FUNCTIONS: &[&str] = &[
     "insert_username",
 ];
 
-/// One of the functions or views that have a given name.
+/// The definition of a function or view. Overloads and schemas can give one name several
+/// definitions.
 struct Definition {
     volatile: bool,
     native: bool,

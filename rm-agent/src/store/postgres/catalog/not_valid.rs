@@ -25,7 +25,7 @@ pub(super) async fn read_constrained(
     let storage: Vec<i64> = table.storage.iter().copied().map(i64::from).collect();
     let names = sqlx::query_scalar(SQL).bind(storage).fetch_all(connection);
     table.constrained = super::positions(table, &names.await?)?;
-    // The constraints are evaluated on the undo record.
+    // The NOT VALID constraints are checked against the undo record, so it must hold their columns.
     table.recorded.extend(&table.constrained);
     Ok(())
 }

@@ -25,7 +25,8 @@ use crate::{
 pub(super) enum UndoStrategy {
     /// Undoes each row's net change, in reverse order.
     NetChange,
-    /// Retraces all intermediate states that constraints made the branch go through.
+    /// Takes the rows back through every intermediate state that they had in the branch, so that
+    /// constraints hold at each step.
     Replay,
     /// Like [`NetChange`](Self::NetChange), but retries a row that violates a constraint after the
     /// others.
@@ -42,13 +43,13 @@ impl UndoStrategy {
 pub(super) enum Failure {
     /// The row conflicts with another row, which a later step may still restore.
     Obstructed(PhaseTwoError),
-    /// Any other failure, which another strategy would not avoid.
+    /// A failure other than a conflict between rows, which another undo strategy would not avoid.
     Final(PhaseTwoError),
 }
 
 impl From<sqlx::Error> for Failure {
     fn from(error: sqlx::Error) -> Self {
-        // Integrity constraints.
+        // SQLSTATE class 23 is an integrity constraint violation.
         if sql_state(&error).is_some_and(|state| state.starts_with("23")) {
             Self::Obstructed(error.into())
         } else {
@@ -71,8 +72,8 @@ impl From<Failure> for PhaseTwoError {
     }
 }
 
-/// Applies the steps, which must be in undo order. `ends` holds the `order` of the last change of
-/// each of the branch's statements.
+/// Restores the rows in `steps`, which must be in undo order. `ends` holds, for each statement of
+/// the branch, the sequence number (`order`) of its last row change.
 pub(super) async fn apply_all(
     connection: &mut PgConnection,
     tables: &mut [CurrentTable],
@@ -90,7 +91,8 @@ pub(super) async fn apply_all(
     }
 }
 
-/// Applies each step in its own savepoint, and retries the obstructed steps after the others.
+/// Restores each row in its own savepoint, and retries the rows that violate a constraint after the
+/// other rows.
 async fn apply_with_retries(
     connection: &mut PgConnection,
     tables: &mut [CurrentTable],
@@ -119,7 +121,8 @@ async fn apply_with_retries(
         {
             return Err(Failure::Obstructed(error));
         }
-        // A blocked row often depends on the next one, so retry in reverse order.
+        // A row that violated a constraint often needs the next row restored first, so retry in
+        // reverse order.
         blocked.reverse();
         steps = blocked;
     }
@@ -156,7 +159,8 @@ async fn delete_one_temporarily(
     Ok(false)
 }
 
-/// Applies steps in order. Consecutive steps that do the same work on one table share a statement.
+/// Restores the rows in order. Consecutive rows of one table that need the same operation share a
+/// statement.
 async fn apply(
     connection: &mut PgConnection,
     tables: &[CurrentTable],
@@ -208,7 +212,8 @@ impl CurrentTable {
         self.change(connection, work, &changes, forced).await
     }
 
-    /// Applies the same `work` to all of these rows, and verifies that they match their targets.
+    /// Applies one operation (`work`) to all of these rows, and verifies that each row ends up in
+    /// its wanted state.
     pub(super) async fn change(
         &self,
         connection: &mut PgConnection,
@@ -266,8 +271,8 @@ impl CurrentTable {
         )))
     }
 
-    /// Verifies that a row matches its target. `done` is the row as the statement left it; `None`
-    /// if there was nothing to write, or if the statement did not find the row.
+    /// Verifies that the undo left a row in its wanted state. `done` is the row as the statement
+    /// left it; `None` if there was nothing to write, or if the statement did not find the row.
     pub(super) fn check(
         &self,
         change: Change<'_>,
@@ -278,7 +283,8 @@ impl CurrentTable {
             (None, done, now) => done.is_some() || now.is_none(),
             (Some(wanted), Some(restored), _) => self.matches_target(wanted, change.rest, restored),
             (Some(wanted), None, Some(now)) => {
-                // Only computed columns may differ.
+                // Nothing was written, so the row may differ from its wanted state only in computed
+                // columns.
                 Work::of(&self.undo, &change).is_none()
                     && is_undone(&self.undo.columns, wanted, now)
             }
@@ -299,8 +305,8 @@ impl CurrentTable {
         .into())
     }
 
-    /// Whether a restored row matches its target, and its unrecorded columns still have the hash
-    /// `was`.
+    /// Whether a restored row equals `wanted`, and the columns that are not in the undo record
+    /// still have the hash `was`.
     pub(super) fn matches_target(
         &self,
         wanted: &RowImage,

@@ -55,7 +55,7 @@ pub(crate) async fn roll_back_batch(
             Ok(undone)
         }
         Ok(nothing) => {
-            // The connection is closed if this fails, which rolls back as well.
+            // If the ROLLBACK fails, the connection is closed, which rolls back as well.
             let _ = pooled.roll_back().await;
             Ok(nothing)
         }
@@ -155,7 +155,7 @@ pub(in crate::store::postgres) const MARK: &str = "
 UPDATE undo_log SET log_status = $2, rollback_info = '', log_created = clock_timestamp()
 WHERE ctid = ANY ($1::text[]::tid[])";
 
-/// Marks the records, so that a repeated order finds that they were already undone.
+/// Marks the undo records as undone, so that a repeated rollback order does nothing.
 async fn mark(connection: &mut PgConnection, ctids: &[&str]) -> Result<(), PhaseTwoError> {
     let marked = sqlx::query(MARK).bind(ctids).bind(UNDONE);
     let marked = marked.execute(connection).await?.rows_affected();
@@ -184,7 +184,7 @@ struct Batch {
 }
 
 /// Rows of one table that one statement undoes: they have the same recorded columns and need the
-/// same work.
+/// same UPDATE or DELETE.
 struct RowGroup {
     table: CurrentTable,
     work: Work,
@@ -201,7 +201,7 @@ struct Row {
     rest: Option<String>,
 }
 
-/// The work that undoes a row; `None` if a batch cannot handle the row.
+/// The UPDATE or DELETE that undoes a row; `None` if a batch cannot handle the row.
 fn work_of(table: &UndoTable, row: &UndoRow) -> Option<Work> {
     let change = Change {
         now: Some(row.after.as_ref()?),
@@ -246,7 +246,8 @@ impl Batch {
         self.rows += more;
         self.undone.insert(branch);
         for table in record.tables {
-            // A changed table is reported later, when the branch is undone individually.
+            // A table that a migration has changed is reported later, when the branch is undone
+            // individually.
             if self.add(branch, table, written_by).is_none() {
                 self.undone.remove(&branch);
             }
@@ -261,7 +262,8 @@ impl Batch {
             && self.keys.insert((name_of(table), table.key_of(after)))
     }
 
-    /// Adds a table's rows to their groups. Returns `None` if a migration has changed the table.
+    /// Adds a table's rows to the batch, grouped by the statement that undoes them. Returns `None`
+    /// if a migration has changed the table.
     fn add(&mut self, branch: BranchKey, table: UndoTable, written_by: u32) -> Option<()> {
         let undoing = UndoContext {
             forced: false,

@@ -31,16 +31,18 @@ const ROWS_PER_CHECK: usize = 512;
 
 /// A constraint that restoring rows of a table can violate.
 pub(super) struct Constraint {
-    /// `references`, `referenced` or `unique`.
+    /// `references` for a foreign key from the table, `referenced` for a foreign key to it, or
+    /// `unique`.
     kind: String,
     name: String,
     /// The table on the other side of a foreign key.
     other: String,
     /// The table's own columns in the constraint; empty if one of them is generated.
     columns: Vec<String>,
-    /// Joins `accede_parent` and `accede_child`. For `unique`, both are rows of the table.
+    /// The SQL condition that joins the aliases `accede_parent` and `accede_child`. For a unique
+    /// constraint, both aliases are the table itself.
     condition: String,
-    /// The condition under which a row of `accede_child` needs a parent.
+    /// The SQL condition under which a referencing row (`accede_child`) must have a parent row.
     needs_parent: String,
 }
 
@@ -114,7 +116,7 @@ pub(super) async fn disable_triggers(
     Ok(all)
 }
 
-/// A query that finds a violation.
+/// A query that returns a row if the undo has violated a constraint.
 pub(super) struct Check {
     bound: Bound,
     sql: String,
@@ -133,7 +135,8 @@ impl Check {
     }
 }
 
-/// Builds the checks to run after these steps. `constraints` has one list for each table.
+/// Builds the queries that look for constraint violations once the rows in `steps` are restored.
+/// `constraints` has one list for each table.
 pub(super) fn checks(
     constraints: &[Vec<Constraint>],
     tables: &[CurrentTable],
@@ -172,7 +175,8 @@ impl Constraint {
         })
     }
 
-    /// Whether a row's values in the constraint may differ from those of its other state.
+    /// Whether `row` may have values in the constraint's columns that `other`, another version of
+    /// the same row, does not have.
     fn is_only_in(
         &self,
         table: &UndoTable,
@@ -190,8 +194,8 @@ impl Constraint {
         })
     }
 
-    /// Builds the check of this constraint. For `referenced`, `rows` are the images from before the
-    /// undo; otherwise those from after it.
+    /// Builds the query that looks for violations of this constraint. For a foreign key to the
+    /// table, `rows` are the images from before the undo; otherwise those from after it.
     fn check(&self, table: &CurrentTable, rows: &[&RowImage]) -> Result<Check, PhaseTwoError> {
         let Self {
             name,

@@ -38,7 +38,7 @@ pub(super) enum OnLocked {
 }
 
 impl CurrentTable {
-    /// Locks these rows in key order. Returns the result for each, in the order of `rows`.
+    /// Locks these rows in key order. Returns each row's current state, in the order of `rows`.
     pub(super) async fn lock(
         &self,
         connection: &mut PgConnection,

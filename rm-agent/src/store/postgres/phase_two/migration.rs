@@ -43,7 +43,7 @@ const FIRST_USER_OID: u32 = 16_384;
 /// Part of the error with which [`CurrentTable::guard`] fails.
 pub(super) const ALTERED_MEANWHILE: &str = "a table was altered while its rows were being undone";
 
-/// The circumstances of an undo.
+/// The facts about an undo that decide which migrations of its tables it can tolerate.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct UndoContext {
     /// An operator has forced the undo with the repair action `apply`.
@@ -60,7 +60,8 @@ pub(super) struct Migrated {
     /// `ADD COLUMN … DEFAULT`.
     pub(super) later: Vec<(String, Option<String>)>,
     lost_partitions: bool,
-    /// The table's oid and [stamp](Described::stamp_sql) at the time of the comparison.
+    /// The table's oid and [schema stamp](Described::stamp_sql) when it was compared with the undo
+    /// record.
     oid: u32,
     stamp: i64,
     stamp_sql: String,
@@ -73,8 +74,8 @@ struct Comparison<'a> {
     /// The recorded columns, in the order of `then.columns`.
     recorded: Vec<UndoColumn>,
     then: Option<&'a Definition>,
-    /// Equal to `then` if the branch wrote this very table; `None` if `now` is a copy of that
-    /// table.
+    /// The definition that the branch saw, if the table is still the same one; `None` if the table
+    /// is now a copy, as after a dump and restore.
     same: Option<&'a Definition>,
     now: &'a Described,
     undoing: UndoContext,
@@ -154,7 +155,8 @@ impl Comparison<'_> {
         let (Some(then), Some(seen)) = (self.same, self.seen(self.same, &column.name)) else {
             return false;
         };
-        // A branch may have used cached metadata from before a change of the type's modifier.
+        // Whether the column was altered before the undo record was written. The branch may still
+        // have used cached metadata from before a change of the type's modifier.
         let is_older = column.altered_by.wrapping_sub(self.undoing.written_by) > u32::MAX / 2;
         self.now.storage(then.storage.newest).files != then.storage.files
             && seen.version != column.definition().version
@@ -163,7 +165,7 @@ impl Comparison<'_> {
 
     fn fit_columns(&self, undo: &mut UndoTable) -> Result<(), PhaseTwoError> {
         for known in undo.columns.iter_mut().filter(|_| self.same.is_none()) {
-            // In a copy, enums, domains and the types of extensions have other oids.
+            // After a dump and restore, enums, domains and the types of extensions have other oids.
             if let Some(column) = self.column(&known.name)
                 && known.type_oid.min(column.type_oid) >= FIRST_USER_OID
                 && self.has_same_type_name(column)
@@ -313,8 +315,8 @@ impl CurrentTable {
         )
     }
 
-    /// Evaluates [`guard`](Self::guard) in a separate round trip, for a table that the undo does
-    /// not write.
+    /// Fails if the table was altered during the undo. Evaluates [`guard`](Self::guard) in a
+    /// separate round trip, for a table that the undo does not write.
     pub(super) async fn check_guard(
         &self,
         connection: &mut PgConnection,
@@ -338,8 +340,9 @@ impl CurrentTable {
         )))
     }
 
-    /// Fails if a column added since may have been backfilled, because a deleted row would have
-    /// missed that. Only the remaining rows can show that there was no backfill.
+    /// Fails if a column added since the branch ran may have been backfilled, because a row that
+    /// the branch deleted would have missed the backfill. Only the table's remaining rows can show
+    /// that there was none.
     pub(super) async fn check_backfill(
         &self,
         connection: &mut PgConnection,

@@ -25,7 +25,7 @@ struct Transition {
     step: usize,
     order: u32,
     wanted: Option<RowImage>,
-    /// The transition ends at the row's target.
+    /// This is the row's last transition, which leaves it fully undone.
     is_last: bool,
 }
 
@@ -36,8 +36,9 @@ struct RowPosition {
     saved_row: Option<String>,
 }
 
-/// Undoes all steps. `ends` holds the `order` of the last change of each of the branch's
-/// statements. It is empty if no row was changed twice, and one statement can then undo all rows.
+/// Undoes the branch's row changes in reverse order. `ends` holds, for each statement of the
+/// branch, the sequence number (`order`) of its last row change. It is empty if no row was changed
+/// twice, and one statement can then undo all rows.
 pub(super) async fn replay_in_reverse(
     connection: &mut PgConnection,
     tables: &mut [CurrentTable],
@@ -115,7 +116,7 @@ fn transitions_of((number, step): (usize, &Step)) -> Vec<Transition> {
         .collect()
 }
 
-/// How many transitions at the start of this ordered list one statement can apply.
+/// How many of the first row changes in `transitions` one SQL statement can apply.
 fn in_one_statement(
     transitions: &[Transition],
     tables: &[CurrentTable],
@@ -133,8 +134,9 @@ fn in_one_statement(
         }
         let undo = &table.undo;
         let (key, columns) = (undo.key.len(), undo.columns.len());
-        // An upper bound on the parameters. Some statements are padded, so that few distinct texts
-        // arise, and one more parameter may be needed for the table's guard.
+        // An upper bound on the statement's parameters. Row lists may be padded to twice their
+        // length, so that few distinct texts arise, and the check that the table was not altered
+        // may need one more parameter.
         values += 1 + match (&step.current, &transition.wanted) {
             (_, None) => 2 * key,
             (None, Some(_)) => columns + 1,
@@ -148,7 +150,8 @@ fn in_one_statement(
     transitions.iter().take_while(fits).count().max(1)
 }
 
-/// Applies these transitions with one statement. `positions` holds the state of each step's row.
+/// Applies these row changes with one statement. `positions` holds the current state of each row in
+/// `steps`.
 async fn apply_transitions(
     connection: &mut PgConnection,
     tables: &[CurrentTable],
@@ -158,7 +161,7 @@ async fn apply_transitions(
     forced: bool,
 ) -> Result<(), Failure> {
     let mut parts: Vec<Part<'_>> = Vec::new();
-    // The index of each transition's part; `None` if it writes nothing.
+    // For each transition, its index in `parts`; `None` if it writes nothing.
     let mut numbers = Vec::with_capacity(transitions.len());
     for transition in transitions {
         let table = &tables[steps[transition.step].table];
@@ -170,7 +173,8 @@ async fn apply_transitions(
         if let Work::Delete { comes_back } = &mut work {
             *comes_back = !transition.is_last && table.unrecorded().next().is_some();
         }
-        // The rows of one part are written in any order, which unique values may not allow.
+        // The database writes the rows of one `Part` in any order, so a change to a unique column
+        // starts a new `Part`.
         let both = change.now.zip(change.wanted);
         let in_any_order = both.is_none_or(|(now, wanted)| !table.changes_unique(now, wanted));
         match parts.last_mut() {

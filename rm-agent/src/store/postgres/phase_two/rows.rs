@@ -25,14 +25,15 @@ use crate::{
     store::phase_two::finish::BranchKey,
 };
 
-/// One row that must change.
+/// One row that the undo must restore.
 pub(super) struct Step {
     pub(super) table: usize,
     pub(super) row: UndoRow,
     pub(super) current: Option<RowImage>,
     /// The state to restore: the before image, merged with the permitted changes of other writers.
     pub(super) target: Option<RowImage>,
-    /// The row whose key is equal, but written differently.
+    /// A row that has replaced this one, with a key that is equal for the database but written
+    /// differently (1.5 and 1.50).
     equal: Option<RowImage>,
     /// A hash of the columns that the images do not contain. The undo must not change them.
     pub(super) rest: Option<String>,
@@ -107,7 +108,8 @@ pub(super) async fn undo(
         gone,
     } = found;
     if !mismatches.is_empty() {
-        // The cause may be a migration that has just committed; the next attempt will report it.
+        // The rows may differ because of a migration that has just committed. Then fail here, so
+        // that the next attempt reports the migration instead of a dirty write.
         for table in &tables {
             table.check_guard(connection).await?;
         }
@@ -167,7 +169,8 @@ impl Found {
         strategy: UndoStrategy,
     ) -> Result<(), PhaseTwoError> {
         let mut rows = std::mem::take(&mut table.undo.rows);
-        // A row without a net change matters only in a replay, where it makes way for other rows.
+        // A row without a net change matters only when intermediate states are replayed, where it
+        // may have to free a unique value for another row.
         rows.retain(|row| row.before != row.after || strategy == UndoStrategy::Replay);
         let found = table.lock(connection, &rows).await?;
         let absent = rows.iter().zip(&found);
@@ -190,7 +193,8 @@ impl Found {
                 rest,
             } = found;
             let undo_target = if row.before == row.after {
-                // The row has no net change, and takes part only to make way for other rows.
+                // The row has no net change, and is replayed only so that it does not conflict with
+                // other rows' intermediate states.
                 (current == row.after).then(|| UndoTarget {
                     target: row.before.clone(),
                     clean: true,

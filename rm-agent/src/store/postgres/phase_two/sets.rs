@@ -42,7 +42,7 @@ pub(super) enum Work {
     Delete { comes_back: bool },
 }
 
-/// Rows of one table that need the same work.
+/// One part of an undo statement: rows of one table that need the same INSERT, UPDATE or DELETE.
 pub(super) struct Part<'a> {
     pub(super) table: &'a CurrentTable,
     pub(super) work: Work,
@@ -57,7 +57,8 @@ pub(super) type Restored = (RowImage, Option<String>);
 pub(super) type RestoredRows = Vec<HashMap<Vec<Value>, Restored>>;
 
 impl Work {
-    /// The work that brings a row to its target; `None` if nothing has to be written.
+    /// The INSERT, UPDATE or DELETE that brings a row to its wanted state; `None` if nothing has to
+    /// be written.
     pub(super) fn of(undo: &UndoTable, change: &Change<'_>) -> Option<Self> {
         match (change.now, change.wanted) {
             (None, None) => None,
@@ -202,7 +203,7 @@ impl Part<'_> {
     }
 }
 
-/// Runs the parts in order, as one statement. No row may be in two parts.
+/// Runs the writes in `parts` in order, as one SQL statement. No row may be in two parts.
 pub(super) async fn run(
     connection: &mut PgConnection,
     parts: &[Part<'_>],
@@ -299,7 +300,8 @@ impl CurrentTable {
                 .filter(|part| part.table.name == cascade.child_name)
             {
                 if !matches!(part.work, Work::Delete { .. }) {
-                    // This part may write a row that has just started to reference the deleted key.
+                    // The same statement inserts or updates rows of the child table, and one of
+                    // them may then reference the deleted key.
                     return Err(cascade.obstructed_error(&self.name));
                 }
                 let rows = rows_of(&part.changes, |change| change.now);

@@ -98,7 +98,8 @@ impl CurrentTable {
         Ok(())
     }
 
-    /// With triggers disabled, no foreign key changes other rows.
+    /// Treats the table as having no ON DELETE actions, because they do not run while triggers are
+    /// disabled.
     pub(super) fn ignore_cascades(&mut self) {
         self.cascades = Some(Vec::new());
     }

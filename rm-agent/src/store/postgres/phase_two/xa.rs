@@ -83,7 +83,8 @@ impl XaPhaseTwo for AtPool {
     }
 }
 
-/// Commits a branch. Durable when it returns; a repeat finds the branch's row and does nothing.
+/// Commits a prepared XA branch durably. A repeated call finds the branch's fence row and does
+/// nothing.
 pub(crate) async fn commit_prepared(pool: &AtPool, key: BranchKey) -> Result<(), PhaseTwoError> {
     let mut search = pool.search(key, &[]).await?;
     if search.commit().await? {

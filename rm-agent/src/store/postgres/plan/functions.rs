@@ -1,4 +1,5 @@
-//! Decides what the functions that a statement calls mean for its plan.
+//! Checks whether the functions that a statement calls may write, so that the statement needs the
+//! capture or is refused.
 
 use std::sync::Arc;
 
@@ -30,7 +31,8 @@ impl Planning<'_> {
         Ok(())
     }
 
-    /// `caller` begins the sentence that `refuse` turns into an error, with the advice.
+    /// Checks whether the functions in `names` may write. `refuse` builds the error from a reason,
+    /// which begins with `caller`, and from advice.
     pub(super) async fn check_calls(
         &mut self,
         mut names: Vec<String>,

@@ -12,7 +12,8 @@ use crate::{
     limits,
 };
 
-/// Which of the parameters that the agent tracks a statement sets.
+/// Whether a statement sets one of the session parameters that the agent tracks, such as the search
+/// path.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::store) struct Sets {
     /// The statement may change which tables names resolve to, or which rows are visible.
@@ -42,7 +43,7 @@ impl Sets {
 }
 
 impl Planner {
-    /// The planner for statements under these schemas and this role.
+    /// The planner for statements that run under the search path and role in `names`.
     pub(in crate::store::postgres) fn under(&self, names: String) -> Arc<Self> {
         if let Some(planner) = self.others.lock().get(&names) {
             return Arc::clone(planner);

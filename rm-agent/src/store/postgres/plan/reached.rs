@@ -1,4 +1,5 @@
-//! Caches the tables that cascades reach for as long as the catalog does not change.
+//! Caches the metadata of the tables that foreign key actions change, for as long as the catalog
+//! does not change.
 //!
 //! One DELETE can reach dozens of tables. Reading each of them again after
 //! [`METADATA_RECHECK`](limits::METADATA_RECHECK) would take far longer than the statement itself.

@@ -112,8 +112,8 @@ mod tests {
                 match name.and_then(|name| planner.tables.peek(&name)) {
                     Some(info) if !info.table.unique.is_empty() => return,
                     Some(_) => tokio::time::sleep(Duration::from_millis(20)).await,
-                    // On the first pass, and if the machine is so slow that the cache entry has
-                    // expired.
+                    // Set up the stale cache entry: on the first pass, and again if the machine is
+                    // so slow that the entry has expired.
                     None => {
                         f.execute("DROP INDEX IF EXISTS later").await;
                         planner.forget();

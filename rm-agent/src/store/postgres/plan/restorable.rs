@@ -101,7 +101,7 @@ impl Planner {
 }
 
 impl Part<'_> {
-    /// The positions in the record of these columns of the table.
+    /// Maps positions of the table's columns to their positions in the undo record.
     fn positions(&self, columns: &[usize]) -> Vec<usize> {
         let position = |&column: &usize| {
             let name = &self.table.columns[column].name;
@@ -110,8 +110,8 @@ impl Part<'_> {
         columns.iter().filter_map(position).collect()
     }
 
-    /// The image chosen by `side` of each row that was inserted, deleted or changed in one of these
-    /// columns.
+    /// The before or after image, as `side` chooses, of each row that was inserted, deleted, or
+    /// changed in one of `columns`.
     fn changed(
         &self,
         columns: &[usize],
@@ -127,8 +127,8 @@ impl Part<'_> {
         rows.filter_map(|row| side(row).as_ref()).collect()
     }
 
-    /// Sends these values to the database as parameters, which also checks the constraints of
-    /// domains.
+    /// Checks that the database accepts the rows' values in `columns` as input, by sending them as
+    /// parameters. That also checks the constraints of domains.
     async fn check_values(
         &self,
         connection: &mut PgConnection,
@@ -216,7 +216,7 @@ impl Part<'_> {
             .map(|&at| quote(&recorded[at].name))
             .collect();
         let mut found = false;
-        // Padding at most doubles the number of rows.
+        // `padded` repeats rows up to a power of two, which at most doubles the parameters.
         let most = UNDO_STATEMENT_ROWS.min(MAX_PARAMETERS / (2 * columns.len()));
         for rows in rows.chunks(most) {
             let mut bound = Bound::default();

@@ -32,7 +32,7 @@ use crate::{
     },
 };
 
-/// The description of an obstacle, and the advice for removing it.
+/// A reason why an undo cannot work, and the advice for fixing it.
 type Obstacle = (String, String);
 
 const USE_UNDO_URL: &str = "call `AtPool::builder(url).undo_url(\"postgres://…\")` with a role \
@@ -47,7 +47,8 @@ impl Allowed {
             || functions.any(|name| trigger.calls(name))
     }
 
-    /// Refuses a trigger with effects that no row image shows, unless it is allowed.
+    /// Refuses a trigger with effects that no row image shows, unless the application has allowed
+    /// the trigger.
     pub(super) fn check_reversible(&self, table: &Table, trigger: &Trigger) -> Result<(), Error> {
         match &trigger.writes {
             Writes::Irreversibly(used) if !self.allows(table, trigger) => {
@@ -63,8 +64,9 @@ impl Allowed {
         }
     }
 
-    /// Applies the builder's column lists to the table. Also marks as merge columns those that a
-    /// trigger sets to the time of a change.
+    /// Marks the table's columns as configured on the pool builder. Non-key columns that a trigger
+    /// sets to a timestamp or version become merge columns, which other writers may change without
+    /// blocking an undo.
     pub(super) fn mark_columns_and_stamps(&self, table: &mut Table, triggers: &[Trigger]) {
         self.mark_columns(table);
         let stamps: Vec<String> = triggers.iter().flat_map(Trigger::stamps).collect();
@@ -81,13 +83,13 @@ impl Allowed {
 struct TriggerConflict {
     table: String,
     part: String,
-    /// The advice that applies if the obstacle cannot be removed.
+    /// The advice for a user who cannot let the undo disable triggers.
     otherwise: String,
 }
 
 impl TriggerConflict {
-    /// With `was_captured`, the trigger's writes are in the undo record, so allowing it would not
-    /// help.
+    /// The conflict for a trigger that an undo must not fire. With `was_captured`, the trigger's
+    /// writes are in the undo record, so the advice does not suggest allowing it.
     fn of_trigger(table: &Table, trigger: &Trigger, was_captured: bool) -> Self {
         let otherwise = if was_captured {
             "otherwise use XA mode".to_owned()
@@ -111,7 +113,8 @@ impl TriggerConflict {
 }
 
 impl Planner {
-    /// Whether the record must be undone without triggers; an error if it must and cannot.
+    /// Whether the record must be undone with triggers disabled. Fails if it must, but the undo
+    /// cannot disable them.
     pub(in crate::store::postgres) async fn needs_triggers_off(
         &self,
         record: &UndoRecord,
@@ -142,7 +145,8 @@ impl Planner {
         Ok(true)
     }
 
-    /// Whether an ordinary undo would fire triggers, and the reason, if any, why it must not.
+    /// Whether an undo with triggers enabled would fire any, and the reason, if any, why that must
+    /// not happen.
     fn fired_by(
         &self,
         record: &UndoRecord,
@@ -218,8 +222,8 @@ impl Planner {
         }
     }
 
-    /// The obstacle, if any, to an undo that disables the table's triggers and checks constraints
-    /// itself.
+    /// The reason, if any, why an undo cannot disable the table's triggers and check its
+    /// constraints itself.
     async fn obstacle_to_disabling(
         &self,
         schema: &str,
@@ -230,8 +234,9 @@ impl Planner {
         self.query_undoer(sql).await
     }
 
-    /// Checks that the undoing role can perform these operations on the table. It runs without the
-    /// branch's settings, and may differ from the role that wrote the rows.
+    /// Checks that the database role that runs undos can perform these operations on the table.
+    /// That role runs without the branch's settings, and may differ from the role that wrote the
+    /// rows.
     pub(in crate::store::postgres) async fn check_undoer(
         &self,
         table: &Table,
@@ -262,7 +267,8 @@ impl Planner {
         }
     }
 
-    /// Runs a query that returns an obstacle, or nothing.
+    /// Runs a query on an undo connection, and caches the result. The query returns a reason why an
+    /// undo cannot work, with advice, or no row.
     async fn query_undoer(&self, sql: String) -> Result<Option<Obstacle>, Error> {
         let answers = &self.shared.undoer_answers;
         if let Some((answer, _)) = answers.get(&sql) {

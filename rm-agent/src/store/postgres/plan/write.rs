@@ -112,8 +112,8 @@ impl Planning<'_> {
         })))
     }
 
-    /// Whether only the capture can handle writes to this relation: a view, a partition or a kept
-    /// table.
+    /// Whether only the capture can handle writes to this relation: a view, a partition, or a table
+    /// that is kept (never undone).
     async fn is_left_to_capture(&mut self, info: &TableInfo) -> Result<bool, Error> {
         let part = match &info.obstacle {
             Some(obstacle) if info.is_alias => obstacle.part.clone(),
@@ -177,7 +177,8 @@ impl Planning<'_> {
         Ok(())
     }
 
-    /// An upsert pairs its images by their key, so no trigger may change that unnoticed.
+    /// Requires the capture if a trigger may change the key in an upsert, whose before and after
+    /// images are paired by key.
     fn check_key_stays(&mut self, info: &TableInfo, operation: &RowOperation) {
         let table = &*info.table;
         let allowed = &self.planner.shared.allowed;
@@ -195,7 +196,8 @@ impl Planning<'_> {
         }
     }
 
-    /// Reads and checks the tables that this effect cascades to through foreign keys.
+    /// Reads and checks the tables that foreign key actions change after `effect`, a delete or
+    /// update in `table`.
     async fn cascade(
         &mut self,
         table: &Arc<Table>,
@@ -233,7 +235,8 @@ impl Planning<'_> {
             .await
     }
 
-    /// A cascade is found by SELECT … FOR UPDATE, which has its own privileges and policies.
+    /// Requires the capture unless the pool's role can read and lock all rows of the table. Without
+    /// the capture, cascaded rows are found by SELECT … FOR UPDATE.
     fn check_lockable(&mut self, info: &TableInfo) {
         if info.row_security || !info.may_lock {
             let part = "the pool's role cannot read and lock all of its rows".to_owned();
@@ -242,7 +245,8 @@ impl Planning<'_> {
         }
     }
 
-    /// An obstacle to ON UPDATE actions matters only if a referenced value does change.
+    /// Plans the ON UPDATE actions that a write may cause. If they cannot be undone, that matters
+    /// only when a referenced value does change.
     async fn update_cascade(
         &mut self,
         write: &WriteStatement,

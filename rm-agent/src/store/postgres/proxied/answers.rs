@@ -28,8 +28,8 @@ pub(super) fn looking_up(error: sqlx::Error) -> Error {
     Error::own_or_database("looking up the rows that a statement names")(error)
 }
 
-/// Whether the values do not fit the columns, so that no row has them, or the role may not read
-/// them.
+/// Whether a row lookup failed because its values do not fit the columns, so that no row has them,
+/// or because the role may not read the columns.
 pub(super) fn is_unanswerable(error: &sqlx::Error) -> bool {
     let state = sql_state(error).unwrap_or_default();
     ["22", "23", "42"]
@@ -37,7 +37,7 @@ pub(super) fn is_unanswerable(error: &sqlx::Error) -> bool {
         .any(|class| state.starts_with(class))
 }
 
-/// Makes a query for row images return them in text format.
+/// Wraps a query for row images so that it returns each image as hex text.
 pub(super) fn in_hex(images: &str) -> String {
     format!("SELECT encode(record_send(image), 'hex') FROM ({images}) accede_images(image)")
 }
@@ -47,10 +47,11 @@ pub(super) fn from_text(table: &Table, hex: &str) -> Result<RowImage, Error> {
 }
 
 impl Local<'_> {
-    /// Notes the rows that INSERTs have skipped so far, for [`confirm`](Self::confirm).
+    /// Remembers the rows that `INSERT … ON CONFLICT` has skipped so far, so that
+    /// [`confirm`](Self::confirm) waits for their row locks.
     ///
     /// # Errors
-    /// If the database fails. After an error from any such method, the caller must fail the
+    /// If the database fails. After an error from any `doubt_…` method, the caller must fail the
     /// transaction.
     pub async fn doubt_skipped(&mut self, connection: &mut impl Connection) -> Result<(), Error> {
         if self.proxied.mode == Mode::Xa {
@@ -62,7 +63,8 @@ impl Local<'_> {
         self.note_reported_skips(&report, &[]).await
     }
 
-    /// Notes the skipped rows in a report, except the keys that the branch is about to lock anyway.
+    /// Remembers the rows that the capture reports as skipped by ON CONFLICT, so that `confirm`
+    /// waits for their row locks. Leaves out `locked`, which the branch is about to lock anyway.
     pub(super) async fn note_reported_skips(
         &mut self,
         report: &Report<'_>,
@@ -82,7 +84,8 @@ impl Local<'_> {
         Ok(())
     }
 
-    /// The table with this id from the capture; `None` if no branch can have written it.
+    /// The metadata of a table that the capture has reported; `None` if no branch can have written
+    /// the table.
     pub(super) async fn lockable_table(
         &mut self,
         id: &str,
@@ -102,8 +105,8 @@ impl Local<'_> {
         }
     }
 
-    /// Waits until no other transaction holds the rows that were noted, and fails if one was
-    /// undone.
+    /// Waits until no other transaction holds the row locks that the `doubt_…` methods have
+    /// collected, and fails if one of those rows was undone.
     ///
     /// # Errors
     /// The coordinator's refusal of the wait for a row lock, or the stale read that

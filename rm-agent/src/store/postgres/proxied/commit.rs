@@ -38,7 +38,8 @@ use crate::{
 /// The age of the transaction in milliseconds, from which its deadline is counted.
 const AGE: &str = "floor(1000 * date_part('epoch', clock_timestamp() - transaction_timestamp()))";
 
-/// The SQLSTATE that `accede_capture.collect` raises if it finds changes that were not announced.
+/// The SQLSTATE that `accede_capture.collect` raises if it finds changed rows although the proxy
+/// expected none.
 const UNANNOUNCED: &str = "AC001";
 
 pub(super) fn committing(error: sqlx::Error) -> Error {
@@ -46,7 +47,8 @@ pub(super) fn committing(error: sqlx::Error) -> Error {
 }
 
 impl Local<'_> {
-    /// Ends the transaction. `has_changes` says whether the capture has announced a change.
+    /// Ends the transaction. `has_changes` says whether the capture has told the proxy of a changed
+    /// row.
     ///
     /// # Errors
     /// The caller must roll back. After [`Error::CommitUnknown`] it must close the connection.
@@ -61,7 +63,8 @@ impl Local<'_> {
         }
         let mut inspect = vec![self.collect(true)];
         if !has_changes {
-            // Most such transactions have only read, and commit in this one round trip.
+            // A transaction without a reported change has usually only read, and commits in this
+            // one round trip.
             let commit = [
                 request("SAVEPOINT accede"),
                 self.collect(false),
@@ -75,7 +78,8 @@ impl Local<'_> {
             }
         }
         let mut rows = connection.ask(&inspect).await.map_err(committing)?;
-        // The age comes with each row, so that it needs no statement of its own.
+        // The transaction's age is the last column of each row, so that it needs no query of its
+        // own.
         let age = rows.iter_mut().filter_map(Vec::pop).last();
         self.branch.begun = age.as_deref().map(began).transpose()?;
         match self.branch.xid {
@@ -148,7 +152,7 @@ impl Local<'_> {
             .row_keys
             .take()
             .unwrap_or_else(|| "{}".to_owned());
-        // Dropping a registration withdraws it.
+        // Cancelling is safe: dropping a branch's registration withdraws it from the coordinator.
         let register = async { Ok(self.branch.register(pool, xid, locks, record).await?) };
         let (joined, outcome) = unless_canceled(&mut self.canceled, register).await?;
         let left = self.branch.left(joined.sent, joined.registered.give_up);

@@ -39,14 +39,17 @@ SELECT accede_capture.identify(i.indrelid), i.indisprimary, coalesce(pg_get_expr
        ARRAY(SELECT pg_get_indexdef(i.indexrelid, n, true) FROM generate_series(1, i.indnkeyatts) n)
 FROM pg_catalog.pg_index i WHERE i.indexrelid = to_regclass($1) AND accede_capture.has_triggers(i.indrelid)";
 
-/// The client itself may have locked the table against all other sessions.
+/// Limits the wait for the table, because the client's own transaction may have locked it against
+/// all other sessions.
 const SHORT_LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = 250";
 
-/// The maximum number of ways to split a list of values that are tried.
+/// How many ways of splitting an error's comma-separated values among the index's columns are tried
+/// at most.
 const MAX_SPLITS: usize = 32;
 
 impl Local<'_> {
-    /// Notes the conflicting row, for [`confirm`](Self::confirm).
+    /// Remembers the row that caused a unique violation, so that [`confirm`](Self::confirm) waits
+    /// for its row locks.
     ///
     /// # Errors
     /// If the database fails.
@@ -96,15 +99,16 @@ impl Local<'_> {
             for row in found {
                 let image = from_text(table, row.try_get(0).map_err(looking_up)?)?;
                 let mut all = LockKeys::of_row(table, &image);
-                // A transaction that merely updates the row locks its primary key, but keeps its
-                // unique values.
+                // Do not wait for the primary key's lock: a transaction that merely updates the row
+                // holds it too, without changing the conflicting unique value.
                 if !is_primary && all.len() > 1 {
                     all.remove(&lock_key::primary_key(table, &image));
                 }
                 keys.extend(all);
             }
         }
-        // The row is the client's own, or was removed a moment ago, perhaps by an undo.
+        // No conflicting row is visible: it is the client's own, or was removed a moment ago,
+        // perhaps by an undo. Fall back to the key of the whole table.
         if keys.is_empty() {
             keys.insert(lock_key::of_table(table));
         }

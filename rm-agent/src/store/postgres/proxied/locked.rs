@@ -22,13 +22,15 @@ use crate::{
 #[derive(Debug, Default)]
 pub(super) struct Locked {
     known: Mutex<HashMap<u32, (TableId, Arc<TableInfo>)>>,
-    /// One read at a time, since each may wait for a lock whose holder needs the pool to commit.
+    /// Allows one read of table definitions at a time. Each may tie up a pool connection waiting
+    /// for a table lock, whose holder needs the pool to commit.
     reading: tokio::sync::Mutex<()>,
 }
 
 impl Proxied {
-    /// Reads the definitions of the tables with these names, in any schema. If that fails, the
-    /// commit of a branch that writes them is refused.
+    /// Reads the definitions of the tables with these names, in any schema, before a client's LOCK
+    /// TABLE makes them unreadable. If that fails, the commit of a branch that writes them is
+    /// refused.
     pub async fn before_lock(&self, names: &[String]) {
         if self.mode == Mode::At
             && let Err(error) =
@@ -59,7 +61,8 @@ impl Proxied {
         self.release(catalog).await
     }
 
-    /// Provides the definitions of the locked tables that a branch has written.
+    /// Gives the planner the definitions, read before LOCK TABLE, of the locked tables that a
+    /// branch has written.
     pub(super) fn use_locked(&self, report: &Report<'_>) -> Result<(), Error> {
         report.locked().try_for_each(|id| self.use_definition(id))
     }
@@ -67,7 +70,8 @@ impl Proxied {
     pub(super) fn use_definition(&self, id: TableId) -> Result<(), Error> {
         let known = self.locked.known.lock().get(&id.0).cloned();
         let what = match known.filter(|(known, _)| *known == id) {
-            // The row locks and the undo of such tables need further queries on the table.
+            // A table with several partitions, or with lock keys that the database computes, needs
+            // further queries, which the client's lock would block.
             Some((_, info)) if !info.table.computed.is_empty() || info.table.storage.len() > 1 => {
                 format!("the table {}", info.table.display_name())
             }

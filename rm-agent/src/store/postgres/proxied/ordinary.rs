@@ -31,7 +31,8 @@ use crate::{
     },
 };
 
-/// The kind that `accede_capture.take_local` returns instead of rows whose keys cannot be known.
+/// The value of `kind` that `accede_capture.take_local` returns when the keys of the written rows
+/// cannot be known.
 const BULK: &str = "bulk";
 
 impl Local<'_> {
@@ -42,8 +43,8 @@ impl Local<'_> {
     ) -> Result<(), Error> {
         let rows = kinds(rows)?;
         if self.scope == Scope::Closed {
-            // The capture has refused writes to captured tables, and this call refuses all other
-            // writes.
+            // The transaction may only read. The capture triggers have refused writes to their
+            // tables, and `Report::read` refuses all other writes.
             Report::read(&self.proxied.pool, &rows, false).await?;
         }
         match self.touched(&rows).await {
@@ -152,8 +153,8 @@ impl Local<'_> {
         Ok(())
     }
 
-    /// The XIDs of the undo records that meet a condition. `then` runs afterward, in the same round
-    /// trip.
+    /// The XIDs of the branches that can still be undone and whose undo records meet `condition`.
+    /// The SQL in `then` runs afterward, in the same round trip.
     async fn undecided(&mut self, condition: &str, then: &str) -> Result<Vec<i64>, Error> {
         let query = format!(
             "SELECT DISTINCT xid FROM undo_log WHERE log_status = {UNDOABLE} AND ({condition}); {then}"

@@ -1,4 +1,5 @@
-//! Looks up the rows that a statement names, if it has found fewer rows than that.
+//! Looks up the rows that a statement identifies by key or unique value, if the statement did not
+//! find all of them.
 
 use std::sync::Arc;
 
@@ -26,18 +27,20 @@ use crate::{
 const IDENTIFY: &str = "SELECT accede_capture.identify(id), accede_capture.is_locked(id)
                         FROM CAST(to_regclass($1) AS oid) id WHERE accede_capture.has_triggers(id)";
 
-/// The query for the rows that a statement, or a part of it, names.
+/// The query for the rows that a client's statement, or one of several in its text, identifies by
+/// key or unique value.
 #[derive(Debug)]
 pub(super) struct Lookup {
     table: Arc<Table>,
     query: String,
-    /// The statement's row count applies to this part.
+    /// The row count that the database reported belongs to the statement behind this lookup.
     is_counted: bool,
     /// The query takes the statement's parameters. A text with several statements has none.
     has_parameters: bool,
 }
 
-/// The table in which a statement looks for rows, if it may have found fewer than it names.
+/// The table in which a statement looks for rows, if `found` may be fewer rows than its condition
+/// identifies.
 fn searched_table(sql: &str, found: u64) -> Option<TableName> {
     let (table, expected) = match analyse(sql).ok()? {
         Analysis::Write(write) => (write.table, write.expected),
@@ -50,9 +53,9 @@ fn searched_table(sql: &str, found: u64) -> Option<TableName> {
 }
 
 impl Local<'_> {
-    /// Notes the rows that a statement names, for [`confirm`](Self::confirm), unless it has `found`
-    /// all of them. `is_repeated` means that the last call had the same text, parameter types and
-    /// count, as in a batch.
+    /// Remembers the rows that a statement identifies by key or unique value, unless it has `found`
+    /// all of them, so that [`confirm`](Self::confirm) waits for their row locks. `is_repeated`
+    /// means that the last call had the same text, parameter types and count, as in a batch.
     ///
     /// # Errors
     /// If the database fails.

@@ -1,4 +1,5 @@
-//! Examines the installed capture, and the foreign keys of kept tables.
+//! Examines the installed capture, and the foreign keys of kept tables, which a rollback does not
+//! undo.
 
 use std::collections::HashSet;
 
@@ -13,7 +14,8 @@ use crate::{
     },
 };
 
-/// Finds the foreign keys between kept tables and others. Must follow a CTE `kept` of table oids.
+/// Finds the foreign keys between a kept (never undone) table and a table that is undone. Must
+/// follow a CTE `kept` of table oids.
 const KEYS: &str = "
 SELECT k.conname::text, cn.nspname || '.' || c.relname, pn.nspname || '.' || p.relname,
        c.oid IN (TABLE kept),
@@ -40,8 +42,8 @@ pub(super) async fn read(pool: &PgPool) -> Result<CaptureStatus, Error> {
     read.await.map_err(Error::database("checking the capture"))
 }
 
-/// Returns the capture's problem, if any, and the oids of the kept tables if this role can read
-/// them.
+/// Returns what is wrong with the installed capture, if anything, and the oids of the kept (never
+/// undone) tables if this role can read them.
 pub(super) async fn problem_and_kept_tables(
     pool: &PgPool,
 ) -> Result<(Option<String>, Option<HashSet<u32>>), sqlx::Error> {

@@ -66,7 +66,7 @@ struct FoundColumn {
     type_name: String,
     not_null: bool,
     default: Option<String>,
-    /// `pg_attribute.attidentity`.
+    /// The value of `pg_attribute.attidentity`; empty unless this is an identity column.
     identity: String,
     sequence: Option<String>,
 }
@@ -80,7 +80,7 @@ struct FoundIndex {
 
 #[derive(Debug)]
 struct Damage {
-    /// `None` if the damage only affects performance.
+    /// The description of the damage for the user; `None` if it only affects performance.
     problem: Option<String>,
     repair: String,
 }
@@ -92,6 +92,8 @@ impl Damage {
     }
 }
 
+/// Checks that Accede's tables still have the definitions that the migrations gave them.
+///
 /// # Errors
 /// [`Error::Schema`] lists what is wrong.
 pub(super) async fn check(pool: &PgPool) -> Result<(), Error> {
@@ -117,8 +119,8 @@ pub(super) async fn check(pool: &PgPool) -> Result<(), Error> {
     Err(Error::Schema { reason })
 }
 
-/// Whether `undo_log` has lost the trigger that its migration creates, and restores when run again.
-/// A table without that migration's columns has merely not been upgraded yet.
+/// Whether `undo_log` has lost the trigger that migration 0008 creates; running the migration again
+/// restores it. A table without that migration's columns has merely not been upgraded yet.
 fn has_lost_undo_trigger(table: &FoundTable) -> bool {
     table.name == "undo_log"
         && table
@@ -128,14 +130,16 @@ fn has_lost_undo_trigger(table: &FoundTable) -> bool {
         && !table.triggers.iter().any(|name| name == UNDO_TRIGGER)
 }
 
-/// The statements that must run ahead of the migrations, in the same transaction.
+/// The SQL that repairs Accede's damaged tables. It must run ahead of the migrations, in the same
+/// transaction.
 pub(super) async fn repairs(pool: &PgPool) -> Result<String, sqlx::Error> {
     let damage = find(&describe(pool).await?);
     if damage.is_empty() {
         return Ok(String::new());
     }
     let repairs: Vec<String> = damage.into_iter().map(|damage| damage.repair).collect();
-    // Writers queue up behind a repair that waits for a long transaction.
+    // Limit the lock wait, because writers queue up behind a repair that waits for a long
+    // transaction.
     Ok(format!(
         "SET LOCAL lock_timeout = '5s';\n{};\n",
         repairs.join(";\n")
@@ -243,8 +247,9 @@ fn of_keys(found: &FoundTable, wanted: &Definition<'_>) -> Vec<Damage> {
     damage
 }
 
-/// One migration adds the outbox's trigger and checks together, so the repair drops what is left of
-/// them. A database that has none of them has merely not been upgraded yet.
+/// Finds an outbox that has lost part of its trigger and CHECK constraints. One migration adds them
+/// all together, so the repair drops the remaining ones. An outbox with none of them has merely not
+/// been upgraded yet.
 fn of_outbox(found: &FoundTable) -> Option<Damage> {
     let names = SQL.split("ADD CONSTRAINT ").skip(1);
     let names = names.filter_map(|rest| rest.split_whitespace().next());

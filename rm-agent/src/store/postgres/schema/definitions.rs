@@ -9,7 +9,7 @@ pub(super) struct Definition<'a> {
     pub(super) columns: Vec<Column<'a>>,
     /// The columns of the primary key, separated by commas and spaces.
     pub(super) key: &'a str,
-    /// The columns of each further unique constraint, in the same format.
+    /// The columns of each further unique constraint, separated by commas and spaces.
     pub(super) unique: Vec<&'a str>,
     /// The storage parameters, in parentheses.
     pub(super) storage: Option<&'a str>,

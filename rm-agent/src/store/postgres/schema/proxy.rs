@@ -44,7 +44,8 @@ WHERE c.relkind IN ('r', 'p') AND c.relpersistence <> 't' AND NOT c.relispartiti
 ORDER BY n.nspname, c.relname"
 );
 
-/// The planner sees only a table's own triggers, whereas the commit also checks its partitions'.
+/// Lists the tables and partitions that lack the capture triggers. The planner sees only a table's
+/// own triggers, whereas a commit also checks those of its partitions.
 const UNCAPTURED: &str =
     "SELECT name::oid::int8 FROM accede_capture.tables WHERE state IN ('missing', 'not owned')";
 
@@ -175,7 +176,8 @@ async fn describe(pool: &AtPool, listed: &Listed) -> Result<Arc<Table>, Error> {
     Ok(Arc::clone(&info?.table))
 }
 
-/// An inserted row, one in which all assignable columns outside the key change, and a deleted one.
+/// Three made-up row changes: an insert, an update of all assignable columns outside the key, and a
+/// delete.
 fn sample_changes(table: &Table) -> [RowChange; 3] {
     let value = Some(Bytes::from_static(&[0; 8]));
     let values = vec![value; table.columns.len() + table.computed.len()];
@@ -214,8 +216,8 @@ async fn try_change(pool: &AtPool, table: &Arc<Table>, change: RowChange) -> Res
     checked.map(drop)
 }
 
-/// Adds refusals for statements that reach a kept child table through a trigger or a foreign key
-/// action.
+/// Adds refusals for statements that reach a kept (never undone) child table through a trigger or a
+/// foreign key action.
 fn add_kept_keys(refusals: &mut [Option<Refusal>; 3], table: &str, keys: &[KeptKey]) {
     for key in keys.iter().filter(|key| key.parent == table) {
         let statements = refusals.iter_mut().zip(key.reaches_kept);

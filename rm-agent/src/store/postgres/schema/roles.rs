@@ -7,8 +7,8 @@ use sqlx::{AssertSqlSafe, PgPool, Row as _, postgres::PgRow};
 
 use crate::{schema::OtherRole, store::tables::own_tables::all_names};
 
-/// Returns a row for each grantee, and for each member of a role that needs no grant. Must follow a
-/// CTE `names` of table names.
+/// Returns a row for each role with privileges on the tables, and for each member of a role that
+/// has access without a GRANT. Must follow a CTE `names` of table names.
 const OTHERS: &str = "
 , tables AS (SELECT to_regclass(name)::oid AS oid FROM names)
 , own AS (

@@ -70,7 +70,7 @@ async fn trips(f: &Fixture, statement: fn(u64) -> String) -> usize {
         count = counted.take().await;
     }
     assert_eq!(f.statuses().await, [(1, 80)]);
-    // A repeat finds the markers.
+    // A repeated undo finds the records marked as undone, and does nothing.
     assert!(f.undo_batch(1..=40).await.is_empty());
     f.roll_back(xid(7), 1).await.expect("it was undone");
     assert_eq!(f.dump("stock").await, before);
@@ -128,14 +128,15 @@ async fn batch_deletes_inserted_rows_only_if_no_other_data_is_affected() {
     let attempt = async || phase_two::roll_back_batch(&f.pool, &keys).await;
     assert!(attempt().await.is_err());
     assert_eq!(f.dump("place").await, ["(1)", "(2)", "(3)", "(4)"]);
-    // With ON DELETE CASCADE, that row would be deleted too.
+    // With ON DELETE CASCADE, the undo would delete the other writer's referencing row too.
     f.execute(
         "ALTER TABLE visit DROP CONSTRAINT visit_place_fkey,
            ADD FOREIGN KEY (place) REFERENCES place ON DELETE CASCADE",
     )
     .await;
     assert!(f.undo_batch([1, 3]).await.is_empty());
-    // A column that was added later holds values.
+    // A column added after the branches ran holds values that deleting the rows would lose, so the
+    // batch skips them.
     f.execute("DROP TABLE visit; ALTER TABLE place ADD note text DEFAULT 'x'")
         .await;
     assert!(f.undo_batch([1, 3]).await.is_empty());
@@ -205,7 +206,7 @@ async fn batch_skips_deletes_key_changes_escrow_and_long_records() {
         .await;
     f.commit_ignoring_locks(4, &["UPDATE stock SET product = 1004 WHERE product = 4"])
         .await;
-    // The same key, written differently.
+    // The new key 5.0 equals the old key 5, but has different bytes.
     f.commit_ignoring_locks(5, &["UPDATE stock SET product = 5.0 WHERE product = 5"])
         .await;
     f.commit_ignoring_locks(6, &["UPDATE pot SET amount = amount - 1 WHERE id = 1"])
@@ -357,7 +358,7 @@ async fn undo_log_queries_use_no_sequential_scan() {
     }
 }
 
-/// This happens when two agents of a database receive the same orders.
+/// Batches run concurrently when two agents of a database receive the same rollback orders.
 #[tokio::test]
 async fn concurrent_batches_undo_each_branch_once() {
     let f = Fixture::new(STOCK).await;

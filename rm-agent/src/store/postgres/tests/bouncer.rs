@@ -74,7 +74,8 @@ async fn read_account(
     tx.commit().await
 }
 
-/// The workload of one task. No other task uses its account, so nothing may fail.
+/// Runs one task's transactions on account `id`. No other task uses that account, so nothing may
+/// fail.
 async fn work(f: &Fixture, pool: &AtPool, id: i32) -> i64 {
     let mut balance = 100;
     for round in 1..=20 {

@@ -257,7 +257,8 @@ async fn installing_capture_does_not_stall_a_busy_table() {
     );
 }
 
-/// Switches the capture on for the statements that follow.
+/// A statement that the agent cannot analyze, which switches the capture on for the rest of the
+/// branch.
 const BY_CAPTURE: &[&str] = &["DO $$ BEGIN END $$"];
 
 #[tokio::test]
@@ -336,7 +337,8 @@ async fn generated_triggers_are_undone() {
     }
 }
 
-/// The tables that a cascade reaches are cached longer than others.
+/// The metadata of tables that foreign key actions change is cached longer than that of other
+/// tables.
 #[tokio::test]
 async fn a_new_trigger_on_a_referencing_table_is_noticed() {
     let f = Fixture::new(BANK).await;

@@ -1,4 +1,4 @@
-//! Tests the cascades that only PostgreSQL has, as a role that cannot disable triggers.
+//! Tests foreign key actions that only PostgreSQL has, as a role that cannot disable triggers.
 
 use super::{Fixture, inside, unprivileged, xid};
 use crate::global_lock;

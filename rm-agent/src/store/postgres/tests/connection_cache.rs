@@ -47,7 +47,7 @@ async fn branch_commits_after_plain_transaction_deallocates_statement() {
     assert_eq!(f.dump("undo_log").await.len(), 4);
 }
 
-/// A handler's transaction uses the same connection cache as AT.
+/// The local transaction of a TCC or saga handler uses the same connection cache as AT branches.
 #[tokio::test]
 async fn branch_commits_after_handler_deallocates_statement() {
     let f = Fixture::new(STOCK).await;

@@ -69,7 +69,8 @@ async fn assert_every_type_is_restored(whole: bool) {
         assert_eq!(f.dump("types").await, before);
         assert_eq!(digest().await, bytes, "{statements:?}");
     }
-    // The report can show every type, and its statement can write it.
+    // The dirty write report can show values of every type, and its repair statement can write
+    // them.
     f.registrar.release();
     f.branch(
         xid(9),
@@ -115,7 +116,7 @@ async fn images_of_concurrent_updates_form_an_unbroken_chain() {
         writers.spawn(async move {
             for round in 0..ROUNDS {
                 loop {
-                    // The test wants no row locks, only the images.
+                    // Release all global row locks, because this test checks only the images.
                     registrar.release();
                     let mut tx = pool
                         .begin_in(xid(writer * 1_000 + round + 1))

@@ -1,4 +1,5 @@
-//! Tests undoing rows that other writers have changed since.
+//! Tests undoing rows that other writers have changed since the branch, with and without merge
+//! columns (columns in which such changes are allowed and kept).
 
 use super::{Fixture, xid};
 use crate::store::postgres::phase_two::PhaseTwoError;
@@ -56,7 +57,7 @@ async fn undo_keeps_other_writers_values_in_merge_columns() {
 #[tokio::test]
 async fn unmergeable_dirty_write_makes_undo_stuck_and_is_not_overwritten() {
     let cases = [
-        // A change to a column that is not a merge column.
+        // Another writer changed a column that is not declared with `merge_column`.
         (
             "UPDATE stock SET count = 1 WHERE product = 1",
             "UPDATE stock SET count = 5 WHERE product = 1",

@@ -87,7 +87,8 @@ async fn no_row_is_committed_without_its_message() {
             .unwrap();
         tx.publish(Message::new(topic, "")).await.unwrap();
         if topic == "cancelled" {
-            // Block the outbox INSERT, or the database might respond within the single poll.
+            // Block the outbox INSERT, so that the future below is still pending when it is dropped
+            // after one poll.
             let mut other = f.pool.plain().begin().await.unwrap();
             let lock = sqlx::raw_sql("SELECT pg_advisory_xact_lock(1)");
             lock.execute(&mut *other).await.unwrap();
@@ -103,7 +104,8 @@ async fn no_row_is_committed_without_its_message() {
     );
 }
 
-/// An ORM may send the INSERT before the UPDATE, regardless of their order in the code.
+/// An ORM may send a message's INSERT before the UPDATE of the row that the message is about,
+/// regardless of their order in the code.
 #[tokio::test]
 async fn messages_of_a_key_are_in_commit_order_whenever_they_were_inserted() {
     let (f, admin, role) = unprivileged(TABLE, |builder| builder).await;

@@ -1,4 +1,5 @@
-//! Tests migrations between a branch and its undo, which must end exact or stuck.
+//! Tests migrations between a branch and its undo. The undo must restore the rows exactly, or
+//! become stuck.
 
 use std::process::{Command, Stdio};
 
@@ -22,7 +23,7 @@ CREATE TABLE low PARTITION OF account FOR VALUES FROM (0) TO (10);
 CREATE TABLE high PARTITION OF account FOR VALUES FROM (10) TO (20);
 INSERT INTO account VALUES (1, 100, 99), (2, 200, 0);";
 
-/// Makes every undo run without triggers.
+/// A trigger that changes nothing. Its presence makes every undo run with triggers disabled.
 const TRIGGER: &str = "
 CREATE FUNCTION pass() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN coalesce(NEW, OLD); END';
 CREATE TRIGGER pass BEFORE INSERT OR UPDATE OR DELETE ON account FOR EACH ROW EXECUTE FUNCTION pass();";
@@ -46,10 +47,12 @@ const MIRROR: &str = "CREATE TABLE mirror AS SELECT id, balance FROM account;
     CREATE TRIGGER mirror AFTER INSERT OR UPDATE OR DELETE ON account FOR EACH ROW
       EXECUTE FUNCTION mirror()";
 
-/// Text that the reason or the difference must contain if the undo is stuck; `None` if it is exact.
+/// Text that the error of a stuck undo must contain; `None` if the undo must restore the rows
+/// exactly.
 type Outcome = Option<&'static str>;
 
-/// Branches, a migration, and the outcome with triggers and without them.
+/// The statements to try as branches, a migration, and the expected outcome of an undo with
+/// triggers enabled and disabled.
 type MigrationCase = (&'static [&'static str], &'static str, [Outcome; 2]);
 
 const EXACT: [Outcome; 2] = [None; 2];
@@ -321,7 +324,7 @@ async fn apply_is_stuck_if_a_trigger_skips_the_write() {
     stuck(f.roll_back_by(xid(1), 1, UndoPolicy::Forced).await);
 }
 
-/// The migration is older than the branch, and commits while the undo waits for the table.
+/// The migration begins before the branch, and commits while the undo waits for the table's lock.
 #[tokio::test]
 async fn undo_detects_migration_that_commits_while_it_waits() {
     let waiting = "SELECT count(*) FROM pg_stat_activity \

@@ -154,7 +154,8 @@ async fn phase_two_treats_read_only_server_as_unavailable() {
         .await
         .expect("commits");
     read_only(&f, true).await;
-    // Try more often than a branch is allowed to fail.
+    // An outage must not count as the branch's failure, so try more often than a branch is allowed
+    // to fail.
     for _ in 0..20 {
         let alone = f.roll_back(xid(1), 1).await;
         let together = phase_two::roll_back_batch(&f.pool, &[key(1)]).await;

@@ -2,8 +2,8 @@
 
 use super::{Fixture, UndoPolicy, suite::stuck, xid};
 
-/// The undo deletes such rows temporarily to break the cycle, and must restore all of their
-/// columns.
+/// The undo temporarily deletes a row to break the cycle of swapped values, and must restore all of
+/// that row's columns.
 #[tokio::test]
 async fn undo_of_swapped_unique_values_preserves_unrecorded_columns() {
     let f = Fixture::new(
@@ -26,7 +26,8 @@ async fn undo_of_swapped_unique_values_preserves_unrecorded_columns() {
     f.execute("ALTER TABLE seats ADD COLUMN later text").await;
     f.execute("UPDATE seats SET later = 'l' || id, note = note || '!'")
         .await;
-    // The new column's values may derive from the branch's, so only a forced undo proceeds.
+    // The new column's values may derive from the values that the branch wrote, so only a forced
+    // undo proceeds.
     stuck(f.roll_back(xid(1), 1).await);
     let applied = f.roll_back_by(xid(1), 1, UndoPolicy::Forced);
     applied.await.expect("undone");

@@ -71,13 +71,13 @@ async fn inserts_and_deletes_are_undone() {
         .expect("delete");
     assert_eq!(gone.rows_affected(), 2);
     tx.commit().await.expect("commit");
-    // Rows 2, 4, 5 and the names b and x.
+    // Five row locks: the primary keys 2, 4 and 5, and the unique names b and x.
     assert_eq!(f.registrar.events()[0], Event::Registered(xid, 1, 5));
     f.roll_back(xid, 1).await.expect("undone");
     assert_eq!(f.dump("stock").await, before);
 }
 
-/// Multiranges are recorded as texts.
+/// Row images hold multirange values as text instead of in binary format.
 #[tokio::test]
 async fn insert_with_multirange_key_is_undone() {
     let f = Fixture::new("CREATE TABLE slot (times int4multirange PRIMARY KEY)").await;

@@ -3,7 +3,8 @@
 use super::{Fixture, captured, xid};
 use crate::Error;
 
-/// In each table, row 1 could not be written again, and row 2 could.
+/// In each table, the database would reject the values of row 1 if they were written again, but
+/// accept those of row 2.
 const OLD_ROWS: &str = "
 CREATE TABLE checked (id int PRIMARY KEY, low int, high int, note text);
 INSERT INTO checked VALUES (1, 5, 1), (2, 1, 5);

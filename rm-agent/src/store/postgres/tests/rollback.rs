@@ -1,4 +1,5 @@
-//! Tests phase two: undo, dirty write checks, markers, leftovers and the cluster claim.
+//! Tests phase two: undo, dirty write checks, the marker rows that block late commits, cleanup of
+//! `undo_log`, and tying a database to one cluster.
 
 use super::{Fixture, UndoPolicy, xid};
 use crate::store::tests::stuck;
@@ -59,7 +60,8 @@ async fn undo_after_schema_change_loses_no_data() {
         ["(1,10,a)", "(2,20,b)", "(3,30,)"]
     );
 
-    // Phase one notices the new columns by itself, and images have them.
+    // A new branch notices the added columns, at the latest on a retry, and its images include
+    // them.
     f.registrar.release();
     let mut result = f
         .branch(xid(2), &["DELETE FROM stock WHERE product = 1"])

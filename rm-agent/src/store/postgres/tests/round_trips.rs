@@ -1,4 +1,4 @@
-//! Counts the round trips of an undo with a proxy.
+//! Counts the round trips of an undo, through a TCP proxy in front of the database.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Tests every statement shape and generates the table in docs/reference/sql-postgresql.md.
-//! `BLESS=1` rewrites the table.
+//! Tests every kind of SQL statement in a branch, and generates the table of results in
+//! docs/reference/sql-postgresql.md. `BLESS=1` rewrites the table.
 
 mod list;
 
@@ -25,7 +25,7 @@ async fn dump(f: &Fixture) -> Vec<Vec<String>> {
 async fn run(f: &Fixture, number: u64, sql: &str) -> Option<Error> {
     let mut tx = f.pool.begin_in(xid(number)).await.expect("begin");
     let text = sqlx::AssertSqlSafe(sql.to_owned());
-    // Only the multi-statement shape must be sent without parameters.
+    // A text with several statements cannot be prepared, so send it with the simple protocol.
     let result = if sql.starts_with("UPDATE") && sql.contains(';') {
         sqlx::raw_sql(text).execute(&mut tx).await
     } else {

@@ -100,7 +100,8 @@ async fn update_of_columns_that_trigger_does_not_watch_is_accepted() {
     run_all(when, &computed).await;
 }
 
-/// Each of these statements would be accepted by itself.
+/// Each statement in these branches would be accepted by itself; only the undo of their combined
+/// change fires the trigger.
 #[tokio::test]
 async fn branch_is_refused_if_undo_of_its_net_change_fires_a_trigger() {
     let again = "DELETE FROM item WHERE id = 1; INSERT INTO item VALUES (1, 8, 8, 'x')";

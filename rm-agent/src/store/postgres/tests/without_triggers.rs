@@ -35,7 +35,8 @@ const STATEMENTS: [&str; 4] = [
     "UPDATE orders SET id = 2",
 ];
 
-/// All databases share this catalog, and concurrent grants fail in it.
+/// Serializes GRANTs on parameters. All test databases share `pg_parameter_acl`, and concurrent
+/// changes to it fail.
 const LOCK_GRANTS: &str = "LOCK pg_parameter_acl IN EXCLUSIVE MODE";
 
 async fn undo_each(f: &Fixture) {
@@ -115,7 +116,8 @@ async fn branch_is_refused_if_undo_cannot_disable_triggers_safely() {
     }
 }
 
-/// Each case is a branch, a plain write that conflicts with its undo, and the violated constraint.
+/// Each case is a branch's statement, a write outside any global transaction that conflicts with
+/// its undo, and the violated constraint.
 const CONFLICTS: [(&str, &str, &str); 5] = [
     (
         "INSERT INTO orders (id) VALUES (2)",
@@ -159,7 +161,8 @@ async fn a_violation_makes_the_branch_stuck_even_when_forced() {
     }
 }
 
-/// The plain write is uncommitted when the undo starts, so no query of the undo can see it.
+/// The conflicting write, outside any global transaction, is uncommitted when the undo starts, so
+/// no query of the undo can see it.
 #[tokio::test]
 async fn the_undo_waits_for_a_plain_writer_that_was_first() {
     let waiting = "SELECT count(*) FROM pg_stat_activity \

@@ -102,8 +102,8 @@ async fn branches_recover_after_fence_statement_is_deallocated() {
         }
         prepared
     };
-    // The fence statement is prepared once and reused. An explicit DEALLOCATE is detected at any
-    // position.
+    // The fence statement is prepared once and reused. An explicit DEALLOCATE is detected anywhere
+    // in the SQL text.
     for sql in [
         "SELECT 1",
         "SELECT 1",
@@ -114,8 +114,8 @@ async fn branches_recover_after_fence_statement_is_deallocated() {
     ] {
         next(sql).await.expect(sql);
     }
-    // A hidden DEALLOCATE causes one retryable error. From then on, each branch queries its
-    // session.
+    // A DEALLOCATE inside a DO block goes undetected, and causes one retryable error. From then on,
+    // each branch asks its session whether the fence statement is prepared.
     let hidden = "DO $$ BEGIN EXECUTE 'DEALLOCATE ALL'; END $$";
     let error = next(hidden)
         .await

@@ -1,4 +1,4 @@
-//! The engine's XA implementation for PostgreSQL.
+//! Implements the agent's database-specific XA operations for PostgreSQL.
 
 use accede_proto::Xid;
 use futures_util::future::BoxFuture;
@@ -99,8 +99,8 @@ fn inspect(connection: &mut XaConnection, sql: &str) -> Result<Text, Error> {
     Ok(text)
 }
 
-/// Sends BEGIN and the lock timeout in one message. For an unknown session, the message also
-/// queries the backend process id, and whether the fence statement is prepared.
+/// Sends BEGIN and the lock timeout in one message. If the session's state is not cached, the
+/// message also queries the backend process id, and whether the fence statement is prepared.
 async fn begin(connection: &mut XaConnection) -> Result<(), sqlx::Error> {
     let XaConnection {
         at, pooled, branch, ..

@@ -54,7 +54,7 @@ impl Local {
         match self.message(pool, key, end).await {
             Ok(message) => self.send_message(pool, key, message).await,
             Err(why) => {
-                // The connection is closed if this fails, which rolls back as well.
+                // If the ROLLBACK fails, the connection is closed, which rolls back as well.
                 let _ = self.pooled.roll_back().await;
                 Vote::No(why)
             }
@@ -76,8 +76,8 @@ impl Local {
                 let name = of_branch(prefix, key);
                 (self.left, format!("PREPARE TRANSACTION '{name}'"))
             }
-            // The branch's deadline no longer applies, but a long-delayed message must not commit,
-            // because the fence that bars the branch is eventually deleted.
+            // The branch's deadline no longer applies, but the COMMIT still needs a time limit: the
+            // fence row that would block a long-delayed COMMIT is eventually deleted.
             End::CommitOnePhase => {
                 let open = clock::now().saturating_duration_since(self.begun);
                 (open + limits::XA_ONE_PHASE_WITHIN, "COMMIT".to_owned())
@@ -89,8 +89,8 @@ impl Local {
     }
 
     async fn send_message(&mut self, pool: &AtPool, key: BranchKey, message: String) -> Vote {
-        // A failed message leaves the session in an unknown state, so the next transaction queries
-        // it.
+        // A failed message leaves the session's state unknown. Clear the cached state, so that the
+        // next transaction queries it again.
         let session = std::mem::take(self.pooled.session());
         let sent = commit::send(self.pooled.get(), key.xid, message);
         let answer = Watch::new(pool, Some(key.xid), self.backend)

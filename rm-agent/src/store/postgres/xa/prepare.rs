@@ -70,7 +70,8 @@ pub(in crate::store::postgres) async fn prepare(
     let Joined {
         key, mut outcome, ..
     } = joined;
-    // A failed message leaves the session in an unknown state, so the next transaction queries it.
+    // A failed message leaves the session's state unknown. Clear the cached state, so that the next
+    // transaction queries it again.
     let session = std::mem::take(pooled.session());
     let message = format!(
         "{}; SELECT {ID}; PREPARE TRANSACTION '{}'",
@@ -133,7 +134,8 @@ pub(in crate::store::postgres) fn write_fence(
     )
 }
 
-/// The state of a session after it has written a fence.
+/// Returns a session's cached state after it has written a fence: if the state is known, the fence
+/// INSERT is now prepared.
 pub(super) fn session_after_fence(session: Session) -> Session {
     let xa = match session.xa {
         XaSession::Unknown => XaSession::Unknown,

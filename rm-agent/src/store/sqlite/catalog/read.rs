@@ -455,7 +455,8 @@ impl TableDescription {
 }
 
 impl TableInfo {
-    /// The position in `locks` of this column's value, in the canonical form of this collation.
+    /// The position in `locks`, the columns that lock keys are built from, of `column` as
+    /// normalized by `collation`. Adds it if it is missing.
     pub(super) fn lock_value(&mut self, column: usize, collation: Collation) -> usize {
         self.source((column, Some(collation)))
     }

@@ -26,9 +26,10 @@ struct Referenced {
     name: Arc<str>,
     /// The referenced columns, quoted, in the order of the foreign key.
     columns: Vec<String>,
-    /// The name under which both ends lock the referenced values.
+    /// The index name in the lock keys with which both tables lock the referenced values.
     index: Arc<str>,
-    /// The parts of the foreign key in the order of that lock, with their collations.
+    /// The foreign key's columns in the order in which they appear in the lock key, with their
+    /// collations.
     locked: Vec<(usize, Collation)>,
 }
 

@@ -23,7 +23,7 @@ enum Failure {
     /// Another row conflicts with this one. A later step may restore that row and resolve the
     /// conflict.
     Obstructed(PhaseTwoError),
-    /// Any other error. A retry within this undo would not help.
+    /// An error other than a conflict between rows. A retry within this undo would not help.
     Final(PhaseTwoError),
 }
 
@@ -93,8 +93,8 @@ impl SuppressedTriggers {
     }
 }
 
-/// Applies the steps, which are in undo order. A failed statement has no effect, so a blocked step
-/// is retried until its conflict is gone.
+/// Restores the rows in `steps`, which are in undo order. A failed statement has no effect, so a
+/// row that conflicts with another is retried until the conflict is gone.
 pub(super) async fn apply_all(
     connection: &mut SqliteConnection,
     tables: &[CurrentTable],
@@ -121,7 +121,8 @@ pub(super) async fn apply_all(
         {
             return Err(error);
         }
-        // A blocked row often depends on the next one, so retry in reverse order.
+        // A row that violated a constraint often needs the next row restored first, so retry in
+        // reverse order.
         left.reverse();
         steps = left;
     }

@@ -29,7 +29,7 @@ struct Query {
 }
 
 impl References {
-    /// Builds the queries for the foreign keys that these steps could violate.
+    /// Builds the queries for the foreign keys that restoring the rows in `steps` could violate.
     pub(super) async fn of(
         connection: &mut SqliteConnection,
         tables: &[CurrentTable],
@@ -83,7 +83,7 @@ fn differs(columns: &[usize], one: &RowImage, other: Option<&RowImage>) -> bool 
 }
 
 impl CurrentTable {
-    /// The queries for rows that reference a value which this step removes.
+    /// The queries for child rows that reference a value which the undo of this row removes.
     fn orphaned_children(
         &self,
         current: Option<&RowImage>,
@@ -100,7 +100,8 @@ impl CurrentTable {
             for ((&position, child), collation) in columns.zip(&reference.collations) {
                 let value = bind(&mut arguments, &current.values[position])?;
                 values.push(format!("c.{child} = {value} COLLATE {}", collation.name()));
-                // The type and collation of the referenced column decide.
+                // Put the referenced column on the left, because a foreign key compares with that
+                // column's type and collation.
                 same.push(format!(
                     "p.{} = c.{child}",
                     rows::name(&self.table, position)

@@ -72,8 +72,8 @@ async fn row_locks_cover_rowids_keys_and_unique_values() {
                 "main.b sqlite_autoindex_b_2 (0.5)",
             ],
         ),
-        // Row 1 leaves the partial index, which locks its name there. Its primary key entry does
-        // not change.
+        // Row 1 leaves the partial index `c_open`, so the branch locks its value 'p' in that index.
+        // The row's entry in the primary key's index does not change.
         (
             "UPDATE c SET state = 'shut'",
             vec!["main.c (1)", "main.c (2)", "main.c c_open ('p')"],
@@ -338,7 +338,7 @@ async fn changes_to_self_referencing_tree_are_undone() {
     }
 }
 
-/// Connections keep their capture triggers between branches, and a schema change makes those
+/// Connections keep their capture triggers between branches, and a schema change makes the triggers
 /// outdated.
 #[tokio::test]
 async fn the_schema_may_change_between_branches() {

@@ -12,9 +12,10 @@ use sqlx::Row as _;
 
 use super::{AtPool, BranchKey, Fixture, UndoPolicy, phase_two, registrar::TestRegistrar, xid};
 
-/// The environment variable that gives the victim process its database URL.
+/// The environment variable that passes the database URL to the child process that gets killed.
 const DATABASE: &str = "ACCEDE_TEST_SQLITE_VICTIM";
-/// The environment variable that gives the victim process the start of its range of XIDs.
+/// The environment variable that passes the start of its range of XIDs to the child process that
+/// gets killed.
 const FIRST: &str = "ACCEDE_TEST_SQLITE_FIRST";
 
 const SETUP: &str = "

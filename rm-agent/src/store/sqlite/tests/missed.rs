@@ -1,5 +1,5 @@
-//! Tests that a named row gets the same row locks as the stored row, however its values are
-//! written.
+//! Tests that a statement which looks for a deleted row computes that row's lock keys, however it
+//! spells the row's values.
 
 use super::{Fixture, xid};
 use crate::{Error, RefusalCode};

@@ -1,5 +1,5 @@
-//! Tests every statement shape and generates the table in docs/reference/sql-sqlite.md. `BLESS=1`
-//! rewrites the table.
+//! Tests every kind of SQL statement in a branch, and generates the table of results in
+//! docs/reference/sql-sqlite.md. `BLESS=1` rewrites the table.
 
 use std::fmt::Write as _;
 
@@ -53,16 +53,17 @@ const TABLES: &[&str] = &[
 
 #[derive(Clone, Copy, PartialEq)]
 enum ShapeResult {
-    /// Changes rows, and a rollback brings them back.
+    /// The statement changes rows, and a rollback restores them.
     Undone,
-    /// Changes nothing.
+    /// The statement runs and changes nothing.
     Runs,
-    /// Refused before it runs.
+    /// The statement is refused before it runs.
     Refused,
 }
 use ShapeResult::{Refused, Runs, Undone};
 
-/// Each shape's name, its expected result, and sample statements that must all have that result.
+/// The name of each kind of statement, its expected result, and sample statements that must all
+/// have that result.
 const SHAPES: &[(&str, ShapeResult, &[&str])] = &[
     (
         "INSERT of one or more rows, including DEFAULT VALUES, INSERT … SELECT and RETURNING",

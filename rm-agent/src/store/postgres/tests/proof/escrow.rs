@@ -1,6 +1,5 @@
-//! The randomized proof for escrow columns: many undecided transactions add to the same rows, some
-//! roll back in any order, and the tables must equal a shadow copy that ran only the committed
-//! ones.
+//! A randomized test of escrow columns: many undecided transactions add to the same rows, some roll
+//! back in any order, and the tables must equal a reference copy that ran only the committed ones.
 
 use std::fmt::Write as _;
 

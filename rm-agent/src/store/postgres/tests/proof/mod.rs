@@ -1,4 +1,4 @@
-//! Generators for AT's randomized proof on PostgreSQL.
+//! Generators for the randomized test of AT's undo on PostgreSQL.
 
 mod escrow;
 mod kinds;
@@ -17,7 +17,8 @@ async fn accepted_random_statements_are_undone_exactly() {
     prove::<world::Schemas>(kinds::USER_TYPES, "postgresql").await;
 }
 
-/// Every built-in type takes part in the proof, or its tables are refused.
+/// The randomized test generates columns of every built-in type, except the types whose tables AT
+/// refuses.
 #[tokio::test]
 async fn every_built_in_type_is_covered_or_refused() {
     let fixture = Fixture::new(kinds::USER_TYPES).await;

@@ -7,7 +7,7 @@ use super::{
     random::Random,
 };
 
-/// The names must differ in length, because partition names are derived from it.
+/// The table names must differ in length, because partition names are derived from the length.
 const TABLE_NAMES: &[&str] = &[
     "stock",
     "\"Order\"",
@@ -28,13 +28,13 @@ const COLUMN_NAMES: &[&str] = &[
     "\"VALUES\"",
 ];
 
-/// A column with a generated type.
+/// A column with a randomly chosen type.
 pub(super) struct Column {
     pub(super) name: &'static str,
     pub(super) kind: &'static Kind,
 }
 
-/// A table. Besides its generated columns it has `n int`, `s text` and `u int UNIQUE`.
+/// A random table. Besides its random columns it has `n int`, `s text` and `u int UNIQUE`.
 pub(super) struct Table {
     pub(super) name: &'static str,
     pub(super) key: Vec<Column>,
@@ -129,7 +129,8 @@ impl Table {
         }
         sql.push(';');
         match random.below(6) {
-            // An INSERT that conflicts with such an index may consume two sequence numbers.
+            // No expression index on a table with a sequence: an INSERT that conflicts with the
+            // index may consume two sequence numbers.
             0 if !self.serial => {
                 let _ = write!(
                     sql,
@@ -204,7 +205,7 @@ impl Table {
     }
 }
 
-/// The tables of one round, and the SQL that creates them.
+/// The random tables of one test round, and the SQL that creates them.
 pub(super) struct Schema {
     pub(super) tables: Vec<Table>,
     pub(super) create: String,

@@ -37,12 +37,12 @@ pub(super) fn branch(random: &mut Random, schema: &Schema) -> Vec<Statement> {
     all
 }
 
-/// The shape whose text holds several statements.
+/// The name of the kind of test case whose SQL text holds several statements.
 pub(super) const SEVERAL: &str = "several in one text";
 
 type Make = fn(&mut Random, &Schema, &Table) -> String;
 
-/// Every statement shape, with its generator.
+/// Every kind of statement that the test runs, by name, with its generator.
 const SHAPES: &[(&str, Make)] = &[
     ("INSERT", insert),
     ("INSERT of several rows", insert_rows),
@@ -78,11 +78,11 @@ const SHAPES: &[(&str, Make)] = &[
     ("WITH (DELETE …) INSERT", moving),
 ];
 
-/// Generates a statement of a random shape.
+/// Generates a statement of a random kind.
 pub(super) fn any(random: &mut Random, schema: &Schema) -> Statement {
     let table = random.pick(&schema.tables);
     let &(shape, make) = random.pick(SHAPES);
-    // These shapes are always refused, so generate them rarely.
+    // AT always refuses these kinds of statement, so generate them rarely.
     if matches!(shape, "TRUNCATE" | "WITH (DELETE …) INSERT") && !random.once_in(4) {
         return any(random, schema);
     }

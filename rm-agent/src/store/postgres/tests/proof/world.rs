@@ -1,4 +1,5 @@
-//! The two copies that the proof compares, as two schemas in one database.
+//! The two schemas that the randomized test compares: one is written through AT, and a reference
+//! copy is written directly.
 
 use sqlx::{
     AssertSqlSafe, Column as _, Connection as _, Executor, PgConnection, Postgres, Row as _,
@@ -62,7 +63,8 @@ impl World for Schemas {
                 .await
                 .unwrap_or_else(|error| panic!("{}: {error}", schema.create));
             for sql in &fill {
-                // Some statements conflict with an existing row, in the same way in both copies.
+                // Ignore errors: some statements conflict with an existing row, in the same way in
+                // the tested schema and in the reference copy.
                 let _ = run_raw(&mut connection, sql).await;
             }
             copies.push(connection);
@@ -111,8 +113,8 @@ impl World for Schemas {
             (Err(here), Err(there)) => {
                 class(here) == class(there) && Error::from_sqlx(here).is_none()
             }
-            // The order in which rows are updated is undefined, so only one copy may hit a unique
-            // violation.
+            // The order in which rows are updated is undefined, so a unique violation may occur in
+            // just one of the two compared schemas.
             (Ok(_), Err(error)) | (Err(error), Ok(_)) => {
                 sql_state(error).as_deref() == Some("23505")
             }
@@ -142,7 +144,8 @@ impl World for Schemas {
     }
 }
 
-/// The class of an error's SQLSTATE. Which constraint is violated first is undefined.
+/// The class of an error's SQLSTATE. Only that is compared, because it is undefined which
+/// constraint is violated first.
 fn class(error: &sqlx::Error) -> Option<String> {
     sql_state(error).map(|state| state[..2].to_owned())
 }

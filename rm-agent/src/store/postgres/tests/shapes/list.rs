@@ -1,4 +1,5 @@
-//! The statement shapes and their expected results on PostgreSQL.
+//! The kinds of SQL statement that are tested in a branch on PostgreSQL, and their expected
+//! results.
 
 /// Tables of every kind.
 pub(super) const SCHEMA: &str = "
@@ -71,18 +72,18 @@ pub(super) const TABLES: &[&str] = &[
 
 #[derive(Clone, Copy)]
 pub(super) enum ShapeResult {
-    /// Changes rows, and a rollback restores them.
+    /// The statement changes rows, and a rollback restores them.
     Undone,
-    /// Like `Undone` with the capture; refused without it.
+    /// The statement is undone if the capture is installed, and refused otherwise.
     Captured,
-    /// Changes nothing.
+    /// The statement runs and changes nothing.
     Runs,
-    /// Refused before it runs.
+    /// The statement is refused before it runs.
     Refused,
 }
 use ShapeResult::{Captured, Refused, Runs, Undone};
 
-/// A shape's name, its expected result, and statements of that shape.
+/// The name of a kind of statement, its expected result, and sample statements.
 pub(super) type Shape = (&'static str, ShapeResult, &'static [&'static str]);
 
 pub(super) const SHAPES: &[Shape] = &[

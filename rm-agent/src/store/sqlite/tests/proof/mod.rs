@@ -1,4 +1,4 @@
-//! Generators for AT's randomized proof on SQLite.
+//! Generators for the randomized test of AT's undo on SQLite.
 
 mod kinds;
 mod schema;

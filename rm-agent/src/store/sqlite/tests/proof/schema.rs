@@ -43,15 +43,15 @@ impl Column {
 /// How a table's rows are identified.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Key {
-    /// By the rowid alone, without a primary key.
+    /// Rows are identified by the rowid alone, without a primary key.
     None,
     /// `id INTEGER PRIMARY KEY`.
     Integer,
     /// Like `Integer`, with `AUTOINCREMENT`, so that ids are never reused.
     Autoincrement,
-    /// By a primary key of random columns, in addition to the rowid.
+    /// Rows have a primary key of random columns, in addition to the rowid.
     Columns,
-    /// By a primary key of random columns, without a rowid.
+    /// Rows have a primary key of random columns, and no rowid.
     WithoutRowid,
 }
 
@@ -65,9 +65,9 @@ pub(super) struct Table {
     pub(super) key_columns: Vec<Column>,
     pub(super) columns: Vec<Column>,
     pub(super) strict: bool,
-    /// The table has a column that references the first table's `u`.
+    /// The table has a foreign key to the first table's unique column `u`.
     pub(super) references: bool,
-    /// The table has a column that references its own `u`.
+    /// The table has a foreign key to its own unique column `u`.
     pub(super) refers_to_itself: bool,
     /// The table has triggers that write to `audit` and to the table itself.
     pub(super) triggers: bool,
@@ -244,7 +244,7 @@ impl Table {
     }
 }
 
-/// The tables of one round, and the SQL that creates them.
+/// The random tables of one test round, and the SQL that creates them.
 pub(super) struct Schema {
     pub(super) tables: Vec<Table>,
     pub(super) create: String,

@@ -15,7 +15,7 @@ pub(super) fn branch(random: &mut Random, schema: &Schema) -> Vec<Statement> {
 
 type Make = fn(&mut Random, &Schema, &Table) -> String;
 
-/// Each statement shape, with its generator.
+/// Every kind of statement that the test runs, by name, with its generator.
 const SHAPES: &[(&str, Make)] = &[
     ("INSERT", insert),
     ("INSERT of several rows", insert_rows),
@@ -47,7 +47,7 @@ const SHAPES: &[(&str, Make)] = &[
     ("PRAGMA", pragma),
 ];
 
-/// Generates a statement of a random shape.
+/// Generates a statement of a random kind.
 fn any(random: &mut Random, schema: &Schema) -> Statement {
     let table = random.pick(&schema.tables);
     let &(shape, make) = random.pick(SHAPES);

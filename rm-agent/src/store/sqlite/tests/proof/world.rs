@@ -1,4 +1,5 @@
-//! The two copies that the proof compares, as two files.
+//! The two database files that the randomized test compares: one is written through AT, and a
+//! reference copy is written directly.
 
 use futures_util::TryStreamExt as _;
 use sqlx::{
@@ -51,7 +52,8 @@ impl World for Files {
                 .await
                 .unwrap_or_else(|error| panic!("{}: {error}", schema.create));
             for sql in &fill {
-                // Some statements fail, in the same way in both copies.
+                // Ignore errors: some statements fail, in the same way in the tested database and
+                // in the reference copy.
                 let _ = run_raw(&mut connection, sql).await;
             }
             copies.push(connection);
@@ -101,8 +103,8 @@ impl World for Files {
         }
     }
 
-    /// A deferred foreign key fails late, because the shadow copy checks it only after all
-    /// statements.
+    /// Whether a failed commit violated a deferred foreign key, which the reference copy would
+    /// report only at its own commit.
     fn is_found_late(error: &sqlx::Error) -> bool {
         error_number(error) == Some(FOREIGN_KEY)
     }
@@ -118,8 +120,8 @@ impl World for Files {
         tables
     }
 
-    /// Copies the AUTOINCREMENT counters to the shadow: an undo never resets them, but a plain
-    /// rollback does.
+    /// Copies the AUTOINCREMENT counters from the tested database to the reference copy: an undo
+    /// never resets them, but the copy's plain rollback does.
     async fn align(&mut self) {
         let there = "SELECT COUNT(*) FROM sqlite_schema WHERE name = 'sqlite_sequence'";
         if self.live.number(there).await == 0 {

@@ -135,7 +135,8 @@ pub(super) fn update_keys(random: &mut Random, schema: &Schema, table: &Table) -
 
 pub(super) fn exchange(random: &mut Random, _: &Schema, table: &Table) -> String {
     let (a, b) = (random.below(24), 200 + random.below(24));
-    // Several of these statements in a branch leave net changes that block each other.
+    // Several of these UPDATEs in one branch swap unique values between rows, so that no row can
+    // simply be restored first.
     format!(
         "UPDATE {} SET u = CASE WHEN u = {a} THEN {b} ELSE u - 200 END WHERE u = {a} OR u >= 200",
         table.name
