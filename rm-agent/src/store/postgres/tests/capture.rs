@@ -180,7 +180,7 @@ async fn a_write_that_was_not_captured_fails_before_the_commit() {
 }
 
 #[tokio::test]
-async fn rows_of_kept_tables_survive_rollback() {
+async fn changes_to_tables_excluded_from_undo_survive_rollback() {
     let f = captured(BANK, &["Audit", "public.log"]).await;
     let before = f.dumps(&["account", "\"Audit\""]).await;
     let statements = [
@@ -277,7 +277,7 @@ async fn parser_and_capture_take_the_same_locks_on_computed_values() {
 }
 
 #[tokio::test]
-async fn generated_cascades_give_the_same_rows_and_locks_by_parser_and_capture() {
+async fn random_cascades_give_same_rows_and_locks_with_and_without_capture() {
     let mut compared = 0;
     for seed in seeds() {
         let mut random = Random::new(seed);
@@ -303,7 +303,7 @@ async fn generated_cascades_give_the_same_rows_and_locks_by_parser_and_capture()
 }
 
 #[tokio::test]
-async fn generated_triggers_are_undone() {
+async fn writes_of_randomly_generated_triggers_are_undone() {
     for seed in seeds() {
         let mut random = Random::new(seed);
         let mut graph = Graph::new(&mut random);

@@ -23,7 +23,7 @@ INSERT INTO step VALUES (1, 1, 2020), (2, 1, 2021);";
 const TABLES: &[&str] = &["team", "member", "desk", "task", "step"];
 
 #[tokio::test]
-async fn cycles_defaults_and_partitions_are_undone() {
+async fn cascading_deletes_through_cycles_defaults_and_partitions_are_undone() {
     let (f, ..) = unprivileged(SCHEMA, |builder| builder).await;
     let before = f.dumps(TABLES).await;
     for (number, (sql, rows)) in (1..).zip([
@@ -62,7 +62,7 @@ async fn cascade_into_rows_hidden_by_row_security_needs_capture() {
 }
 
 #[tokio::test]
-async fn a_checked_transaction_sees_the_locks_on_cascaded_and_captured_rows() {
+async fn write_under_global_lock_is_refused_if_its_cascade_or_do_block_hits_locked_row() {
     let f = super::captured(SCHEMA, &[]).await;
     let change = ["UPDATE step SET id = 9 WHERE id = 1"];
     f.branch(xid(1), &change).await.expect("commits");

@@ -32,7 +32,7 @@ fn pool(f: &Fixture, url: &str) -> AtPool {
 }
 
 #[tokio::test]
-async fn branch_commits_after_plain_transaction_deallocates_statement() {
+async fn branch_commits_after_local_transaction_deallocates_undo_record_statement() {
     let f = Fixture::new(STOCK).await;
     let pool = pool(&f, &f.url);
     for number in 1..=4 {
@@ -49,7 +49,7 @@ async fn branch_commits_after_plain_transaction_deallocates_statement() {
 
 /// The local transaction of a TCC or saga handler uses the same connection cache as AT branches.
 #[tokio::test]
-async fn branch_commits_after_handler_deallocates_statement() {
+async fn branch_commits_after_handler_deallocates_undo_record_statement() {
     let f = Fixture::new(STOCK).await;
     let pool = pool(&f, &f.url);
     for number in 1..=3 {

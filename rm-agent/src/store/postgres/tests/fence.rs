@@ -12,7 +12,7 @@ use crate::{
 };
 
 #[tokio::test]
-async fn steps_force_synchronous_commit_on() {
+async fn fenced_transactions_force_synchronous_commit_on() {
     let f = Fixture::new(SETUP).await;
     let options: sqlx::postgres::PgConnectOptions = f.url.parse().expect("a URL");
     let pool = AtPool::builder(&f.url)
@@ -30,7 +30,7 @@ async fn steps_force_synchronous_commit_on() {
 }
 
 #[tokio::test]
-async fn query_for_open_promises_uses_index() {
+async fn query_for_unfinished_3pc_branches_uses_index() {
     let f = Fixture::new(SETUP).await;
     f.execute(
         "INSERT INTO accede_fence (xid, branch_id, status, resource, created, payload)

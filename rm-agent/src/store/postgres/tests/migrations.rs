@@ -297,7 +297,7 @@ async fn stuck_reason_quotes_database_message_without_source_line() {
 }
 
 #[tokio::test]
-async fn repair_with_apply_succeeds_when_stuck_reason_suggests_it() {
+async fn forced_undo_succeeds_when_stuck_reason_suggests_apply() {
     let convert = "ALTER TABLE account ALTER debt TYPE int USING debt + 0";
     for migration in [REFILL, BACKFILL, MIRROR, convert] {
         let f = Fixture::new(&format!("{ACCOUNT}{TRIGGER}")).await;
@@ -316,7 +316,7 @@ async fn repair_with_apply_succeeds_when_stuck_reason_suggests_it() {
 }
 
 #[tokio::test]
-async fn apply_is_stuck_if_a_trigger_skips_the_write() {
+async fn forced_undo_is_stuck_if_a_trigger_skips_the_write() {
     let f = Fixture::new(ACCOUNT).await;
     f.branch(xid(1), &[TAKE]).await.expect("commits");
     f.execute(&TRIGGER.replace("coalesce(NEW, OLD)", "NULL"))

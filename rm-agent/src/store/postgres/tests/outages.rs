@@ -88,7 +88,7 @@ async fn commit_outcome_is_unknown_if_pooler_loses_server() {
 }
 
 #[tokio::test]
-async fn xa_branch_is_resolved_after_pooler_loses_server() {
+async fn xa_branch_can_be_rolled_back_after_pooler_loses_server_during_prepare() {
     let f = Fixture::new(STOCK).await;
     ledger::claim_cluster(f.pool.phase_two(), *uuid::Uuid::new_v4().as_bytes())
         .await

@@ -241,7 +241,7 @@ async fn startup_check_names_each_schema_problem() {
 
 /// Volatile built-in functions are refused unless they are known to be harmless.
 #[tokio::test]
-async fn built_in_functions_have_an_allow_list() {
+async fn volatile_built_in_functions_are_refused_unless_listed_as_harmless() {
     let f = Fixture::new("").await;
     let mut connection = f.pool.plain().acquire().await.expect("connect");
     let names: Vec<String> = sqlx::query_scalar(

@@ -97,7 +97,7 @@ async fn a_branch_is_refused_only_if_its_old_values_cannot_be_restored() {
 }
 
 #[tokio::test]
-async fn a_branch_on_other_columns_needs_no_connection_for_the_check() {
+async fn branch_that_changes_no_unrestorable_column_needs_no_undo_connection_to_commit() {
     let f = Fixture::new(OLD_ROWS).await;
     f.pool.phase_two().close().await;
     f.branch(xid(1), &HARMLESS[..4]).await.expect("commits");

@@ -114,7 +114,7 @@ async fn write_under_row_security_is_refused_without_undo_url() {
 
 /// The undo must not mistake a hidden row for a deleted one.
 #[tokio::test]
-async fn rows_that_are_hidden_later_make_the_undo_stuck() {
+async fn undo_is_stuck_if_row_security_hides_rows_after_the_branch() {
     let f = Fixture::new(TENANTS).await;
     f.execute("ALTER TABLE item DISABLE ROW LEVEL SECURITY")
         .await;

@@ -124,7 +124,7 @@ async fn local_transactions_are_read_only_outside_global_transaction() {
 }
 
 #[tokio::test]
-async fn branches_and_explicitly_plain_or_checked_transactions_may_write() {
+async fn pool_requiring_global_transaction_lets_branches_and_explicit_local_transactions_write() {
     let f = strict().await;
     let take = || sqlx::query(AssertSqlSafe(TAKE));
     inside(xid(1), take().execute(&f.pool))

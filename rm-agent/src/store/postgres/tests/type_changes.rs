@@ -19,7 +19,7 @@ async fn commit(f: &Fixture, number: u64, statements: &[&str]) {
 }
 
 #[tokio::test]
-async fn a_conflict_in_tables_of_the_same_width_is_reported_with_true_values() {
+async fn dirty_write_report_shows_correct_values_for_tables_differing_only_in_column_types() {
     for (kind, price) in [("float8", "9.5"), ("int", "9"), ("text", "nine")] {
         let f = Fixture::new(&format!(
             "CREATE TABLE counter (id int PRIMARY KEY, n bigint); INSERT INTO counter VALUES (1, 5);
@@ -43,7 +43,7 @@ async fn a_conflict_in_tables_of_the_same_width_is_reported_with_true_values() {
 }
 
 #[tokio::test]
-async fn a_conflict_that_cannot_be_described_is_stuck() {
+async fn dirty_write_makes_undo_stuck_even_if_its_values_cannot_be_shown() {
     let f = Fixture::new(
         "CREATE TYPE mood AS ENUM ('sad', 'ok', 'glad');
          CREATE TABLE t (id int PRIMARY KEY, v mood); INSERT INTO t VALUES (1, 'sad')",
@@ -133,7 +133,7 @@ async fn branches_after_a_change_of_types_are_undone_by_the_same_pool() {
 }
 
 #[tokio::test]
-async fn apply_never_writes_a_value_into_a_column_of_another_type() {
+async fn forced_undo_never_writes_a_value_into_a_column_of_another_type() {
     for migration in [
         "ALTER TABLE t ALTER v TYPE float8",
         "ALTER TABLE t ALTER price TYPE numeric(12, 0) USING price * 100",

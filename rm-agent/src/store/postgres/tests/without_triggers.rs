@@ -50,7 +50,7 @@ async fn undo_each(f: &Fixture) {
 }
 
 #[tokio::test]
-async fn triggers_do_not_fire_again_whether_allowed_or_not() {
+async fn undo_does_not_fire_triggers_whether_allowed_or_not() {
     undo_each(&Fixture::new(SHOP).await.with_batch_undo()).await;
     let allowed = Fixture::with(SHOP, |builder| {
         let builder = builder.allow_trigger_function("stamp");
@@ -62,7 +62,7 @@ async fn triggers_do_not_fire_again_whether_allowed_or_not() {
 }
 
 #[tokio::test]
-async fn without_the_grant_the_branch_is_refused_and_the_error_names_it() {
+async fn branch_is_refused_with_grant_advice_if_role_cannot_disable_triggers() {
     let (f, admin, role) = unprivileged(SHOP, |builder| builder).await;
     let grant = format!("GRANT SET ON PARAMETER session_replication_role TO {role}");
     for sql in STATEMENTS {
@@ -147,7 +147,7 @@ const CONFLICTS: [(&str, &str, &str); 5] = [
 ];
 
 #[tokio::test]
-async fn a_violation_makes_the_branch_stuck_even_when_forced() {
+async fn undo_that_violates_a_constraint_is_stuck_even_when_forced() {
     for (branch, plain, constraint) in CONFLICTS {
         let f = Fixture::new(SHOP).await;
         f.branch(xid(1), &[branch]).await.expect(branch);
@@ -164,7 +164,7 @@ async fn a_violation_makes_the_branch_stuck_even_when_forced() {
 /// The conflicting write, outside any global transaction, is uncommitted when the undo starts, so
 /// no query of the undo can see it.
 #[tokio::test]
-async fn the_undo_waits_for_a_plain_writer_that_was_first() {
+async fn undo_waits_for_uncommitted_conflicting_write_and_becomes_stuck() {
     let waiting = "SELECT count(*) FROM pg_stat_activity \
                    WHERE datname = current_database() AND wait_event_type = 'Lock'";
     for (branch, plain, constraint) in CONFLICTS {

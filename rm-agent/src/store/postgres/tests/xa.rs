@@ -190,7 +190,7 @@ async fn branch_with_own_search_path_is_prepared() {
 }
 
 #[tokio::test]
-async fn deferred_constraint_violation_makes_open_branch_vote_no() {
+async fn kept_open_branch_refuses_to_prepare_or_commit_if_deferred_constraint_is_violated() {
     let g = XaFixture::keeping().await;
     g.f.execute(
         "CREATE TABLE parent (id bigint PRIMARY KEY);

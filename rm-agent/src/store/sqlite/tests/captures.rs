@@ -266,7 +266,7 @@ async fn savepoint_rollback_discards_captured_changes() {
 }
 
 #[tokio::test]
-async fn a_deferred_foreign_key_fails_at_the_commit() {
+async fn deferred_foreign_key_violation_fails_commit_and_withdraws_branch() {
     let f = Fixture::new(
         "CREATE TABLE parent (id INTEGER PRIMARY KEY);
          CREATE TABLE child (id INTEGER PRIMARY KEY,
@@ -341,7 +341,7 @@ async fn changes_to_self_referencing_tree_are_undone() {
 /// Connections keep their capture triggers between branches, and a schema change makes the triggers
 /// outdated.
 #[tokio::test]
-async fn the_schema_may_change_between_branches() {
+async fn branches_are_undone_after_schema_changes_on_reused_connection() {
     let f = Fixture::with(
         "CREATE TABLE t (id INTEGER PRIMARY KEY, v); INSERT INTO t VALUES (1, 1);",
         |builder| builder.max_connections(1),
@@ -428,7 +428,7 @@ async fn undo_is_stuck_if_allowed_before_trigger_writes() {
 }
 
 #[tokio::test]
-async fn ten_thousand_rows_are_one_branch_and_more_are_refused() {
+async fn branch_may_change_ten_thousand_rows_and_more_are_refused() {
     let f = Fixture::new(
         "CREATE TABLE t (id INTEGER PRIMARY KEY, v TEXT);
          WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 10001)

@@ -39,7 +39,7 @@ async fn assert_durable(mut tx: FencedTransaction<Sqlite>) {
 }
 
 #[tokio::test]
-async fn query_for_open_promises_uses_index() {
+async fn query_for_unfinished_3pc_branches_uses_index() {
     let f = Fixture::new(SETUP).await;
     let promises = promises::<Sqlite>("account.pay", Duration::from_secs(10), 100);
     let plan = format!("EXPLAIN QUERY PLAN {promises}");

@@ -19,7 +19,7 @@ fn is_held(result: Result<(), sqlx::Error>, what: &str) -> bool {
 }
 
 #[tokio::test]
-async fn missed_row_lock_matches_any_spelling_of_value() {
+async fn lookup_of_deleted_row_hits_its_lock_for_any_spelling_of_the_value() {
     let f = Fixture::new(KINDS).await;
     f.branch(xid(1), &["DELETE FROM kind"])
         .await
@@ -47,7 +47,7 @@ async fn missed_row_lock_matches_any_spelling_of_value() {
 }
 
 #[tokio::test]
-async fn missed_row_lock_uses_right_parameters() {
+async fn lookup_of_deleted_row_builds_lock_key_from_the_right_parameters() {
     let f = Fixture::new(KINDS).await;
     f.branch(xid(1), &["DELETE FROM kind"])
         .await

@@ -9,7 +9,7 @@ CREATE TABLE orders (id INTEGER PRIMARY KEY AUTOINCREMENT, note TEXT);
 INSERT INTO orders (note) VALUES ('old');";
 
 #[tokio::test]
-async fn branches_wait_for_each_other() {
+async fn second_branch_waits_for_write_lock_until_first_commits() {
     let f = Fixture::new(STOCK).await;
     let mut first = f.pool.begin_in(xid(1)).await.expect("begin");
     sqlx::query("SELECT * FROM stock")

@@ -18,7 +18,7 @@ async fn check_error(url: &str) -> String {
 }
 
 #[tokio::test]
-async fn check_explains_why_database_is_unsupported() {
+async fn startup_check_explains_why_database_is_unsupported() {
     let folder = folder();
     let url = |name: &str| format!("sqlite://{}", folder.path().join(name).display());
     let make = async |name: &str, sql: &'static str| {
@@ -70,7 +70,7 @@ async fn check_explains_why_database_is_unsupported() {
 }
 
 #[tokio::test]
-async fn check_rejects_newer_or_incomplete_schema() {
+async fn startup_check_rejects_newer_or_incomplete_schema() {
     let f = Fixture::new("UPDATE accede_meta SET schema_version = 2").await;
     let error = check_error(&f.url).await;
     assert!(error.contains("upgrade the service"), "{error}");
