@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn first_snapshot_sees_only_what_all_noted_snapshots_see() {
+    fn snapshots_of_one_transaction_combine_into_what_all_of_them_see() {
         let reads = Reads::default();
         reads.note(xid(1), snapshot("5:20:5,12,17"));
         reads.note(xid(1), snapshot("3:15:3,12"));
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_transactions_that_read_longest_ago_are_dropped() {
+    fn full_read_history_forgets_only_the_transactions_that_read_longest_ago() {
         let (reads, most) = (Reads::default(), limits::MAX_REMEMBERED_READERS as u64);
         for number in 1..=2 * most + 1 {
             reads.note(xid(number), snapshot("1:1:"));

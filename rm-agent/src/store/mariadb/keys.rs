@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn few_keys_are_listed_individually() {
+    fn condition_for_few_keys_lists_them_instead_of_using_ranges() {
         let one = table(Class::Signed, 1);
         check(&one, &[], "FALSE");
         check(&one, &rows([7], 1), "`k0` IN (?)");

@@ -230,7 +230,7 @@ mod tests {
     use super::{check_server_version, triggers_of};
 
     #[test]
-    fn versions_are_compared_by_three_numbers() {
+    fn server_version_below_the_supported_minimum_is_refused() {
         for (version, accepted) in [
             ("5.7.44-log", false),
             ("8.0.4-rc", false),
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn grant_is_parsed_into_databases_with_visible_triggers() {
+    fn show_grants_line_yields_databases_with_trigger_privilege() {
         for (grant, databases) in [
             (
                 "GRANT ALL PRIVILEGES ON *.* TO `root`@`localhost` WITH GRANT OPTION",

@@ -168,7 +168,7 @@ mod tests {
     const SOON: Duration = Duration::from_secs(20);
 
     #[tokio::test]
-    async fn reserved_permit_is_withheld_until_waiters_stall() {
+    async fn reserved_connection_permit_is_withheld_until_waiters_make_no_progress() {
         let admission = Admission::new(2);
         let both = [admission.take_free(), admission.take_free()];
         assert!(both.iter().all(Option::is_some) && admission.take_free().is_none());
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_permit_of_a_pool_is_never_reserved() {
+    async fn pool_with_one_connection_never_reserves_it() {
         let admission = Admission::new(1);
         admission.reserve_permit();
         for _ in 0..3 {
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn has_branch_is_true_only_for_noted_transactions() {
+    fn has_branch_is_true_only_after_note_branch_for_that_xid() {
         let [one, two] = [1 << 40, (1 << 40) + 1].map(|n| Xid::from_u64(n).expect("not zero"));
         note_branch(one);
         assert!(has_branch(Some(one)) && !has_branch(Some(two)) && !has_branch(None));

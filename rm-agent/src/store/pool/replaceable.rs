@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_reference_keeps_its_value_after_renewal() {
+    fn reference_keeps_the_old_value_after_it_is_replaced() {
         let newest = Replaceable::<Cell<u8>>::default();
         let former = newest.get();
         former.set(1);

@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn claims_and_open_branches_count_against_the_limit() {
+    async fn reserved_slots_and_open_branches_both_count_against_the_limit() {
         let kept = KeptOpen::<u8>::default();
         assert!(kept.claim(key(1, 1).xid).is_none(), "off unless allowed");
         kept.allow(2);

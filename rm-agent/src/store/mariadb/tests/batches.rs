@@ -12,7 +12,7 @@ INSERT INTO t (id, v) SELECT seq, seq FROM seq_1_to_1500;
 DELETE FROM t WHERE id % 100 = 50;";
 
 #[tokio::test]
-async fn many_rows_with_gaps_are_changed_and_undone() {
+async fn writes_to_many_rows_with_non_consecutive_keys_are_undone() {
     let f = Fixture::new(MANY).await;
     let before = f.dump("t").await;
     let mut statements = vec![

@@ -46,7 +46,7 @@ async fn a_foreign_key_may_spell_its_columns_in_another_case() {
 
 /// MySQL does not create such keys.
 #[tokio::test]
-async fn a_table_is_refused_if_a_referenced_column_is_not_among_its_images() {
+async fn table_is_refused_if_a_foreign_key_references_a_missing_or_virtual_column() {
     if server::is_mysql() {
         return;
     }
@@ -85,7 +85,7 @@ async fn first_use_of_table_reads_current_foreign_keys() {
 
 /// Uses its own server, because scanning the shared one can take longer than a renewal may.
 #[tokio::test]
-async fn metadata_is_renewed_outside_of_branches_and_in_time() {
+async fn table_metadata_is_renewed_in_the_background_before_it_expires() {
     let own = server::start();
     let url = server::database_on(&own.base_url).await;
     let tables = "CREATE TABLE parent (id INT PRIMARY KEY); INSERT INTO parent VALUES (1);

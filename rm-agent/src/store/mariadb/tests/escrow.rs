@@ -88,7 +88,7 @@ async fn unsuitable_escrow_column_is_refused() {
 }
 
 #[tokio::test]
-async fn undo_keeps_other_writers_changes_to_merge_columns() {
+async fn undo_keeps_other_writers_changes_to_columns_listed_with_merge_column() {
     let f = Fixture::with(
         "CREATE TABLE t (id INT PRIMARY KEY, v INT, note VARCHAR(9), seen INT DEFAULT 0);
          INSERT INTO t VALUES (1, 10, 'a', 0), (2, 20, 'b', 0);

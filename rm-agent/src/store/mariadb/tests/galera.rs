@@ -322,7 +322,7 @@ async fn a_conflict_at_the_commit_runs_the_branch_again() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_not_ready_is_an_outage() {
+async fn galera_node_that_is_not_ready_counts_as_an_unavailable_database() {
     let Some(nodes) = TwoNodes::new().await else {
         return;
     };

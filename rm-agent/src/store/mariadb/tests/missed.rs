@@ -36,7 +36,7 @@ const VALUES: &[(&str, &str, &str)] = &[
 ];
 
 #[tokio::test]
-async fn missed_row_lock_matches_any_spelling_of_value() {
+async fn statement_waits_for_deleted_row_however_its_key_value_is_spelled() {
     let f = Fixture::new(KINDS).await;
     f.branch(xid(1), &["DELETE FROM kind"])
         .await
@@ -68,7 +68,7 @@ async fn missed_row_lock_matches_any_spelling_of_value() {
 }
 
 #[tokio::test]
-async fn missed_row_lock_uses_right_parameters_in_any_position() {
+async fn statement_waits_for_deleted_row_wherever_its_key_parameters_are() {
     let f = Fixture::new(
         "CREATE TABLE part (shop INT, id INT, code VARCHAR(9) UNIQUE, n INT, PRIMARY KEY (shop, id));
          INSERT INTO part VALUES (1, 5, 'a', 0)",
@@ -150,7 +150,7 @@ async fn large_insert_ignore_waits_for_locked_duplicate() {
 }
 
 #[tokio::test]
-async fn missed_row_check_does_not_scan_table() {
+async fn lock_check_for_a_row_that_was_not_found_does_not_scan_table() {
     let f = Fixture::new(
         "CREATE TABLE long_one (id INT PRIMARY KEY, name VARCHAR(20) UNIQUE, n INT);
          INSERT INTO long_one SELECT seq, CONCAT('x', seq), 0 FROM seq_1_to_5000",

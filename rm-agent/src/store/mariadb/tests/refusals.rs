@@ -120,7 +120,7 @@ async fn sessions_with_unsupported_settings_are_refused() {
 }
 
 #[tokio::test]
-async fn check_reports_missing_tables_and_database_name() {
+async fn startup_check_reports_missing_tables_and_database_name() {
     let url = server::database().await;
     let pool = |url: &str| {
         AtPool::builder(url)

@@ -54,7 +54,7 @@ async fn trips(f: &Fixture, setup: &str, sql: &'static str) -> (usize, usize) {
 }
 
 #[tokio::test]
-async fn a_branch_needs_two_round_trips_more_or_three_for_a_replace() {
+async fn branch_adds_the_expected_round_trips_for_each_kind_of_statement() {
     let f = Fixture::new(
         "CREATE TABLE t (id INT PRIMARY KEY AUTO_INCREMENT, v INT);
          CREATE TABLE parent (id INT PRIMARY KEY); INSERT INTO parent VALUES (7);

@@ -21,7 +21,7 @@ async fn one_connection() -> Fixture {
 
 /// Only a branch that skips the check sets `@accede_began`.
 #[tokio::test]
-async fn consecutive_branches_skip_session_check() {
+async fn consecutive_branches_on_a_connection_check_session_settings_only_once() {
     let f = one_connection().await;
     let mut times = Vec::new();
     for number in 1..=30 {
@@ -39,7 +39,7 @@ async fn consecutive_branches_skip_session_check() {
 }
 
 #[tokio::test]
-async fn deadline_applies_to_branch_that_skips_session_check() {
+async fn commit_deadline_applies_to_branch_that_skips_the_session_settings_check() {
     let f = one_connection().await;
     let mut connection = f.pool.acquire().await.expect("a connection");
     let first = inside(xid(1), async { connection.execute(UPDATE).await });

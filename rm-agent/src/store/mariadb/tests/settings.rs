@@ -29,7 +29,7 @@ async fn only_mysql_needs_the_performance_schema() {
 }
 
 #[tokio::test]
-async fn a_connected_replica_does_not_keep_markers_from_being_purged() {
+async fn connected_replica_does_not_block_the_purge_of_finished_undo_log_rows() {
     let (options, follow, command) = if server::is_mysql() {
         (
             "--gtid-mode=ON --enforce-gtid-consistency=ON",

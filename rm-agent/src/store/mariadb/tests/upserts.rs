@@ -73,7 +73,7 @@ async fn row_alias_is_refused_on_mariadb() {
 
 /// The images that the failed statement saved must not be attributed to the next one.
 #[tokio::test]
-async fn failed_upsert_leaves_no_captured_images() {
+async fn failed_upsert_leaves_no_before_images_for_the_next_statement() {
     let f = Fixture::new(
         "CREATE TABLE t (id INT PRIMARY KEY, v INT NOT NULL);
          INSERT INTO t VALUES (1, 1), (2, 2), (3, 3)",
@@ -162,7 +162,7 @@ async fn concurrent_upserts_are_undone() {
 
 /// The statement changes nearly as many rows as a branch may.
 #[tokio::test]
-async fn thousands_of_rows_are_upserted() {
+async fn upsert_of_thousands_of_rows_is_undone() {
     let f = Fixture::new("CREATE TABLE t (id INT PRIMARY KEY, v INT, note VARCHAR(200))").await;
     let rows = |from: i32, to: i32| {
         let rows = (from..to).map(|id| format!("({id}, 1, REPEAT('x', 150))"));

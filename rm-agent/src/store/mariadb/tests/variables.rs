@@ -95,7 +95,7 @@ async fn a_sessions_select_limit_applies_only_to_the_applications_queries() {
 }
 
 #[tokio::test]
-async fn a_missed_row_is_waited_for_whatever_limits_the_session_has() {
+async fn lock_of_a_row_that_was_not_found_is_waited_for_despite_session_limits() {
     let f = Fixture::new(TABLES).await;
     let limits = "sql_select_limit = 1 /*M!, max_recursive_iterations = 0*/";
     let limited = with_session(&f, limits.to_owned()).await;

@@ -22,7 +22,7 @@ async fn read(f: &Fixture, number: usize, definition: &str) -> Result<(), sqlx::
 }
 
 #[tokio::test]
-async fn views_that_only_read_run() {
+async fn branch_can_read_views_that_call_no_writing_function() {
     let f = Fixture::with(SCHEMA, |builder| builder.allow_function("doubled")).await;
     for (number, definition) in [
         "SELECT COUNT(*), MAX(UPPER(name)) FROM plain",
@@ -51,7 +51,7 @@ async fn views_that_only_read_run() {
 }
 
 #[tokio::test]
-async fn a_function_that_may_write_is_found_at_any_depth() {
+async fn view_that_calls_a_writing_function_is_refused_at_any_depth() {
     let f = Fixture::new(SCHEMA).await;
     let (_, database) = f.url.rsplit_once('/').expect("a database");
     f.execute("CREATE FUNCTION `lower`(n INT) RETURNS INT RETURN noted(n)")
@@ -97,7 +97,7 @@ async fn a_function_that_may_write_is_found_at_any_depth() {
 }
 
 #[tokio::test]
-async fn an_allowed_name_does_not_cover_another_databases_function() {
+async fn allow_function_does_not_cover_same_name_in_another_database() {
     let f = Fixture::with(SCHEMA, |builder| builder.allow_function("doubled")).await;
     let other = Fixture::new(&format!("{SCHEMA}; CREATE VIEW v AS SELECT doubled(1) n")).await;
     let (_, database) = other.url.rsplit_once('/').expect("a database");
@@ -144,7 +144,7 @@ async fn writes_may_read_views_but_not_change_them() {
 
 /// Runs each GRANT that a refusal asks for, until the agent has seen the function at the bottom.
 #[tokio::test]
-async fn a_hidden_view_is_refused_with_the_grant_that_shows_it() {
+async fn view_with_unreadable_definition_is_refused_and_error_names_the_missing_privilege() {
     let f = Fixture::new(SCHEMA).await;
     let (_, database) = f.url.rsplit_once('/').expect("a database");
     let user = format!("reader_{database}");

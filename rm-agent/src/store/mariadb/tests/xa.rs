@@ -53,7 +53,7 @@ async fn another_agent_ends_a_branch_as_soon_as_it_is_prepared() {
 }
 
 #[tokio::test]
-async fn concurrent_detach_probes_clean_up_after_killed_probe() {
+async fn concurrent_xa_checks_remove_prepared_transaction_left_by_a_killed_check() {
     if is_mysql() {
         return; // MySQL needs no probe.
     }
@@ -235,7 +235,7 @@ async fn rollback_racing_with_prepare_is_retried() {
 
 /// No test can time the server's own race, but a transaction without a fence row looks the same.
 #[tokio::test]
-async fn a_commit_that_leaves_no_row_in_the_fence_is_stuck() {
+async fn xa_commit_that_leaves_no_fence_row_makes_the_branch_stuck() {
     let g = XaFixture::new().await;
     <MySql as xa::Server>::prepare_foreign(&g.f.url, &g.name(1).await, TAKE).await;
     let (reason, ..) = stuck(g.commit(1).await);
@@ -249,7 +249,7 @@ async fn a_commit_that_leaves_no_row_in_the_fence_is_stuck() {
 /// A transaction that the server has hidden keeps its fence row locked. Another session simulates
 /// that.
 #[tokio::test]
-async fn a_rollback_that_leaves_the_row_in_the_fence_locked_is_stuck() {
+async fn xa_rollback_that_leaves_the_fence_row_locked_makes_the_branch_stuck() {
     let g = XaFixture::new().await;
     <MySql as xa::Server>::prepare_foreign(&g.f.url, &g.name(1).await, TAKE).await;
     let mut hidden = MySqlConnection::connect(&g.f.url).await.expect("connects");
