@@ -1,5 +1,5 @@
-//! The traits that hide database differences from the engine. Each database implements them in its
-//! own directory.
+//! The traits that hide database differences from the agent's shared pool and transaction code.
+//! Each database implements them in its own directory.
 
 use std::{sync::Arc, time::Instant};
 
@@ -170,7 +170,7 @@ pub(super) struct Written {
 
 impl Written {
     /// Adds an empty undo record to a branch that only publishes, because the record determines
-    /// whether its messages are sent.
+    /// whether the branch's messages are sent.
     pub(super) fn with_messages(mut self, publishes: bool) -> Self {
         if publishes && self.record.is_none() {
             self.record = Some(codec::pack(UndoRecord::default().encode()));
@@ -208,7 +208,7 @@ impl Written {
 pub(super) struct Joined {
     pub(super) xid: Xid,
     pub(super) registered: Registered,
-    /// When its registration was sent.
+    /// When the branch's registration was sent to the coordinator.
     pub(super) sent: Instant,
     pub(super) record: Vec<u8>,
 }
@@ -216,7 +216,8 @@ pub(super) struct Joined {
 /// The failure of a statement in a branch.
 pub(super) struct Failed {
     pub(super) error: sqlx::Error,
-    /// The database rolled back only this statement, and none of its changes were recorded.
+    /// The database rolled back only the failed statement, and the branch recorded none of its
+    /// changes.
     pub(super) alone: bool,
 }
 
@@ -235,23 +236,23 @@ impl From<Error> for Failed {
     }
 }
 
-/// A database that the engine can work with.
+/// A kind of database on which the agent can run AT branches.
 pub(super) trait Dialect: Poolable + Driver {
-    /// The dialect's state in a pool.
+    /// The database-specific part of a pool's state.
     type Pool: Send + Sync;
-    /// The dialect's state in a branch.
+    /// The database-specific part of a branch's state.
     type Branch: Default + Send + Sync;
     /// The plan for running a statement in a branch.
     type Plan: Send + Sync;
-    /// The dialect's settings in a pool builder.
+    /// The database-specific settings of a pool builder.
     type Settings: Default + std::fmt::Debug + Send + Sync;
 
     /// Whether a statement can wait for the locks of other transactions.
     const STATEMENTS_WAIT: bool = true;
     /// Whether a new savepoint replaces an older one with the same name.
     const SAVEPOINTS_REPLACE: bool = false;
-    /// Whether the undo record holds each row's history, which an undo needs if it cannot disable
-    /// constraints.
+    /// Whether the undo record holds each row's intermediate versions, which an undo needs if it
+    /// cannot disable constraints.
     const KEEPS_HISTORIES: bool = false;
 
     // --- pools
@@ -368,10 +369,12 @@ pub(super) trait Dialect: Poolable + Driver {
     /// Whether the statement changes and locks nothing.
     fn only_reads(plan: &Self::Plan) -> bool;
 
-    /// Records in the branch's basis which earlier reads the next statement may depend on.
+    /// Records which earlier reads the next statement may depend on, so that the commit can detect
+    /// a write that is based on a stale read.
     fn note_statement(_: &mut AtConnection<Self>, _: &Statement<Self>, _: &Self::Plan) {}
 
-    /// Takes the snapshot that the basis needs, before the next statement runs.
+    /// Before the next statement runs, takes the database snapshot that the check for stale reads
+    /// needs.
     fn take_snapshot(_: &mut AtConnection<Self>) -> BoxFuture<'_, Result<(), sqlx::Error>> {
         Box::pin(std::future::ready(Ok(())))
     }
@@ -388,7 +391,8 @@ pub(super) trait Dialect: Poolable + Driver {
         plan: &'c Self::Plan,
     ) -> BoxFuture<'c, Result<Vec<Step<Self>>, Failed>>;
 
-    /// Called after writing a message or a fencing token, which is not one of the branch's changes.
+    /// Called after the agent has written an outbox message or a fencing token. That row must not
+    /// be recorded as one of the branch's changes.
     fn after_own_row(_: &mut AtConnection<Self>) {}
 
     // --- the end of a branch
@@ -407,8 +411,9 @@ pub(super) trait Dialect: Poolable + Driver {
         branch: &'c mut Branch<Self>,
     ) -> BoxFuture<'c, Result<Written, Error>>;
 
-    /// Writes the undo record and commits durably, unless the branch was barred or its deadline has
-    /// passed on the database's clock. Marks `outcome` as soon as the commit may have taken effect.
+    /// Writes the undo record and commits durably, unless a rollback has already blocked the
+    /// branch's commit, or its deadline has passed on the database's clock. Marks `outcome` as soon
+    /// as the commit may have taken effect.
     fn commit<'c>(
         connection: &'c mut AtConnection<Self>,
         branch: &'c Branch<Self>,
@@ -447,7 +452,7 @@ pub(super) trait Dialect: Poolable + Driver {
 
 /// A database that supports concurrent write transactions, and can also prepare them.
 pub(super) trait Concurrent: Dialect {
-    /// The facts about the database's XA support that a pool caches.
+    /// What a pool has found out, and caches, about the database's XA support.
     type XaFacts: Default + Send + Sync + 'static;
     /// A branch's local transaction that is kept open.
     type Local: Send + 'static;

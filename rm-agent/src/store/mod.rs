@@ -1,4 +1,5 @@
-//! The storage engine shared by all databases, with one directory per dialect.
+//! The agent's database access: the code that all databases share, and one directory for each
+//! database.
 
 #![expect(
     private_bounds,

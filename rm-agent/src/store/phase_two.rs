@@ -11,7 +11,7 @@ use crate::at::codec::UndoRecord;
 
 /// The work that remains for a rollback order, once it has locked the branch's row in `undo_log`.
 pub(super) enum Verdict {
-    /// Nothing: the branch was undone before, or never committed here.
+    /// No work remains: the branch was undone before, or never committed in this database.
     Nothing,
     /// An operator accepted the current rows, so only the undo record is marked as undone.
     KeepRows,
@@ -19,9 +19,9 @@ pub(super) enum Verdict {
     Undo(UndoRecord),
 }
 
-/// Decides what to do from the status and the record in the branch's `undo_log` row. `row` is
-/// `None` if there was no row before this order. `was_done` means that the branch reported its
-/// local commit, so the row must exist.
+/// Decides what a rollback must do, from the status and the record in the branch's `undo_log` row.
+/// `row` is `None` if there was no row before this order. `was_done` means that the branch reported
+/// its local commit, so the row must exist.
 ///
 /// # Errors
 /// Stuck, if the record is missing or damaged.

@@ -152,8 +152,8 @@ impl<DB: Dialect> AtPool<DB> {
         self.sqlx_pool()
     }
 
-    /// Like [`plain`](Self::plain), but without the warning. The agent must acquire connections
-    /// from this pool inside `suspend`.
+    /// Like [`plain`](Self::plain), but without the warning about use inside a global transaction.
+    /// The agent must acquire connections from this pool inside `suspend`.
     pub(crate) fn sqlx_pool(&self) -> &Pool<DB> {
         self.inner.connection_cache.pool()
     }
@@ -184,7 +184,7 @@ impl<DB: Dialect> AtPool<DB> {
         self.inner.phase_two_cache.acquire_connection().await
     }
 
-    /// The dialect's state in this pool.
+    /// The database-specific part of this pool's state.
     pub(super) fn own(&self) -> &DB::Pool {
         &self.inner.own
     }
@@ -367,8 +367,8 @@ impl<DB: Dialect> AtPool<DB> {
             .await
     }
 
-    /// Waits for a connection. During a long wait, periodically asks the dialect to release
-    /// connections that it merely holds.
+    /// Waits for a connection. During a long wait, periodically asks the database-specific code to
+    /// release idle connections that it holds, such as those with a prepared branch.
     async fn free_connections_during<T>(&self, acquire_connection: impl Future<Output = T>) -> T {
         let mut acquire_connection = std::pin::pin!(acquire_connection);
         loop {

@@ -15,12 +15,14 @@ use sqlx::SqlStr;
 
 use crate::limits;
 
-/// Identifies the database's transactions that had ended at some moment.
+/// A PostgreSQL snapshot, which identifies the database's transactions that had ended at some
+/// moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Snapshot {
-    /// No transaction with this id or a higher one had ended.
+    /// No transaction with this id or a higher one had ended when the snapshot was taken (`xmax`).
     pub(super) unassigned: i64,
-    /// The transactions with lower ids that were still running.
+    /// The transactions with ids below `unassigned` that were still running when the snapshot was
+    /// taken.
     pub(super) running: Vec<i64>,
 }
 
@@ -46,7 +48,8 @@ impl Snapshot {
     }
 }
 
-/// The hashes of row locks that must not have been undone after a snapshot.
+/// A check for stale reads: a snapshot, and the hashes of the row locks whose rows must not have
+/// been undone after it.
 pub(super) type Check = (Snapshot, Vec<i64>);
 
 /// The read history of one global transaction.
@@ -54,10 +57,11 @@ pub(super) type Check = (Snapshot, Vec<i64>);
 struct Reader {
     /// The snapshot from before the transaction's first read.
     first: Snapshot,
-    /// The rows of its local transactions that failed with a retryable error. The application reads
-    /// these again, but may still hold old values of all other rows.
+    /// The row lock hashes from the global transaction's local transactions that failed with a
+    /// retryable error. The application reads these rows again, but may still hold old values of
+    /// all other rows.
     retried: HashSet<i64>,
-    /// The snapshot from before the first read after the last such failure.
+    /// The snapshot from before the first read that followed the latest retryable failure.
     again: Option<Snapshot>,
 }
 
@@ -128,7 +132,8 @@ impl Reads {
         }
     }
 
-    /// The stale-read checks that a local transaction with this basis must pass in order to commit.
+    /// The checks for stale reads that a local transaction must pass in order to commit. `basis`
+    /// describes what it has read and written.
     pub(super) fn checks(&self, xid: Option<Xid>, basis: &Basis) -> Vec<Check> {
         let split = |reader: &mut Reader| {
             let (retried, others) = basis
@@ -153,22 +158,26 @@ impl Reads {
     }
 }
 
-/// How many of a local transaction's queries are kept.
+/// How many of a local transaction's query texts are remembered, to find out which tables it has
+/// read.
 const QUERIES: usize = 64;
 
-/// The reads that a local transaction's statements may depend on.
+/// What a local transaction has read and overwritten, for detecting a write that is based on a row
+/// which has since been undone.
 #[derive(Debug, Default)]
 pub(super) struct Basis {
     /// The snapshot from before the local transaction's first read.
     pub(super) snapshot: Option<Snapshot>,
-    /// The next statement reads rows without locking them, so it needs `snapshot`.
+    /// The next statement reads rows without locking them, so `snapshot` must be taken before it
+    /// runs.
     pub(super) reads: bool,
     /// Unlocked rows are returned to the application, which may use them in later local
     /// transactions.
     pub(super) returns: bool,
-    /// The transaction does more than insert rows and increment values (`SET n = n + 1`).
+    /// The transaction's writes may depend on earlier reads, because it does more than insert rows
+    /// and increment values (`SET n = n + 1`).
     pub(super) builds_on_reads: bool,
-    /// The global transaction had read before the local one began.
+    /// The global transaction had read from this database before the local transaction began.
     pub(super) follows_reads: bool,
     /// The hashes of the row locks that were checked for stale reads.
     pub(super) keys: Vec<i64>,

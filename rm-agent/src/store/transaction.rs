@@ -289,14 +289,15 @@ impl<DB: Dialect> AtConnection<DB> {
         Ok(steps.boxed())
     }
 
-    /// Runs a statement of a branch that changes and locks nothing.
+    /// Runs a branch's statement that neither changes nor locks any row.
     fn read(&mut self, statement: Statement<DB>) -> Steps<'_, DB> {
         let watch = self.watch();
         self.state = State::Open;
         let state = &mut self.state;
         let steps = watch.watch_steps(self.pooled.fetch_many(statement));
         let steps = steps.inspect_err(|error| {
-            // After such an error, a COMMIT may silently roll back.
+            // After an error that rolled back more than the statement, a COMMIT may silently roll
+            // back.
             if !DB::is_statement_level_error(error) {
                 *state = State::Broken(error.to_string());
             }
@@ -333,7 +334,8 @@ impl<DB: Dialect> AtConnection<DB> {
         Ok(steps)
     }
 
-    /// Plans a statement of a branch. If the statement is refused, restores the state `was`.
+    /// Plans a statement of a branch. If the statement is refused, restores the transaction's
+    /// previous state, `was`.
     async fn plan(
         &mut self,
         statement: &Statement<DB>,

@@ -6,7 +6,8 @@ use crate::{
     store::{transaction::modes::Modes, xa::Ending},
 };
 
-/// Applies `modes` to the transaction that `message` starts.
+/// Adds the isolation level and access mode in `modes` to `message`, the SQL that starts a
+/// transaction.
 fn with_modes(message: String, modes: Modes) -> String {
     const START: &str = "START TRANSACTION";
     if modes == Modes::default() {
@@ -51,7 +52,8 @@ impl AtConnection {
                 send.await?
             }
         };
-        // Read the checkout count again: a lost connection may have been replaced from the pool.
+        // Read the connection's checkout count again, because a lost connection may just have been
+        // replaced by another one from the pool.
         let checkout = self.pooled.checkouts();
         let unchanged = self.pooled.session().still_checked(checkout);
         self.pooled.session().checked = None;

@@ -33,7 +33,8 @@ pub(in crate::store) struct MariaDbBranchState {
     pub(super) session: Option<Session>,
     /// A statement may have locked rows without changing them.
     pub(super) locks_rows: bool,
-    /// The capture variables may still hold an image that no statement has consumed.
+    /// The session variables in which an upsert saves before images may still hold an image from a
+    /// failed statement.
     pub(super) captures: bool,
 }
 
@@ -68,7 +69,7 @@ impl AtConnection {
         Ok(written)
     }
 
-    /// Writes the undo record and commits, in one message.
+    /// Writes the undo record and commits, in one round trip.
     pub(super) async fn commit_recorded(
         &mut self,
         branch: &Branch,
@@ -100,8 +101,8 @@ impl AtConnection {
         committed.map_err(|failed| not_committed(joined.xid, failed))
     }
 
-    /// Prepares the branch as an XA transaction. Other transactions cannot build on its rows
-    /// meanwhile, but it may have built on their uncommitted AT changes, so it needs row locks.
+    /// Prepares, as an XA transaction, a branch on tables that AT branches also write. The branch
+    /// registers row locks, because it may have built on AT changes that can still be undone.
     pub(super) async fn prepare_beside_at(
         &mut self,
         xid: Xid,
@@ -131,7 +132,8 @@ pub(super) fn in_time(session: &Session, left: Duration) -> String {
     )
 }
 
-/// Converts the error of a commit or prepare message. `certain` means that it had no effect.
+/// Converts the error of the SQL that commits or prepares a branch. `certain` means that the branch
+/// is known to be neither committed nor prepared.
 pub(super) fn not_committed(xid: Xid, (error, certain): (sqlx::Error, bool)) -> NotCommitted {
     NotCommitted {
         error: commit_error(xid, error, certain),
@@ -139,8 +141,8 @@ pub(super) fn not_committed(xid: Xid, (error, certain): (sqlx::Error, bool)) -> 
     }
 }
 
-/// Converts the error of a commit message. `certain` means that the local transaction did not
-/// commit.
+/// Converts the error of the SQL that commits a branch. `certain` means that the local transaction
+/// did not commit.
 fn commit_error(xid: Xid, error: sqlx::Error, certain: bool) -> Error {
     if !certain {
         return Error::CommitUnknown {
@@ -162,8 +164,8 @@ fn commit_error(xid: Xid, error: sqlx::Error, certain: bool) -> Error {
     }
 }
 
-/// Sends the message that commits or prepares, after `before` other statements, to the session
-/// `backend`. On an error: whether the local transaction certainly did not commit.
+/// Sends the SQL that commits or prepares a branch, after `before` other statements, to the session
+/// `backend`. An error comes with whether the local transaction certainly did not commit.
 ///
 /// An error of the committing statement proves nothing, because KILL QUERY, a timeout or the binary log
 /// can fail it after it has taken effect. The exception is a deadlock, by which a Galera node reports

@@ -86,7 +86,8 @@ async fn referencing(
         Statement::own(sql, arguments.clone())
     };
     if let Some(index) = &key.index {
-        // Under READ COMMITTED, only this lock keeps new referencing rows out.
+        // Lock the parents' entries in the referenced index. Under READ COMMITTED, only that lock
+        // keeps other transactions from inserting rows that reference the parents.
         let same = key.columns.iter().map(|&position| {
             let column = quote(&parent.columns[position].name);
             format!("accede_entry.{column} = accede_parent.{column}")

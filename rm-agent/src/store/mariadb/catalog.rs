@@ -27,14 +27,14 @@ use crate::{
     store::tables::own_tables,
 };
 
-/// The name of the primary key's index. If the key has text columns, the table also lists it as a
-/// unique index under this name, to lock their collation weights.
+/// The name of the primary key's index. A key with text columns is also listed as a unique index
+/// under this name, so that keys which the collation treats as equal get the same row lock.
 const PRIMARY: &str = "PRIMARY";
 
 /// The reason why AT cannot write to a table, and the advice for the user.
 type Obstacle = (String, &'static str);
 
-/// A table's metadata, including the features that the application may have to allow.
+/// A table's metadata, including features such as triggers that the application may have to allow.
 #[derive(Debug)]
 pub(super) struct TableInfo {
     pub(super) table: Arc<Table>,
@@ -70,13 +70,15 @@ pub(super) fn required(row: &MySqlRow, index: usize) -> Result<String, sqlx::Err
     Ok(text(row, index)?.unwrap_or_default())
 }
 
-/// The position of a column that another part of the catalog names, possibly in another case.
+/// The position of the column with this name. Case is ignored, because an index or a foreign key
+/// may spell the name differently.
 fn position(table: &Table, name: &str) -> Option<usize> {
     let mut columns = table.columns.iter();
     columns.position(|column| is_same_column(&column.name, name))
 }
 
-/// The obstacle for a table whose index or foreign key uses a column that row images lack.
+/// The reason and the advice for refusing a table whose index or foreign key uses a column that row
+/// images lack.
 fn unknown_column(owner: &str, column: &str) -> Obstacle {
     let part = format!("its {owner} has the column {column}, which is missing or virtual");
     (part, "use a stored column, or use XA mode")
@@ -177,9 +179,9 @@ pub(super) async fn read_table(
 }
 
 /// The columns that an undo record holds even if the branch did not change them: the columns of
-/// unique indexes, from which weights are computed; the columns that foreign keys reference, which
-/// need no unique index in MariaDB; and automatically updated columns, so that whether an undo
-/// checks them does not depend on the clock.
+/// unique indexes, from which collation weights are computed; the columns that foreign keys
+/// reference, which need no unique index in MariaDB; and automatically updated columns, so that
+/// whether an undo checks them does not depend on the clock.
 fn always_recorded(table: &Table, info: &TableInfo) -> Vec<usize> {
     let indexed = info.unique_keys.iter().flat_map(|key| &key.parts);
     let referenced = table.incoming.iter().flat_map(|key| &key.columns);
@@ -264,7 +266,8 @@ async fn read_columns(
     Ok(known)
 }
 
-/// This is a separate query, because a subquery per column would open every table on the server.
+/// Finds the columns that are part of a unique index. This is a separate query, because a subquery
+/// per column would open every table on the server.
 async fn columns_in_unique_indexes(
     connection: &mut MySqlConnection,
     table: &Table,
@@ -302,7 +305,8 @@ async fn read_indexes(
     let promoted = promoted_index(&rows, table, columns)?;
     for row in &rows {
         let mut index = required(row, 0)?;
-        // This keeps the row locks the same if the index is later declared the primary key.
+        // Call the unique index that replaces a missing primary key `PRIMARY`, so that the row
+        // locks stay the same if it is later declared the primary key.
         if promoted.as_ref() == Some(&index) {
             PRIMARY.clone_into(&mut index);
         }
@@ -344,8 +348,8 @@ async fn read_indexes(
             }),
         }
     }
-    // The primary key's values are already row locks. Keep its index only if it locks other values,
-    // such as collation weights.
+    // The primary key's values are already locked as the row's own lock. List the key as a unique
+    // index only if that locks other values, such as collation weights.
     let key = table.key.clone();
     table
         .unique
@@ -360,7 +364,8 @@ fn promoted_index(
     table: &Table,
     columns: &[IndexedColumn],
 ) -> Result<Option<String>, sqlx::Error> {
-    // `None` represents an expression or a prefix.
+    // The column positions of each unique index. `None` represents an expression or a column
+    // prefix.
     let mut indexes: BTreeMap<String, BTreeSet<Option<usize>>> = BTreeMap::new();
     for part in parts {
         let prefix: Option<i64> = part.try_get(2)?;
@@ -406,8 +411,8 @@ async fn lock_references(
         .collect();
     table.lock_referenced(|position| locked.get(&position).copied().unwrap_or(position));
     for key in references::read_outgoing(connection, &table.schema, &table.name).await? {
-        // The lock must have the same name as in the referenced table, so use that table's
-        // spelling.
+        // The row lock on a referenced value must have the same name as when the referenced table
+        // is written, so use that table's spelling of the columns.
         let parent = columns::read(connection, &key.schema, &key.table).await?;
         let mut parts: Vec<(&str, usize)> = Vec::new();
         for (own, referenced) in &key.columns {
@@ -437,8 +442,8 @@ async fn lock_references(
     Ok(())
 }
 
-/// Returns the position of the image column for `expression`, adding it if needed. The table itself
-/// has no such column.
+/// Returns the position of the extra column in row images that holds `expression`, a collation
+/// weight. Adds the column if needed; the real table does not have it.
 fn weight_column(table: &mut Table, expression: &str) -> usize {
     let name = format!("accede_weight {expression}");
     table.column(&name).unwrap_or_else(|| {

@@ -46,7 +46,8 @@ pub(in crate::store) struct ChangePlan {
     /// The key columns that an UPDATE assigns, each with the output column that holds its new
     /// value.
     new_keys: Vec<(usize, usize)>,
-    /// The text of the user's statement before and after the condition on the keys.
+    /// The text of the user's statement before and after the place where the agent inserts a
+    /// condition on the locked rows' keys.
     before_keys: String,
     after_keys: String,
     /// The statement joins other tables, so the same row may be returned several times.
@@ -173,7 +174,8 @@ impl ChangePlan {
                 return Ok((found, adds_only.is_some()));
             }
         };
-        // The agent cannot read bound parameters, so the query returns them for comparison.
+        // The agent cannot read the values of bound parameters, so the query returns those that
+        // must be equal for an escrow update.
         let shown = |number: usize| {
             equal
                 .iter()
@@ -230,7 +232,7 @@ impl ChangePlan {
         reading
             .run(connection, false, |row| {
                 let image = images::image_or_none(row, 0, table)?;
-                // An outer join may have no row of this table.
+                // An outer join returns NULLs where it found no row of the table being changed.
                 let Some(image) = image else { return Ok(()) };
                 if self.joins && !found.insert(key(table, &image)) {
                     return Ok(());
@@ -297,7 +299,8 @@ impl Text<'_> {
         let mut new_keys = Vec::new();
         let mut left = write.head.parameters;
         if write.joins {
-            // The tables' parameters come first, then those of SET.
+            // The parameters of the joined tables come first, then those of SET, which this query
+            // does not use.
             left = left.saturating_sub(write.target.parameters);
             conditions.extend(skip_parameters(left));
         } else {
@@ -355,12 +358,13 @@ impl Text<'_> {
         }
         let mut conditions = Vec::new();
         match &write.condition {
-            // Keep the condition, because it says which rows of the other tables join each row.
+            // Keep the user's WHERE condition, because it says which rows of the other tables join
+            // each row.
             Some(condition) if write.joins => {
                 conditions.push(format!("({})", self.of(condition)));
             }
-            // Drop the condition: it matched the locked rows, but might match others if evaluated
-            // again.
+            // Drop the user's WHERE condition: it matched the locked rows, but might match other
+            // rows if evaluated again.
             Some(condition) => conditions.extend(skip_parameters(condition.parameters)),
             None => {}
         }
@@ -428,7 +432,8 @@ fn new_value(
     let Some(names) = &write.values[number].names else {
         return refused("a value that is not made of column names, constants and operators only");
     };
-    // An assignment sees the results of earlier ones, which the locking query does not.
+    // An assignment in SET sees the results of earlier assignments. The locking query, which
+    // computes the new key, does not.
     let earlier = write.assigned[..number]
         .iter()
         .map(|name| name.to_lowercase());
@@ -457,7 +462,8 @@ fn new_value(
     }
 }
 
-/// Pads the new value with zeros if the old one was padded (`ZEROFILL`), as an image would be.
+/// Pads a new key value with zeros if the old one was padded (`ZEROFILL`), as it would be in a row
+/// image.
 fn with_zerofill(old: &Value, new: Value) -> Value {
     match (old, &new) {
         (Some(old), Some(digits))

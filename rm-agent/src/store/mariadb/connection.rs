@@ -21,13 +21,15 @@ pub(in crate::store) struct SessionState {
     pub(super) xa: Option<XaName>,
     /// The session is read-only.
     pub(super) only_reads: bool,
-    /// The settings that the latest branch checked, and the number of the checkout in which it ran.
+    /// The session settings that the latest branch on this connection checked, and the connection's
+    /// checkout count at that time.
     pub(super) checked: Option<(Session, u32)>,
 }
 
 impl SessionState {
-    /// The checked settings, if only branches have used the connection since. They refuse SET and
-    /// USE, but any other borrower may have run either.
+    /// The session settings that an earlier branch checked, if only branches have used the
+    /// connection since. Branches refuse SET and USE, but any other user of the connection may have
+    /// run either.
     pub(super) fn still_checked(&self, checkout: u32) -> Option<Session> {
         let (session, checked_in) = self.checked.as_ref()?;
         (checkout <= checked_in + 1).then(|| session.for_next_branch())

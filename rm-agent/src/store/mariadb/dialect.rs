@@ -1,4 +1,4 @@
-//! The engine's dialect implementation for MariaDB.
+//! The implementation of `Dialect` for MariaDB and MySQL.
 
 use std::sync::Arc;
 

@@ -16,14 +16,15 @@ use crate::{
     limits,
 };
 
-/// Larger values never fit into an undo record.
+/// Values larger than this never fit into an undo record.
 const LARGEST_VALUE: usize = limits::MAX_UNDO_BYTES;
 
-/// The server's own size limit. It returns larger values as NULL.
+/// The server's limit on the size of a computed value. It returns larger values as NULL.
 const SERVER_PACKET_LIMIT: &str = "@@max_allowed_packet";
 
 fn class(type_oid: u32) -> Class {
-    // The number comes from this library's catalog reader or from a validated undo record.
+    // The type number is always valid: it comes from this library's catalog reader or from a
+    // validated undo record.
     Class::from_number(type_oid).unwrap_or(Class::Bytes)
 }
 
@@ -48,7 +49,8 @@ pub(super) fn outputs_as(table: &Table, reference: Option<&str>) -> Vec<String> 
 /// The expression that reads a column for a row image.
 pub(super) fn output(column: &Column, reference: Option<&str>) -> String {
     match (class(column.type_oid), reference) {
-        // The column's name is the only backtick-quoted name in a weight expression.
+        // The column's name is the only backtick-quoted name in the expression for its collation
+        // weight.
         (Class::Weight, Some(reference)) => {
             let qualifier = format!("{reference}.`");
             column.type_name.replacen('`', &qualifier, 1)

@@ -45,8 +45,8 @@ use crate::{
 
 pub(super) const ADD_RETURNING: &str = "add RETURNING with the key columns and fetch the rows";
 
-/// The advice for a statement that does not reveal the new rows' keys. `otherwise` is the advice
-/// for servers without RETURNING.
+/// The advice in the refusal of an INSERT whose text does not reveal the new rows' keys.
+/// `otherwise` is the advice for servers without RETURNING.
 fn key_advice(server: Server, otherwise: &'static str) -> &'static str {
     match server {
         Server::MariaDb => ADD_RETURNING,
@@ -142,7 +142,8 @@ impl InsertPlan {
         let mut replace_plan = None;
         if let OnConflict::Replace(word) = &parts.conflict {
             replace_plan = Some(ReplacePlan::new(&sql, write, parts, info, cascade)?);
-            // The trailing space keeps the length of `REPLACE`, so that all spans stay valid.
+            // The trailing space makes the word as long as `REPLACE`, so that the parser's offsets
+            // into the SQL stay valid.
             sql.replace_range(word.clone(), "INSERT ");
         }
         let images = match info.server {
@@ -223,7 +224,8 @@ impl InsertPlan {
     }
 }
 
-/// Adds the count of an earlier statement to the result, unless it returned rows.
+/// Adds the affected-row count of an earlier statement to a statement's output, unless that output
+/// has rows.
 fn add_result(steps: Vec<Step>, earlier: MySqlQueryResult) -> Vec<Step> {
     if steps.iter().any(sqlx::Either::is_right) {
         return steps;
@@ -236,11 +238,11 @@ fn add_result(steps: Vec<Step>, earlier: MySqlQueryResult) -> Vec<Step> {
 /// Who supplies the `AUTO_INCREMENT` value, according to the statement text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Generated {
-    /// The table has no such column.
+    /// The table has no `AUTO_INCREMENT` column.
     Never,
-    /// The database generates it for every row. Holds the column's position.
+    /// The database generates the value for every row. Holds the column's position.
     Always(usize),
-    /// The statement supplies it for every row. Holds the column's position.
+    /// The statement supplies the value for every row. Holds the column's position.
     Given(usize),
 }
 

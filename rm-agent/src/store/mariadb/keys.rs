@@ -10,14 +10,15 @@ use crate::at::{image::RowImage, mysql::types::Class, table::Table};
 /// The most parameters of one statement in MariaDB's protocol.
 pub(super) const MAX_PARAMETERS: usize = 65_535;
 
-/// The minimum number of keys for which runs of consecutive keys are looked for.
+/// The minimum number of keys from which consecutive keys are combined into ranges.
 const MIN_KEYS_FOR_RUNS: usize = 16;
 
-/// The minimum average length of a run. A run costs the database two ranges, and a single key one.
+/// The minimum average length of a run of consecutive keys. The database looks up two index ranges
+/// for a run, and one for a single key.
 const KEYS_PER_RUN: usize = 4;
 
-/// Rounds up a number of keys or runs, so that there are few distinct statement texts. The last key
-/// or run is repeated as padding.
+/// Rounds up a number of keys or of runs of consecutive keys, so that there are few distinct
+/// statement texts. The last key or run is repeated as padding.
 pub(super) fn padded(count: usize) -> usize {
     count.next_power_of_two()
 }
@@ -30,7 +31,8 @@ pub(super) fn padded(count: usize) -> usize {
 pub(super) struct RowKeys<'a, R> {
     table: &'a Table,
     rows: &'a [R],
-    /// The first and last key of each run. If this is empty, each key is listed.
+    /// The first and last key of each run of consecutive keys. If this is empty, the condition
+    /// lists every key.
     runs: Vec<(i128, i128)>,
 }
 

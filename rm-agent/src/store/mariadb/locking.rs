@@ -24,11 +24,12 @@ pub(in crate::store) struct LockingPlan {
     /// The locked tables, in the order of their key columns in the output.
     pub(super) tables: Vec<Arc<Table>>,
     pub(super) wait: Wait,
-    /// One entry per table. There is always at least one.
+    /// For each locked table, a detector for rows that the statement names but does not find. There
+    /// is always at least one.
     pub(super) misses: Vec<Misses>,
 }
 
-/// The columns that a row's lock is made of.
+/// The columns from which a row's lock is named: the primary key, and its collation weights.
 pub(super) fn lock_columns(table: &Table) -> Vec<usize> {
     let weight = Class::Weight as u32;
     let is_in = |position: &usize| {
@@ -43,8 +44,8 @@ pub(super) fn lock_columns(table: &Table) -> Vec<usize> {
 }
 
 impl LockingPlan {
-    /// Adds the keys of the locked rows to what the statement selects. `tables`: those of `read`, in
-    /// the same order.
+    /// Extends the statement's select list with the keys of the rows that it locks. `tables` holds
+    /// the metadata of the tables in `read`, in the same order.
     pub(super) fn new(sql: &str, read: &Locking, tables: Vec<Arc<Table>>) -> Self {
         let outputs = tables.iter().zip(&read.tables).flat_map(|(table, named)| {
             let output =

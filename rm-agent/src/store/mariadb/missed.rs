@@ -1,4 +1,5 @@
-//! Finds the rows that a statement missed, and waits until no undo can change that: see [`missed`].
+//! Finds the rows that a statement names by key but did not find, and waits until no undo can
+//! change that result: see [`missed`].
 
 use std::sync::Arc;
 
@@ -64,7 +65,7 @@ impl AtConnection {
         })
     }
 
-    /// Runs a write without following ON UPDATE actions.
+    /// Runs a write without recording the rows that foreign keys change with ON UPDATE actions.
     pub(super) async fn write_without_cascades(
         &mut self,
         statement: Statement,
@@ -87,7 +88,8 @@ impl AtConnection {
         let mut found = plan.misses[0].begin();
         let steps = self.lock(statement, plan, &mut found).await?;
         let mut keys = LockKeys::default();
-        // A column of the condition may belong to any of the joined tables that has its name.
+        // A column in the WHERE clause may belong to any joined table that has a column of that
+        // name.
         for (table, misses) in plan.tables.iter().zip(&plan.misses) {
             let make = |which| named(statement, which, table, &[]);
             if let Some(query) = misses.query(found.rows, plan.wait, make) {
@@ -118,7 +120,8 @@ impl AtConnection {
             .await
     }
 
-    /// Runs a write, then waits for the row locks of the rows that it missed or conflicted with.
+    /// Runs a write, then waits for the row locks of the rows that it named but did not find, or
+    /// that it conflicted with.
     async fn run_write(
         &mut self,
         statement: &Statement,
@@ -151,7 +154,8 @@ impl AtConnection {
         };
         let named = self.named_locks(statement, &query, table).await?;
         let mut keys = progress.found.missed(named);
-        // An INSERT keeps the shared locks, because IGNORE also skips rows whose parent is missing.
+        // Only an INSERT also waits for the shared locks on referenced rows, because IGNORE skips
+        // rows whose parent is missing.
         if matches!(plan, WritePlan::Change(_)) {
             keys.shared.clear();
         }
@@ -178,7 +182,8 @@ impl AtConnection {
         watch.over(writing).await
     }
 
-    /// The row locks of each row that a statement names.
+    /// The row locks of each row that a statement names by its key values, whether or not the row
+    /// exists.
     async fn named_locks(
         &mut self,
         statement: &Statement,
@@ -230,8 +235,8 @@ fn named(
 }
 
 impl WritePlan {
-    /// The plan's detector for missed rows, its table, and the columns that an INSERT without a
-    /// column list assigns.
+    /// The plan's detector for rows that the statement names but does not find, its table, and the
+    /// columns that an INSERT without a column list assigns.
     fn misses(&self) -> (&Misses, &Table, &[String]) {
         match self {
             Self::Change(plan) => (&plan.misses, &plan.table, &[]),

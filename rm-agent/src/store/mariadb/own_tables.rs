@@ -100,8 +100,8 @@ impl OwnTables for MySql {
         format!("DELETE FROM {table} WHERE {condition} LIMIT {rows}")
     }
 
-    /// Uses a join, because `IN` locks the gaps between the rows and waits for inserts there. So
-    /// does a table scan, which the optimizer prefers for a small table.
+    /// Deletes the messages through a join, because `IN` locks the gaps between the rows and waits
+    /// for inserts there. So does a table scan, which the optimizer prefers for a small table.
     fn delete_messages(table: &str, rows: &[RowKey]) -> String {
         let select = |row: &RowKey| {
             let message_id = Self::message_id(&row.message_id);
@@ -118,7 +118,7 @@ impl OwnTables for MySql {
         )
     }
 
-    /// MySQL has no RETURNING.
+    /// Selects the rows and deletes them in separate statements, because MySQL has no RETURNING.
     fn delete_returning(table: &str, condition: &str, columns: &str) -> String {
         format!(
             "SELECT {columns} FROM {table} WHERE {condition}; DELETE FROM {table} WHERE {condition}"
@@ -144,9 +144,9 @@ impl OwnTables for MySql {
         format!("({})", branches.join(" OR "))
     }
 
-    /// Statements of other users are visible only with the PROCESS privilege. A replica's
-    /// connection is ignored, because it looks like one endless command: `Binlog Dump`, or
-    /// `Binlog Dump GTID` on MySQL with GTIDs.
+    /// Looks for older statements in the server's process list. Statements of other users are
+    /// visible only with the PROCESS privilege. A replica's connection is ignored, because it looks
+    /// like one endless command: `Binlog Dump`, or `Binlog Dump GTID` on MySQL with GTIDs.
     fn no_older_transaction_sql(column: &str) -> String {
         format!(
             "{column} < SYSDATE(6) - INTERVAL
@@ -243,7 +243,7 @@ impl OwnTables for MySql {
         })
     }
 
-    /// The connection must be left with autocommit on, and switching it on also commits.
+    /// Commits by switching autocommit on, which is also how the connection must be left.
     fn commit_fenced(is_try: bool) -> &'static str {
         if is_try {
             session::COMMIT

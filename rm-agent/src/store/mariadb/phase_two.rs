@@ -87,7 +87,7 @@ const fn is_outage(number: u16) -> bool {
     )
 }
 
-/// Sends a message that begins with START TRANSACTION, and returns its last row.
+/// Sends SQL that begins with START TRANSACTION, and returns the last row that it produces.
 pub(super) async fn open(
     pooled: &mut PooledConnection,
     message: String,
@@ -110,8 +110,8 @@ pub(super) async fn open(
     }
 }
 
-/// Like [`failure`], for a statement that cannot wait for a branch's rows. Its lock timeout usually
-/// means that a Galera node is behind in applying other nodes' commits.
+/// Like [`failure`], for a statement that no branch's local locks can block. A lock timeout then
+/// usually means that a Galera node is behind in applying other nodes' commits.
 pub(super) fn lock_wait_failure(error: &sqlx::Error) -> PhaseTwoError {
     match error_number(error) {
         Some(codes::LOCK_WAIT_TIMEOUT) => PhaseTwoError::Unavailable {
@@ -154,9 +154,8 @@ async fn phase_two_connection(pool: &AtPool) -> Result<PooledConnection, PhaseTw
     Ok(pooled)
 }
 
-/// Undoes a branch. Durable when it returns; a repeat finds the marker and does
-/// nothing. `was_done`: the branch reported its local commit, so its undo record must
-/// be there.
+/// Durably undoes a branch. A repeated call finds the branch marked as undone and does nothing.
+/// `was_done` means that the branch reported its local commit, so its undo record must exist.
 pub(crate) async fn roll_back(
     pool: &AtPool,
     key: BranchKey,
@@ -180,7 +179,8 @@ pub(crate) async fn roll_back(
     result
 }
 
-/// Runs the rollback up to its last message, which it returns for the caller to send.
+/// Runs a branch's undo except for the final SQL that commits it, which it returns for the caller
+/// to send.
 async fn roll_back_inside(
     pool: &AtPool,
     pooled: &mut PooledConnection,
@@ -188,10 +188,10 @@ async fn roll_back_inside(
     was_done: bool,
     policy: UndoPolicy,
 ) -> Result<String, PhaseTwoError> {
-    // The insert waits for a branch that is committing right now, whose undo row holds the key
-    // until its transaction ends. If the marker is inserted, a later commit of the branch fails. An
-    // existing row is locked exclusively from the start, so that two agents cannot deadlock on it.
-    // The token distinguishes the new row from an existing one.
+    // Insert a marker into `undo_log` that makes a late commit of the branch fail. The insert waits
+    // for a branch that is committing right now, whose undo row holds the key until its transaction
+    // ends. An existing row is locked exclusively from the start, so that two agents cannot
+    // deadlock on it. The random token distinguishes the marker from an existing row.
     let token = rand::random::<u128>().to_be_bytes();
     let (xid, branch) = (key.xid_column(), key.branch_column());
     let insert = format!(

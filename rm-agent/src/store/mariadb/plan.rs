@@ -73,7 +73,8 @@ pub(super) struct Planner {
     allowed: Allowed,
     plans: MetadataCache<Arc<str>, Arc<Plan>>,
     tables: MetadataCache<TableName, Arc<TableInfo>>,
-    /// Tables, and views that call nothing that may write.
+    /// The names that are known to be safe to read: tables, and views that call no function that
+    /// may write.
     harmless: MetadataCache<TableName, ()>,
     /// Foreign keys, by the schema that they reference.
     references: MetadataCache<String, Arc<References>>,
@@ -89,7 +90,7 @@ pub(super) struct Planner {
     server: OnceLock<Server>,
 }
 
-/// How recent the metadata behind a plan is.
+/// How recent the table metadata is on which a plan is based.
 struct Age {
     /// When the planning began.
     began: Instant,
@@ -122,7 +123,7 @@ pub(super) fn refuse(part: impl Into<String>, advice: impl Into<String>) -> Erro
 }
 
 impl Planner {
-    /// `background` is the pool on which metadata is renewed before it expires.
+    /// Creates a planner. `background` is the pool on which metadata is renewed before it expires.
     pub(super) fn new(allowed: Allowed, background: Option<MySqlPool>) -> Arc<Self> {
         Arc::new(Self {
             allowed,
@@ -218,7 +219,8 @@ impl Planner {
             None
         };
         if deleted.is_some() && write.insert.is_some() && info.server == Server::MySql {
-            // The agent always deletes the old row, and MySQL 9.7 does not.
+            // The agent runs a REPLACE by always deleting the old row, but MySQL 9.7 does not
+            // always delete it.
             return Err(refuse(
                 "whether REPLACE runs the table's ON DELETE actions depends on MySQL's version",
                 "use INSERT … ON DUPLICATE KEY UPDATE, or DELETE and INSERT",
@@ -242,7 +244,7 @@ impl Planner {
         })
     }
 
-    /// Reads and checks the tables to which foreign keys cascade this effect.
+    /// Reads and checks the tables that foreign key actions reach from this delete or update.
     async fn cascade(
         &self,
         table: &Arc<Table>,
@@ -294,7 +296,8 @@ pub(super) fn read_sql(table: &Table, condition: &str) -> String {
     )
 }
 
-/// Terms that are always true, and consume parameters that a statement does not need.
+/// SQL conditions that are always true, and that use up bound parameters which a statement does not
+/// need.
 pub(super) fn consume_parameters(parameters: usize) -> Vec<&'static str> {
     vec!["ISNULL(?) >= 0"; parameters]
 }

@@ -46,7 +46,7 @@ impl AtPool {
         &self.own().xa
     }
 
-    /// Connections on which a branch is prepared.
+    /// The connections that each hold a prepared XA branch until its phase-two order arrives.
     pub(super) fn parked(&self) -> &Parked {
         &self.own().parked
     }
@@ -81,8 +81,8 @@ impl AtPool {
             None => {
                 let mut connection = self.acquire_for(kind).await?;
                 match self.planner().plan(sql, connection.get()).await {
-                    // The statement may still be harmless. Run it in a read-only transaction, where
-                    // the database decides.
+                    // A statement that cannot be planned may still only read. Run it in a read-only
+                    // transaction, where the database rejects any write.
                     Err(_) if matches!(kind, Kind::ReadOnly) => return Ok(false),
                     plan => plan?,
                 }

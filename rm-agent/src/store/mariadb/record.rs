@@ -7,7 +7,7 @@ use crate::error::Error;
 /// The size from which a record is sent as base64, which is shorter than hex but slower to decode.
 const LARGE: usize = 1024 * 1024;
 
-/// An upper bound for the size of the rest of the commit message.
+/// An upper bound for the size of the SQL that is sent together with the undo record at commit.
 const MESSAGE_OVERHEAD: usize = 4 * 1024;
 
 const BASE64: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
@@ -57,7 +57,7 @@ pub(super) async fn check_fits(
     connection: &mut MySqlConnection,
     record: &[u8],
 ) -> Result<(), Error> {
-    // In practice, no server has a limit this low.
+    // Skip the query for small records: in practice, no server has a `max_allowed_packet` this low.
     if record.len() < LARGE / 4 {
         return Ok(());
     }

@@ -16,7 +16,8 @@ use sqlx::{AssertSqlSafe, MySqlConnection, Row as _};
 use super::failure::is_statement_level_error;
 use crate::limits;
 
-/// One for the canceled statement's error, one for stray packets, and one that must succeed.
+/// How many queries are sent to resynchronize the driver: one that receives the canceled
+/// statement's error, one for stray packets, and one that must succeed.
 const PROBES: usize = 3;
 
 const UNREADABLE: &str = "the driver could not read the rest of its response";
@@ -36,8 +37,9 @@ pub(super) async fn resync(connection: &mut MySqlConnection) -> Result<(), Strin
 async fn probe(connection: &mut MySqlConnection) -> Result<(), String> {
     for _ in 0..PROBES {
         let nonce: u64 = rand::random();
-        // A stray definition reads as "three columns follow". With four, skipping three packets cannot
-        // skip the end of this result set.
+        // The driver mistakes a leftover column definition for "three columns follow", and skips
+        // three packets. This query has four columns, so that the end of its result set is not
+        // skipped.
         let query = AssertSqlSafe(format!("SELECT '{nonce}', 0, 0, 0 LIMIT 1"));
         match sqlx::raw_sql(query).fetch_all(&mut *connection).await {
             Ok(rows) => {
@@ -48,7 +50,8 @@ async fn probe(connection: &mut MySqlConnection) -> Result<(), String> {
                     return Ok(());
                 }
             }
-            // A deadlock, for example, has rolled back more than the canceled statement.
+            // An error such as a deadlock has rolled back more than the canceled statement, so the
+            // transaction cannot continue.
             Err(error @ sqlx::Error::Database(_)) if !is_statement_level_error(&error) => {
                 return Err(error.to_string());
             }

@@ -38,7 +38,7 @@ pub(super) fn row_error(table: &Table, reason: &str) -> sqlx::Error {
     .into()
 }
 
-/// How far a write has progressed.
+/// What a write statement has done so far.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     /// The database has changed rows, so an error from now on leaves changes that are not recorded.

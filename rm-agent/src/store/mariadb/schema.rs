@@ -35,7 +35,7 @@ async fn connect(url: &str) -> Result<MySqlPool, Error> {
     let options: MySqlConnectOptions = url::read(url).map_err(Error::Configuration)?;
     tls::prepare_mariadb(&options);
     let pool = url::connect(options).await?;
-    // The pool has a single connection.
+    // The pool has a single connection, so these session settings apply to all later queries.
     let set = sqlx::raw_sql(sqlx::AssertSqlSafe(format!(
         "SET SESSION {NEUTRAL_SETTINGS}"
     )));
@@ -93,7 +93,7 @@ pub(crate) async fn tables(url: &str) -> Result<Vec<TableSupport>, Error> {
     Ok(all)
 }
 
-/// See [`Samples::read`].
+/// The query that lists the writable columns of each table, for [`Samples::read`].
 const COLUMNS: &str = "
 SELECT NULL, TABLE_NAME, COLUMN_NAME, CAST(COLUMN_KEY = 'PRI' AS SIGNED)
 FROM information_schema.COLUMNS

@@ -40,7 +40,8 @@ pub(in crate::store) struct Session {
 }
 
 impl Session {
-    /// The same session, for a branch that began with [`begin_unchecked`].
+    /// Copies these session details for a later branch, which began with [`begin_unchecked`] and so
+    /// did not query them.
     pub(super) fn for_next_branch(&self) -> Self {
         Self {
             began: BEGAN.into(),
@@ -53,7 +54,8 @@ impl Session {
 /// a result set.
 const BEGAN: &str = "@accede_began";
 
-/// The variable that carries a before image to RETURNING.
+/// The session variable in which an upsert saves a row's before image, for its RETURNING clause to
+/// read.
 pub(super) const CAPTURED: &str = "@accede_before";
 
 /// The assignments that clear [`CAPTURED`] and the variables that collect before images on MySQL.
@@ -109,8 +111,8 @@ pub(super) const COMMIT_IF_STILL_OPEN: &str = "RELEASE SAVEPOINT accede_begun; \
 pub(super) const XA_SETTINGS: &str =
     "SET SESSION innodb_lock_wait_timeout = DEFAULT, wait_timeout = DEFAULT";
 
-/// The message that writes a branch's undo record with `insert` and commits. It fails before
-/// writing if the database has rolled back the transaction since it began.
+/// The SQL that writes a branch's undo record with `insert` and commits. It fails before writing if
+/// the database has rolled back the transaction since it began.
 pub(super) fn commit(insert: &str) -> String {
     format!("{STILL_OPEN}{insert}; {COMMIT}")
 }
@@ -118,7 +120,7 @@ pub(super) fn commit(insert: &str) -> String {
 /// Fails if the database has rolled back the local transaction since it began.
 pub(super) const STILL_OPEN: &str = "RELEASE SAVEPOINT accede_begun; ";
 
-/// The message that opens a local transaction on a phase-two connection and runs `first` in it.
+/// The SQL that opens a local transaction on a phase-two connection and runs `first` in it.
 pub(super) fn begin_phase_two(first: &str) -> String {
     format!("START TRANSACTION; SET SESSION autocommit = 0; SAVEPOINT {BEGIN_SAVEPOINT}; {first}")
 }
@@ -126,8 +128,8 @@ pub(super) fn begin_phase_two(first: &str) -> String {
 /// How many statements of [`commit`] come before the one that commits.
 pub(super) const BEFORE_COMMIT: usize = 2;
 
-/// Clears the capture variables if a failed statement may have left an image in them, and marks
-/// them as in use by the next statement.
+/// Clears the session variables in which an upsert saves before images, if a failed statement may
+/// have left an image in them, and marks them as in use by the next statement.
 pub(super) async fn empty_capture(
     connection: &mut MySqlConnection,
     branch: &mut Branch,
@@ -139,7 +141,7 @@ pub(super) async fn empty_capture(
     Ok(())
 }
 
-/// Sends statements as one message, and returns the last row that they produce.
+/// Sends statements in one round trip, and returns the last row that they produce.
 pub(super) async fn send(
     connection: &mut MySqlConnection,
     message: String,
@@ -161,8 +163,8 @@ const READ_SETTINGS: &str = "SELECT CAST(@@session.sql_mode AS CHAR), \
      CAST(@@global.innodb_flush_log_at_trx_commit AS CHAR), \
      CAST(CONNECTION_ID() AS CHAR) LIMIT 1";
 
-/// The message that opens a branch's local transaction. [`read`] parses its row. Autocommit is off,
-/// so that no later statement commits by itself if the database rolls the transaction back.
+/// The SQL that opens a branch's local transaction. [`read`] parses its row. Autocommit is off, so
+/// that no later statement commits by itself if the database rolls the transaction back.
 pub(super) fn begin(lock_timeout_s: u64) -> String {
     format!(
         "SET SESSION innodb_lock_wait_timeout = {lock_timeout_s}, autocommit = 0, \
@@ -249,7 +251,7 @@ fn check_flush(setting: &str) -> Result<(), Error> {
     )))
 }
 
-/// The message that opens an XA branch's local transaction. [`read_xa`] parses its row.
+/// The SQL that opens an XA branch's local transaction. [`read_xa`] parses its row.
 pub(super) fn begin_xa(lock_timeout_s: u64, name: &XaName) -> String {
     format!(
         "SET SESSION innodb_lock_wait_timeout = {lock_timeout_s}; \

@@ -167,7 +167,7 @@ async fn check_server(pool: &MySqlPool) -> Result<(), Error> {
 fn check_server_version(version: &str) -> Result<(), Error> {
     let (name, oldest) = match Server::read(version) {
         Server::MariaDb => ("MariaDB", [10, 6, 0]),
-        // The first version that detaches a prepared XA transaction from its session.
+        // The first MySQL version that detaches a prepared XA transaction from its session.
         Server::MySql => ("MySQL", [8, 0, 29]),
     };
     let numbers: Vec<u32> = version
@@ -209,7 +209,8 @@ async fn sees_triggers(pool: &MySqlPool) -> Result<bool, Error> {
     Ok(false)
 }
 
-/// The databases whose triggers this grant makes visible, as a LIKE pattern.
+/// Parses a line of SHOW GRANTS. If it gives the TRIGGER privilege on whole databases, returns
+/// their names as a LIKE pattern.
 fn triggers_of(grant: &str) -> Option<String> {
     let (privileges, place) = grant.strip_prefix("GRANT ")?.split_once(" ON ")?;
     if !privileges

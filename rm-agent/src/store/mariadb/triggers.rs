@@ -34,8 +34,8 @@ impl Trigger {
     }
 }
 
-/// The events that a statement and its undo cause, as far as the text shows. [`by_undo`] finds the
-/// rest.
+/// The trigger events that a statement and its undo cause, as far as the statement's text shows.
+/// [`by_undo`] finds the rest.
 pub(super) fn by_statement(write: &Write) -> Events {
     let conflict = write.insert.as_ref().map(|insert| &insert.conflict);
     match (write.kind, conflict) {
@@ -46,7 +46,7 @@ pub(super) fn by_statement(write: &Write) -> Events {
     }
 }
 
-/// The events that the undo of these rows causes.
+/// The trigger events that the undo of these rows causes.
 pub(super) fn by_undo(undo: &UndoTable, info: &TableInfo) -> Events {
     let parts = info.unique_keys.iter().flat_map(|key| &key.parts);
     let is_unique = |name: &str| {

@@ -41,7 +41,8 @@ impl BranchKey {
     }
 
     pub(in crate::store) fn branch_column(self) -> i32 {
-        // Branch numbers are small; the coordinator bounds them far below this.
+        // A branch number always fits, because the coordinator limits it to far less than
+        // `i32::MAX`.
         i32::try_from(self.branch).unwrap_or(i32::MAX)
     }
 }
@@ -49,11 +50,11 @@ impl BranchKey {
 /// How an undo treats rows that have changed since the branch wrote them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum UndoPolicy {
-    /// Report the rows instead of undoing them.
+    /// Report the changed rows as a dirty write instead of undoing the branch.
     Check,
-    /// Restore their before images anyway, at an operator's request.
+    /// Restore the before images of the changed rows anyway, at an operator's request.
     Forced,
-    /// Keep all rows as they are and drop the record, at an operator's request.
+    /// Keep all rows as they are and drop the undo record, at an operator's request.
     AcceptCurrent,
 }
 
@@ -109,24 +110,25 @@ impl PhaseTwoError {
     }
 }
 
-/// A table with one row per branch, which is scanned for leftover rows.
+/// A table with one row per branch (`undo_log` or `accede_fence`), which is scanned for rows that
+/// phase two has left behind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Ledger {
     pub(in crate::store) table: &'static str,
-    /// The column that is [`LIVE`] until the branch is finished.
+    /// The name of the status column, which is [`LIVE`] until the branch is finished.
     pub(in crate::store) status: &'static str,
     /// The column with the row's timestamp.
     pub(in crate::store) time: &'static str,
 }
 
 impl Ledger {
-    /// Undo records.
+    /// The table `undo_log`.
     pub(crate) const UNDO: Self = Self {
         table: "undo_log",
         status: "log_status",
         time: "log_created",
     };
-    /// Fences.
+    /// The table `accede_fence`.
     pub(crate) const FENCES: Self = Self {
         table: "accede_fence",
         status: "status",
@@ -134,12 +136,14 @@ impl Ledger {
     };
 }
 
-/// The kind of a leftover row.
+/// The kind of a row that was left behind in `undo_log` or `accede_fence`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LeftoverKind {
-    /// The row of an unfinished branch: an undo record, or a fence that is tried or pre-committed.
+    /// The row of an unfinished branch: an undo record, or a fence whose branch has completed phase
+    /// one or is pre-committed.
     Undo,
-    /// A marker for a finished branch or against a late commit, which holds nothing to undo.
+    /// A row that only marks a branch as finished or blocks its late commit, and holds nothing to
+    /// undo.
     Marker,
 }
 
@@ -153,12 +157,12 @@ impl LeftoverKind {
     }
 }
 
-/// A row of a ledger that is older than expected.
+/// A row of `undo_log` or `accede_fence` that is older than expected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Leftover {
     pub(crate) key: BranchKey,
     pub(crate) kind: LeftoverKind,
-    /// Measured by the database's clock.
+    /// The row's age, by the database's clock.
     pub(crate) age: Duration,
 }
 
@@ -185,14 +189,14 @@ pub(crate) struct PreparedTransaction {
     pub(crate) branch: Option<u32>,
     /// The name of the prepared transaction in the database.
     pub(crate) name: String,
-    /// Measured by the database's clock, or from when the agent first saw the transaction.
+    /// The prepared transaction's age: by the database's clock, or since the agent first saw it.
     pub(crate) age: Duration,
 }
 
 /// The identity of a database and of the cluster that owns it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Meta {
-    /// Generated when the tables were created.
+    /// The database's id, generated when Accede's tables were created.
     pub(crate) database_id: Uuid,
     /// The cluster that owns the database, set when an agent first connects.
     pub(crate) cluster_id: Option<Uuid>,
@@ -215,7 +219,7 @@ pub(crate) enum Job {
     CommitOnePhase,
 }
 
-/// The result of a job that did not fail.
+/// The result of a phase-two order that did not fail.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Ended {
     /// The branch is finished.
@@ -275,7 +279,8 @@ pub(crate) trait XaPhaseTwo: Send + Sync {
         payload: &'a [u8],
     ) -> BoxFuture<'a, Result<(), PhaseTwoError>>;
 
-    /// Durably rolls a branch back, or bars it from being prepared.
+    /// Durably rolls a prepared branch back. A branch that is not prepared yet is blocked from ever
+    /// being prepared.
     fn roll_back_prepared<'a>(
         &'a self,
         branch: BranchKey,
@@ -283,16 +288,16 @@ pub(crate) trait XaPhaseTwo: Send + Sync {
         policy: UndoPolicy,
     ) -> BoxFuture<'a, Result<(), PhaseTwoError>>;
 
-    /// Prepares a branch that was kept open, or bars it if its session is gone. Both results are
-    /// durable.
+    /// Prepares a branch that was kept open. If its session is gone, a fence row blocks the branch
+    /// for good instead. Both results are durable.
     fn prepare_open<'a>(
         &'a self,
         branch: BranchKey,
         payload: &'a [u8],
     ) -> BoxFuture<'a, Result<Ended, PhaseTwoError>>;
 
-    /// Commits a branch that was kept open in one phase, or bars it if its session is gone. Both
-    /// results are durable.
+    /// Commits a branch that was kept open in one phase. If its session is gone, a fence row blocks
+    /// the branch for good instead. Both results are durable.
     fn commit_open<'a>(
         &'a self,
         branch: BranchKey,

@@ -17,18 +17,18 @@ use crate::{
 type RowName = (Arc<str>, Arc<str>, Vec<Value>);
 
 pub(in crate::store) struct Joined {
-    /// The branches whose rows are in the record.
+    /// The branches whose undo records were combined.
     pub(in crate::store) branches: Vec<BranchKey>,
     pub(in crate::store) record: UndoRecord,
     rows: HashSet<RowName>,
-    /// Greater than the `order` of every row added so far.
+    /// The next position in the undo sequence: greater than the `order` of every row added so far.
     next_order: u32,
 }
 
 impl Joined {
-    /// Combines the records in rows of XID, branch and undo record. Skips a record that cannot be
-    /// decoded, has too many rows, or shares a row with another record. Such a record is undone on
-    /// its own, which also reports what is wrong with it.
+    /// Combines the undo records in `found`, whose columns are the XID, the branch and the record.
+    /// Skips a record that cannot be decoded, has too many rows, or shares a row with another
+    /// record. Such a record is undone on its own, which also reports what is wrong with it.
     pub(in crate::store) fn of<R: Row>(found: &[R]) -> Self
     where
         for<'r> (i64, i64, Vec<u8>): FromRow<'r, R>,

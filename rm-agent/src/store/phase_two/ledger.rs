@@ -35,8 +35,8 @@ pub(crate) async fn delete_undo<DB: OwnTables>(
     Ok(Vec::from_iter(missing))
 }
 
-/// Returns at most `limit` rows that are at least `older_than` old, in key order, starting after
-/// the key `after`.
+/// Returns at most `limit` rows of `undo_log` or `accede_fence` that are at least `older_than` old,
+/// in key order, starting after the key `after`.
 pub(crate) async fn leftovers<DB: OwnTables>(
     pool: &Pool<DB>,
     ledger: Ledger,
@@ -80,8 +80,9 @@ pub(crate) async fn leftovers<DB: OwnTables>(
     Ok(found.into_iter().flatten().collect())
 }
 
-/// Deletes the markers (never the undo records) of transactions that have ended. A marker stays
-/// while an older local transaction, which it may have to block, is still open.
+/// Deletes the markers of transactions that have ended: rows that only block a late or repeated
+/// step, never undo records. A marker stays while an older local transaction, which it may have to
+/// block, is still open.
 pub(crate) async fn purge_markers<DB: OwnTables>(
     pool: &AtPool<DB>,
     ledger: Ledger,

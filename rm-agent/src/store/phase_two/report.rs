@@ -21,7 +21,7 @@ pub(in crate::store) struct Table<'a> {
     pub(in crate::store) quote: fn(&str) -> String,
     /// Whether a column is left out of the reported difference.
     pub(in crate::store) is_hidden: fn(&UndoColumn) -> bool,
-    /// The clause that an INSERT needs in order to give values to all columns.
+    /// The clause, if any, that an INSERT needs in order to assign identity columns.
     pub(in crate::store) overriding: &'static str,
     /// Columns that the database sets on every UPDATE that does not assign them.
     pub(in crate::store) set_on_update: Vec<&'a str>,
@@ -38,7 +38,7 @@ pub(in crate::store) struct ReportValue {
 /// All values of a row.
 pub(in crate::store) type Row = Vec<ReportValue>;
 
-/// The report for the operator, which is limited in size.
+/// The description of a dirty write for the operator, which is limited in size.
 #[derive(Default)]
 pub(in crate::store) struct Report {
     difference: String,

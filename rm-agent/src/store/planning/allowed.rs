@@ -10,7 +10,8 @@ use crate::{
     error::Error,
 };
 
-/// The lists that the builder of a pool collects. A table is named as `schema.table` or `table`.
+/// The triggers, functions and columns that the application has listed in the pool builder. A table
+/// is named as `schema.table` or `table`.
 #[derive(Clone, Debug, Default)]
 pub(in crate::store) struct Allowed {
     /// Pairs of table and trigger.
@@ -25,7 +26,8 @@ pub(in crate::store) struct Allowed {
 }
 
 impl Allowed {
-    /// Marks the table's columns that are listed for merging or escrow.
+    /// Marks the table's columns that the application has listed with `merge_column` or
+    /// `escrow_column`.
     pub(in crate::store) fn mark_columns(&self, table: &mut Table) {
         let names = [table.display_name(), table.name.to_string()];
         for column in &mut table.columns {
@@ -56,7 +58,8 @@ pub(in crate::store) fn check_escrow(table: &Table) -> Result<(), Error> {
     Ok(())
 }
 
-/// Builds the error for a table that a branch cannot write because of `part`.
+/// Builds the error for a table that a branch cannot write. `part` describes the feature of the
+/// table that prevents it.
 pub(in crate::store) fn table_refusal(
     table: &Table,
     part: String,

@@ -13,8 +13,8 @@ use crate::{clock, limits};
 
 const RENEW_AFTER: Duration = limits::METADATA_RECHECK.saturating_sub(Duration::from_secs(1));
 
-/// Spans two expiry periods, because a cached plan looks up the entries that it depends on only
-/// when it expires itself.
+/// How long an entry counts as in use after a lookup. This spans two expiry periods, because a
+/// cached plan looks up the entries that it depends on only when it expires itself.
 const IN_USE_FOR: Duration = limits::METADATA_RECHECK.saturating_mul(2);
 
 /// Catalog data, with each entry valid for [`METADATA_RECHECK`](limits::METADATA_RECHECK) after it
@@ -62,7 +62,7 @@ impl<K: Eq + Hash, V: Clone> MetadataCache<K, V> {
         (!renews && age < limits::METADATA_RECHECK).then(|| (entry.value.clone(), entry.read))
     }
 
-    /// Returns a fresh entry to a caller that will not renew it.
+    /// Returns an unexpired entry. Unlike `get`, it never asks the caller to renew the entry.
     pub(in crate::store) fn peek<Q>(&self, key: &Q) -> Option<V>
     where
         K: Borrow<Q>,

@@ -16,17 +16,17 @@ use tokio::{
 
 use crate::{clock, limits};
 
-/// Leaves each round one second to finish before
+/// The interval between background renewals. It leaves each of them one second to finish before
 /// [`MetadataCache::get`](super::metadata_cache::MetadataCache::get) makes a caller renew the
 /// entry.
 const PERIOD: Duration = limits::METADATA_RECHECK.saturating_sub(Duration::from_secs(2));
 
-/// A slow catalog must not be read without a break.
+/// The minimum pause between renewals, so that a slow catalog is not read without a break.
 const SHORTEST_PAUSE: Duration = Duration::from_secs(1);
 
 /// The owner of caches that are renewed in the background.
 pub(in crate::store) trait RenewsMetadata: Send + Sync + 'static {
-    /// Reads the entries that are in use again, on a connection that is not the application's.
+    /// Rereads the cache entries that are in use, on a connection that is not the application's.
     /// Returns false if none is in use.
     fn renew(&self) -> impl Future<Output = bool> + Send;
 }
@@ -42,7 +42,8 @@ impl Default for Renewal {
 }
 
 impl Renewal {
-    /// Starts the task unless it is running. It ends when nothing is in use, or the owner is dropped.
+    /// Starts the renewal task unless it is running. The task ends when no cache entry is in use,
+    /// or `owner` is dropped.
     pub(in crate::store) fn start(&self, owner: &Arc<impl RenewsMetadata>) {
         if let Ok(running) = Arc::clone(&self.0).try_acquire_owned() {
             tokio::spawn(run(Arc::downgrade(owner), running));

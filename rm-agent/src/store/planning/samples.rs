@@ -8,15 +8,17 @@ use crate::{
     store::{dialect::Dialect, tables::own_tables},
 };
 
-/// An INSERT, an UPDATE and a DELETE of one table.
+/// A sample INSERT, UPDATE and DELETE for one table, which are planned to find out whether AT
+/// supports them.
 pub(in crate::store) struct Samples {
     table: String,
     pub(in crate::store) statements: [String; 3],
 }
 
 impl Samples {
-    /// `query` returns a row per writable column, sorted by table: the schema (NULL if the table
-    /// needs none), the table, the column, and 1 if an UPDATE usually leaves the column alone.
+    /// Builds the sample statements for every table. `query` returns a row per writable column,
+    /// sorted by table: the schema (NULL if the table needs none), the table, the column, and 1 if
+    /// an UPDATE usually leaves the column alone.
     pub(in crate::store) async fn read<DB: Dialect>(
         pool: &Pool<DB>,
         query: &str,

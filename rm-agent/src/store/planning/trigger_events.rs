@@ -2,21 +2,22 @@
 
 use crate::at::codec::UndoTable;
 
-/// Kinds of changes, in the bits of PostgreSQL's `pg_trigger.tgtype`.
+/// A set of trigger events (INSERT, UPDATE, DELETE), as the bits of PostgreSQL's
+/// `pg_trigger.tgtype`.
 pub(in crate::store) type Events = i16;
 pub(in crate::store) const INSERT: Events = 4;
 pub(in crate::store) const DELETE: Events = 8;
 pub(in crate::store) const UPDATE: Events = 16;
 
-/// The events that undoing these rows fires, provided that the rows do not conflict with each
-/// other.
+/// The trigger events that undoing these rows causes, provided that the rows do not conflict with
+/// each other.
 pub(in crate::store) fn by_undo(undo: &UndoTable) -> Events {
     let rows = undo.rows.iter();
     let of_row = rows.map(|row| undoing(row.before.is_some(), row.after.is_some()));
     of_row.fold(0, |all, events| all | events)
 }
 
-/// The event that undoes a change, given whether the row existed before and after it.
+/// The trigger event that undoes a change, given whether the row existed before and after it.
 pub(in crate::store) fn undoing(before: bool, after: bool) -> Events {
     match (before, after) {
         (true, true) => UPDATE,

@@ -47,7 +47,8 @@ pub(in crate::store) fn has_branch(xid: Option<Xid>) -> bool {
     xid.is_some_and(|xid| slot(xid).load(Ordering::Relaxed) == xid.as_u64())
 }
 
-/// The permits of one pool, one for each connection.
+/// The permits that a transaction without a branch needs before it may take a connection. A pool
+/// has one for each connection.
 #[derive(Debug)]
 pub(in crate::store) struct Admission {
     free: Arc<Semaphore>,
@@ -63,7 +64,7 @@ pub(in crate::store) struct Admission {
 #[derive(Debug, Default)]
 struct Reservation {
     until: Option<Instant>,
-    /// The permit has been removed from the semaphore.
+    /// The reserved permit has been removed from the semaphore.
     taken: bool,
 }
 
@@ -121,7 +122,8 @@ impl Admission {
         }
     }
 
-    /// Reserves one permit for a while. Called after a transaction with a branch had to wait.
+    /// Withholds one permit for a while, so that a connection stays free for transactions that
+    /// already have a branch. Called after such a transaction had to wait.
     pub(in crate::store) fn reserve_permit(&self) {
         if self.several {
             self.reservation.lock().until = Some(clock::now() + limits::PLACE_KEPT);
@@ -176,7 +178,8 @@ mod tests {
         drop(both);
         let one = admission.take_free();
         assert!(one.is_some() && admission.take_free().is_none());
-        // The holder of one permit may be waiting for a second one.
+        // A waiter gets the reserved permit after all, because it may be the task that holds the
+        // other one.
         assert!(
             admission.take(SOON).await.is_some(),
             "the reservation is canceled"

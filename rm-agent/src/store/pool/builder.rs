@@ -278,8 +278,9 @@ impl<DB: Dialect> AtPoolBuilder<DB> {
 }
 
 impl<DB: Dialect> Settings<DB> {
-    /// Runs `set_up` on each new connection of the application, unless it has passed its own options:
-    /// sqlx keeps a single hook, and theirs must not be replaced.
+    /// Runs `set_up` on each new connection of the application's pool, unless the application has
+    /// passed its own pool options: sqlx keeps a single hook, and the application's must not be
+    /// replaced.
     pub(in crate::store) fn set_up_sessions(
         &mut self,
         set_up: fn(&mut DB::Connection) -> BoxFuture<'_, Result<(), sqlx::Error>>,

@@ -34,7 +34,8 @@ pub(in crate::store) struct ConnectionCache<DB: Poolable> {
     is_enabled: bool,
     /// Whether the application also acquires connections directly from the pool.
     is_shared: bool,
-    /// Admits transactions that have no branch yet.
+    /// Queues transactions that have no branch yet, so that those with a branch get connections
+    /// first.
     admission: Arc<Admission>,
     idle_connections: Mutex<IdleConnections<DB>>,
 }

@@ -23,7 +23,8 @@ pub(in crate::store) trait Poolable: Driver {
     /// Whether the database may end a transaction on its own, and then reject a rollback.
     const ENDS_BY_ITSELF: bool = false;
 
-    /// Makes a driver that does not [continue](Self::CONTINUES) usable again, or says why that failed.
+    /// Makes the driver usable again after a canceled call, or says why that failed. Needed only if
+    /// [`CONTINUES`](Self::CONTINUES) is false.
     fn resync(_: &mut Self::Connection) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(std::future::ready(Ok(())))
     }
@@ -48,18 +49,19 @@ pub(in crate::store) trait Poolable: Driver {
     ) -> BoxFuture<'c, Result<(), sqlx::Error>>;
 }
 
-/// A checked-out connection. When dropped, it is reused only if it is marked clean, and closed
-/// otherwise.
+/// A checked-out connection. When dropped, it is reused only if it is marked as having no open
+/// transaction or pending response, and closed otherwise.
 pub(in crate::store) struct PooledConnection<DB: Poolable> {
     connection: Option<PoolConnection<DB>>,
     clean: bool,
-    /// Whether anything was sent since the connection was last marked clean.
+    /// Whether anything was sent since the connection was last known to have no open transaction.
     touched: bool,
     connection_cache: Option<Arc<ConnectionCache<DB>>>,
     session: DB::Session,
     /// The number of checkouts since the connection left sqlx's pool.
     checkouts: u32,
-    /// The admission permit, which is released after the connection.
+    /// The permit that a transaction without a branch needs to use a connection. It is released
+    /// after the connection.
     permit: Option<Permit>,
     /// Whether a call on the connection was canceled midway.
     interrupted: bool,
@@ -95,7 +97,8 @@ impl<DB: Poolable> PooledConnection<DB> {
         pooled
     }
 
-    /// Attaches an admission permit, which is released after the connection.
+    /// Attaches the permit with which a transaction without a branch got this connection. It is
+    /// released after the connection.
     pub(in crate::store) fn with_permit(mut self, permit: Permit) -> Self {
         self.permit = Some(permit);
         self
@@ -126,8 +129,8 @@ impl<DB: Poolable> PooledConnection<DB> {
             .expect("not used after `drop`, `close`, `abandon` or a failed `renew`")
     }
 
-    /// Sends the message that begins a local transaction. The connection may have died while idle.
-    /// No work has been done on it yet, so it is then replaced with another one.
+    /// Sends the SQL that begins a local transaction. The connection may have died while idle. No
+    /// work has been done on it yet, so it is then replaced with another one.
     pub(in crate::store) async fn first<T>(
         &mut self,
         pool: &Pool<DB>,
@@ -169,8 +172,9 @@ impl<DB: Poolable> PooledConnection<DB> {
         }
         stream::poll_fn(move |context| {
             let step = steps.poll_next_unpin(context);
-            // The driver also keeps waiting for a response if it is not polled past a statement's
-            // result, or has rejected the number of parameters.
+            // Besides a pending read, two cases leave the driver waiting for a response: the stream
+            // is not polled past a statement's result, or the driver has rejected the number of
+            // parameters.
             *interrupted = matches!(
                 step,
                 Poll::Pending

@@ -2,8 +2,9 @@
 
 use std::sync::OnceLock;
 
-/// Old values are freed only with the container, so use this only for values that change a few
-/// times in the life of a process.
+/// A value that can be replaced while references to the old one are in use. Old values are freed
+/// only with the container, so use this only for values that change a few times in the life of a
+/// process.
 #[derive(Debug, Default)]
 pub(in crate::store) struct Replaceable<T> {
     value: T,

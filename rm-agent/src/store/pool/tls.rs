@@ -1,5 +1,6 @@
 //! Keeps sqlx from panicking when it verifies only a certificate's authority. In that mode it uses
-//! rustls's default provider, and there is none in a program whose dependencies enable two.
+//! rustls's default crypto provider, and there is no default in a program whose dependencies enable
+//! two providers.
 
 use accede_brokers::tls::ensure_default_provider;
 use sqlx::{

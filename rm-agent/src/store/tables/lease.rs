@@ -45,7 +45,7 @@ impl Lease {
     /// term.
     pub async fn release(self) {
         drop(self.held);
-        // The task ends early only with its runtime.
+        // Ignore the error: the renewal task fails only if its runtime shuts down.
         let _ = self.keeper.await;
     }
 }
@@ -72,7 +72,8 @@ impl<DB: OwnTables> AtPool<DB> {
             clock::now(),
         );
         let (now, until) = (DB::NOW, DB::after(term));
-        // Read first: a read does not wait for the row, which the holder's transactions lock.
+        // Check with a plain read first whether the lease is taken. Unlike a write, a read does not
+        // wait for the row, which the holder's transactions lock.
         if self
             .token_where(&format!("{row} AND until > {now}"))
             .await?

@@ -62,7 +62,8 @@ pub(in crate::store) fn obstacle(table: &str) -> Option<(&'static str, &'static 
     Some(("it is one of Accede's own tables", advice))
 }
 
-/// The start of a local transaction that must end by writing a row to one of Accede's tables.
+/// When and in which session a local transaction began. The transaction must end by writing a row
+/// to one of Accede's tables.
 #[derive(Debug)]
 pub(in crate::store) struct Begun<DB: OwnTables> {
     /// When the response to BEGIN was received.
@@ -86,13 +87,14 @@ pub(in crate::store) enum Refusal {
     ReadOnly,
     /// The agent turns row-level security off, so that a policy fails a statement instead of hiding rows.
     RowSecurity,
-    /// A trigger or a constraint, for example.
+    /// Any other lasting cause, such as a trigger or a constraint.
     Other,
 }
 
 /// The database-specific SQL and operations for Accede's own tables.
 pub(in crate::store) trait OwnTables: Dialect {
-    /// The dialect's data about the start of a local transaction.
+    /// The database-specific data about the start of a local transaction, from which its commit
+    /// deadline is computed.
     type Begun: std::fmt::Debug + Send + Sync;
 
     /// The SQL for the current time, in the format that the tables store.
@@ -102,8 +104,8 @@ pub(in crate::store) trait OwnTables: Dialect {
     /// not the snapshot.
     const AS_LOCKED: &'static str = "";
 
-    /// Precedes the statements that commit a handler's transaction, and fails if the database has rolled
-    /// that back, after a deadlock that the handler ignored for example.
+    /// SQL that precedes the commit of a handler's transaction. It fails if the database has
+    /// already rolled the transaction back, for example after a deadlock that the handler ignored.
     const STILL_OPEN: &'static str = "";
 
     /// Whether a rollback restores a table, however it was created or altered.
@@ -246,7 +248,8 @@ pub(in crate::store) trait OwnTables: Dialect {
     /// Whether the error says that there is no such table.
     fn is_no_table(error: &sqlx::Error) -> bool;
 
-    /// `None` if the statement may work when it is simply repeated.
+    /// Why the database keeps refusing a write; `None` if the statement may work when it is simply
+    /// repeated.
     fn refusal(error: &sqlx::Error) -> Option<Refusal>;
 
     /// Begins a local transaction on a phase-two connection, and runs `text` in it.
@@ -261,7 +264,8 @@ pub(in crate::store) trait OwnTables: Dialect {
         lock_wait: Duration,
     ) -> BoxFuture<'c, Result<Begun<Self>, Error>>;
 
-    /// Runs the final INSERT and commits durably, unless the database rejects the row.
+    /// Runs the transaction's final INSERT into one of Accede's tables and commits durably, unless
+    /// the database rejects that row.
     fn commit_with<'c>(
         pooled: &'c mut PooledConnection<Self>,
         xid: Xid,
@@ -286,8 +290,8 @@ pub(in crate::store) trait OwnTables: Dialect {
     /// Converts a database error into a phase-two error.
     fn failure(error: &sqlx::Error) -> PhaseTwoError;
 
-    /// Converts a handler's database error. The result is never stuck, because only the handler
-    /// knows whether a failure is permanent.
+    /// Converts a handler's database error. The error never marks the branch as stuck, because only
+    /// the handler knows whether a failure is permanent.
     fn failure_of_handler(error: &sqlx::Error) -> PhaseTwoError {
         match Self::failure(error) {
             PhaseTwoError::Stuck { .. } => PhaseTwoError::Failed {

@@ -51,7 +51,7 @@ const CASES: &[Case] = &[
         None,
     ),
     (ALL, "UPDATE stock SET note = 'x'", DROP_NOTE, Some("note")),
-    // The value would be lost.
+    // The undo gets stuck, because restoring the deleted row would lose the renamed column's value.
     (ALL, DELETE, RENAME_NOTE, Some("note")),
     (
         ALL,
@@ -71,7 +71,7 @@ const CASES: &[Case] = &[
         "ALTER TABLE stock MODIFY count BIGINT",
         Some("count"),
     ),
-    // SQLite identifies rows by rowid, so there this key is just another unique column.
+    // SQLite identifies rows by rowid, so there the primary key is just another unique column.
     (
         SERVERS,
         UPDATE,

@@ -41,7 +41,8 @@ pub(super) async fn many_branches_are_undone_in_one_batch<DB: TestDatabase>() {
     let asked = [&keys[..], &[never_committed]].concat();
     assert_eq!(undo_batch(&f, &asked).await, keys);
     assert_eq!(f.dump("stock").await, before);
-    // A repeated undo finds the markers, even if the rows match the after images again.
+    // A repeated undo finds the branches marked as undone, even if the rows match the after images
+    // again.
     f.execute(&statements[0]).await;
     let changed = f.dump("stock").await;
     assert_eq!(undo_batch(&f, &keys).await, []);
@@ -98,7 +99,8 @@ pub(super) async fn batched_undo_handles_mixed_inserts_updates_and_deletes<DB: T
         keys.push(BranchKey { xid, branch: 1 });
     }
     let undone = undo_batch(&f, &keys).await;
-    // PostgreSQL batches only simple branches.
+    // On PostgreSQL, a batch may leave out some of these branches, which are then undone one by
+    // one.
     assert!(undone == keys || DB::ON == On::Postgres, "{undone:?}");
     for key in keys {
         f.roll_back(key.xid, key.branch)

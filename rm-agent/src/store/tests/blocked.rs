@@ -1,4 +1,5 @@
-//! Tests that blocked branches are distinguished from slow ones.
+//! Tests that branches which wait for a local lock are reported to the coordinator as blocked, and
+//! merely slow ones are not.
 
 use std::time::Duration;
 
@@ -67,8 +68,8 @@ pub(super) async fn statement_waiting_for_a_lock_is_reported_as_blocked_repeated
 
 pub(super) async fn slow_statement_is_not_reported_as_blocked<DB: Server>() {
     let f = fixture::<DB>(|builder| builder).await;
-    // On a busy machine the lock wait query may time out, which counts as blocked, so try several
-    // times.
+    // On a busy machine, the query that asks whether the branch waits for a lock may time out. That
+    // counts as blocked, so try several times.
     for number in 2..22 {
         let id = xid(number);
         f.branch(id, &[&slow::<DB>()]).await.expect("slow");

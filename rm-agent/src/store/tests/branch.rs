@@ -47,7 +47,8 @@ pub(super) async fn branch_commit_registers_writes_undo_record_and_reports_done<
     assert_eq!(
         f.registrar.take_events(),
         [
-            // Checks whether another transaction's undo could restore the missing row 99.
+            // The branch checks whether another transaction's undo could restore the missing row
+            // 99.
             Event::Checked(xid(1), 1),
             Event::Registered(xid(1), 1, 5),
             Event::Done(xid(1), 1)
@@ -155,7 +156,8 @@ pub(super) async fn a_late_commit_is_refused_by_the_database<DB: TestDatabase>()
         ]
     );
     f.registrar.release();
-    // The branch is rolled back before it commits, so the late-commit marker blocks its commit.
+    // The rollback order arrives before the branch commits, so it leaves a marker in `undo_log`
+    // that makes the commit fail.
     let defended = <DB as PhaseTwo>::roll_back(&f.pool, key(51), false, UndoPolicy::Check);
     defended.await.expect("nothing to undo");
     let late = f.branch(xid(51), &["DELETE FROM stock"]).await;
@@ -186,7 +188,8 @@ pub(super) async fn replaced_unique_value_stays_locked_for_other_rows<DB: TestDa
     f.branch(xid(1), &["UPDATE stock SET code = 'z' WHERE product = 1"])
         .await
         .expect("commits");
-    // The first transaction still locks the code that it replaced, because its undo needs it.
+    // The first transaction still holds the row lock on the unique `code` value that it replaced,
+    // because its undo restores that value.
     let insert = "INSERT INTO stock VALUES (9, 9, 'a')";
     let error = f.branch(xid(2), &[insert]).await.expect_err("held");
     assert!(matches!(own(&error), Error::Refused(_)), "{error}");

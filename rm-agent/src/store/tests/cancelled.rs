@@ -108,7 +108,8 @@ pub(super) async fn branch_can_only_roll_back_after_a_canceled_statement<DB: Tes
     assert_eq!(f.stock().await, ROWS);
 }
 
-/// For databases on which a failed statement rolls back more than itself, or an unknown amount.
+/// Runs on databases where a failed statement rolls back more than itself, or where the agent
+/// cannot tell how much.
 pub(super) async fn branch_can_only_roll_back_after_a_failed_statement<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let mut tx = f.pool.begin_in(xid(1)).await.expect("begins");

@@ -139,7 +139,7 @@ pub(super) async fn key_updates_are_undone_through_every_kind_of_foreign_key<DB:
             "DELETE FROM vote WHERE person = 7",
         ],
         &[upsert],
-        // Only the row's other unique column is referenced.
+        // The person's id changes while posts reference only the person's other unique column.
         &[
             "UPDATE post SET editor = 'cy'",
             "UPDATE person SET id = 9 WHERE id = 3",

@@ -40,7 +40,7 @@ INSERT INTO hot (id, grp, code) VALUES (1, 1, 1), (2, 0, 2), (3, 1, 3), (4, 0, 4
 CREATE TABLE other (grp INT PRIMARY KEY, step INT);
 INSERT INTO other VALUES (0, 1), (1, 1);";
 
-/// The writers' statements, each with one parameter.
+/// The statements that the concurrent writers run, each with one parameter.
 const fn statements(database: On) -> &'static [&'static str] {
     match database {
         On::Postgres => &[

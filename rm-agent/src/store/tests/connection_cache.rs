@@ -39,7 +39,8 @@ pub(super) async fn reusing_a_cached_connection_costs_no_round_trip<DB: Server>(
     let (url, trips) = proxy::start(&f.url).await;
     let pool = f.another(&url, |builder| builder.max_connections(1));
     let mut least = usize::MAX;
-    // Take the minimum, because a connection that went back to sqlx's pool meanwhile costs a ping.
+    // Take the fewest round trips of several transactions, because a connection that went back to
+    // sqlx's pool meanwhile costs a ping.
     for _ in 0..limits::LOANS - 1 {
         transaction(&pool).await;
         least = least.min(trips.take());

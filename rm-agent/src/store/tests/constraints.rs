@@ -20,11 +20,13 @@ const ALL: &[On] = &[Postgres, MariaDb, Sqlite];
 /// The expected outcome for the second transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Expected {
-    /// It is refused while the first transaction may be undone, and succeeds after the undo.
+    /// The second transaction is refused while the first may be undone, and succeeds after the
+    /// undo.
     Waits,
-    /// It is refused likewise, and after the undo the database rejects its statement.
+    /// The second transaction is refused while the first may be undone, and after the undo the
+    /// database rejects its statement.
     WaitsThenFails,
-    /// It does not conflict with the first transaction.
+    /// The second transaction does not conflict with the first.
     NoConflict,
 }
 

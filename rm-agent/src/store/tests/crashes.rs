@@ -158,7 +158,8 @@ async fn write<DB: Server>(
         let kind = (random.random_range(0..8) == 0).then_some(note);
         let mut whole = true;
         for (account, amount) in [(from, -amount), (to, amount)] {
-            // Either both halves of the transfer are notes, or neither is.
+            // Either both halves of the transfer insert a row that notes the amount, or both change
+            // a balance.
             let sql = moves[kind.unwrap_or_else(|| random.random_range(0..note))];
             match change(&pool, xid, sql, amount, account).await {
                 Ok(()) => {}
@@ -379,7 +380,7 @@ where
         "{level}: {committed} committed, {rolled_back} rolled back, {cut_off} cut off by {deaths} deaths"
     );
     assert!(committed > 20 && rolled_back > 5 && cut_off > 0);
-    // Sum up each account's balance and notes.
+    // Sum up each account's balance and the amounts that were noted for it in separate rows.
     let mut found: BTreeMap<i64, i64> = BTreeMap::new();
     for row in f
         .rows("SELECT id, balance FROM accounts UNION ALL SELECT account, amount FROM notes")

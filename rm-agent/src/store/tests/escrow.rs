@@ -74,7 +74,7 @@ pub(super) async fn zero_escrow_delta_does_not_conflict<DB: Server>() {
     f.branch(xid(2), &[&add(0)])
         .await
         .expect("no lock conflict");
-    // A zero delta is still registered, so that no other transaction can delete the row.
+    // A change of zero still takes an escrow lock, so that no other transaction can delete the row.
     assert_eq!(f.deltas(), [delta("count", 0, 15, 100)]);
     let nothing = [add(7), add(-7)];
     f.branch(xid(3), &[&nothing[0], &nothing[1]])
@@ -144,7 +144,8 @@ pub(super) async fn escrow_bounds_are_enforced<DB: Server>() {
     let text = own.to_string();
     let end = "stock.count would become 101, but must be between 0 and 100";
     assert!(text.ends_with(end), "{text}");
-    // A value that is already out of bounds cannot be in escrow, so the row is locked exclusively.
+    // A value that is already out of bounds cannot get an escrow lock, so the row is locked
+    // exclusively.
     f.execute("UPDATE stock SET count = 200 WHERE product = 1")
         .await;
     let less = "UPDATE stock SET count = count - 1 WHERE product = 1";
@@ -165,7 +166,8 @@ pub(super) async fn escrow_undo_is_stuck_if_the_row_is_gone_or_would_overflow<DB
         f.execute(foreign).await;
         let before = f.dump("stock").await;
         let (reason, difference, _) = stuck(f.roll_back(xid(1), 1).await);
-        // Some databases detect the overflow only afterwards, in the same local transaction.
+        // Some databases detect that the undo overflows the column only after writing it, in the
+        // same local transaction.
         let told = difference.contains(part) || reason.contains("cannot hold the required number");
         assert!(told, "{reason}: {difference}");
         assert_eq!(f.dump("stock").await, before, "{foreign}");

@@ -76,7 +76,7 @@ pub(in crate::store) struct Fixture<DB: TestDatabase> {
     pub(in crate::store) url: String,
     pub(in crate::store) pool: AtPool<DB>,
     pub(in crate::store) registrar: Arc<TestRegistrar>,
-    /// Whether to try a batched undo first, as agents do.
+    /// Whether a rollback first tries the code that undoes branches in batches, as agents do.
     together: bool,
     _folder: Option<TempDir>,
 }
@@ -132,7 +132,8 @@ impl<DB: TestDatabase> Fixture<DB> {
         }
     }
 
-    /// Makes the fixture try a batched undo first, as agents do.
+    /// Makes the fixture's rollbacks first try the code that undoes branches in batches, as agents
+    /// do.
     pub(in crate::store) fn with_batch_undo(self) -> Self {
         Self {
             together: true,
@@ -207,7 +208,7 @@ impl<DB: TestDatabase> Fixture<DB> {
         }
     }
 
-    /// The rows of [`STOCK`].
+    /// The rows of the table `stock`, which [`STOCK`] creates.
     pub(in crate::store) async fn stock(&self) -> Vec<String> {
         self.rows("SELECT product, count, code FROM stock ORDER BY product")
             .await

@@ -112,7 +112,8 @@ pub(super) async fn global_lock_skips_plain_transactions_spawned_tasks_and_branc
         .await
         .expect("a write outside the scope succeeds");
     assert_eq!(f.registrar.take_events(), []);
-    // A branch stays a branch, and must not wait for its own transaction.
+    // Inside a global transaction, a `global_lock` scope still runs a branch, which must not wait
+    // for its own transaction's row locks.
     let branch = inside(xid(7), async {
         global_lock(run(&f.pool, TAKE)).await?;
         let mut tx = f.pool.begin_checked().await?;
@@ -159,7 +160,8 @@ pub(super) async fn global_lock_checks_every_write_but_no_plain_read<DB: TestDat
     assert!(matches!(own(&error), Error::Statement { .. }), "{error}");
     let same = global_lock(run(&f.pool, "UPDATE stock SET count = count")).await;
     same.expect("it changes nothing");
-    // The rows are checked anyway, because the application has seen the row count.
+    // The UPDATE changed nothing, but its rows' locks are still checked, because the application
+    // has seen the row count.
     assert_eq!(f.registrar.take_events(), [Event::CheckedOutside(2)]);
     let read = global_lock(run(&f.pool, "SELECT * FROM stock")).await;
     read.expect("it only reads");
@@ -194,8 +196,8 @@ pub(super) async fn rows_rolled_back_to_a_savepoint_are_not_lock_checked<DB: Tes
     assert_eq!(f.registrar.take_events(), [Event::CheckedOutside(1)]);
 }
 
-/// Such an addition is never undone by its inverse, so it conflicts with other transactions'
-/// additions.
+/// An addition to an escrow column in a `global_lock` scope is never undone by its inverse, so it
+/// conflicts with other transactions' additions.
 pub(super) async fn checked_escrow_addition_checks_the_exclusive_row_lock<DB: Server>() {
     let f = Fixture::<DB>::with(STOCK, |b| b.escrow_column("stock", "count", 0..=1_000)).await;
     let free = global_lock(run(&f.pool, TAKE)).await;

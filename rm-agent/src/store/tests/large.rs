@@ -19,7 +19,7 @@ pub(in crate::store) fn noise(length: usize) -> Vec<u8> {
     bytes
 }
 
-/// Inserts a row with a file.
+/// Inserts a row with a binary value into the table `file`.
 pub(in crate::store) async fn insert<DB: TestDatabase>(
     f: &Fixture<DB>,
     xid: Xid,

@@ -55,8 +55,8 @@ pub(super) async fn holder_detects_that_its_lease_was_taken_over<DB: TestDatabas
     let first = f.pool.lease("job", limits::MIN_LEASE_TERM).await;
     let first = first.expect("asked").expect("free");
     let second = loop {
-        // Expire the first lease, as if its holder had been paused. Loop, because it may renew in
-        // between.
+        // Expire the first lease, as if its holder had been paused. Loop, because the holder may
+        // renew it in between.
         f.execute("UPDATE accede_lease SET until = NULL").await;
         if let Some(second) = f.pool.lease("job", LONG).await.expect("asked") {
             break second;

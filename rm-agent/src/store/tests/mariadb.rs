@@ -73,7 +73,7 @@ impl TestDatabase for MySql {
                 .map(|(name, kind)| {
                     let name = quote(name);
                     let value = match kind.as_str() {
-                        // Keeps all digits, and the sign of zero.
+                        // Casting to DOUBLE keeps all digits, and the sign of zero.
                         "float" | "double" => format!("CAST(CAST({name} AS DOUBLE) AS CHAR)"),
                         "enum" | "set" => format!("CONCAT({name} + 0, ':', {name})"),
                         _ => format!("CAST({name} AS BINARY)"),
@@ -154,7 +154,7 @@ impl Server for MySql {
             format!("'mine','{database}'"),
             format!("X'ff','{database}'"),
             ours.replace(cluster, &"0".repeat(32)),
-            // A name with a different XA format id.
+            // An XA transaction name like the agent's, but with a different format id.
             format!("{other}{:016x}',7", 77),
         ]
     }

@@ -44,7 +44,8 @@ pub(super) fn give_up() -> Repair {
 }
 
 impl<DB: TestDatabase> Fixture<DB> {
-    /// The body and the disposition of each message in the outbox.
+    /// The body of each message in the outbox, and whether the relay would send it, keep it or drop
+    /// it.
     pub(super) async fn outbox(&self) -> Vec<(String, Disposition)> {
         let found = self.pool.read(100, &[]).await.expect("readable");
         let shown = found.into_iter().map(|message| {
@@ -123,8 +124,8 @@ pub(super) async fn fast_read_skips_only_sent_rows_and_holds_back_branch_message
     );
 }
 
-/// The undo record determines the message's disposition, so the branch has one although it changed
-/// no row.
+/// The undo record determines whether the message is sent, so the branch writes one although it
+/// changed no row.
 pub(super) async fn transaction_that_only_publishes_registers_as_a_branch<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("").await;
     let mut tx = f.pool.begin_in(xid(1)).await.expect("begins");
@@ -293,7 +294,8 @@ pub(super) async fn saga_step_message_is_sent_without_waiting_for_the_decision<D
     assert_eq!(f.outbox().await, [("1".to_owned(), Disposition::Send)]);
 }
 
-/// Markers are purged after a while, and without its marker the message would look committed.
+/// The marker that records a branch's rollback is purged after a while, and without it the message
+/// would look committed.
 pub(super) async fn rolled_back_message_is_purged_with_its_marker<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("").await;
     for number in 1..=2 {
@@ -303,8 +305,8 @@ pub(super) async fn rolled_back_message_is_purged_with_its_marker<DB: TestDataba
     }
     f.roll_back(xid(1), 1).await.expect("undone");
     let keys = [key(1), key(2)];
-    // Retry, because a marker stays while an older local transaction is open, such as another
-    // test's.
+    // Retry the purge, because a rollback's marker row stays while an older local transaction is
+    // open, such as another test's.
     while f.undo_rows().await != 1 {
         let purged = ledger::purge_markers(&f.pool, Ledger::UNDO, &keys).await;
         purged.expect("purged");
@@ -407,8 +409,8 @@ pub(super) async fn xa_message_is_invisible_until_the_branch_commits<DB: Server>
     assert_eq!(g.f.outbox().await, [("1".to_owned(), Disposition::Send)]);
 }
 
-/// An open transaction that has published does not block the relay's reads and deletes, nor they
-/// it.
+/// An open transaction that has published a message does not block the relay's reads and deletes,
+/// and the relay does not block publishers.
 pub(super) async fn relay_and_publishers_do_not_block_each_other<DB: Server>() {
     let f = Fixture::<DB>::new("").await;
     let write = async |number| {

@@ -10,7 +10,7 @@ use crate::{
     },
 };
 
-/// An INSERT that sets this column, and gives the others harmless values.
+/// An INSERT into the outbox that sets this column, and gives the other columns harmless values.
 fn insert<DB: TestDatabase>(column: &str, value: &str) -> String {
     let mut row = vec![("topic", "'t'".to_owned()), ("body", DB::bytes(b"1"))];
     row.retain(|(other, _)| *other != column);
@@ -28,7 +28,7 @@ fn unsendable<DB: TestDatabase>() -> Vec<(&'static str, String, &'static str)> {
     let text = DB::text;
     let mut rows = vec![
         ("topic", text(""), "topic"),
-        // Over the limit in bytes, but not in characters.
+        // The topic is over the length limit in bytes, but not in characters.
         ("topic", text(&"ü".repeat(65)), "topic"),
         ("ordering_key", text(&"ü".repeat(513)), "key"),
         ("body", DB::bytes(&[0; 70_000]), "body"),
@@ -133,7 +133,8 @@ pub(super) async fn old_outbox_migrates_and_its_invalid_rows_block_no_others<DB:
         (good.disposition, good.defect, found.len()),
         (Disposition::Send, None, bad.len())
     );
-    // The migration has set some rows aside; do the same for the others, as the relay would.
+    // The migration has marked some rows as unsendable. Mark the remaining unsendable rows too, as
+    // the relay would.
     for row in found
         .iter()
         .filter(|row| row.disposition == Disposition::Send)

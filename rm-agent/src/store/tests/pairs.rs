@@ -14,9 +14,9 @@ use accede_proto::Xid;
 use super::{Fixture, On, TestDatabase, random::Random, run, xid};
 use crate::{Error, error::sql_state};
 
-/// The number of pairs in a normal test run.
+/// The number of transaction pairs in a normal test run.
 const PAIRS: u64 = 300;
-/// The number of pairs for each generated schema.
+/// The number of transaction pairs for each generated schema.
 const PER_SCHEMA: u64 = 25;
 /// How many random transactions are tried in order to find one that does not fail.
 const ATTEMPTS: u32 = 8;
@@ -53,8 +53,9 @@ impl Constraints {
 /// The tables of a schema. Each exists twice: for branches and for plain SQL.
 const TABLES: [&str; 2] = ["one", "two"];
 
-/// Replaces `@` in SQL with the prefix of the live or the plain tables of one schema. Each schema
-/// has its own prefixes, because table metadata is cached for a while.
+/// Replaces `@` in SQL with the name prefix of one copy of a schema's tables: the copy for
+/// branches, or the one for plain SQL. Each schema has its own prefixes, because table metadata is
+/// cached for a while.
 #[derive(Clone, Copy)]
 struct Names(u64);
 
@@ -89,8 +90,8 @@ fn schema(random: &mut Random, can: Constraints) -> String {
                 ),
                 _ => format!("FOREIGN KEY ({column}) REFERENCES @{referenced} (id)"),
             };
-            // Drop some cascades: most databases refuse a DELETE that removes other rows, so
-            // nothing would be deleted.
+            // Remove ON DELETE CASCADE from half of the keys. Otherwise most DELETEs would be
+            // refused for reaching other rows, and nothing would be deleted.
             let key = match random.once_in(2) {
                 true => key.replace(" ON DELETE CASCADE", ""),
                 false => key,
@@ -213,7 +214,7 @@ fn setting(name: &str, default: u64) -> u64 {
     })
 }
 
-/// The number of pairs with each outcome.
+/// The number of transaction pairs with each outcome.
 #[derive(Debug, Default)]
 struct Counts {
     waited: u64,
@@ -285,9 +286,9 @@ pub(super) async fn random_transaction_pairs_match_serial_execution<DB: TestData
 
 /// The result of running a transaction, possibly while the other one is undecided.
 enum RunOutcome {
-    /// It ran; holds each statement's row count.
+    /// The transaction ran; holds each statement's row count.
     Ran(Vec<u64>),
-    /// It was refused because the other transaction holds a row lock.
+    /// The transaction was refused because the other transaction holds a row lock.
     Blocked,
     /// The database or the agent rejected a statement.
     Failed,
@@ -357,8 +358,8 @@ impl<'a, DB: TestDatabase> Pair<'a, DB> {
         outcome(result)
     }
 
-    /// Generates transactions until one runs or is blocked. Most violate a constraint on their own,
-    /// and a failed one leaves nothing behind.
+    /// Generates random transactions until one runs or is blocked by a row lock. Most violate a
+    /// constraint on their own, and a failed one leaves nothing behind.
     async fn choose(&mut self, which: usize, random: &mut Random) -> Result<RunOutcome, String> {
         for _ in 0..ATTEMPTS {
             self.texts[which] = transaction(random, Constraints::of(DB::ON));

@@ -1,4 +1,4 @@
-//! AT's randomized proof: every statement that a branch accepts is undone byte for byte.
+//! The randomized test of AT's undo: every statement that a branch accepts is undone byte for byte.
 //!
 //! Generates schemas, rows and statements from a seed, and runs them both as branches and as plain
 //! SQL in a shadow copy. It then commits or rolls back each global transaction and compares the
@@ -31,7 +31,7 @@ const STATEMENTS: u64 = 400;
 /// The number of global transactions for each generated schema.
 const TRANSACTIONS: usize = 8;
 
-/// A statement with the name of its shape.
+/// A generated statement, with the name of its kind for the statistics.
 pub(in crate::store) struct Statement {
     pub(in crate::store) shape: &'static str,
     pub(in crate::store) sql: String,
@@ -41,7 +41,7 @@ pub(in crate::store) struct Statement {
     pub(in crate::store) numbers: bool,
 }
 
-/// The shape of statements that begin and end transactions.
+/// The name in the statistics for statements that begin and end transactions.
 pub(in crate::store) const CONTROL: &str = "control";
 
 impl Statement {
@@ -67,7 +67,8 @@ pub(in crate::store) struct Effect<V> {
 /// A statement's result or error.
 pub(in crate::store) type StatementResult<V> = Result<Effect<V>, sqlx::Error>;
 
-/// Two copies of a schema: the live one is changed through branches, and its shadow by plain SQL.
+/// Two copies of a random schema: the live copy is changed through branches, and the shadow copy,
+/// which gives the expected results, by plain SQL.
 pub(in crate::store) trait World: Sized {
     type Database: TestDatabase;
     /// A column value in a result row.
@@ -90,25 +91,28 @@ pub(in crate::store) trait World: Sized {
     ) -> StatementResult<Self::Value>;
     async fn run_in_shadow(&mut self, statement: &Statement) -> StatementResult<Self::Value>;
 
-    /// Whether two different results are equivalent.
+    /// Whether a statement's results in a branch and as plain SQL are equivalent although they
+    /// differ.
     fn is_alike(_: &str, _here: &Effect<Self::Value>, _there: &Effect<Self::Value>) -> bool {
         false
     }
 
-    /// Whether it is acceptable that the statement failed in both copies, or in one for an
-    /// unspecified reason.
+    /// Whether it is acceptable that the statement failed both in a branch and as plain SQL, or in
+    /// only one of them because of behavior that SQL leaves unspecified.
     fn may_fail(here: &StatementResult<Self::Value>, there: &StatementResult<Self::Value>) -> bool;
 
-    /// Whether the commit failed with a violation that the shadow would report only at its own
-    /// commit.
+    /// Whether a branch's commit failed with a constraint violation that plain SQL would report
+    /// only when its whole transaction commits.
     fn is_found_late(_: &sqlx::Error) -> bool {
         false
     }
 
-    /// Each table's name, and its rows in both copies.
+    /// Each table's name, and its rows in the copy that branches change and in the copy that plain
+    /// SQL changes.
     async fn tables(&mut self) -> Vec<(String, [Vec<String>; 2])>;
 
-    /// Removes the differences between the copies that a rollback leaves by design.
+    /// Removes the differences that a rollback leaves by design between the copy that branches
+    /// change and the copy that plain SQL changes.
     async fn align(&mut self) {}
 
     async fn close(self);
@@ -119,7 +123,7 @@ pub(in crate::store) trait World: Sized {
 struct Counts {
     ran: u64,
     refused: u64,
-    /// Statements that the database rejected in both copies.
+    /// The number of statements that the database rejected both in a branch and as plain SQL.
     failed: u64,
     shapes: BTreeMap<&'static str, [u64; 3]>,
     committed: u64,
@@ -148,7 +152,7 @@ pub(in crate::store) fn fill<T>(tables: &[T], fill: impl FnMut(&T) -> String) ->
     tables.iter().cycle().take(8).map(fill).collect()
 }
 
-/// Runs the proof on one database. `name` is the base name of the result files.
+/// Runs the randomized undo test on one database. `name` is the base name of the result files.
 pub(in crate::store) async fn prove<W: World>(setup: &str, name: &str) {
     let fixture = Fixture::new(setup).await;
     let wanted = setting("ACCEDE_TEST_STATEMENTS", STATEMENTS);
@@ -234,8 +238,8 @@ async fn transaction<W: World>(
     world.align().await;
 }
 
-/// Runs statements both in a branch and in the shadow. An error ends the transaction, and holds the
-/// mismatch if there was one.
+/// Runs statements both in a branch and, for comparison, as plain SQL on a copy of the tables. An
+/// error ends the global transaction, and describes how the two runs differed, if they did.
 async fn branch<W: World>(
     world: &mut W,
     xid: Xid,
@@ -263,7 +267,8 @@ async fn branch<W: World>(
             Ok(End::Failed) => {
                 shape[2] += 1;
                 counts.failed += 1;
-                // Recover from the failure by rolling back to the savepoint in both copies.
+                // Recover from the failed statement by rolling back to the savepoint, both in the
+                // branch and in the plain transaction.
                 let back = Statement::new("ROLLBACK TO", "ROLLBACK TO one".to_owned());
                 if open && run_both(world, &mut tx, &back).await.is_ok() {
                     continue;
@@ -284,7 +289,8 @@ async fn branch<W: World>(
     }
 }
 
-/// Runs a statement in the branch and in the shadow. The error describes how the results differ.
+/// Runs a statement in the branch and, for comparison, as plain SQL on a copy of the tables. The
+/// error describes how the results differ.
 async fn run_both<W: World>(
     world: &mut W,
     tx: &mut AtTransaction<W::Database>,

@@ -144,7 +144,7 @@ pub(super) async fn a_message_takes_effect_once<DB: TestDatabase>() {
     assert_eq!(f.stock().await[0], "1,8,a");
 }
 
-/// Covers each kind of handler transaction: a try, a saga step or message, and phase two.
+/// Covers each kind of handler transaction: a TCC try, a saga step or message, and phase two.
 pub(super) async fn a_nested_transaction_of_a_handler_commits_nothing<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let take = |count| format!("UPDATE stock SET count = count - {count} WHERE product = 1");
@@ -176,7 +176,7 @@ pub(super) async fn a_nested_transaction_of_a_handler_commits_nothing<DB: TestDa
     assert!(!all.iter().any(|one| one.is_in_transaction()));
 }
 
-/// A subscriber that takes stock for each message, each time in a new global transaction.
+/// A subscriber that reduces the stock for each message, each time in a new global transaction.
 struct Taking<DB: TestDatabase> {
     pool: crate::any::AtPool<DB>,
     transactions: AtomicU64,
@@ -200,7 +200,7 @@ impl<DB: TestDatabase> Taking<DB> {
     }
 }
 
-/// The inbox row is written by the branch that opens the envelope, so an undo removes it.
+/// The inbox row that records the message as handled is written in a branch, so an undo removes it.
 pub(super) async fn message_is_handled_again_after_its_global_transaction_rolls_back<
     DB: TestDatabase,
 >() {

@@ -32,7 +32,8 @@ pub(crate) enum Event {
     Blocked(Xid),
 }
 
-/// The response to an upcoming request. Requests are granted when none is queued.
+/// The mock coordinator's scripted response to an upcoming request. Requests are granted when none
+/// is queued.
 #[derive(Clone, Debug)]
 pub(crate) enum ScriptedResponse {
     Refuse(RefusalCode),
@@ -59,7 +60,7 @@ pub(crate) struct TestRegistrar {
     /// The waiting registrations, each with the lock holder. Dropping a sender refuses its
     /// registration.
     queue: Mutex<Vec<(Xid, oneshot::Sender<()>)>>,
-    /// Whether the first branch of a transaction is told to stay open.
+    /// Whether the mock coordinator lets a transaction's first XA branch be kept open.
     pub(crate) keeps_open: Mutex<bool>,
     pub(crate) waiting: Notify,
 }
@@ -69,8 +70,8 @@ impl TestRegistrar {
         self.answers.lock().push_back(answer);
     }
 
-    /// The events so far, without `Blocked`, because on a busy machine any statement may be slow
-    /// enough to be reported as blocked.
+    /// The requests recorded so far, without `Blocked`, because on a busy machine any statement may
+    /// be slow enough to be reported as blocked.
     pub(crate) fn events(&self) -> Vec<Event> {
         let mut events = self.events.lock().clone();
         events.retain(|event| !matches!(event, Event::Blocked(_)));
@@ -112,8 +113,8 @@ impl TestRegistrar {
         done.collect()
     }
 
-    /// Ends a transaction and releases the locks of its done branches. A branch that never reported
-    /// its outcome keeps its locks.
+    /// Ends a transaction and releases the locks of those branches that reported their local
+    /// commit. A branch that never reported its outcome keeps its locks.
     pub(crate) fn finish(&self, xid: Xid) {
         for branch in self.done_branches(xid) {
             self.free(xid, branch);
@@ -134,9 +135,9 @@ impl TestRegistrar {
         self.branches.lock().remove(&xid);
     }
 
-    /// From now on no branch may join the transaction.
+    /// Marks the transaction as decided, so that no further branch may register.
     pub(crate) fn decide(&self, xid: Xid) {
-        // Hold the lock, so that this does not interleave with a registration.
+        // Hold the mutex, so that the decision does not interleave with a registration.
         let _branches = self.branches.lock();
         self.decided.lock().insert(xid);
     }

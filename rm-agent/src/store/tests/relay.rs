@@ -56,7 +56,7 @@ async fn answer(connection: &Connection, tag: u64, outcomes: Vec<Option<Code>>) 
 }
 
 /// A temporarily refused message is resent, followed by the later messages of its key. A
-/// permanently refused message holds back its key.
+/// permanently refused message holds back the later messages of its key.
 pub(super) async fn relay_sends_in_key_order_and_handles_refusals<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("").await;
     let mut tx = f.pool.begin_plain().await.expect("begins");
@@ -116,8 +116,8 @@ pub(super) async fn relay_sends_in_key_order_and_handles_refusals<DB: TestDataba
     assert!(next.expect("the table is there"), "handed over");
 }
 
-/// The first message of a key commits after the relay has read past its id, and the second lands on
-/// a page that the relay has yet to read.
+/// The first message of a key commits after the relay has read past its id, and the second is in a
+/// batch of outbox rows that the relay has yet to read.
 pub(super) async fn relay_keeps_key_order_when_a_message_commits_late<DB: Server>() {
     let f = Fixture::<DB>::new("").await;
     let write = async |body| {

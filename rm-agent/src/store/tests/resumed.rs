@@ -22,7 +22,8 @@ async fn at_every_poll(mut round: impl AsyncFnMut(usize) -> (bool, Result<(), sq
         let played = timeout(SOON, round(times)).await;
         let (is_canceled, result) = played.unwrap_or_else(|_| panic!("hangs after {times} polls"));
         if let Err(error) = result {
-            // MySQL's driver cannot skip the response to a prepare with certain statement ids.
+            // One failure is tolerated: after a canceled prepare, MySQL's driver cannot skip the
+            // response if the statement has certain ids.
             assert!(is_canceled, "{error}");
             assert!(matches!(own(&error), Error::Broken { .. }), "{error}");
             broken += 1;
@@ -40,8 +41,8 @@ fn new_write(times: usize) -> String {
     format!("UPDATE stock SET count = 0 WHERE product = 2 AND count < 1000 + {times}")
 }
 
-/// A new query text. Callers vary `columns` so that it is both below and above the count that a
-/// leftover column definition would announce.
+/// A query text that the driver has not prepared yet. Callers vary `columns` around the column
+/// count that the driver would misread from a leftover packet of a canceled call.
 fn new_read(times: usize, columns: usize) -> String {
     let columns = vec!["count"; columns].join(", ");
     format!("SELECT {columns} FROM stock WHERE count < 1000 + {times}")

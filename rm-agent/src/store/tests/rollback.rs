@@ -240,8 +240,8 @@ pub(super) async fn leftovers_are_listed_and_markers_purged<DB: TestDatabase>() 
         purged.expect("purged");
         f.undo_rows().await
     };
-    // Retry, because a marker stays while an older local transaction is open, such as another
-    // test's.
+    // Retry the purge, because a rollback's marker row stays while an older local transaction is
+    // open, such as another test's.
     while markers().await != 2 {
         tokio::task::yield_now().await;
     }

@@ -89,8 +89,8 @@ impl<DB: TestDatabase> SagaStep for Taking<DB> {
         if step.input.fault.as_deref() == Some("no way back") {
             return Err(HandlerError::definite("the money is spent"));
         }
-        // Refund only if the step's stored result is passed back; only that one run can be
-        // compensated.
+        // Refund only if the compensation receives the step's stored result, so that the test fails
+        // if the result is not passed back.
         let own: Option<i64> = step.own_result()?;
         let back = if own.is_some() { 5 } else { 0 };
         let account = step.input.account;
@@ -210,7 +210,7 @@ async fn check_idempotence<DB: TestDatabase>(pool: &AtPool<DB>) {
     assert_eq!(f.free(1).await, 95);
 }
 
-/// A compensation without a step does nothing, and bars the step.
+/// A compensation whose step never ran does nothing, and blocks the step if it arrives later.
 async fn check_late_step_is_barred<DB: TestDatabase>(pool: &AtPool<DB>) {
     let f = Served::new(pool);
     let input = r#"{"account":2}"#;
@@ -272,7 +272,8 @@ async fn check_concurrent_orders<DB: TestDatabase>(pool: &AtPool<DB>) {
     let input = r#"{"account":4}"#;
     let (one, two) = tokio::join!(f.run(31, input), f.run(31, input));
     for ended in [&one, &two] {
-        // One of the two may time out on the lock, in which case the coordinator would retry it.
+        // One of the two concurrent runs may time out on the lock, in which case the coordinator
+        // would retry it.
         assert!(
             matches!(ended, Ok(Ended::Ran(_)) | Err(PhaseTwoError::Failed { .. })),
             "{ended:?}"
@@ -283,7 +284,7 @@ async fn check_concurrent_orders<DB: TestDatabase>(pool: &AtPool<DB>) {
     for _ in 0..8 {
         branch += 1;
         let (ran, _) = tokio::join!(f.run(branch, input), f.compensate(branch, CHECK, input));
-        // Whichever ran first, the balance ends up unchanged.
+        // Whether the step or its compensation ran first, the balance ends up unchanged.
         f.compensate(branch, CHECK, input)
             .await
             .expect("compensated");
@@ -342,7 +343,8 @@ pub(super) async fn saga_step_write_outside_its_own_transaction_is_refused<DB: T
         text.contains("in the step's own local transaction"),
         "{text}"
     );
-    // A step may still read, and may write outside the transaction with `suspend`.
+    // A step may still read through the pool, and may write outside the global transaction with
+    // `suspend`.
     let free = "SELECT free FROM account WHERE id = 1";
     scope(step, run(&f.pool, free)).await.expect("read");
     assert_eq!(f.number(free).await, 100);

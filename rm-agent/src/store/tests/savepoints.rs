@@ -21,7 +21,7 @@ pub(super) async fn savepoint_rollback_discards_later_changes_and_their_locks<DB
         part.rollback().await.expect("rolled back");
     }
     {
-        // A released savepoint that contains a dropped one.
+        // Release a savepoint inside which another savepoint was dropped, and so rolled back.
         let mut part = tx.begin().await.expect("a savepoint");
         run(&mut part, "INSERT INTO stock VALUES (9, 9, 'i')")
             .await

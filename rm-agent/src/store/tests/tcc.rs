@@ -204,7 +204,7 @@ impl<DB: TestDatabase> TccAction for FreezeAction<DB> {
     }
 }
 
-/// An action bound to a pool, with helpers that send it phase-two orders.
+/// A TCC action bound to a pool, with helpers that send it phase-two orders.
 struct Served<DB: TestDatabase> {
     pool: AtPool<DB>,
     plan: Arc<Plan>,
@@ -288,7 +288,8 @@ const CONFIRMED: i64 = 1;
 const CANCELLED: i64 = 2;
 const BARRED: i64 = 3;
 
-/// A repeated confirm or cancel takes effect once, and the opposite order is then stuck.
+/// A repeated confirm or cancel takes effect once, and the opposite order then makes the branch
+/// stuck.
 pub(super) async fn tcc_confirm_and_cancel_take_effect_once<DB: TestDatabase>() {
     let Fixture {
         pool, registrar, ..
@@ -337,7 +338,8 @@ pub(super) async fn tcc_confirm_and_cancel_take_effect_once<DB: TestDatabase>() 
     assert_eq!(calls, (1, 1));
 }
 
-/// A cancel without a try does nothing, and bars a late one; a confirm without a try is stuck.
+/// A cancel without a try does nothing, and blocks a try that arrives later. A confirm without a
+/// try makes the branch stuck.
 pub(super) async fn tcc_without_a_try_cancel_bars_it_and_confirm_is_stuck<DB: TestDatabase>() {
     let Fixture {
         pool, registrar, ..
@@ -630,8 +632,8 @@ pub(super) async fn concurrent_tcc_calls_take_effect_once_without_deadlock<DB: T
     drop(last.take_events());
 }
 
-/// If the session is lost before the commit, the branch is reported as doomed because its outcome
-/// is unknown.
+/// If the session is lost before the commit, the agent reports that the branch's outcome is
+/// unknown, so that the global transaction rolls back.
 pub(super) async fn tcc_try_with_a_lost_session_has_an_unknown_outcome<DB: TestDatabase>() {
     let Fixture {
         pool, registrar, ..
@@ -690,7 +692,7 @@ pub(super) async fn each_tcc_phase_adds_two_round_trips<DB: TestDatabase>() {
     assert_eq!(least, [3, 3, 3], "including the handler's one statement");
 }
 
-/// Creates one tried, one confirmed and one barred branch.
+/// Creates three TCC branches: one tried, one confirmed, and one canceled without a try.
 pub(in crate::store) async fn one_of_each<DB: TestDatabase>(
     pool: &AtPool<DB>,
     registrar: &Arc<TestRegistrar>,
@@ -719,7 +721,8 @@ pub(super) async fn fences_of_ended_branches_are_purged_and_tries_stay<DB: TestD
     use LeftoverKind::{Marker, Undo};
     assert_eq!(kinds, [Undo, Marker, Marker]);
     let keys: Vec<BranchKey> = (1..=3).map(key).collect();
-    // Retry, because the purge keeps a marker while an older local transaction is open.
+    // Retry, because the purge keeps a finished branch's fence row while an older local transaction
+    // is open.
     for _ in 0..500 {
         let purge = ledger::purge_markers(&f.pool, Ledger::FENCES, &keys);
         purge.await.expect("purged");

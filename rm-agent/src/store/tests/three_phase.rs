@@ -148,8 +148,8 @@ impl<DB: TestDatabase> Served<DB> {
         numbers(self.pool.plain(), &sql).await
     }
 
-    /// Waits until `count` promises are listed, which needs them to be older than the current
-    /// millisecond.
+    /// Waits until `count` branches are listed as having voted yes. Their fence rows must be older
+    /// than the current millisecond for that.
     async fn promises(&self, count: usize) -> Vec<Promise> {
         for _ in 0..500 {
             let found = self.finish.promises(Duration::ZERO, 100).await;
@@ -216,7 +216,8 @@ pub(super) async fn three_phase_commit_tolerates_repeated_and_reordered_orders<D
     assert_eq!((f.money().await, f.status(3).await), ((85, 0, 2), vec![1]));
 }
 
-/// Covers a vote of no, an aborted promise, and a can-commit that arrives after its rollback.
+/// Covers a vote of no, a rollback after a vote of yes, and a can-commit that arrives after its
+/// rollback.
 pub(super) async fn three_phase_abort_undoes_a_promise_and_bars_a_late_one<DB: TestDatabase>() {
     let Fixture {
         pool, registrar, ..
@@ -254,7 +255,8 @@ pub(super) async fn three_phase_abort_undoes_a_promise_and_bars_a_late_one<DB: T
     assert_eq!(f.status(4).await, [0; 0], "stuck orders leave no fence");
 }
 
-/// Checks every cell of the table of actions that a participant may take without an order.
+/// Checks what a 3PC participant does on its own when no order arrives, for every combination of
+/// its phase and what it knows about the transaction.
 pub(super) async fn three_phase_participant_without_orders_follows_the_decision_table<
     DB: TestDatabase,
 >() {
@@ -272,7 +274,8 @@ pub(super) async fn three_phase_participant_without_orders_follows_the_decision_
             let (after, now) = (f.money().await, f.status(number).await);
             let (free, frozen, pre_commits) = before;
             let cell = format!("{phase:?} and {knows:?}: {done:?}");
-            // A branch without a fence row is never resolved in practice, and is treated as barred.
+            // A branch that has not voted yet has no fence row, and never acts without an order in
+            // practice. If it does, it behaves like an aborted branch.
             let phase = match phase {
                 Phase::Working => Phase::Aborted,
                 other => other,

@@ -42,7 +42,8 @@ impl<DB: Dialect> AtPoolConnection<DB> {
     }
 }
 
-/// Switches autocommit back on, also if the statement is canceled.
+/// A guard that switches the connection's autocommit back on when it is dropped, even if the
+/// statement was canceled.
 pub(in crate::store) struct OneTransaction<'c, DB: Dialect>(
     pub(in crate::store) &'c mut AtConnection<DB>,
 );
@@ -85,7 +86,7 @@ impl<DB: Dialect> AtConnection<DB> {
         Ok(OneTransaction(self))
     }
 
-    /// Commits the transaction of a connection that outlives it.
+    /// Commits the local transaction and keeps the connection for further statements.
     pub(in crate::store) async fn commit_keeping_connection(&mut self) -> Result<(), sqlx::Error> {
         self.finish().await.inspect(|()| self.state = State::Idle)
     }

@@ -37,15 +37,16 @@ pub(in crate::store) struct Branch<DB: Dialect> {
     pub(in crate::store) backend: Option<i64>,
     pub(in crate::store) changes: Changes,
     pub(in crate::store) basis: Basis,
-    /// The branch has written messages, whose disposition depends on its undo record.
+    /// The branch has written outbox messages. Its undo record determines whether they are sent.
     pub(in crate::store) publishes: bool,
-    /// The branch has changed a value that is referenced with an ON UPDATE action.
+    /// The branch has changed a value that a foreign key with an ON UPDATE action references.
     pub(in crate::store) changed_referenced: bool,
     pub(in crate::store) own: DB::Branch,
 }
 
 impl<DB: Dialect> Branch<DB> {
-    /// Returns `None` for a plain or read-only transaction, whose statements run unchanged.
+    /// Creates the state for a new local transaction. Returns `None` for a plain or read-only
+    /// transaction, whose statements run unchanged.
     pub(in crate::store) fn new(kind: Kind, pool: &AtPool<DB>, ending: Ending) -> Option<Self> {
         let changes = match (kind, ending) {
             (Kind::Plain | Kind::ReadOnly, _) => return None,
@@ -88,8 +89,9 @@ impl<DB: Dialect> Branch<DB> {
         self.remaining().saturating_sub(limits::LOCK_WAIT_MARGIN)
     }
 
-    /// Records a failure after which the application may read the rows again, so that its earlier
-    /// reads of them no longer count as stale.
+    /// After a stale read, or a retryable error whose retry repeats the reads, records that the
+    /// application will read the branch's rows again, so that its earlier reads of them no longer
+    /// count as stale.
     pub(in crate::store) fn note_failure(&self, pool: &AtPool<DB>, error: &sqlx::Error) {
         let is_stale_read = matches!(Error::from_sqlx(error), Some(Error::StaleRead { .. }));
         let reads_again = is_retryable(error) && self.basis.is_renewed_by_retry();
@@ -145,7 +147,8 @@ impl<DB: Dialect> Branch<DB> {
 /// Converts the commit deadline, `give_up` after `sent`, into a duration since BEGIN. `begun` is
 /// when the response to BEGIN was received.
 pub(in crate::store) fn left(begun: Instant, sent: Instant, give_up: Duration) -> Duration {
-    // The transaction began before that response arrived, so the deadline errs on the early side.
+    // The transaction began before the response to BEGIN arrived, so the deadline errs on the early
+    // side.
     let after = sent.saturating_duration_since(begun) + give_up;
     after.saturating_sub(begun.saturating_duration_since(sent))
 }

@@ -26,7 +26,8 @@ use crate::{
 /// The maximum number of row keys in one query.
 const ROWS_AT_ONCE: usize = 512;
 
-/// The savepoint in which an UPDATE is tried.
+/// The savepoint before the trial run of an UPDATE, which shows whether the UPDATE changes a
+/// referenced value.
 const TRIAL: &str = "SAVEPOINT accede_cascade";
 
 type Images<'c> = BoxFuture<'c, Result<Vec<RowImage>, sqlx::Error>>;
@@ -39,7 +40,7 @@ pub(in crate::store) struct Link<'a> {
     pub(in crate::store) child: &'a Table,
 }
 
-/// A database whose cascades are found by queries.
+/// A database on which the agent runs queries to find the rows that foreign key cascades change.
 pub(in crate::store) trait Cascading: Dialect {
     /// The plan for running a write.
     type Write: Sync;
@@ -78,7 +79,7 @@ pub(in crate::store) async fn lock<DB: Cascading>(
     Ok(affected)
 }
 
-/// After the statement: reads the rows again and records what changed.
+/// After a statement: reads the rows that its cascades could reach again, and records what changed.
 pub(in crate::store) async fn record<DB: Cascading>(
     connection: &mut DB::Connection,
     mut affected: Affected,
@@ -138,7 +139,8 @@ async fn descend<DB: Cascading>(
     Ok(())
 }
 
-/// The rows reached so far, which are tracked to stop cycles and oversized cascades.
+/// The rows that a cascade has reached so far, which are tracked to stop cycles and oversized
+/// cascades.
 #[derive(Default)]
 struct Seen {
     rows: HashSet<(u32, Vec<u8>)>,
@@ -147,7 +149,7 @@ struct Seen {
 }
 
 impl Seen {
-    /// The rows that this effect had not reached yet.
+    /// Returns those of the rows that the cascade had not yet reached with this kind of change.
     fn filter(
         &mut self,
         table: &Table,
@@ -239,7 +241,8 @@ impl<DB: Cascading> AtConnection<DB> {
         Ok((steps?, rows))
     }
 
-    /// The second run of a write that changes the referenced values of `parents`.
+    /// Runs a write again after its trial run was rolled back, this time recording the rows that
+    /// reference `parents`, whose referenced values it changes.
     async fn rewrite(
         &mut self,
         statement: Statement<DB>,

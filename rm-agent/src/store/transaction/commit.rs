@@ -1,5 +1,5 @@
 //! Commits a local transaction: row locks, registration, undo record, then the commit itself. The
-//! steps are ordered so that the coordinator's view stays correct if one is canceled or fails.
+//! steps are ordered so that the coordinator's view stays correct if a step is canceled or fails.
 
 use accede_proto::Xid;
 
@@ -75,8 +75,8 @@ impl<DB: Dialect> AtConnection<DB> {
                 let committed = self.commit_branch(xid, branch, locks, record).await;
                 committed.map_err(Into::into)
             }
-            // An undo record is written only for a net change. Without one, the rows that the
-            // transaction relied on must still be checked.
+            // An undo record is written only for a net change. Without one, the row locks of the
+            // rows that the transaction relied on must still be checked with the coordinator.
             _ => self.commit_checked(branch, locks).await,
         }
     }

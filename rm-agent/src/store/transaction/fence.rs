@@ -35,8 +35,8 @@ impl<DB: OwnTables> AtConnection<DB> {
         Ok(())
     }
 
-    /// Raises the stored token. The write is not recorded as a change, so an undo does not revert
-    /// it.
+    /// Raises the fencing token that is stored for the lock `name`. The write is not recorded as a
+    /// change, so an undo does not revert it.
     async fn raise_token(&mut self, name: &str, token: u64) -> Result<(), sqlx::Error> {
         if i64::try_from(token).is_err() {
             return Err(Error::Configuration(format!(

@@ -106,7 +106,8 @@ impl<DB: Dialect> LockCheck<'_, DB> {
     }
 }
 
-/// Whether the row is simply locked by another transaction.
+/// Whether the coordinator refused a lock check only because another transaction holds the row
+/// lock.
 fn is_held(refused: &Refused) -> bool {
     matches!(
         refused.code,

@@ -84,7 +84,8 @@ impl<DB: Dialect> AtConnection<DB> {
         let has_messages = !deferred.is_empty();
         let sent = DB::send(self.pooled.get(), deferred + statement).await;
         if sent.is_err() && has_messages {
-            // The prepared statement that writes messages may be gone.
+            // Forget the session state, because the prepared statement that writes messages may be
+            // gone.
             *self.pooled.session() = DB::Session::default();
         }
         sent.map(drop)

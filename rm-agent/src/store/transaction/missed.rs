@@ -21,11 +21,12 @@ use crate::{
     registrar::RowLocks,
 };
 
-/// Detects that a statement found fewer rows than it names.
+/// Detects that a statement found fewer rows than it names by their key values.
 #[derive(Debug)]
 pub(in crate::store) struct Misses<Q> {
     expected: Expected,
-    /// The query for the rows that the statement names, built on first use.
+    /// The query that computes the row locks of the rows that the statement names by key, built on
+    /// first use.
     query: OnceLock<Option<Q>>,
 }
 
@@ -37,7 +38,8 @@ impl<Q: Clone> Misses<Q> {
         }
     }
 
-    /// Which rows the statement may have missed.
+    /// Which rows to check if the statement finds too few, such as those that it searches for or
+    /// would write.
     pub(in crate::store) fn which(&self) -> RowSelection {
         self.expected.which
     }
@@ -51,8 +53,8 @@ impl<Q: Clone> Misses<Q> {
         }
     }
 
-    /// Returns the query for the rows that a statement names, if it missed any. `make` builds the
-    /// query on first use.
+    /// If a statement found fewer rows than it names by key, returns the query that computes their
+    /// row locks. `make` builds the query on first use.
     pub(in crate::store) fn query(
         &self,
         rows: usize,
@@ -67,11 +69,11 @@ impl<Q: Clone> Misses<Q> {
     }
 }
 
-/// The rows that a statement found or created, out of those that it names.
+/// The rows that a statement found or created, out of those that it names by key.
 #[derive(Debug, Default)]
 pub(in crate::store) struct NamedRows {
     pub(in crate::store) rows: usize,
-    /// The row locks of these rows, if the statement names more than one.
+    /// The row locks of the rows that were found, if the statement names more than one row.
     keys: Option<BTreeSet<Vec<u8>>>,
 }
 
@@ -88,9 +90,9 @@ impl NamedRows {
         keys.extend(of_row.exclusive);
     }
 
-    /// Returns the row locks of the named rows that the statement missed. It need not wait for the
-    /// holders of the rows that it found: they may add to the same number, or reference the same
-    /// row.
+    /// Returns the row locks of the rows that the statement names by key but did not find. The rows
+    /// that it found need no wait: their other lock holders may add to the same escrow column, or
+    /// reference the same row.
     pub(in crate::store) fn missed(&self, named: Vec<LockKeys>) -> LockKeys {
         let is_found = |row: &LockKeys| {
             let keys = self.keys.as_ref();
@@ -126,7 +128,8 @@ impl ConstraintFailure {
         }
     }
 
-    /// Selects the row locks to check among those of the rows that `reason` names.
+    /// Selects the row locks to wait for after this violation. `named` holds the locks of the
+    /// statement's rows that `reason` selects.
     pub(in crate::store) fn locks(self, reason: RowSelection, named: Vec<LockKeys>) -> LockKeys {
         let mut keys = merged(named);
         if self == Self::Unique || reason == RowSelection::Searched {
@@ -137,8 +140,8 @@ impl ConstraintFailure {
 }
 
 impl<DB: Dialect> AtConnection<DB> {
-    /// Waits until no other transaction holds the row locks that a statement names. Returns whether
-    /// there were any to check.
+    /// Waits until no other transaction holds the row locks of the rows that a statement names by
+    /// key. Returns whether there were any to check.
     ///
     /// # Errors
     /// The coordinator's refusal of the lock wait.

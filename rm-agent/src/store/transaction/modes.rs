@@ -11,7 +11,7 @@ const LEVELS: [&str; 4] = [
     "ISOLATION LEVEL REPEATABLE READ",
     "ISOLATION LEVEL SERIALIZABLE",
 ];
-/// Phrases that do not affect the modes.
+/// Phrases of a `BEGIN` statement that affect neither the isolation level nor the access mode.
 const NEUTRAL: [&str; 8] = [
     "BEGIN",
     "START",
@@ -25,10 +25,10 @@ const NEUTRAL: [&str; 8] = [
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::store) struct Modes {
-    /// `ISOLATION LEVEL …`
+    /// The `ISOLATION LEVEL …` clause, if there is one.
     pub(in crate::store) isolation: Option<&'static str>,
     pub(in crate::store) read_only: bool,
-    /// PostgreSQL only.
+    /// The transaction is `DEFERRABLE` (PostgreSQL only).
     pub(in crate::store) deferrable: bool,
     /// SQLite only: `IMMEDIATE` or `EXCLUSIVE`.
     pub(in crate::store) locking: Option<&'static str>,

@@ -21,7 +21,8 @@ pub(in crate::store) async fn enter<DB: Driver>(
     DB::TransactionManager::begin(connection, Some("SELECT 1".into_sql_str())).await
 }
 
-/// Gives a connection without an open transaction back to a pool that the application uses, too.
+/// Before a connection returns to a pool that the application also uses, tells sqlx in the
+/// background that no transaction is open on it.
 pub(in crate::store) fn leave<DB: Driver>(connection: PoolConnection<DB>) {
     if !connection.is_in_transaction() {
         return;
@@ -48,7 +49,7 @@ pub(in crate::store) async fn leave_now<DB: Driver>(
     DB::TransactionManager::rollback(connection).await
 }
 
-/// Closes a connection that sqlx still believes to be in a transaction.
+/// A guard that closes its connection on drop if sqlx still believes it to be in a transaction.
 struct NestingGuard<DB: Driver>(PoolConnection<DB>);
 
 impl<DB: Driver> Drop for NestingGuard<DB> {

@@ -97,7 +97,8 @@ impl Outcome {
         self.registrar.withdrawn(self.xid, self.branch);
     }
 
-    /// Skips the report, because the response to an order carries the outcome.
+    /// Does not report the branch's outcome separately, because the response to a phase-two order
+    /// carries it.
     pub(crate) fn reported_by_order(mut self) {
         self.reported = true;
         self.registrar.over(self.xid, self.branch);

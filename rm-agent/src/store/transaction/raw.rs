@@ -31,7 +31,7 @@ impl<DB: Dialect> AtConnection<DB> {
                 Err(error) if Error::from_sqlx(&error).is_none() => {
                     return Err(self.fail_with(error));
                 }
-                // After a refusal, the transaction can go on.
+                // Success and a refusal by the agent both leave the transaction usable.
                 recorded => {
                     self.state = State::Open;
                     recorded?;

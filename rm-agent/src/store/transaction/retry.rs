@@ -87,13 +87,14 @@ impl Retry {
     }
 
     /// Whether another attempt is allowed. Attempts continue until the timeout, because a
-    /// transaction may be refused many times just so that others get a row or a connection first.
+    /// transaction may be refused many times just so that other transactions get a row or a
+    /// connection first.
     pub(in crate::store) fn has_attempts(&self) -> bool {
         self.attempt < limits::LOCAL_ATTEMPTS || clock::now() < self.until
     }
 
-    /// Waits before the next attempt: doubling, with jitter, and not before the
-    /// coordinator's own hint.
+    /// Waits before the next attempt, with exponential backoff and jitter, and at least for the
+    /// delay that the coordinator's refusal suggests, up to the backoff's cap.
     pub(in crate::store) async fn pause(&mut self, error: Option<&sqlx::Error>) {
         self.attempt += 1;
         let hint = match error.and_then(Error::from_sqlx) {

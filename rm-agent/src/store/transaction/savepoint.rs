@@ -162,7 +162,8 @@ impl<DB: Dialect> AtConnection<DB> {
                 Err(error)
             }
             Err(error) => {
-                // An earlier failure may have destroyed the savepoint, so keep its retryable flag.
+                // An earlier failure may have destroyed the savepoint, so remember whether that
+                // failure was retryable.
                 let retryable = self.retryable;
                 let error = self.fail_with(error);
                 self.retryable |= retryable;
@@ -186,7 +187,8 @@ impl<DB: Dialect> AtConnection<DB> {
     }
 }
 
-/// The open savepoints, each with a mark in the branch's changes.
+/// The open savepoints, each with the position in the branch's recorded changes at which it was
+/// set.
 #[derive(Debug, Default)]
 pub(in crate::store) struct Savepoints {
     open: Vec<(String, Mark)>,
@@ -200,7 +202,8 @@ pub(in crate::store) struct Savepoints {
 const NAMELESS: &str = "";
 
 impl Savepoints {
-    /// With `replaces`, a new savepoint deletes an older one with the same name, as in MariaDB.
+    /// Creates an empty list of savepoints. With `replaces`, a new savepoint deletes an older one
+    /// with the same name, as in MariaDB.
     pub(in crate::store) fn new(replaces: bool) -> Self {
         Self {
             replaces,
@@ -237,14 +240,16 @@ impl Savepoints {
                 if self.replaces
                     && let Some(older) = find(&self.open, name)
                 {
-                    // Keep the entry, so that the other savepoints keep their depths.
+                    // Keep the replaced savepoint's entry without its name, so that the other
+                    // savepoints keep their depths.
                     NAMELESS.clone_into(&mut self.open[older].0);
                 }
                 self.open.push((name.clone(), changes.mark()));
             }
             SavepointCommand::RollBackTo(name) => {
                 if let Some(position) = find(&self.open, name) {
-                    // A canceled statement may have left this on.
+                    // Stop collecting copies of changes for a cascade, which a canceled statement
+                    // may have left on.
                     changes.stop_observing();
                     changes.roll_back_to_mark(self.open[position].1);
                     changes.release(self.open.len() - position - 1);

@@ -6,7 +6,7 @@ pub(in crate::store) const CANCELLED: &str = "a call on it was cancelled";
 /// The state of a local transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::store) enum State {
-    /// Nothing was sent yet.
+    /// Nothing has been sent to the database yet, not even BEGIN.
     Idle,
     /// A call is in progress. If the next call finds this state, the previous one was canceled.
     Busy,

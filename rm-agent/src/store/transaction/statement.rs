@@ -39,7 +39,7 @@ impl<DB: Database<Arguments: Clone>> Clone for Statement<DB> {
 }
 
 impl<DB: Driver> Statement<DB> {
-    /// Runs the statement to completion. Each row is passed to `query_pool` as it arrives, so that an
+    /// Runs the statement to completion. Each row is passed to `inspect` as it arrives, so that an
     /// oversized result is detected before it fills memory. Rows are returned only if `keep` is
     /// set.
     pub(in crate::store) async fn run(
@@ -97,7 +97,7 @@ impl<DB: Database> Statement<DB> {
     }
 
     /// Whether the statement has an argument list, so that the driver prepares and runs it in two
-    /// messages.
+    /// round trips.
     pub(in crate::store) fn has_arguments(&self) -> bool {
         self.arguments.is_some()
     }
@@ -129,7 +129,8 @@ impl<DB: Database> Statement<DB> {
         }
     }
 
-    /// Creates a statement with the same caching but different SQL and arguments.
+    /// Creates a statement with different SQL and arguments, which the driver caches only if it
+    /// caches this one.
     pub(in crate::store) fn with_text(&self, sql: String, arguments: DB::Arguments) -> Self {
         Self {
             persistent: self.persistent,

@@ -16,7 +16,7 @@ use tokio::{
 
 use crate::{limits, registrar::Registrar};
 
-/// A pool whose branches are watched.
+/// A pool whose branches are reported to the coordinator when they are blocked in the database.
 pub(crate) trait Watched: Clone + Send + Sync {
     fn registrar(&self) -> &Arc<dyn Registrar>;
     fn resource(&self) -> &str;
@@ -32,8 +32,8 @@ pub(crate) trait Watched: Clone + Send + Sync {
 #[derive(Clone, Debug)]
 pub(crate) struct Watch<P> {
     pool: P,
-    /// `None` outside a global transaction. Nothing waits for such a transaction at the
-    /// coordinator, so nothing is reported.
+    /// The global transaction, or `None` outside one. Nothing waits at the coordinator for a purely
+    /// local transaction, so it is never reported as blocked.
     xid: Option<Xid>,
     /// The branch's database session, once its local transaction has begun.
     backend: Option<i64>,
@@ -74,7 +74,8 @@ impl<P: Watched> Watch<P> {
         }
     }
 
-    /// Watches each wait for the next item of a statement's output.
+    /// Wraps a statement's output, so that the branch is reported if it is blocked while waiting
+    /// for the next item.
     pub(in crate::store) fn watch_steps<'c, T: Send + 'c>(
         self,
         steps: BoxStream<'c, T>,
@@ -104,7 +105,8 @@ impl<P: Watched> Watch<P> {
             return true;
         };
         let query = async {
-            // One query at a time, because the few connections are needed for phase two.
+            // Ask about one branch at a time, because the query uses the few connections that phase
+            // two needs.
             let _permit = self.pool.questions().acquire().await.ok()?;
             self.pool.waits(backend).await
         };

@@ -20,13 +20,14 @@ pub(in crate::store) struct KeptOpen<S>(Arc<Shared<S>>);
 #[derive(Debug)]
 struct Shared<S> {
     slots: Mutex<Slots<S>>,
-    /// Notified when a claim ends.
+    /// Notified when a slot's reservation (a `Claim`) ends, so that waiting orders look for their
+    /// branch again.
     settled: Notify,
 }
 
 #[derive(Debug)]
 struct Slots<S> {
-    /// The maximum number of open branches and claims together.
+    /// The maximum number of open branches and reserved slots together.
     most: usize,
     claims: HashMap<Xid, usize>,
     claimed: usize,
@@ -34,9 +35,9 @@ struct Slots<S> {
     tended: bool,
 }
 
-/// Reserves a slot from before a branch is registered until it is stored or has ended. An order for
-/// the same transaction waits for the claim, because it may arrive before the response to the
-/// registration has been read.
+/// A reserved slot for an open branch, held from before the branch is registered until it is stored
+/// or has ended. An order for the same transaction waits for the reservation to end, because it may
+/// arrive before the response to the registration has been read.
 #[derive(Debug)]
 pub(in crate::store) struct Claim<S> {
     shared: Arc<Shared<S>>,
@@ -64,7 +65,8 @@ impl<S> KeptOpen<S> {
         self.0.slots.lock().most = most;
     }
 
-    /// Sets the maximum, lowered if the pool would have too few connections left for other work.
+    /// Sets the maximum number of open branches, lowered if the pool would have too few connections
+    /// left for other work.
     pub(in crate::store) fn allow_of(&self, connections: u32, most: usize) {
         self.allow(most.min(connections as usize * limits::XA_OPEN_PERCENT / 100));
     }
@@ -110,7 +112,7 @@ impl<S> KeptOpen<S> {
     }
 
     /// Removes the oldest branch if it has been open for at least `than`. The caller holds the
-    /// claim while it ends the branch.
+    /// returned reservation of its slot while it ends the branch.
     pub(in crate::store) fn take_older(&self, than: Duration) -> Option<(S, Claim<S>)> {
         let now = clock::now();
         let mut slots = self.0.slots.lock();
@@ -122,8 +124,8 @@ impl<S> KeptOpen<S> {
         Some((open, claim))
     }
 
-    /// Returns whether the caller must start the background task, which runs until
-    /// [`rest`](Self::rest) returns true.
+    /// Returns whether the caller must start the background task that prepares long-open branches,
+    /// which runs until [`rest`](Self::rest) returns true.
     pub(in crate::store) fn claim_background_task(&self) -> bool {
         !std::mem::replace(&mut self.0.slots.lock().tended, true)
     }
@@ -146,7 +148,8 @@ impl<S> Claim<S> {
     /// Stores a registered branch that stays open.
     pub(in crate::store) fn keep(self, key: BranchKey, open: S) {
         let since = clock::now();
-        // Branch numbers are unique, so this replaces nothing. The claim is dropped afterwards.
+        // Branch numbers are unique, so this replaces nothing. The slot's reservation ends only
+        // after the branch is stored.
         self.shared.slots.lock().held.insert(key, (open, since));
     }
 }

@@ -35,8 +35,8 @@ pub(in crate::store) fn commit_missing(
 }
 
 /// Handles a rollback order that finds no prepared transaction. `status` is that of the fence row,
-/// which was inserted as barred if it was missing. `by_hand` names the command that may have
-/// committed the branch manually.
+/// which was inserted as `BARRED`, to block a late prepare, if it was missing. `by_hand` names the
+/// command that may have committed the branch manually.
 ///
 /// # Errors
 /// Stuck, unless the branch was barred or an operator accepts its changes.
@@ -49,7 +49,8 @@ pub(in crate::store) fn roll_back_missing(
     let BranchKey { xid, branch } = key;
     match status {
         BARRED => Ok(()),
-        // XA has no undo record, so the changes can only be accepted.
+        // The branch has committed and XA has no undo record, so an operator can only accept its
+        // changes.
         COMMITTED if policy == UndoPolicy::AcceptCurrent => Ok(()),
         COMMITTED => Err(PhaseTwoError::stuck(format!(
             "branch {branch} of transaction {xid} must roll back, but was committed here: \

@@ -27,24 +27,27 @@ pub(in crate::store) fn prefix(resource: &str, meta: &Meta) -> Result<String, Er
     Ok(format!("{NAMESPACE}:{}:", cluster.simple()))
 }
 
-/// A global transaction's part of the name: letters, digits and colons only, 56 bytes.
+/// The part of a prepared transaction's name that identifies the global transaction: 56 bytes of
+/// letters, digits and colons.
 pub(in crate::store) fn of_transaction(prefix: &str, xid: Xid) -> String {
     format!("{prefix}{:016x}", xid.as_u64())
 }
 
-/// Parses the XID from the global transaction's part of a name.
+/// Parses the XID from the part of a prepared transaction's name that identifies the global
+/// transaction.
 pub(in crate::store) fn transaction_of(prefix: &str, name: &str) -> Option<Xid> {
     let digits = name.strip_prefix(prefix)?;
     let xid = Xid::from_u64(u64::from_str_radix(digits, 16).ok()?)?;
     (of_transaction(prefix, xid) == name).then_some(xid)
 }
 
-/// A branch's full name as a single string.
+/// The full name of a branch's prepared transaction, as a single string.
 pub(in crate::store) fn of_branch(prefix: &str, key: BranchKey) -> String {
     format!("{}:{}", of_transaction(prefix, key.xid), key.branch)
 }
 
-/// Parses a full name, or returns `None` if it is not that of a branch of this cluster.
+/// Parses the full name of a prepared transaction, or returns `None` if it is not a branch of this
+/// cluster.
 pub(in crate::store) fn branch_of(prefix: &str, name: &str) -> Option<BranchKey> {
     let (transaction, branch) = name.rsplit_once(':')?;
     let key = BranchKey {
@@ -97,7 +100,8 @@ mod tests {
         meta.cluster_id = Some(Uuid::from_bytes([0xab; 16]));
         let prefix = prefix("stock-db", &meta).expect("tied");
         assert_eq!(prefix, format!("accede:{}:", "ab".repeat(16)));
-        // MariaDB allows at most 64 bytes for this part.
+        // MariaDB allows at most 64 bytes for the part of the name that identifies the global
+        // transaction.
         let xid = Xid::from_u64(u64::MAX >> 1).expect("not zero");
         assert!(of_transaction(&prefix, xid).len() <= 64);
     }

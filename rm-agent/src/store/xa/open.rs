@@ -98,12 +98,12 @@ impl<L> Open<L> {
 /// A branch that the coordinator has registered.
 pub(in crate::store) struct Joined<L> {
     pub(in crate::store) key: BranchKey,
-    /// Withdraws the branch if it is dropped before the prepare is sent.
+    /// Reports the branch as rolled back if it is dropped before the prepare is sent.
     pub(in crate::store) outcome: Outcome,
     /// When the registration was sent. The branch may be prepared until `give_up` after that.
     pub(in crate::store) sent: Instant,
     pub(in crate::store) give_up: Duration,
-    /// Set if the branch stays open.
+    /// The slot that is reserved for the branch, if it is to be kept open.
     claim: Option<Claim<Open<L>>>,
 }
 
@@ -118,7 +118,8 @@ pub(in crate::store) async fn register<P: KeepsOpen>(
     payload: Bytes,
     wait_limit: Duration,
 ) -> Result<Joined<P::Local>, Refused> {
-    // Do not hold on to this connection while another task is waiting for one.
+    // Do not keep the branch open, which would tie up its connection, while another task is waiting
+    // for one.
     let claim = if pool.has_waiters() {
         None
     } else {
@@ -167,8 +168,8 @@ impl<L: Send + 'static> Joined<L> {
             ..
         } = self;
         let Some(claim) = claim else { return };
-        // From now on, dropping the branch dooms the transaction instead of just withdrawing the
-        // branch.
+        // From now on, dropping the branch makes the whole global transaction roll back, instead of
+        // just removing the branch from it.
         outcome.sent = true;
         let open = Open {
             key,
@@ -182,7 +183,8 @@ impl<L: Send + 'static> Joined<L> {
     }
 }
 
-/// Prepares the branches for which no order came, and those whose connection another task needs.
+/// The background task that prepares open branches for which no order came, and those whose
+/// connection another task needs.
 async fn claim_background_task<P: KeepsOpen>(pool: P) {
     loop {
         sleep(limits::XA_OPEN_LOOK).await;

@@ -46,7 +46,7 @@ pub(in crate::store) trait BranchSearch: Send {
     /// branch ends, so this waits only briefly.
     fn fence_off(&mut self) -> impl Future<Output = Result<Option<i16>, PhaseTwoError>> + Send;
 
-    /// Pauses between attempts, for databases on which `fence_off` does not wait.
+    /// Pauses between attempts to end a branch, for databases on which `fence_off` does not wait.
     fn pause(&mut self) -> impl Future<Output = ()> + Send {
         async {}
     }

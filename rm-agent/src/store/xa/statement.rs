@@ -14,8 +14,8 @@ pub(in crate::store) struct Dialect {
     pub(in crate::store) control: fn(&str, &[Token]) -> Option<&'static str>,
     /// First words of statements that change nothing by themselves.
     pub(in crate::store) reading: &'static [&'static str],
-    /// Keywords with which even a reading statement may have effects that only a prepared
-    /// transaction holds back.
+    /// Keywords, such as INTO, that make a statement count as a write although its first word is
+    /// that of a read.
     pub(in crate::store) writing: &'static [&'static str],
     /// `counted` holds the first words of statements whose row count shows whether they wrote, and
     /// `uncounted` the keywords that make that count unreliable.

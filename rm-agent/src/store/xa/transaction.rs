@@ -243,8 +243,8 @@ impl<DB: Concurrent> XaConnection<DB> {
 
     /// Streams the output of an SQL text and tracks the transaction's state. The transaction is
     /// usable again once the last statement has yielded an item, because a caller that drops the
-    /// stream then has what it wanted. With `recovers`, it stays unusable unless this text
-    /// succeeds.
+    /// stream then has what it wanted. With `recovers`, which is for a rollback to a savepoint
+    /// after a failure, it stays unusable unless this text succeeds.
     fn follow<'c>(
         &'c mut self,
         watch: Watch<AtPool<DB>>,

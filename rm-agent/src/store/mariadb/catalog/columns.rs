@@ -22,7 +22,7 @@ pub(in crate::store::mariadb) enum Generated {
 pub(in crate::store::mariadb) struct ColumnDescription {
     pub(in crate::store::mariadb) name: Arc<str>,
     pub(super) data_type: String,
-    /// `None` for types that are not supported.
+    /// How the column's values are read and written; `None` for types that are not supported.
     pub(super) class: Option<Class>,
     pub(super) signature: String,
     pub(in crate::store::mariadb) generated: Option<Generated>,
@@ -112,7 +112,7 @@ pub(in crate::store::mariadb) async fn read(
     Ok(columns)
 }
 
-/// Creates a column of a row image.
+/// Creates the definition of a column in a row image.
 pub(super) fn column(name: &str, (class, signature): (Class, &str), generated: bool) -> Column {
     Column {
         name: name.into(),

@@ -16,11 +16,13 @@ use sqlx::{
 use super::{super::codes::WARN_I_S_SKIPPED_TABLE, required};
 use crate::{at::mysql::NO_LIMIT, clock, store::tables::own_tables::hex};
 
-/// Most DDL holds its exclusive lock only briefly. The caller holds locks too, so it cannot wait long.
+/// How long to retry a catalog query that skips a table locked by DDL. Most DDL holds its lock only
+/// briefly, and the caller holds locks too, so it cannot wait long.
 const MAX_WAIT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// The highest `max_error_count`. With a lower one, other warnings could crowd ours out.
+/// The highest `max_error_count`. With a lower one, other warnings could crowd out those about
+/// skipped tables.
 const ALL_WARNINGS: u16 = u16::MAX;
 
 /// A query of the catalog that returns all its rows, whatever the session's `sql_select_limit`.
@@ -36,7 +38,8 @@ pub(in crate::store::mariadb) struct Query(String);
 /// The result of running a query once.
 struct Pass {
     rows: Vec<MySqlRow>,
-    /// The warning for each table that was left out.
+    /// The server's warning for each table that it left out of the result because DDL had locked
+    /// it.
     skipped: BTreeSet<String>,
 }
 
@@ -50,7 +53,8 @@ impl Query {
         Self(self.0.replacen('?', &literal, 1))
     }
 
-    /// Runs the query until no table is left out.
+    /// Runs the catalog query, and repeats it until the server skips no table that is locked by
+    /// DDL.
     ///
     /// # Errors
     ///
@@ -76,8 +80,9 @@ impl Query {
         Ok(self.fetch_all(connection).await?.into_iter().next())
     }
 
-    /// Repeats the query until each table is in at least one of the results. On a server with frequent
-    /// DDL, a query of all databases may never see them all at once.
+    /// Repeats the catalog query until each table is in at least one of the results, since the
+    /// server skips tables that DDL has locked. On a server with frequent DDL, a query of all
+    /// databases may never see them all at once.
     pub(super) async fn fetch_passes(
         self,
         connection: &mut MySqlConnection,
@@ -115,7 +120,7 @@ impl Query {
     }
 }
 
-/// Waits before the next attempt, or gives up.
+/// Waits before a catalog query is repeated, or fails if a table has been locked for too long.
 async fn pause(began: std::time::Instant, warning: &str) -> Result<(), sqlx::Error> {
     if clock::now().saturating_duration_since(began) >= MAX_WAIT {
         return Err(sqlx::Error::Database(Box::new(Skipped(format!(
@@ -126,7 +131,8 @@ async fn pause(began: std::time::Instant, warning: &str) -> Result<(), sqlx::Err
     Ok(())
 }
 
-/// A skipped-table warning as an error. It has a deadlock's SQLSTATE, so that callers retry.
+/// The error for a catalog query that skipped a table locked by DDL. It has a deadlock's SQLSTATE,
+/// so that callers retry.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct Skipped(String);

@@ -22,7 +22,7 @@ type KeyName = (String, String, String);
 pub(in crate::store::mariadb) struct References {
     schema: String,
     keys: BTreeMap<KeyName, Reference>,
-    /// `lower_case_table_names` is set.
+    /// Table names are case-insensitive, because `lower_case_table_names` is set.
     ignores_case: bool,
 }
 
@@ -32,7 +32,8 @@ struct Reference {
     parent: String,
     /// Pairs of referencing and referenced columns, spelled as in the foreign key.
     columns: Vec<(Arc<str>, Arc<str>)>,
-    /// `None` if the key has since been dropped, or is hidden from this user.
+    /// The foreign key's ON DELETE and ON UPDATE rules; `None` if the key has since been dropped,
+    /// or is hidden from this user.
     rule: Option<Rule>,
 }
 
@@ -103,7 +104,7 @@ impl References {
         one == other || self.ignores_case && one.to_lowercase() == other.to_lowercase()
     }
 
-    /// Whether the schema's own tables still have the same keys. Unlike
+    /// Whether the schema's own tables still have the foreign keys that were read earlier. Unlike
     /// [`read`](Self::read), this opens no table of other schemas.
     pub(in crate::store::mariadb) async fn is_current(
         &self,
@@ -115,7 +116,7 @@ impl References {
         Ok(known.eq(&rules))
     }
 
-    /// The keys that reference a table, with the positions of the referenced columns among
+    /// The foreign keys that reference a table, with the positions of the referenced columns among
     /// `columns`.
     ///
     /// # Errors
@@ -216,7 +217,8 @@ pub(in crate::store::mariadb) async fn read_outgoing(
     Ok(keys.into_values().collect())
 }
 
-/// The rules of the keys in `schema` that reference tables in `referenced`.
+/// The ON DELETE and ON UPDATE rules of the foreign keys in `schema` that reference tables in the
+/// schema `referenced`.
 async fn read_rules(
     connection: &mut MySqlConnection,
     schema: &str,

@@ -19,7 +19,7 @@ pub(in crate::store::mariadb) struct View {
     pub(in crate::store::mariadb) schema: String,
     /// The view is not in the connection's database.
     pub(in crate::store::mariadb) is_foreign: bool,
-    /// Empty if the user is not allowed to see the definition.
+    /// The view's SQL; empty if the user is not allowed to see it.
     pub(in crate::store::mariadb) definition: String,
 }
 

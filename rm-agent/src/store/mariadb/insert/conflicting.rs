@@ -50,7 +50,8 @@ const CAPTURE_VARIABLES: [(&str, usize); 3] = [
     ("@accede_met_most", usize::MAX),
 ];
 
-/// Follows the image of a conflicting row whose primary key differs from that of the new row.
+/// A marker that follows the saved image of a conflicting row whose primary key differs from that
+/// of the new row.
 const OTHER_KEY_MARKER: &str = "*";
 
 /// The savepoint that is set before a statement that may have to run again.
@@ -73,7 +74,7 @@ type Rows = BTreeMap<Vec<Value>, RowImage>;
 /// The outcome of running the statement once.
 struct Run {
     steps: Vec<Step>,
-    /// The first key that the database generated.
+    /// The first `AUTO_INCREMENT` key that the database generated for the statement.
     first: u64,
     /// How many rows are new.
     inserted: usize,
@@ -83,7 +84,8 @@ struct Run {
     has_other_key: bool,
 }
 
-/// Rows before and after the statement: all that it inserted or changed, and possibly others.
+/// Row images from before and after the statement: of all rows that it inserted or changed, and
+/// possibly of other rows.
 struct RowStates {
     before: Rows,
     after: Rows,
@@ -144,9 +146,9 @@ impl ConflictingInsert {
         let mut run = self.insert(connection, statement, progress).await?;
         let all_or_none = run.inserted == 0 || run.inserted == self.rows.rows;
         let mut states = None;
-        // Two cases need a second run. IGNORE may have skipped any of the rows in the text. And if
-        // a row conflicted on another unique value, another session may have inserted a row with
-        // the text's key since.
+        // In two cases the first run does not show which rows are new. IGNORE may have skipped any
+        // of the rows in the VALUES list. And if a row conflicted on another unique value, another
+        // session may since have inserted a row with the primary key that the list gives.
         if !may_retry || all_or_none || self.updates && !run.has_other_key {
             states = self
                 .read_states(connection, statement, &run, increment, None)
@@ -235,8 +237,8 @@ impl ConflictingInsert {
         rows.map(|row| (key(&self.table, &row), row)).collect()
     }
 
-    /// Reads the rows before and after the statement. `existing` holds the rows with the text's
-    /// keys that existed before, if known. Returns `None` if the row counts do not add up.
+    /// Reads the rows before and after the statement. `existing` holds the rows that had the keys
+    /// in the VALUES list beforehand, if known. Returns `None` if the row counts do not add up.
     async fn read_states(
         &self,
         connection: &mut MySqlConnection,
@@ -282,7 +284,7 @@ impl ConflictingInsert {
             changes.push((Some(row), now));
         }
         // An undo runs in reverse order, and must delete new rows before it restores the values of
-        // others.
+        // updated rows.
         changes.sort_by_key(|(_, now)| now.is_some());
         changes.extend(after.into_values().map(|row| (None, Some(row))));
         let mut times: BTreeMap<Vec<Value>, usize> = BTreeMap::new();
@@ -318,10 +320,11 @@ fn capture_assignment(write: &Write, parts: &InsertParts, info: &TableInfo) -> S
         let name = &table.columns[position].name;
         assigned.iter().any(|n| n.eq_ignore_ascii_case(name))
     });
-    // Avoid the generated key: if it is assigned, the database checks whether it generated that
-    // value.
+    // Avoid the `AUTO_INCREMENT` column: if it is assigned, the database checks whether it
+    // generated that value.
     let position = fit.min_by_key(|&position| info.auto_increment == Some(position));
-    // If no assigned name is known, use any column. The database will reject the statement.
+    // If the statement assigns only unknown columns, use any column. The database will reject the
+    // statement.
     let column = &table.columns[position.unwrap_or(table.key[0])];
     let column = format!("{}.{}", write.reference, quote(&column.name));
     let same_key = table.key.iter().map(|&position| {
@@ -335,7 +338,8 @@ fn capture_assignment(write: &Write, parts: &InsertParts, info: &TableInfo) -> S
         same_key.join(" AND ")
     );
     let [(first, enough), more @ ..] = CAPTURE_VARIABLES;
-    // CASE evaluates its conditions in order. A variable that grows too large stays NULL.
+    // CASE evaluates its conditions in order, so it can run these assignments in sequence. A
+    // variable whose value grows too large stays NULL.
     let mut steps =
         format!("WHEN LENGTH({first} := CONCAT({first}, {image}, ';')) < {enough} THEN {column}");
     let mut full = first;

@@ -172,8 +172,8 @@ struct Term {
 }
 
 impl Row<'_> {
-    /// The condition that selects the rows which share a unique value with this one. It takes the
-    /// row's parameters in order.
+    /// The condition that selects the existing rows which share a unique value with this new row.
+    /// It takes the new row's parameters in order.
     fn condition(&self) -> Result<String, Error> {
         let mut indexes = Vec::new();
         for key in &self.info.unique_keys {
@@ -211,7 +211,7 @@ impl Row<'_> {
         Ok(format!("({})", all.join(" AND ")))
     }
 
-    /// Consumes the parameters of values that are in no unique index.
+    /// Builds always-true terms that use up the parameters of values which are in no unique index.
     fn skipped(&self, places: Range<usize>) -> Vec<String> {
         let parameters = places.map(|place| self.row[place].parameters).sum();
         consume_parameters(parameters)
@@ -220,7 +220,8 @@ impl Row<'_> {
             .collect()
     }
 
-    /// The comparisons for one index; `None` if the new row cannot conflict in it.
+    /// The comparisons that find an existing row with the new row's values in one unique index;
+    /// `None` if the new row cannot conflict in that index.
     fn terms(&self, key: &UniqueKey) -> Result<Option<Vec<Term>>, Error> {
         let table = &*self.info.table;
         let mut terms = Vec::with_capacity(key.parts.len());

@@ -35,18 +35,19 @@ use crate::{
     },
 };
 
-/// Runs an INSERT whose last output columns are images.
+/// The plan for an INSERT whose RETURNING clause is extended to return row images.
 #[derive(Debug)]
 pub(super) struct Returned {
     sql: String,
     table: Arc<Table>,
-    /// There are two more output columns: one reads the saved before image, and one resets its
-    /// variable.
+    /// The RETURNING clause has two more columns: one reads an upsert's before image from the
+    /// variable that saved it, and one resets that variable.
     captures: bool,
-    /// Automatically updated columns. RETURNING shows new values for them even if the row did not
-    /// change, so they cannot show whether it did, and the row is read again.
+    /// Columns with `ON UPDATE`. RETURNING shows new values for them even if the row did not
+    /// change, so the row is read again afterward.
     auto_updated: Vec<usize>,
-    /// Produces the user's result, if the statement had no RETURNING of its own.
+    /// Produces the row count and last insert id for the user, if the statement had no RETURNING of
+    /// its own.
     tally: Option<TallyPlan>,
 }
 
@@ -149,7 +150,8 @@ impl Returned {
                 if self.tally.is_some() {
                     tally.add(table, before.as_ref(), &after, &self.auto_updated);
                 }
-                // A conflicting row that stayed the same does not count as found.
+                // A conflicting row that the upsert left unchanged counts as missed, not as found,
+                // so its row lock is checked afterward.
                 let stayed = |before: &RowImage| is_same(before, &after, &self.auto_updated);
                 if !before.as_ref().is_some_and(stayed) {
                     progress.found.add(table, before.as_ref().or(Some(&after)));
@@ -161,7 +163,8 @@ impl Returned {
                     return Ok(());
                 }
                 branch.changes.record(table, before, Some(after), false)?;
-                // The next row may conflict with this one under its new key.
+                // End the recorded statement after each row, because the INSERT's next row may
+                // conflict with this row's new key and change it again.
                 branch.changes.end_statement()?;
                 Ok(())
             })
@@ -238,7 +241,7 @@ fn capture(reference: &str, info: &TableInfo) -> Result<String, Error> {
     let position = unchanged_column(info)?;
     let column = qualified(&table.columns[position].name);
     let same = match Class::from_number(table.columns[position].type_oid) {
-        // Assigning the value as a number loses nothing.
+        // Assign the column to itself as a number, which does not change its value.
         Some(Class::Number) => format!("CAST({column} + 0 AS UNSIGNED)"),
         _ => column.clone(),
     };

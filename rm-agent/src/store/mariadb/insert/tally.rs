@@ -29,10 +29,11 @@ use crate::{
 
 #[derive(Debug)]
 pub(super) struct TallyPlan {
-    /// The column that the no-op UPDATE assigns to itself.
+    /// The column that is assigned to itself in the no-op UPDATE, which produces the INSERT's
+    /// result.
     column: String,
     generated: Generated,
-    /// The driver gets the key of a conflicting row even if that row did not change.
+    /// The last insert id is the key of a conflicting row, even if that row did not change.
     reports_conflicting_key: bool,
 }
 

@@ -27,7 +27,7 @@ use crate::{
     limits::UNDO_STATEMENT_ROWS,
 };
 
-/// The size at which a multi-statement message takes no further statement.
+/// The size at which no further undo statement is added to a multi-statement query.
 const MESSAGE_BYTES: usize = 256 * 1024;
 
 /// Why a row could not be restored.
@@ -61,8 +61,8 @@ impl From<PhaseTwoError> for Failure {
     }
 }
 
-/// Applies the steps, which are in undo order. A failed statement has no effect, so a blocked step
-/// is retried until its conflict is gone.
+/// Restores the rows, one step per row, in undo order. A failed statement has no effect, so a step
+/// that conflicts with another row is retried until the conflict is gone.
 pub(super) async fn apply_all(
     connection: &mut MySqlConnection,
     planner: &Planner,
@@ -71,7 +71,8 @@ pub(super) async fn apply_all(
     forced: bool,
 ) -> Result<(), PhaseTwoError> {
     let (mut waiting, mut done) = (steps, Vec::new());
-    // The error that made the undo ignore foreign keys, and how many steps were done before that.
+    // The error that made the undo turn foreign key checks off, and how many rows were restored
+    // before that.
     let mut ignored = None;
     while !waiting.is_empty() {
         let before = waiting.len();
@@ -93,8 +94,8 @@ pub(super) async fn apply_all(
                 Some(Failure::Obstructed(error)) => {
                     first.get_or_insert(error);
                     left.extend(steps.pop_front());
-                    // The next steps may be blocked by the same row, so start again with small
-                    // messages.
+                    // The next rows may conflict with the same row, so go back to sending one
+                    // statement at a time.
                     max_steps = 1;
                 }
                 Some(Failure::Final(error)) => return Err(error),
@@ -166,7 +167,7 @@ async fn park_one(
     Ok(false)
 }
 
-/// The leading steps that fit into one message.
+/// As many of the first undo steps as can be sent together in one multi-statement query.
 fn in_one_message<'a>(
     tables: &[CurrentTable],
     steps: &'a [Step],
@@ -182,7 +183,8 @@ fn in_one_message<'a>(
     let mut bytes = 0;
     let fits = |step: &&Step| {
         bytes += step.target.as_ref().map_or(0, RowImage::size);
-        // Guarded steps can share a reference check only if all of them delete from the same table.
+        // A step that could trigger a foreign key action must first check for referencing rows.
+        // Such steps can share that check only if all of them delete from the same table.
         let is_alike = if guarded {
             step.table == first.table && step.target.is_none() && first.target.is_none()
         } else {
@@ -194,7 +196,8 @@ fn in_one_message<'a>(
     &steps[..count.max(1)]
 }
 
-/// Applies these steps in order, in one message. Returns how many succeeded, and the first failure.
+/// Restores these rows in order, in one multi-statement query. Returns how many succeeded, and the
+/// first failure.
 async fn apply_several(
     connection: &mut MySqlConnection,
     tables: &[CurrentTable],
@@ -272,7 +275,7 @@ impl CurrentTable {
         self.execute(connection, sql, values, keys).await
     }
 
-    /// Verifies that every row matches its target after the undo.
+    /// Verifies that every row has the expected values after the undo.
     async fn check(
         &self,
         connection: &mut MySqlConnection,
@@ -338,7 +341,7 @@ impl CurrentTable {
         .into())
     }
 
-    /// Builds the statement that applies a step.
+    /// Builds the statement that restores one row.
     fn statement(&self, step: &Step, values: &mut Values) -> Result<String, Failure> {
         Ok(match (&step.current, &step.target) {
             (Some(current), Some(target)) => self.update(current, target, values)?,
@@ -359,7 +362,7 @@ impl CurrentTable {
         })
     }
 
-    /// The foreign keys whose actions would change other rows if this step were applied.
+    /// The foreign keys whose actions would change other rows if this row were restored.
     fn guards<'a>(&'a self, step: &'a Step) -> impl Iterator<Item = &'a IncomingKey> {
         let would_change = move |key: &&IncomingKey| match (&step.current, &step.target) {
             (None, _) => false,
@@ -376,8 +379,8 @@ impl CurrentTable {
         self.incoming().iter().filter(would_change)
     }
 
-    /// Fails if other rows reference these rows through a foreign key that would change them. All
-    /// steps must have the same guards.
+    /// Fails if other rows reference these rows through a foreign key that would change them. The
+    /// same foreign keys must apply to all steps.
     async fn check_references(
         &self,
         connection: &mut MySqlConnection,

@@ -22,7 +22,7 @@ use crate::at::{
     table::IncomingKey,
 };
 
-/// Whether all foreign keys that these steps could have violated still hold.
+/// Whether all foreign keys that restoring these rows could have violated still hold.
 pub(super) async fn foreign_keys_hold(
     connection: &mut MySqlConnection,
     planner: &Planner,
@@ -78,8 +78,8 @@ fn without_parent(
     Ok(Statement::own(sql, arguments))
 }
 
-/// The query that finds a row which references a value that these steps removed; `None` if they
-/// removed no value that this key references.
+/// The query that finds a row which references a value that the undo removed; `None` if the undo
+/// removed no value that this foreign key references.
 fn orphaned_children(
     table: &CurrentTable,
     key: &IncomingKey,

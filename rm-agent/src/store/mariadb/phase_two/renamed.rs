@@ -24,8 +24,8 @@ use crate::at::{
     table::Table,
 };
 
-/// Fails if another table of the schema, with the same columns, has one of these rows. They are after
-/// images of inserted rows that `table` lacks.
+/// Fails if rows that the branch inserted, and that `table` now lacks, are in another table of the
+/// schema with the same columns. The original table was then renamed.
 pub(super) async fn check(
     connection: &mut MySqlConnection,
     table: &CurrentTable,

@@ -24,8 +24,8 @@ fn report_table(table: &CurrentTable) -> Table<'_> {
     }
 }
 
-/// Builds the error that describes the steps at `mismatches`. Its repair statement covers all rows
-/// of the branch.
+/// Builds the error that describes the dirty writes to the rows at the positions `mismatches`. Its
+/// repair statement covers all rows of the branch.
 pub(super) fn stuck(
     tables: &[CurrentTable],
     steps: &[Step],

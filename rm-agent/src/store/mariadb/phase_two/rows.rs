@@ -106,8 +106,9 @@ pub(super) async fn undo(
     apply_all(connection, planner, &mut tables, steps, forced).await
 }
 
-/// Loads the incoming foreign keys of the tables whose steps could trigger them. The rows are
-/// already locked, so no row can start to reference them through a key that is added later.
+/// Loads the incoming foreign keys of the tables in which the undo could trigger a foreign key
+/// action. The rows are already locked, so no row can start to reference them through a key that is
+/// added later.
 async fn read_references(
     connection: &mut MySqlConnection,
     planner: &Planner,
@@ -133,7 +134,7 @@ async fn read_references(
     Ok(())
 }
 
-/// Whether the step could trigger a foreign key action on other rows.
+/// Whether restoring this row could trigger a foreign key action on other rows.
 fn may_trigger_actions(table: &CurrentTable, step: &Step) -> bool {
     match (&step.current, &step.target) {
         (Some(_), None) => true,

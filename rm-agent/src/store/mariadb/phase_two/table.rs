@@ -37,9 +37,10 @@ pub(super) enum OnLocked {
 /// A table of the undo record, with its current definition.
 pub(super) struct CurrentTable {
     pub(super) undo: UndoTable,
-    /// The columns of the images, then the [rest](Self::rest).
+    /// The columns of the row images, followed by the table's [other columns](Self::rest).
     whole: Table,
-    /// Like `whole`, but with hashes for the large columns of the rest, which are only compared.
+    /// Like `whole`, but large columns that the row images lack are read as hashes, because they
+    /// are only compared.
     table: Table,
     /// The table's name, qualified and quoted.
     pub(super) name: String,
@@ -102,7 +103,7 @@ impl CurrentTable {
         };
         let has_new = now.iter().any(is_new);
         outdated::leave_out(&mut undo, has_new, |known| {
-            // Weights are computed from real columns, and are not in the catalog.
+            // A collation weight is computed from a real column, and is not in the catalog.
             if known.type_oid == Class::Weight as u32 {
                 return ColumnStatus::AsBefore;
             }
@@ -168,8 +169,7 @@ impl CurrentTable {
         &self.whole.columns[self.undo.columns.len()..]
     }
 
-    /// Whether the table has columns of unsupported types, which neither the images nor the rest
-    /// hold.
+    /// Whether the table has columns of unsupported types, which the undo cannot read.
     pub(super) fn has_unknown(&self) -> bool {
         self.has_unknown
     }
@@ -186,7 +186,7 @@ impl CurrentTable {
         changed && step.current.is_none() && step.parked.is_none() && self.has_more()
     }
 
-    /// The columns that can be written.
+    /// The positions of the undo record's columns that are not generated, and so can be written.
     pub(super) fn written(&self) -> impl Iterator<Item = usize> {
         (0..self.undo.columns.len()).filter(|&position| !self.undo.columns[position].generated)
     }

@@ -41,9 +41,9 @@ impl ForeignKeys {
 
 /// How a statement receives its values.
 pub(super) enum Values {
-    /// As bound parameters.
+    /// The values are bound as parameters.
     Bound(MySqlArguments),
-    /// As literals, because a multi-statement message cannot have parameters.
+    /// The values are written as literals, because a multi-statement query cannot have parameters.
     Inline,
 }
 

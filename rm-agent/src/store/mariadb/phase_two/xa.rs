@@ -97,7 +97,7 @@ impl XaPhaseTwo for AtPool {
     }
 }
 
-/// The state of a branch that could not be ended.
+/// The state of a branch for which `XA COMMIT` or `XA ROLLBACK` found no transaction.
 enum BranchState {
     /// The branch is prepared, and another session holds it.
     Prepared,
@@ -122,8 +122,8 @@ pub(crate) async fn commit_prepared(
         }
         let mut pooled = acquire_connection(pool).await?;
         match read_state(&mut pooled, pool, key, &name).await? {
-            // The transaction can be missing from the list briefly, while its session ends and
-            // hands it over.
+            // A prepared transaction can be missing from `XA RECOVER` briefly while its session
+            // ends, so look once more.
             BranchState::Gone(None) if !gone => gone = true,
             BranchState::Gone(status) => return commit_missing(key, &name.to_string(), status),
             BranchState::Prepared => gone = false,
@@ -174,7 +174,7 @@ impl FindsBranches for AtPool {
     }
 }
 
-/// The state of the search for one branch in the database.
+/// The state kept while phase two looks for one XA branch in the database.
 pub(in crate::store) struct BranchLookup {
     pool: AtPool,
     key: BranchKey,
@@ -202,8 +202,8 @@ impl BranchSearch for BranchLookup {
 
     async fn roll_back(&mut self) -> Result<bool, PhaseTwoError> {
         let ended = end(&self.pool, self.key, "ROLLBACK", &self.name).await?;
-        // The lock could also belong to another agent that is barring the branch. Trying to bar it
-        // here distinguishes the two cases.
+        // A fence row that is still locked does not prove that the rollback failed: another agent
+        // may be inserting it to block the branch. `fence_off` distinguishes the two cases later.
         self.is_rollback_in_doubt |= ended == End::Unconfirmed;
         Ok(ended == End::Done)
     }
@@ -306,7 +306,8 @@ async fn end(
                 pooled.clean();
                 return Ok(End::Done);
             }
-            // Close the parked connection, and try from another session.
+            // Close the connection that prepared the transaction, and try to end it from another
+            // session.
             Err(error) => {
                 tracing::debug!(%name, %error, "a parked session failed to end the prepared transaction")
             }

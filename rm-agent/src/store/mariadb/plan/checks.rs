@@ -80,8 +80,9 @@ pub(super) fn check_write(allowed: &Allowed, write: &Write, info: &TableInfo) ->
     }
 }
 
-/// Fails unless a cascade's effect on this table can be undone. The undo fires the table's
-/// triggers, and newer versions of MySQL can be configured to fire them for the cascade too.
+/// Fails unless the changes that a foreign key cascade makes to this table can be undone. The undo
+/// fires the table's triggers, and newer versions of MySQL can be configured to fire them for the
+/// cascade too.
 pub(super) fn check_reached(
     allowed: &Allowed,
     info: &TableInfo,
@@ -102,7 +103,8 @@ pub(super) fn deletes(write: &Write) -> bool {
     write.kind == WriteKind::Delete || matches!(conflict, Some(OnConflict::Replace(_)))
 }
 
-/// The columns that an UPDATE or an upsert assigns, as a cascade's effect.
+/// The columns that an UPDATE or an upsert assigns, in the form needed to follow ON UPDATE
+/// cascades.
 pub(super) fn update_of(write: &Write, table: &Table) -> Option<Effect> {
     let names = assigned(write, table).map(|position| Arc::clone(&table.columns[position].name));
     (!write.assigned.is_empty()).then(|| Effect::Update(names.collect()))

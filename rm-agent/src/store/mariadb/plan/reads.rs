@@ -1,4 +1,4 @@
-//! Checks that what a statement calls and reads does not write, also behind views.
+//! Checks that a statement calls no function that may write, either directly or through a view.
 
 use std::collections::HashSet;
 
@@ -60,7 +60,8 @@ impl Planner {
         }
     }
 
-    /// If `name` is a view, checks that view and all views that it reads.
+    /// If `name` is a view, checks that neither it nor any view that it reads calls a function that
+    /// may write.
     pub(super) async fn check_relation(
         &self,
         name: &TableName,
@@ -68,8 +69,8 @@ impl Planner {
         connection: &mut MySqlConnection,
     ) -> Result<(), Error> {
         let mut seen = HashSet::new();
-        // Each name comes with the view that reads it, if the name is certain to be a table or
-        // view.
+        // The names still to check. Each comes with the view that reads it, if the name is certain
+        // to be a table or view.
         let mut pending: Vec<(TableName, Option<String>)> = vec![(name.clone(), None)];
         while let Some((table, reader)) = pending.pop() {
             let found = views::relation(connection, &table).await;
@@ -79,8 +80,8 @@ impl Planner {
                 reader,
             ) {
                 (Relation::View(view), _) => view,
-                // The outer view may run with its definer's privileges, and the hidden object may
-                // be a view too.
+                // Refuse a view that reads an object which this user cannot see. The view may run
+                // with its definer's privileges, and the object may be another view that writes.
                 (Relation::Unknown, Some(reader)) => {
                     let schema = table.schema.as_deref().unwrap_or_default();
                     let part = format!("the view {reader} reads {name}, which");

@@ -21,8 +21,9 @@ impl Planner {
         self.references.forget();
     }
 
-    /// The foreign keys that reference a schema's tables, for an undo. Those of its own tables are
-    /// current. Others are at most [`METADATA_RECHECK`](crate::limits::METADATA_RECHECK) old.
+    /// The foreign keys that reference a schema's tables, for an undo. Keys declared in the same
+    /// schema are current. Keys from other schemas are at most
+    /// [`METADATA_RECHECK`](crate::limits::METADATA_RECHECK) old.
     pub(in crate::store::mariadb) async fn references(
         &self,
         connection: &mut MySqlConnection,
@@ -45,7 +46,8 @@ impl Planner {
         schema: &str,
         since: Instant,
     ) -> Result<(Arc<References>, Instant), sqlx::Error> {
-        // A planner without a pool only checks each table once, so all tables can share one scan.
+        // A planner without a background pool checks each table only once, so any earlier scan of
+        // the foreign keys is recent enough.
         let is_recent = |read: Instant| read >= since || self.background.is_none();
         if let Some(known) = self
             .references
@@ -78,9 +80,9 @@ impl Planner {
         Ok(info)
     }
 
-    /// Reads a table, and returns when its oldest part was read. The tables of one statement, or of one
-    /// renewal, share a scan of the foreign keys. A scan from before `since` could miss those of a table
-    /// that was just created.
+    /// Reads a table's metadata, and also returns the time at which its oldest part was read. The
+    /// tables of one statement, or of one renewal, share a scan of the foreign keys. A scan from
+    /// before `since` could miss those of a table that was just created.
     async fn read_table(
         &self,
         name: &TableName,

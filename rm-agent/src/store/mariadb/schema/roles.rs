@@ -28,7 +28,8 @@ fn grants() -> String {
 }
 
 pub(super) async fn others(pool: &MySqlPool) -> sqlx::Result<Vec<OtherRole>> {
-    // Fails for a user to whom information_schema would show only its own grants.
+    // Selecting from `mysql.user` deliberately fails for a user to whom `information_schema` would
+    // show only its own grants.
     let own = sqlx::raw_sql("SELECT CURRENT_USER() FROM mysql.user LIMIT 1");
     let own: String = own.fetch_one(pool).await?.try_get_unchecked(0)?;
     let mut granted: BTreeMap<String, BTreeMap<String, BTreeSet<String>>> = BTreeMap::new();
@@ -53,7 +54,7 @@ pub(super) async fn others(pool: &MySqlPool) -> sqlx::Result<Vec<OtherRole>> {
             _ => {}
         }
     }
-    // MySQL's own accounts are locked.
+    // Leave out administrators, and MySQL's built-in `mysql.*` accounts, which cannot log in.
     granted
         .retain(|grantee, _| !administrators.contains(grantee) && !grantee.starts_with("mysql."));
     Ok(granted

@@ -42,8 +42,8 @@ async fn writes_to_many_rows_with_non_consecutive_keys_are_undone() {
     assert_eq!(f.dump("t").await, before);
 }
 
-/// Another transaction may hold an adjacent row while it waits for this branch, which would
-/// deadlock.
+/// Another transaction may hold a row next to the updated range while it waits for this branch.
+/// Locking that row too would deadlock.
 #[tokio::test]
 async fn batch_update_does_not_lock_adjacent_rows() {
     for level in ["READ COMMITTED", "REPEATABLE READ"] {

@@ -44,7 +44,7 @@ async fn a_foreign_key_may_spell_its_columns_in_another_case() {
     assert!(is_held(city.await, "its country may be undone"));
 }
 
-/// MySQL does not create such keys.
+/// MariaDB only: MySQL does not create foreign keys that reference a missing or virtual column.
 #[tokio::test]
 async fn table_is_refused_if_a_foreign_key_references_a_missing_or_virtual_column() {
     if server::is_mysql() {
@@ -83,7 +83,8 @@ async fn first_use_of_table_reads_current_foreign_keys() {
     assert_eq!(f.dump("city").await, before);
 }
 
-/// Uses its own server, because scanning the shared one can take longer than a renewal may.
+/// Uses its own server, because reading the foreign keys of the server that all tests share can
+/// take longer than a metadata renewal may.
 #[tokio::test]
 async fn table_metadata_is_renewed_in_the_background_before_it_expires() {
     let own = server::start();
@@ -164,7 +165,8 @@ async fn while_locked(f: &Fixture, table: &str, work: impl Future<Output = ()>) 
     tokio::join!(rename, meanwhile).0.expect("renamed");
 }
 
-/// Uses its own server, because the lock would block other tests' scans. MySQL never skips tables.
+/// Uses its own server, because the DDL lock would block other tests' catalog queries. Only MariaDB
+/// leaves locked tables out of such queries.
 #[tokio::test]
 async fn a_table_that_is_locked_by_ddl_is_not_overlooked() {
     if server::is_mysql() {

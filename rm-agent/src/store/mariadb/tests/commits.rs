@@ -1,4 +1,5 @@
-//! Tests that a branch is withdrawn only on proof that it did not commit or prepare.
+//! Tests that the agent reports a branch as rolled back only if it certainly did not commit or
+//! prepare.
 
 use std::time::Duration;
 
@@ -68,7 +69,7 @@ async fn proxy_error_during_commit_makes_outcome_unknown() {
     );
 }
 
-/// Simulates a KILL QUERY that arrives between two statements of the commit message.
+/// Simulates a KILL QUERY that arrives between two statements of the SQL that commits a branch.
 #[tokio::test]
 async fn a_commit_whose_response_stops_halfway_ends_as_unknown() {
     const OK_AND_MORE_RESULTS: [u8; 11] = [7, 0, 0, 1, 0, 0, 0, 0x09, 0, 0, 0];

@@ -1,4 +1,4 @@
-//! Tests escrow columns and merged columns on MariaDB.
+//! Tests escrow columns, and columns that other writers may change (`merge_column`), on MariaDB.
 
 use super::{Fixture, phase_two, xid};
 use crate::store::phase_two::finish::PhaseTwoError;
@@ -27,7 +27,8 @@ async fn rows(f: &Fixture) -> Vec<(i32, i32, u64)> {
         .expect("readable")
 }
 
-/// `count - ?` and `count >= ?` mean the same only if both parameters are equal.
+/// The amount in `count - ?` and the bound in `count >= ?` must be equal for an escrow update,
+/// which depends on the parameters' values.
 #[tokio::test]
 async fn escrow_lock_requires_equal_delta_and_bound_parameters() {
     let f = fixture().await;
@@ -111,7 +112,7 @@ async fn undo_keeps_other_writers_changes_to_columns_listed_with_merge_column() 
         .await
         .expect("readable");
     assert_eq!(found, [(10, "theirs".to_owned()), (20, "b".to_owned())]);
-    // Another writer's change to any other column is a dirty write.
+    // Another writer's change to a column that is not listed with `merge_column` is a dirty write.
     f.registrar.release();
     f.branch(xid(2), &["UPDATE t SET v = 0 WHERE id = 1"])
         .await

@@ -94,7 +94,7 @@ struct TwoNodes {
 }
 
 impl TwoNodes {
-    /// `None`, if Galera is not installed.
+    /// Creates the database on both nodes; `None` if Galera is not installed.
     async fn new() -> Option<Self> {
         if !Path::new(LIBRARY).exists() {
             accede_test_servers::skip(&format!("{LIBRARY} is missing (Debian's package galera-4)"));
@@ -171,8 +171,8 @@ struct PausedNode {
 }
 
 impl PausedNode {
-    /// Resumes the node once the task has ended, or waits there in a statement that starts with
-    /// `statement`.
+    /// Resumes the paused node once `task` has finished, or is waiting on that node in a statement
+    /// that starts with `statement`.
     async fn resume_when_waiting<T>(mut self, task: &JoinHandle<T>, statement: &str) {
         let poll = format!(
             "SELECT COUNT(*) FROM information_schema.PROCESSLIST
@@ -270,8 +270,8 @@ async fn a_commit_order_leaves_no_undo_record_behind() {
     assert_eq!(left, 0);
 }
 
-/// The node detects the conflict only at commit. When another statement followed the commit in its
-/// message, the node wrongly reported success one time in four.
+/// A Galera node detects a write conflict only at commit. When another statement was sent together
+/// with the commit and after it, the node wrongly reported success one time in four.
 #[tokio::test]
 async fn a_conflict_at_the_commit_runs_the_branch_again() {
     let Some(nodes) = TwoNodes::new().await else {

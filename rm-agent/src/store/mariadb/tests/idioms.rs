@@ -36,7 +36,8 @@ async fn session(tx: &mut AtTransaction) -> i64 {
         .expect("readable")
 }
 
-/// The driver may have lost its position in the response, and would panic if it were reused.
+/// The driver may have lost its position in an unread response, and would panic if the connection
+/// were reused.
 #[tokio::test]
 async fn connection_with_unread_response_is_closed() {
     let f = Fixture::with("CREATE TABLE t (id INT PRIMARY KEY)", |builder| {

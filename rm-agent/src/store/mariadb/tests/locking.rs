@@ -16,7 +16,8 @@ INSERT INTO shelf VALUES (1, 1), (4, 1);
 CREATE VIEW titles AS SELECT id FROM book;
 CREATE TABLE heap (book INT)";
 
-/// Another transaction may still undo its changes of author a, book 3, book 5 and shelf (4, 2).
+/// Creates a fixture in which another transaction may still undo its changes of author a, book 3,
+/// book 5 and shelf (4, 2).
 async fn fixture() -> Fixture {
     let f = Fixture::new(SCHEMA).await;
     let changes = [
@@ -29,7 +30,8 @@ async fn fixture() -> Fixture {
     f
 }
 
-/// Rolls back explicitly, so that a following NOWAIT finds the database's own locks released.
+/// Whether a locking read has to wait for a row lock. Rolls back explicitly, so that a following
+/// NOWAIT finds the local locks released.
 async fn waits(f: &Fixture, sql: &str) -> bool {
     let mut tx = f.pool.begin_in(xid(2)).await.expect("begin");
     let read = run(&mut tx, sql).await;

@@ -24,7 +24,7 @@ async fn undo_is_stuck_if_table_was_renamed_and_replaced() {
     }
 }
 
-/// This is how pt-online-schema-change and gh-ost migrate a table.
+/// Replacing a table by its copy is how pt-online-schema-change and gh-ost migrate it.
 #[tokio::test]
 async fn a_table_that_was_replaced_by_its_copy_is_undone() {
     let f = Fixture::new(ACCOUNT).await;

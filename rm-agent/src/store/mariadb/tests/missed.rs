@@ -1,5 +1,5 @@
-//! Tests that a named row gets the same row locks as the stored row, however its values are
-//! written.
+//! Tests that a statement which looks for a deleted row waits for that row's locks, however it
+//! spells the key values.
 
 use super::{Fixture, is_held, server, xid};
 

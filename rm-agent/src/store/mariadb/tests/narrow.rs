@@ -12,8 +12,8 @@ impl Fixture {
             .expect("readable")
     }
 
-    /// The column names of each part of the only undo record, and its uncompressed and stored
-    /// sizes.
+    /// For the only undo record: the column names of each table in it, and its uncompressed and
+    /// stored sizes.
     async fn record(&self) -> (Vec<String>, usize, usize) {
         let stored: Vec<u8> = sqlx::query_scalar("SELECT rollback_info FROM undo_log")
             .fetch_one(self.pool.plain())
@@ -112,7 +112,7 @@ async fn repair_statement_keeps_auto_updated_columns() {
     assert_eq!(f.dump("t").await, before);
 }
 
-/// The undo record does not know the new column.
+/// The column is added after the branch has committed, so the undo record does not hold it.
 #[tokio::test]
 async fn undo_keeps_auto_updated_column_added_after_branch() {
     let f =

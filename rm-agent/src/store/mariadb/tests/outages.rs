@@ -31,8 +31,8 @@ async fn server_wide_write_errors_count_as_outage() {
             "{number}: {found:?}"
         );
     }
-    // A lock timeout, a deadlock and a storage engine error are retried. A foreign key error is
-    // stuck.
+    // A lock timeout, a deadlock and a storage engine error are retried. A foreign key error makes
+    // the branch stuck.
     for number in [1205, 1213, 1030] {
         let found = classify(number).await;
         assert!(

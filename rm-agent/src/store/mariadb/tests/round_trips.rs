@@ -66,8 +66,8 @@ async fn branch_adds_the_expected_round_trips_for_each_kind_of_statement() {
     // means that the statement is refused on MySQL.
     let expected = [
         ("INSERT IGNORE INTO t (id) VALUES (9), (? + 10)", 1, Some(2)),
-        // One more to find the row lock of the duplicate key. On MySQL the statement runs twice,
-        // because only some of its rows exist.
+        // One more round trip finds the row lock of the duplicate key. On MySQL the statement runs
+        // twice, because only some of its rows exist.
         ("INSERT IGNORE INTO t (id) VALUES (9), (?)", 2, Some(6)),
         ("INSERT INTO t (v) SELECT v FROM t WHERE id = ?", 1, None),
         (

@@ -48,7 +48,7 @@ async fn savepoint_statements_follow_mariadb_semantics() {
     assert_eq!(counts(&f).await, [(1, 10), (2, 20), (3, 30)]);
 }
 
-/// A branch behaves like a plain MariaDB transaction here.
+/// After a failed statement, a branch can continue, like a plain MariaDB transaction.
 #[tokio::test]
 async fn failed_statement_rolls_back_only_itself() {
     let f = Fixture::new(STOCK).await;

@@ -1,4 +1,5 @@
-//! Tests that consecutive branches check their session once, and that no change goes unnoticed.
+//! Tests that consecutive branches on a connection check its session settings only once, and that
+//! no change of a setting goes unnoticed.
 
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ async fn one_connection() -> Fixture {
     Fixture::with(TABLE, |builder| builder.max_connections(1)).await
 }
 
-/// Only a branch that skips the check sets `@accede_began`.
+/// Only a branch that skips the check of the session settings sets `@accede_began`.
 #[tokio::test]
 async fn consecutive_branches_on_a_connection_check_session_settings_only_once() {
     let f = one_connection().await;

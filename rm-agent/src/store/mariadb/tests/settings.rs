@@ -1,4 +1,4 @@
-//! Tests server settings that the shared server does not have.
+//! Tests server settings that need a separate server, rather than the one that all tests share.
 
 use std::time::Duration;
 

@@ -71,7 +71,8 @@ async fn row_alias_is_refused_on_mariadb() {
     assert!(error.to_string().contains("uses a row alias"), "{error}");
 }
 
-/// The images that the failed statement saved must not be attributed to the next one.
+/// The before images that a failed upsert saved in session variables must not be attributed to the
+/// next statement.
 #[tokio::test]
 async fn failed_upsert_leaves_no_before_images_for_the_next_statement() {
     let f = Fixture::new(

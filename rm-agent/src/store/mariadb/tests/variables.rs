@@ -51,7 +51,8 @@ const WRITES: [(&str, &str, i64); 6] = [
     ),
 ];
 
-/// Runs each write through `limited`, and checks it and its undo through `f`.
+/// Runs and undoes each write through `limited`, whose sessions have the settings under test, and
+/// checks the tables through `f`.
 async fn writes_are_undone(f: &Fixture, limited: &Fixture, first: u64) {
     let before = f.dumps(&NAMES).await;
     for (number, (sql, counted, count)) in (first..).zip(WRITES) {
@@ -150,7 +151,8 @@ async fn global_variables_change_nothing_that_the_agent_does() {
         committed.await.expect(global);
         assert_eq!(f.number("SELECT SUM(v) FROM parent").await, 1, "{global}");
 
-        // Cleanup runs outside of explicit transactions.
+        // The cleanup of `undo_log` runs without an explicit transaction, so it depends on
+        // autocommit.
         let markers: Vec<_> = (0..WRITES.len() as u64)
             .map(|n| key(100 * round + n))
             .collect();

@@ -87,7 +87,7 @@ async fn view_that_calls_a_writing_function_is_refused_at_any_depth() {
         let error = read(&f, number, definition).await.expect_err(definition);
         assert!(error.to_string().contains(reason), "{definition}: {error}");
     }
-    // MySQL drops the clause from the definition.
+    // MySQL drops FOR UPDATE from a view's definition.
     if !server::is_mysql() {
         let error = read(&f, 99, "SELECT id FROM item FOR UPDATE").await;
         let error = error.expect_err("its rows are not checked").to_string();
@@ -142,7 +142,8 @@ async fn writes_may_read_views_but_not_change_them() {
     }
 }
 
-/// Runs each GRANT that a refusal asks for, until the agent has seen the function at the bottom.
+/// Runs each GRANT that a refusal asks for, until the agent can see that the innermost view calls a
+/// function that writes.
 #[tokio::test]
 async fn view_with_unreadable_definition_is_refused_and_error_names_the_missing_privilege() {
     let f = Fixture::new(SCHEMA).await;

@@ -29,17 +29,19 @@ async fn order_with_malformed_payload_is_stuck() {
     assert!(reason.contains("3 bytes"), "{reason}");
 }
 
-/// Simulates a MariaDB server on which the detach probe fails.
+/// Creates a fixture that simulates a MariaDB server whose sessions hold on to their prepared
+/// transactions until they end.
 async fn without_detach() -> XaFixture {
     let g = XaFixture::new().await;
-    // MySQL always detaches.
+    // MySQL always detaches a prepared transaction from its session.
     if !is_mysql() {
         g.f.pool.xa_known().never_detach();
     }
     g
 }
 
-/// A detached transaction does not wait for its session to end, so no order can race with that.
+/// A prepared transaction is detached from its session at once, so no order can race with the end
+/// of that session.
 #[tokio::test]
 async fn another_agent_ends_a_branch_as_soon_as_it_is_prepared() {
     let g = XaFixture::new().await;
@@ -99,7 +101,7 @@ async fn any_agent_or_user_can_end_branch_after_its_session_closes() {
             false => g.roll_back_by(&other, number, UndoPolicy::Check).await,
         };
         // On MariaDB, the preparing session still holds the transaction. The other agent must
-        // neither treat it as lost nor bar it.
+        // neither treat it as lost nor insert a fence row for it.
         if !is_mysql() {
             let early = end().await;
             assert!(
@@ -107,7 +109,7 @@ async fn any_agent_or_user_can_end_branch_after_its_session_closes() {
                 "{early:?}"
             );
         }
-        // The parked connection is closed after a while.
+        // The connection that holds the prepared transaction is closed after a while.
         let handed_over = async {
             while let Err(error) = end().await {
                 assert!(matches!(error, PhaseTwoError::Failed { .. }), "{error}");
@@ -126,7 +128,7 @@ async fn any_agent_or_user_can_end_branch_after_its_session_closes() {
 async fn server_closes_idle_session_holding_prepared_branch() {
     let g = without_detach().await;
     g.prepare(1, TAKE).await.expect("prepared");
-    // Simulate a hung agent, which never closes the parked connection.
+    // Simulate a hung agent, which never closes the connection that holds the prepared transaction.
     let silent = g.f.pool.parked().take(key(1));
     assert_eq!(silent.is_none(), is_mysql(), "only MariaDB parks it");
     let other = g.f.another(&g.f.url, |builder| builder);
@@ -233,7 +235,8 @@ async fn rollback_racing_with_prepare_is_retried() {
     assert_eq!(g.stock().await, BEFORE);
 }
 
-/// No test can time the server's own race, but a transaction without a fence row looks the same.
+/// MariaDB can report success for an `XA COMMIT` that races with the end of the preparing session,
+/// yet commit nothing. The test simulates that with a prepared transaction that has no fence row.
 #[tokio::test]
 async fn xa_commit_that_leaves_no_fence_row_makes_the_branch_stuck() {
     let g = XaFixture::new().await;
@@ -246,8 +249,8 @@ async fn xa_commit_that_leaves_no_fence_row_makes_the_branch_stuck() {
     );
 }
 
-/// A transaction that the server has hidden keeps its fence row locked. Another session simulates
-/// that.
+/// MariaDB can report success for an `XA ROLLBACK`, yet keep the transaction prepared and unlisted,
+/// with its fence row locked. Another session simulates that lock.
 #[tokio::test]
 async fn xa_rollback_that_leaves_the_fence_row_locked_makes_the_branch_stuck() {
     let g = XaFixture::new().await;

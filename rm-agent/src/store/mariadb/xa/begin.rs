@@ -10,7 +10,8 @@ use crate::store::mariadb::{
     session::{self, XA_SETTINGS},
 };
 
-/// Opens the transaction with a message that ends in `XA START`, and returns that message's row.
+/// Opens the local transaction with SQL that ends in `XA START`, and returns the row of session
+/// settings that the SQL selects.
 pub(in crate::store::mariadb) async fn begin(
     pool: &AtPool,
     pooled: &mut PooledConnection,
@@ -21,8 +22,8 @@ pub(in crate::store::mariadb) async fn begin(
     let names = pool.xa_known().names(pool).await?;
     let mut name = names.of(xid, 0);
     let begin = pooled.first(pool.sqlx_pool(), |connection, _| {
-        // Use a new name for each attempt, because a lost connection may still hold the previous
-        // one.
+        // Use a new XA transaction name for each attempt, because a lost connection may still hold
+        // the previous one.
         name = names.of(xid, rand::random());
         Box::pin(session::send(connection, message(&name)))
     });

@@ -23,7 +23,8 @@ use crate::{
     },
 };
 
-/// Prepares a transaction and detaches it from the session. MySQL ignores the prefix.
+/// Prepares a transaction and detaches it from the session. MySQL, which always detaches, ignores
+/// the part in the comment.
 pub(super) const PREPARE_DETACHED: &str =
     "/*M!SET STATEMENT pseudo_slave_mode = 1 FOR*/ XA PREPARE";
 
@@ -57,14 +58,15 @@ pub(super) async fn probe(at: &AtPool) -> Result<bool, Error> {
     Ok(found.is_ok())
 }
 
-/// Runs the probe. The inner error says why the server did not detach the transaction.
+/// Prepares a test transaction and tries to roll it back from another session. The inner error says
+/// why the server did not detach the transaction.
 async fn hand_over(
     one: &mut MySqlConnection,
     other: &mut MySqlConnection,
     name: &str,
 ) -> sqlx::Result<sqlx::Result<()>> {
-    // All agents use the same name, under a lock, so that each can remove a prepared transaction
-    // that a killed agent left behind.
+    // All agents use the same name for the probe's transaction, under a lock, so that each can
+    // remove a prepared transaction that a killed agent left behind.
     let wait = limits::XA_PROBE_WAIT.as_secs();
     let turn = format!("SELECT 1 FROM DUAL WHERE GET_LOCK({name}, {wait})");
     sqlx::raw_sql(AssertSqlSafe(turn))
@@ -72,7 +74,7 @@ async fn hand_over(
         .await?;
     let roll_back = format!("XA ROLLBACK {name}");
     let _ = run(other, &roll_back).await;
-    // No transaction has the XID 0.
+    // The probe's fence row has the XID 0, which no real transaction has.
     let write = format!(
         "XA START {name}; INSERT INTO accede_fence (xid, branch_id, status, resource, created) \
          VALUES (0, CONNECTION_ID() % 1000000000, {BARRED}, 'probe', SYSDATE(6)); XA END {name}"

@@ -1,4 +1,4 @@
-//! The engine's XA implementation for MariaDB.
+//! The implementation of `Concurrent`, which provides XA, for MariaDB and MySQL.
 
 use accede_proto::Xid;
 use futures_util::future::BoxFuture;
@@ -102,7 +102,7 @@ async fn inspect(connection: &XaConnection, sql: &str) -> Result<Text, Error> {
     Ok(text)
 }
 
-/// Sets the lock timeout, reads the session's settings and runs XA START, in one message.
+/// Sets the lock timeout, reads the session's settings and runs XA START, in one round trip.
 async fn begin_branch(connection: &mut XaConnection) -> Result<(), sqlx::Error> {
     let XaConnection {
         at, pooled, branch, ..

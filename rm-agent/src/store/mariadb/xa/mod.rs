@@ -61,9 +61,10 @@ impl XaName {
 /// Builds and parses the names of prepared transactions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Names {
-    /// The prefix of a name's first part, which identifies the cluster.
+    /// The prefix of an XA transaction name's first part, which identifies the cluster.
     cluster: String,
-    /// The prefix of a name's second part, which identifies the database on the server.
+    /// The prefix of an XA transaction name's second part, which identifies the database on the
+    /// server.
     database: String,
 }
 
@@ -76,7 +77,8 @@ impl Names {
         }
     }
 
-    /// Parses the two parts of a name; `None` if they are not of this cluster and database.
+    /// Parses the two parts of an XA transaction name; `None` if they are not of this cluster and
+    /// database.
     pub(super) fn read(&self, transaction: &[u8], branch: &[u8]) -> Option<(Xid, XaName)> {
         let text = |part| std::str::from_utf8(part).ok();
         let xid = name::transaction_of(&self.cluster, text(transaction)?)?;
@@ -94,7 +96,8 @@ pub(in crate::store) struct XaFacts {
     /// usable.
     detaches: OnceCell<bool>,
     names: OnceCell<Names>,
-    /// When a sweep first saw each prepared transaction. The database does not record their ages.
+    /// When the agent first saw each prepared transaction in `XA RECOVER`. The database does not
+    /// record their ages.
     seen: Mutex<HashMap<String, Instant>>,
 }
 
@@ -130,7 +133,8 @@ impl XaFacts {
         at.planner().is_on(Server::MySql) || self.detaches.get() == Some(&true)
     }
 
-    /// Simulates a MariaDB server on which the detach probe fails.
+    /// Simulates a MariaDB server whose sessions hold on to their prepared transactions until they
+    /// end.
     #[cfg(test)]
     pub(super) fn never_detach(&self) {
         self.detaches.set(false).expect("XA was not used yet");
@@ -173,7 +177,7 @@ impl XaFacts {
 }
 
 /// On MySQL, checks that the user may list prepared transactions, and that sessions detach from
-/// them. The agent does not park connections on MySQL.
+/// them. Unlike on MariaDB, the agent has no fallback for sessions that do not detach.
 async fn check_mysql_support(at: &AtPool) -> Result<(), Error> {
     let failed = || Error::database("checking XA support");
     let mut connection = at.phase_two().acquire().await.map_err(failed())?;

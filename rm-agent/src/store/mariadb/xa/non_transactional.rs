@@ -1,4 +1,4 @@
-//! Caches which tables keep their rows after a rollback.
+//! Caches the names of the tables whose changes survive a rollback, such as MyISAM tables.
 
 use std::sync::Arc;
 
@@ -65,7 +65,7 @@ impl RenewsMetadata for NonTransactional {
             return false;
         }
         let read = clock::now();
-        // After a failure the list expires, and the next statement reports the error.
+        // If the renewal fails, the cached list expires, and the next statement reports the error.
         if let Ok(names) = self.read().await {
             self.names.renew(&(), names, read);
         }

@@ -25,9 +25,10 @@ pub(in crate::store) struct Local {
     pub(super) name: XaName,
     /// The session details that the database returned when the branch began.
     pub(super) session: Session,
-    /// When the response to the begin message arrived.
+    /// When the response to `XA START` arrived.
     pub(super) begun: Instant,
-    /// When the branch's registration was sent. It may be prepared for up to `give_up` after that.
+    /// When the branch's registration was sent. The branch may be prepared for up to `give_up`
+    /// after that.
     pub(super) sent: Instant,
     pub(super) give_up: Duration,
 }
@@ -41,8 +42,8 @@ impl Local {
     ) -> Vote {
         let (sent, give_up) = match end {
             End::Prepare => (self.sent, self.give_up),
-            // The registration's deadline no longer applies. But a long-delayed message must still
-            // fail, because the row that bars the branch is eventually purged.
+            // The registration's deadline does not apply to a one-phase commit. But a long-delayed
+            // commit must still fail, because a fence row that would block it is eventually purged.
             End::CommitOnePhase => (clock::now(), limits::XA_ONE_PHASE_WITHIN),
         };
         let last = FinalMessage {

@@ -44,7 +44,7 @@ impl Slots {
 
 #[derive(Debug)]
 struct Slot {
-    /// The connection is marked dirty, so dropping it closes it.
+    /// The connection is marked as having an open transaction, so dropping it closes it.
     pooled: PooledConnection,
     since: Instant,
 }
@@ -79,7 +79,7 @@ impl Parked {
         }
     }
 
-    /// Closes the connection that has been parked longest.
+    /// Closes the connection that has waited longest for its phase-two order.
     pub(in crate::store::mariadb) fn close_oldest(&self) {
         let mut slots = self.0.lock();
         let oldest = slots.held.iter().min_by_key(|(_, slot)| slot.since);
@@ -91,7 +91,8 @@ impl Parked {
     }
 }
 
-/// Closes connections whose order did not arrive in time. Runs until no connection is parked.
+/// Closes connections whose order did not arrive in time. Runs until no connection is waiting for
+/// an order.
 async fn close_expired(slots: Weak<Mutex<Slots>>) {
     loop {
         sleep(limits::XA_PARKED / 2).await;

@@ -1,4 +1,5 @@
-//! Prepares a branch at the end of phase one, and builds the message that ends it.
+//! Prepares an XA branch at the end of phase one, and builds the SQL that prepares it or commits it
+//! in one phase.
 
 use accede_proto::Xid;
 use bytes::Bytes;
@@ -28,7 +29,7 @@ use crate::{
 };
 
 /// Registers the branch, writes its fence row and prepares it. The steps are ordered so that the
-/// coordinator learns the true outcome even if one is canceled or fails.
+/// coordinator learns the true outcome even if a step is canceled or fails.
 pub(in crate::store::mariadb) async fn prepare(
     pool: &AtPool,
     pooled: &mut PooledConnection,
@@ -82,7 +83,7 @@ pub(in crate::store::mariadb) async fn prepare(
     outcome.settle(pooled, prepared).await
 }
 
-/// The message that prepares a branch or commits it in one phase.
+/// The SQL, sent in one round trip, that prepares a branch or commits it in one phase.
 pub(super) struct FinalMessage<'b> {
     pub(super) key: BranchKey,
     pub(super) name: &'b XaName,
@@ -94,8 +95,8 @@ pub(super) struct FinalMessage<'b> {
 }
 
 impl FinalMessage<'_> {
-    /// Sends the message. An error comes with whether the message certainly had no effect, in which
-    /// case the branch must still be rolled back.
+    /// Sends the SQL that prepares or commits the branch. An error comes with whether the SQL
+    /// certainly had no effect, in which case the branch must still be rolled back.
     pub(super) async fn send(
         self,
         pool: &AtPool,
@@ -137,8 +138,8 @@ impl FinalMessage<'_> {
         let watch = Watch::new(pool, Some(self.key.xid), self.backend);
         watch.over(sent).await?;
         match end {
-            // Park the connection before reporting success, because the order may arrive
-            // immediately.
+            // Store the connection for the phase-two order before reporting success, because the
+            // order may arrive immediately.
             End::Prepare if !is_detached => pool.parked().park(self.key, pooled.take()),
             End::Prepare | End::CommitOnePhase => {
                 pooled.session().xa = None;

@@ -29,7 +29,8 @@ pub(super) const DIALECT: Dialect = Dialect {
     writing: &[
         "INSERT", "UPDATE", "DELETE", "CALL", "EXECUTE", "SHARE", "INTO",
     ],
-    // INSERT's row count proves nothing: its triggers' writes remain even if IGNORE skips the row.
+    // An INSERT may have written even if its row count is zero: its triggers' writes remain if
+    // IGNORE skips the row.
     counted: &["UPDATE", "DELETE"],
     uncounted: &["CALL", "EXECUTE"],
     calls,

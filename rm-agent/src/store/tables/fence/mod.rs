@@ -28,7 +28,8 @@ pub(crate) enum Status {
     Confirmed,
     /// Phase two took effect, as a rollback.
     Cancelled,
-    /// Rolled back before phase one took effect, so phase one is now blocked permanently.
+    /// The branch was rolled back before its phase one took effect, so phase one is now blocked
+    /// permanently.
     Barred,
     /// 3PC only: the branch has recorded that the commit is decided.
     PreCommitted,
@@ -83,7 +84,7 @@ impl Status {
     }
 }
 
-/// A branch whose try is about to commit.
+/// A TCC or 3PC branch whose phase one (its try) is about to commit.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Tried<'a> {
     pub(crate) key: BranchKey,
@@ -92,7 +93,7 @@ pub(crate) struct Tried<'a> {
     pub(crate) sent: Instant,
     /// How long after `sent` the local commit is still allowed.
     pub(crate) give_up: Duration,
-    /// Stored in the fence row for later phases.
+    /// The branch's arguments, which are stored in the fence row for later phases.
     pub(crate) payload: Option<&'a [u8]>,
 }
 
@@ -132,11 +133,12 @@ pub(crate) trait Fences: Watched + 'static {
     /// The local transaction that is passed to the application's handlers.
     type Transaction: Send + 'static;
 
-    /// Begins the local transaction of a try, with `lock_wait` as its lock wait timeout.
+    /// Begins the local transaction of a TCC or 3PC branch's phase one, with `lock_wait` as its
+    /// lock wait timeout.
     fn begin(&self, lock_wait: Duration) -> BoxFuture<'_, Result<Self::Transaction, Error>>;
 
     /// Begins the local transaction of a saga step or a message handler, on a connection from the
-    /// step pool.
+    /// separate pool for saga steps.
     fn begin_step(
         &self,
         lock_wait: Duration,
@@ -148,17 +150,17 @@ pub(crate) trait Fences: Watched + 'static {
     /// The database session that runs the transaction, if known.
     fn backend(transaction: &Self::Transaction) -> Option<i64>;
 
-    /// Writes the fence row and commits durably, unless the branch was barred or its deadline has
-    /// passed on the database's clock.
+    /// Writes the fence row and commits durably, unless a rollback has already blocked the branch,
+    /// or its deadline has passed on the database's clock.
     fn commit_tried<'t>(
         &'t self,
         transaction: &'t mut Self::Transaction,
         tried: Tried<'t>,
     ) -> BoxFuture<'t, Result<(), NotCommitted>>;
 
-    /// Begins a phase-two transaction and locks the branch's fence row, inserting it as barred if
-    /// it is missing. Never reads before it inserts: with gap locks, two agents that did so would
-    /// deadlock.
+    /// Begins a phase-two transaction and locks the branch's fence row. A missing row is inserted
+    /// as `Barred`, which blocks a late phase one. Never reads before it inserts: with gap locks,
+    /// two agents that did so would deadlock.
     fn open<'t>(
         &'t self,
         key: BranchKey,
@@ -205,8 +207,8 @@ pub(crate) trait Fences: Watched + 'static {
         payload: Option<&'t [u8]>,
     ) -> BoxFuture<'t, Result<(), PhaseTwoError>>;
 
-    /// Lists an action's promised or pre-committed branches that have been unchanged for
-    /// `older_than`, oldest first.
+    /// Lists a 3PC action's branches that have voted yes or are pre-committed, and have been
+    /// unchanged for `older_than`, oldest first.
     fn promises<'t>(
         &'t self,
         resource: &'t str,
@@ -217,7 +219,7 @@ pub(crate) trait Fences: Watched + 'static {
     /// Rolls back, and closes the connection if that fails.
     fn roll_back(transaction: &mut Self::Transaction) -> BoxFuture<'_, ()>;
 
-    /// Converts a handler's database error into a phase-two error. The result is never stuck,
-    /// because only the handler knows whether a failure is permanent.
+    /// Converts a handler's database error into a phase-two error. The error never marks the branch
+    /// as stuck, because only the handler knows whether a failure is permanent.
     fn failure(error: &sqlx::Error) -> PhaseTwoError;
 }

@@ -18,7 +18,8 @@ use crate::{
 };
 
 const TABLE: &str = "accede_fence";
-/// sqlx rolls back the whole transaction when a call of `begin()` fails or is canceled.
+/// The reason given when a handler's transaction is gone: sqlx rolls back the whole transaction
+/// when a call of `begin()` fails or is canceled.
 const ROLLED_BACK: &str = "it was rolled back when the handler failed to begin a savepoint";
 
 impl<DB: OwnTables> Fences for AtPool<DB> {
@@ -202,8 +203,8 @@ impl<DB: OwnTables> Fences for AtPool<DB> {
         &'t self,
         transaction: &'t mut FencedTransaction<DB>,
     ) -> BoxFuture<'t, Result<(), PhaseTwoError>> {
-        // If the handler has ignored a failed statement, PostgreSQL rolls back at a lone COMMIT without an
-        // error. Any other statement fails.
+        // If the handler has ignored a failed statement, PostgreSQL answers a lone COMMIT by
+        // rolling back without an error. The `SELECT 1` before it fails instead.
         Box::pin(commit_after(transaction, "SELECT 1; ".to_owned()))
     }
 
@@ -317,8 +318,8 @@ fn status<DB: OwnTables>(rows: &[DB::Row]) -> Result<Status, PhaseTwoError> {
     Status::read(DB::read_int(row, 0).map_err(|error| DB::failure(&error))?)
 }
 
-/// Builds the query for promised and pre-committed branches. Its condition repeats that of the
-/// index `accede_fence_open`, so that the database uses the index.
+/// Builds the query for 3PC branches that have voted yes or are pre-committed. Its condition
+/// repeats that of the index `accede_fence_open`, so that the database uses the index.
 pub(in crate::store) fn promises<DB: OwnTables>(
     resource: &str,
     older_than: Duration,

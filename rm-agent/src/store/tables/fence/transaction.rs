@@ -19,7 +19,8 @@ use crate::store::{
 pub struct FencedTransaction<DB: OwnTables> {
     pub(super) pool: AtPool<DB>,
     pub(super) pooled: PooledConnection<DB>,
-    /// Set for a try or a saga step; `None` for a transaction on a phase-two connection.
+    /// When and in which session the transaction began. Set for a TCC or 3PC phase one and for a
+    /// saga step; `None` on a phase-two connection.
     pub(super) begun: Option<Begun<DB>>,
     pub(super) key: Option<BranchKey>,
     /// The global decision is still pending, so this work may be rolled back without a trace. False
@@ -95,8 +96,8 @@ impl<DB: OwnTables> std::ops::DerefMut for FencedTransaction<DB> {
 
 impl<DB: OwnTables> Drop for FencedTransaction<DB> {
     fn drop(&mut self) {
-        // The few phase-two connections have their own settings, so a dirty one is closed rather
-        // than rolled back.
+        // The few phase-two connections have their own session settings, so one with an open
+        // transaction is closed rather than rolled back.
         if self.begun.is_some() {
             self.pooled.abandon();
         }

@@ -35,7 +35,8 @@ impl<DB: InboxTables> Inbox for AtPool<DB> {
         let of_answers = age.saturating_sub(RESPONSE_EXPIRY_MARGIN);
         for (table, age) in [("accede_answer", of_answers), ("accede_inbox", age)] {
             let old = format!("received <= {}", DB::before(age));
-            // Rows keep expiring, so stop after the first batch that is not full.
+            // More rows expire all the time, so stop after the first batch that is not full instead
+            // of waiting for an empty one.
             let beyond =
                 format!("SELECT 1 FROM {table} WHERE {old} LIMIT 1 OFFSET {INBOX_DELETE_BATCH}");
             let mut more = self.has(table).await?;

@@ -10,11 +10,11 @@ use uuid::Uuid;
 use super::{DbResult, finds};
 use crate::store::{pool::AtPool, tables::own_tables::OwnTables};
 
-/// An agent that wants a lease.
+/// An agent that wants the lease to be the database's relay, or the reader of a subscription.
 #[derive(Clone, Debug)]
 pub(crate) struct LeaseCandidate {
     owner: Uuid,
-    /// Shown to operators.
+    /// The agent's name, as shown to operators.
     name: String,
     /// The subscription that the agent wants to read, or `None` for the relay's lease.
     subscription: Option<String>,

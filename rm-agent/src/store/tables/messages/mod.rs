@@ -36,7 +36,7 @@ type DbResult<T = ()> = Result<T, PhaseTwoError>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RowKey {
     pub(crate) id: i64,
-    /// The stored value, which need not be a UUID.
+    /// The stored message id, which need not be a valid UUID.
     pub(in crate::store) message_id: String,
 }
 
@@ -67,8 +67,8 @@ pub(crate) trait MessageTables:
     /// Whether the table exists. Databases from older versions lack some tables.
     async fn has(&self, table: &'static str) -> DbResult<bool>;
 
-    /// The number of messages in `accede_outbox` or `accede_parked`, and the age of the first.
-    /// Returns zeros if that age is less than `at_least`.
+    /// The number of messages in `accede_outbox` or `accede_parked`, and the age of the first
+    /// message. Returns zeros if that age is less than `at_least`.
     async fn backlog(&self, table: &'static str, at_least: Duration) -> DbResult<(u64, Duration)>;
 }
 
@@ -148,7 +148,7 @@ fn count<DB: OwnTables>(row: &DB::Row, column: usize) -> Result<u64, sqlx::Error
 
 fn text<DB: OwnTables>(row: &DB::Row, column: usize) -> Result<String, sqlx::Error> {
     let read = DB::read_text(row, column).or_else(|_| {
-        // SQLite stores any bytes as text.
+        // Read the text as bytes, because SQLite stores even invalid UTF-8 as text.
         let bytes = DB::read_bytes(row, column)?.unwrap_or_default();
         Ok::<_, sqlx::Error>(Some(String::from_utf8_lossy(&bytes).into_owned()))
     });

@@ -28,11 +28,11 @@ pub enum Repair {
     Retry,
     /// Deletes the message and records that in `accede_dropped`.
     Drop {
-        /// The operator who drops it.
+        /// The operator who drops the message.
         by: String,
-        /// The reason for dropping it.
+        /// The operator's reason for dropping the message.
         reason: String,
-        /// Whether to publish it to `<topic>.undeliverable` in the same local transaction.
+        /// Whether to publish the message to `<topic>.undeliverable` in the same local transaction.
         compensate: bool,
     },
 }
@@ -54,7 +54,8 @@ pub(crate) async fn list<DB: InboxTables>(
     Ok(ListMessagesResponse { messages, more })
 }
 
-/// Builds a subquery, aliased to the table's name, for the matching rows up to one past the limit.
+/// Builds a subquery, aliased to the table's name, for the messages that match the operator's
+/// filter. It returns at most one row more than the limit.
 fn matching<DB: InboxTables>(
     table: &str,
     wanted: &ListMessagesRequest,
@@ -216,8 +217,8 @@ pub(crate) async fn repair_messages<DB: InboxTables>(
     let mut tx = pool.begin_plain().await?;
     tx.begin_non_branch().await?;
     DB::send(tx.connection(), format!("DELETE FROM {table} WHERE {row}")).await?;
-    // The inbox row keeps a redelivery from taking effect. If it already exists, the message has
-    // taken effect after all.
+    // Insert an inbox row, which keeps a redelivery of the dropped message from taking effect. If
+    // the row already exists, the message has taken effect after all.
     let id = Uuid::from_slice(&message.message_id).unwrap_or_default();
     if subscription.is_empty() || DB::note(&mut tx, id, subscription).await? {
         let values = [&message.id(), &message.topic, subscription, by, reason]

@@ -41,7 +41,7 @@ impl Disposition {
     }
 }
 
-/// A message in the table.
+/// A message that is waiting in `accede_outbox`.
 #[derive(Clone, Debug)]
 pub(crate) struct Waiting {
     /// The row's id determines the order of sending.
@@ -50,7 +50,7 @@ pub(crate) struct Waiting {
     /// Why the message cannot be sent. If set, `message` is incomplete.
     pub(crate) defect: Option<String>,
     pub(crate) disposition: Disposition,
-    /// The table's last row at the time of the read. Set only on the first page.
+    /// The outbox's last row at the time of the read. Set only on the first page of messages.
     pub(crate) newest: Option<RowKey>,
 }
 
@@ -77,8 +77,8 @@ pub(crate) trait Outbox: Send + Sync + 'static {
         closed: &[String],
     ) -> DbResult<Vec<Waiting>>;
 
-    /// Reads the first messages except those in `without`. Costs a third of a full read because it
-    /// ignores undo records and fences, so all messages of global transactions are reported as
+    /// Reads the first messages except those in `without`. Costs a third as much as `read` because
+    /// it ignores undo records and fences, so all messages of global transactions are reported as
     /// waiting. Does not set `newest`.
     async fn read_fast(
         &self,
@@ -101,7 +101,8 @@ pub(crate) trait Outbox: Send + Sync + 'static {
 #[derive(Clone, Copy)]
 pub(crate) struct NewRow<'a> {
     pub(crate) message: &'a Message,
-    /// The undecided transaction that writes the message, and its branch if that has a fence.
+    /// The undecided global transaction that writes the message, and the branch's number if the
+    /// branch has a fence.
     pub(crate) sender: Option<(Xid, Option<u32>)>,
 }
 
@@ -148,8 +149,8 @@ pub(in crate::store) fn explain<DB: OwnTables>(error: sqlx::Error) -> sqlx::Erro
     missing::<DB>("accede_outbox", "writing a message")(error).into()
 }
 
-/// The SQL for a row's disposition: 0 is [`Disposition::Send`], 1 [`Disposition::Wait`], 2
-/// [`Disposition::Drop`].
+/// The SQL expression for what the relay does with a message: 0 is [`Disposition::Send`], 1
+/// [`Disposition::Wait`], 2 [`Disposition::Drop`].
 ///
 /// An AT branch is undecided while its undo record exists, and a fenced branch while its fence is
 /// tried. A marker shows that the branch was rolled back. This must be part of the statement that
@@ -168,8 +169,8 @@ pub(super) fn disposition() -> String {
     )
 }
 
-/// Deletes the messages of these transactions that were rolled back. Once the markers are purged,
-/// they could not be told apart from committed messages.
+/// Deletes the messages of those of these transactions that were rolled back. Once the rows that
+/// record the rollback are purged, the messages would look committed.
 pub(in crate::store) async fn drop_unsent<DB: OwnTables>(
     pool: &AtPool<DB>,
     branches: &[BranchKey],
@@ -253,7 +254,9 @@ impl<DB: OwnTables> Outbox for AtPool<DB> {
     }
 }
 
-/// `disposition` and `newest` are the SQL for those fields, `rows` is a condition.
+/// Reads up to `limit` messages that match the SQL condition `rows`, skipping the topics in
+/// `closed`. `disposition` and `newest` are the SQL expressions for the `Waiting` fields of those
+/// names.
 async fn page<DB: OwnTables>(
     pool: &AtPool<DB>,
     (disposition, newest): (&str, Option<&str>),

@@ -67,11 +67,11 @@ pub(crate) trait Parked {
         reason: &ParkReason,
     ) -> DbResult;
 
-    /// Returns a batch of due messages that are each first for their key, or only the one for the
-    /// [`key_id`] `key`.
+    /// Returns a batch of parked messages that are due for an attempt and are each the first for
+    /// their key. With `key`, a [`key_id`], only that key's message is returned.
     async fn due(&self, subscription: &str, key: Option<&str>) -> DbResult<Vec<Due>>;
 
-    /// Records another failed attempt.
+    /// Records another failed attempt to handle a parked message.
     async fn park_again(&self, row: &RowKey, reason: &ParkReason) -> DbResult;
 
     /// Deletes a parked message that has been handled.

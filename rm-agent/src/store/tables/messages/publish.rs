@@ -55,7 +55,8 @@ impl<DB: OwnTables> AtConnection<DB> {
 
 impl<DB: Concurrent + OwnTables> Publish for XaConnection<DB> {
     async fn publish(&mut self, message: Message) -> Result<MessageId, sqlx::Error> {
-        // The row is invisible until the prepared transaction commits, so it needs no sender.
+        // The outbox row is invisible until the prepared transaction commits, so it need not name a
+        // global transaction to wait for.
         let insert = outbox::insert::<DB>(NewRow::new(&message, None)?);
         sqlx::raw_sql(sqlx::AssertSqlSafe(insert))
             .execute(&mut *self)

@@ -10,7 +10,8 @@ use crate::store::{
 const NO_ROW_SECURITY: &str =
     "run `ALTER TABLE … DISABLE ROW LEVEL SECURITY` on that table, or give the role BYPASSRLS";
 
-/// Classifies a failed read as phase two does, but without its advice about undos.
+/// Classifies the error of a failed read in the same way as phase two does, but without phase two's
+/// advice about undos.
 pub(super) fn of_read<DB: OwnTables>(error: &sqlx::Error) -> PhaseTwoError {
     let failure = DB::failure(error);
     let remedy = match (&failure, DB::refusal(error)) {
@@ -54,7 +55,8 @@ impl Write {
         if let Ok(rows) = DB::finish_returning(pool, text.clone()).await {
             return Ok(rows);
         }
-        // That error is worded for phase two. A second attempt returns the database's own.
+        // The first attempt's error is worded for phase two. A second attempt returns the
+        // database's own error.
         let error = match DB::query_pool(pool.phase_two(), text).await {
             Ok(rows) => return Ok(rows),
             Err(error) => error,

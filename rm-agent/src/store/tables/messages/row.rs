@@ -72,7 +72,8 @@ fn check(message: &OutgoingMessage, body_bytes: u64, age_ms: i64) -> Result<(), 
     } = message;
     let body_bytes = usize::try_from(body_bytes).unwrap_or(usize::MAX);
     message::check(topic, key.as_deref(), headers, body_bytes).map_err(|error| match error {
-        // Drop the error's advice, which is meant for a transaction that has not committed yet.
+        // Omit the error's advice, which is meant for a publisher whose transaction has not
+        // committed yet.
         crate::Error::TooLarge { what, limit } => {
             format!("{what} exceeds the limit of {limit} bytes")
         }

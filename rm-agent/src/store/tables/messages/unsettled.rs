@@ -25,10 +25,10 @@ const KEEP: Write = Write {
 
 #[async_trait]
 pub(crate) trait Unsettled {
-    /// Durably stores sent messages.
+    /// Durably stores messages that a broker has acknowledged but could still lose.
     async fn keep_unsettled(&self, messages: &Publish) -> Result<(), WriteError>;
 
-    /// Whether any messages are stored.
+    /// Whether `accede_unsettled` holds any messages.
     async fn has_unsettled(&self) -> DbResult<bool>;
 
     /// The next batch of rows after the id `after`, in the order in which they were sent.

@@ -1,5 +1,6 @@
-//! Tests rows that the second transaction does not find, or whose keys are taken. It acts on that
-//! result, so it must wait until the first transaction is decided.
+//! Tests a transaction that does not find a row, or finds a key taken, because of another
+//! transaction that may still be undone. It acts on that result, so it must wait until the other
+//! one is decided.
 
 use super::{
     ALL, CUSTOMERS, Case,

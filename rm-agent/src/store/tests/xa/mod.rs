@@ -118,8 +118,8 @@ impl<DB: Server> XaFixture<DB> {
         configure: impl FnOnce(AtPoolBuilder<DB>) -> AtPoolBuilder<DB>,
     ) -> Self {
         let f = Fixture::with(STOCK, configure).await;
-        // Use a unique cluster id, because test databases share a server and its names of prepared
-        // transactions.
+        // Use a unique cluster id, because it is part of the names of prepared transactions, which
+        // must be unique on the server that all test databases share.
         let cluster = *uuid::Uuid::new_v4().as_bytes();
         let tied = ledger::claim_cluster(f.pool.phase_two(), cluster).await;
         tied.expect("tied");
@@ -205,8 +205,9 @@ impl<DB: Server> XaFixture<DB> {
     }
 }
 
-/// Checks the report after a lost session. If the database sent an error, the branch did not commit
-/// and is withdrawn. If the connection just broke, the outcome is unknown and the branch is doomed.
+/// Checks what the agent reported to the coordinator after a lost session: that the branch rolled
+/// back (`Withdrawn`) if the database sent an error, or that its outcome is unknown (`Doomed`) if
+/// the connection just broke.
 pub(super) fn assert_doomed_or_withdrawn(f: &Fixture<impl TestDatabase>, error: &sqlx::Error) {
     use super::registrar::Event::{Doomed, Registered, Withdrawn};
 

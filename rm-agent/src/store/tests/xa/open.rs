@@ -1,5 +1,5 @@
 //! Tests XA branches that are kept open: committed in one phase, prepared when necessary, and
-//! fenced off when lost.
+//! blocked by a fence row when their session is lost.
 
 use std::time::Duration;
 
@@ -174,7 +174,7 @@ pub(in crate::store::tests) async fn rollback_order_rolls_back_an_open_xa_branch
     g.roll_back(1).await.expect("rolled back");
     assert!(g.fences().await.is_empty(), "no fence is needed");
     assert_eq!(g.left().await, 10);
-    // A repeated rollback finds no branch, and inserts a barring fence.
+    // A repeated rollback finds no branch, and inserts a fence row that blocks a late prepare.
     g.roll_back(1).await.expect("barred");
     assert_eq!(g.fences().await, [3]);
     assert!(refused(g.one_phase(&g.f.pool, 1).await).contains("is gone"));
@@ -227,7 +227,7 @@ pub(in crate::store::tests) async fn agents_racing_to_commit_an_open_xa_branch_a
     let mut taken = 0;
     for number in 1..30 {
         g.open(number).await;
-        // Vary which agent gets there first.
+        // Vary which of the two agents handles its order first.
         let here = async {
             if number % 3 == 0 {
                 tokio::task::yield_now().await;
@@ -252,7 +252,8 @@ pub(in crate::store::tests) async fn agents_racing_to_commit_an_open_xa_branch_a
     }
 }
 
-/// Inserting barring fences never blocks the commits of branches with adjacent keys.
+/// Inserting the fence row that blocks a branch which never ran must not hold up the commits of
+/// branches with adjacent keys.
 pub(in crate::store::tests) async fn open_xa_branches_commit_while_adjacent_branches_are_barred<
     DB: Server,
 >() {

@@ -87,7 +87,8 @@ pub(in crate::store::tests) async fn xa_transaction_without_writes_or_locks_is_n
     let tx = g.xa.begin_in(xid(1)).await.expect("begins");
     tx.commit().await.expect("nothing");
     assert!(g.f.registrar.take_events().is_empty());
-    // These are branches: they call a function that writes, or take locks that must be held.
+    // These statements make the transaction a branch: they call a function that writes, or take
+    // locks that must be held.
     for (number, sql) in [
         (2, "SELECT note()"),
         (3, "SELECT * FROM stock WHERE product = 2 FOR UPDATE"),
@@ -235,8 +236,8 @@ pub(in crate::store::tests) async fn fences_of_ended_xa_branches_are_purged<DB: 
     g.commit(1).await.expect("committed");
     g.roll_back(2).await.expect("barred");
     assert_eq!(g.fences().await, [1, 3]);
-    // Retry, because the fence stays while an older statement runs on the server, such as another
-    // test's.
+    // Retry the purge, because a fence row stays while an older statement runs on the server, such
+    // as another test's.
     while g.fences().await != [3] {
         ledger::purge_markers(&g.f.pool, Ledger::FENCES, &[key(1)])
             .await

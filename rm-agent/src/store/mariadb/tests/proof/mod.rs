@@ -1,4 +1,4 @@
-//! Generators for AT's randomized proof on MariaDB and MySQL.
+//! Generates schemas and statements for the randomized test of AT's undo on MariaDB and MySQL.
 
 mod kinds;
 mod schema;

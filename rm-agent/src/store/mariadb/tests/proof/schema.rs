@@ -162,7 +162,7 @@ impl Table {
     }
 }
 
-/// The tables of one round, and the SQL that creates them.
+/// The random tables of one test round, and the SQL that creates them.
 pub(super) struct Schema {
     pub(super) tables: Vec<Table>,
     pub(super) create: String,

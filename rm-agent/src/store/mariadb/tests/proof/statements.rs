@@ -16,7 +16,7 @@ pub(super) fn branch(random: &mut Random, schema: &Schema) -> Vec<Statement> {
 
 type Make = fn(&mut Random, &Schema, &Table) -> String;
 
-/// Each statement shape, with its generator.
+/// Each kind of statement, by name, with the function that generates it.
 const SHAPES: &[(&str, Make)] = &[
     ("INSERT", insert),
     ("INSERT of several rows", insert_rows),
@@ -54,7 +54,7 @@ const SHAPES: &[(&str, Make)] = &[
     ("INSERT … SELECT … ON DUPLICATE KEY UPDATE", upsert_select),
 ];
 
-/// Generates a statement of a random shape.
+/// Generates a statement of a random kind.
 fn any(random: &mut Random, schema: &Schema) -> Statement {
     let table = random.pick(&schema.tables);
     if random.once_in(10) {
@@ -319,8 +319,8 @@ fn update_key(random: &mut Random, schema: &Schema, table: &Table) -> String {
             )
         }
         _ if table.serial => match server::is_mysql() {
-            // On MySQL, raising the id would advance `AUTO_INCREMENT` even after a rollback, in one
-            // copy only.
+            // On MySQL, raising the id would advance `AUTO_INCREMENT` even after a rollback, in
+            // only one of the two databases that the test compares.
             true => "n = 1".to_owned(),
             false => format!("id = id + {}", 10 + random.below(9)),
         },

@@ -1,4 +1,5 @@
-//! The two copies that the proof compares, as two databases on one server.
+//! The two databases that the randomized undo test compares: one is changed through branches, the
+//! other by plain SQL.
 
 use futures_util::TryStreamExt as _;
 use sqlx::{
@@ -24,7 +25,7 @@ use crate::{
     },
 };
 
-/// Freezes the session's clock, so that both copies get the same timestamps.
+/// Freezes the session's clock, so that both compared databases get the same timestamps.
 const TIME: &str = "SET SESSION timestamp = 1767225600.5";
 
 /// A value as the database sends it.
@@ -45,7 +46,7 @@ async fn fill_copy(connection: &mut MySqlConnection, schema: &Schema, fill: &[St
         .await
         .unwrap_or_else(|error| panic!("{}: {error}", schema.create));
     for sql in fill {
-        // Some statements fail, in the same way in both copies.
+        // Ignore errors: a statement that fails does so in both compared databases.
         let _ = run_raw(connection, sql).await;
     }
 }
@@ -140,7 +141,8 @@ impl World for Databases {
             // MySQL rejects a subquery on the table being changed, but the agent reads the rows
             // separately.
             _ if theirs.and_then(error_number) == Some(1093) => true,
-            // Row order is undefined, so a constraint violation may occur in only one copy.
+            // Row order is undefined, so a constraint violation may occur in only one of the two
+            // compared databases.
             (Ok(_), Err(error)) | (Err(error), Ok(_)) if class(error).as_deref() == Some("23") => {
                 true
             }

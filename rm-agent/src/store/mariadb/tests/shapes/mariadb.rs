@@ -1,4 +1,4 @@
-//! The statement shapes and their expected results on MariaDB.
+//! Every kind of statement, with whether AT undoes it, just runs it or refuses it on MariaDB.
 
 use super::{
     Shape,

@@ -48,19 +48,19 @@ const TABLES: &[&str] = &[
 
 #[derive(Clone, Copy, PartialEq)]
 enum ShapeResult {
-    /// Changes rows, and a rollback brings them back.
+    /// The statement changes rows, and a rollback restores them.
     Undone,
-    /// Changes nothing.
+    /// The statement runs and changes nothing.
     Runs,
-    /// Refused before it runs.
+    /// The statement is refused before it runs.
     Refused,
 }
 use ShapeResult::{Refused, Runs, Undone};
 
-/// A shape's name, its expected result, and sample statements that must all have that result.
+/// A kind of statement: its name, its expected result, and samples that must all have that result.
 type Shape = (&'static str, ShapeResult, &'static [&'static str]);
 
-/// All shapes for the server under test.
+/// All kinds of statement, with their expected results on the server under test.
 fn shapes() -> Vec<&'static Shape> {
     if !server::is_mysql() {
         return mariadb::SHAPES.iter().collect();
@@ -151,7 +151,7 @@ async fn every_shape_of_statement_has_expected_result_and_is_documented() {
     let page = "docs/reference/sql-mysql.md";
     let mut name = "statements";
     if server::is_mysql() {
-        // The page lists only the rows in which MySQL differs from MariaDB.
+        // The manual's page lists only the kinds of statement for which MySQL differs from MariaDB.
         let text = std::fs::read_to_string(format!("{}/../{page}", env!("CARGO_MANIFEST_DIR")));
         let text = text.expect("the page is readable");
         let (on_mariadb, _) = text.split_once("<!-- end statements -->").expect("a table");

@@ -1,11 +1,11 @@
-//! The statement shapes whose results differ on MySQL.
+//! The kinds of statement that AT treats differently on MySQL than on MariaDB.
 
 use super::{
     Shape,
     ShapeResult::{Refused, Runs, Undone},
 };
 
-/// The name of a shape on MariaDB, and the shapes that replace it on MySQL.
+/// The name of a kind of statement in MariaDB's list, and the entries that replace it for MySQL.
 pub(super) const REPLACEMENTS: &[(&str, &[Shape])] = &[
     (
         "INSERT whose keys are expressions, computed defaults, ENUM, FLOAT …",
