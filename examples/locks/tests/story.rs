@@ -90,7 +90,7 @@ mod on_redis {
     }
 
     #[tokio::test]
-    async fn sequences_allocate_disjoint_segments_from_redis() -> Result<()> {
+    async fn two_sequences_on_one_redis_counter_get_disjoint_ranges() -> Result<()> {
         let server = Server::new("redis").await?;
         let redis = connect(&server).await?;
         let [one, other] = [redis.clone(), redis].map(|redis| {

@@ -391,7 +391,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn workload_has_done_running_and_compensated_sagas() {
+    fn random_workload_produces_finished_running_and_compensated_sagas() {
         let (mut done, mut running, mut compensated) = (0, 0, 0);
         for seed in 0..12 {
             let mut work = Workload::new(seed);

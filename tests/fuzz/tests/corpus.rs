@@ -298,7 +298,7 @@ fn transaction_bodies(xid: u64) -> Vec<transaction_request::Body> {
 
 #[test]
 #[ignore = "writes the kept corpus: cargo test -p accede-fuzz-replay --test corpus -- --ignored"]
-fn make_corpus() {
+fn regenerate_stored_fuzz_corpus() {
     state_machine();
     directories();
     proxy_programs();

@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn correct_model_has_no_finding() {
+    fn correct_model_has_no_violation() {
         let (finding, _, explored) = found(Toy::Agrees);
         assert_eq!(finding, None);
         // One initial state, two for each party deciding alone, and two in which both have decided.

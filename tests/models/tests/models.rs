@@ -16,12 +16,12 @@ fn assert_on_page(name: &str, table: &str) {
 }
 
 #[test]
-fn manual_shows_the_current_participant_decision_table() {
+fn manual_shows_the_current_table_of_3pc_participant_actions() {
     assert_on_page("alone", &alone_table());
 }
 
 #[test]
-fn every_model_has_its_expected_finding() {
+fn each_model_shows_its_expected_violation_or_none() {
     let reports = explore_all();
     println!("{}", text(&reports));
     let wrong: Vec<&Report> = reports.iter().filter(|r| !r.as_expected).collect();

@@ -111,7 +111,7 @@ fn invalid_arguments_print_reason_and_usage() {
 
 #[cfg(not(feature = "planted-bugs"))]
 #[test]
-fn planted_flag_fails_without_planted_bugs_feature() {
+fn search_for_planted_bugs_fails_if_built_without_them() {
     let output = accede_sim(&["--planted"]);
     assert_eq!(output.status.code(), Some(2));
     assert!(text(&output.stderr).contains("--features planted-bugs"));

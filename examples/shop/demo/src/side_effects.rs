@@ -111,7 +111,7 @@ mod tests {
     use crate::{clients::Clients, databases::tests::TemporaryServer};
 
     #[tokio::test]
-    async fn check_detects_undo_that_misses_a_cascade_or_trigger() {
+    async fn check_fails_if_an_undo_misses_rows_of_a_cascade_or_trigger() {
         let kind = DatabaseKind::Postgres;
         let server = TemporaryServer::start(kind).await;
         let databases = Databases::connect(&server.urls, ShopMode::At)
