@@ -53,7 +53,7 @@ pub async fn take(servers: Vec<MultiplexedConnection>, name: &str, term: Duratio
     }
 }
 
-/// Sends a command to all servers, and returns the numbers that arrive within the timeout.
+/// Sends a command to all Redis servers, and returns the integer replies that arrive in time.
 async fn ask_all(
     servers: &[MultiplexedConnection],
     command: &Cmd,

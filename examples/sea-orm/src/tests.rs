@@ -22,7 +22,8 @@ fn rollback_restores_stock_and_commit_deducts_it() -> Result<(), BoxError> {
             let request = TestRequest::post()
                 .uri("/products/tea/take")
                 .insert_header(header);
-            // Only the header carries the transaction, as between two services.
+            // Leave the current transaction for this call, so that only the HTTP header carries the
+            // XID, as between two services.
             suspend(call_and_read_body(&app, request.to_request())).await
         };
         assert_eq!(service.rollback(take()).await?, "9");

@@ -3,8 +3,9 @@
 use accede_dtm::{Global, Registration, Target, Verdict, wire};
 use prost::Message as _;
 
-/// Checks that each step of an accepted request comes after its dependencies, and that no refusal
-/// reads as a success, a failed transaction or "ongoing".
+/// Parses the input as a DTM request. Checks that each step of an accepted request comes after its
+/// dependencies, and that DTM's SDKs would not mistake the response to a rejected request for a
+/// success, a failed transaction or "ongoing".
 ///
 /// # Panics
 /// If either property is violated.

@@ -1,8 +1,8 @@
 //! The proxy's session, between a client that sends anything and a model of PostgreSQL.
 //!
 //! An input is a program: it picks the client's messages, when the server gets to run, and which
-//! statements fail. The model has no guard, so the session alone must ensure that no change commits
-//! under an XID without its undo record.
+//! statements fail. The model server rejects no unrecorded writes itself, so the session alone must
+//! ensure that no change commits under an XID without its undo record.
 
 mod server;
 
@@ -35,7 +35,7 @@ const TEXTS: [&str; 16] = [
     "set 0",
 ];
 
-/// The index of `set 1` in [`TEXTS`].
+/// The index in [`TEXTS`] of `set 1`, the toy statement that sets the session's XID to 1.
 const SET_XID: u8 = 13;
 
 struct Toy;
@@ -68,9 +68,12 @@ fn number(xid: Option<Xid>) -> u64 {
 struct World {
     session: Session<Toy>,
     server: Server,
-    /// A second server that gets the same messages without a proxy, while its responses must match.
+    /// A second model server that gets the same messages without a proxy, and its responses, which
+    /// the proxy's must match. `None` once the client does something that the proxy may answer
+    /// differently.
     direct: Option<(Server, BytesMut)>,
-    /// How many ReadyForQuery messages the client must get, for as long as that is certain.
+    /// How many ReadyForQuery messages the client must get, or `None` once that cannot be
+    /// predicted.
     owed: Option<usize>,
     /// A message of the extended protocol was sent after the last Sync.
     is_unsynced: bool,
@@ -131,7 +134,8 @@ impl World {
         self.advance().map(|()| served)
     }
 
-    /// Sends a message in two parts, and waits until the session has taken it.
+    /// Sends a client message split into two chunks, and runs until the proxy's session has read
+    /// it.
     fn send(&mut self, tag: u8, parts: &[&[u8]], split: u8) -> Result<(), ErrorResponse> {
         let mut bytes = BytesMut::new();
         message::write(&mut bytes, tag, parts);
@@ -237,7 +241,8 @@ impl World {
     }
 }
 
-/// Runs a program, then uses its bytes as raw input.
+/// Runs the input as a script of client and server actions, then sends the same bytes to a new
+/// proxy session as raw client data.
 ///
 /// # Panics
 /// If a change commits under the wrong XID or without its undo record, if plain traffic gets other
@@ -259,8 +264,8 @@ pub fn check_proxy(bytes: &[u8]) {
     drop(accede_proxy_wire::startup::read(bytes));
 }
 
-/// Generates a program. Most leave out about half of the actions and texts, which makes deep states
-/// more likely than an even mix does.
+/// Generates a fuzz input: a script of client and server actions. Most scripts leave out about half
+/// of the kinds of action and statement, which reaches rare states more often than an even mix.
 pub fn make_program(random: &mut Random, _: &[u8], _: &[u8]) -> Vec<u8> {
     let kinds = [7, 7, 100][random.below(3)];
     let mut some = || Vec::from_iter((0..kinds).map(|_| random.below(16) as u8));

@@ -5,7 +5,7 @@ use bytes::BytesMut;
 use tokio_util::codec::Decoder as _;
 
 /// Checks that the same messages are decoded however the bytes are split, and that any text maps to
-/// a valid name.
+/// a valid resource name and valid lock keys.
 ///
 /// # Panics
 /// If either property is violated.

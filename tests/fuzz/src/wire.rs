@@ -3,7 +3,7 @@
 use accede_proto::v1;
 use prost::Message;
 
-/// Reads one message; see [`check_wire`].
+/// A function that decodes one type of request and checks that it round-trips; see [`check_wire`].
 type Check = fn(&[u8]);
 
 /// The request types. The corpus relies on their order, so only append to this list.

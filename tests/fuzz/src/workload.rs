@@ -23,7 +23,7 @@ pub struct Workload {
     pub state: State,
     random: Random,
     index: u64,
-    /// The first usable XID timestamp of each process's worker.
+    /// For each process, the first XID timestamp that it may use, and its leased worker id.
     leases: BTreeMap<u64, (u64, u64)>,
     xids: Vec<Xid>,
     orders: Vec<Order>,
@@ -329,7 +329,8 @@ impl Workload {
         })
     }
 
-    /// Generates a command that subscribes, unsubscribes or publishes. Deliveries follow as orders.
+    /// Generates a command that subscribes, unsubscribes or publishes. The state machine then
+    /// issues the deliveries as phase-two orders.
     fn message(&mut self) -> Command {
         let (topic, name) = ("order.placed".into(), ACTIONS[0].into());
         match self.random.below(8) {

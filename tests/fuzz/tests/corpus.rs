@@ -49,7 +49,8 @@ fn state_machine() {
     }
 }
 
-/// Writes edit programs for the directory targets. Varied lengths matter more than the exact bytes.
+/// Writes the corpus of the `log` and `snapshot-file` targets, whose inputs are lists of file
+/// edits. Varied lengths matter more than the exact bytes.
 fn directories() {
     for target in ["log", "snapshot-file"] {
         let folder = folder(target);

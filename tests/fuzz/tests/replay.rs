@@ -10,7 +10,8 @@ use accede_fuzz_replay::{Random, TARGETS, Target};
 
 /// The number of mutated inputs per target, with seeds starting at 0.
 const MUTATIONS: u64 = 10_000;
-/// The memory allowed per input byte. The worst case is a list of empty items.
+/// The memory that a fuzz target may use per input byte. The worst case is an encoded list of empty
+/// items, each of which is far larger once decoded.
 const MEMORY_PER_BYTE: u64 = 256;
 /// The maximum total size of the stored corpus.
 const CORPUS_BYTES: usize = 300_000;

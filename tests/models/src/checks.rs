@@ -1,4 +1,5 @@
-//! Lists the models, with the faults and the expected finding of each.
+//! Lists the models, each with the faults that it allows and the violation, if any, that the search
+//! is expected to find.
 
 use std::{
     sync::{
@@ -21,7 +22,7 @@ use crate::{
     two_phase::TwoPhase,
 };
 
-/// A model and its expected finding.
+/// A model, and the violation that the search is expected to find in it, if any.
 struct Check {
     name: &'static str,
     nodes: String,
@@ -282,13 +283,14 @@ pub struct Report {
     pub states: usize,
     /// The number of steps to the deepest state.
     pub depth: usize,
-    /// Whether the search visited all states, or stopped at a partial commit.
+    /// Whether the search finished within the state limit, by visiting all states or by finding
+    /// that one participant commits while another aborts.
     pub whole: bool,
-    /// The expected finding, or `None` if there must be none.
+    /// The violation that the search must find, or `None` if there must be none.
     pub expected: Option<Finding>,
-    /// The actual finding, if any.
+    /// The violation that the search found, if any.
     pub found: Option<Finding>,
-    /// A shortest sequence of steps that leads to the finding.
+    /// A shortest sequence of steps that leads to the violation.
     pub trace: Vec<String>,
     /// The state at the end of the trace.
     pub end: Option<String>,

@@ -1,4 +1,4 @@
-//! Explores a model breadth-first, visiting each state once, so that every finding comes with a
+//! Explores a model breadth-first, visiting each state once, so that every violation comes with a
 //! shortest trace.
 //!
 //! Only a 64-bit fingerprint of each visited state is kept. Among a million states, the probability
@@ -26,7 +26,7 @@ pub(crate) trait Model {
     /// Adds every step that is possible in this state to `next`.
     fn steps(&self, state: &Self::State, next: &mut Next<Self>);
 
-    /// Returns the nodes that decide, always in the same order.
+    /// Returns the vote and outcome of each node that takes part in the decision, in a fixed order.
     fn parties(&self, state: &Self::State) -> Vec<Party>;
 
     /// Maps states that differ only in the numbering of nodes to one form. The search continues
@@ -76,13 +76,13 @@ pub(crate) struct Explored {
     pub(crate) states: usize,
     /// The number of steps on the shortest path to the deepest state.
     pub(crate) depth: usize,
-    /// Whether the search stayed within the state limit. Stopping at a partial commit counts as
-    /// complete.
+    /// Whether the search finished within the state limit. Stopping early because one participant
+    /// commits while another aborts counts as finished.
     pub(crate) whole: bool,
     pub(crate) worst: Option<Counterexample>,
 }
 
-/// A finding, and the steps that lead to it.
+/// A violation, and the steps that lead to it.
 pub(crate) struct Counterexample {
     pub(crate) finding: Finding,
     pub(crate) steps: Vec<String>,
@@ -132,8 +132,8 @@ struct Search<'a, M: Model> {
     ended: Vec<bool>,
     /// The transitions that are eventually taken once faults stop, as (to, from).
     fair_edges: Vec<(u32, u32)>,
-    /// For each finding, the nearest state that shows it, and the offending step if a step is at
-    /// fault.
+    /// For each kind of violation, the state closest to the start that shows it, and the offending
+    /// step if a step is at fault.
     found: BTreeMap<Finding, (u32, Option<M::Step>)>,
 }
 
@@ -153,7 +153,8 @@ impl<M: Model> Search<'_, M> {
         }
     }
 
-    /// Returns the new states that are one step away from this layer.
+    /// Returns the unvisited states that are one step away from this layer of the breadth-first
+    /// search.
     fn expand(&mut self, layer: &[(u32, M::State)]) -> Vec<(u32, M::State)> {
         let mut further = Vec::new();
         let mut next = Next(Vec::new());
@@ -343,7 +344,8 @@ mod tests {
     fn correct_model_has_no_violation() {
         let (finding, _, explored) = found(Toy::Agrees);
         assert_eq!(finding, None);
-        // One initial state, two for each party deciding alone, and two in which both have decided.
+        // Seven states: the initial one, four in which only one party has committed or aborted, and
+        // two in which both have.
         assert_eq!(
             (explored.states, explored.depth, explored.whole),
             (7, 2, true)

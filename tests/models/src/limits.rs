@@ -5,8 +5,9 @@
 /// grown.
 pub(crate) const STATES: usize = 1_000_000;
 
-/// Participants of two-phase commit and of Skeen's three-phase commit. With three, there is one
-/// more besides the two that disagree: it may know the decision, or the others must ask it.
+/// The number of participants in two-phase commit and in Skeen's three-phase commit. Two can
+/// disagree, and a third may be the only one that knows the decision, so that the others must ask
+/// it.
 pub(crate) const PARTICIPANTS: usize = 3;
 
 /// Nodes of E3PC, including the first coordinator.
@@ -25,15 +26,15 @@ pub(crate) const PAXOS_PARTIES: usize = 2;
 /// Redis masters of RedLock.
 pub(crate) const REDLOCK_MASTERS: usize = 3;
 
-/// Attempts to take a RedLock. Two are enough to get the same token.
+/// The number of attempts to take a RedLock. Two are enough to expose a duplicate fencing token.
 pub(crate) const REDLOCK_ATTEMPTS: usize = 2;
 
 /// What can go wrong with nodes that elect leaders, besides messages that arrive late, twice or
 /// never.
 #[derive(Clone, Copy)]
 pub(crate) struct Faults {
-    /// All messages on their way can be lost, any number of times. Without this, messages can still
-    /// be late for ever. That is the same for safety, but not for whether all participants decide.
+    /// Whether all messages in flight can be lost, any number of times. If not, messages can still
+    /// be delayed forever, which is equivalent to loss for safety but not for termination.
     pub(crate) loses_messages: bool,
     /// Maximum number of crashes of nodes that take part in elections, all nodes together.
     pub(crate) crashes: u8,
@@ -44,8 +45,8 @@ pub(crate) struct Faults {
     pub(crate) participants_crash: bool,
 }
 
-/// The faults of E3PC when the search looks for partial commits. A partial commit requires an
-/// attempt that was superseded and another that revives it.
+/// The faults of E3PC when the search looks for partial commits. That takes two elections: one that
+/// supersedes a leader's pre-commit, and another whose leader revives it.
 pub(crate) const E3PC_OVERTAKEN: Faults = Faults {
     loses_messages: false,
     crashes: 0,
@@ -114,6 +115,6 @@ impl Faults {
     }
 }
 
-/// Crashes of the coordinator in the registration model. The second crash may interrupt the
-/// reports.
+/// The number of coordinator crashes in the model of branch registration. The second crash may
+/// interrupt the recovery from the first, in which agents report their undo records.
 pub(crate) const REGISTRATION_CRASHES: u8 = 2;

@@ -32,7 +32,7 @@ struct Accepted {
     value: Outcome,
 }
 
-/// One slot for each value to decide.
+/// One slot for each value to decide: plain Paxos uses one, and Paxos Commit one per participant.
 type Values<T> = [Option<T>; PARTIES];
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -234,7 +234,8 @@ impl Model for Paxos {
         state.learned.iter().all(Option::is_some)
     }
 
-    /// The two acceptors that stay up are interchangeable.
+    /// Treats states that differ only by swapping the first two acceptors as equal. Those two stay
+    /// up, so they are interchangeable.
     fn canonical(&self, state: &State) -> State {
         let mut swapped = state.clone();
         swapped.acceptors.swap(0, 1);
@@ -255,7 +256,8 @@ impl Model for Paxos {
         }
     }
 
-    /// The protocol must terminate without the last acceptor, and without further votes.
+    /// Whether the termination check may assume that this step eventually happens. The protocol
+    /// must finish even if the last acceptor is down and no further participant votes.
     fn is_fair_step(&self, _: &State, step: Step) -> bool {
         match step {
             Step::Vote(..) => false,

@@ -14,8 +14,8 @@ use crate::{
 const MAJORITY: usize = MASTERS / 2 + 1;
 
 pub(crate) struct RedLock {
-    /// Whether a counter is raised only where the attempt still owns the key. The planted bug omits
-    /// this.
+    /// Whether a client raises the token counter only on the masters where it still owns the lock's
+    /// key. If false (a deliberate bug), it raises the counter without that check.
     pub(crate) checks_owner: bool,
 }
 
@@ -27,9 +27,10 @@ struct Master {
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
 struct Attempt {
-    /// The highest token held when this attempt began, or `None` if it has not begun.
+    /// The highest fencing token held when this attempt to take the lock began, or `None` if it has
+    /// not begun.
     above: Option<u8>,
-    /// Each master's counter at the time when the attempt acquired its key.
+    /// The token counter that each Redis master had when this attempt set the lock's key there.
     read: [Option<u8>; MASTERS],
     asks: Option<u8>,
     raised: [bool; MASTERS],
@@ -42,8 +43,8 @@ pub(crate) struct State {
     attempts: [Attempt; ATTEMPTS],
 }
 
-/// A state transition. The first index is an attempt and the second a master. Both are numbered
-/// from 0 here, and from 1 in traces.
+/// A state transition. The first index is an attempt to take the lock, and the second a Redis
+/// master. Both are numbered from 0 here, and from 1 in traces.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
     Begin(usize),
@@ -133,14 +134,15 @@ impl Model for RedLock {
         Vec::new()
     }
 
-    /// Whether two attempts hold the same token, or a later holder has a lower token.
+    /// Whether two attempts to take the lock got the same fencing token, or a later holder got a
+    /// lower one.
     fn contradicts(&self, state: &State) -> bool {
         let holders = || state.attempts.iter().filter(|a| a.holds.is_some());
         holders()
             .any(|a| a.holds <= a.above || holders().filter(|b| b.holds == a.holds).count() > 1)
     }
 
-    /// Attempts may fail, so every state is a valid final state.
+    /// An attempt to take the lock may fail, so every state is a valid final state.
     fn has_ended(&self, _: &State) -> bool {
         true
     }

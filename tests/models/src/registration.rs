@@ -1,6 +1,6 @@
-//! Models when a registration may be acknowledged. One transaction has an AT branch on each of two
-//! databases, and another wants their rows. The coordinator crashes and loses everything that it
-//! has not fsynced.
+//! Models when the coordinator may acknowledge a branch's registration. One transaction has an AT
+//! branch on each of two databases, and another transaction wants to lock the same rows. The
+//! coordinator crashes and loses everything that it has not fsynced.
 //!
 //! Accede acknowledges a registration once it is durable. The other variants acknowledge it
 //! immediately, and after a crash grant a database's row locks only once an agent has reported its
@@ -33,13 +33,16 @@ pub(crate) enum Answer {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Safeguard {
-    /// A report fences off the local commits of branches that were acknowledged before the crash.
+    /// Once an agent has reported its undo records after a coordinator crash, branches that
+    /// registered before the crash can no longer commit locally.
     Fence,
     /// An undo record lists all row locks of its branch, including those on unchanged rows.
     AllLocks,
-    /// A transaction that was open at a crash is not forgotten while a database has not reported.
+    /// The coordinator remembers a transaction that was undecided at a crash until every database
+    /// has reported its undo records.
     KeptDecisions,
-    /// Such a transaction is not reported as ended until every database has reported.
+    /// A transaction that was undecided at a coordinator crash is not reported as ended until every
+    /// database has reported its undo records.
     LateEnd,
 }
 
@@ -55,7 +58,7 @@ pub(crate) enum Row {
 enum Local {
     #[default]
     Unregistered,
-    /// The coordinator acknowledged the registration after this many crashes.
+    /// The coordinator acknowledged the branch's registration when it had crashed this many times.
     Answered(u8),
     Committed,
     Ended(Outcome),
@@ -74,9 +77,10 @@ struct Database {
     known: Option<Known>,
     owes_report: bool,
     is_away: bool,
-    /// Registrations acknowledged after fewer crashes than this may no longer commit locally.
+    /// A branch may no longer commit locally if the coordinator had crashed fewer times than this
+    /// when it acknowledged the registration.
     fenced_below: u8,
-    /// The row that the other transaction holds, if any.
+    /// Which of the branch's rows a competing transaction has locked, if any.
     taken: Option<Row>,
 }
 
@@ -207,7 +211,8 @@ impl Registration {
             return;
         }
         if state.is_forgotten {
-            // The coordinator has to guess, and committing would be wrong just as often.
+            // The coordinator has forgotten the decision and must guess. The model rolls the branch
+            // back; committing it would be wrong just as often.
             database.local = Local::Ended(Outcome::Aborted);
         } else {
             let has_all_locks = self.has(Safeguard::AllLocks);
@@ -285,7 +290,8 @@ impl Model for Registration {
         state.decision != Some(Outcome::Committed) && state.databases.iter().any(is_exposed)
     }
 
-    /// A transaction may wait for a database that is down, if it has a branch there.
+    /// Whether the transaction has ended everywhere, or is allowed to keep waiting because it has a
+    /// branch in a database whose agents are down.
     fn has_ended(&self, state: &State) -> bool {
         let is_over = |d: &Database| matches!(d.local, Local::Unregistered | Local::Ended(_));
         let is_missed = |d: &Database| d.is_away && d.local != Local::Unregistered;

@@ -1,4 +1,4 @@
-//! Formats reports as text.
+//! Formats the model checker's results as text.
 
 use std::fmt::Write as _;
 
@@ -6,7 +6,7 @@ use comfy_table::{Table, presets::NOTHING};
 
 use crate::{checks::Report, rules::Finding};
 
-/// Returns a table of all reports, followed by the trace of each finding.
+/// Returns a table of all models' results, followed by the trace of each violation found.
 #[must_use]
 pub fn text(reports: &[Report]) -> String {
     let mut table = Table::new();

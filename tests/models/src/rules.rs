@@ -7,7 +7,8 @@ pub(crate) enum Outcome {
     Aborted,
 }
 
-/// A node as the properties see it. Once it has decided, it must never decide otherwise.
+/// A node's vote and outcome, which are all that the safety checks need. Once a node has decided,
+/// it must never decide otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Party {
     pub(crate) decided: Option<Outcome>,
@@ -25,7 +26,7 @@ pub enum Finding {
     UnvotedCommit,
     /// A decision is revoked.
     Reversal,
-    /// A node receives a message that the protocol's own tables rule out.
+    /// A node receives a message that the protocol considers impossible in the node's phase.
     Contradiction,
     /// A running node can never decide unless nodes that are down recover.
     Blocked,

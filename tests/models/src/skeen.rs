@@ -1,9 +1,9 @@
 //! Models textbook three-phase commit (Skeen), in which a node that times out acts on its own. It
 //! aborts if it has not seen the pre-commit, and commits if it has.
 //!
-//! Timely messages are not enough for this. A timeout must mean that the peer is down, and an order
-//! must reach all participants or, if its sender crashes, none. Without the second condition, or
-//! with a network partition, partial commits occur.
+//! The protocol needs more than timely messages. A timeout must mean that the peer is down, and an
+//! order must reach all participants or, if its sender crashes, none. Without the second condition,
+//! or with a network partition, partial commits occur.
 
 use std::fmt;
 
@@ -54,8 +54,8 @@ pub(crate) enum Phase {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Participant {
     is_up: bool,
-    /// Whether the participant has restarted. It must then ask for what it missed, and cannot act
-    /// on timeouts.
+    /// Whether the participant has restarted. It must then ask other nodes for the decision, and
+    /// cannot act on timeouts.
     has_restarted: bool,
     /// Whether the participant is partitioned from the coordinator.
     is_cut_off: bool,
@@ -410,8 +410,8 @@ impl Model for Skeen {
         state
     }
 
-    /// A restarted participant may have no node left to ask, but all other running ones must
-    /// decide.
+    /// Whether every running participant has decided. Restarted ones are exempt, since they may
+    /// have no node left to ask for the decision.
     fn has_ended(&self, state: &State) -> bool {
         let mut participants = state.participants.iter();
         participants.all(|p| !p.is_up || p.has_restarted || p.phase.outcome().is_some())

@@ -148,8 +148,8 @@ impl TwoPhase {
             return;
         }
         if !p.is_open() {
-            // A decided participant only answers queries, and its crash would look like a delayed
-            // response.
+            // A participant that has decided only answers queries. Its crash is not modeled, since
+            // that would look like a delayed response.
             return;
         }
         if self.restarts {
@@ -183,7 +183,8 @@ impl TwoPhase {
     }
 }
 
-/// A peer that has not voted aborts, so that it can give an answer.
+/// Participant `at` asks `peer` for the decision. A peer that has not voted aborts, so that it can
+/// give an answer.
 fn ask_peer(state: &mut State, at: usize, peer: usize) {
     let q = &mut state.participants[peer];
     if q.phase == Phase::Working {

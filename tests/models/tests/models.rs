@@ -27,7 +27,7 @@ fn each_model_shows_its_expected_violation_or_none() {
     let wrong: Vec<&Report> = reports.iter().filter(|r| !r.as_expected).collect();
     assert!(wrong.is_empty(), "{wrong:#?}");
     for report in &reports {
-        // A report has a trace if and only if it has a finding.
+        // A model's result has a counterexample if and only if the search found a violation.
         assert_eq!(report.found.is_some(), report.end.is_some());
         assert_eq!(report.found.is_some(), !report.trace.is_empty());
     }

@@ -21,7 +21,7 @@ pub enum Arguments {
     },
     /// Run one seed and print its trace.
     Seed(u64),
-    /// Search for the planted bugs.
+    /// Check that the simulation finds each deliberately planted bug.
     Planted {
         /// Whether to print the result as one line of JSON.
         json: bool,

@@ -55,7 +55,7 @@ fn escrow(delta: i64, value: i64) -> LockMode {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Record {
     Undo(Vec<Image>),
-    /// Marks a branch that was undone, or that must never commit.
+    /// A rollback marker: the branch was undone or never committed, and may not commit later.
     Marker {
         made_at: u64,
     },
@@ -85,7 +85,7 @@ struct Row {
 
 #[derive(Debug)]
 struct Local {
-    /// The agent, incarnation and job to notify when a lock is granted.
+    /// The agent, its restart count and its job number, to notify when a local lock is granted.
     owner: (usize, u32, u64),
     began_at: u64,
     changed: BTreeMap<usize, Option<i64>>,
@@ -95,13 +95,13 @@ struct Local {
     read: BTreeSet<usize>,
 }
 
-/// The agent, incarnation and job that acquired a local lock after waiting.
+/// The agent, its restart count and the number of its job that got a local lock after waiting.
 pub(crate) type Granted = (usize, u32, u64);
 
 /// Why a local commit definitely failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NotCommitted {
-    /// The give-up time has passed.
+    /// The branch's deadline for committing locally has passed.
     GaveUp,
     /// The branch was rolled back before it committed.
     FencedOff,
@@ -120,7 +120,7 @@ pub(crate) enum NotFinished {
         expected: Option<i64>,
         found: Option<i64>,
     },
-    /// The undo would move a row outside its bounds.
+    /// The undo would move a row's value outside its allowed range.
     OutOfBounds { row: usize, value: i64 },
     /// The undo would violate the foreign key.
     Unreferenced,
@@ -135,7 +135,7 @@ pub(crate) enum Fence {
     FencedOff,
 }
 
-/// Returns the name of a database's action, which serves its 3PC, TCC, saga and message branches.
+/// Returns the resource name under which a database's 3PC, TCC, saga and message branches register.
 pub(crate) fn action_of(database: usize) -> Resource {
     Resource::from(format!("promise{database}"))
 }
@@ -148,7 +148,7 @@ pub(crate) struct Database {
     pub(crate) up: bool,
     rows: Vec<Row>,
     pub(crate) undo: BTreeMap<BranchKey, Record>,
-    /// The action that serves this database's 3PC, TCC, saga and message branches.
+    /// The resource under which this database's 3PC, TCC, saga and message branches register.
     pub(crate) action: Resource,
     pub(crate) promises: BTreeMap<BranchKey, Promise>,
     /// The fences of saga steps, which block duplicates and steps that arrive after their
@@ -250,7 +250,8 @@ impl Database {
             // No row matches: the statement changes nothing.
             (Change::Add(_) | Change::Escrow(_) | Change::Delete, None) => return true,
             (Change::Read, _) => {
-                // A transaction that reads a row must not let others add to it in escrow.
+                // A transaction that reads a row gives up escrow on it, so that others cannot add
+                // to the row.
                 local.read.insert(row);
                 local.escrow.remove(&row);
                 return true;
@@ -296,7 +297,7 @@ impl Database {
             || to_be.any(|value| presence(*value) == harmful)
     }
 
-    /// Whether this is the last row, the only one that has bounds and is changed in escrow.
+    /// Whether this is the last row, the only one that has a limited range and takes escrow locks.
     pub(crate) fn is_bounded(&self, row: usize) -> bool {
         row + 1 == self.rows.len()
     }
@@ -367,8 +368,8 @@ impl Database {
         (result, self.end(id))
     }
 
-    /// Ends a local transaction and discards its uncommitted changes. Returns the jobs that get its
-    /// locks.
+    /// Ends a local transaction and discards its uncommitted changes. Returns the waiters that get
+    /// its local locks.
     pub(crate) fn end(&mut self, id: LocalId) -> Vec<Granted> {
         self.locals.remove(&id);
         let mut granted = Vec::new();
@@ -404,7 +405,7 @@ impl Database {
         promise.map_or(Phase::Working, |promise| promise.phase)
     }
 
-    /// Prepares a branch, unless its give-up time has passed or it was fenced off.
+    /// Prepares a 3PC, TCC or XA branch, unless its deadline has passed or a rollback came first.
     pub(crate) fn promise(
         &mut self,
         key: BranchKey,
@@ -537,8 +538,8 @@ impl Database {
         moves[PARENT] && open[CHILD] || moves[CHILD] && open[PARENT]
     }
 
-    /// Returns the branches whose marker is older than both `made_before` and every open local
-    /// transaction.
+    /// Returns the branches whose rollback marker in the undo log is older than both `made_before`
+    /// and every open local transaction.
     pub(crate) fn old_markers(&self, made_before: u64) -> Vec<BranchKey> {
         let oldest = self.locals.values().map(|local| local.began_at).min();
         let limit = oldest.map_or(made_before, |began_at| began_at.min(made_before));
@@ -551,7 +552,7 @@ impl Database {
             .collect()
     }
 
-    /// Deletes a marker, never an undo record.
+    /// Deletes a branch's row from the undo log if it is a rollback marker, not an undo record.
     pub(crate) fn drop_marker(&mut self, key: BranchKey) {
         if matches!(self.undo.get(&key), Some(Record::Marker { .. })) {
             self.undo.remove(&key);

@@ -61,7 +61,7 @@ impl Env {
         self.trace.line(self.now, who, xid, what);
     }
 
-    /// Reports an event to the oracle.
+    /// Reports an event to the test oracle, which checks the invariants.
     pub(crate) fn observe(&mut self, observation: &Observation<'_>) {
         self.oracle.observe(self.now, observation);
     }
@@ -137,7 +137,8 @@ impl Env {
             .send(parts, self.now, (from, to, incarnation), message);
         self.faults += u64::from(delivery != Delivery::Sent);
         if let (Delivery::Lost, Some(client)) = (delivery, begin) {
-            // Losing a begin breaks its connection, which the client notices shortly afterward.
+            // A lost begin request counts as a broken connection, which the client notices shortly
+            // afterward.
             let ms = self.random.between(5, 500);
             self.client_later(ms, client, ClientEvent::ConnectionLost(client.session));
         }

@@ -10,7 +10,7 @@ use crate::{
     message::{Address, Message},
 };
 
-/// A scheduled event. Events for an earlier incarnation of a process are ignored.
+/// A scheduled event. It is ignored if its process has restarted since it was scheduled.
 #[derive(Debug)]
 pub(crate) enum Event {
     Deliver {

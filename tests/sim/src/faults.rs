@@ -40,21 +40,22 @@ pub(crate) enum Fault {
 /// Fault rates, per thousand, chosen at random for each seed.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Rates {
-    /// Messages that are lost.
+    /// The rate at which messages are lost, per thousand.
     pub(crate) drop: u64,
-    /// Messages that arrive twice.
+    /// The rate at which messages arrive twice, per thousand.
     pub(crate) repeat: u64,
-    /// Messages that are delayed by seconds, and so reordered.
+    /// The rate at which messages are delayed by seconds, and so reordered, per thousand.
     pub(crate) slow: u64,
-    /// Attempts of an order that fail and must be retried.
+    /// The rate at which phase-two orders fail and must be retried, per thousand.
     pub(crate) failed_order: u64,
-    /// Orders that an agent reports as stuck.
+    /// The rate at which agents report a phase-two order as stuck, per thousand.
     pub(crate) stuck_order: u64,
-    /// Orders and local commits that take seconds.
+    /// The rate at which phase-two orders and local commits take seconds, per thousand.
     pub(crate) slow_agent: u64,
-    /// Local commits whose response is lost.
+    /// The rate at which the response to a local commit is lost, per thousand.
     pub(crate) lost_commit_answer: u64,
-    /// Crashes of the coordinator between two responses of the same entry.
+    /// The rate at which the coordinator crashes between two responses of one log entry, per
+    /// thousand.
     pub(crate) crash_between_answers: u64,
 }
 
@@ -92,9 +93,9 @@ pub(crate) struct Plan {
     pub(crate) agents: usize,
     pub(crate) databases: usize,
     pub(crate) rows: usize,
-    /// Whether the run has high lock contention. Most branches then register first and lock several
-    /// of very few rows, which creates long queues of requests whose transactions already hold
-    /// locks.
+    /// Whether the run has high lock contention. Most branches then request their row locks before
+    /// their local locks, on several of very few rows. This creates long queues of requests whose
+    /// transactions already hold locks.
     pub(crate) crowded: bool,
     pub(crate) transactions_per_client: u64,
     /// The number of messages to publish per key, which is zero in some runs.

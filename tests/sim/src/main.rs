@@ -63,7 +63,7 @@ fn seeds(from: u64, count: u64, json: bool) -> io::Result<ExitCode> {
     Ok(exit_code(violations == 0))
 }
 
-/// Looks for each planted bug.
+/// Enables each deliberately planted bug in turn, and reports whether the simulation finds it.
 fn planted(json: bool) -> io::Result<ExitCode> {
     if accede_sim::names().is_empty() {
         let _ = writeln!(

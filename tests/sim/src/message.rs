@@ -31,18 +31,18 @@ impl fmt::Display for Address {
     }
 }
 
-/// One incarnation of a process. Messages to an earlier incarnation are not delivered.
+/// One run of a process, from its start to its crash. Messages to an earlier run are not delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Peer {
     pub(crate) address: Address,
     pub(crate) incarnation: u32,
-    /// The random id by which the coordinator knows this incarnation.
+    /// The random id by which the coordinator knows this process until it restarts.
     pub(crate) process: ProcessId,
     /// The number of the process's current connection to the coordinator.
     pub(crate) session: u64,
 }
 
-/// A resource that an agent serves: a database with its id, or an action.
+/// A resource that an agent serves: a database with its id, or a named action, which has no id.
 pub(crate) type ServedResource = (Resource, Option<DatabaseId>);
 
 /// A request to the coordinator.
@@ -117,7 +117,8 @@ pub(crate) enum Message {
 }
 
 impl Message {
-    /// Whether this is a begin. The network keeps the begins of one connection in order.
+    /// Whether this is a request to begin a transaction. The network keeps such requests in order
+    /// within one connection.
     pub(crate) fn is_begin(&self) -> bool {
         matches!(
             self,

@@ -10,15 +10,15 @@ use crate::{
     random::Random,
 };
 
-/// The state of the network. The begins of one connection stay in order, as on a stream: once a
-/// begin is lost, so are all later begins on that connection.
+/// The state of the network. The begin requests of one connection stay in order, as on a stream:
+/// once one is lost, so are all later begin requests on that connection.
 #[derive(Debug, Default)]
 pub(crate) struct Network {
     /// The processes that are partitioned from the coordinator.
     pub(crate) cut: BTreeSet<Address>,
-    /// The connections in which a begin was lost.
+    /// For each process, the number of the connection on which a begin request was lost.
     broken: BTreeMap<Address, u64>,
-    /// The arrival time of each process's latest begin.
+    /// The arrival time of each process's latest begin request.
     begins_until: BTreeMap<Address, u64>,
 }
 

@@ -1,10 +1,10 @@
-//! Searches for the planted bugs, each of which must be found.
+//! Enables deliberate ("planted") bugs one at a time, and checks that the simulation finds each.
 
 use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 
 use crate::Violation;
 
-/// A bug that can be planted in the model of the coordinator's driver.
+/// A deliberate bug that can be enabled in the simulated coordinator, to test the invariants.
 #[derive(Clone, Copy)]
 pub(crate) enum Bug {
     SessionsOutliveTheOffice = 1,
@@ -17,7 +17,7 @@ pub(crate) fn is(bug: Bug) -> bool {
     IN_MODEL.load(Relaxed) == bug as u8
 }
 
-/// The number of seeds after which a bug counts as not found.
+/// The number of seeds to try before a planted bug counts as not found.
 pub const SEEDS: u64 = 2000;
 
 /// The result of searching for one planted bug.
@@ -25,7 +25,7 @@ pub const SEEDS: u64 = 2000;
 pub struct Found {
     /// The bug's name.
     pub name: &'static str,
-    /// The first seed that found it, and the violation.
+    /// The first seed that exposed the bug, and the invariant violation that it caused.
     pub by: Option<(u64, Violation)>,
 }
 

@@ -20,8 +20,8 @@ pub(crate) struct Work {
     pub(crate) database: usize,
     /// The rows and their changes. A locking read ignores the changes.
     pub(crate) rows: Vec<(usize, Change)>,
-    /// If set, the branch touches no rows. It makes a promise in this mode, which the decision
-    /// commits or rolls back: a 3PC vote, a TCC try or a prepared XA transaction.
+    /// If set, this is a 3PC, TCC or XA branch that touches no rows. It only prepares, and is then
+    /// committed or rolled back according to the decision.
     pub(crate) promises: Option<Mode>,
     /// Whether this is a SELECT … FOR UPDATE, which only checks the row locks.
     pub(crate) only_reads: bool,
@@ -117,8 +117,8 @@ pub(crate) enum WorkError {
     Refused,
     /// The coordinator did not answer in time; the request was withdrawn.
     NoAnswer,
-    /// The local commit came after the give-up time, or after the branch was fenced off.
+    /// The local commit came after the branch's deadline, or after the branch was rolled back.
     TooLate,
-    /// Whether the local commit happened is unknown; the transaction is doomed.
+    /// Whether the local commit happened is unknown, so the global transaction must roll back.
     Unknown,
 }

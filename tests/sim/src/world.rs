@@ -48,7 +48,8 @@ pub(crate) struct World {
     events: u64,
     next_poll: u64,
     quiet_since: Option<u64>,
-    /// Whether all work has finished at some point, even if transactions were not yet forgotten.
+    /// Whether all work has finished at some point, even if the coordinator still remembered ended
+    /// transactions then.
     was_over: bool,
 }
 
@@ -303,7 +304,8 @@ impl World {
         self.open().or_else(|| self.known())
     }
 
-    /// Describes the ended transactions that are not yet forgotten, if the run must wait for that.
+    /// Describes the ended transactions that the coordinator still remembers, if this run must
+    /// continue until it has dropped them all.
     fn known(&self) -> Option<String> {
         let counts = self.env.oracle.facts.witness.counts();
         let known = counts.committed + counts.rolled_back;
@@ -366,7 +368,8 @@ impl World {
             return true;
         };
         self.quiet_since = None;
-        // Leases are still renewed while the run waits for transactions to be forgotten.
+        // Remember that all work had finished, because lease renewals look like new work while the
+        // run waits for the coordinator to drop ended transactions.
         self.was_over |= self.open().is_none();
         let within = if self.was_over {
             FORGOTTEN_WITHIN_MS

@@ -2,7 +2,7 @@
 
 use thiserror::Error;
 
-/// A kind of database. Each service has its SQL for these in `store/sql/`.
+/// A kind of database. Each service has its SQL for every kind in `store/sql/`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DatabaseKind {
     /// `postgres://user:password@host:port/database`

@@ -17,7 +17,7 @@ pub enum ShopMode {
     /// Stock and money are reserved. After the decision, the services can finish without the
     /// coordinator.
     ThreePhase,
-    /// Each order combines the modes above, using the one that suits each change.
+    /// Each order combines AT, XA, TCC, 3PC and a saga, using the mode that suits each change.
     Mixed,
     /// The order is saved first, and messages then update the stock and the account.
     Message,

@@ -54,7 +54,7 @@ pub async fn report_health(reporter: HealthReporter, agent: RmAgent) {
 /// Why a reservation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum NotTaken<O> {
-    /// The service rejected the request, with this outcome.
+    /// The service rejected the reservation for a business reason, such as too little stock.
     #[error("the reservation was rejected")]
     No(O),
     /// The agent returned an error.
@@ -66,7 +66,7 @@ pub enum NotTaken<O> {
 }
 
 impl<O> NotTaken<O> {
-    /// Returns the outcome of a rejected request.
+    /// Returns the business reason for which the reservation was rejected.
     ///
     /// # Errors
     /// The agent or database error, if the request failed instead of being rejected.

@@ -11,7 +11,7 @@ pub const WRITE_DOWN: &str = "order.write";
 /// The action that charges the customer for an order. Takes [`TakeMoney`].
 pub const TAKE_MONEY: &str = "account.take";
 
-/// The name, in every plan, of the step that saves the order.
+/// The name of the saga step that saves the order, by which other steps refer to its result.
 pub const ORDER: &str = "order";
 
 /// A quantity of one product to deduct from the stock.
@@ -77,7 +77,8 @@ pub struct PackParcel {
     pub pieces: i64,
 }
 
-/// Notifies an observer of a completed step, like [`Step`](crate::v1::Step).
+/// A progress report that lets the demo pause an order after a saga step, like
+/// [`Step`](crate::v1::Step).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seen {
     /// The customer's reference for the order.

@@ -27,8 +27,8 @@ impl Clients {
         }
     }
 
-    /// Returns the flag that opens the coordinator's port for these clients, if they need their
-    /// own.
+    /// Returns the coordinator's flag that opens a port for Seata or DTM clients, or `None` if
+    /// these clients need no extra port.
     pub(crate) fn flag(self) -> Option<&'static str> {
         match self {
             Self::Seata => Some("--seata-listen"),

@@ -12,7 +12,8 @@ use tokio::{
 
 use crate::shop::{Part, free_ports};
 
-/// The proxies of a cluster. The lists are in the order of [`Part::MEMBERS`].
+/// The TCP proxies in front of the three coordinators. The lists are in the order of
+/// [`Part::MEMBERS`].
 #[derive(Clone)]
 pub(crate) struct Cluster {
     names: Arc<[String]>,

@@ -35,8 +35,8 @@ const TABLES: [&str; 18] = [
     "accede_sequence",
 ];
 
-/// Rows that exist only while work is in progress, as table, condition and description. Finished
-/// work leaves rows with other statuses.
+/// Rows that exist only while work is in progress, each as a table, a SQL condition and a
+/// description. The conditions exclude the rows that finished work leaves behind.
 const LEFT_OVER: [(&str, &str, &str); 6] = [
     ("accede_outbox", "TRUE", "unsent messages"),
     ("accede_parked", "TRUE", "parked messages"),

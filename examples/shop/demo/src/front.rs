@@ -1,4 +1,5 @@
-//! A client for the front service. It uses gRPC for the Rust shop, and JSON for the others.
+//! A client for the shop's front service. It uses gRPC for the Rust front, and JSON for the fronts
+//! in other languages.
 
 use std::time::Duration;
 

@@ -102,7 +102,8 @@ impl Kept {
 /// Returns a process's start time in kernel ticks, or `None` if it is no longer running.
 fn started(pid: i32) -> Option<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name is in parentheses and may contain any character.
+    // The process name in `/proc/PID/stat` may contain any character, so skip to its closing
+    // parenthesis.
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
     let state = fields.next()?;
     if matches!(state, "Z" | "X") {

@@ -1,6 +1,6 @@
-//! Pauses orders between steps. The front reports each step to this server and continues when it
-//! responds. In a saga the front does not run the steps, so the coordinator reports them through an
-//! extra step after each one.
+//! An "observer" server that pauses orders between steps. The front service reports each step to
+//! this server and continues when it responds. In a saga the front does not run the steps, so the
+//! coordinator reports them through an extra step after each one.
 
 use std::{
     collections::HashMap,
@@ -84,7 +84,7 @@ impl Observers {
         })
     }
 
-    /// The URL that an order passes as its observer.
+    /// This server's URL, which an order request names to have its steps reported here.
     pub(crate) fn url(&self) -> String {
         format!("http://{}", self.address)
     }
@@ -111,7 +111,7 @@ impl Drop for Observers {
 }
 
 impl Watch {
-    /// Stops pausing the order.
+    /// Stops watching the order, which then runs without further pauses.
     pub(crate) fn leave(&mut self) {
         self.steps.close();
         while self.steps.try_recv().is_ok() {}
@@ -143,7 +143,8 @@ impl Watch {
 }
 
 impl Service {
-    /// Reports a step to its watcher, and returns when the order may continue.
+    /// Passes a completed step to the scenario that watches the order, and returns when the order
+    /// may continue.
     async fn hold(&self, step: Step) {
         let (resume, resumed) = oneshot::channel::<()>();
         let watching = self
@@ -159,7 +160,7 @@ impl Service {
         if let Some(watch) = watching
             && watch.send(paused).await.is_ok()
         {
-            // This resolves when the watcher drops the paused order.
+            // This resolves when the scenario drops its `PausedOrder`.
             let _ = resumed.await;
         }
     }
@@ -177,7 +178,7 @@ impl Observer for Service {
 impl SagaStep for Service {
     async fn run(&self, request: Request<StepCall>) -> Result<Response<StepResult>, Status> {
         let call = request.into_inner();
-        // An observer step has nothing to compensate.
+        // A saga step that only reports progress has nothing to compensate.
         if call.direction() == Direction::Run {
             let seen: Seen = serde_json::from_slice(&call.input)
                 .map_err(|error| Status::failed_precondition(error.to_string()))?;

@@ -21,7 +21,7 @@ use crate::wait::{PermanentError, until};
 const STATUS_LIMIT: Duration = Duration::from_secs(120);
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 
-/// Whether the branch is a saga step that only notifies the observer.
+/// Whether the branch is a saga step that only reports the order's progress to the demo.
 pub(crate) fn is_observer_step(branch: &BranchDetail) -> bool {
     branch.resource.starts_with("grpc://")
 }
@@ -59,7 +59,8 @@ impl Operator {
             .members)
     }
 
-    /// Resolves an XID, or the gid that a DTM front reports instead, to a numeric XID.
+    /// Returns the numeric XID for an XID in text form, or for the gid that the DTM front service
+    /// reports instead.
     async fn number(&self, xid: &str) -> Result<u64> {
         if let Ok(xid) = xid.parse::<Xid>() {
             return Ok(xid.as_u64());
@@ -126,7 +127,8 @@ impl Operator {
         Ok(())
     }
 
-    /// Waits until this many branches of the transaction are done, not counting observer steps.
+    /// Waits until this many branches of the transaction have completed phase one, not counting
+    /// saga steps that only report progress.
     pub(crate) async fn until_done(&self, xid: &str, branches: u32) -> Result<()> {
         until(
             format_args!("{branches} branches of {xid} are done"),

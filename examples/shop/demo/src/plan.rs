@@ -30,9 +30,9 @@ pub(crate) struct Plan {
     /// The coordinator's port for Seata or DTM clients, or the gateway's port for metrics.
     pub(crate) extra_port: u16,
     pub(crate) ports: [u16; Part::ALL.len()],
-    /// Where each of [`Part::PROXIES`] accepts SQL. Its port in `ports` serves HTTP.
+    /// The port on which each of [`Part::PROXIES`] accepts SQL. Each one's HTTP port is in `ports`.
     pub(crate) sql_ports: [u16; Part::PROXIES.len()],
-    /// The cluster's proxies, or `None` if there is only one coordinator.
+    /// The TCP proxies between the cluster's members, or `None` if there is only one coordinator.
     pub(crate) cluster: Option<Cluster>,
     /// The callback URL to which saga steps are reported; see [`crate::observer::Observers`].
     pub(crate) observers: String,
@@ -122,7 +122,7 @@ impl Plan {
         (listen, self.database_urls()[position])
     }
 
-    /// How the service at this position in [`Part::SERVICES`] reaches its database.
+    /// Returns the connection string for the service at this position in [`Part::SERVICES`].
     fn connection_string(&self, position: usize) -> String {
         let (proxy, url) = self.proxied(position);
         if !self.has_proxies() {

@@ -98,7 +98,8 @@ impl Process {
         self.stop
     }
 
-    /// If the process has exited, returns an error that also ends any polling for it.
+    /// Fails with a `PermanentError` if the process has exited, so that callers stop waiting for
+    /// it.
     pub(crate) fn check_alive(&mut self) -> Result<()> {
         match self.exited()? {
             None => Ok(()),

@@ -73,7 +73,8 @@ impl Part {
     ];
     /// The services with a database.
     pub(crate) const SERVICES: [Self; 3] = [Self::Stock, Self::Account, Self::Order];
-    /// The proxies of those services, in the polyglot shop.
+    /// The `accede proxy` processes of the stock, account and order services, when those are
+    /// written in Python, Node and Go.
     pub(crate) const PROXIES: [Self; 3] = [Self::StockProxy, Self::AccountProxy, Self::OrderProxy];
 
     pub(crate) const MEMBERS: [Self; 3] = [Self::Coordinator, Self::Second, Self::Third];
@@ -114,10 +115,12 @@ pub(crate) struct Shop {
     pub(crate) kind: DatabaseKind,
     pub(crate) mode: ShopMode,
     pub(crate) clients: Option<Clients>,
-    /// Only the polyglot shop has cascades and triggers.
+    /// The check of rows written by cascades and triggers, which only the shop in Python, Node and
+    /// Go has.
     pub(crate) side_effects: Option<SideEffects>,
     own_databases: bool,
-    // Fields drop in this order: the server after its clients, the files last.
+    // Fields drop in declaration order, so the database server stops after its clients, and the
+    // files are removed last.
     server: Option<Process>,
     home: TempDir,
 }

@@ -1,7 +1,8 @@
-//! Checks the rows that cascades and triggers write in the polyglot shop.
+//! Checks the rows that cascades and triggers write in the shop whose services are in Python, Node
+//! and Go.
 //!
-//! No service names these tables in its SQL. Their content follows from the orders, so a rollback
-//! that misses them, or that fires a trigger again, leaves a difference.
+//! No service names these rows' tables in its SQL. Their content follows from the orders, so the
+//! check fails if a rollback misses them or fires a trigger again.
 
 use std::collections::BTreeMap;
 
@@ -9,8 +10,9 @@ use anyhow::{Result, bail, ensure};
 
 use crate::{books::Books, databases::Databases, shop::Part};
 
-/// Tables that lose rows to a cascade. Each query returns the user and the product whose order
-/// deletes a row, with 0 for any product, and the row with its parent as text.
+/// The tables from which an order deletes rows through `ON DELETE CASCADE`, each with its service
+/// and a query. For each row, the query returns the user and the product (0 for any) whose order
+/// deletes it, and the row joined with its parent as text.
 const CASCADES: [(Part, &str, &str); 3] = [
     (
         Part::Stock,

@@ -1,5 +1,6 @@
 //! Places an order with an explicit begin and commit. This is needed when the order has a different
-//! timeout than the attribute, or includes a saga step that packs its parcel.
+//! timeout than the `#[global_transaction]` attribute sets, or includes a saga step that packs its
+//! parcel.
 
 use std::time::Duration;
 

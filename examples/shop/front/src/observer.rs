@@ -8,7 +8,8 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-/// The observer of one order, if it has one.
+/// A client for the demo server (the observer) to which one order reports its steps, if there is
+/// one.
 pub(crate) struct Observer {
     client: Option<ObserverClient<Channel>>,
     reference: String,
@@ -16,7 +17,7 @@ pub(crate) struct Observer {
 }
 
 impl Observer {
-    /// Creates a client for the observer that the order names, if any.
+    /// Creates a client for the server to which the order asks to have its steps reported, if any.
     pub(crate) fn new(order: &PlaceOrderRequest) -> Result<Self, Status> {
         let client = if order.observer.is_empty() {
             None

@@ -39,7 +39,8 @@ fn plan(order: PlaceOrderRequest, timeout: Duration) -> Result<Saga, accede_tm_c
         ..
     } = order;
     let mut observed = Observed {
-        // The coordinator calls the observer like any other service that runs a step.
+        // The coordinator calls the demo's progress observer like any other service that runs a
+        // step.
         url: observer.replacen("http://", "grpc://", 1),
         reference: reference.clone(),
         timeout,
@@ -77,7 +78,8 @@ fn plan(order: PlaceOrderRequest, timeout: Duration) -> Result<Saga, accede_tm_c
     saga.build()
 }
 
-/// The saga's steps. If the order has an observer, each is followed by a step that notifies it.
+/// The saga's steps. If the order asks for progress reports, each step is followed by one that
+/// sends the report.
 struct Observed {
     url: String,
     reference: String,

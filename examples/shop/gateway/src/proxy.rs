@@ -39,7 +39,7 @@ pub fn to(to: Upstream) -> MethodRouter {
             .http2_only(http2)
             .build(connector.clone())
     };
-    // Shared, because the router clones its state several times for each request.
+    // Use an `Arc`, because the router clones its state several times for each request.
     any(forward).with_state(Arc::new(Proxy {
         to,
         http1: client(false),

@@ -5,7 +5,7 @@ use crate::input::Input;
 
 /// The number of input bytes that most edits consume.
 pub(super) const OPERANDS: usize = 8;
-/// The maximum number of edits in one program.
+/// The maximum number of file edits that one fuzz input applies.
 const MAX_EDITS: usize = 16;
 /// The maximum size to which a file may grow, in bytes.
 const MAX_FILE_BYTES: usize = 64 * 1024;
@@ -27,7 +27,7 @@ pub(super) enum Edit {
     CopyFile,
     Replace,
     Sign,
-    /// The edit had no target, and changed nothing.
+    /// The edit found nothing to modify, and left the files unchanged.
     Nothing,
 }
 
@@ -107,7 +107,8 @@ fn pick_offset(input: &mut Input<'_>, bytes: &[u8]) -> usize {
         .iter()
         .rposition(|byte| *byte != 0)
         .map_or(0, |at| at + 1);
-    // The page of a segment's header is mostly padding.
+    // Most of a log segment's header page is padding, so move offsets there into the header's
+    // fields.
     let padding = signed::SEGMENT_HEADER - 64;
     let at = at % (used + 64);
     if used > signed::SEGMENT_HEADER && (64..padding).contains(&at) {
@@ -164,7 +165,7 @@ fn copy_range(input: &mut Input<'_>, files: &mut Files, names: &[String], from: 
     target[at..at + room].copy_from_slice(&piece[..room]);
 }
 
-/// Copies or moves a file to another name of the same kind.
+/// Copies or renames a snapshot or log segment to another valid name for that kind of file.
 fn copy_file(input: &mut Input<'_>, files: &mut Files, from: &str) {
     let (number, move_it) = (u64::from(input.u8() % 48), input.u8().is_multiple_of(2));
     let to = if from.ends_with(".snap") {

@@ -156,7 +156,8 @@ fn check(input: &[u8], damageable: fn(&str) -> bool) {
 
 fn check_refusal_repeats(context: &FailureContext<'_>, fs: &SimFs, error: &OpenError) {
     assert!(!error.to_string().is_empty());
-    // Only corruption may be the reason, since the disk works and no other process uses it.
+    // The log must refuse to open only because of corruption, since the simulated disk works and no
+    // other process uses it.
     let fits = !matches!(
         error,
         OpenError::AnotherDaemon { .. } | OpenError::DiskFull { .. } | OpenError::Config { .. }
@@ -203,7 +204,8 @@ impl FailureContext<'_> {
     }
 }
 
-/// Generates a program of one to four edits, or sometimes a slight mutation of a corpus input.
+/// Generates a fuzz input that makes one to four file edits, or sometimes slightly mutates a corpus
+/// input.
 #[must_use]
 pub fn make_program(random: &mut Random, kept: &[u8], other: &[u8]) -> Vec<u8> {
     if random.below(4) == 0 {

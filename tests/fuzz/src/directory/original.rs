@@ -1,4 +1,4 @@
-//! Creates uncorrupted directories by running the log.
+//! Runs the real log to create the valid data directories that the fuzzer then corrupts.
 
 use std::sync::{Arc, OnceLock};
 
@@ -78,7 +78,7 @@ impl Original {
     }
 }
 
-/// Generates a random entry, which differs from all others and from [`NEW`].
+/// Generates a random log entry, which differs from all other generated entries and from [`NEW`].
 fn entry(random: &mut Random) -> Vec<u8> {
     let length = match random.below(8) {
         0 => random.below(4000),
@@ -88,7 +88,8 @@ fn entry(random: &mut Random) -> Vec<u8> {
     random.bytes(NEW.len() + 1 + length)
 }
 
-/// All files of a disk that the log reads.
+/// Reads the data directory's files, except the saved copies of damaged data, which the log
+/// ignores.
 fn read(fs: &SimFs) -> Files {
     let mut names = fs.list(DIR.as_ref()).expect("the disk works");
     names.retain(|name| !name.starts_with("damaged-"));

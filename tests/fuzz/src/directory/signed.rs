@@ -1,5 +1,5 @@
-//! Computes and verifies the format's checksums independently of the log's code, to give corrupt
-//! data valid checksums and to recognize such data.
+//! Computes and verifies the checksums of the log's files independently of the log's code, to give
+//! corrupt data valid checksums and to recognize such data.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ pub(super) const SEGMENT_HEADER: usize = 4096;
 pub(super) const RECORD_HEADER: usize = 32;
 const SNAPSHOT_HEADER: usize = 96;
 
-/// Parses the generation from a segment's file name.
+/// Parses a log segment's sequence number (its generation) from its file name.
 pub(super) fn generation(name: &str) -> Option<u64> {
     let digits = name.strip_prefix("log-")?.strip_suffix(".seg")?;
     u64::from_str_radix(digits, 16).ok()

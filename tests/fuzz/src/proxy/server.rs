@@ -14,9 +14,10 @@ pub(super) const OWN_TAG: &[u8] = b"OWN\0";
 /// The part of a transaction's state that rolling back to a savepoint restores.
 #[derive(Clone, Default)]
 struct State {
-    /// The XID that the transaction has joined, or 0.
+    /// The XID of the global transaction that this local transaction has joined, or 0.
     joined: u8,
-    /// For each change: the XID that the client had set, and the one that was joined.
+    /// For each write: the XID that the client had set, and the XID that the local transaction had
+    /// actually joined.
     changes: Vec<(u8, u8)>,
     /// The XID of the undo record, and how many changes it covers.
     sealed: Option<(u8, usize)>,
@@ -33,7 +34,7 @@ pub(super) struct Server {
     in_block: bool,
     has_failed: bool,
     is_skipping: bool,
-    /// During a COPY: the message that started it.
+    /// During a COPY, the type byte of the client message that started it.
     copying: Option<u8>,
     /// Responses that have not been flushed yet.
     buffered: BytesMut,

@@ -16,7 +16,8 @@ pub(crate) struct Branch {
     pub(crate) asked: bool,
     /// Whether the participant's yes vote is in flight.
     pub(crate) yes: bool,
-    /// Which of [`NOTIFICATIONS`] are in flight to the participant, as orders or responses.
+    /// Which of [`NOTIFICATIONS`] are in flight to the participant, as orders or as responses to
+    /// its queries.
     news: [bool; NOTIFICATIONS.len()],
 }
 
@@ -60,7 +61,8 @@ impl Branch {
             .filter_map(|(news, in_flight)| in_flight.then_some(news))
     }
 
-    /// Whether a notification in flight is impossible in the participant's phase.
+    /// Whether a notification in flight contradicts the participant's phase, such as a commit for a
+    /// participant that has aborted.
     pub(crate) fn is_contradicted(&self) -> bool {
         self.news().any(|news| may(self.phase, news) == May::Never)
     }
@@ -84,12 +86,14 @@ impl Branch {
         self.drop_useless();
     }
 
-    /// Drops notifications that would have no effect. Impossible ones stay for `is_contradicted`.
+    /// Drops the notifications in flight that would have no effect. Those that contradict the
+    /// participant's phase are kept, so that `is_contradicted` finds them.
     fn drop_useless(&mut self) {
         for (in_flight, news) in self.news.iter_mut().zip(NOTIFICATIONS) {
             *in_flight &= match may(self.phase, news) {
                 May::Rest => false,
-                // A pre-committed participant commits on its own timeout anyway.
+                // Drop a commit notification for a pre-committed participant, which commits on its
+                // own timeout anyway.
                 May::Commit => self.phase != Phase::PreCommitted,
                 May::Choose | May::Abort | May::Ask | May::PreCommit | May::Never => true,
             };

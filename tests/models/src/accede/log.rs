@@ -27,9 +27,9 @@ pub(crate) struct Node {
     /// The node's current term. The term and the log survive crashes.
     term: u8,
     log: Entries,
-    /// If the node believes that it leads its term, the number of entries that it knows are
-    /// committed. Learning that late needs no separate state: it is the same as not acting on it
-    /// yet.
+    /// If the node believes that it is the leader, the number of entries that it knows are
+    /// committed. A leader that learns of a commit late is not modeled separately, since it behaves
+    /// like one that has not acted on the commit yet.
     leads: Option<usize>,
 }
 
@@ -119,15 +119,16 @@ impl Log {
         (node.is_up && has_own_entry).then_some(committed)
     }
 
-    /// Returns the status that this node, as leader, may send to participants unasked. It is based
-    /// only on entries that the node knows are committed.
+    /// Returns the transaction status that this node, as leader, may push to participants. The
+    /// status is based only on entries that the node knows are committed.
     pub(crate) fn leader_status(&self, at: usize, planted: Planted) -> Option<Status> {
         self.leader_entries(at)
             .map(|committed| status(&committed, planted))
     }
 
-    /// Returns this node's response to a query: the committed status from a leader that neither a
-    /// majority nor this node knows to be superseded.
+    /// Returns the transaction status with which this node answers a participant's query. The
+    /// status comes from the committed entries of a leader whose term is current for a majority and
+    /// this node.
     pub(crate) fn answer(&self, at: usize, planted: Planted) -> Option<Status> {
         let node = &self.nodes[at];
         if !node.is_up {
@@ -202,8 +203,8 @@ impl Log {
         self.nodes[at].leads = Some(committed.unwrap_or(known));
     }
 
-    /// Whether this node can be elected with the vote of `voter`. If it is the voter itself, it
-    /// must be a majority on its own.
+    /// Whether node `at` can be elected with the vote of `voter`. If `voter` is `at`, that one vote
+    /// must be a majority.
     pub(crate) fn can_elect(&self, at: usize, voter: usize) -> bool {
         let (candidate, v) = (&self.nodes[at], &self.nodes[voter]);
         let length = |n: &Node| (n.log.last().map(|entry| entry.term), n.log.len());
@@ -215,8 +216,8 @@ impl Log {
         may_run && v.is_up && enough && length(candidate) >= length(v)
     }
 
-    /// Makes the node the leader of a new term. A former leader learns of that only if it is the
-    /// voter.
+    /// Makes node `at` the leader of a new term. The former leader learns of the new term only if
+    /// it is `voter`.
     pub(crate) fn elect(&mut self, at: usize, voter: usize) {
         let term = self.nodes[at].term.max(self.nodes[voter].term) + 1;
         (self.nodes[voter].term, self.nodes[voter].leads) = (term, None);

@@ -31,7 +31,7 @@ pub(crate) struct Accede {
     pub(crate) faults: Faults,
 }
 
-/// A planted bug, which the search must find.
+/// A deliberate bug in the protocol, which the model checker must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Planted {
     Nothing,
@@ -192,7 +192,7 @@ impl Accede {
             });
         }
         let answer = state.log.answer(at, self.planted);
-        // A response that reports no decision would change nothing.
+        // Skip a query whose response would report no decision, since it would change nothing.
         let Some(status) = answer.filter(|status| status.outcome().is_some()) else {
             return;
         };
@@ -249,7 +249,8 @@ impl Model for Accede {
     }
 
     fn steps(&self, state: &State, next: &mut Next<Self>) {
-        // No partial commit is possible from here.
+        // Stop exploring once every participant has committed or aborted, since none can change its
+        // outcome.
         if state.branches.iter().all(Branch::has_ended) {
             return;
         }
@@ -289,8 +290,9 @@ impl Model for Accede {
         state.branches.iter().all(|b| !b.is_up || b.has_ended())
     }
 
-    /// A majority of coordinators must suffice, so others restart only if needed for a majority. No
-    /// participant may depend on another's restart.
+    /// Whether the termination check may assume that this step eventually happens. The protocol
+    /// must finish with only a majority of coordinators up, so a coordinator's restart is assumed
+    /// only while no majority is up. A participant's restart is never assumed.
     fn is_fair_step(&self, state: &State, step: Step) -> bool {
         match step {
             Step::LoseMessages | Step::CrashCoordinator(_) | Step::Crash(_) | Step::Restart(_) => {

@@ -22,8 +22,8 @@ use crate::{
 
 /// The E3PC model, in which every node is a participant.
 pub(crate) struct E3pc {
-    /// Whether a leader follows the newest attempt. In the planted bug, it follows any reported
-    /// pre-commit, however old.
+    /// Whether a leader adopts the outcome of the newest reported pre-commit or pre-abort. If false
+    /// (a deliberate bug), it adopts any reported pre-commit, however old.
     pub(crate) follows_newest_attempt: bool,
     pub(crate) faults: Faults,
 }
@@ -36,8 +36,8 @@ pub(crate) enum Step {
     BeginElection(usize, u8),
     RepeatElection(usize),
     Join(usize, Election),
-    /// A leader makes an attempt, based on the reports of the nodes in this bit set, including
-    /// itself.
+    /// A leader proposes a pre-commit or pre-abort, based on the states reported by the nodes in
+    /// this bit set, including itself.
     Attempt(usize, Outcome, u8),
     RepeatAttempt(usize),
     Take(usize, Election),
@@ -130,7 +130,7 @@ fn add(next: &mut Next<E3pc>, from: &State, step: Step, change: impl FnOnce(&mut
 }
 
 impl E3pc {
-    /// Returns the outcome that a leader attempts, given these reports from a majority.
+    /// Returns the outcome that a leader proposes, given the states that a majority has reported.
     fn attempt(&self, known: &[Report]) -> Outcome {
         let newest = known.iter().map(|r| r.attempt).max().unwrap_or(0);
         let is_pre_commit = |r: &Report| r.phase == Phase::Attempted(Outcome::Committed);
@@ -184,8 +184,8 @@ impl E3pc {
         }
     }
 
-    /// Returns one attempt for each majority whose reports the leader may have received. If a node
-    /// reports a decision, the leader adopts it immediately.
+    /// Returns the outcome that the leader would propose for each majority whose states it may have
+    /// received. If a node reports a decision, also adds a step in which the leader adopts it.
     fn possible_attempts(
         &self,
         state: &State,
@@ -298,7 +298,9 @@ impl E3pc {
                     receive_decision,
                 );
             }
-            // Leaders read the messages that they wait for directly from those in flight.
+            // These messages need no delivery step: a leader reads votes, reports and
+            // acknowledgments directly from the messages in flight, and the rest have no effect on
+            // this node.
             Message::Yes { .. }
             | Message::Report(..)
             | Message::Taken { .. }
@@ -351,7 +353,7 @@ impl Model for E3pc {
         state.nodes.iter().map(party).collect()
     }
 
-    /// No node has to decide while a majority is down.
+    /// Whether every running node has decided. No node has to decide while a majority is down.
     fn has_ended(&self, state: &State) -> bool {
         let up = || state.nodes.iter().filter(|n| n.is_up);
         up().count() < MAJORITY || up().all(|n| n.phase.outcome().is_some())

@@ -4,7 +4,7 @@ use crate::{limits, rules::Outcome};
 
 pub(crate) const NODES: usize = limits::E3PC_NODES;
 pub(crate) const MAJORITY: usize = NODES / 2 + 1;
-/// The node that leads attempt number 1 and receives the votes.
+/// The initial leader, which collects the votes before any election.
 pub(crate) const FIRST_LEADER: usize = 0;
 
 /// All nodes, the messages in flight, and the number of faults that may still occur.
@@ -24,9 +24,9 @@ pub(crate) struct Node {
     pub(crate) phase: Phase,
     /// The last election that the node joined.
     pub(crate) elected: Election,
-    /// The number of the last attempt that the node accepted.
+    /// The election number of the last pre-commit or pre-abort that the node accepted.
     pub(crate) attempt: u8,
-    /// Whether the node is the leader of `elected`.
+    /// Whether the node is the leader of the last election that it joined.
     pub(crate) leads: bool,
 }
 
@@ -42,7 +42,7 @@ pub(crate) struct Election {
 pub(crate) enum Phase {
     Working,
     VotedYes,
-    /// The node accepted an attempt to reach this outcome.
+    /// The node accepted a leader's pre-commit or pre-abort for this outcome.
     Attempted(Outcome),
     Decided(Outcome),
 }
@@ -91,7 +91,7 @@ impl State {
         }
     }
 
-    /// Whether the first attempt can still collect a yes vote from every node.
+    /// Whether the initial leader can still collect a yes vote from every node.
     pub(crate) fn can_vote(&self) -> bool {
         let votes = |n: &Node| matches!(n.phase, Phase::Working | Phase::VotedYes);
         self.nodes.iter().all(|n| n.is_up && votes(n))
@@ -150,7 +150,8 @@ impl State {
         });
     }
 
-    /// What a leader knows from the reports of these nodes and of its own state.
+    /// Returns the leader's own state, followed by the states that nodes have reported for its
+    /// election.
     pub(crate) fn reports(&self, leader: usize) -> Vec<Report> {
         let node = &self.nodes[leader];
         let own = Report {

@@ -1,11 +1,12 @@
-//! The agent's connection to the coordinator, and its sweeper.
+//! The agent's connection to the coordinator, and its periodic cleanup of the undo log.
 
 use accede_core::{Command, Subscribe};
 
 use super::{Agent, AgentEvent};
 use crate::{database::BranchKey, environment::Env, message::Request, sender::TOPIC};
 
-/// The minimum age at which an undo log marker is deleted. It exceeds every give-up time.
+/// The minimum age at which a rollback's marker row is deleted from the undo log. The marker blocks
+/// a late local commit, so this exceeds every branch's deadline for committing locally.
 pub(crate) const MARKER_AGE_MS: u64 = 40_000;
 
 impl Agent {
@@ -46,7 +47,8 @@ impl Agent {
         env.agent_later(ms, self.me(), AgentEvent::Connect);
     }
 
-    /// Completes the connection, and resends unacknowledged reports and pending requests.
+    /// Completes the connection to the coordinator, and resends unacknowledged commands and pending
+    /// requests.
     pub(super) fn attached(&mut self, env: &mut Env, tag: u64) {
         if self.connected || self.attach_tag != Some(tag) {
             return;
@@ -64,7 +66,8 @@ impl Agent {
         }
     }
 
-    /// Subscribes the agent's actions to the message topic. Subscribing again has no effect.
+    /// Creates a subscription to the message topic for each of the agent's databases. Subscribing
+    /// again has no effect.
     fn subscribe(&mut self, env: &mut Env) {
         for database in self.databases.clone() {
             let subscribe = Command::Subscribe(Subscribe {
@@ -76,18 +79,19 @@ impl Agent {
         }
     }
 
-    /// Asks the coordinator whether the transactions behind one database's old markers have ended.
+    /// Finds the old rollback markers in one database's undo log, and asks the coordinator whether
+    /// their transactions have ended.
     pub(super) fn sweep(&mut self, env: &mut Env) {
         let ms = env.random.between(7_000, 12_000);
         env.agent_later(ms, self.me(), AgentEvent::Sweep);
-        // Half messages wait while their topic has no subscription, so subscribe again if the
-        // operator has removed the last subscription.
+        // Half messages (prepared before the sender's work commits) wait while their topic has no
+        // subscription, so subscribe again if the operator has removed the last subscription.
         let witness = &env.oracle.facts.witness;
         let has_no_subscription = witness.subscriptions().all(|(topic, ..)| **topic != *TOPIC);
         if env.calm && self.connected && has_no_subscription {
             self.subscribe(env);
         }
-        // Sweep the databases in round-robin order.
+        // Clean up one database's undo log per call, in round-robin order.
         self.sweeps += 1;
         let Some(database) = self
             .databases
@@ -115,7 +119,7 @@ impl Agent {
         env.ask(self.me(), tag, Request::Ended(xids));
     }
 
-    /// Deletes the markers of transactions that have ended.
+    /// Deletes the undo log's old rollback markers for the transactions that have ended.
     pub(super) fn swept(&mut self, env: &mut Env, tag: u64, ended: &[accede_core::Xid]) {
         let Some((_, database)) = self.sweep.take_if(|(asked, _)| *asked == tag) else {
             return;

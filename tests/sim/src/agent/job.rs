@@ -14,20 +14,21 @@ pub(super) struct Job {
     pub(super) local: LocalId,
     /// The number of statements executed so far.
     pub(super) done: usize,
-    /// The request, branch and give-up time of a registration that preceded the local transaction.
+    /// The request, branch and local commit deadline, if the branch registered with the coordinator
+    /// before it began its local transaction.
     pub(super) granted: Option<(RequestId, BranchId, u64)>,
     pub(super) phase: Phase,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// The job is waiting to retry.
+    /// The branch is waiting to retry its work.
     Pausing,
-    /// The job is acquiring local locks.
+    /// The branch is acquiring local locks.
     Locking,
-    /// The job is waiting for the response to `request`, which it first sent at `since`.
+    /// The branch is waiting for the coordinator's response to `request`, first sent at `since`.
     Asking { request: RequestId, since: u64 },
-    /// The job has sent COMMIT to the database and is waiting for the result.
+    /// The branch has sent COMMIT to the database and is waiting for the result.
     Committing {
         request: RequestId,
         branch: BranchId,

@@ -1,6 +1,6 @@
 //! Models an XA transaction that is kept open: its statements are done and acknowledged, and it
-//! waits for the order to prepare or to commit in one phase. It is lost if its agent or database
-//! crashes, and the agent that then receives the order fences it off.
+//! waits for the order to prepare or to commit in one phase. A crash of its agent or database loses
+//! the transaction, and the agent that then receives the order marks the branch as aborted.
 
 use accede_core::{
     BranchDone, BranchId, Command, DoomBranch, Mode, Outcome, RequestId, alone::Phase,
@@ -26,7 +26,8 @@ pub(super) struct Open {
 }
 
 impl Agent {
-    /// Keeps the job's branch open, as the coordinator's response to the registration instructed.
+    /// Leaves an XA branch open and unprepared, as the coordinator's response to its registration
+    /// instructed.
     pub(super) fn keep_open(
         &mut self,
         env: &mut Env,
@@ -83,7 +84,7 @@ impl Agent {
         Some(promised)
     }
 
-    /// Forgets the open branches of a database whose connections broke.
+    /// Forgets the XA branches that were kept open in a database whose connections broke.
     pub(super) fn open_lost(&mut self, database: usize) {
         self.kept_open.retain(|_, open| open.db_index != database);
     }

@@ -1,7 +1,7 @@
 //! A model agent that runs branches in its databases, registers them, and finishes them when
 //! ordered.
 //!
-//! A crash loses its memory, but its databases keep what was committed.
+//! A crash loses the agent's memory, but its databases keep what was committed.
 
 mod connection;
 mod job;
@@ -28,33 +28,33 @@ pub(crate) enum AgentEvent {
     Start,
     ConnectionLost(u64),
     Connect,
-    /// A local lock was granted to a job.
+    /// A local lock was granted to the phase-one job with this number.
     LocalLock(u64),
-    /// A job's local lock timeout expires.
+    /// A phase-one job's wait for a local lock times out.
     LocalLockTimeout(u64),
-    /// Checks whether a job is still waiting for local locks in this local transaction.
+    /// Checks whether a phase-one job is still waiting for local locks in this local transaction.
     Blocked(u64, LocalId),
-    /// A job whose request was refused retries.
+    /// A phase-one job starts over after the coordinator refused its request.
     Retry(u64),
-    /// Sends or resends a job's request to the coordinator.
+    /// Sends or resends a phase-one job's request to the coordinator.
     Request(u64, RequestId),
-    /// A job's request to the coordinator times out.
+    /// A phase-one job's request to the coordinator times out.
     RequestTimeout(u64, RequestId),
-    /// A job's COMMIT arrives at the database.
+    /// A phase-one job's COMMIT arrives at the database.
     CommitArrives(u64),
     /// The database's response to COMMIT arrives, or `None` if it was lost.
     CommitAnswered(u64, Option<Result<(), NotCommitted>>),
-    /// Resends an unacknowledged report to the coordinator.
+    /// Resends a phase-one outcome that the coordinator has not acknowledged.
     Deliver(u64),
     /// Executes phase two of a branch.
     PhaseTwo(BranchKey),
     /// Reports the outcome of phase two to the coordinator.
     PhaseTwoDone(BranchKey, accede_core::Outcome),
-    /// Looks for old undo log markers to delete.
+    /// Looks for old marker rows that rollbacks left in the undo log, to delete them.
     Sweep,
     /// Looks for 3PC branches that have waited too long for an order.
     CheckPromises,
-    /// The query about 3PC branches with this tag times out.
+    /// The agent's query to the coordinator about waiting 3PC branches times out.
     QueryTimeout(u64),
     /// A branch has been kept open for too long.
     OpenTooLong(BranchKey),
@@ -77,19 +77,21 @@ pub(crate) struct Agent {
     process: ProcessId,
     session: u64,
     connected: bool,
-    /// The tag of the latest connection attempt.
+    /// The correlation id of the latest attempt to connect to the coordinator.
     attach_tag: Option<u64>,
     last_number: u64,
     jobs: BTreeMap<u64, Job>,
-    /// Reports of phase one outcomes that the coordinator has not acknowledged, by tag.
+    /// Reports of phase-one outcomes that the coordinator has not acknowledged, by correlation id.
     deliveries: BTreeMap<u64, Command>,
     running_orders: BTreeMap<BranchKey, RunningOrder>,
     /// The XA branches that are kept open.
     kept_open: BTreeMap<BranchKey, Open>,
-    /// The tag of the sweeper's latest query, and the database that it concerns.
+    /// The correlation id of the undo log cleanup's latest query to the coordinator, and the
+    /// database being cleaned up.
     sweep: Option<(u64, usize)>,
     sweeps: usize,
-    /// The tag of the latest query about 3PC branches, and the branches that it concerns.
+    /// The correlation id of the latest query to the coordinator about waiting 3PC branches, and
+    /// those branches.
     asked: Option<(u64, Vec<QueriedBranch>)>,
 }
 
@@ -205,7 +207,7 @@ impl Agent {
             }
             Response::Reply(reply) => self.request_answered(env, tag, reply),
             Response::Overloaded => self.overloaded(env, tag),
-            // A timer retries the request.
+            // Ignore these responses. An unanswered request is resent by its timer.
             Response::Unknown | Response::Outcome(_) | Response::Stuck(_) => {}
         }
     }
@@ -231,7 +233,7 @@ impl Agent {
         }
         let me = self.me();
         env.note(me.address, None, || "dies".to_owned());
-        // A COMMIT that was sent may still arrive.
+        // A COMMIT that the agent sent before the crash may still reach the database.
         let sent: Vec<u64> = self
             .jobs
             .iter()
@@ -262,7 +264,8 @@ impl Agent {
         Some(me)
     }
 
-    /// Fails the jobs on a database that has stopped, since their local transactions are gone.
+    /// Fails the branches that are in phase one on a database that has stopped, since their local
+    /// transactions are gone.
     pub(crate) fn database_stopped(&mut self, env: &mut Env, database: usize) {
         self.open_lost(database);
         let lost: Vec<u64> = self
@@ -299,7 +302,8 @@ impl Agent {
     }
 }
 
-/// An upper bound on an agent's unacknowledged reports in a simulation of this size.
+/// An upper bound on the phase-one outcomes that an agent has sent and the coordinator has not
+/// acknowledged, in a simulation of this size.
 const MAX_DELIVERIES: usize = 500;
 
 /// The branch number to print in the trace.

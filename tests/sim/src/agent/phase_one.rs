@@ -19,17 +19,18 @@ use crate::{
     work::{Work, WorkError},
 };
 
-/// How long a job waits for the coordinator's response, in addition to its lock wait limit.
+/// How long a branch waits for the coordinator's response, in addition to its lock wait limit.
 const ANSWER_MARGIN_MS: u64 = 1_500;
 /// Milliseconds after which an unanswered request is sent again.
 const ASK_AGAIN_MS: u64 = 900;
-/// How long a job waits for a local lock before it reports that to the coordinator.
+/// How long a branch waits for a local lock before it tells the coordinator that it is blocked.
 const BLOCKED_MS: u64 = 100;
-/// The maximum number of attempts for a job whose request is refused for a transient reason.
+/// The maximum number of attempts at a branch whose request the coordinator refuses for a transient
+/// reason.
 const LOCAL_ATTEMPTS: u32 = 3;
 
 impl Agent {
-    /// Starts a job for a client's work request.
+    /// Starts phase one of the branch that a client has requested.
     pub(super) fn begin(&mut self, env: &mut Env, client: (Peer, u64), xid: Xid, work: Work) {
         let number = self.next_number();
         let phase = Phase::Pausing;
@@ -47,7 +48,8 @@ impl Agent {
         self.open(env, number);
     }
 
-    /// Starts an attempt. It normally takes the local locks first, but some jobs register first.
+    /// Starts an attempt at a branch's work. Most branches take their local locks first, but some
+    /// first register with the coordinator.
     pub(super) fn open(&mut self, env: &mut Env, number: u64) {
         let Some(job) = self
             .jobs
@@ -63,7 +65,7 @@ impl Agent {
         self.open_local(env, number);
     }
 
-    /// Opens a local transaction for a job.
+    /// Opens a local transaction for a branch's work.
     fn open_local(&mut self, env: &mut Env, number: u64) {
         let owner = (self.number, self.incarnation, number);
         let me = self.me();
@@ -115,7 +117,7 @@ impl Agent {
             job.done += 1;
         }
         if !job.work.only_reads && database.row_locks(job.local).is_empty() {
-            // The job neither changed nor read a row, so it needs no registration or commit.
+            // The branch neither changed nor read a row, so it needs no registration or commit.
             return self.end(env, number, Ok(()));
         }
         match job.granted.take() {
@@ -149,7 +151,8 @@ impl Agent {
         self.request(env, number, request);
     }
 
-    /// Sends a job's request, and resends it until it is answered or times out.
+    /// Sends a branch's request to the coordinator, and resends it until it is answered or times
+    /// out.
     pub(super) fn request(&mut self, env: &mut Env, number: u64, request: RequestId) {
         let me = self.me();
         let job = self
@@ -168,7 +171,8 @@ impl Agent {
             let wait_limit_ms = work.wait_limit_ms;
             let command = if let Some(mode) = work.promises {
                 let (resource, payload) = match mode {
-                    // An XA branch is identified by its name in the database, so it has no payload.
+                    // In this model, an XA branch registers on the database itself and needs no
+                    // payload.
                     Mode::Xa => (resource, Payload::default()),
                     _ => (database.action.clone(), Payload::from(&b"5"[..])),
                 };
@@ -182,7 +186,8 @@ impl Agent {
                     payload,
                     wait_limit_ms,
                     holds_local_locks: false,
-                    // Every fifth request simulates an agent with no capacity to keep it open.
+                    // Every fifth request simulates an agent with no capacity to keep the XA branch
+                    // open.
                     can_keep_open: mode == Mode::Xa && !request.sequence.is_multiple_of(5),
                 })
             } else if work.only_reads {
@@ -280,7 +285,7 @@ impl Agent {
         if job.work.promises.is_some() {
             return self.send_commit(env, number, (request, branch, give_up_at));
         }
-        // The job now holds both local and row locks, so its reads take effect here.
+        // The branch now holds both local and row locks, so report its reads to the invariants.
         let (xid, local) = (job.xid, job.local);
         let database = &env.databases[job.work.database];
         let (rows, database) = (database.read(local), database.resource.clone());
@@ -292,7 +297,7 @@ impl Agent {
         self.send_commit(env, number, (request, branch, give_up_at));
     }
 
-    /// Sends a job's COMMIT to the database.
+    /// Sends a branch's local COMMIT to the database.
     fn send_commit(
         &mut self,
         env: &mut Env,
@@ -315,8 +320,8 @@ impl Agent {
         env.agent_later(ms, me, AgentEvent::CommitArrives(number));
     }
 
-    /// Completes a locking read. It takes effect here, since the local locks keep the rows
-    /// unchanged.
+    /// Completes a SELECT … FOR UPDATE once the coordinator reports that its rows are free. The
+    /// read counts as happening now, since its local locks have kept the rows unchanged.
     fn locks_free(&mut self, env: &mut Env, number: u64) {
         let Some(job) = self.jobs.get(&number) else {
             return;
@@ -332,7 +337,8 @@ impl Agent {
         self.end(env, number, Ok(()));
     }
 
-    /// Handles a refused request, which had no effect. Retries the job if the reason is transient.
+    /// Handles a request that the coordinator refused, and that therefore had no effect. Retries
+    /// the branch's work if the reason is transient.
     fn refused(&mut self, env: &mut Env, number: u64, transient: bool) {
         let me = self.me();
         let Some(job) = self.jobs.get_mut(&number) else {
@@ -374,8 +380,8 @@ impl Agent {
         }
     }
 
-    /// Reports periodically that a job is blocked on a local lock, because the lock's holder may be
-    /// waiting in the coordinator for this job's transaction.
+    /// Periodically tells the coordinator that a branch is blocked on a local lock, because the
+    /// lock's holder may be waiting in the coordinator for this branch's transaction.
     pub(super) fn blocked(&mut self, env: &mut Env, number: u64, local: LocalId) {
         let waits = |job: &&Job| job.phase == Phase::Locking && job.local == local;
         let Some(xid) = self.jobs.get(&number).filter(waits).map(|job| job.xid) else {
@@ -390,7 +396,7 @@ impl Agent {
         env.agent_later(BLOCKED_MS, me, AgentEvent::Blocked(number, local));
     }
 
-    /// Applies a job's COMMIT in the database. The undo record and the rows commit together.
+    /// Applies a branch's COMMIT in the database. The undo record and the rows commit together.
     pub(super) fn commit_arrives(&mut self, env: &mut Env, job_number: u64) {
         let me = self.me();
         let Some(job) = self.jobs.get(&job_number) else {
@@ -407,7 +413,8 @@ impl Agent {
         let database = &mut env.databases[job.work.database];
         if !database.up {
             if job.work.promises.is_some() {
-                // The job had no open connection to lose, so its failure is certain.
+                // The database was down before this 3PC, TCC or XA branch connected to it, so the
+                // branch has definitely failed.
                 let answer = Some(Err(NotCommitted::GaveUp));
                 env.agent_later(1, me, AgentEvent::CommitAnswered(job_number, answer));
             }
@@ -501,7 +508,7 @@ impl Agent {
         self.end(env, job, Err(WorkError::Unknown));
     }
 
-    /// Handles the loss of a job's database connection.
+    /// Handles the loss of a branch's database connection during phase one.
     pub(super) fn database_connection_lost(&mut self, env: &mut Env, number: u64) {
         let Some(job) = self.jobs.get(&number) else {
             return;
@@ -518,7 +525,8 @@ impl Agent {
         }
     }
 
-    /// Ends a job's local transaction and sends the result to its client.
+    /// Ends a branch's local transaction and sends the result to the client that requested the
+    /// work.
     pub(super) fn end(&mut self, env: &mut Env, number: u64, result: Result<(), WorkError>) {
         let me = self.me();
         let Some(job) = self.jobs.remove(&number) else {
@@ -527,7 +535,7 @@ impl Agent {
         let granted = env.databases[job.work.database].end(job.local);
         env.wake(granted);
         if let Some((request, ..)) = job.granted {
-            // The branch registered but committed nothing, so withdraw it.
+            // The branch registered but committed nothing, so withdraw its registration.
             let xid = job.xid;
             self.deliver(
                 env,

@@ -1,5 +1,5 @@
 //! Models phase two and saga steps. A branch handles one order at a time, and a duplicate that
-//! arrives meanwhile only updates the numbers in the response.
+//! arrives meanwhile only updates the attempt number and epoch that the response echoes.
 
 use accede_core::{Action, Command, FinishBranch, Mode, Order, Outcome, Payload, Problem};
 
@@ -22,7 +22,7 @@ pub(super) enum Job {
         was_done: bool,
         forced: bool,
     },
-    /// Runs a saga step. With `cannot`, the step is refused.
+    /// Runs a saga step. If `cannot` is set, the participant refuses the step.
     Run {
         cannot: bool,
     },
@@ -38,7 +38,7 @@ pub(super) enum Job {
 #[derive(Debug)]
 pub(super) struct RunningOrder {
     database: usize,
-    /// The branch's mode, if the branch made a promise (3PC, TCC or XA).
+    /// The branch's mode, if it is 3PC, TCC or XA.
     promised: Option<Mode>,
     job: Job,
     version: OrderVersion,
@@ -125,7 +125,8 @@ impl Agent {
             return self.schedule(env, key);
         }
         if matches!(job, Job::RollBack { .. }) {
-            // Closing the session rolls the branch back. It is still fenced off below.
+            // Closing its database session rolls back an XA branch that was kept open. The code
+            // below still records the branch as aborted.
             self.kept_open.remove(&key);
         }
         let outcome = if !env.databases[db_index].up {
@@ -157,14 +158,15 @@ impl Agent {
         env.agent_later(ms, self.me(), AgentEvent::PhaseTwoDone(key, outcome));
     }
 
-    /// Responds with the latest attempt number and epoch, or starts an order that arrived
-    /// meanwhile.
+    /// Reports an order's outcome with the latest attempt number and epoch, or starts a different
+    /// order that arrived for the branch meanwhile.
     pub(super) fn phase_two_done(&mut self, env: &mut Env, key: BranchKey, outcome: Outcome) {
         let Some(mut running) = self.running_orders.remove(&key) else {
             return;
         };
         let version = match running.next.take() {
-            // Success is final, so it also answers the newer order.
+            // The branch has finished, so this outcome also answers the order that arrived
+            // meanwhile.
             Some((_, version)) if outcome == Outcome::Finished => version,
             Some((job, version)) => {
                 self.running_orders.insert(
@@ -237,7 +239,7 @@ fn receive(
     env.note(me.address, Some(xid), || {
         format!("{subscription} has handled {message}")
     });
-    // Deliveries after the subscription was removed do not count for the oracle.
+    // Do not report a delivery to the invariants if its subscription has since been removed.
     if env.oracle.facts.is_open(xid, branch) {
         env.observe(&Observation::Delivered {
             subscription,

@@ -1,6 +1,6 @@
 //! Models branches that have promised to commit: 3PC participants, TCC tries and prepared XA
-//! transactions. One decision table governs how they handle orders and what a 3PC participant does
-//! on a timeout; TCC and XA use a subset of it.
+//! transactions. The table in `accede_core::alone` defines how they handle orders and what a 3PC
+//! participant does on a timeout; TCC and XA use a subset of that table.
 
 use accede_core::{
     Mode, Outcome,
@@ -18,11 +18,11 @@ const TIME_OUT_MS: u64 = 4_000;
 /// How long a 3PC participant waits for the response to its query.
 const ANSWER_MS: u64 = 1_500;
 
-/// The database index and key of a 3PC branch that the agent has queried.
+/// The database index and key of a 3PC branch about which the agent has queried the coordinator.
 pub(super) type QueriedBranch = (usize, BranchKey);
 
 impl Agent {
-    /// Executes an order for a branch that made a promise.
+    /// Executes a phase-two order for a 3PC, TCC or XA branch.
     pub(super) fn execute_promise_order(
         &self,
         env: &mut Env,
@@ -49,7 +49,8 @@ impl Agent {
         }
     }
 
-    /// Performs the action that the decision table prescribes, and returns that action.
+    /// Performs and returns the action that `accede_core::alone` prescribes for the branch's phase
+    /// and for what it `knows` of the decision.
     fn act(
         &self,
         env: &mut Env,
@@ -63,7 +64,7 @@ impl Agent {
         let next = match allowed {
             May::PreCommit => Phase::PreCommitted,
             May::Commit => Phase::Committed,
-            // Aborting also fences off a branch that has not voted yet.
+            // Recording the abort also stops a branch that has not voted yet from voting later.
             May::Abort => Phase::Aborted,
             May::Never => {
                 let (xid, branch) = key;
@@ -127,7 +128,7 @@ impl Agent {
         env.agent_later(ANSWER_MS, self.me(), AgentEvent::QueryTimeout(tag));
     }
 
-    /// Lets the queried branches act on the coordinator's response.
+    /// Lets waiting 3PC branches act on the transaction states that the coordinator has returned.
     pub(super) fn on_standings(&mut self, env: &mut Env, tag: u64, standings: &[Standing]) {
         let Some((_, asked)) = self.asked.take_if(|(asked, _)| *asked == tag) else {
             return;
@@ -141,7 +142,7 @@ impl Agent {
         }
     }
 
-    /// Lets the queried branches act on their own, because the query timed out.
+    /// Lets waiting 3PC branches act without the coordinator, because the query to it timed out.
     pub(super) fn on_query_timeout(&mut self, env: &mut Env, tag: u64) {
         let Some((_, asked)) = self.asked.take_if(|(asked, _)| *asked == tag) else {
             return;

@@ -69,7 +69,7 @@ pub(crate) struct Client {
     lease: Option<Lease>,
     /// The timestamp and sequence number of the latest XID generated under the current worker id.
     last: Option<(u64, u64)>,
-    /// Begins that the coordinator has not acknowledged yet.
+    /// Begin requests that the coordinator has not acknowledged yet.
     begins: VecDeque<PendingBegin>,
     calls: BTreeMap<u64, Call>,
     last_tag: u64,
@@ -278,7 +278,7 @@ impl Client {
                 self.on_decision(env, xid, decision);
             }
             (Call::Service, answer) => self.service_answered(env, tag, &answer),
-            // Reconnecting resends the begin.
+            // Reconnect, which sends the unacknowledged begin request again.
             (Call::Begin(_), _) => self.reopen(env),
             _ => {}
         }
@@ -292,7 +292,7 @@ impl Client {
         }
     }
 
-    /// Sends a begin. The transaction continues without waiting for the response.
+    /// Sends a begin request. The transaction continues without waiting for the response.
     fn send_begin(&mut self, env: &mut Env, PendingBegin { xid, begin, lock }: PendingBegin) {
         let tag = self.next_tag();
         self.calls.insert(tag, Call::Begin(xid));

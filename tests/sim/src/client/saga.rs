@@ -8,7 +8,7 @@ use crate::{database::action_of, environment::Env};
 /// The input that makes a participant refuse a saga step.
 pub(crate) const REFUSED_INPUT: &[u8] = b"cannot";
 
-/// The plan of a saga, chosen at random with the rest of its transaction's script.
+/// The plan of a saga, chosen at random when its transaction begins.
 #[derive(Clone, Debug)]
 pub(super) struct SagaScript {
     steps: Vec<StepPlan>,

@@ -1,4 +1,4 @@
-//! A transaction's script, chosen at random when it begins.
+//! The steps that a simulated transaction performs, chosen at random when it begins.
 
 use std::collections::BTreeSet;
 
@@ -48,8 +48,8 @@ pub(super) enum Ending {
 }
 
 impl Script {
-    /// Generates the script of a top-level transaction. Crowded runs test row locks, so they use
-    /// neither named locks nor other services.
+    /// Generates the steps of a top-level transaction. Runs with high lock contention (`crowded`)
+    /// test row locks, so they use no named locks, idempotency keys, sequences or id leases.
     pub(super) fn draw_outermost(env: &mut Env) -> Self {
         if env.plan.crowded {
             return Self::draw(env, 0);
@@ -117,7 +117,7 @@ impl Script {
             |step| matches!(step, Step::Work(work) if work.iter().any(|work| work.registers_first)),
         );
         let ignores_failures = random.chance(150) && !in_order;
-        // Crowded runs test row locks, so they have no sagas.
+        // Runs with high lock contention (`crowded`) test row locks, so they have no sagas.
         let may_have_saga = ending == Ending::Commit && !env.plan.crowded;
         let saga = may_have_saga && env.random.chance(300);
         Self {
@@ -162,7 +162,7 @@ fn draw_promise(random: &mut Random, databases: u64) -> Work {
 
 fn draw_work(random: &mut Random, databases: u64, rows: u64) -> Work {
     let only_reads = random.chance(150);
-    // The first two rows are hot, and so is the last row, which is changed in escrow.
+    // Pick the first two rows most often, and also the last row, which takes escrow locks.
     let row = |random: &mut Random| {
         let row = match random.below(20) {
             0..=8 => random.below(2.min(rows)),

@@ -38,7 +38,7 @@ pub(super) enum Service {
 
 /// There are few lock names, so that transactions contend for them.
 const LOCK_NAMES: [&str; 3] = ["import", "import", "month-end"];
-/// A pause that usually lets the begin reach the coordinator before the next request.
+/// A pause that usually lets a transaction's begin reach the coordinator before its next request.
 const AFTER_BEGIN: Step = Step::Pause(30);
 
 impl Script {
@@ -75,7 +75,7 @@ impl Script {
         let mut script = Self::ended(env, steps);
         script.lock = lock;
         script.saga = None;
-        // A lock without a term is held as long as its client lives, so it must be released.
+        // A lock without an expiry is held as long as its client lives, so it must be released.
         if script.ending == Ending::Silence && matches!(take, Service::TakeLock { term_ms: 0, .. })
         {
             script.ending = Ending::RollBack;
@@ -88,7 +88,8 @@ impl Script {
         let random = &mut env.random;
         let service = match random.below(20) {
             0..=3 => Service::ClaimKey {
-                // The key changes every 3 s, so duplicates closely follow the first request.
+                // The idempotency key changes every 3 s, so duplicates closely follow the first
+                // request.
                 key: env.now / 3_000,
                 content: u64::from(random.chance(100)),
             },
@@ -100,7 +101,8 @@ impl Script {
             _ => return,
         };
         self.ignores_failures = false;
-        // Drop the saga, which could commit automatically without storing a result.
+        // Drop the saga, which could commit automatically without storing a result for the
+        // idempotency key.
         self.saga = None;
         self.steps
             .splice(0..0, [AFTER_BEGIN, Step::Request(service)]);
@@ -118,7 +120,8 @@ impl Script {
 }
 
 impl Client {
-    /// Sends a service request once. The network may duplicate or lose it.
+    /// Sends a request for a named lock, an idempotency key, sequence numbers or an id lease to the
+    /// coordinator, without retries. The network may duplicate or lose the request.
     pub(super) fn ask_service(&mut self, env: &mut Env, xid: Xid, tag: u64, service: Service) {
         let command = match service {
             Service::TakeLock {

@@ -15,7 +15,8 @@ use crate::{
     work::WorkError,
 };
 
-/// The timeout of a call to an agent or of a service request.
+/// The timeout of a transaction's call to an agent, or of its request to the coordinator for a
+/// named lock, an idempotency key, sequence numbers or an id lease.
 pub(super) const WORK_TIMEOUT_MS: u64 = 9_000;
 /// How long the client waits before it resends the request for a decision.
 const ASK_AGAIN_MS: u64 = 1_000;
@@ -29,11 +30,12 @@ pub(super) struct Transaction {
     /// The index of the next step in the script.
     at: usize,
     parent: Option<Xid>,
-    /// The tags of the calls in progress.
+    /// The correlation ids of the transaction's calls that are in progress.
     parts: BTreeSet<u64>,
     /// The nested transaction that is running, if any.
     nested: Option<Xid>,
-    /// The ending that was requested from the coordinator, and the request's tag.
+    /// How the client asked the coordinator to end the transaction, and the correlation id of that
+    /// request.
     pub(super) asked: Option<(Ending, u64)>,
     failed: bool,
 }
@@ -146,7 +148,7 @@ impl Client {
         }
     }
 
-    /// Records a new call that the transaction must wait for, and returns its tag.
+    /// Records a new call that the transaction must wait for, and returns its correlation id.
     fn begin_part(&mut self, xid: Xid) -> u64 {
         let tag = self.next_tag();
         if let Some(transaction) = self.transactions.get_mut(&xid) {
@@ -257,7 +259,8 @@ impl Client {
                 env.note(self.me().address, Some(xid), || {
                     format!("receives {rejection:?}")
                 });
-                // `NotBegun` is not final while the begin is still unacknowledged.
+                // A `NotBegun` refusal is not final while the transaction's begin is
+                // unacknowledged, since the begin may still arrive.
                 let announced = !self.begins.iter().any(|begin| begin.xid == xid);
                 if announced || rejection != Rejection::NotBegun {
                     self.finish(env, xid);

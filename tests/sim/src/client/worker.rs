@@ -58,15 +58,16 @@ impl Client {
         self.give_up_begins(env);
     }
 
-    /// Abandons the unacknowledged begins of an ended lease, which can no longer be logged.
+    /// Abandons the transactions whose begin is unacknowledged when their worker lease ends, since
+    /// the coordinator will no longer accept those begins.
     fn give_up_begins(&mut self, env: &mut Env) {
         for begin in std::mem::take(&mut self.begins) {
             self.begin_refused(env, begin.xid);
         }
     }
 
-    /// Makes the next XID, strictly increasing inside the leased range; `None` without a live
-    /// lease.
+    /// Generates the next XID, which is higher than the last and within the leased range of
+    /// timestamps. Returns `None` without a valid lease.
     pub(super) fn make_xid(&mut self, env: &mut Env) -> Option<Xid> {
         let lease = self
             .lease

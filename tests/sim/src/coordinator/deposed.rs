@@ -26,8 +26,8 @@ pub(super) struct Deposed {
 }
 
 impl Coordinator {
-    /// Deposes the leader. `sessions` stay connected to it until it notices, `ms` milliseconds
-    /// later.
+    /// Replaces the leader with a new one. `sessions` stay connected to the old leader until it
+    /// notices the change, `ms` milliseconds later.
     pub(crate) fn depose(&mut self, env: &mut Env, sessions: Vec<Peer>, ms: u64) {
         let Some(process) = self.process.as_mut().filter(|process| process.is_leader) else {
             return;
@@ -51,7 +51,8 @@ impl Coordinator {
             .any(|leader| leader.sessions.contains(&peer))
     }
 
-    /// Lets deposed leaders resend their orders. Returns the sessions that they close.
+    /// Lets deposed leaders resend their orders. Returns the sessions of those that have now
+    /// noticed their successor, to be closed.
     pub(crate) fn wake_deposed(&mut self, env: &mut Env) -> Vec<Peer> {
         for leader in &mut self.deposed {
             let epoch = leader.state.epoch().0;

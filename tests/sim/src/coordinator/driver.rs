@@ -1,4 +1,5 @@
-//! Moves commands from the queue into the log, and delivers the results to waiters.
+//! Moves commands from the coordinator's queue into the log, and sends the results to the callers
+//! that wait for them.
 
 use std::path::Path;
 
@@ -172,7 +173,7 @@ impl Coordinator {
             .list(Path::new("/data"))
             .unwrap_or_default()
             .iter()
-            // The copies of torn writes have a bound of their own.
+            // Do not count the saved copies of torn writes, whose number is limited separately.
             .filter(|name| !name.starts_with("damaged-"))
             .count();
         env.note(ME, None, || format!("writes a snapshot; {files} files"));
@@ -262,7 +263,8 @@ impl Coordinator {
         }
     }
 
-    /// Sends a reply to its caller, or registers the caller as a waiter.
+    /// Sends a reply to its caller. If the reply says to wait, records the caller for the final
+    /// reply.
     fn settle(&mut self, env: &mut Env, index: u64, caller: Caller, reply: Reply) {
         let Caller {
             peer,
@@ -274,7 +276,8 @@ impl Coordinator {
             return;
         };
         if let Command::FinishBranch(finish) = &command {
-            // A saga step's late success must not acknowledge the order to compensate it.
+            // Pass the attempt and epoch too, so that a saga step's late success is not taken as
+            // the answer to the order to compensate that step.
             let finished = finish.outcome == Outcome::Finished;
             let key = (finish.xid, finish.branch);
             process
@@ -297,7 +300,8 @@ impl Coordinator {
         }
     }
 
-    /// Executes an effect. Executing the same effect twice is harmless.
+    /// Executes a side effect that the state machine requested, such as sending an order or a
+    /// reply. Executing the same effect twice is harmless.
     fn execute_effect(&mut self, env: &mut Env, index: u64, effect: Effect) {
         let Some(process) = self.process.as_mut().filter(|process| process.is_leader) else {
             return;
@@ -339,8 +343,8 @@ impl Coordinator {
         };
         let waiters = process.waiters.len();
         let counts = env.oracle.facts.witness.counts();
-        // Each waiter is a waiting or parked lock request, or the commit or saga of an undecided
-        // transaction.
+        // A caller waits for a row lock, for its transaction's begin to arrive, or for the commit
+        // or saga of an undecided transaction.
         let limit = counts.waiting as usize + 2 * counts.active as usize + MAX_PARKED;
         env.observe(&Observation::Memory {
             what: "waiters",
@@ -469,12 +473,13 @@ fn rows(keys: &[LockKey]) -> String {
     rows.join(" ")
 }
 
-/// An upper bound on the parked requests in a simulation of this size.
+/// An upper bound on the lock requests that wait for their transaction's begin to arrive, in a
+/// simulation of this size.
 const MAX_PARKED: usize = 200;
 /// An upper bound on a transaction's branches in a simulation of this size.
 const MAX_SIM_BRANCHES: usize = 32;
 
-/// Sends a reply, and reports it to the oracle, which treats it as binding from now on.
+/// Sends a reply, and reports it to the invariants, which check that it stays true from now on.
 fn send_reply(
     env: &mut Env,
     index: u64,

@@ -3,7 +3,7 @@
 use accede_core::{Effects, Entry, Reply, State, Timestamp, codec};
 use accede_log::StateMachine;
 
-/// Applies entries to the state.
+/// The state machine to which the log applies its entries.
 #[derive(Default)]
 pub(super) struct Machine {
     pub(super) state: State,
@@ -12,7 +12,7 @@ pub(super) struct Machine {
 /// The result of applying one entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Applied {
-    /// The reply and the effects of each command.
+    /// For each command, its reply and the side effects that it requests, such as orders to send.
     pub(crate) results: Vec<(Reply, Effects)>,
     /// The time at which the state machine next needs an `Expire` command.
     pub(crate) next_deadline: Option<Timestamp>,

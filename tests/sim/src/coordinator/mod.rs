@@ -61,10 +61,11 @@ pub(crate) enum CoordinatorEvent {
 pub(crate) struct EntryOutput {
     index: u64,
     applied: Applied,
-    /// Whether the first reply is for a command that the driver itself issued.
+    /// Whether the first reply is for a command that the coordinator itself issued, and so has no
+    /// caller.
     own: bool,
     callers: Vec<Caller>,
-    /// Each read's caller, tag, transaction and response.
+    /// For each read-only request: its caller, correlation id, transaction and response.
     reads: Vec<(Peer, u64, Option<Xid>, Response)>,
 }
 
@@ -74,7 +75,8 @@ struct Caller {
     peer: Peer,
     tag: u64,
     command: Command,
-    /// The resources with which the agent attaches once this command has bound one of them.
+    /// If this command registers a new resource for a connecting agent: all of the agent's
+    /// resources, with which its connection is completed afterward.
     attach: Option<Vec<ServedResource>>,
 }
 
@@ -198,7 +200,8 @@ impl Coordinator {
     fn recovered(&mut self, env: &mut Env, mut log: InlineLog<Machine>) {
         let known = env.oracle.facts.last_index;
         let found = log.entries(known + 1).unwrap_or_default();
-        // These entries were not known to be durable, but they survived the crash.
+        // The coordinator crashed before it confirmed these log entries as durable, but they
+        // survived, so the test oracle must apply them too.
         for (index, bytes) in &found {
             env.oracle.entry(env.now, *index, bytes);
         }
@@ -311,12 +314,13 @@ impl Coordinator {
             Request::Command(command) => {
                 let state = &process.log.machine().state;
                 if matches!(command, Command::Blocked(c) if !state.holds_up(c.xid)) {
-                    // No request waits for this transaction, so an entry would change nothing.
+                    // An agent reports a blocked transaction for which no request waits, so logging
+                    // the report would change nothing.
                     return;
                 }
                 let begin = matches!(command, Command::Begin(_) | Command::BeginUnderLock(_));
                 if begin && process.sessions.get(&from.process) != Some(&from.session) {
-                    // Drop a begin that was sent on an earlier connection.
+                    // Drop a begin request that the client sent on an earlier connection.
                     return;
                 }
                 let new_work = begin
@@ -396,8 +400,8 @@ impl Coordinator {
         }
     }
 
-    /// Binds any of the agent's resources that are new, then attaches it and sends its pending
-    /// orders.
+    /// Accepts an agent's connection and sends the agent its pending orders. Any of its resources
+    /// that the coordinator does not know yet are first registered in the log.
     fn attach(&mut self, env: &mut Env, peer: Peer, tag: u64, resources: Vec<ServedResource>) {
         let Some(process) = &mut self.process else {
             return;

@@ -1,4 +1,4 @@
-//! Tracks the attached agents, and the orders that are outstanding or waiting for an agent.
+//! Tracks the connected agents, and the orders that are unanswered or waiting for an agent.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ struct Open {
     sent: Option<(ProcessId, u64)>,
 }
 
-/// The attached agents and the open orders; rebuilt from the state after a crash.
+/// The connected agents and the unanswered orders; rebuilt from the state machine after a crash.
 #[derive(Default)]
 pub(super) struct Orders {
     agents: BTreeMap<ProcessId, Agent>,
@@ -34,7 +34,7 @@ impl Orders {
         self.open.len()
     }
 
-    /// Attaches an agent. Returns false if a newer connection of that agent is already attached.
+    /// Records an agent's connection. Returns false if that agent already has a newer connection.
     pub(super) fn attach(&mut self, peer: Peer, resources: Vec<Resource>) -> bool {
         let newest = self
             .agents
@@ -56,7 +56,8 @@ impl Orders {
         }
     }
 
-    /// Detaches the agent at this address if this incarnation of it is attached.
+    /// Removes the connection of the agent at this address, unless it belongs to a different run
+    /// (`incarnation`) of that agent's process.
     pub(super) fn detach_incarnation(&mut self, address: Address, incarnation: u32) {
         let matches_peer =
             |agent: &&Agent| (agent.peer.address, agent.peer.incarnation) == (address, incarnation);
@@ -86,7 +87,8 @@ impl Orders {
         self.open.remove(&(xid, branch));
     }
 
-    /// Removes an order whose outcome the state machine has applied, unless that outcome is stale.
+    /// Removes an order whose outcome the state machine has applied. An outcome for an earlier
+    /// attempt or epoch counts only if it finished the branch.
     pub(super) fn answered(&mut self, key: Key, attempt: Attempt, epoch: Epoch, finished: bool) {
         let current = self.open.get(&key).is_some_and(|open| {
             finished || (open.order.attempt == attempt && open.order.epoch == epoch)

@@ -1,5 +1,6 @@
-//! When an agent reports that a transaction is blocked in a database, no request that waits for
-//! that transaction keeps its local locks, since one of them may be the blocking lock.
+//! When an agent reports that a transaction is blocked on a local lock, every request that waits in
+//! the coordinator for that transaction must release its own local locks, since one of them may be
+//! the blocking lock.
 
 use accede_core::Command;
 

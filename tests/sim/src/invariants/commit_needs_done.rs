@@ -52,7 +52,7 @@ impl CommitNeedsDone {
     fn all_done(&self, facts: &Facts, xid: Xid) -> Result<(), String> {
         let transaction = facts.witness.transaction(xid);
         for branch in transaction.into_iter().flat_map(|t| t.branches()) {
-            // Other invariants cover saga steps and named locks.
+            // Skip saga steps and named locks, which other invariants cover.
             let counts = branch.status() != BranchStatus::Withdrawn
                 && !matches!(branch.mode(), Mode::Saga | Mode::Lock);
             if counts && !self.committed_locally.contains(&(xid, branch.id())) {

@@ -1,5 +1,5 @@
-//! No transaction stays undecided, and no commit or request keeps waiting, past its deadline once
-//! the expiry entry is applied and a new leader's grace period is over.
+//! Once an `Expire` command is applied, no transaction is still undecided, and no commit or request
+//! is still waiting, past its deadline plus the grace period that a new leader allows.
 
 use accede_core::{Command, Reply, Status, limits::GRACE_MS};
 

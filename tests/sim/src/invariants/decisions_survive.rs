@@ -48,7 +48,8 @@ impl DecisionsSurvive {
             Response::Reply(Reply::Registered { branch, .. }) => {
                 self.branches.insert((xid, *branch));
             }
-            // "Not begun" and "forgotten" must be accurate too.
+            // A decided transaction must not be reported as never begun, nor an open one as
+            // forgotten.
             Response::Reply(Reply::Refused(Rejection::NotBegun))
             | Response::Outcome(Outcome::NotBegun)
                 if self.decisions.contains_key(&xid) =>

@@ -1,4 +1,4 @@
-//! A row that is changed in escrow stays within its bounds, whichever undecided transactions roll
+//! A row under escrow locks stays within its allowed range, whichever undecided transactions roll
 //! back.
 
 use std::collections::BTreeMap;
@@ -12,9 +12,9 @@ use crate::{
 };
 
 pub(super) struct EscrowBounds {
-    /// The index of the bounded row in each database.
+    /// For each database, the index of the row that takes escrow locks and has a limited range.
     bounded: BTreeMap<Resource, usize>,
-    /// The amounts that undecided branches added to the bounded row, which a rollback subtracts.
+    /// The amounts that undecided branches added to the escrow row, which a rollback subtracts.
     open: BTreeMap<Resource, BTreeMap<(Xid, BranchId), i64>>,
 }
 
@@ -64,7 +64,8 @@ impl Invariant for EscrowBounds {
             } => {
                 let row = self.bounded.get(*database);
                 let image = images.iter().find(|image| Some(&image.row) == row);
-                // Changes under an exclusive lock count too, since they can also be undone.
+                // Record changes under an exclusive lock as well as escrow additions, since both
+                // can be undone.
                 let values = image.and_then(|image| Some((image.before?, image.after?)));
                 if let Some((before, after)) = values {
                     let open = self.open.entry((*database).clone()).or_default();

@@ -1,4 +1,5 @@
-//! A half message's outcome matches its store, whichever confirmations and responses are lost.
+//! A half message (one prepared at the coordinator before the sender does its work) is delivered if
+//! and only if that work committed, whichever confirmations and responses are lost.
 
 use super::Invariant;
 use crate::oracle::{Facts, Observation};

@@ -23,7 +23,8 @@ impl LateMessages {
         if taken.contains(&bytes) {
             return true;
         }
-        // A command that arrives before its transaction's begin may be parked and then dropped.
+        // Remember a command only if its transaction has begun. An earlier command may be held back
+        // and then dropped, so its duplicate may still take effect.
         let known = facts.witness.transaction(xid).is_some() && step.before.is_some();
         let accepted = !matches!(step.reply, Reply::Refused(_));
         // Repeating these commands may have an effect: an operator may repeat a repair on purpose,
@@ -50,7 +51,7 @@ fn is_stale(facts: &Facts, step: &Step<'_>) -> bool {
     // An XA refusal is never stale: a branch that was kept open and rolled back stays rolled back.
     let no = matches!(finish.outcome, Outcome::Refused(_))
         && branch.is_some_and(|b| b.mode() == Mode::Xa);
-    // Neither is a success, which is durable at the participant whichever attempt caused it.
+    // A success is never stale: it is durable at the participant whichever attempt caused it.
     !no && !matches!(
         finish.outcome,
         Outcome::Finished | Outcome::PreCommitted | Outcome::Prepared | Outcome::Ran(_)

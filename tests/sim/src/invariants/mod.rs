@@ -1,8 +1,8 @@
 //! The invariants, one per file.
 //!
-//! An invariant receives every event and can read the oracle's [`Facts`]. On a violation, it
-//! returns what it observed. To add one, add a file here, a line in [`all`], and a planted bug that
-//! it finds.
+//! An invariant receives every event and can read the true state of the run in [`Facts`]. On a
+//! violation, it returns what it observed. To add an invariant, add a file here, a line in [`all`],
+//! and a deliberate bug that the invariant detects.
 
 mod attempts_grow;
 mod blocked_let_go;

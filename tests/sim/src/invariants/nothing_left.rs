@@ -1,5 +1,5 @@
-//! An ended transaction leaves no undo record or open promise. At the end of a run, no marker,
-//! local lock, row lock or waiting request remains either.
+//! An ended transaction leaves no undo record or prepared branch. At the end of a run, no rollback
+//! marker in the undo log, local lock, row lock or waiting request remains either.
 
 use super::Invariant;
 use crate::{

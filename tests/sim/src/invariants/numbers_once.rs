@@ -1,4 +1,5 @@
-//! A sequence never issues a number twice, or a number that the caller skipped.
+//! A sequence never issues a number twice, and issues only numbers above the floor that the caller
+//! requests.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -13,7 +13,7 @@ use crate::{
 
 #[derive(Default)]
 pub(super) struct OneDecision {
-    /// What was said first, by whomever.
+    /// The first decision reported for each transaction, with which all later reports must agree.
     said: BTreeMap<Xid, Decision>,
     decided: BTreeSet<Xid>,
 }

@@ -17,11 +17,11 @@ use crate::oracle::{Facts, Observation, Step};
 
 #[derive(Default)]
 pub(super) struct PromisesKept {
-    /// Transactions that pre-committed and notify their 3PC branches, with the time of the
+    /// The pre-committed transactions, whose 3PC branches must be notified, with the time of each
     /// decision.
     pre_committed_at: BTreeMap<Xid, Timestamp>,
     notified: BTreeSet<(Xid, BranchId)>,
-    /// Transactions that left the pre-committed state in an earlier command.
+    /// Transactions that an earlier command moved on from pre-committed to sending commit orders.
     ordered: BTreeSet<Xid>,
     /// The outcome of each branch that has ended in its database.
     ended: BTreeMap<(Xid, BranchId), Decision>,
@@ -62,8 +62,8 @@ impl Invariant for PromisesKept {
 }
 
 /// Whether an XA branch that was kept open may end before the decision. It may if the decision is
-/// delegated to it, or if it is fenced off because its session was gone when it had to prepare. A
-/// branch that was withdrawn meanwhile is fenced off regardless of the decision.
+/// delegated to it. It may also abort if its database session was gone when it had to prepare, or
+/// if its registration was withdrawn.
 fn decides_itself(facts: &Facts, xid: Xid, branch: BranchId, to: Phase) -> bool {
     let Some(transaction) = facts.witness.transaction(xid) else {
         return false;

@@ -1,5 +1,6 @@
-//! A new holder's range ends at most one range ahead of the clock, so that a restore can skip it.
-//! No run has so many processes that it runs out of unused worker ids.
+//! A new worker lease covers XID timestamps up to at most `LEASE_RANGE_MS` ahead of the clock, so
+//! that a coordinator restored from a backup can skip past them. This assumes an unused worker id,
+//! of which no run runs out.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,8 @@ use crate::oracle::{Facts, Observation};
 
 #[derive(Default)]
 pub(super) struct RangesFollowTheClock {
-    /// The lower bound of each worker's range. A renewal keeps it, so a change means a new holder.
+    /// The first XID timestamp of each worker id's lease. A renewal keeps this value, so a change
+    /// means that another process holds the id.
     floors: BTreeMap<WorkerId, u64>,
 }
 

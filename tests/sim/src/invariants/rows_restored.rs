@@ -13,7 +13,7 @@ use crate::{
 
 type Row = (Resource, usize);
 
-/// A change whose transaction is not decided or whose undo is not done.
+/// A row change that may still be undone: its transaction is undecided or still rolling back.
 struct Open {
     xid: Xid,
     branch: BranchId,
@@ -90,7 +90,8 @@ impl RowsRestored {
         Ok(())
     }
 
-    /// Returns the value that a row should hold: its committed value with the open changes applied.
+    /// Returns the value that a row should hold: its committed value, plus the changes that may
+    /// still be undone.
     fn expected(&self, row: &Row) -> Option<i64> {
         let open = self.open.get(row).into_iter().flatten();
         open.fold(self.settled[row], |value, change| change.on(value))

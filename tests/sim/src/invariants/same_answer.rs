@@ -29,7 +29,8 @@ fn stored_response(reply: &Reply) -> Option<StoredResponse> {
             branch, give_up_ms, ..
         } => Some(StoredResponse::Registered(*branch, *give_up_ms)),
         Reply::LocksFree => Some(StoredResponse::LocksFree),
-        // These rejections are not stored, so a retry may get a different response.
+        // The coordinator does not remember the rejections below, so a retry may get another
+        // response.
         Reply::Refused(
             Rejection::NotBegun
             | Rejection::Forgotten

@@ -1,5 +1,5 @@
 //! No XID or id is generated twice, despite clock jumps, restarts and lost leases. Each new holder
-//! of a worker number gets a range above all earlier leases.
+//! of a worker id gets a range of timestamps above all earlier leases of that id.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Work under a named lock starts to commit only while the lock is held, and a conflicting holder
-//! acquires the lock only after that work has ended.
+//! A transaction begun under a named lock starts to commit only while the lock is held, and a
+//! conflicting holder acquires the lock only after that transaction has ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use crate::oracle::{Facts, Observation, Step};
 pub(super) struct WorkNeedsLock {
     /// The named lock under which each transaction was begun.
     under: BTreeMap<Xid, Xid>,
-    /// The transactions in `under` that were active after the last command.
+    /// The transactions begun under a named lock that were still active after the last command.
     active: BTreeSet<Xid>,
     /// The name of each granted lock, and whether it is exclusive.
     granted: BTreeMap<Xid, (LockKey, bool)>,
@@ -45,7 +45,7 @@ impl WorkNeedsLock {
         let known = |xid: &Xid| facts.witness.transaction(*xid);
         let is_active = |xid: &Xid| known(xid).is_some_and(|t| t.status() == Status::Active);
         let moved: Vec<Xid> = self.active.extract_if(.., |xid| !is_active(xid)).collect();
-        // A named lock commits when it is released, which does not count as work.
+        // Skip transactions that are named locks themselves: their commit only releases the lock.
         let commits = |xid: &Xid| {
             known(xid)
                 .is_some_and(|t| t.decision() != Some(Decision::RollBack) && t.token().is_none())

@@ -24,7 +24,7 @@ pub(crate) struct LockRequest {
     pub(crate) local: bool,
 }
 
-/// A granted request, with the transactions that should have blocked it.
+/// A granted lock request, with any transactions that should have prevented the grant.
 #[derive(Clone, Debug)]
 pub(crate) struct Grant {
     pub(crate) wanted: LockRequest,
@@ -41,7 +41,7 @@ pub(crate) struct Locks {
     holders: BTreeMap<Key, BTreeMap<(Xid, BranchId), LockMode>>,
     /// The waiting requests, oldest first.
     waiting: Vec<LockRequest>,
-    /// Requests that are waiting for their transaction to begin.
+    /// Lock requests that arrived before their transaction's begin, and are waiting for it.
     parked: Vec<LockRequest>,
     /// The parent of each undecided nested transaction.
     nested: BTreeMap<Xid, Xid>,
@@ -84,8 +84,8 @@ impl Locks {
         }
     }
 
-    /// Releases locks at the commit decision, or otherwise when their branch ends. A named lock is
-    /// held past its commit while work under it continues.
+    /// Releases row locks at the commit decision, or otherwise when their branch ends. A named lock
+    /// stays held past its commit while transactions begun under it are still running.
     fn release(&mut self, state: &State) {
         let over = |xid: Xid, branch: BranchId| {
             let Some(transaction) = state.transaction(xid) else {
@@ -118,8 +118,8 @@ impl Locks {
         });
     }
 
-    /// Queues the parked requests whose transaction has begun. A request that is answered
-    /// immediately leaves the queue again, and is checked as if it had been last in it.
+    /// Moves lock requests that arrived before their transaction's begin to the end of the queue,
+    /// once it has begun. A request that is answered immediately then leaves the queue again.
     fn unpark(&mut self, state: &State) {
         let begun = |wanted: &LockRequest| state.transaction(wanted.xid).is_some();
         if self.parked.iter().any(begun) {
@@ -165,7 +165,8 @@ impl Locks {
         let granted = match reply {
             Reply::Registered { branch, .. } => Some(Some(*branch)),
             Reply::LocksFree => Some(None),
-            // A named lock that its own holder acquires again has no branch.
+            // The branch that holds a named lock is its transaction's first. There is none if the
+            // lock's current holder has only acquired it again.
             Reply::LockHeld { .. } => state
                 .transaction(xid)
                 .and_then(|lock| lock.branches().first())
@@ -176,8 +177,8 @@ impl Locks {
             && self.granted.insert((xid, request))
         {
             if matches!(reply, Reply::LockHeld { .. }) {
-                // One command may grant a lock, revoke it along with its enclosing lock, and grant
-                // it again.
+                // One command may grant a named lock, revoke it along with its enclosing lock, and
+                // grant the name again, so drop revoked locks before recording this grant.
                 self.release(state);
             }
             self.take(&wanted, branch);
@@ -270,9 +271,9 @@ impl Locks {
                 .iter()
                 .filter(|w| w.wants(&wanted.resource, &lock.key))
                 .collect();
-            // If the same transaction has an earlier request for the row, this one will overtake
-            // the requests in between, except for readers that are granted together with the
-            // earlier one.
+            // If its transaction has an earlier request for the row, `wanted` overtakes the
+            // requests between the two, except for readers that are granted together with the
+            // earlier request.
             let own = same_row.iter().position(|w| w.xid == wanted.xid && w.takes);
             let end = own.map_or(same_row.len(), |own| {
                 let later = same_row[own..].iter();
@@ -315,7 +316,8 @@ impl Locks {
             known.is_some_and(|transaction| transaction.decision().is_none())
         };
         let around = |xid: &Xid| self.nested.get(xid).copied().filter(undecided);
-        // Nesting is shallow, and the limit also ends the walk if the parents form a cycle.
+        // Collect the transaction and its undecided ancestors. Nesting never reaches 16 levels, and
+        // the limit ends the walk if the parents form a cycle.
         let waits: BTreeSet<Xid> = std::iter::successors(Some(xid), around).take(16).collect();
         let held_up = |position: &usize| {
             self.waiting[*position].local && !self.blockers(*position).is_disjoint(&waits)

@@ -11,14 +11,14 @@ use crate::sender::{MessageId, TOPIC};
 #[derive(Default)]
 pub(crate) struct Messages {
     expected: BTreeMap<Resource, Expected>,
-    /// The work that the sender has committed for each message. A half message whose work has not
-    /// committed is absent.
+    /// For each message, the locally committed work that it announces. A message that was prepared
+    /// ahead of its work is absent until that work commits.
     pub(crate) origins: BTreeMap<MessageId, Origin>,
     /// The messages that the coordinator accepted, in the order of their first acceptance.
     pub(crate) published: Vec<MessageId>,
 }
 
-/// The work that a message reports: a local transaction, or a branch of a global transaction.
+/// The work that a message announces: a local transaction, or a branch of a global transaction.
 #[derive(Clone, Copy)]
 pub(crate) enum Origin {
     Happened,
@@ -26,7 +26,7 @@ pub(crate) enum Origin {
 }
 
 impl Facts {
-    /// Whether the work that a message reports has committed permanently.
+    /// Whether the work that a message announces has committed permanently.
     pub(crate) fn work_committed(&self, message: MessageId) -> bool {
         self.messages
             .origins
@@ -37,8 +37,8 @@ impl Facts {
             })
     }
 
-    /// Checks that the selected messages are delivered only if their work committed, and that by
-    /// the end of the run all those whose work committed were published.
+    /// Checks that each selected message is delivered only if the work that it announces committed,
+    /// and is published by the end of the run if that work did commit.
     pub(crate) fn check_sent_if_committed(
         &self,
         observation: &Observation<'_>,
@@ -74,7 +74,7 @@ impl Facts {
 pub(crate) struct Expected {
     /// The number of messages accepted for the subscription, including duplicates.
     pub(crate) accepted: u64,
-    /// The messages that it has not received yet, in the order in which they were published.
+    /// The messages that the subscription has not received yet, in the order of their publication.
     pub(crate) missing: Vec<MessageId>,
     got: BTreeSet<MessageId>,
 }

@@ -51,7 +51,7 @@ pub(crate) struct Step<'a> {
 pub(crate) enum Observation<'a> {
     /// A command took effect.
     Applied(&'a Step<'a>),
-    /// The leader and the witness applied the same entry.
+    /// The leader and the oracle's own replica (the witness) applied the same log entry.
     BothApplied {
         leader: &'a Applied,
         witness: &'a Applied,
@@ -114,7 +114,7 @@ pub(crate) enum Observation<'a> {
     },
     /// An agent ran a saga step for the first time.
     StepDone { xid: Xid, branch: BranchId },
-    /// An agent compensated a saga step, or fenced off a step that never ran.
+    /// An agent compensated a saga step, or blocked a step that had not run from running later.
     Compensated { xid: Xid, branch: BranchId },
     /// A subscription's handler processed a message, which may be a duplicate.
     Delivered {
@@ -123,7 +123,7 @@ pub(crate) enum Observation<'a> {
     },
     /// A local transaction writes a message. `waits` is true if a lock of the relay blocks it.
     Writes { message: MessageId, waits: bool },
-    /// A locking read was granted while the local locks are held.
+    /// A locking read of these rows succeeded, and the reader still holds its local locks.
     Read {
         database: &'a Resource,
         xid: Xid,
@@ -145,7 +145,7 @@ pub(crate) enum Observation<'a> {
 pub(crate) struct Facts {
     /// The oracle's replica of the state, with every durable entry applied.
     pub(crate) witness: State,
-    /// The index of the last entry that the witness applied.
+    /// The index of the last log entry that the oracle's own replica applied.
     pub(crate) last_index: u64,
     /// The decision of each decided transaction.
     pub(crate) decisions: BTreeMap<Xid, Decision>,
@@ -171,7 +171,7 @@ pub(crate) struct Oracle {
     pub(crate) facts: Facts,
     invariants: Vec<Box<dyn Invariant>>,
     violation: Option<Violation>,
-    /// The named locks that the witness has not forgotten yet.
+    /// The named locks that the oracle's own replica still has in its state.
     named_locks: BTreeSet<Xid>,
     pub(crate) transactions: u64,
 }
@@ -228,7 +228,7 @@ impl Oracle {
         }
     }
 
-    /// Applies a durable entry to the witness, and returns the result.
+    /// Applies a durable log entry to the oracle's own replica, and returns the result.
     pub(crate) fn entry(&mut self, now: u64, index: u64, bytes: &[u8]) -> Option<Applied> {
         let batch = match codec::decode_batch(bytes) {
             Ok(batch) => batch,
@@ -285,8 +285,8 @@ impl Oracle {
             ended,
             ..
         } = &mut self.facts;
-        // A named lock that was not lost ends without an `Ended` effect and is forgotten
-        // immediately.
+        // A named lock that is released normally emits no `Ended` effect and leaves the state at
+        // once, so treat its disappearance as its end.
         if let (Command::TakeLock(take), Some(_)) = (step.command, step.before) {
             self.named_locks.insert(take.xid);
         }

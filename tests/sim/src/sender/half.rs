@@ -1,5 +1,6 @@
-//! Models half messages for work in a store. The work may or may not commit, and its outcome is
-//! often not reported.
+//! Models half messages, which are prepared at the coordinator before the sender does its work, and
+//! confirmed or canceled afterward. The work may or may not commit, and the sender often fails to
+//! report which.
 
 use std::collections::BTreeMap;
 
@@ -17,11 +18,11 @@ const QUESTIONS: &str = "accede.half.avatars";
 #[derive(Debug, Default)]
 pub(super) struct HalfMessages {
     last_number: u64,
-    /// Half messages that are being prepared, by request tag.
+    /// Messages whose prepare request the coordinator has not answered yet, by correlation id.
     preparing: BTreeMap<u64, MessageId>,
     publishing: BTreeMap<u64, Xid>,
     running: BTreeMap<MessageId, Xid>,
-    /// Whether each half message's work has committed.
+    /// For each prepared message, whether the work that it announces has committed.
     store: BTreeMap<MessageId, bool>,
 }
 
@@ -33,7 +34,8 @@ impl HalfMessages {
             .witness
             .subscriptions()
             .find_map(|(topic, _, known)| (**topic == *QUESTIONS).then(|| known.waiting()));
-        // This model is not notified of a broken connection, so it reconnects periodically.
+        // The sender is not notified of a broken connection, so it reconnects at random intervals
+        // to receive the coordinator's queries about unconfirmed messages.
         if waiting != Some(0) && env.random.chance(150) {
             connection.ask(env, Request::Attach(vec![(ANSWERER.into(), None)]));
             let subscribe = Subscribe {
@@ -68,15 +70,15 @@ impl HalfMessages {
                     .origins
                     .insert(message, Origin::Happened);
             }
-            // Otherwise, simulate a crash before the outcome is reported.
+            // Report the outcome only half of the time, to simulate a crash before the report.
             if env.random.chance(500) {
                 self.end(env, connection, message, xid);
             }
         }
     }
 
-    /// Confirms or cancels a half message according to the store. Work that has not started is
-    /// fenced off.
+    /// Confirms a prepared message if its work has committed, and otherwise cancels it. Work that
+    /// has not started is recorded as not committed.
     fn end(&mut self, env: &mut Env, connection: &mut Connection, message: MessageId, xid: Xid) {
         if *self.store.entry(message).or_default() {
             self.publishing

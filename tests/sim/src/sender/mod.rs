@@ -1,4 +1,5 @@
-//! A model service that sends outbox messages and half messages.
+//! A model service that sends messages from an outbox, and half messages, which it prepares at the
+//! coordinator before its work and confirms afterward.
 
 mod half;
 mod outbox;
@@ -14,7 +15,7 @@ use crate::{
     message::{Address, Message, Peer, Request, Response},
 };
 
-/// Whether this bug is currently planted in the sender's model.
+/// Whether this deliberate bug is currently enabled in the simulated sender.
 macro_rules! planted {
     ($bug:ident) => {{
         #[cfg(feature = "planted-bugs")]
@@ -28,7 +29,8 @@ use planted;
 
 /// The topic to which all messages are published.
 pub(crate) const TOPIC: &str = "orders";
-/// The number of message keys. The last key stands for messages without one, which are unordered.
+/// The number of ordering keys for messages. The last value stands for "no key": such messages may
+/// be delivered in any order.
 pub(crate) const KEYS: u8 = 4;
 
 /// Identifies a message. The messages of each key are numbered from 1.
@@ -44,7 +46,8 @@ impl MessageId {
         self.key + 1 < KEYS
     }
 
-    /// Whether this is a half message, which is marked by a reserved value of `key`.
+    /// Whether this is a half message (prepared before its work commits), which is marked by a
+    /// reserved value of `key`.
     pub(crate) fn is_half(self) -> bool {
         self.key == KEYS
     }
@@ -81,7 +84,8 @@ struct Connection {
 }
 
 impl Connection {
-    /// Sends a request, and returns the tag that its response will have.
+    /// Sends a request to the coordinator, and returns the correlation id that its response will
+    /// have.
     fn ask(&mut self, env: &mut Env, ask: Request) -> u64 {
         self.last_tag += 1;
         let me = Peer {
@@ -103,8 +107,8 @@ impl Connection {
     }
 }
 
-/// The service that sends messages. Its database and store are durable, but its process can forget
-/// work in progress.
+/// The service that sends messages. Its outbox and its record of committed work are durable, but
+/// its process can forget work in progress.
 #[derive(Debug, Default)]
 pub(crate) struct Sender {
     connection: Connection,
@@ -113,8 +117,8 @@ pub(crate) struct Sender {
 }
 
 impl Sender {
-    /// Runs the outbox's writers and relay and the half messages once, and schedules the next
-    /// round.
+    /// Lets the outbox's writers, its relay and the sender of half messages each take one step, and
+    /// schedules the next round.
     pub(crate) fn poll(&mut self, env: &mut Env) {
         if env.plan.messages_per_key == 0 {
             return;

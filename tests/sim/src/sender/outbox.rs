@@ -1,5 +1,5 @@
-//! A model outbox with its writers and relay. Rows commit out of numbering order, and some wait for
-//! the decision of a client's transaction.
+//! A model outbox with its writers and relay. Rows may commit in a different order than their ids,
+//! and some may be sent only once a client's global transaction is decided.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,8 +21,8 @@ const RESPONSE_TIMEOUT_MS: u64 = 1_500;
 pub(super) struct Outbox {
     rows: BTreeMap<u64, Row>,
     last_id: u64,
-    /// For each key, the row whose local transaction is still open. The key's next writer waits for
-    /// it.
+    /// For each message key, the outbox row whose local transaction is still open. The next writer
+    /// of that key waits for this transaction.
     open: BTreeMap<u8, (u64, Row)>,
     written: BTreeMap<u8, u64>,
     pass: Option<Pass>,
@@ -48,7 +48,8 @@ struct Sent {
     tag: u64,
     at: u64,
     rows: Vec<(u64, MessageId)>,
-    /// Whether the relay holds locks on these rows and on the gap after them.
+    /// Whether the relay holds local locks on the outbox rows that it sent, and a gap lock after
+    /// them.
     is_locked: bool,
 }
 

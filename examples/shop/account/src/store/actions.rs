@@ -33,7 +33,7 @@ pub(super) struct Payment {
 pub(super) type Freeze = Tcc<Payment, NotTaken<Outcome>, Outcome>;
 pub(super) type Promise = Participant<Payment, NotTaken<Outcome>, Outcome>;
 
-/// All of the service's actions. The mode determines which of them the agent serves.
+/// The service's TCC, 3PC and saga handlers. The mode determines which of them the agent serves.
 pub(super) struct Actions {
     pub(super) freeze: Freeze,
     pub(super) promise: Promise,
@@ -143,7 +143,7 @@ handlers!(mariadb, accede_rm_agent::mariadb::FencedTransaction);
 handlers!(sqlite, accede_rm_agent::sqlite::FencedTransaction);
 
 impl Actions {
-    /// Returns the actions for this kind of database.
+    /// Returns the TCC, 3PC and saga handlers for this kind of database.
     pub(super) fn of(kind: DatabaseKind) -> Self {
         match kind {
             DatabaseKind::Postgres => postgres::actions(),

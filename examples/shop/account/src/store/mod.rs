@@ -82,7 +82,8 @@ pub(crate) async fn open(
     let agent = agent.start().await?;
     home.create_tables(&agent, tables).await?;
     let store: Box<dyn Store> = match mode {
-        // The coordinator runs steps and subscribers itself. Direct calls are served as in AT.
+        // Saga steps and message subscribers are run by the coordinator, not through this store. In
+        // those modes, direct gRPC calls are served as in AT.
         ShopMode::At | ShopMode::Xa | ShopMode::Saga | ShopMode::Message => {
             Box::new(home.branches(&agent)?)
         }

@@ -167,8 +167,8 @@ impl Customers {
         }
     }
 
-    /// Waits for more new confirmations than there can be orders in flight, so that some are for
-    /// new orders.
+    /// Waits until the shop is serving new orders: more orders must be confirmed than could have
+    /// been in flight at the call.
     async fn are_served(&self) -> Result<()> {
         let enough = self.confirmed.borrow().len() + 2 * CUSTOMERS as usize;
         until("orders are being confirmed", SETTLE_LIMIT, async || {

@@ -16,8 +16,8 @@ use crate::{
 
 /// How long an order may take to start waiting for a row lock.
 const WAITS_LIMIT: Duration = Duration::from_secs(15);
-/// How long the first order waits before the second one closes the cycle, so that they are not
-/// refused at the same moment.
+/// How long the first order waits for its lock before the second order completes the deadlock, so
+/// that the two are not refused at the same moment.
 const HEAD_START: Duration = Duration::from_millis(1_000);
 
 pub(super) async fn run(shop: &mut Shop) -> Result<String> {
@@ -32,7 +32,7 @@ pub(super) async fn run(shop: &mut Shop) -> Result<String> {
         shop.mode,
         ShopMode::Tcc | ShopMode::ThreePhase | ShopMode::Saga
     ) {
-        // These modes hold no locks between steps, so the orders do not conflict.
+        // TCC, 3PC and sagas hold no locks between steps, so the orders do not conflict.
         drop((first_paused, second_paused));
         tokio::try_join!(first.ordered(), second.ordered())?;
         let both = before.with("crossing-there", 4, &there);

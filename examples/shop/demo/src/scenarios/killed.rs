@@ -14,7 +14,8 @@ use crate::{
     shop::{Part, Shop},
 };
 
-/// The timeout of the order whose front is killed. It is much longer than the time until the kill.
+/// The timeout of the order during which the front service is killed. It is long enough not to
+/// expire before the kill.
 const ORDER_TIMEOUT_MS: u32 = 6_000;
 
 /// Kills the stock service after its local commit, in an order that then fails for lack of money.
@@ -42,8 +43,8 @@ pub(super) async fn service(shop: &mut Shop) -> Result<String> {
         .operator
         .until_status(&xid, TransactionStatus::RollingBack)
         .await?;
-    // Ignore observer steps, and the account's branch, which modes that reserve money register
-    // before the payment is refused.
+    // Do not count saga steps that only report progress, or the account's branch, which modes that
+    // reserve money register before the payment is refused.
     let branches = detail.branches.iter();
     let branches =
         branches.filter(|branch| !branch.resource.contains("account") && !is_observer_step(branch));
@@ -182,7 +183,8 @@ pub(super) async fn front(shop: &mut Shop) -> Result<String> {
     let xid = paused.step.xid.clone();
     shop.operator.until_done(&xid, done).await?;
     if shop.side_effects.is_some() {
-        // The cascades and triggers of all three databases have written what must be undone.
+        // Check that the cascades and triggers in all three databases have made their changes, so
+        // that the rollback has to undo them.
         checked_books(shop).await?;
     }
     shop.kill(Part::Front)?;

@@ -27,7 +27,7 @@ use crate::{
     wait::until,
 };
 
-/// How long everything may take to settle after a scenario.
+/// How long transactions and messages may take to finish after a scenario.
 const SETTLE_LIMIT: Duration = Duration::from_secs(60);
 
 type ScenarioFuture<'a> = Pin<Box<dyn Future<Output = Result<String>> + 'a>>;
@@ -191,7 +191,8 @@ fn save_step(items: &[Item]) -> u32 {
 
 /// The number of an order's last step.
 fn last_step(shop: &Shop, items: &[Item]) -> u32 {
-    // The debit follows the step that saves the order, and in mixed mode the parcel follows that.
+    // After the order is saved, one step debits the account, and in mixed mode another packs the
+    // parcel.
     save_step(items) + 1 + u32::from(shop.mode == ShopMode::Mixed)
 }
 

@@ -17,7 +17,8 @@ pub(super) const KILLED: Scenario = Scenario {
 };
 
 async fn run(shop: &mut Shop) -> Result<String> {
-    // These customers have no order yet, so the cascades have rows to delete.
+    // Use customers with no order yet: a first order deletes rows by cascade, which a rollback must
+    // restore.
     for (proxy, user) in Part::PROXIES.into_iter().zip(10..) {
         before_the_next_step(shop, proxy, user).await?;
     }

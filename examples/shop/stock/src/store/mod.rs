@@ -88,7 +88,8 @@ pub(crate) async fn open(
     home.create_tables(&agent, tables).await?;
     let goods = home.branches(&agent)?;
     let store: Box<dyn Store> = match mode {
-        // The coordinator runs steps and subscribers itself. Direct calls are served as in AT.
+        // Saga steps and message subscribers are run by the coordinator, not through this store. In
+        // those modes, direct gRPC calls are served as in AT.
         ShopMode::At | ShopMode::Xa | ShopMode::Saga | ShopMode::Message => Box::new(goods),
         ShopMode::Tcc => Box::new(freeze),
         ShopMode::ThreePhase => Box::new(promise),
@@ -129,7 +130,7 @@ impl Mixed {
                 let sql = sqlx::query_scalar(sql::mariadb::IS_PROMISED).bind(product);
                 sql.fetch_optional(pool.plain()).await?
             }
-            // Mixed mode never uses these pools for the stock.
+            // Mixed mode never keeps the stock in SQLite or updates it with XA.
             Branches::Sqlite(_) | Branches::PostgresXa(_) | Branches::MariaDbXa(_) => None,
         };
         Ok(promised.unwrap_or_default())
