@@ -265,7 +265,8 @@ impl Bench<'_> {
         Ok(rows)
     }
 
-    /// Counts round trips and statements. Returns `None` for SQLite, which has no server.
+    /// Counts the round trips and statements that one transaction of `work` sends to the database.
+    /// Returns `None` for SQLite, which has no server.
     async fn count(&self, work: Work) -> anyhow::Result<Option<Counts>> {
         let kind = self.database.kind;
         if !kind.has_server() {
@@ -276,7 +277,7 @@ impl Bench<'_> {
         Ok(Some(counts))
     }
 
-    /// Runs all rounds, alternating between these variants.
+    /// Measures the throughput of each of `variants` once per round, and returns all samples.
     async fn rounds(
         &mut self,
         work: Work,

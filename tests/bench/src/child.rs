@@ -69,7 +69,7 @@ impl Running {
             .process_group(0)
             .spawn()
             .context("cannot start a shell")?;
-        // From here on, the supervisor is responsible for removing the directory.
+        // From here on, the supervisor process removes the directory when the program stops.
         let _ = folder.keep();
         Ok(Self {
             supervisor,
@@ -78,8 +78,8 @@ impl Running {
         })
     }
 
-    /// Starts a new database server with these options, and returns it with its address. `wrapper`
-    /// is a command that runs it, such as `env NAME=VALUE`.
+    /// Starts a new database server with these options, and returns the process and its address.
+    /// `wrapper` is a prefix for the server's command, such as `env NAME=VALUE`.
     pub(crate) fn database(
         name: &'static str,
         server: Kind,
@@ -108,7 +108,7 @@ impl Running {
             // The process may have exited in the meantime.
             let stat = read("stat").unwrap_or_default();
             let after_name = stat.rsplit(')').next().unwrap_or_default();
-            // utime, stime, cutime and cstime.
+            // Sum the CPU time fields of `/proc/PID/stat`: utime, stime, cutime and cstime.
             for time in after_name.split_whitespace().skip(11).take(4) {
                 ticks += time.parse::<u64>()?;
             }
@@ -133,8 +133,8 @@ impl Running {
         Ok(())
     }
 
-    /// Checks whether the program is a zombie, because the supervisor reaps it only when asked to
-    /// stop.
+    /// Whether the program has exited. An exited program stays a zombie, because its supervisor
+    /// process reaps it only when asked to stop.
     fn has_exited(&self) -> bool {
         let stat = |process| std::fs::read_to_string(format!("/proc/{process}/stat"));
         let stat = self.program().ok().and_then(|process| stat(process).ok());

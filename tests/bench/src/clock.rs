@@ -10,7 +10,8 @@ pub(crate) fn now() -> Instant {
     Instant::now()
 }
 
-/// Blocks the thread. Tokio's timers round up to a millisecond.
+/// Blocks the thread until the given time. Tokio's timers are too coarse, because they round up to
+/// a millisecond.
 #[expect(
     clippy::disallowed_methods,
     reason = "the caller needs a precise delay"

@@ -7,13 +7,14 @@ use anyhow::Context as _;
 
 const ENTERED: &str = "BENCH_IN_OWN_NETWORK";
 
-/// Re-executes this program in such a namespace, unless it is already in one.
+/// Re-executes this program in a loopback-only network namespace, unless it is already in one.
 pub(crate) fn enter() -> anyhow::Result<()> {
     if std::env::var_os(ENTERED).is_some() {
         return Ok(());
     }
     let mut unshare = Command::new("unshare");
-    // PostgreSQL refuses to run as root, so other users keep their id.
+    // A non-root user keeps their user id in the namespace, because PostgreSQL refuses to run as
+    // root.
     if !is_root() {
         unshare.args(["--map-current-user", "--keep-caps"]);
     }

@@ -1,4 +1,5 @@
-//! `orders`: whole orders through a front and three services, each with its own database server.
+//! `orders`: measures whole shop orders through a front-end service and three services, each with
+//! its own database server.
 
 mod books;
 pub(crate) mod chart;
@@ -165,7 +166,8 @@ async fn measure(
     Ok(curves)
 }
 
-/// Measures each shop at increasing rates, up to the first rate that overloads it.
+/// Measures each variant of the shop at increasing order rates, up to the first rate that overloads
+/// that variant.
 async fn ramp_up_rate(
     options: &Options,
     case: Case,

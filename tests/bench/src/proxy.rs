@@ -217,8 +217,8 @@ async fn branches(
     [direct, proxied]: [&String; 2],
     clients: u32,
 ) -> anyhow::Result<Figures> {
-    // Both agents use the database's single resource name, so either may finish a branch. The cost
-    // is the same in both variants.
+    // The library's agent and the proxy use the same resource name for the database, so either may
+    // finish a branch. That costs the same in both variants.
     let pool = AtPool::builder(direct).max_connections(clients);
     let agent = RmAgent::builder("bench").coordinator(&coordinator.address);
     let agent = agent.pool("postgres", pool).start().await?;

@@ -16,7 +16,7 @@ use tempfile::NamedTempFile;
 
 use crate::{clock, report};
 
-/// How long one burst takes.
+/// The duration of one burst of fsyncs that probes the disk's speed.
 const BURST: Duration = Duration::from_millis(150);
 /// The number of initial bursts, which establish the disk's best fsync rate.
 const FIRST_BURSTS: u32 = 5;

@@ -1,4 +1,5 @@
-//! `tc`: measures durable two-branch transactions over the network, and two upper bounds for them.
+//! `tc`: measures durable two-branch transactions over the network, and the upper bounds that
+//! messaging alone and log appends alone set for them.
 
 mod appends;
 pub(crate) mod cluster;
@@ -154,7 +155,7 @@ impl Row for Figures {
     }
 }
 
-/// One round of all three measurements.
+/// One round's measurements of the coordinator, the echo server and the log alone.
 #[derive(Clone, Copy)]
 struct Round {
     noisy: bool,

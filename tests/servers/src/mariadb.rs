@@ -14,9 +14,10 @@ pub use killable::MariaDb;
 
 use crate::{Server, free_port, launch::Kind, new_database};
 
-/// Snapshot isolation is the default in newer versions, and older ones may not have the option. The
-/// caches are large because the tests' tables pile up, and the agent's search for foreign keys
-/// opens all of them. With the default caches, that takes seconds toward the end of a run.
+/// MariaDB's options. Snapshot isolation is the default in newer versions, and older ones may not
+/// have the option. The table caches are large because the tests' tables pile up, and the agent's
+/// search for foreign keys opens all of them. With the default caches, that takes seconds toward
+/// the end of a run.
 const MARIADB: &str = "--max-connections=500 --max-prepared-stmt-count=1000000 \
                        --table-definition-cache=16000 --table-open-cache=16000 \
                        --table-open-cache-instances=1 --innodb-file-per-table=0 \

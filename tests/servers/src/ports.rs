@@ -6,7 +6,7 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-/// Above Linux's ephemeral ports and the ports that the demo uses.
+/// The ports for test servers, above Linux's ephemeral ports and the ports that the demo uses.
 const PORTS: Range<u16> = 61_000..65_500;
 /// The number of ports that a process reserves at a time.
 const BLOCK: u16 = 20;

@@ -31,7 +31,7 @@ pub async fn soon<T>(what: impl Future<Output = T>) -> T {
         .expect("the future completes in time")
 }
 
-/// The server side of one session.
+/// The mock coordinator's side of one agent session.
 pub struct Connection {
     pub requests: Streaming<BranchRequest>,
     events: Option<mpsc::Sender<Result<BranchEvent, Status>>>,
@@ -65,7 +65,7 @@ impl Connection {
         events.send(Ok(event)).await.expect("the client listens");
     }
 
-    /// Receives the opening frame and accepts it.
+    /// Receives the agent's request to open the session, and accepts it.
     pub async fn open(&mut self) -> OpenBranchSession {
         let request = self.next().await;
         let Some(RequestBody::Open(open)) = request.body else {
@@ -75,7 +75,7 @@ impl Connection {
         open
     }
 
-    /// Receives the opening frame and refuses it.
+    /// Receives the agent's request to open the session, and refuses it.
     pub async fn refuse(&mut self, code: Code, message: &str) {
         let request = self.next().await;
         self.answer(request.tag, refusal(code, message)).await;

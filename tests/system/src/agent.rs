@@ -19,7 +19,7 @@ pub type Actions = Arc<Mutex<HashMap<(u64, u32), Action>>>;
 /// The resources that the agent serves.
 pub const RESOURCES: [&str; 2] = ["a", "b"];
 
-/// The process number under which the agent attaches.
+/// The id by which the fake agent's process identifies itself to the coordinator.
 pub const AGENT: u64 = 77;
 
 /// An agent that reattaches whenever its stream breaks. It stops when dropped.

@@ -1,5 +1,5 @@
-//! Runs many single-branch transactions over one session of each kind, as fast as the coordinator
-//! accepts them.
+//! Runs many single-branch transactions over one client session and one agent session, as fast as
+//! the coordinator accepts them.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
@@ -26,7 +26,8 @@ const WINDOW: u64 = 2_000;
 const RENEW: Duration = Duration::from_secs(4);
 /// How long the coordinator may stay silent before the run fails.
 const SILENCE_LIMIT: Duration = Duration::from_secs(60);
-/// The first client's process number.
+/// The id by which the first client identifies itself to the coordinator. Later clients count up
+/// from it.
 const CLIENT: u64 = 78;
 
 /// The number of clients created so far.
@@ -41,8 +42,8 @@ pub enum Until {
     Finished,
 }
 
-/// A transaction session and a branch session with one coordinator. It limits the number of
-/// transactions in flight itself.
+/// A load generator with a client session and an agent session to one coordinator. It limits the
+/// number of its transactions in flight.
 #[derive(Debug)]
 pub struct Bulk {
     transactions: UnboundedSender<TransactionRequest>,
@@ -66,7 +67,7 @@ struct Progress {
 }
 
 impl Bulk {
-    /// Opens both sessions and leases a worker id.
+    /// Opens a client session and an agent session, and leases a worker id.
     ///
     /// # Errors
     /// If the coordinator refuses.
@@ -74,8 +75,8 @@ impl Bulk {
         let (transactions, requests) = unbounded_channel();
         let open = OpenTransactionSession {
             client_name: "bulk".into(),
-            // Each client needs its own process number. Reusing another client's lease would
-            // generate the same XIDs again.
+            // Each client needs its own id. With another client's id it would reuse that client's
+            // lease, and generate the same XIDs again.
             client: CLIENT + CLIENTS_CREATED.fetch_add(1, Ordering::Relaxed),
             ..Default::default()
         };
@@ -217,8 +218,8 @@ impl Bulk {
                 progress.finished += 1;
             }
             Some(branch_event::Body::Attached(_)) => {}
-            // The begin travels on the other session, and may arrive seconds later on a busy
-            // machine.
+            // Retry a registration that overtook its transaction's begin. The begin travels on the
+            // client session, and may arrive seconds later on a busy machine.
             Some(branch_event::Body::Refusal(refusal))
                 if refusal.code() == refusal::Code::NotBegun && progress.late < progress.begun =>
             {

@@ -44,7 +44,7 @@ pub fn release_binary() -> &'static Path {
     BINARY.get_or_init(|| built("release"))
 }
 
-/// More transactions than this need a daemon with optimizations.
+/// A test with more transactions than this needs an optimized build of the daemon.
 pub const MOST_UNOPTIMIZED: u64 = 100_000;
 
 /// The binary that is fast enough for this number of transactions.

@@ -30,7 +30,8 @@ pub fn who(version: &str) -> Vec<u8> {
     who_of("shop", version)
 }
 
-/// Like [`who`], for the given application.
+/// Like [`who`], encodes the leading fields of a client's registration, but for the given
+/// application.
 #[must_use]
 pub fn who_of(application: &str, version: &str) -> Vec<u8> {
     [version, application, "group", ""].map(text).concat()

@@ -125,7 +125,7 @@ impl Service {
         })
     }
 
-    /// Makes the service do the work for `number` in the transaction `xid`.
+    /// Makes the service process run its branches for the order `number` in the transaction `xid`.
     ///
     /// # Errors
     /// If the service has died or reports an error.

@@ -1,5 +1,5 @@
-//! Measures what the capture and cascades cost on PostgreSQL. Each result compares two variants
-//! that alternate.
+//! Measures what the capture triggers and cascading deletes cost on PostgreSQL. Each result
+//! compares two variants that are measured alternately.
 
 use std::{
     sync::atomic::{AtomicI64, Ordering::Relaxed},
@@ -21,7 +21,7 @@ use crate::{
     report::{Sample, median, progress},
 };
 
-/// How many locks another session holds in `capture_locks`.
+/// How many locks another database session holds during the `capture_locks` measurement.
 const LOCKS: u32 = 500;
 
 /// A single-row UPDATE, and the conditions under which it runs.
@@ -42,7 +42,8 @@ const fn variant(sql: &'static str, in_branch: bool, other_locks: u32) -> Varian
 
 const UPDATE_UNCAPTURED: &str = "UPDATE bare SET count = count + 1 WHERE product = $1";
 const UPDATE_CAPTURED: &str = "UPDATE noted SET count = count + 1 WHERE product = $1";
-/// Only the capture can record a write to a view, so a branch that runs this always uses it.
+/// Only the capture triggers can record a write to a view, so this statement forces a branch to use
+/// them.
 const UPDATE_VIEW: &str = "UPDATE viewed SET count = count + 1 WHERE product = $1";
 
 /// Each result's name, its baseline, and the variant that is compared with the baseline.

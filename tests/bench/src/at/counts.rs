@@ -22,7 +22,8 @@ const COUNTED: u64 = 200;
 const COUNTED_BATCHES: u64 = 20;
 /// How long a connection may take to return to its pool.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// XIDs start above those of the timed measurements. Each kind of statement has its own range.
+/// The first XID of the counted transactions, above the XIDs of the timed measurements. Each kind
+/// of statement has its own range from here.
 const FIRST_ID: u64 = 1 << 40;
 
 /// The round trips and statements of one transaction in phase one.

@@ -88,7 +88,8 @@ impl Figures {
         }
     }
 
-    /// Builds the row for sequential transactions with pauses between them.
+    /// Builds the result row of the `lone` workload: sequential transactions with pauses between
+    /// them.
     pub(super) fn lone(kind: Kind, at: f64, phase_two_us: f64) -> Self {
         Self {
             database: kind.name(),

@@ -1,4 +1,5 @@
-//! An in-process registrar that responds immediately, to measure AT without the coordinator's cost.
+//! An in-process substitute for the coordinator that accepts branch registrations immediately, to
+//! measure AT without the coordinator's cost.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,7 +18,7 @@ pub(super) struct LocalRegistrar {
     done: mpsc::UnboundedSender<(Xid, u32)>,
 }
 
-/// Deletes the undo rows of these branches.
+/// A function that deletes the undo rows of the committed branches that it is given.
 pub(super) type Finisher =
     Box<dyn Fn(Vec<(Xid, u32)>) -> BoxFuture<'static, sqlx::Result<()>> + Send + Sync>;
 
@@ -47,7 +48,8 @@ async fn commit(mut queue: mpsc::UnboundedReceiver<(Xid, u32)>, finisher: Finish
         };
         let _ = timeout(limits.commit_gather, more).await;
         if let Err(error) = finisher(std::mem::take(&mut branches)).await {
-            // The rows remain, so the later wait for an empty undo table fails.
+            // The undo rows remain, so the benchmark fails later, when it waits for an empty undo
+            // table.
             progress(format!("cannot delete undo rows: {error}"));
         }
     }

@@ -41,7 +41,8 @@ impl Proxy {
             while let Ok((client, _)) = listener.accept().await {
                 let connection_trips = Arc::default();
                 shared_trips.lock().push(Arc::clone(&connection_trips));
-                // A connection that breaks is reported by the client at its other end.
+                // The result is ignored, because the database client itself reports a broken
+                // connection.
                 connections.spawn(connection(client, target.clone(), connection_trips));
             }
         });

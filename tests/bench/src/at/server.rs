@@ -114,7 +114,7 @@ fn stock_values() -> String {
     Vec::from_iter((1..=ROWS).map(row)).join(", ")
 }
 
-/// Starts a new server with these options. Returns it with its address.
+/// Starts a new database server with these options, and returns the server and its address.
 fn launch(server: launch::Kind, kind: Kind, options: &[&str]) -> anyhow::Result<(Backend, String)> {
     let (running, address) = Running::database(kind.name(), server, &[], options)?;
     Ok((Backend::Server(running.into()), address))

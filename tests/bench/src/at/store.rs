@@ -27,8 +27,8 @@ use crate::coordinator::Coordinator;
 
 /// The name of the database at the coordinator.
 pub(super) const RESOURCE: &str = "bench-db";
-/// A stride that is coprime with the number of rows, so that it visits every row before repeating
-/// one.
+/// The step between the rows that successive updates change. It is coprime with the number of rows,
+/// so every row is visited before any is repeated.
 const STRIDE: i64 = 7_919;
 const _: () = assert!(ROWS == 10_000 && STRIDE % 2 != 0 && STRIDE % 5 != 0);
 /// How long the hand-written variant waits for a row lock.

@@ -85,8 +85,8 @@ fn unmeasured_figures_are_null_in_json() {
     assert_eq!(filled(&row), pairs(expected));
 }
 
-/// Checks the counts on a real database. `expected` lists, for each kind of statement, the round
-/// trips of a plain transaction and of a branch.
+/// Checks the counted round trips and statements on a real database. `expected` lists, for each
+/// kind of statement, the round trips of a plain transaction and of a branch.
 async fn assert_counts(kind: Kind, expected: [(Work, f64, f64); 3]) {
     let database = Database::start(kind).await.unwrap();
     for (work, plain, branch) in expected {

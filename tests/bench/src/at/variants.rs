@@ -1,4 +1,4 @@
-//! Runs the same statement in each variant.
+//! Runs the same statement in each of the compared ways: as plain SQL, as an AT branch, and so on.
 
 use std::{
     sync::{
@@ -86,7 +86,8 @@ impl Runner {
         };
         let ready = async {
             runner.transactions.ready().await?;
-            // The agent attaches in the background. Running a branch waits until it has.
+            // The agent connects to the coordinator in the background. Running one branch waits for
+            // that connection.
             runner.run_once(Variant::At, Work::Random).await
         };
         timeout(TIMEOUT, ready)
@@ -186,7 +187,8 @@ impl Runner {
 
     async fn run_once(&self, variant: Variant, work: Work) -> anyhow::Result<()> {
         let job = match variant {
-            // Avoid recently used rows, because a branch would wait for their rollback.
+            // Avoid recently updated rows, because the branch would have to wait until their
+            // previous update is undone.
             Variant::RolledBack => Job::change_next_row(),
             _ => work.job(),
         };

@@ -205,8 +205,8 @@ async fn measure(
     })
 }
 
-/// Measures Accede's native protocol with the load of `tc`, which starts a transaction only when
-/// another has finished.
+/// Measures Accede's native protocol with the load generator of the `tc` benchmark, which starts a
+/// transaction only when another has finished.
 async fn measure_native(server: &Server, in_flight: u32, time: Duration) -> anyhow::Result<Round> {
     let before = server.running.cpu_time()?;
     let load = Load::start(ACCEDE, in_flight as usize).await?;
@@ -224,7 +224,8 @@ async fn measure_native(server: &Server, in_flight: u32, time: Duration) -> anyh
     })
 }
 
-/// Returns a result row for each server. Accede must be the first.
+/// Measures each server, and returns a result row for each. Accede must be first in `loads`,
+/// because the other rows are compared with its row.
 async fn rows(
     options: &Comparison,
     loads: &[(Server, Workload)],

@@ -72,7 +72,8 @@ impl Connection {
                     answers.send(frame.answer(BRANCH_COMMITTED))?;
                     count.send_modify(|count| *count += 1);
                 } else if let Some(caller) = waiting.lock().remove(&frame.id) {
-                    // The caller may have given up.
+                    // Sending fails if the task that made the request has stopped waiting for the
+                    // response.
                     let _ = caller.send(frame);
                 }
             }

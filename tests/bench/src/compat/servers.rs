@@ -37,8 +37,8 @@ impl Server {
         let server = Self::start("Accede", &[&existing(program)?], &flags, (seata, dtm))?
             .listening(dtm)
             .await?;
-        // The DTM listener responds once the daemon is the leader, so this request waits for that.
-        // The native port would refuse requests until then.
+        // Wait until the daemon is the leader: its DTM listener holds this request until then,
+        // whereas its native port would refuse requests.
         let dtm_client = plain_http::Client::new(([127, 0, 0, 1], dtm).into());
         dtm_client
             .post("/api/ping", "")

@@ -61,7 +61,8 @@ impl Fixture {
         })
     }
 
-    /// Releases the relay's lease, so that the agent can take it and relay the outbox.
+    /// Frees the lease that has kept the agent from relaying, so that the agent takes the lease and
+    /// starts to send the outbox.
     pub(super) async fn release(&self) -> sqlx::Result<()> {
         let release = "UPDATE accede_relay SET until = '-infinity'";
         sqlx::query(release).execute(&self.plain).await.map(drop)

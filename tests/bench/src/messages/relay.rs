@@ -51,7 +51,8 @@ pub(super) async fn rows(options: &Options, accede: &Path) -> anyhow::Result<Vec
     )])
 }
 
-/// Measures a relay that must skip a million undeliverable messages.
+/// Measures the rate of a relay that must skip a million outbox messages whose topic has no
+/// subscriber.
 ///
 /// # Errors
 /// Fails if a server does not start.
@@ -63,8 +64,8 @@ pub(super) async fn blocked(options: &Options, accede: &Path) -> anyhow::Result<
             let mut subscriber = Session::subscriber(&fixture.coordinator.address).await?;
             fixture.fill(unsubscribed, MESSAGES).await?;
             fixture.release().await?;
-            // Start timing at the release, because the search for the first message is part of the
-            // cost.
+            // Start timing as soon as the relay may run, because its search for the first
+            // deliverable message is part of the cost.
             let start = clock::now();
             receive(&mut subscriber).await?;
             let rate = MESSAGES as f64 / (clock::now() - start).as_secs_f64();

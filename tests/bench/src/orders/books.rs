@@ -14,7 +14,7 @@ use crate::clock;
 
 /// The initial stock of each product, and the initial balance of each account.
 const INITIAL_AMOUNT: i64 = 1_000_000_000;
-/// How long phase two may take after a round, before the books count as unbalanced.
+/// How long phase two may take after a round, before the round counts as inconsistent.
 const TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -80,7 +80,7 @@ pub(super) async fn settle(shop: &Shop) -> anyhow::Result<Option<Duration>> {
     Ok(Some(clock::now() - start))
 }
 
-/// The sums that orders change.
+/// The sums of stock, order counters and money in the shop's databases, which orders change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Totals {
     stock: i64,
@@ -99,7 +99,7 @@ impl Totals {
     }
 }
 
-/// The ids of a round's orders, grouped by the front's response.
+/// The ids of a round's orders, grouped by the front-end service's response.
 #[derive(Default)]
 pub(super) struct Responses {
     pub(super) committed: Vec<i64>,

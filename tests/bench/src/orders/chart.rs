@@ -1,4 +1,5 @@
-//! `chart`: draws the median latency against the rate, with one panel per case and a line per way.
+//! `chart`: draws the median latency against the order rate, with one panel per benchmark setup and
+//! one line per compared variant.
 
 use std::{
     collections::BTreeSet,

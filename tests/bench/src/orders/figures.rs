@@ -12,7 +12,8 @@ use super::{
 };
 use crate::report::{Row, Sample, median, rounded};
 
-/// The limits within which a rate counts as sustained.
+/// An order rate counts as sustained if its p99 latency, its share of refused orders and its
+/// phase-two backlog stay within these limits.
 const P99_MS: f64 = 100.0;
 const REFUSED_PERCENT: f64 = 1.0;
 const BACKLOG_S: f64 = 3.0;
@@ -36,7 +37,8 @@ impl fmt::Display for Case {
     }
 }
 
-/// The figures of one variant at one rate: the medians of the rounds whose totals balance.
+/// The figures of one variant at one order rate: the medians of the rounds after which stock,
+/// orders and money were consistent.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Point {
     pub(super) rate: u32,
@@ -99,7 +101,8 @@ impl Point {
     }
 }
 
-/// The figures of one variant in one case, at increasing rates.
+/// The figures of one variant under one combination of delays, workload and row distribution, at
+/// increasing order rates.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Curve {
     #[serde(flatten)]

@@ -1,4 +1,5 @@
-//! The front in Rust, which calls the services of an order one after another.
+//! The shop's front-end service in Rust, which calls the three services of an order one after
+//! another.
 
 use std::{fmt::Display, sync::Arc, time::Duration};
 
@@ -52,7 +53,8 @@ struct Front {
     atomicity: Atomicity,
 }
 
-/// `services` are URLs, separated by commas.
+/// Builds the front end's HTTP routes. `services` has the URLs of the services, separated by
+/// commas.
 pub(super) async fn routes(way: Way, decider: &str, services: &str) -> anyhow::Result<Router> {
     let (client, services) = (
         client()?,

@@ -1,5 +1,6 @@
-//! Two-phase commit as a team would write it for one front: each service prepares its branch, the
-//! front stores the decision, and a front that restarts finishes what was left prepared.
+//! Hand-written two-phase commit for a single front-end service: each service prepares its branch,
+//! and the front end stores the decision. After a restart, the front end finishes the branches that
+//! were left prepared.
 
 use axum::{
     Json, Router,
@@ -20,7 +21,8 @@ use super::{
 pub(super) const TABLE: &str = "CREATE TABLE committed (id bigint PRIMARY KEY)";
 const NO_SUCH_TRANSACTION: &str = "42704";
 
-/// The front's side of the protocol, which stores decisions and drives phase two.
+/// The front end's side of the hand-written two-phase commit, which stores decisions and drives
+/// phase two.
 pub(super) struct Decisions {
     pool: PgPool,
     client: Client,
@@ -75,12 +77,12 @@ impl Decisions {
     }
 }
 
-/// A service's side of the protocol, which prepares and finishes branches.
+/// A service's side of the hand-written two-phase commit, which prepares and finishes branches.
 #[derive(Clone)]
 struct Branches {
     work: PgPool,
-    /// A separate pool, because all connections of `work` may be waiting for rows that a prepared
-    /// branch has locked.
+    /// A separate pool for phase two, because all connections of the `work` pool may be waiting for
+    /// rows that a prepared branch has locked.
     phase_two: PgPool,
     /// The prefix for the names of prepared transactions. They must be unique per server, so they
     /// start with the database's name.

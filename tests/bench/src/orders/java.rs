@@ -32,7 +32,8 @@ impl Java {
         Ok(Some(Self(folder)))
     }
 
-    /// The command for the front and all services, without its arguments.
+    /// The command that starts any of the Java services, including the front end, without its
+    /// arguments.
     pub(super) fn services(&self) -> Vec<String> {
         let classes = format!("{0}:{0}/jars/*", self.0.display());
         let argv = [

@@ -21,11 +21,13 @@ pub(super) enum Place {
     Loopback,
     /// 0.5 ms per round trip, and 1.5 ms per fsync.
     Cloud,
-    /// The same, but 0.1 ms per fsync wherever decisions are stored.
+    /// 0.5 ms per round trip, and 1.5 ms per fsync, but 0.1 ms per fsync wherever decisions are
+    /// stored.
     FastDisk,
 }
 
-/// What a server stores.
+/// Whether a server stores the shop's rows or commit decisions, which selects its simulated disk
+/// latency.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stores {
     Rows,
@@ -81,7 +83,8 @@ fn compile_library() -> anyhow::Result<TempDir> {
         .status()
         .context("cannot run cc; install a C compiler, or pass --place loopback")?;
     ensure!(compiled.success(), "cannot compile slow_disk.c");
-    // PostgreSQL may run as another user.
+    // Make the library that delays fsyncs readable by all, because PostgreSQL may run as another
+    // user.
     for path in [folder.path(), &library] {
         std::fs::set_permissions(path, Permissions::from_mode(0o755))?;
     }

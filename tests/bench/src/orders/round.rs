@@ -67,7 +67,7 @@ async fn place_order(client: &Client, url: &str, order: &Order) -> Result<(), Fa
     front::send(client.post(url).json(order)).await
 }
 
-/// Sends orders as fast as a few clients can.
+/// Warms up the shop by sending orders as fast as a few clients can.
 pub(super) async fn warm_up(
     shop: &Shop,
     workloads: &[Workload],

@@ -138,7 +138,7 @@ pub(super) struct Servers {
     pub(super) delays: Delays,
     /// One server for each service.
     pub(super) databases: Vec<DatabaseServer>,
-    /// Where Seata and XA by hand store their decisions.
+    /// The PostgreSQL server in which Seata and the hand-written XA variant store their decisions.
     store: DatabaseServer,
     stored: Vec<Database>,
     node: Option<Coordinator>,

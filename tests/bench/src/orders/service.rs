@@ -36,12 +36,13 @@ static SQL: LazyLock<Vec<String>> = LazyLock::new(|| {
 #[derive(Debug, Args)]
 pub(crate) struct Options {
     way: Way,
-    /// front, stock, order or account.
+    /// The service to run: front, stock, order or account.
     name: String,
     port: u16,
     /// The address of the coordinator or the decision database.
     decider: String,
-    /// The front's list of services, or a service's database.
+    /// For the front end, the URLs of the other services. For any other service, its database's
+    /// URL.
     reaches: String,
 }
 

@@ -41,7 +41,8 @@ impl SlowNetwork {
         std::thread::spawn(move || {
             for (due, bytes, to) in queue {
                 clock::sleep_until(due);
-                // If the receiver is gone, the other direction closes the connection.
+                // Ignore a failed write. If the receiver is gone, the task that forwards in the
+                // opposite direction closes the connection.
                 let _ = runtime.block_on(to.lock().write_all(&bytes));
             }
         });

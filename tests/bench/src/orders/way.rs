@@ -15,7 +15,7 @@ pub(super) enum Way {
     XaByHand,
     /// Accede's AT on one node.
     At,
-    /// The same with escrow on the stock and the districts' counters.
+    /// Accede's AT on one node, with escrow on the stock and the districts' counters.
     AtEscrow,
     /// Accede's AT on three nodes.
     AtCluster,
@@ -27,7 +27,7 @@ pub(super) enum Way {
     JavaPlain,
     /// Seata's AT with its Java client 2.6.0, on its server 2.0.0 with a PostgreSQL store.
     Seata,
-    /// The same services on one node of Accede.
+    /// Services with Seata's Java client, on one node of Accede.
     SeataOnAccede,
 }
 

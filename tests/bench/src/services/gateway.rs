@@ -1,4 +1,4 @@
-//! Measures the example proxy with and without a transaction around each request.
+//! Measures the example shop's HTTP gateway with and without a transaction around each request.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Generates ids in one thread.
+//! Measures how fast one thread generates ids.
 
 use std::hint::black_box;
 
@@ -9,8 +9,8 @@ use uuid::Uuid;
 use super::Variant;
 use crate::clock;
 
-/// The number of ids per round. A lease allows 30 million ids ahead of the clock, and all rounds
-/// share that allowance.
+/// The number of ids per round. All rounds together must stay within the 30 million ids by which a
+/// worker's lease lets it run ahead of the clock.
 const BURST: u32 = 2_000_000;
 
 fn variant<T>(name: &'static str, next: impl AsyncFn() -> Result<T> + Clone + 'static) -> Variant {

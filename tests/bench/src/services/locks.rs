@@ -1,4 +1,4 @@
-//! Acquires and releases uncontended locks.
+//! Measures acquiring and releasing uncontended locks.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use super::{ROUND, Variant};
 use crate::{repeat, report::progress};
 
-/// Builds a variant whose callers each run `once` on their own lock name. `server` runs for as long
-/// as the variant exists.
+/// Builds a benchmark variant whose callers each repeat the operation `once` on their own lock
+/// name. The lock server `server` runs for as long as the variant exists.
 fn variant<F>(
     name: &'static str,
     server: Option<Server>,

@@ -1,4 +1,5 @@
-//! Starts the processes of one service together, each watching all the others.
+//! Measures service discovery: the processes of one service start together, and each watches for
+//! all the others.
 
 use std::time::Duration;
 

@@ -52,7 +52,7 @@ pub(super) async fn measure(in_flight: usize, time: Duration) -> anyhow::Result<
     let recycle = tokio::spawn(async move {
         loop {
             tokio::time::sleep(FORGET_EVERY).await;
-            // An error here also fails the appends, which report it.
+            // Ignore an error from releasing segments: the appends then fail too, and report it.
             let _ = recycling.forget().await;
         }
     });

@@ -166,7 +166,8 @@ async fn overload(members: &[Coordinator], time: Duration) -> anyhow::Result<Nam
         .await?
         .transactions_per_s;
     let load = Load::open_loop(leader).await?;
-    // A longer queue produces larger log entries, so the best rate may exceed the saturated one.
+    // Overload queues more requests and so batches them into larger log entries. The best rate may
+    // therefore exceed `busy`, which was measured with a fixed number in flight.
     let best = busy.max(load.offer(1.5 * busy, time).await?);
     load.offer(3.0 * best, time / 2).await?;
     load.reset_latency();

@@ -68,7 +68,8 @@ pub(crate) async fn run(address: SocketAddr) -> anyhow::Result<()> {
 
 #[derive(Clone)]
 struct Echo {
-    /// The outbox of the most recently opened branch session, which receives all phase-two orders.
+    /// The send queue of the most recently opened agent session, which receives all phase-two
+    /// orders.
     orders: Orders,
 }
 

@@ -42,7 +42,7 @@ impl Ids {
         self.next - self.first
     }
 
-    /// Raises the ceiling after the lease has been renewed.
+    /// Raises the limit on XID timestamps to that of the renewed lease.
     pub(super) fn extend(&mut self, lease: &v1::Lease) {
         self.ceiling_ms = self.ceiling_ms.max(lease.ceiling_ms);
     }

@@ -1,4 +1,5 @@
-//! Keeps a number of transactions in flight over one session of each kind.
+//! A load generator that keeps a number of transactions in flight over one client session and one
+//! agent session.
 //!
 //! There is no task per transaction: each response advances its transaction by one step. A
 //! transaction consists of a one-way begin, two pairs of register and done, a commit, and two
@@ -39,7 +40,7 @@ use crate::{
 
 /// The resource name under which the load generator attaches.
 pub(super) const RESOURCE: &str = "bench-db";
-/// The time to live that the echo server grants.
+/// The duration of the worker lease that the echo server grants.
 pub(super) const LEASE_TTL: Duration = Duration::from_secs(15);
 
 /// The timeout of each transaction, which is far longer than any should take.
@@ -87,8 +88,8 @@ struct Shared {
     phase_two: Mutex<Histogram<u64>>,
     failure: Mutex<Option<String>>,
     changed: Notify,
-    /// The state of an open-loop load. If it is `None`, a transaction starts whenever another
-    /// completes.
+    /// The state of an open-loop load, which starts transactions at a fixed rate. If it is `None`,
+    /// a transaction starts whenever another completes.
     arrivals: Mutex<Option<arrivals::Arrivals>>,
 }
 
@@ -110,7 +111,8 @@ pub(crate) struct Counts {
 }
 
 impl Load {
-    /// Opens both sessions at `address` and starts `in_flight` transactions.
+    /// Opens a client session and an agent session at `address`, and starts `in_flight`
+    /// transactions.
     ///
     /// # Errors
     /// Fails if no coordinator responds at the address.

@@ -82,7 +82,8 @@ async fn console_permissions_follow_the_users_role() -> Result<()> {
         cookie("+bob-token%0D%0A").await?,
     );
 
-    // Live updates of a page are shared between viewers, but only within their permissions.
+    // The console shares a page's live updates between viewers, but each viewer must still see only
+    // what their role allows.
     let look = |who: &str| {
         http.get(format!("{console}/tx/{xid}"))
             .header("cookie", who)

@@ -106,7 +106,8 @@ async fn every_alert_and_dashboard_query_returns_data() -> Result<()> {
         r#"{not_ready} and on (job) up{{job="proxy"}} == 1"#
     ))
     .await?;
-    // The alert persists after the proxy has died, and the dead coordinator does not raise it.
+    // The alert `AccedeProxyNotReady` keeps firing after the proxy has died, and fires only for the
+    // proxy, not for the dead coordinator.
     drop(proxy);
     let died = r#"max_over_time(up{job="proxy"}[3s]) == 0"#;
     finds(&format!("count({not_ready}) == 1 and on () {died}")).await

@@ -1,4 +1,5 @@
-//! A fixture with a proxy in front of a database of its own, and the failures that it counts.
+//! A fixture with a proxy in front of a database of its own. It can provoke failures, so that the
+//! proxy's error metrics have data.
 
 use std::{net::SocketAddr, process::Command};
 

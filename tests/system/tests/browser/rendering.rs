@@ -29,7 +29,8 @@ const FAULTS: &str = r"(() => {
   return faults;
 })()";
 
-/// Checks every page in each of `looks`, with these names for a transaction, a saga step and a row.
+/// Checks every console page at each width and color scheme in `looks`. The pages show a
+/// transaction, a saga step and a row with the given names.
 async fn look_at_all(
     [name, step, row]: [&str; 3],
     looks: &[(&str, u32, &str)],

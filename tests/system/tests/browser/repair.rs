@@ -9,7 +9,8 @@ use serde_json::json;
 
 use crate::{browser::Browser, shop::Shop, until};
 
-/// Navigates from the stuck alert to the repair form, and selects its second choice, `apply`.
+/// Navigates from the console's alert about a stuck transaction to the repair form, and selects the
+/// form's second choice, `apply`.
 async fn choose(browser: &mut Browser) -> Result<()> {
     browser.sees("1 transaction needs manual repair").await?;
     browser.tab_to("#needs a").await?;

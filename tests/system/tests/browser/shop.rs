@@ -36,7 +36,8 @@ pub(crate) struct Shop {
     pub(crate) accounts: AtPool,
     stock: AtPool,
     client: TransactionClient,
-    /// The URL of the service that runs saga steps. The next field has the headers of its calls.
+    /// The URL of the service that runs saga steps. `step_headers` records the headers of the calls
+    /// to that service.
     pub(crate) steps: String,
     pub(crate) step_headers: Arc<Mutex<Vec<HeaderMap>>>,
     pub(crate) agent: RmAgent,

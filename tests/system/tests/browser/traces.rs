@@ -66,8 +66,8 @@ fn front() -> (tracing::Span, TraceContext) {
     (span, ids)
 }
 
-/// Waits until the trace has these paths of spans below the front end's span. `!` marks a span with
-/// an error.
+/// Waits until the trace below the front end's span contains each `expected` chain of span names,
+/// written as `parent > child`. `!` marks a span with an error.
 async fn has(collector: &Collector, front: TraceContext, expected: &[&str]) -> Result<()> {
     until(async || {
         let mut spans = [collector.spans()?, OF_SERVICES.lock().unwrap().clone()].concat();

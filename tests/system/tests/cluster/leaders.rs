@@ -126,7 +126,8 @@ async fn a_large_snapshot_is_taken_and_sent_without_an_election() -> Result<()> 
     (0..3).try_for_each(|member| start(&mut world, member))?;
     let leader = world.until_healthy().await?;
     let mut bulk = Bulk::connect(&world.url(leader)).await?;
-    // After two snapshots, the log before the first one has been purged.
+    // Take two backups. Each takes a snapshot, and the second lets the leader purge the log before
+    // the first, so an empty follower must be sent a snapshot.
     for count in [count, 1] {
         bulk.run(count, Until::Open).await?;
         println!("{}", world.accede("backup large").await?);

@@ -85,9 +85,9 @@ async fn fail_elections(writes: u32) -> Result<()> {
     }
     set_fsync(&world, survivors[1], u32::MAX)?;
     world.kill(leader);
-    // A survivor with the shorter log does not start an election, and sees no new term while the
-    // other's disk hangs. Even without writes, the leader's last entry may have reached only one of
-    // them.
+    // Only one survivor has to log the failed elections. A survivor with the shorter log does not
+    // start an election, and sees no new term while the other's disk hangs. Even without writes,
+    // the leader's last entry may have reached only one survivor.
     let has_logged = |member: &u8| world.log(*member).contains("failed=2 wait=8s");
     eventually("a second election fails", SOON, async || {
         survivors.iter().any(has_logged).then_some(())

@@ -20,7 +20,8 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 pub(crate) const SOON: Duration = Duration::from_secs(40);
-/// Differs from the default port, on which a developer's own coordinator may be listening.
+/// The members' port. It differs from the default port, on which a developer's own coordinator may
+/// be listening.
 const PORT: u16 = 17_700;
 
 pub(crate) struct World {

@@ -90,7 +90,7 @@ impl Fixture {
         self.crash().await
     }
 
-    /// Stops the daemon as an operator would.
+    /// Stops the daemon gracefully with SIGTERM, and waits until it exits.
     pub(crate) async fn stop(&mut self) -> Result<()> {
         let mut daemon = self.daemon.take().context("the daemon is not running")?;
         let pid = daemon.pid().to_string();

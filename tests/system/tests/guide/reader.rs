@@ -25,7 +25,8 @@ const SOON: Duration = Duration::from_secs(60);
 const BUILT: Duration = Duration::from_secs(1500);
 /// Commands that get the long timeout, because they download or compile.
 const BUILDS: [&str; 4] = ["cargo build", " install", "go build", "mvn "];
-/// Set by `./dev test --long`: `accede` is installed as the page says. Otherwise it is on the path already.
+/// An environment variable that `./dev test --long` sets, to install `accede` as the tutorial says.
+/// Otherwise the binary is already on the `PATH`.
 const INSTALL: &str = "ACCEDE_TEST_INSTALL";
 /// The extensions of the files of a starter project that contain ports.
 const SOURCES: [&str; 5] = ["rs", "py", "js", "go", "java"];
@@ -43,7 +44,8 @@ impl Ports {
         Self([&ports[..], &[("5432", postgres.to_string())]].concat())
     }
 
-    /// Replaces whole numbers only, because one of our ports may contain one of the guide's.
+    /// Replaces the tutorial's ports in `text` with free ones. Only whole numbers are replaced,
+    /// because a free port may contain the digits of a tutorial port.
     fn translate(&self, text: &str) -> String {
         let is_separator = |c: char| !c.is_ascii_alphanumeric();
         let translate = |piece: &str| {
@@ -81,7 +83,7 @@ struct Reader {
 }
 
 impl Reader {
-    /// Runs the steps of a page.
+    /// Runs the commands of a tutorial page, and checks their output.
     async fn read(&mut self, page: &str) -> anyhow::Result<()> {
         for step in page::steps(page) {
             let builds = matches!(&step.action, Action::Run(command)

@@ -1,5 +1,5 @@
-//! Checks that a manifest written for a release still resolves. It also builds the agent with the
-//! oldest supported sqlx.
+//! Checks that an application's `Cargo.toml` written for an earlier Accede release still resolves.
+//! Also builds the agent with the oldest supported sqlx.
 
 use std::{
     fs,
@@ -33,7 +33,7 @@ fn run(command: &mut Command, folder: &Path) -> Result<String> {
     Ok(String::from_utf8(output.stdout)?)
 }
 
-/// Writes a program that requires version 0.2.0 and sqlx 0.9.0, and returns its folder.
+/// Writes a program that requires Accede 0.2.0 and sqlx 0.9.0, and returns its directory.
 fn program_in(home: &Path) -> Result<PathBuf> {
     // Start from the example, whose dependencies the tutorial builds anyway.
     let example = ["example", "rust", "app", "--from", &repository::URL];

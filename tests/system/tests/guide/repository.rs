@@ -13,15 +13,15 @@ use tokio::sync::Mutex;
 /// A directory that is kept between runs, so that the libraries are built only once.
 const KEPT: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/guide");
 
-/// The URL of a repository with the working tree.
+/// The URL of a Git repository with one commit of this project's working tree.
 pub(crate) static URL: LazyLock<String> = LazyLock::new(|| {
     let at = Path::new(KEPT).join("repository");
     make(&project(), &at).expect("the working tree can be committed");
     format!("file://{}", at.display())
 });
 
-/// Held by each test that builds. Cargo locks the target directory, so the other test's commands
-/// would time out.
+/// A lock that each test holds while it builds. Cargo locks the target directory, so the commands
+/// of a concurrent test would time out.
 pub(crate) static BUILDING: Mutex<()> = Mutex::const_new(());
 
 /// The root of the working tree.
@@ -30,7 +30,7 @@ pub(crate) fn project() -> PathBuf {
     root.expect("this crate is in tests/").to_owned()
 }
 
-/// The target directory of the users' programs.
+/// The Cargo target directory for the programs that these tests build as a new user would.
 pub(crate) fn target() -> PathBuf {
     Path::new(KEPT).join("build")
 }

@@ -6,7 +6,8 @@ use anyhow::ensure;
 
 use crate::{reader, repository};
 
-/// Follows the common text, and the subsections that have the language's name as their title.
+/// Runs the tutorial's steps for one language: those common to all languages, and those in the
+/// subsections named `title`.
 async fn follow_in(language: &str, title: &str) -> anyhow::Result<()> {
     let page = reader::text_of("getting-started-without-rust.md")?;
     let (mut kept, mut wanted, own) = (String::new(), true, format!("### {title}\n"));
@@ -19,12 +20,13 @@ async fn follow_in(language: &str, title: &str) -> anyhow::Result<()> {
         }
     }
     ensure!(kept.contains(&own), "the page has no {own}");
-    // One installation is enough, and the tutorial for Rust does it.
+    // Skip the step that installs `accede`, because the test of the Rust tutorial covers it.
     let kept = kept.replace("```console install", "```text");
     reader::follow(&kept.replace("example python", &format!("example {language}"))).await
 }
 
-/// Set by `./dev test --long`. Go and Maven build for a minute.
+/// Whether this is a run of `./dev test --long`. Only those run the Go and Java tutorials, which
+/// build for a minute.
 fn is_long() -> bool {
     std::env::var_os("ACCEDE_TEST_LONG").is_some_and(|value| value == "1")
 }

@@ -18,14 +18,16 @@ use crate::{
     route::{APPLICATION, Route, Routes},
 };
 
-/// Settings that make a commit slow enough to be hit by a cancel, and log a line after it.
+/// PostgreSQL settings that make each commit slow enough for a cancel request to hit it, and that
+/// log a line after each commit.
 const SETTINGS: &str =
     "-c fsync=on -c commit_delay=2000 -c commit_siblings=0 -c log_min_duration_statement=0";
 
 const CLIENTS: u64 = 8;
 
-/// Accounts 1 to 3 are shared, one for each way to protect a read. Each client also has its own
-/// account, numbered from 10.
+/// All clients share accounts 1 to 3, whose read-modify-write is protected by `FOR UPDATE`, an
+/// advisory lock and a version column respectively. Each client also has its own account, numbered
+/// from 10.
 const TABLES: &str = "
 CREATE TABLE holder (id int PRIMARY KEY);
 CREATE TABLE account (id int PRIMARY KEY, balance int NOT NULL, version int NOT NULL);
@@ -57,7 +59,8 @@ fn setting(name: &str, default: u64) -> u64 {
 }
 
 impl Work {
-    /// The clients are in about the same round, so they use the same keys at about the same time.
+    /// Picks a random operation. Its request or voucher key derives from `round`, so that
+    /// concurrent clients often use the same key.
     fn choose(random: &mut StdRng, client: i32, round: i32) -> Self {
         let amount = random.random_range(1..1_000);
         match random.random_range(0..8) {
@@ -75,7 +78,7 @@ impl Work {
         }
     }
 
-    /// Returns false if the operation must be retried.
+    /// Runs the operation once. Returns false if it must be retried.
     async fn attempt(self, route: &Route, xid: Xid) -> sqlx::Result<bool> {
         match self {
             Self::Deposit(id, amount, lock) => {

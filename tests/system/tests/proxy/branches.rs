@@ -371,7 +371,8 @@ async fn database_refuses_writes_that_bypass_the_proxy_or_lack_a_required_xid() 
     assert_eq!(direct.run(TAKE).await?, "notice AC000, error 0A000, idle");
     assert!(direct.error.contains("without its undo record"));
 
-    // The proxy's own connections get the setting too.
+    // A database-wide `accede.xid = required` also applies to the proxy's own connections, which
+    // must still work.
     let database = port_and_database(&f.url)?.1;
     let require = format!("ALTER DATABASE {database} SET accede.xid = required");
     direct.ok(&[&require]).await?;

@@ -35,7 +35,8 @@ async fn take(
         result = work(xid) => result?,
         failed = cancel_commits(f) => match failed? {},
     };
-    // A branch that has reported an error must not commit with its transaction either.
+    // Commit the global transaction. The write must take effect only if the client was told that it
+    // succeeded.
     assert_eq!(f.commit(xid).await?, Status::Committed);
     assert_eq!(f.count().await?, before - i64::from(has_succeeded));
     Ok(())
@@ -139,7 +140,8 @@ async fn an_autocommit_statement_whose_commit_fails_shows_only_the_error() -> Re
     Ok(())
 }
 
-/// Cursors read results before they send Sync, and some never read what follows it.
+/// Drivers' cursors read results before they send the protocol's Sync message, and some never read
+/// the responses that follow the Sync.
 #[tokio::test]
 async fn client_that_reads_before_sync_gets_its_results_or_a_rollback() -> Result<()> {
     let f = Fixture::new().await?;

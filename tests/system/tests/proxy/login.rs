@@ -147,7 +147,8 @@ async fn scram_passes_through_with_and_without_tls() -> Result<()> {
     refused.await.with_context(|| impostor.process.output())
 }
 
-/// libpq does this from version 17, with `sslnegotiation=direct`.
+/// From version 17, libpq starts a connection with the TLS handshake if `sslnegotiation=direct` is
+/// set.
 #[tokio::test]
 async fn a_client_may_begin_with_the_tls_handshake() -> Result<()> {
     let f = Fixture::new().await?;

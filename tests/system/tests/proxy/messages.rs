@@ -40,7 +40,8 @@ async fn a_message_waits_for_the_decision_even_if_its_branch_writes_nothing_else
     for (way, commits) in ways.iter().flat_map(|way| [(way, false), (way, true)]) {
         let xid = f.begin().await?;
         proxy.client_in(xid).await?.ok(way).await?;
-        // Once this later message is gone, the relay has skipped the first one.
+        // Publish a second message, outside the transaction. Once the relay has deleted it, the
+        // relay must have skipped the first message, which waits for the decision.
         proxy.client().await?.ok(&[PUBLISH]).await?;
         only_waiting(&f, Some(xid)).await?;
         match commits {

@@ -1,5 +1,6 @@
-//! Checks that a rollback affected by a migration, a legacy row or a job worker is exact or gets
-//! stuck, unless the write was refused.
+//! Checks rollbacks that a schema migration, a legacy row or a background job interferes with.
+//! Either the write is refused up front, or the rollback restores the rows exactly, or it gets
+//! stuck.
 
 use accede_proto::Xid;
 use accede_test_servers::until;

@@ -1,5 +1,5 @@
-//! Checks that writes outside any global transaction never make a rollback stuck, and that a closed
-//! scope cannot write.
+//! Checks that writes outside any global transaction never make a rollback stuck, and that a
+//! session with `accede.xid = 'closed'` cannot write.
 
 use accede_proto::v1::Status;
 use anyhow::Result;

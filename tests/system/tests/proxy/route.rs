@@ -24,7 +24,7 @@ pub(crate) enum Route {
     Library(AtPool),
 }
 
-/// Both routes to one database.
+/// The two ways to reach one database: through the proxy, and with the Rust library.
 pub(crate) struct Routes {
     pub(crate) both: [Route; 2],
     pub(crate) proxy: Proxy,
@@ -94,8 +94,8 @@ async fn run<'c>(
 
 async fn joined(pool: &PgPool, xid: Xid) -> sqlx::Result<PoolConnection<Postgres>> {
     let mut connection = pool.acquire().await?;
-    // A cancel may have hit the end of the connection's last transaction, or the reply to its
-    // BEGIN.
+    // The pooled connection may still be in a transaction, if a cancel request hit the end of its
+    // last transaction or the reply to its BEGIN.
     sqlx::raw_sql("ROLLBACK").execute(&mut *connection).await?;
     let set = AssertSqlSafe(format!("SET accede.xid = '{xid}'"));
     sqlx::raw_sql(set).execute(&mut *connection).await?;

@@ -1,4 +1,5 @@
-//! Checks that a statement that had no effect because of an undecided row waits for the decision.
+//! Checks that a statement which had no effect because of another transaction's undecided change
+//! waits for that transaction's decision.
 
 use accede_proto::v1::Status;
 use accede_proxy_wire::message::frontend::{BIND, EXECUTE, SYNC};
@@ -179,8 +180,9 @@ async fn skipped_write_fails_if_the_other_transaction_rolls_back_and_stands_if_i
     Ok(())
 }
 
-/// The error cannot wait for the commit, because the application may roll such a local transaction
-/// back and respond "already done".
+/// A write that had no effect because of a change that is then undone must fail at once, not at the
+/// commit. The application may never commit: it may roll the local transaction back and respond
+/// "already done".
 #[tokio::test]
 async fn skipped_write_in_an_explicit_transaction_fails_before_the_commit() -> Result<()> {
     let f = fixture().await?;

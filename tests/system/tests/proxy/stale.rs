@@ -67,7 +67,8 @@ async fn stale_read_is_detected_even_if_the_same_value_is_written_again() -> Res
         let (first, reader, third) = (f.begin().await?, f.begin().await?, f.begin().await?);
         route.run(first, TAKE).await?;
         assert_eq!(route.run(reader, READ).await?.numbers, [99]);
-        // Occupy the read's connection, so that the write gets another one.
+        // Occupy the pooled connection that ran the read, so that the write runs on another
+        // connection.
         let _taken = route.begin(f.begin().await?).await?;
         f.roll_back(first).await?;
         route.run(third, TAKE).await?;

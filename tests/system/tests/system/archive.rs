@@ -78,8 +78,8 @@ async fn every_transaction_is_archived_despite_kills() -> anyhow::Result<()> {
     let found = all_archived(folder.path(), 3 * PART).await?;
     let twice = found.values().filter(|times| **times > 1).count();
     println!("{} archived, {twice} of them more than once", found.len());
-    // Only transactions that end while a restarted daemon looks for missing ones are archived
-    // twice.
+    // Duplicates are rare. A transaction is archived twice only if it ends while a restarted daemon
+    // is looking for transactions that the archive lacks.
     assert!((twice as u64) < PART, "{twice} twice");
     drop(daemon);
     Ok(())

@@ -14,14 +14,15 @@ use accede_tests::{
     eventually, setting,
 };
 
-/// Small, so that many snapshots are taken and segments are recycled.
+/// The amount of log between snapshots. It is small, so that many snapshots are taken and segments
+/// are recycled.
 const SNAPSHOT_BYTES: u64 = 1 << 20;
 const SEGMENT_BYTES: u64 = 8 << 20;
 
 /// The memory that a retained transaction with one branch and one row lock takes, in bytes, rounded
 /// up.
 const TRANSACTION: u64 = 1_024;
-/// The size of such a transaction in a snapshot, rounded up.
+/// The bytes that a transaction with one branch and one row lock takes in a snapshot, rounded up.
 const IN_SNAPSHOT: u64 = 256;
 /// The memory for threads, connections and requests in flight.
 const BASE: u64 = 54 << 20;
@@ -79,7 +80,8 @@ async fn finished_transactions_leave_bounded_memory_and_disk() -> anyhow::Result
     let idle = memory(&daemon, "RssAnon")?;
     assert!(idle < IDLE, "the idle daemon takes {} MiB", megabytes(idle));
     let snapshot = known * IN_SNAPSHOT;
-    // The state, the log's entry cache, and a snapshot that is being written.
+    // Memory holds the retained transactions, the log's entry cache, and a snapshot that is being
+    // written.
     let memory_bound = BASE + known * TRANSACTION + DEFAULT_CACHE_BYTES as u64 + 2 * snapshot;
     // The disk holds two snapshots and one that is being written, the log since the older snapshot,
     // the entries that arrive during a snapshot, and the segments that are not full.

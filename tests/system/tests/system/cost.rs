@@ -187,9 +187,10 @@ async fn two_branch_transaction_has_the_documented_round_trips_and_fsyncs() -> a
         "one round trip for each register, none for done"
     );
     let forced = after.forced_writes - before.forced_writes;
-    // Each transaction waits for three fsyncs: two registrations and the commit. Begin and done
-    // share those, in whichever order the two streams deliver them. The phase-two results share an
-    // fsync with the next transaction, unless they arrive before it. Lease renewals add a few more.
+    // Each transaction waits for three fsyncs: two registrations and the commit. The begin and the
+    // branches' phase-one reports share those fsyncs, in whichever order the two streams deliver
+    // them. The phase-two results share an fsync with the next transaction, unless they arrive
+    // before it. Lease renewals add a few more.
     assert!(
         (3 * ALONE..=4 * ALONE + 5).contains(&forced),
         "{forced} for {ALONE}"

@@ -103,7 +103,8 @@ async fn concurrent_decrements_neither_wait_nor_get_lost() -> anyhow::Result<()>
     })
     .await?;
 
-    // A decrement below the lower bound is refused, whichever transactions roll back.
+    // A decrement is refused if it would take the stock below its lower bound no matter how other
+    // transactions end.
     let order = transactions.begin(Options::new("order")).await?;
     let mut branch = pool.begin_in(order.xid()).await?;
     let error = sqlx::query("UPDATE stock SET count = count - ? WHERE product = 1")

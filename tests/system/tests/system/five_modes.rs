@@ -22,7 +22,7 @@ use service::RESOURCE;
 
 /// A timeout far longer than a restart of the daemon or the service.
 const SOON: Duration = Duration::from_secs(60);
-/// Enough orders that some are in flight at any moment.
+/// The number of concurrent orders: enough that some are in flight whenever a process is killed.
 const ORDERS: i64 = 48;
 
 /// Each mode has a table of its own, in one database: `stock` in AT, `orders` in XA, `accounts` in

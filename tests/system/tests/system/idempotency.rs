@@ -131,8 +131,8 @@ async fn step_in_progress_is_awaited_without_using_attempts() -> anyhow::Result<
         let (folder, service) = (folder(), Guarded::new(strict));
         let address = listen(service.router()).await;
         let c = Coordinator::start(folder.path(), &steps(address), strict).await?;
-        // The first attempt times out and counts as a failure. The retries during processing do not
-        // count.
+        // The first attempt times out and counts as a failure. Retries that the service answers
+        // with "still in progress" do not use up attempts.
         let hotel = step("hotel", address, "slow").retry_backward(2);
         let trip = saga([hotel]).run(&c.transactions).await?;
         assert_eq!(trip.result::<u32>("hotel")?, 571);
@@ -279,8 +279,8 @@ async fn load_balancer_errors_count_as_an_outage_not_as_failures() -> anyhow::Re
     c.end().await
 }
 
-/// A participant that signals when it is asked to compensate the hotel, and hangs unless `well` is
-/// set.
+/// A saga participant that signals `asked` and hangs when it is told to compensate the hotel step,
+/// unless `well` is set.
 #[derive(Default)]
 struct Dying {
     asked: Arc<Notify>,

@@ -27,7 +27,8 @@ enum ReadMode {
 
 use ReadMode::{Branch, BranchForUpdate, GlobalLock, Outside};
 
-/// Each read mode with its label in the table, and the round trips that it adds to its statements.
+/// Each read mode, with its label in the isolation table of docs/guides/at.md and that table's text
+/// for the round trips that the mode adds.
 const READ_MODES: [(ReadMode, &str, &str); 4] = [
     (
         Outside,

@@ -27,7 +27,7 @@ const ROUND_SIZE: i64 = 40;
 /// The kill comes after this many orders of the round are placed.
 const PLACED_BEFORE_KILL: i64 = 5;
 
-/// A customer's version is the number of their committed orders.
+/// Selects each customer's version, which is the number of that customer's committed orders.
 const PLACED: &str = "SELECT id, version FROM customers ORDER BY id";
 const PLANNED: &str = "SELECT customer, version FROM parcels ORDER BY customer";
 const RECEIVED: &str = "SELECT customer, version FROM heard ORDER BY customer";
@@ -93,7 +93,8 @@ async fn committed_messages_arrive_once_and_in_order_despite_kills() -> anyhow::
         .await?;
         if round % 2 == 0 {
             service.read().await.kill()?;
-            // Callers that waited for the dead service have released the read lock by now.
+            // Restart the service. The write lock is available, because the kill has failed all
+            // calls that held the read lock.
             *service.write().await = Service::start(module_path!(), &words)?;
         } else {
             daemon.kill()?;

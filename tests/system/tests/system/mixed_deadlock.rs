@@ -61,8 +61,9 @@ async fn deadlock_is_broken_long_before_any_timeout() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The same deadlock, but the waiter does not report that it holds local locks. The coordinator
-/// cannot tell it to abort, so the database's lock timeout breaks the cycle.
+/// A deadlock across the coordinator's and the database's locks, in which the transaction that
+/// waits at the coordinator does not report that it holds local locks. The coordinator cannot tell
+/// it to abort, so the database's lock timeout breaks the cycle.
 #[tokio::test(flavor = "multi_thread")]
 async fn undetectable_deadlock_ends_with_the_lock_timeout() -> anyhow::Result<()> {
     let patience = Duration::from_millis(1_500);
@@ -126,7 +127,8 @@ async fn undetectable_deadlock_ends_with_the_lock_timeout() -> anyhow::Result<()
     Ok(())
 }
 
-/// X has changed a line, and Y has deleted its product locally. The undo of X needs that product.
+/// Transaction X has changed an order line. Transaction Y has deleted the product that the line
+/// referred to, but has not committed locally. The undo of X needs that product.
 #[tokio::test(flavor = "multi_thread")]
 async fn waiting_delete_of_a_parent_row_yields_to_a_rollback() -> anyhow::Result<()> {
     let s = Fixture::new(|pool| pool.lock_wait(LOCK_WAIT)).await?;

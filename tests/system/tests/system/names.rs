@@ -77,7 +77,7 @@ async fn conflicting_resource_name_fails_the_agents_start() -> anyhow::Result<()
     let url = daemon.url();
     let shop = database(folder.path(), "shop.db").await?;
 
-    // The conflict is within one agent.
+    // One agent gives the same name to a database and to an action.
     let both = agent(&url).sqlite("shop-db", &shop);
     let text = error_text(both.tcc_unfenced(&Tcc::new(Act("shop-db"))).start().await);
     assert!(
@@ -85,7 +85,8 @@ async fn conflicting_resource_name_fails_the_agents_start() -> anyhow::Result<()
         "{text}"
     );
 
-    // The conflict is between two agents, whichever kind has the name first.
+    // Two agents give the same name to a database and to an action. The later claim is refused,
+    // whether the database or the action came first.
     let first = agent(&url)
         .sqlite("shop-db", &shop)
         .tcc_unfenced(&Tcc::new(Act("freeze")));

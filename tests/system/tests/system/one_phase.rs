@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 
 /// A timeout far longer than a restart of the daemon.
 const SOON: Duration = Duration::from_secs(60);
-/// Enough orders that some are in flight at any moment.
+/// The number of concurrent orders: enough that some are in flight whenever the daemon is killed.
 const ORDERS: i64 = 64;
 
 const TABLES: &str = "
@@ -151,8 +151,9 @@ async fn a_session_that_is_lost_before_the_commit_rolls_back<G: TestPool>() -> a
         let backend = order.scope(s.shop.stock.insert("parcels", number)).await?;
         s.shop.stock.terminate(backend).await?;
         if number == 2 {
-            // Registering a second branch makes the coordinator ask the first to prepare. If the
-            // first is reported lost before the second has ended, the second is refused.
+            // Registering a second branch makes the coordinator ask the first branch to prepare. If
+            // the loss of the first branch's session is reported before the second branch has
+            // ended, the second branch is refused.
             let second = order.scope(s.shop.money.insert("bills", number)).await;
             if let Err(error) = second {
                 let refused = Error::from_sqlx(&error);
@@ -172,8 +173,8 @@ async fn a_session_that_is_lost_before_the_commit_rolls_back<G: TestPool>() -> a
         };
         assert_eq!(back.cause, RollBackCause::BranchFailed, "{back}");
         let why = back.to_string();
-        // The last reason comes from an agent that has stopped waiting for the order, and tried to
-        // prepare.
+        // The possible rollback reasons. "is unknown" comes from an agent that has stopped waiting
+        // for the phase-two order, and has tried to prepare the branch.
         let lost = ["is gone", "killed", "is unknown"];
         assert!(lost.iter().any(|words| why.contains(words)), "{why}");
     }

@@ -149,8 +149,8 @@ async fn waiter_aborts_when_the_holder_rolls_back() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Y waits for product 1 as above, but X needs the database again: X waits for Y, which waits for
-/// X.
+/// Y has the database's write lock and waits for X's row lock on product 1. Then X needs the write
+/// lock again, so each waits for the other.
 #[tokio::test(flavor = "multi_thread")]
 async fn waiter_aborts_when_it_blocks_the_holder() -> anyhow::Result<()> {
     let s = Fixture::new().await?;

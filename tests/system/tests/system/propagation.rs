@@ -124,7 +124,7 @@ impl Service {
 /// The mistake that the front end makes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mistake {
-    /// No mistake. The trip is still canceled at the end.
+    /// No mistake. The test still rolls the booking back at the end.
     None,
     StatusIgnored,
     Spawned,

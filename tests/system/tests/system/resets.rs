@@ -244,8 +244,8 @@ async fn services_reattach_after_the_coordinator_loses_its_data() -> anyhow::Res
         |state| matches!(state, ResourceState::Wrong { problem } if problem.contains("accede schema adopt URL")),
     )
     .await?;
-    // The database cannot be adopted while it has branches that only the former coordinator could
-    // end.
+    // The new coordinator cannot adopt the database while the database has branches that only the
+    // former coordinator could finish.
     let message = all.adopt("booking").expect_err("a branch is open");
     assert!(message.contains("1 rows of undo_log"), "{message}");
     let committed = open.commit().await;

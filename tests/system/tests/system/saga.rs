@@ -23,7 +23,8 @@ use tokio::{sync::Semaphore, task::JoinSet};
 /// A timeout far longer than a restart of the daemon.
 const SOON: Duration = Duration::from_secs(60);
 const PLACES: [&str; 3] = ["flight", "hotel", "car"];
-/// Enough trips that some are in flight at any moment.
+/// The number of concurrent trip sagas: enough that some are in flight whenever the daemon is
+/// killed.
 const TRIPS: i64 = 24;
 
 /// `trips` holds the current bookings, and `journal` the time of each booking and cancellation.
@@ -148,7 +149,7 @@ struct Fixture {
     transactions: TransactionClient,
     /// Adding permits releases the blocked steps.
     gate: Arc<Semaphore>,
-    /// Gets a permit for each step that blocks.
+    /// Gains a permit each time a step blocks, so that the test can wait for that.
     waits: Arc<Semaphore>,
     _folder: TempDir,
 }
@@ -196,7 +197,8 @@ async fn start_fixture() -> anyhow::Result<Fixture> {
         waits,
         _folder: folder,
     };
-    // An action is known once its agent has been attached.
+    // The coordinator refuses a saga until an agent has attached for each of its steps, so retry a
+    // first saga until it runs.
     eventually("all agents are attached", SOON, async || {
         trip(&Booking::of(0)).ok()?.run(&s.transactions).await.ok()
     })

@@ -23,7 +23,8 @@ use service::{Life, Point};
 
 /// A timeout far longer than a restart of the daemon or the service.
 const SOON: Duration = Duration::from_secs(60);
-/// Enough orders that many are still open when a few have finished. Three finish at a time.
+/// The number of orders: enough that many are still open when the daemon is killed. They finish
+/// three at a time.
 const MANY: i64 = 48;
 /// The number of orders that have finished when the daemon is killed.
 const A_FEW: i64 = 6;
@@ -194,7 +195,8 @@ async fn order_stays_atomic_if_the_service_is_killed_at_any_step() -> anyhow::Re
         let worked = w.service.work(xid, number).await;
         match point {
             Point::InTry => assert!(worked.is_err(), "the service died before responding"),
-            // The service may have responded to its client, although the coordinator got no report.
+            // Either result is possible: the service may have responded to its client before it
+            // crashed, although the coordinator got no report of the try.
             Point::AfterTry => {}
             _ => worked?,
         }

@@ -121,8 +121,8 @@ impl Service {
         })
     }
 
-    /// From the agent's status: how many of a participant's branches wait for the decision, and how
-    /// many steps it took without the coordinator.
+    /// Returns two figures from the agent's status: how many of a participant's branches wait for
+    /// the decision, and how many steps the participant took without the coordinator.
     fn promises(&self, action: &str) -> (u64, u64) {
         let status = self.agent.status();
         let mut resources = status.resources.iter();

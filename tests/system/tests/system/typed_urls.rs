@@ -34,7 +34,7 @@ const PASSWORDS: [&str; 12] = [
 /// there.
 #[rustfmt::skip]
 const CASES: &[(&str, i32, &str)] = &[
-    // The coordinator's address, in every command.
+    // Cases for the coordinator's address, which every command takes.
     ("status|--coordinator|{TC}", 0, ""),
     ("status|--coordinator|HTTP://{TC}/", 0, ""),
     ("status|--coordinator|{TC}, http://{TC}/,", 0, ""),
@@ -47,7 +47,7 @@ const CASES: &[(&str, i32, &str)] = &[
     ("ACCEDE_COORDINATOR=http://ann:hush@{TC}|--help", 0, "ACCEDE_COORDINATOR"),
     ("RELAY_DATABASE_URL=hush|RELAY_BROKER_URL=hush|UNDO_DATABASE_URL=hush|relay|--help", 0, "RELAY_"),
     ("PROXY_DATABASE_URL=hush|proxy|--help", 0, "PROXY_DATABASE_URL"),
-    // The daemon's settings.
+    // Cases for the daemon's settings.
     ("check-config|--listen|[::1]:7700", 0, "[::1]:7700"),
     ("check-config|--listen|localhost:7700", 2, "such as 127.0.0.1:7700"),
     ("check-config|--dtm-listen|http://ann:{PW}@a:1", 2, "not an IP address"),
@@ -76,7 +76,7 @@ const CASES: &[(&str, i32, &str)] = &[
     ("check-config|--config|list.toml", 0, "http://a/ http://b/"),
     ("check-config|--config|unquoted.toml", 2, "line 1"),
     ("check-config|--config|misplaced.toml", 2, "wrong type"),
-    // Databases. This server ignores passwords.
+    // Cases for database URLs. The test's PostgreSQL server accepts any password.
     ("schema|check|postgres://postgres:hush+hush@hush:hush,hush%hush@{PG}/{DB}", 0, "prepared"),
     ("schema|check|postgres://postgres@{PG}/{DB}?sslpassword=hush&password=hush@hush", 0, "prepared"),
     ("schema|check|postgres://postgres:hush@{PG}/hush@{PG}/{DB}", 2, "%2F"),
@@ -90,10 +90,10 @@ const CASES: &[(&str, i32, &str)] = &[
     ("relay|postgres://postgres@{PG}/{DB}|--undo-url|postgres://postgres:hush#hush@{PG}/{DB}", 2, "%23"),
     ("proxy|postgres://postgres:hush@{PG}/hush?hush@{PG}/{DB}|--listen|127.0.0.1:0", 2, "%2F"),
     ("proxy|postgres:{PW}@{PG}/{DB}", 2, "postgres://"),
-    // Brokers. The exact error depends on the build's features.
+    // Cases for message broker URLs. The exact error depends on the build's features.
     ("relay|postgres://postgres@{PG}/{DB}|--to|ann:{PW}@{TC}", 2, "use nats://"),
     ("RELAY_BROKER_URL=redis://:{PW}@{TC},{TC}|relay|postgres://postgres@{PG}/{DB}", 2, "broker"),
-    // Other addresses and lists.
+    // Cases for other addresses and lists.
     ("relay|postgres://postgres@{PG}/{DB}|--http-listen|:6580", 2, "such as 127.0.0.1:6580"),
     ("proxy|postgres://postgres@{PG}/{DB}|--listen|tcp://127.0.0.1:0", 2, "such as 127.0.0.1:6543"),
     ("tls|create|tls|--members|a, [::1],|--clients|c d", 0, ""),
@@ -103,7 +103,7 @@ const CASES: &[(&str, i32, &str)] = &[
     ("subscription|list|--json", 0, "/in"),
     ("subscription|add|t|s|--url|http://ann:{PW}@{TC}/in", 1, "has the callback"),
     ("subscription|add|t|s|--url|{TC}/in?key={PW}", 1, "has the callback"),
-    // A URL in the wrong place.
+    // Cases that pass a URL with a password where none is expected.
     ("status|postgres://ann:{PW}@a/db", 2, "unexpected argument"),
     ("proxy|postgres://postgres@{PG}/{DB}|--http-listen=postgres://ann:{PW}@a/db", 2, "invalid value"),
     ("schema|postgres://ann:{PW}@a/db", 2, "unrecognized subcommand"),

@@ -8,14 +8,16 @@ use sqlx::{Connection as _, MySqlConnection};
 use super::{Database, Kind, POLL_INTERVAL, START_TIMEOUT, launch, stock_values};
 use crate::clock;
 
-/// Commits stay fully durable. There is no binary log, because there is no replica.
+/// The server's options. Commits stay fully durable. There is no binary log, because there is no
+/// replica.
 const SETTINGS: [&str; 3] = [
     "--innodb-flush-log-at-trx-commit=1",
     "--max-connections=300",
     "--innodb-buffer-pool-size=512M",
 ];
 
-// Neither server flushes at shutdown, because its files are removed anyway.
+// MariaDB and MySQL are both started so that they skip flushing at shutdown, because their files
+// are removed anyway.
 pub(super) async fn start() -> anyhow::Result<Database> {
     let options = [
         "--skip-name-resolve",

@@ -8,7 +8,7 @@ use sqlx::{Connection as _, PgConnection};
 use super::{Database, Kind, POLL_INTERVAL, ROWS, START_TIMEOUT, launch};
 use crate::clock;
 
-/// Background work is minimized, but commits stay fully durable.
+/// The server's options, which minimize background work but keep commits fully durable.
 const SETTINGS: [&str; 9] = [
     "fsync=on",
     "synchronous_commit=on",

@@ -113,7 +113,8 @@ impl Store for Sqlite {
         Box::pin(sqlx::query_scalar(IS_UNDO_LEFT).fetch_one(&self.plain))
     }
 
-    /// Does nothing: this wait is needed only to count round trips, and SQLite has none.
+    /// Does nothing. Waiting for the connection to return to its pool matters only for counting
+    /// round trips, and SQLite has none.
     fn settled(&self) -> BoxFuture<'_, ()> {
         Box::pin(ready(()))
     }

@@ -1,4 +1,4 @@
-//! The statement of each job, and its parameters.
+//! The SQL statements that the benchmark runs, and their parameters.
 
 use std::sync::{Arc, LazyLock};
 

@@ -7,8 +7,8 @@ use accede_proto::v1::{BeginRefused, refusal::Code};
 use super::{Load, Shared};
 use crate::clock;
 
-/// The number of slots, which are used round-robin. A slot is reused only long after its
-/// transaction has completed.
+/// The size of the table of transactions in flight. Its slots are used round-robin, so a slot is
+/// reused only long after its transaction has completed.
 const SLOTS: usize = 1 << 20;
 const STEP: Duration = Duration::from_millis(1);
 
@@ -19,7 +19,8 @@ pub(super) struct Arrivals {
 }
 
 impl Load {
-    /// Opens both sessions, and starts nothing yet.
+    /// Opens a client session and an agent session for a fixed-rate load, without starting
+    /// transactions.
     pub(in crate::tc) async fn open_loop(address: &str) -> anyhow::Result<Self> {
         let load = Self::open(address, SLOTS).await?;
         *load.shared.arrivals.lock() = Some(Arrivals {

@@ -78,7 +78,8 @@ fn set_clock(folder: &Path, offset: &str) -> Result<()> {
     Ok(fs::rename(folder.join("next"), folder.join("clock"))?)
 }
 
-/// libfaketime leaves files behind when its process is killed.
+/// Stops the daemon with SIGTERM, because libfaketime leaves files behind when its process is
+/// killed.
 async fn stop(mut daemon: Daemon) -> Result<()> {
     kill_process(Pid::from_raw(daemon.pid() as i32).unwrap(), Signal::TERM)?;
     daemon.ended(SOON).await.map(drop)
@@ -165,7 +166,8 @@ async fn worker_ids_leased_in_2100_are_not_leased_again() -> Result<()> {
     }
     let daemon = Daemon::start(&data_dir, port).await?;
     use_ids(&daemon).await?;
-    // The lease for ids outlives its client, so this waits for more than one lease period.
+    // A worker lease for generating ids outlives its client, so the wait below takes more than one
+    // lease period.
     let workers = async || {
         let mut operator = OperatorClient::connect(daemon.url()).await.ok()?;
         Some(

@@ -1,5 +1,6 @@
 //! Checks that the DTM listeners accept any `:authority` in a gRPC call, but refuse requests from
-//! web pages. The frames are written by hand, because no HTTP library sends such an authority.
+//! web pages. The HTTP/2 frames are written by hand, because HTTP libraries do not send invalid
+//! authorities such as a list of hosts.
 
 use anyhow::{Result, bail, ensure};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
@@ -31,7 +32,8 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 
-/// Encodes an HPACK field from the bytes for its kind and name, and a value without Huffman coding.
+/// Encodes an HPACK header field. `name` has the encoded representation type and header name. The
+/// value follows without Huffman coding.
 fn field(name: &[u8], value: &str) -> Vec<u8> {
     let length = match value.len().checked_sub(127) {
         None => vec![value.len()],
@@ -41,7 +43,8 @@ fn field(name: &[u8], value: &str) -> Vec<u8> {
     [name, &Vec::from_iter(length), value.as_bytes()].concat()
 }
 
-/// The header block of a call. Only the authority may enter the dynamic table.
+/// Builds the HPACK header block of a gRPC call. Only the `:authority` field may enter the dynamic
+/// table.
 fn block(authority: &[u8]) -> Vec<u8> {
     let (post_and_http, path) = ([0x83, 0x86], field(&[0x04], NEW_GID));
     let content_type = field(&[0x0f, 0x10], "application/grpc");
@@ -74,7 +77,8 @@ impl Connection {
             .await
     }
 
-    /// Sends these frames and an empty message. Succeeds if the response is a gid.
+    /// Sends these HTTP/2 frames and an empty gRPC message. Succeeds if the response has a gid,
+    /// which is DTM's transaction id.
     async fn call_with(&mut self, frames: &[(u8, u8, &[u8])]) -> Result<()> {
         let stream = self.stream;
         self.stream += 2;

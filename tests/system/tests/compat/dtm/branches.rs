@@ -14,7 +14,7 @@ use crate::fixture::Fixture;
 
 #[derive(Clone, Debug)]
 pub(super) struct Call {
-    /// Method, path and query, then the body.
+    /// The call's method, path and query, followed by its body.
     pub(super) line: String,
     pub(super) headers: HeaderMap,
 }
@@ -108,7 +108,8 @@ impl Branches {
         Ok(std::mem::take(&mut self.calls.lock().unwrap()))
     }
 
-    /// Like [`Self::calls`], but formats each call as `path#branch_id`.
+    /// Like [`Self::calls`], waits until `accede tx why` prints these words and returns the
+    /// service's calls, but formats each as `path#branch_id`.
     pub(super) async fn paths(&self, gid: &str, words: &str) -> Result<String> {
         let short = |call: &Call| {
             let path = call.line.split([' ', '?']).nth(1).unwrap();

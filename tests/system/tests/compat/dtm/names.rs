@@ -31,7 +31,8 @@ async fn fixed_and_mapped_names_are_called_if_all_their_hosts_are_allowed() -> R
     let flags = [
         ["--saga-callbacks", &format!("grpc://{own} grpc://{down}")],
         ["--dtm-services", &mapped],
-        // With this interval, only a first attempt can succeed before the test times out.
+        // The retry interval is so long that a call must succeed at its first attempt, or the test
+        // times out.
         ["--dtm-retry-interval", "10min"],
     ];
     at.fixture.restart_with(&flags).await?;

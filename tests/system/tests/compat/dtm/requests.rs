@@ -185,7 +185,8 @@ async fn branches_are_finished_sequentially_in_dtm_order() -> Result<()> {
     let at = Branches::new().await?;
     let newest_first = "/500/b#02 /500/b#02 /500/a#01 /500/a#01";
     let oldest_first = "/500/a#01 /500/a#01 /500/b#02 /500/b#02";
-    // The first branch is committed once more, after the others have had their first call.
+    // The calls of an XA commit: the first branch is committed once more, after the other branches
+    // have had their first call.
     let with_second_commit = "/500/a#01 /500/a#01 /500/b#02 /500/a#01 /500/b#02";
     for (kind, verb, end, expected) in [
         ("tcc", "abort", ROLLED_BACK, newest_first),
@@ -427,7 +428,7 @@ async fn force_stop_and_repair_by_gid_finish_a_retrying_saga() -> Result<()> {
         let steps = json!({"steps": [step("a"), step("409/b")], "retry_interval": 600});
         at.ok("submit", &at.global("saga", gid, &[], &steps))
             .await?;
-        // The interval also applies to compensations.
+        // The saga's `retry_interval` of ten minutes also applies to its compensations.
         let calls = at.paths(gid, "retried in 9 min").await?;
         assert_eq!(calls, "/a#01 /409/b#02 /ONGOING#02");
     }
@@ -469,7 +470,7 @@ async fn the_server_wide_options_apply_where_a_request_sets_none() -> Result<()>
         .await?;
     at.fixture.until("dtm:silent", "retried in 9 min").await?;
     let ended = at.fixture.until("dtm:late", ROLLED_BACK);
-    // DTM's default is 35 s.
+    // Wait less than DTM's default timeout of 35 s, to show that the server-wide timeout applies.
     tokio::time::timeout(std::time::Duration::from_secs(30), ended).await??;
     assert_eq!(
         at.get("query?gid=patient").await?["transaction"]["status"],

@@ -99,12 +99,14 @@ impl Shop {
         })
     }
 
-    /// Waits for a transaction to end, checks the notes that its branches wrote, and clears them.
+    /// Waits for a transaction to end, checks the rows in which its branches recorded their calls,
+    /// and deletes those rows.
     async fn expect_notes(&self, gid: &str, end: &str, expected: &str) -> Result<()> {
         self.fixture
             .until(&format!("dtm:{gid}"), &format!("has {end}"))
             .await?;
-        // Confirms and cancels run concurrently, so sort TCC's notes by text.
+        // Confirms and cancels run concurrently, so sort TCC's recorded calls by their text instead
+        // of by arrival.
         let order = if expected.contains("try") {
             "what"
         } else {
@@ -131,7 +133,7 @@ impl Shop {
     }
 
     /// Kills and restarts the service and the coordinator after the coordinator has acknowledged
-    /// this command, but before any of its calls succeeds.
+    /// this command's transaction, but before any call to a branch succeeds.
     async fn crashes_after(&mut self, line: &str) -> Result<()> {
         self.service.does(&["hold", line]).await?;
         self.restart_both().await

@@ -21,8 +21,8 @@ async fn stuck_go_branch_is_repaired_and_no_commit_is_reported() -> Result<()> {
     let xid = go.begin().await?;
     go.register(&xid, AT, "stock:1").await?;
     fixture.accede(&format!("tx rollback {xid}")).await;
-    // The status "committed" does not end a rollback. The second response reports that others have
-    // changed the rows.
+    // The client answers the rollback order with "committed", which must not end the rollback. Its
+    // answer to the retry reports that another writer has changed the rows.
     go.answer(5, 5).await?;
     go.answer(5, 10).await?;
     fixture.until(&xid, "is stuck").await?;

@@ -40,7 +40,8 @@ async fn go_client_is_recognized_whichever_frame_comes_first() -> Result<()> {
     go.read(102).await?;
     go.read(2).await?;
 
-    // This client has sent its RegisterTM over another connection.
+    // A `seata-go` client must be recognized even if it has sent its RegisterTM over another
+    // connection.
     let mut go = Client::connect(&fixture, DSN).await?;
     go.ask(103, &[&who("1.5.2"), &long(DSN)]).await?;
     let xid = go.begin().await?;
@@ -117,7 +118,7 @@ async fn unregistered_connection_is_closed_while_orders_lack_an_agent() -> Resul
     let xid = go.begin().await?;
     go.register(&xid, AT, "stock:1").await?;
     fixture.crash().await?;
-    // The RegisterTM of this connection was lost.
+    // Reconnect without registering, as if the client's RegisterTM request had been lost.
     let mut go = Client::connect(&fixture, DSN).await?;
     go.send(&PING).await?;
     fixture.accede(&format!("tx rollback {xid}")).await;
@@ -155,7 +156,8 @@ async fn a_branch_of_an_unregistered_connection_goes_to_the_user_of_its_resource
         owner.answer(ROLL_BACK, ROLLED_BACK).await?;
         fixture.until(&xid, "has rolled back").await?;
     }
-    // If the other application had been sent an order, it would arrive before this response.
+    // The application `other` must have got no phase-two order. Such an order would arrive before
+    // the response to this begin.
     other.begin().await.map(drop)
 }
 
@@ -293,8 +295,8 @@ async fn go_connection_is_reset_after_a_stop_and_after_a_crash() -> Result<()> {
         }
         let mut last = Vec::new();
         let ended = go.stream.read_to_end(&mut last).await;
-        // A stop sends a byte that starts no frame, so the client sees an error even if the reset
-        // is lost.
+        // On a graceful stop, the daemon sends a byte that starts no valid frame, so the client
+        // sees an error even if the TCP reset is lost.
         assert_eq!(last, if is_stopped { vec![0] } else { vec![] });
         assert_eq!(
             ended.map_err(|error| error.kind()),

@@ -9,7 +9,8 @@ use crate::fixture::Fixture;
 
 #[tokio::test]
 async fn transaction_accepts_up_to_max_branches() -> Result<()> {
-    // More branches than the low bits of a branch id can number.
+    // The branch limit for this test: more branches than the low bits of a Seata branch id can
+    // number.
     const MOST: usize = 2_100;
     let mut fixture = Fixture::new().await?;
     fixture

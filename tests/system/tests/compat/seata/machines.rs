@@ -45,7 +45,8 @@ mod on_java {
         for (line, end) in [
             ("Compensate none", BOOKED),
             ("Compensate refuse", CANCELED),
-            // The engine reports that it has to be resumed.
+            // A state fails once, so Seata's state machine engine reports that the saga has to be
+            // resumed.
             ("Compensate flaky", BOOKED),
         ] {
             left(&fixture, &service.does(&[line]).await?, end).await?;

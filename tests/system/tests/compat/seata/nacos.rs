@@ -20,11 +20,11 @@ use crate::{SOON, fixture::Fixture};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Version {
-    /// Has only version 1 of the API.
+    /// Nacos 2, which has only version 1 of the HTTP API.
     V2,
-    /// Has version 1 of the API disabled, including its login.
+    /// Nacos 3.1, in which version 1 of the HTTP API is disabled, including its login.
     V3_1,
-    /// Keeps only the login from version 1 of the API.
+    /// Nacos 3.2, which keeps only the login from version 1 of the HTTP API.
     V3_2,
     /// Not Nacos: a server that responds to everything with success.
     Foreign,

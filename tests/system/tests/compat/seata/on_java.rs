@@ -31,7 +31,8 @@ struct Shop<'a> {
 }
 
 impl Shop<'_> {
-    /// Checks the values of the AT row, the XA row and the notes, and then resets all three.
+    /// Checks the row in the AT database, the row in the XA database and the log of handler calls,
+    /// and then resets all three.
     async fn expect_state(&self, expected: [&str; 3]) -> Result<()> {
         let (row, [at, xa]) = (
             "SELECT n FROM stock WHERE id = 1; UPDATE stock SET n = 0",
@@ -152,7 +153,8 @@ impl Shop<'_> {
         let xid = self.front.does(&["order", AT]).await?;
         sql(&self.databases[0], "UPDATE stock SET n = 50").await?;
         self.front.fails("throw", "").await?;
-        // Older versions treat the conflict as transient until their attempts are used up.
+        // Older Seata clients report the changed row as a transient failure, so the rollback is
+        // retried until its attempts are used up.
         self.fixture.until(&xid, "see its log").await?;
         self.other.does(&["order"]).await?;
         self.other.fails(AT, "Lock").await?;
@@ -194,7 +196,8 @@ impl Shop<'_> {
         let client = TransactionClient::builder(self.fixture.url()).build()?;
         let tx = client.begin(Options::new("of Rust")).await?;
         let xid = tx.xid();
-        // Each branch must be undone with the form of the XID under which it registered.
+        // The service joins twice: with the XID in Accede's format, and in Seata's. Each branch
+        // must be undone with the format under which it registered.
         self.other.does(&[&format!("join {xid}"), AT]).await?;
         sent.insert(XID_HEADER_SEATA, xid.to_seata().parse()?);
         propagate::write(&mut sent, Some(tx.context()));
@@ -243,8 +246,8 @@ impl Shop<'_> {
     }
 }
 
-/// Runs all scenarios with a client version. `ACCEDE_TEST_SEATA` overrides it with a
-/// comma-separated list.
+/// Runs all scenarios with this version of Seata's Java client, or with each version in the
+/// comma-separated `ACCEDE_TEST_SEATA` if that is set.
 async fn stories(version: &str, database: impl AsyncFn() -> String) -> Result<()> {
     for version in std::env::var("ACCEDE_TEST_SEATA")
         .unwrap_or(version.to_owned())
@@ -298,8 +301,8 @@ async fn on_mariadb_all_scenarios_pass() -> Result<()> {
 async fn a_client_with_several_servers_and_a_slow_confirm_logs_no_error() -> Result<()> {
     let (mut fixture, database) = (Fixture::new().await?, postgres::database().await);
     sql(&database, TABLES).await?;
-    // Plain XIDs are the default in a cluster, whose followers forward connections like the relay
-    // below.
+    // Imitate a cluster: `--seata-plain-xids` is on by default there, and its followers forward
+    // connections to the leader, as the TCP relay below does.
     fixture
         .restart_with(&[["--seata-plain-xids", "on"]])
         .await?;

@@ -18,7 +18,8 @@ async fn an_unknown_status_of_phase_one_rolls_the_transaction_back() -> Result<(
     let mut database = Client::go(&fixture, DSN).await?;
     let mut action = Client::java(&fixture, "stock", "hold").await?;
     let mut reporter = Client::go(&fixture, "").await?;
-    // Status 15 is a failed XA PREPARE in clients after 2.6.0. Go may report that failure as 3.
+    // Status 15 is a failed XA PREPARE in Seata clients after 2.6.0. `seata-go` may report that
+    // failure as status 3.
     for (kind, status) in [(XA, 15), (XA, 3), (XA, 0), (XA, 200), (TCC, 15), (AT, 99)] {
         let client = if kind == TCC {
             &mut action
@@ -47,7 +48,8 @@ async fn a_rollback_stops_at_the_newest_branch_that_fails_whatever_its_mode() ->
     fixture.accede(&format!("tx rollback {xid}")).await;
     action.answer(ROLL_BACK, RETRY_ROLLBACK).await?;
     let last = action.order(ROLL_BACK, ROLLED_BACK).await?;
-    // If the older branch had been sent an order, it would arrive before this response.
+    // The older branch must have got no rollback order. Such an order would arrive before the
+    // response to this begin.
     database.begin().await?;
     action.send(&last).await?;
     database.answer(ROLL_BACK, ROLLED_BACK).await?;
@@ -104,7 +106,8 @@ async fn failed_branch_lets_the_response_return_early_and_uses_no_attempt() -> R
     action.answer(ROLL_BACK, ROLLED_BACK).await?;
     fixture.until(&xid, "has rolled back").await?;
 
-    // The response also returns early if no client is connected to take the order.
+    // The response to a commit also does not wait for phase two if no client is connected to take
+    // the branch's order.
     let xid = manager.begin().await?;
     action.register(&xid, TCC, "").await?;
     drop(action);

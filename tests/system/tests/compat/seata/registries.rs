@@ -9,8 +9,9 @@ use crate::{SOON, fixture::Fixture, sql::sql};
 
 const PASSWORD: &str = "s3cret-Pw";
 
-/// Runs the registration scenario. `start` starts an empty registry, and `lists` returns the Seata
-/// servers that it lists.
+/// Checks that the daemon registers itself in a service registry, that a client finds it there, and
+/// that it deregisters. `start` starts an empty registry, and `lists` returns the Seata servers
+/// that the registry lists.
 async fn story<Server>(
     url: &str,
     of_client: &str,

@@ -7,14 +7,15 @@ use tokio::{io::AsyncWriteExt as _, net::TcpStream, time::timeout};
 use crate::{SOON, fixture::Fixture};
 
 pub(super) const DSN: &str = "ann:secret@tcp(db:3306)/shop";
-/// The frame type of a one-way request. The branch types follow.
+/// The frame type of a one-way request. The next constants are Seata's codes for branch types.
 pub(super) const ONE_WAY: u8 = 2;
 pub(super) const AT: u8 = 0;
 pub(super) const TCC: u8 = 1;
 pub(super) const STATE_MACHINE: u8 = 2;
 pub(super) const XA: u8 = 3;
 
-/// The message types of phase-two orders, followed by the branch statuses in their responses.
+/// Seata's message types for phase-two orders. The constants from `COMMITTED` on are the branch
+/// statuses in the responses.
 pub(super) const COMMIT: u8 = 3;
 pub(super) const ROLL_BACK: u8 = 5;
 pub(super) const COMMITTED: u8 = 5;
@@ -81,7 +82,8 @@ impl Client {
         .map(|answer| answer.fields)
     }
 
-    /// Reports the status of the branch whose registration had this response.
+    /// Reports a branch's phase-one status. `registered` is the response to the branch's
+    /// registration, which contains the branch id.
     pub(super) async fn report(
         &mut self,
         xid: &str,
@@ -101,8 +103,8 @@ impl Client {
         self.ask(13, &fields).await.map(drop)
     }
 
-    /// Reads a phase-two order of this type. Returns, without sending it, a response with this
-    /// status.
+    /// Reads a phase-two order with the message type `code`. Returns a response frame with this
+    /// branch status, without sending it.
     pub(super) async fn order(&mut self, code: u8, status: u8) -> Result<Vec<u8>> {
         let order = self.read(code).await?;
         ensure!(

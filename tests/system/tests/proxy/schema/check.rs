@@ -1,4 +1,5 @@
-//! Tests `accede schema check --proxy`, and the foreign keys of kept tables.
+//! Tests `accede schema check --proxy`, and the foreign keys of tables that `--keep` excludes from
+//! rollbacks.
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};

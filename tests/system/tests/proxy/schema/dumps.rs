@@ -9,7 +9,8 @@ use sqlx::PgPool;
 use super::{fails, prepared, run, succeeds};
 use crate::fixture::{Fixture, TAKE};
 
-/// Simulates what a load from Rails 6.1's schema.rb loses, and what other ORMs change as well.
+/// SQL that damages Accede's table definitions in the ways that a load from Rails 6.1's schema.rb,
+/// or from another ORM's dump, does.
 const AS_AN_ORM_LOADS: &str = "
 DO $$ DECLARE found record; BEGIN
   FOR found IN SELECT * FROM information_schema.columns WHERE table_schema = 'public'
@@ -55,7 +56,8 @@ async fn reload(fixture: &mut Fixture, flags: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Checks that a rollback undoes a row in a captured table, and leaves a row in a kept table.
+/// Checks that a rollback undoes a write to a captured table, but not a write to a table that
+/// `--keep` excludes.
 async fn works(fixture: &Fixture) -> Result<()> {
     succeeds(&["check", &fixture.url, "--proxy"])?;
     let before = fixture.count().await?;
@@ -104,7 +106,8 @@ async fn schema_create_restores_definitions_that_an_orm_dump_loses() -> Result<(
         Ok(lines.map(str::to_owned).collect())
     };
     let before = definitions()?;
-    // Rails 6.1 dumps a check constraint of any other form as an empty one, which it cannot load.
+    // Accede's check constraints must have the form `CHECK ((…))` on one line. Rails 6.1 dumps any
+    // other form as an empty constraint, which it cannot load.
     let unreadable = r"SELECT count(*) FROM pg_constraint WHERE contype = 'c'
         AND conname LIKE 'accede%' AND pg_get_constraintdef(oid) !~ '^CHECK \(\([^\n]+\)\)'";
     ensure!(fixture.number(unreadable).await? == 0);

@@ -44,7 +44,8 @@ async fn run(fixture: &Fixture, sql: &str) -> Result<()> {
     Ok(sql.execute(&fixture.direct).await.map(drop)?)
 }
 
-/// The usual fixture without the tables that the proxy refuses.
+/// Creates the standard fixture, and drops its table without a primary key, which the proxy would
+/// refuse to write.
 async fn prepared() -> Result<Fixture> {
     let fixture = Fixture::new().await?;
     run(&fixture, "DROP TABLE keyless").await?;

@@ -11,7 +11,8 @@ async fn all_commands_work_in_transaction_mode() -> Result<()> {
     let mut f = Fixture::new(&receiver.url).await?;
     let bouncer = Bouncer::start(&f.url, "transaction", "default_pool_size = 2").await;
     f.url.clone_from(&bouncer.url);
-    // Run each command twice, so that it meets the session state that the others have left.
+    // Run each command twice, so that it gets pooled sessions with the state that the other
+    // commands have left.
     for words in ["create", "check", "capture", "adopt", "capture --remove"].repeat(2) {
         let said = f.accede(&format!("schema {words} URL --json")).await?;
         ensure!(!said.contains("_unknown"), "{said}");

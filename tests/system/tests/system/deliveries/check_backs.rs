@@ -1,4 +1,6 @@
-//! Tests half messages of a service without an agent: JSON in, and check-backs at a URL.
+//! Tests half messages, which are prepared first and confirmed later, from a service without an
+//! agent. The service uses the JSON API, and the coordinator calls its URL to check back on
+//! unconfirmed messages.
 
 use serde_json::json;
 

@@ -21,7 +21,8 @@ use super::*;
 
 const COUNTER: &str = "CREATE TABLE counter (id bigint PRIMARY KEY, n bigint NOT NULL); INSERT INTO counter VALUES (1, 0)";
 
-/// A service that counts its orders and answers with the count. The body says how an order ends.
+/// A service that counts its orders and responds with the count. The request body can select
+/// another status, a hang or a huge response.
 macro_rules! shop {
     ($database:ty, $pool:expr) => {{
         async fn order(
@@ -168,7 +169,8 @@ impl Client {
             answers[0] == "8" && answers[1..] == ["8*"; 19],
             "{answers:?}"
         );
-        // In a global transaction, the key is rolled back with the work.
+        // In a global transaction, a rollback removes the stored idempotency key along with the
+        // work.
         let transactions = TransactionClient::connect(&f.daemon.url()).await?;
         for (commits, expected) in [(false, "9"), (true, "9"), (true, "9*")] {
             let global = transactions.begin(Options::new("order")).await?;

@@ -56,7 +56,8 @@ async fn new_messages_that_reuse_lost_row_ids_are_sent() -> Result<()> {
     arrived("false", 100).await?;
     server.add_lagging_replica();
 
-    // The relay reads the next messages, and waits for the coordinator.
+    // Suspend the coordinator, so that the relay reads the next messages but has to wait before
+    // they are accepted.
     let daemon = Pid::from_raw(f.daemon.pid().try_into()?).expect("a process");
     kill_process(daemon, Signal::STOP)?;
     let before: String = sqlx::query_scalar("SELECT now()::text")

@@ -1,4 +1,5 @@
-//! Checks that a half message's outcome matches its store, whichever process goes down.
+//! Checks that a half message, which is prepared first and confirmed later, is delivered exactly if
+//! the work that it announces has happened, whichever process goes down.
 
 use std::sync::{
     Arc,
@@ -63,7 +64,8 @@ async fn half_message_is_delivered_when_confirmed() -> Result<()> {
     let cancelled = agent
         .prepare("avatars", changed("cancelled"), NEVER)
         .await?;
-    // The check-back comes before the work is done, and wrongly gets the answer `DidNot`.
+    // The coordinator asks whether this message's work has happened before the work is done, and
+    // wrongly gets the answer `DidNot`.
     let slow = agent
         .prepare("avatars", changed("slow"), Duration::ZERO)
         .await?;

@@ -105,7 +105,7 @@ async fn a_stuck_message_is_explained_and_retried_or_dropped() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn unsendable_message_blocks_its_key_and_shows_in_the_metrics() -> Result<()> {
     let f = Fixture::new("").await?;
-    // Larger than a request to the coordinator may be.
+    // A message body that exceeds the size limit of a request to the coordinator.
     let large = vec![b'1'; 20 << 20];
     f.write("placed", "a", &large).await.expect_err("refused");
     // Tables of older versions do not have the size constraint.

@@ -44,7 +44,8 @@ async fn outage_uses_no_attempts_but_a_poison_message_does() -> Result<()> {
         )
         .await?;
     }
-    // Wait for twice the allowed attempts of each key's first message.
+    // Wait until the first message of each of the 6 ordering keys could have failed 4 times, which
+    // is twice the allowed attempts.
     receiver.until(false, 6 * 4).await?;
     let f = f.crash().await?;
     f.says("subscription list", "No message is getting through to mail")

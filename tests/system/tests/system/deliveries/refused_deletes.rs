@@ -58,7 +58,8 @@ async fn write(url: &str, topic: &str, body: &str) -> Result<()> {
     execute(url, &format!("{insert} VALUES ('{topic}', 'k', {body})")).await
 }
 
-/// Messages with one key arrive in order, so every duplicate has arrived before "last".
+/// Waits for the message "last", and returns all bodies received for the topic. Messages with one
+/// ordering key arrive in order, so any duplicate has arrived by then.
 async fn bodies_until_last(receiver: &Receiver, topic: &str) -> Result<Vec<String>> {
     eventually("the last message arrives", SOON, async || {
         let calls = receiver.until(true, 0).await.ok()?;

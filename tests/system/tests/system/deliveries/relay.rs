@@ -103,7 +103,8 @@ async fn dead_relay_is_reported_even_after_a_coordinator_restart() -> Result<()>
     eventually("the relay has reported", SOON, || silence(&f)).await?;
     relay.kill().await?;
     let f = f.crash().await?;
-    // Seven seconds is longer than the interval between two reports.
+    // Seven seconds of silence is longer than the interval at which a live relay reports to the
+    // coordinator.
     eventually("the relay is reported silent", SOON, async || {
         silence(&f).await.filter(|seconds| *seconds > 7.0)
     })

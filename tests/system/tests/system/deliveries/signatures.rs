@@ -45,7 +45,7 @@ async fn messages_and_steps_are_signed_and_secrets_rotate_without_a_restart() ->
     ))
     .await?;
     let _relay = f.relay()?;
-    // The same statement as in the guide.
+    // Publish a JSON body that needs escaping, with the INSERT statement that the guide shows.
     let json = r#"{"path": "C:\\tmp", "say": "\"ü\"\n"}"#;
     let insert = "INSERT INTO accede_outbox (topic, ordering_key, headers, body) \
                   VALUES ($1, $2, $3, convert_to($4, 'UTF8'))";

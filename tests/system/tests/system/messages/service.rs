@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) const CUSTOMERS: i64 = 8;
 
-/// A version counts the customer's orders.
+/// Creates the table of customers. A customer's `version` counts their orders.
 pub(crate) const ORDERS: &str = "
     CREATE TABLE customers (id bigint PRIMARY KEY, version bigint NOT NULL);
     INSERT INTO customers SELECT n, 0 FROM generate_series(0, 7) n";

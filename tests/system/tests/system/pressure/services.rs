@@ -67,7 +67,7 @@ async fn healthy(work: Duration) -> Result<(String, Arc<AtomicUsize>)> {
     Ok((serve(Router::new().fallback(handler)).await?, calls))
 }
 
-/// Subscribes a URL to the topic of the same name, with the highest concurrency.
+/// Subscribes `url` to the topic `name`, with the highest delivery concurrency.
 async fn subscribe(daemon: &Daemon, name: &str, url: &str, timeout_ms: u32) -> Result<()> {
     let mut operator = OperatorClient::connect(daemon.url()).await?;
     let subscription = Some(v1::Subscription {
@@ -240,7 +240,8 @@ async fn waiting_for_a_connection_uses_up_no_attempt() -> Result<()> {
     let gated = serve(Router::new().fallback(gated)).await?;
     let daemon = daemon(&home, 128, &[slow.clone(), gated.clone()]).await?;
 
-    // At three calls at a time, the whole queue takes longer than the timeout of one call.
+    // The daemon can make only three calls at a time, so messages wait for a connection for longer
+    // than the timeout of one call.
     subscribe(&daemon, "slow", &slow, 3_000).await?;
     publish(&daemon, "slow", 120, 1).await?;
 

@@ -22,7 +22,7 @@ const XID: &str = "x-accede-xid";
 struct Edge {
     fixture: Fixture,
     counter: Counter,
-    /// A request to `/202` takes a permit before it is answered.
+    /// Holds back each request to `/202` until the test adds a permit.
     gate: Arc<Semaphore>,
     url: String,
 }

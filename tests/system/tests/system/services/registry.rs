@@ -56,7 +56,7 @@ async fn endpoint_list_tracks_processes_and_never_becomes_empty() -> Result<()> 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn channel_skips_an_endpoint_that_is_down() -> Result<()> {
-    // The daemons serve as arbitrary gRPC servers.
+    // The test needs any two gRPC servers as endpoints, so it uses two daemons.
     let (fixture, other) = (Fixture::new().await?, Fixture::new().await?);
     let urls = [
         fixture.daemon.url(),

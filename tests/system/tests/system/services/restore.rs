@@ -19,7 +19,8 @@ use tokio::net::TcpListener;
 
 use super::{Fixture, SOON};
 
-/// The highest id of each worker and the highest token, across all restarts of the coordinator.
+/// The highest id of each worker and the highest fencing token, across all restarts of the
+/// coordinator.
 #[derive(Default)]
 struct Issued {
     ids: BTreeMap<u16, u64>,
@@ -60,8 +61,8 @@ impl Issued {
         (0..50_000).try_for_each(|_| self.id("an id", ids.next()?))
     }
 
-    /// Checks the XIDs that the daemon generates. Seata and DTM transactions get theirs in the same
-    /// way as the unary call.
+    /// Checks that the XIDs which the daemon itself generates increase, using the unary `Begin`
+    /// call. Seata and DTM transactions get their XIDs in the same way.
     async fn by_daemon(&mut self, daemon: &Daemon) -> Result<()> {
         let begin = BeginRequest {
             name: "unary".to_owned(),
@@ -101,7 +102,8 @@ impl Issued {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_issued_twice_after_restores_and_a_recovery() -> Result<()> {
-    // The subscriber is never called, because no half message falls due.
+    // Preparing a half message requires a subscriber for its check-backs. This one is never called,
+    // because no check-back falls due during the test.
     let subscriber = TcpListener::bind("127.0.0.1:0").await?;
     let url = format!("http://{}/", subscriber.local_addr()?);
     let (folder, port) = (tempfile::tempdir()?, free_port());
