@@ -38,7 +38,7 @@ fn measure(ways: &str, count: usize) -> String {
 }
 
 #[test]
-fn variants_in_rust_balance_and_are_charted() {
+fn variants_in_rust_keep_stock_and_money_consistent_and_are_charted() {
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(&file, measure("xa-by-hand,at-escrow,xa-cluster", 4)).expect("written");
     let svg = bench(&["chart", &file.path().display().to_string()]);
@@ -53,6 +53,6 @@ fn variants_in_rust_balance_and_are_charted() {
 }
 
 #[test]
-fn variants_in_java_balance() {
+fn variants_in_java_keep_stock_and_money_consistent() {
     measure("seata,seata-on-accede", 3);
 }

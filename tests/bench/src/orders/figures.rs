@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn round_with_unbalanced_totals_is_excluded_from_the_figures() {
+    fn round_that_leaves_inconsistent_data_is_excluded_from_the_figures() {
         let wrong = || Round {
             imbalance: Some("money is missing".to_owned()),
             ..round(1.0)

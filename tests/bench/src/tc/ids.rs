@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn xids_increase_up_to_the_lease_ceiling_and_resume_after_renewal() {
+    fn xids_increase_up_to_the_leases_time_limit_and_resume_after_renewal() {
         let mut lease = v1::Lease {
             worker: 3,
             floor_ms: 7,

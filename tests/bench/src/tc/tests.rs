@@ -64,7 +64,7 @@ async fn load_fails_to_start_without_a_server() {
 }
 
 #[test]
-fn share_of_limit_uses_the_lower_of_the_echo_and_log_bounds() {
+fn throughput_is_compared_with_the_lower_of_the_messaging_and_log_bounds() {
     let measured = Measured {
         transactions_per_s: 1_000.0,
         messages_per_s: 18_000.0,

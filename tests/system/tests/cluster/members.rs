@@ -36,7 +36,7 @@ async fn released_cluster_is_upgraded_member_by_member_under_load() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_node_is_upgraded_grows_to_three_and_restarts_in_turn() -> Result<()> {
+async fn node_is_upgraded_grown_to_three_and_restarted_without_losing_commits() -> Result<()> {
     let mut world = World::new()?;
     let three = std::mem::take(&mut world.configured);
     world.start_as(1, old_daemon())?;
@@ -58,7 +58,7 @@ async fn one_node_is_upgraded_grows_to_three_and_restarts_in_turn() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_leader_is_replaced_and_a_follower_removed() -> Result<()> {
+async fn replacing_the_leader_and_removing_a_follower_loses_no_commits() -> Result<()> {
     let mut world = World::new()?;
     world.start_all().await?;
     let lists = Lists::start(&world, 1).await?;

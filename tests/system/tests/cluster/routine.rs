@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use crate::{lists::Lists, world::World};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn disks_are_replaced_in_turn_as_soon_as_each_member_is_ready() -> Result<()> {
+async fn wiping_each_member_once_the_previous_is_ready_loses_no_commits() -> Result<()> {
     let mut world = World::new()?;
     let leader = world.start_all().await?;
     let lists = Lists::start(&world, leader).await?;

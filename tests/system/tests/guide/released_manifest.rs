@@ -55,7 +55,7 @@ fn program_in(home: &Path) -> Result<PathBuf> {
 }
 
 #[test]
-fn version_0_2_0_with_sqlx_0_9_0_resolves() -> Result<()> {
+fn manifest_for_accede_0_2_0_with_sqlx_0_9_0_resolves() -> Result<()> {
     let home = tempfile::tempdir()?;
     let app = program_in(home.path())?;
     run(Command::new("cargo").args(["update", "--workspace"]), &app)?;
@@ -65,7 +65,7 @@ fn version_0_2_0_with_sqlx_0_9_0_resolves() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn version_0_2_0_with_sqlx_0_9_0_builds_and_runs() -> Result<()> {
+async fn program_for_accede_0_2_0_with_sqlx_0_9_0_builds_and_runs() -> Result<()> {
     let _building = repository::BUILDING.lock().await;
     let home = tempfile::tempdir()?;
     let app = program_in(home.path())?;

@@ -395,7 +395,8 @@ async fn database_refuses_writes_that_bypass_the_proxy_or_lack_a_required_xid() 
 }
 
 #[tokio::test]
-async fn notifying_trigger_is_refused_unless_allowed() -> Result<()> {
+async fn write_that_fires_a_notify_trigger_is_refused_unless_the_trigger_is_allowed() -> Result<()>
+{
     let f = Fixture::new().await?;
     let trigger = "CREATE FUNCTION tell() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NOTIFY a; RETURN NULL; END';
                    CREATE TRIGGER tell AFTER UPDATE ON stock FOR EACH ROW EXECUTE FUNCTION tell()";
@@ -433,7 +434,7 @@ async fn multi_statement_query_may_set_the_isolation_level_before_writing() -> R
 }
 
 #[tokio::test]
-async fn a_plain_write_does_not_join_a_later_xid() -> Result<()> {
+async fn transaction_that_wrote_without_an_xid_cannot_write_under_one() -> Result<()> {
     let f = Fixture::new().await?;
     for mode in ["at", "xa"] {
         let proxy = f.proxy(&["--mode", mode]).await?;

@@ -43,7 +43,7 @@ async fn take(
 }
 
 #[tokio::test]
-async fn an_error_after_a_successful_commit_does_not_withdraw_the_branch() -> Result<()> {
+async fn cancel_that_arrives_too_late_to_stop_the_local_commit_keeps_the_branch() -> Result<()> {
     let server = Postgres::start_with(SLOW_COMMITS);
     let f = Fixture::on(server.url("postgres")).await?;
     let routes = Routes::new(&f).await?;

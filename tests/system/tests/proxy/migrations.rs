@@ -56,7 +56,8 @@ async fn ends_stuck(f: &Fixture, xid: Xid) -> Result<()> {
 }
 
 #[tokio::test]
-async fn undo_conflict_across_different_column_types_is_stuck() -> Result<()> {
+async fn undo_conflict_gets_stuck_in_a_branch_over_tables_with_different_column_types() -> Result<()>
+{
     let (f, proxy) = start(
         "CREATE TABLE counter (id int PRIMARY KEY, n bigint); INSERT INTO counter VALUES (1, 5);
          CREATE TABLE product (id int PRIMARY KEY, price int); INSERT INTO product VALUES (1, 9)",
@@ -114,7 +115,7 @@ async fn a_table_that_was_replaced_makes_the_undo_stuck() -> Result<()> {
 }
 
 #[tokio::test]
-async fn rows_that_could_not_be_restored_are_refused() -> Result<()> {
+async fn write_to_a_row_that_an_undo_could_not_restore_is_refused() -> Result<()> {
     let (f, proxy) = start(&format!(
         "{ACCOUNT}; ALTER TABLE account ADD CONSTRAINT enough CHECK (balance > 10) NOT VALID;
          CREATE TABLE search (id int PRIMARY KEY, query tsquery); INSERT INTO search VALUES (1, '')"

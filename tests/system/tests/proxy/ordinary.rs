@@ -28,7 +28,7 @@ async fn strict(f: &Fixture, proxy: &Proxy, statements: &[&str]) -> Result<Clien
 }
 
 #[tokio::test]
-async fn an_ordinary_write_waits_for_an_undecided_row() -> Result<()> {
+async fn non_global_write_waits_for_a_row_of_an_undecided_transaction() -> Result<()> {
     let f = Fixture::new().await?;
     let proxy = f.proxy(&[]).await?;
     let in_one_text = format!("SELECT set_config('accede.xid', '', true); {TOP_UP}");
@@ -74,7 +74,7 @@ async fn an_ordinary_write_waits_for_an_undecided_row() -> Result<()> {
 }
 
 #[tokio::test]
-async fn an_ordinary_write_waits_for_keys_and_references_too() -> Result<()> {
+async fn non_global_write_waits_for_undecided_unique_and_foreign_keys() -> Result<()> {
     let f = Fixture::new().await?;
     let child = "ALTER TABLE keyless ADD customer_id int REFERENCES customer";
     f.client().await?.ok(&[child]).await?;
@@ -121,7 +121,7 @@ async fn an_ordinary_write_waits_for_keys_and_references_too() -> Result<()> {
 }
 
 #[tokio::test]
-async fn an_ordinary_write_does_not_build_on_an_undone_value() -> Result<()> {
+async fn non_global_write_does_not_build_on_an_undone_value() -> Result<()> {
     let f = Fixture::new().await?;
     let (proxy, xid) = (f.proxy(&[]).await?, f.begin().await?);
     proxy.client_in(xid).await?.ok(&[TAKE]).await?;
@@ -136,7 +136,7 @@ async fn an_ordinary_write_does_not_build_on_an_undone_value() -> Result<()> {
 }
 
 #[tokio::test]
-async fn ordinary_statements_work_without_a_coordinator() -> Result<()> {
+async fn non_global_statements_work_without_a_coordinator() -> Result<()> {
     let mut f = Fixture::new().await?;
     let (proxy, xid) = (f.proxy(&[]).await?, f.begin().await?);
     proxy.client_in(xid).await?.ok(&[TAKE]).await?;
@@ -178,7 +178,8 @@ async fn ordinary_statements_work_without_a_coordinator() -> Result<()> {
 }
 
 #[tokio::test]
-async fn write_with_unknown_keys_waits_for_every_undecided_transaction() -> Result<()> {
+async fn non_global_write_whose_rows_are_unknown_waits_for_all_undecided_transactions() -> Result<()>
+{
     let f = Fixture::new().await?;
     let proxy = f.proxy(&["--lock-wait", "2s"]).await?;
     let patient = f.proxy(&[]).await?;
@@ -201,7 +202,7 @@ async fn write_with_unknown_keys_waits_for_every_undecided_transaction() -> Resu
 }
 
 #[tokio::test]
-async fn transaction_cannot_change_its_scope_after_a_write() -> Result<()> {
+async fn local_transaction_cannot_change_its_xid_setting_after_a_write() -> Result<()> {
     let f = Fixture::new().await?;
     let (proxy, xid) = (f.proxy(&[]).await?, f.begin().await?);
     let global = format!("SET accede.xid = '{xid}'");
@@ -222,7 +223,7 @@ async fn transaction_cannot_change_its_scope_after_a_write() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_closed_scope_reads_but_cannot_write() -> Result<()> {
+async fn session_with_xid_set_to_closed_can_read_but_not_write() -> Result<()> {
     let f = Fixture::new().await?;
     f.client()
         .await?

@@ -49,7 +49,7 @@ async fn assert_nothing_is_left(f: &Fixture) -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_rollback_that_overtakes_the_commit_makes_it_fail() -> Result<()> {
+async fn global_rollback_just_before_the_local_commit_makes_that_commit_fail() -> Result<()> {
     for mode in MODES {
         let mut race = Race::at(Point::Registered, mode).await?;
         race.f.roll_back(race.xid).await?;
@@ -66,7 +66,7 @@ async fn a_rollback_that_overtakes_the_commit_makes_it_fail() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_rollback_between_the_commit_and_its_report_undoes_it() -> Result<()> {
+async fn global_rollback_undoes_a_local_commit_that_is_not_yet_reported() -> Result<()> {
     for mode in MODES {
         let mut race = Race::at(Point::Committed, mode).await?;
         race.f.roll_back(race.xid).await?;

@@ -156,7 +156,7 @@ async fn answer_after(
 }
 
 #[tokio::test]
-async fn skipped_write_fails_if_the_other_transaction_rolls_back_and_stands_if_it_commits()
+async fn write_made_a_no_op_by_an_undecided_change_fails_only_if_that_change_is_undone()
 -> Result<()> {
     let f = fixture().await?;
     let proxy = f.proxy(&["--lock-wait", "1m"]).await?;
@@ -184,7 +184,7 @@ async fn skipped_write_fails_if_the_other_transaction_rolls_back_and_stands_if_i
 /// commit. The application may never commit: it may roll the local transaction back and respond
 /// "already done".
 #[tokio::test]
-async fn skipped_write_in_an_explicit_transaction_fails_before_the_commit() -> Result<()> {
+async fn write_made_a_no_op_by_an_undone_change_fails_before_its_local_commit() -> Result<()> {
     let f = fixture().await?;
     let proxy = f.proxy(&["--lock-wait", "1m"]).await?;
     for (first_sql, sql, _) in [CASES[0], CASES[3], CASES[6], CASES[12]] {
@@ -200,7 +200,7 @@ async fn skipped_write_in_an_explicit_transaction_fails_before_the_commit() -> R
 }
 
 #[tokio::test]
-async fn bound_parameters_of_an_earlier_prepared_statement_identify_the_missed_rows() -> Result<()>
+async fn prepared_statement_waits_for_undecided_rows_that_its_parameters_would_match() -> Result<()>
 {
     let f = fixture().await?;
     let proxy = f.proxy(&["--lock-wait", "1m"]).await?;
@@ -268,7 +268,8 @@ async fn statement_that_depends_on_no_undecided_row_does_not_wait() -> Result<()
 }
 
 #[tokio::test]
-async fn later_error_or_row_limit_does_not_hide_a_missed_row() -> Result<()> {
+async fn write_that_missed_an_undecided_row_is_detected_despite_a_later_error_or_row_limit()
+-> Result<()> {
     let f = fixture().await?;
     let proxy = f.proxy(&["--lock-wait", "1m"]).await?;
     for has_limit in [false, true] {

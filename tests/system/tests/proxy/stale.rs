@@ -83,7 +83,8 @@ async fn stale_read_is_detected_even_if_the_same_value_is_written_again() -> Res
 }
 
 #[tokio::test]
-async fn other_rows_and_later_reads_are_not_affected() -> Result<()> {
+async fn stale_read_check_allows_writes_to_other_rows_and_to_rows_read_after_the_undo() -> Result<()>
+{
     let f = Fixture::new().await?;
     let routes = Routes::new(&f).await?;
     for route in &routes.both {
@@ -193,7 +194,8 @@ async fn retrying_one_stale_row_does_not_clear_the_check_for_another() -> Result
 }
 
 #[tokio::test]
-async fn an_old_snapshot_does_not_hide_the_undo() -> Result<()> {
+async fn stale_read_is_detected_under_a_repeatable_read_snapshot_older_than_the_undo() -> Result<()>
+{
     let f = Fixture::new().await?;
     let database = crate::fixture::port_and_database(&f.url)?.1;
     let level =

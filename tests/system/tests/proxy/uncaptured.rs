@@ -42,7 +42,7 @@ async fn hidden(route: &Route, xid: accede_proto::Xid, texts: &[&str]) -> sqlx::
 }
 
 #[tokio::test]
-async fn hidden_effects_are_refused_with_their_reason() -> Result<()> {
+async fn effects_in_functions_that_cannot_be_undone_are_refused_with_a_reason() -> Result<()> {
     let f = fixture().await?;
     let (routes, before) = (Routes::new(&f).await?, f.rows().await?);
     let restore = "SELECT set_config('accede.xid', current_setting('test.xid'), true)";
@@ -161,7 +161,7 @@ async fn ordinary_work_in_functions_is_undone() -> Result<()> {
 }
 
 #[tokio::test]
-async fn an_old_snapshot_does_not_hide_disabled_triggers() -> Result<()> {
+async fn commit_is_refused_if_capture_triggers_were_disabled_after_its_snapshot() -> Result<()> {
     let f = fixture().await?;
     let routes = Routes::new(&f).await?;
     let Route::Library(pool) = &routes.both[1] else {
@@ -205,7 +205,7 @@ async fn an_old_snapshot_does_not_hide_disabled_triggers() -> Result<()> {
 }
 
 #[tokio::test]
-async fn renamed_column_is_detected_immediately() -> Result<()> {
+async fn write_right_after_a_column_rename_is_undone_correctly() -> Result<()> {
     let f = Fixture::new().await?;
     let (proxy, first, second) = (f.proxy(&[]).await?, f.begin().await?, f.begin().await?);
     proxy.client_in(first).await?.ok(&[TAKE]).await?;

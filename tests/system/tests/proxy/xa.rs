@@ -78,7 +78,7 @@ async fn required_setting_refuses_a_write_without_an_xid() -> Result<()> {
 }
 
 #[tokio::test]
-async fn branch_that_could_not_be_finished_is_not_prepared() -> Result<()> {
+async fn xa_is_refused_if_the_proxy_could_not_prepare_or_finish_the_branch() -> Result<()> {
     let server = Postgres::start();
     let f = Fixture::on(server.url("postgres")).await?;
     let refusal = f.spawn(&f.url, &["--mode", "xa"])?.refusal().await?;

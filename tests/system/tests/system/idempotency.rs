@@ -187,7 +187,8 @@ async fn restarted_coordinator_knows_that_a_step_may_be_in_progress() -> anyhow:
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn conflict_status_is_ambiguous_only_after_an_unanswered_call() -> anyhow::Result<()> {
+async fn status_409_after_an_unanswered_call_is_retried_instead_of_failing_the_step()
+-> anyhow::Result<()> {
     let folder = folder();
     let address = listen(scripted(|number, call, headers: &HeaderMap| {
         assert_eq!(headers["accede-attempt"], call.attempt.to_string());
@@ -225,7 +226,7 @@ async fn payload_mismatch_error_suggests_the_strict_setting() -> anyhow::Result<
 /// The service was written when 409 always meant a definite failure. It also reads the attempt
 /// number, because a first attempt need not check for earlier work.
 #[tokio::test(flavor = "multi_thread")]
-async fn service_written_for_the_older_rules_still_works() -> anyhow::Result<()> {
+async fn service_that_uses_409_for_a_definite_failure_still_works() -> anyhow::Result<()> {
     let folder = folder();
     let address = listen(scripted(|number, call, headers| {
         let key = headers["idempotency-key"].to_str().expect("text");

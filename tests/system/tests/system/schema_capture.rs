@@ -18,7 +18,7 @@ CREATE ROLE app LOGIN; GRANT ALL ON ALL TABLES IN SCHEMA public TO app;
 GRANT ALL ON ALL SEQUENCES IN SCHEMA public TO app";
 
 #[tokio::test]
-async fn the_advice_of_the_check_makes_all_tables_writable() -> Result<()> {
+async fn following_the_advice_of_schema_check_makes_all_tables_writable() -> Result<()> {
     let server = Postgres::start();
     let owner = server.url("postgres");
     let app = owner.replace("postgres@", "app@");

@@ -188,7 +188,7 @@ async fn the_builders_debug_output_shows_no_secret() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn post_without_a_content_type_gets_the_types_that_its_port_accepts() -> Result<()> {
+async fn post_without_a_content_type_gets_an_error_that_lists_the_accepted_types() -> Result<()> {
     let (folder, dtm) = (tempfile::tempdir()?, format!("127.0.0.1:{}", free_port()));
     let arguments = ["--dtm-grpc-listen", &dtm];
     let daemon = Daemon::spawn_as(

@@ -149,7 +149,7 @@ async fn a_grpc_call_is_served_with_any_authority_in_any_encoding() -> Result<()
 }
 
 #[tokio::test]
-async fn a_replaced_authority_is_evicted_exactly_when_the_client_evicts_it() -> Result<()> {
+async fn rewritten_authority_leaves_the_hpack_table_when_the_clients_copy_does() -> Result<()> {
     let fixture = Fixture::new().await?;
     // HPACK's dynamic table holds 4096 bytes, and an entry counts 32 more than its name and value.
     let room = 4096 - 2 * (32 + ":authority".len()) - TWO_HOSTS.len();

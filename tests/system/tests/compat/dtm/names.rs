@@ -20,7 +20,7 @@ async fn commits(at: &Branches, gid: &str, name: &str) -> Result<()> {
 }
 
 #[tokio::test]
-async fn fixed_and_mapped_names_are_called_if_all_their_hosts_are_allowed() -> Result<()> {
+async fn branch_with_a_service_name_is_called_only_if_all_its_hosts_are_allowed() -> Result<()> {
     let mut at = Branches::new().await?;
     let (own, down, other) = (
         at.fixture.url().replace("http://", ""),
@@ -119,7 +119,7 @@ mod on_etcd {
     }
 
     #[tokio::test]
-    async fn the_daemon_registers_and_calls_the_allowed_instances_of_go_zero_and_kratos()
+    async fn daemon_registers_in_etcd_and_calls_only_allowed_go_zero_and_kratos_instances()
     -> Result<()> {
         let (mut at, address) = (Branches::new().await?, free_address());
         let mut etcd = Etcd::start_with_login(&address).await?;

@@ -57,7 +57,7 @@ async fn branch_call_carries_barrier_parameters_and_secrets_stay_hidden() -> Res
 }
 
 #[tokio::test]
-async fn saga_rolls_back_only_on_a_failure_or_a_limit() -> Result<()> {
+async fn saga_rolls_back_only_on_step_failure_retry_limit_timeout_or_force_stop() -> Result<()> {
     let at = Branches::new().await?;
     let waits = json!({"wait_result": true, "retry_limit": 1});
     for (path, reason, calls) in [
@@ -258,7 +258,7 @@ async fn submit_after_the_timeout_fails() -> Result<()> {
 }
 
 #[tokio::test]
-async fn prepared_message_is_decided_only_by_a_definite_answer() -> Result<()> {
+async fn prepared_message_is_queried_until_its_sender_reports_success_or_failure() -> Result<()> {
     let at = Branches::new().await?;
     let prepared = |gid, check: &str, seconds| {
         at.global(
@@ -336,7 +336,7 @@ async fn a_message_reaches_the_subscribers_of_its_topic_after_its_delay() -> Res
 }
 
 #[tokio::test]
-async fn all_endpoint_lists_each_transaction_once() -> Result<()> {
+async fn paging_through_the_list_api_returns_each_transaction_once() -> Result<()> {
     let at = Branches::new().await?;
     for (gid, kind) in [("1", "tcc"), ("2", "xa"), ("3", "tcc"), ("4", "tcc")] {
         at.ok("prepare", &at.global(kind, gid, &[], &Value::Null))

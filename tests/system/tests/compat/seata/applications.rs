@@ -52,7 +52,7 @@ async fn a_rollback_waits_for_its_own_application_even_if_another_has_the_same_u
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_try_through_dubbo_is_finished_by_its_provider() -> Result<()> {
+async fn tcc_branch_tried_through_dubbo_is_confirmed_or_canceled_by_its_provider() -> Result<()> {
     let (fixture, database) = (Fixture::new().await?, postgres::database().await);
     sql(&database, TABLES).await?;
     let (urls, port) = ([database.clone(), database], free_port().to_string());

@@ -12,7 +12,8 @@ use super::wire::{AT, Client, DSN, XA};
 use crate::{SOON, fixture::Fixture};
 
 #[tokio::test]
-async fn stuck_go_branch_is_repaired_and_no_commit_is_reported() -> Result<()> {
+async fn stuck_rollback_of_a_go_client_is_not_reported_as_a_commit_and_is_repairable() -> Result<()>
+{
     let fixture = Fixture::new().await?;
     let (mut go, mut second) = (
         Client::go(&fixture, DSN).await?,

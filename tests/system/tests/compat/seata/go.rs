@@ -63,7 +63,7 @@ async fn rollback_after_the_timeout_is_not_mistaken_for_a_commit() -> Result<()>
 }
 
 #[tokio::test]
-async fn early_rollback_fails_only_if_its_begin_waited_for_a_connection() -> Result<()> {
+async fn rollback_is_treated_as_a_possible_timeout_only_if_its_begin_was_delayed() -> Result<()> {
     let fixture = Fixture::new().await?;
     let mut go = Client::connect(&fixture, DSN).await?;
     go.send(&frame(ONE_WAY, 8, 101, &[&who("1.1.0")])).await?;
@@ -97,7 +97,8 @@ async fn registered(
 }
 
 #[tokio::test]
-async fn gap_in_the_heartbeats_counts_as_a_delay_of_the_next_begin() -> Result<()> {
+async fn rollback_is_treated_as_a_possible_timeout_if_heartbeats_paused_before_its_begin()
+-> Result<()> {
     let fixture = Fixture::new().await?;
     let mut go = Client::go(&fixture, DSN).await?;
     go.send(&PING).await?;
@@ -141,7 +142,8 @@ async fn unregistered_connection_is_closed_while_orders_lack_an_agent() -> Resul
 }
 
 #[tokio::test]
-async fn a_branch_of_an_unregistered_connection_goes_to_the_user_of_its_resource() -> Result<()> {
+async fn branch_of_an_unregistered_connection_is_finished_by_the_owner_of_its_resource()
+-> Result<()> {
     let fixture = Fixture::new().await?;
     let mut other = registered(&fixture, "other", "bob:secret@tcp(db:3306)/shop").await?;
     for (kind, resource, rows) in [(AT, DSN, "stock:1"), (TCC, "hold", "")] {
@@ -162,7 +164,8 @@ async fn a_branch_of_an_unregistered_connection_goes_to_the_user_of_its_resource
 }
 
 #[tokio::test]
-async fn a_response_on_another_connection_identifies_an_unregistered_one() -> Result<()> {
+async fn unregistered_connection_that_answers_an_order_is_assigned_to_its_application() -> Result<()>
+{
     let fixture = Fixture::new().await?;
     let mut stock = registered(&fixture, "stock", "hold").await?;
     let _namesake = registered(&fixture, "other", "hold").await?;

@@ -57,7 +57,8 @@ async fn a_rollback_stops_at_the_newest_branch_that_fails_whatever_its_mode() ->
 }
 
 #[tokio::test]
-async fn action_not_announced_by_its_caller_is_routed_to_its_only_provider() -> Result<()> {
+async fn tcc_branch_registered_by_a_caller_is_finished_by_the_actions_only_provider() -> Result<()>
+{
     let mut fixture = Fixture::new().await?;
     let mut caller = Client::java(&fixture, "caller", "").await?;
     let xid = caller.begin().await?;
@@ -88,7 +89,8 @@ async fn action_not_announced_by_its_caller_is_routed_to_its_only_provider() -> 
 }
 
 #[tokio::test]
-async fn failed_branch_lets_the_response_return_early_and_uses_no_attempt() -> Result<()> {
+async fn retryable_branch_failure_neither_delays_the_rollback_response_nor_uses_an_attempt()
+-> Result<()> {
     let fixture = Fixture::new().await?;
     let mut manager = Client::java(&fixture, "front", "").await?;
     let mut action = Client::java(&fixture, "stock", "hold").await?;

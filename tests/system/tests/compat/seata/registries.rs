@@ -57,7 +57,7 @@ async fn story<Server>(
 }
 
 #[tokio::test]
-async fn a_login_page_is_not_taken_for_a_registration() -> Result<()> {
+async fn login_page_from_the_registry_does_not_count_as_a_successful_registration() -> Result<()> {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;
     let page = axum::Router::new().fallback(async || "<html>Sign in</html>");

@@ -139,7 +139,7 @@ async fn the_capture_of_an_earlier_version_is_reported_and_upgraded() -> Result<
 }
 
 #[tokio::test]
-async fn every_foreign_key_between_kept_and_captured_tables_is_reported() -> Result<()> {
+async fn every_foreign_key_between_captured_and_excluded_tables_is_reported() -> Result<()> {
     let fixture = prepared().await?;
     let url = &*fixture.url;
     let tables = "

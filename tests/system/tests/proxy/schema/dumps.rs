@@ -71,7 +71,7 @@ async fn works(fixture: &Fixture) -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_schema_only_dump_needs_only_create() -> Result<()> {
+async fn schema_create_repairs_a_database_loaded_from_a_schema_only_dump() -> Result<()> {
     let mut fixture = prepared().await?;
     reload(&mut fixture, &["--schema-only"]).await?;
     run(&fixture, "INSERT INTO stock VALUES (1, 5)").await?;

@@ -6,7 +6,7 @@ use axum::http::StatusCode;
 use super::{receiver::Receiver, *};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn all_commands_work_in_transaction_mode() -> Result<()> {
+async fn all_commands_work_behind_pgbouncer_in_transaction_mode() -> Result<()> {
     let receiver = Receiver::start(|_| Some(StatusCode::OK)).await?;
     let mut f = Fixture::new(&receiver.url).await?;
     let bouncer = Bouncer::start(&f.url, "transaction", "default_pool_size = 2").await;

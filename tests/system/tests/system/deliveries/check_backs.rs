@@ -21,7 +21,8 @@ impl Fixture {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn half_message_is_sent_only_if_confirmed_or_its_check_back_says_it_happened() -> Result<()> {
+async fn half_message_is_sent_only_if_its_sender_confirms_it_directly_or_when_asked() -> Result<()>
+{
     let receiver = Receiver::start(|call| {
         let question: Value = serde_json::from_str(&call.body).unwrap_or_default();
         Some(match question["key"].as_str() {

@@ -110,7 +110,7 @@ async fn changing_the_url_cancels_a_retry_after_delay() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lone_message_that_times_out_can_be_dropped() -> Result<()> {
+async fn operator_can_drop_a_message_whose_delivery_keeps_timing_out() -> Result<()> {
     let receiver = Receiver::start(|call| (call.body != "hangs").then_some(StatusCode::OK)).await?;
     let (f, _relay) = subscribed(&receiver, "--concurrency 1 --timeout 50ms").await?;
     f.write("placed", "a", b"hangs").await?;

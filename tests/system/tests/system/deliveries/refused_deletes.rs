@@ -199,7 +199,8 @@ async fn relay_command_exits_with_an_error_that_names_the_fix() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_agent_that_loses_the_privilege_stops_only_its_relay_and_resumes() -> Result<()> {
+async fn agent_stops_only_its_relay_while_it_lacks_the_delete_privilege_on_the_outbox() -> Result<()>
+{
     let receiver = Receiver::start(|_| Some(StatusCode::OK)).await?;
     let f = Fixture::new(&receiver.url).await?;
     f.accede(&format!("subscription add t s --url {}/t", receiver.url))

@@ -128,7 +128,7 @@ async fn grpc_web_outcome_matches_the_status_that_the_caller_gets() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_xid_from_outside_is_dropped() -> Result<()> {
+async fn xid_header_from_an_external_caller_is_not_passed_to_the_service() -> Result<()> {
     let edge = Edge::new().await?;
     let foreign = edge.fixture.client.begin(Options::new("foreign")).await?;
     let foreign = foreign.xid().to_string();
@@ -140,7 +140,7 @@ async fn an_xid_from_outside_is_dropped() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_double_click_takes_effect_once_even_across_a_crash() -> Result<()> {
+async fn repeated_request_takes_effect_once_even_across_a_crash() -> Result<()> {
     let mut edge = Edge::new().await?;
     let first = tokio::spawn(send(edge.keyed(202, "k")));
     edge.counter.until(1).await?;
@@ -163,7 +163,7 @@ async fn a_double_click_takes_effect_once_even_across_a_crash() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn disconnected_request_is_rolled_back_and_frees_its_key() -> Result<()> {
+async fn disconnected_request_is_rolled_back_and_frees_its_idempotency_key() -> Result<()> {
     let edge = Edge::new().await?;
     let first = tokio::spawn(send(edge.keyed(202, "k")));
     edge.counter.until(1).await?;

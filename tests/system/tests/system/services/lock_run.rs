@@ -79,7 +79,7 @@ async fn command_gets_its_arguments_and_a_token_and_its_exit_code_is_returned() 
 }
 
 #[tokio::test]
-async fn second_command_is_refused_and_a_signal_stops_the_first() -> Result<()> {
+async fn held_lock_refuses_a_second_command_until_a_signal_stops_the_first() -> Result<()> {
     let fixture = Fixture::new().await?;
     let job = Job::start(&fixture).await?;
     let second = fixture

@@ -101,7 +101,7 @@ impl Issued {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_issued_twice_after_restores_and_a_recovery() -> Result<()> {
+async fn no_id_or_fencing_token_is_issued_twice_after_restores_and_a_recovery() -> Result<()> {
     // Preparing a half message requires a subscriber for its check-backs. This one is never called,
     // because no check-back falls due during the test.
     let subscriber = TcpListener::bind("127.0.0.1:0").await?;
