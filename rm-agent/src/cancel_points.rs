@@ -31,7 +31,8 @@ mod limited {
     };
 
     thread_local! {
-        /// Whether this thread polls a future on behalf of [`polled`].
+        /// Whether this thread is polling a future inside [`polled`], where cancellation points
+        /// yield.
         pub(super) static LIMITED: Cell<bool> = const { Cell::new(false) };
     }
 

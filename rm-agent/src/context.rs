@@ -6,12 +6,13 @@ use accede_link::context::TransactionContext;
 
 use crate::global_lock;
 
-/// The role of a local transaction that begins now.
+/// How a local transaction relates to global transactions, as determined when it begins.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Kind {
     /// An ordinary transaction, whose statements run unmodified.
     Plain,
-    /// A transaction outside any global transaction, in a pool that requires one for writes.
+    /// A read-only transaction: no global transaction is active, and the pool requires one for
+    /// writes.
     ReadOnly,
     /// A transaction outside any global transaction that checks row locks before it commits. Holds
     /// its lock timeout, or `None` for the pool's.
@@ -21,7 +22,8 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    /// Returns the kind that the current task's context calls for.
+    /// Returns the kind of local transaction to begin in the current task, which depends on its
+    /// global transaction or `global_lock` scope.
     pub(crate) fn of_task() -> Self {
         match (accede_link::context::current(), global_lock::limit()) {
             (Some(context), _) => Self::Branch(context),
@@ -38,8 +40,8 @@ impl Kind {
         }
     }
 
-    /// Returns `Checked` outside a global transaction. Inside one it returns `Branch`, so that the
-    /// transaction does not wait for its own locks.
+    /// Returns the kind for a transaction that must respect row locks: `Checked` outside a global
+    /// transaction, and `Branch` inside one, so that it does not wait for its own locks.
     pub(crate) fn checked() -> Self {
         match Self::of_task() {
             Self::Plain => Self::Checked(None),

@@ -387,7 +387,8 @@ impl Error {
         move |source| Self::Database { doing, source }
     }
 
-    /// Like `database`, but unwraps an error of this crate that sqlx has wrapped.
+    /// Returns a function that wraps a sqlx error as `Error::Database`, unless it already holds an
+    /// error of this crate, which it then unwraps.
     pub(crate) fn own_or_database(doing: &'static str) -> impl FnOnce(sqlx::Error) -> Self {
         move |source| match source {
             sqlx::Error::AnyDriverError(own) if own.is::<Self>() => {

@@ -74,8 +74,8 @@ pub const MAX_COLUMNS: usize = 1_600;
 /// of other transactions at the coordinator.
 pub const LOCK_WAIT: Duration = Duration::from_secs(10);
 
-/// How much shorter than the branch's remaining time the coordinator's wait limit is, so that the
-/// response arrives before the branch gives up.
+/// How much shorter than the branch's remaining time its lock wait at the coordinator is, so that
+/// the response arrives before the branch gives up.
 pub const LOCK_WAIT_MARGIN: Duration = Duration::from_millis(500);
 
 /// How long after its registration a branch may commit locally, if its transaction lasts longer. A
@@ -99,9 +99,9 @@ pub const COMPRESS_UNDO_FROM: usize = 4 * 1024;
 /// statements have ended by then.
 pub const BLOCKED_AFTER: Duration = Duration::from_millis(100);
 
-/// How often the agent repeats this check and report while the statement or the wait continues. The
-/// coordinator does not store the reports, so a request that starts waiting for this transaction
-/// later is refused at the next report.
+/// How often the agent checks again whether a statement, or a wait for a connection, is blocked,
+/// and reports that to the coordinator. The coordinator does not store the reports, so a lock
+/// request that starts waiting for this transaction later is refused at the next report.
 pub const BLOCKED_AGAIN: Duration = Duration::from_millis(100);
 
 /// Timeout of the query that checks whether a statement is waiting for a lock. The query occupies a
@@ -133,9 +133,9 @@ pub const CONNECT_PROBE: Duration = Duration::from_secs(2);
 /// skips the test and saves a round trip for each transaction.
 pub const POOL_TEST_AFTER: Duration = Duration::from_secs(1);
 
-/// Maximum number of consecutive checkouts of a cached connection before it returns to its pool.
-/// The pool tests it and hands it to the next waiting task. The agent then queries the session's
-/// prepared statements, which costs the database as much as one or two statements.
+/// Maximum number of consecutive transactions that reuse a cached connection before it returns to
+/// the sqlx pool. The pool tests it and hands it to the next waiting task. The agent then queries
+/// the session's prepared statements, which costs the database as much as one or two statements.
 pub const LOANS: u32 = 64;
 
 /// Idle timeout of the connection cache: how long a connection is kept ready for the next
@@ -147,9 +147,9 @@ pub const AT_HAND: Duration = Duration::from_millis(50);
 /// Otherwise, transactions that wait for its row locks could occupy all connections.
 pub const PLACE_KEPT: Duration = Duration::from_secs(10);
 
-/// Poll interval during a connection reservation: how often a waiting transaction without a branch
-/// checks whether any connection was released. If none was, the reserved connection becomes
-/// available to all transactions.
+/// While a connection is reserved for transactions that already have a branch (see `PLACE_KEPT`),
+/// how often another waiting transaction checks whether any connection was released. If none was,
+/// the reserved connection becomes available to all transactions.
 pub const PLACE_LOOK: Duration = Duration::from_millis(500);
 
 /// Timeout for connecting to a database, or for checking it at startup.
@@ -192,8 +192,8 @@ pub const XA_OPEN_PERCENT: usize = 75;
 /// the branch's registration.
 pub const XA_CLAIM_WAIT: Duration = Duration::from_secs(5);
 
-/// How long after it was sent a one-phase commit can still take effect in the database. The record
-/// that bars a branch from committing is kept for much longer.
+/// How long after it was sent a one-phase commit can still take effect in the database. The row
+/// that prevents a branch from committing late is kept for much longer.
 pub const XA_ONE_PHASE_WITHIN: Duration = Duration::from_secs(60);
 
 /// How many times an order for an XA branch looks for the prepared transaction and, if there is
@@ -201,20 +201,24 @@ pub const XA_ONE_PHASE_WITHIN: Duration = Duration::from_secs(60);
 /// is preparing the branch concurrently.
 pub const XA_BAR_ATTEMPTS: u32 = 10;
 
-/// How long each attempt to fence off an XA branch waits for an agent that is preparing the branch.
+/// How long each attempt to prevent a later prepare of an XA branch waits for an agent that is
+/// preparing the branch right now.
 pub const XA_BAR_LOCK_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Delay before the commit or rollback of an XA branch on MariaDB checks again for a prepared
 /// transaction that another session may still hold.
 pub const XA_LOOK_AGAIN: Duration = Duration::from_millis(50);
 
-/// How long an agent waits for other agents that are probing how MariaDB prepares XA transactions.
+/// How long an agent waits for its turn to probe whether a MariaDB session can detach from an XA
+/// transaction that it has prepared. Agents run that probe one at a time.
 pub const XA_PROBE_WAIT: Duration = Duration::from_secs(10);
 
-/// How long the connection on which an XA branch was prepared on MariaDB is kept for the branch's
-/// order, if the probe has failed. Then it is closed, and any agent can end the branch.
+/// How long the connection on which an XA branch was prepared is kept for the branch's order, on a
+/// MariaDB server whose sessions cannot detach from prepared transactions. Then it is closed, and
+/// any agent can end the branch.
 pub const XA_PARKED: Duration = Duration::from_secs(2);
-/// How long the agent waits after closing such a connection before another one finishes its branch.
+/// How long the agent waits, after closing the MariaDB connection that held a prepared XA branch,
+/// before it finishes the branch on another connection.
 pub const XA_HAND_OVER: Duration = Duration::from_millis(25);
 
 /// How long a transaction waits for a connection on MariaDB before one that is kept for a prepared
@@ -236,8 +240,8 @@ pub const PREPARED_WARN_PERCENT: u64 = 80;
 /// unavailable.
 pub const PHASE_TWO_ACQUIRE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Maximum number of rows that one statement deletes from the undo log, or that a sweep for
-/// leftovers reads in one batch.
+/// Maximum number of rows that one statement deletes from the undo log, or that the periodic
+/// cleanup reads in one batch.
 pub const PHASE_TWO_BATCH: usize = 1_000;
 
 /// Maximum number of rows that one undo statement locks or changes.
@@ -276,7 +280,8 @@ pub const TOGETHER_STATEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 /// it is short, and branches and rollbacks retry until their own timeout.
 pub const BUSY_STEP: Duration = Duration::from_millis(50);
 
-/// Maximum length of a reported difference or repair statement, in bytes.
+/// Maximum length, in bytes, of the row difference or the repair statement that is reported for a
+/// stuck branch.
 pub const MAX_REPORT_BYTES: usize = 16 * 1024;
 
 /// How long a dropped transaction's `ROLLBACK` may take before its connection is closed.
@@ -296,7 +301,7 @@ const _: () = {
     assert!(PHASE_TWO_LOCK_TIMEOUT.as_millis() < PHASE_TWO_STATEMENT_TIMEOUT.as_millis());
     assert!(TOGETHER_LOCK_TIMEOUT.as_millis() < PHASE_TWO_LOCK_TIMEOUT.as_millis());
     assert!(TOGETHER_STATEMENT_TIMEOUT.as_millis() < PHASE_TWO_STATEMENT_TIMEOUT.as_millis());
-    // A lock-wait query must end before the next one is due.
+    // The query that checks whether a statement is blocked must end before the next one is due.
     assert!(BLOCKED_QUESTION.as_millis() < BLOCKED_AGAIN.as_millis());
     assert!(XA_PARKED.as_millis() < XA_SESSION_SILENCE.as_millis());
     assert!(BLOCKED_AFTER.as_millis() < LOCK_WAIT.as_millis());
@@ -320,7 +325,8 @@ pub(crate) const MAX_MESSAGE_HEADER_BYTES: usize = 16 * 1024;
 /// Maximum size of a message's body, in bytes. Matches the coordinator's limit.
 pub(crate) const MAX_MESSAGE_BYTES: usize = 64 * 1024;
 
-/// Maximum number of rows of `accede_unsettled` that are read in one batch.
+/// Maximum number of rows that are read in one batch from `accede_unsettled`, which backs up the
+/// messages that a broker could still lose.
 pub(crate) const UNSETTLED_BATCH: usize = 32;
 
 /// Maximum number of parked messages that are read and retried in one batch.
@@ -329,8 +335,8 @@ pub(crate) const PARKED_BATCH: usize = 256;
 /// Number of old rows of `accede_inbox` that one statement deletes.
 pub(crate) const INBOX_DELETE_BATCH: usize = 10_000;
 
-/// How much earlier than its key a stored response is deleted, so that a key that is free again has
-/// no stale response.
+/// How much earlier than its idempotency key a request's stored response is deleted, so that a key
+/// that is free again has no stale response.
 pub(crate) const RESPONSE_EXPIRY_MARGIN: Duration = Duration::from_secs(3600);
 
 /// Longest name of a lease, a fence or a sequence in a database, in bytes: the width of its column.

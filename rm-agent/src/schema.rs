@@ -41,19 +41,20 @@ pub(crate) fn kind(url: &str) -> Result<Kind, Error> {
 pub struct OtherRole {
     /// The role's name. `PUBLIC` means every role.
     pub role: String,
-    /// Whether it can read any of the tables, which hold images of the application's rows.
+    /// Whether the role can read any of Accede's tables, which hold images of the application's
+    /// rows.
     pub reads: bool,
-    /// Whether it can write any of the tables, and so send messages or change what a rollback
-    /// restores.
+    /// Whether the role can write any of Accede's tables, and so send messages or change what a
+    /// rollback restores.
     pub writes: bool,
-    /// Other roles that inherit its privileges.
+    /// Other roles that inherit this role's privileges.
     pub members: Vec<String>,
     /// Statements that revoke the privileges, to be run by the tables' owner or an administrator.
     pub statements: Vec<String>,
 }
 
-/// Lists the roles that can read or write the tables, except the URL's own role, the tables' owner
-/// and administrators. Changes nothing. SQLite has no roles.
+/// Lists the roles that can read or write Accede's tables, except the URL's own role, the tables'
+/// owner and administrators. Changes nothing. SQLite has no roles.
 ///
 /// # Errors
 /// If the scheme is unknown, or the database is unreachable or does not show other roles'
@@ -93,7 +94,8 @@ pub async fn check(url: &str) -> Result<(), Error> {
     }
 }
 
-/// Which statements a branch of AT can run on a table. `None` means that it accepts the statement.
+/// Which statements an AT branch can run on a table. A field is `None` if the statement is
+/// accepted.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 #[non_exhaustive]
 pub struct TableSupport {
@@ -113,12 +115,12 @@ pub struct TableSupport {
 pub struct Refusal {
     /// What cannot be undone.
     pub reason: String,
-    /// What to do about it.
+    /// How to change the table or the statement so that AT accepts it.
     pub advice: String,
 }
 
-/// Reports which statements each of the application's tables takes, for a pool with this URL and
-/// default settings. Runs none of them.
+/// Reports which statements AT accepts on each of the application's tables, for a pool with this
+/// URL and default settings. Runs none of the statements.
 ///
 /// Rows that a trigger writes are judged under their own table.
 ///
@@ -164,7 +166,7 @@ pub struct Captured {
     pub added: Vec<String>,
     /// All tables that have the capture.
     pub captured: Vec<String>,
-    /// The tables whose rows stay after a rollback.
+    /// The tables that are excluded from the capture, so that their changes survive a rollback.
     pub kept: Vec<String>,
     /// The tables that lack the capture because the URL's role does not own them.
     pub not_owned: Vec<String>,
@@ -190,11 +192,13 @@ pub async fn capture(url: &str, keep: &[String]) -> Result<Captured, Error> {
 pub struct CaptureStatus {
     /// Why [`capture`] must run again, if the installed capture is outdated or incomplete.
     pub problem: Option<String>,
-    /// The foreign keys between a kept table and one that is not kept.
+    /// The foreign keys between a table whose changes survive a rollback and one whose changes are
+    /// undone.
     pub kept_keys: Vec<KeptKey>,
 }
 
-/// A foreign key between a kept table and one that is not kept. A rollback restores only one side.
+/// A foreign key between a kept table, whose changes survive a rollback, and a table whose changes
+/// are undone. A rollback restores only one side.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 #[non_exhaustive]
 pub struct KeptKey {
@@ -204,11 +208,12 @@ pub struct KeptKey {
     pub child: String,
     /// The referenced table, with its schema.
     pub parent: String,
-    /// Whether the kept table is the child.
+    /// Whether the referencing table is the one whose changes survive a rollback.
     pub child_is_kept: bool,
-    /// Which branches are refused because of it.
+    /// Which branches are refused because of this foreign key.
     pub consequence: String,
-    /// Whether every INSERT, UPDATE or DELETE of the parent can be expected to reach the kept child.
+    /// For INSERT, UPDATE and DELETE: whether every such statement on the referenced table can be
+    /// expected to reach the referencing table, whose changes survive a rollback.
     #[serde(skip)]
     pub(crate) reaches_kept: [bool; 3],
 }
@@ -225,22 +230,24 @@ pub async fn capture_status(url: &str) -> Result<CaptureStatus, Error> {
     }
 }
 
-/// What `accede proxy` would accept.
+/// Which statements `accede proxy` would accept on a database's tables.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize)]
 #[non_exhaustive]
 pub struct ProxySupport {
     /// What is wrong with the database as a whole.
     pub problem: Option<String>,
-    /// The tables that are not kept. Empty in XA mode, which accepts all of them.
+    /// The statements accepted on each table whose changes are undone. Empty in XA mode, which
+    /// accepts all tables.
     pub tables: Vec<TableSupport>,
-    /// The tables whose rows stay after a rollback.
+    /// The tables that are excluded from the capture, so that their changes survive a rollback.
     pub kept: Vec<String>,
-    /// The foreign keys between those and the others.
+    /// The foreign keys between a table in `kept` and a table whose changes are undone.
     pub kept_keys: Vec<KeptKey>,
 }
 
-/// Internal to `accede schema check --proxy`: answers for a proxy with this pool. Changes nothing.
+/// Internal to `accede schema check --proxy`: reports which statements a proxy with this pool would
+/// accept. Changes nothing.
 ///
 /// # Errors
 /// If Accede's tables are not in order, or the database is unreachable or returns an error.

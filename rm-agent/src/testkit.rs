@@ -66,13 +66,13 @@ impl fmt::Debug for Place {
 /// What to do with a branch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// Confirm it.
+    /// Commit the branch.
     Commit,
-    /// Notify it that the commit is decided. 3PC only.
+    /// Notify the branch that the commit is decided. 3PC only.
     PreCommit,
-    /// Cancel it.
+    /// Roll the branch back.
     RollBack {
-        /// Its try reported that it took effect.
+        /// Whether the branch's try reported that it took effect.
         was_done: bool,
     },
 }
@@ -192,7 +192,8 @@ impl Participant {
         let finished = self.0.finish(key, job, payload).await;
         match finished.map_err(to_kit_error)? {
             Ended::PreCommitted => Ok(Done::PreCommitted),
-            // Only saga steps and XA branches have the other results, and an action is neither.
+            // Only saga steps and XA branches return `Ran`, `Refused` or `Prepared`, so these do
+            // not occur here.
             Ended::Finished | Ended::Ran(_) | Ended::Refused(_) | Ended::Prepared => {
                 Ok(Done::Finished)
             }

@@ -22,7 +22,7 @@ use tracing::{
     span,
 };
 
-/// A registrar that grants every request.
+/// A stand-in for the coordinator that accepts every registration and lock check.
 #[derive(Default)]
 struct GrantAll(AtomicU32);
 

@@ -25,7 +25,7 @@ use crate::{
     },
 };
 
-/// The engine for a pool whose database stores fences.
+/// Runs an action's handlers in transactions of the pool `F`, whose database stores the fences.
 pub(crate) struct Fenced<F>(F);
 
 impl<DB: Servable> KeepsPromises for FencedTransaction<DB> {}
@@ -56,7 +56,8 @@ impl<DB: Servable> HasFences for FencedTransaction<DB> {
 }
 
 impl<F: Fences> Fenced<F> {
-    /// Runs a phase-two job in `tx`, in which the branch's fence was opened and had `status`.
+    /// Runs a phase-two job in `tx`, which has locked the branch's fence row and found it in
+    /// `status`.
     async fn end<A: Action<Transaction = F::Transaction>>(
         &self,
         work: Work<'_, A>,
@@ -124,8 +125,8 @@ impl<F: Fences> Fenced<F> {
                     .close(tx, work.branch, Some(Status::Cancelled), None)
                     .await
             }
-            // This attempt or an earlier one wrote the barrier: no try has run, and none can run
-            // now.
+            // A rollback, this attempt or an earlier one, found no fence row and wrote one that
+            // blocks the try. So no try has run, and none can run now.
             Status::Barred if !undo.was_done || undo.accept => {
                 self.0.close(tx, work.branch, None, None).await
             }
@@ -136,8 +137,8 @@ impl<F: Fences> Fenced<F> {
         }
     }
 
-    /// Runs the step that the 3PC decision table allows for the fence's status and the known state
-    /// of the transaction, and returns that step.
+    /// Runs and returns the step (pre-commit, commit, abort or nothing) that the 3PC rules allow,
+    /// given the fence's status and what is known about the global transaction.
     async fn apply_decision_table<A: Action<Transaction = F::Transaction>>(
         &self,
         work: Work<'_, A>,
@@ -180,7 +181,7 @@ const fn phase(status: Status) -> Phase {
         Status::PreCommitted => Phase::PreCommitted,
         Status::Confirmed => Phase::Committed,
         Status::Cancelled | Status::Barred => Phase::Aborted,
-        // Cannot happen: only saga steps have this status.
+        // Cannot happen: only the fences of saga steps have the status `Running`.
         Status::Running => Phase::Working,
     }
 }
@@ -202,9 +203,9 @@ impl<A> Copy for Work<'_, A> {}
 
 #[derive(Clone, Copy)]
 struct Undo {
-    /// Phase one reported that it took effect.
+    /// The branch had reported that its phase one took effect.
     was_done: bool,
-    /// An operator has accepted the current state, so the handler is skipped.
+    /// An operator has accepted the data as it is, so the rollback handler is skipped.
     accept: bool,
 }
 
@@ -243,8 +244,8 @@ impl<F: Fences> Engine<F::Transaction> for Fenced<F> {
         let sent = clock::now();
         let register = async {
             let registered = call.registrar.register(registration).await?;
-            // From here on, the guard reports the outcome to the coordinator even if this future is
-            // dropped.
+            // From here on, `outcome` reports the end of phase one to the coordinator, even if this
+            // future is dropped.
             let registrar = Arc::clone(call.registrar);
             let outcome = Outcome::new(registrar, xid, registered.branch);
             Ok::<_, Error>((registered, outcome))
@@ -258,7 +259,7 @@ impl<F: Fences> Engine<F::Transaction> for Fenced<F> {
                 F::roll_back(&mut tx).await;
                 return Err(refused.into());
             }
-            // If the branch was registered, dropping its guard withdraws it.
+            // If the branch was registered, dropping its `Outcome` withdraws the registration.
             (Err(error), _) => return Err(error.into()),
         };
         let key = BranchKey {

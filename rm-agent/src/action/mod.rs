@@ -91,7 +91,7 @@ pub(crate) trait Action: Send + Sync + 'static {
     ) -> Result<Self::Arguments, String>;
 }
 
-/// By default a service does not read arguments registered by an older version.
+/// The default `upgrade` of an action: it rejects arguments of any older format version.
 pub(crate) fn no_upgrade<A>(version: u32) -> Result<A, String> {
     Err(format!("this service cannot read version {version}"))
 }
@@ -163,7 +163,7 @@ pub trait TccTransaction: sealed::TransactionKind {}
 impl<T: sealed::TransactionKind> TccTransaction for T {}
 
 /// A transaction type that 3PC handlers can run in: a database's `FencedTransaction`, which stores
-/// the promise. This trait is sealed.
+/// the participant's promise (its yes vote). This trait is sealed.
 #[allow(private_bounds, reason = "the trait is sealed")]
 pub trait KeepsPromises: sealed::TransactionKind {}
 
@@ -174,12 +174,12 @@ pub(crate) mod sealed {
     pub(crate) trait TransactionKind: Sized + Send + 'static {
         type Engine: Engine<Self>;
 
-        /// Creates the engine for the agent's database with this name.
+        /// Creates the `Engine` that runs handlers in the agent's database with this name.
         fn engine(pools: &Pools, database: Option<&str>) -> Result<Self::Engine, Error>;
     }
 }
 
-/// Runs handlers in one kind of transaction.
+/// Runs an action's handlers in local transactions of type `T`, with or without a fence.
 pub(crate) trait Engine<T>: Send + Sync + 'static {
     fn begin<A: Action<Transaction = T>>(
         &self,
@@ -195,7 +195,7 @@ pub(crate) trait Engine<T>: Send + Sync + 'static {
         payload: &[u8],
     ) -> impl Future<Output = Result<Ended, PhaseTwoError>> + Send;
 
-    /// Returns the 3PC promises that have had no order for `older_than`, oldest first.
+    /// Returns the 3PC promises (yes votes) that have had no order for `older_than`, oldest first.
     fn promises(
         &self,
         resource: &str,
@@ -236,7 +236,7 @@ impl<A: Action> Call<'_, A> {
     }
 }
 
-/// An action before its agent has started.
+/// An action that is not yet bound to its database, because its agent has not started.
 pub(crate) trait Unbound: Send + Sync {
     /// Binds the action to its database and the registrar. Fails if it is already bound.
     fn bind(
@@ -381,7 +381,8 @@ impl<A: Action> Finish for Bound<A> {
     }
 }
 
-/// Returns the error for a job that an action cannot run, such as running a saga step.
+/// Returns the error for an order that a TCC or 3PC action cannot execute, such as one to run a
+/// saga step.
 fn no_step(resource: &str) -> PhaseTwoError {
     PhaseTwoError::Failed {
         reason: format!("{resource:?} is not a saga step"),
@@ -403,7 +404,8 @@ pub(crate) async fn catch_panic<T>(
 ) -> Result<T, HandlerError> {
     use futures_util::FutureExt as _;
     cancel_point().await;
-    // This is unwind safe: the local transaction is rolled back, so partial work is never seen.
+    // Catching the panic is safe: the local transaction is rolled back, so the handler's partial
+    // work is never seen.
     let ended = std::panic::AssertUnwindSafe(work).catch_unwind().await;
     cancel_point().await;
     match ended {

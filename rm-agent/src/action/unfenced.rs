@@ -1,5 +1,5 @@
-//! Runs handlers that have no database managed by this library, so only the coordinator orders
-//! their calls.
+//! Runs TCC handlers that use no database managed by this library, so no fence protects them from
+//! duplicate or late calls.
 
 use std::{sync::Arc, time::Duration};
 

@@ -18,7 +18,7 @@ use crate::{
     store::phase_two::finish::PhaseTwo,
 };
 
-/// The resource name of the temporary pool. It is never sent to a coordinator.
+/// The resource name of the pools that schema commands open. It is never sent to a coordinator.
 const NAME: &str = "database";
 /// Number of rows that are read per query.
 const BATCH: usize = 500;
@@ -28,11 +28,12 @@ const BATCH: usize = 500;
 pub enum Adoption {
     /// The database now belongs to the new cluster.
     Done {
-        /// The cluster that it belonged to before, if any. This is the new cluster if no change was
-        /// needed.
+        /// The cluster that the database belonged to before, if any. This is the new cluster if no
+        /// change was needed.
         former: Option<ClusterId>,
     },
-    /// Nothing was changed, because only the former cluster knows the outcome of these branches.
+    /// Nothing was changed: the database has unfinished branches, whose outcome only its former
+    /// cluster knows.
     Refused(StillOpen),
 }
 
@@ -75,7 +76,7 @@ impl fmt::Display for StillOpen {
 }
 
 pub(crate) async fn adopt(url: &str, to: ClusterId) -> Result<Adoption, Error> {
-    // Comes first because it gives the clearest error for an unusable database.
+    // Check Accede's tables first, because that gives the clearest error for an unusable database.
     schema::check(url).await?;
     let to = Uuid::from_bytes(*to.as_bytes());
     match kind(url)? {
@@ -85,7 +86,7 @@ pub(crate) async fn adopt(url: &str, to: ClusterId) -> Result<Adoption, Error> {
     }
 }
 
-/// A pool that takes part in no global transaction.
+/// Opens a pool that is connected to no coordinator, and so takes part in no global transaction.
 pub(crate) fn unattached<DB: PhaseTwo>(url: &str) -> Result<AtPool<DB>, Error> {
     build(AtPool::builder(url))
 }
@@ -110,7 +111,8 @@ pub(super) async fn hand_over(database: &dyn Database, to: Uuid) -> Result<Adopt
     let mut open = still_open(database, from).await?;
     if open.is_none() {
         database.hand_over(from, to).await.map_err(failed)?;
-        // Check again: rows written since the first check belong to the former cluster.
+        // Look for unfinished branches again: any that were written since the first check belong to
+        // the former cluster.
         open = still_open(database, from).await?;
         if open.is_none() {
             return Ok(Adoption::Done { former });
@@ -130,8 +132,8 @@ async fn still_open(database: &dyn Database, cluster: Uuid) -> Result<StillOpen,
     })
 }
 
-/// Counts the rows of unfinished branches. Markers of finished branches are harmless and are not
-/// counted.
+/// Counts the unfinished branches in `undo_log` or `accede_fence`. Rows that only mark a branch as
+/// finished are harmless and are not counted.
 async fn count_unfinished(database: &dyn Database, ledger: Ledger) -> Result<u64, Error> {
     let (mut count, mut after) = (0, None);
     loop {

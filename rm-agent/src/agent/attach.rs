@@ -23,7 +23,8 @@ use super::{
 };
 use crate::Error;
 
-/// Starts the session when the first resource can be announced, and tracks the agent's cluster.
+/// Starts the session with the coordinator once the first resource is usable, and tracks which
+/// cluster the agent belongs to.
 pub(super) struct SessionStarter {
     options: SessionOptions,
     credentials: Credentials,
@@ -48,7 +49,8 @@ impl SessionStarter {
         }
     }
 
-    /// Announces the current resources by starting or reopening the session.
+    /// Tells the coordinator which resources the agent now serves, by starting or reopening the
+    /// session.
     fn announce(&self, role: &Arc<dyn Role<BranchFrames>>) {
         self.session.send_if_modified(|session| {
             if let Some(session) = session {
@@ -61,7 +63,8 @@ impl SessionStarter {
             };
             match Session::start_with(&options, self.credentials.clone(), Arc::clone(role)) {
                 Ok(started) => *session = Some(started),
-                // The builder has checked the addresses.
+                // Not expected, because the builder has already validated the coordinator
+                // addresses.
                 Err(error) => tracing::error!(%error, "cannot start the session"),
             }
             session.is_some()
@@ -69,7 +72,7 @@ impl SessionStarter {
     }
 }
 
-/// Checks a resource's participant once, with a timeout.
+/// Checks once, with a timeout, that a resource's database is reachable and has Accede's tables.
 pub(super) async fn check(
     participant: &Participant,
     limits: &AgentLimits,
@@ -86,8 +89,8 @@ async fn in_time<T>(
     timeout(limit, asked).await.unwrap_or_else(|_| Err(late()))
 }
 
-/// Keeps one resource attached until the task is cancelled. `first` is the result of the check at
-/// startup.
+/// Keeps one resource checked and announced to the coordinator until the task is cancelled. `first`
+/// is the result of its database check at startup.
 pub(super) async fn attach(
     session_starter: Arc<SessionStarter>,
     resource: Arc<Resource>,
@@ -109,8 +112,8 @@ pub(super) async fn attach(
         if known.replace(meta).is_some_and(|before| before != meta) {
             attachment.participant.reset_identity();
         }
-        // Set the state before the identity: a resource with an identity can be announced and
-        // refused, and this state must not overwrite the refusal.
+        // Set the state first. Once the identity is set, the resource can be announced and the
+        // coordinator can refuse it, and `Known` must not overwrite that refusal.
         if !verdict.borrow_and_update().is_refusal() {
             attachment.resource.set_state(ResourceState::Known);
         }
@@ -123,7 +126,7 @@ pub(super) async fn attach(
     }
 }
 
-/// The state of the task that keeps one resource attached.
+/// The state of the task that keeps one resource checked and announced to the coordinator.
 struct Attachment {
     session_starter: Arc<SessionStarter>,
     resource: Arc<Resource>,
@@ -139,8 +142,8 @@ impl Attachment {
         }
     }
 
-    /// Repeats the check, with backoff, until the database is reachable and fits the agent's
-    /// cluster.
+    /// Repeats the database check, with backoff, until the database is reachable and belongs to no
+    /// other cluster than the agent's.
     async fn until_usable(&self, mut checked: Result<Meta, CheckError>) -> Meta {
         let limits = &self.session_starter.limits;
         let mut pause = limits.database_backoff_first;
@@ -161,8 +164,8 @@ impl Attachment {
         }
     }
 
-    /// Follows the coordinators' verdicts on the resource until it must be checked and announced
-    /// again.
+    /// Reacts each time a coordinator accepts or refuses the resource. Returns when the resource
+    /// must be checked and announced again.
     async fn serve(&self, meta: Meta, verdict: &mut watch::Receiver<Verdict>) {
         let pause = self.session_starter.limits.database_backoff_longest;
         // The resource owns the sender, so the channel never closes.
@@ -187,7 +190,8 @@ impl Attachment {
                     let other = async { verdict.wait_for(|now| *now != current).await.is_ok() };
                     tokio::select! {
                         () = self.until_identity_changes(bound) => return self.withdraw(),
-                        // The next iteration reads the new verdict.
+                        // The coordinator's response about the resource has changed; the next
+                        // iteration handles it.
                         _ = other => verdict.mark_changed(),
                     }
                 }
@@ -243,8 +247,8 @@ impl Attachment {
         }
     }
 
-    /// Polls the coordinator until the resource's name is free. Unlike reopening the session,
-    /// polling does not disturb the other resources.
+    /// Polls the coordinator until the resource's name no longer belongs to another database or
+    /// action. Unlike reopening the session, polling does not disturb the other resources.
     async fn until_name_is_free(&self, meta: &Meta, after: Duration) {
         let interval = self.session_starter.limits.database_backoff_longest;
         let mut pause = if after.is_zero() { interval } else { after };
@@ -273,8 +277,8 @@ impl Attachment {
                             pause = Duration::from_millis(refusal.retry_after_ms.into());
                         }
                     }
-                    // An older coordinator does not support this request and never frees a name, so
-                    // wait for a disconnect.
+                    // An older coordinator does not support `AskName` and never frees a resource
+                    // name, so wait for a disconnect.
                     Code::Invalid => {
                         let mut status = session.status();
                         let gone = |status: &SessionStatus| !status.is_connected();

@@ -27,7 +27,7 @@ use crate::{
     three_phase,
 };
 
-/// An action to serve.
+/// A TCC or 3PC action, saga step, subscriber or half-message checker that the agent will serve.
 struct Act {
     resource: String,
     /// The database that stores the action's fences.
@@ -247,8 +247,9 @@ impl RmAgentBuilder {
         self
     }
 
-    /// Makes the coordinator raise an alert whenever one of this agent's databases has no agent left
-    /// to send its messages. Without this call, that starts with the database's first message.
+    /// Makes the coordinator raise an alert whenever one of this agent's databases has no agent
+    /// left to send its messages. Without this call, a database is monitored only from its first
+    /// message on.
     pub fn expect_messages(mut self) -> Self {
         self.expects_messages = true;
         self
@@ -397,8 +398,8 @@ impl RmAgentBuilder {
                         tables: pools.message_tables(&act.database.unwrap_or_default())?,
                         limiter: limiters.steps,
                         limit: self.limits.phase_two,
-                        // Assume an outage until a message succeeds, because the agent may have
-                        // restarted during one.
+                        // Assume that the subscriber has an outage until it handles a message
+                        // successfully, because the agent may have restarted during one.
                         in_outage: true.into(),
                     })
                 }
@@ -511,7 +512,7 @@ impl RmAgentBuilder {
     }
 }
 
-/// The name that operators see, like `stock@host-3`.
+/// Appends the host name to the agent's name, as operators see it: `stock@host-3`.
 fn at_host(name: &str) -> String {
     let host = std::env::var("HOSTNAME")
         .ok()

@@ -19,7 +19,7 @@ pub(super) struct Clusters(Mutex<KnownCluster>);
 struct KnownCluster {
     /// The cluster that the agent belongs to.
     ours: Option<ClusterId>,
-    /// The cluster that each resource's database named at its last check.
+    /// The cluster id that was stored in each resource's database at its last check.
     named: HashMap<Arc<str>, ClusterId>,
 }
 
@@ -36,8 +36,8 @@ impl Clusters {
         self.0.lock().ours
     }
 
-    /// Records the cluster that a resource's database names. The first database that names a
-    /// cluster determines the agent's cluster.
+    /// Records the cluster id that is stored in a resource's database. The first database that has
+    /// one determines the agent's cluster.
     ///
     /// # Errors
     /// [`Error::OtherCluster`] if the database names a different cluster than the agent's.
@@ -64,7 +64,7 @@ impl Clusters {
         self.0.lock().ours.get_or_insert(cluster);
     }
 
-    /// Leaves the agent's cluster unless a database still names it.
+    /// Forgets the agent's cluster unless a database still belongs to it. Returns whether it did.
     pub(super) fn leave(&self) -> bool {
         let mut known = self.0.lock();
         let stays = known.named.values().any(|named| Some(*named) == known.ours);

@@ -19,7 +19,7 @@ pub(super) use crate::store::phase_two::finish::{
     UndoPolicy,
 };
 
-/// A participant's database, as phase two and the sweeper use it. All methods are idempotent.
+/// A database, as phase two and the periodic cleanup use it. All methods are idempotent.
 pub(super) trait Database: Send + Sync + 'static {
     /// Checks that the database is reachable and has Accede's tables, and reads its identity.
     fn check(&self) -> BoxFuture<'_, Result<Meta, CheckError>>;
@@ -40,7 +40,8 @@ pub(super) trait Database: Send + Sync + 'static {
     /// Discards cached facts about the database after its identity or its cluster has changed.
     fn reset_identity(&self) {}
 
-    /// Durably deletes the undo records of committed branches; returns those that had none.
+    /// Durably deletes the undo records of committed branches. Returns the branches that had no
+    /// record.
     fn delete_undo<'a>(
         &'a self,
         branches: &'a [BranchKey],
@@ -55,8 +56,8 @@ pub(super) trait Database: Send + Sync + 'static {
     ) -> BoxFuture<'_, Result<(), PhaseTwoError>>;
 
     /// Durably undoes, in one local transaction, the branches that need no lock wait and no error
-    /// report, and returns them. The others are [rolled back](Self::roll_back) one by one, as are
-    /// all branches after an error.
+    /// report, and returns them. The caller [rolls back](Self::roll_back) the remaining branches
+    /// one by one, or all of them after an error.
     fn roll_back_batch<'a>(
         &'a self,
         _: &'a [BranchKey],
@@ -70,8 +71,8 @@ pub(super) trait Database: Send + Sync + 'static {
     /// Checks that the database has the message tables.
     fn check_messages(&self) -> BoxFuture<'_, Result<(), CheckError>>;
 
-    /// Returns up to `limit` rows of a ledger that are at least `older_than` old, in key order,
-    /// starting after `after`.
+    /// Returns up to `limit` rows of `undo_log` or `accede_fence` that are at least `older_than`
+    /// old, in key order, starting after `after`.
     fn leftovers(
         &self,
         ledger: Ledger,
@@ -80,7 +81,7 @@ pub(super) trait Database: Send + Sync + 'static {
         limit: usize,
     ) -> BoxFuture<'_, Result<Vec<Leftover>, PhaseTwoError>>;
 
-    /// Deletes markers of branches whose transactions have ended.
+    /// Deletes the rows that mark these branches as finished. Their transactions have ended.
     fn purge_markers<'a>(
         &'a self,
         ledger: Ledger,
@@ -97,8 +98,8 @@ pub(super) trait Database: Send + Sync + 'static {
         xa_unsupported()
     }
 
-    /// Durably rolls the prepared transaction of an XA branch back, or bars it from being
-    /// prepared.
+    /// Durably rolls back the prepared transaction of an XA branch. If there is none, prevents the
+    /// branch from being prepared later.
     fn roll_back_prepared<'a>(
         &'a self,
         _: BranchKey,
@@ -108,8 +109,8 @@ pub(super) trait Database: Send + Sync + 'static {
         xa_unsupported()
     }
 
-    /// Prepares an XA branch that was kept open, or bars the branch if its local transaction is
-    /// gone. Both outcomes are durable.
+    /// Prepares an XA branch that was kept open. If its local transaction is gone, prevents the
+    /// branch from ever committing instead. Both outcomes are durable.
     fn prepare_open<'a>(
         &'a self,
         _: BranchKey,
@@ -118,8 +119,8 @@ pub(super) trait Database: Send + Sync + 'static {
         kept_open_unsupported()
     }
 
-    /// Commits, in one phase, an XA branch that was kept open, or bars the branch if its local
-    /// transaction is gone. Both outcomes are durable.
+    /// Commits, in one phase, an XA branch that was kept open. If its local transaction is gone,
+    /// prevents the branch from ever committing instead. Both outcomes are durable.
     fn commit_open<'a>(
         &'a self,
         _: BranchKey,
@@ -128,8 +129,8 @@ pub(super) trait Database: Send + Sync + 'static {
         kept_open_unsupported()
     }
 
-    /// Returns statistics on prepared transactions, and up to `limit` of this cluster's that are
-    /// older than `older_than`.
+    /// Returns statistics on the database's prepared transactions, and up to `limit` prepared
+    /// transactions of this cluster that are older than `older_than`.
     fn prepared(
         &self,
         _older_than: Duration,
@@ -168,8 +169,8 @@ pub(super) enum CheckError {
     Wrong(crate::Error),
 }
 
-/// The database's own errors may be transient; problems that this library
-/// finds in it need manual repair.
+/// Classifies a failed database check. An error from the database or the connection may be
+/// transient; any other error needs manual repair.
 pub(super) fn classify(error: crate::Error) -> CheckError {
     match error {
         crate::Error::Database { .. } => CheckError::Unavailable(error.to_string()),

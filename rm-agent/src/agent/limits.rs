@@ -8,8 +8,8 @@ pub struct AgentLimits {
     /// Maximum number of commit orders whose undo records are deleted by one DELETE.
     pub commit_batch: usize,
     /// Delay after a DELETE of undo records. Commit orders that arrive during the delay share the
-    /// next DELETE, and an order that arrives later does not wait. The decision has already
-    /// released their row locks.
+    /// next DELETE, and an order that arrives later does not wait. The delay blocks no other
+    /// transaction, because the commit decision has already released the row locks.
     pub commit_gather: Duration,
     /// Maximum number of AT branches that are rolled back in one local transaction. A batch holds
     /// the branches whose orders arrived while the previous batch ran. A rollback never waits for
@@ -37,16 +37,18 @@ pub struct AgentLimits {
     pub orders: usize,
     /// How long one step of phase two may take before the database counts as unavailable.
     pub phase_two: Duration,
-    /// How often the agent sweeps each database for leftovers of ended transactions.
+    /// How often the agent sweeps each database, that is, searches it for undo records, fences and
+    /// prepared transactions that ended transactions have left behind.
     pub sweep_interval: Duration,
-    /// Minimum age of the undo records and prepared transactions that a sweep examines. Newer ones
-    /// usually belong to transactions that have not ended yet.
+    /// Minimum age of the undo records and prepared transactions that the periodic cleanup
+    /// examines. Newer ones usually belong to transactions that have not ended yet.
     pub leftover_age: Duration,
-    /// Minimum time that the markers of finished branches are kept. A marker blocks a late local
-    /// commit, so this must exceed ten minutes, after which no AT or XA branch commits. It must
-    /// also exceed the duration of any TCC try, 3PC promise or saga step.
+    /// Minimum time that a marker, the row that records a branch as finished, is kept. A marker
+    /// blocks a late local commit, so this must exceed ten minutes, after which no AT or XA branch
+    /// commits. It must also exceed the duration of any TCC try, 3PC branch or saga step.
     pub marker_age: Duration,
-    /// Maximum number of leftovers that are read and checked with the coordinator in one batch.
+    /// Maximum number of old undo records, fences or prepared transactions that are read and
+    /// checked with the coordinator in one batch.
     pub sweep_batch: usize,
     /// How long a 3PC participant waits for an order for a promise. It then asks the coordinator,
     /// and proceeds on its own where the outcome is certain. Too low a value causes needless work,
@@ -105,26 +107,29 @@ pub(super) const MAX_DETAIL_BYTES: usize = 1024;
 /// How long the agent waits for the coordinator to report which transactions have ended.
 pub(super) const ENDED_QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long the agent waits for the coordinator to report whether a refused name is now free.
+/// How long the agent waits for the coordinator to report whether a resource name that it refused
+/// is now free.
 pub(super) const NAME_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long commits that found no undo record wait for the coordinator to report whether they were
-/// duplicates.
+/// Timeout for reporting commit orders that found no undo record. The coordinator responds with
+/// those that were not duplicates.
 pub(super) const REPORT_MISSING_UNDO: Duration = Duration::from_secs(2);
 /// How often the agent checks the identity of an attached database, as a multiple of
 /// [`AgentLimits::database_backoff_longest`]. The database may have been recreated or moved to
 /// another cluster.
 pub(super) const IDENTITY_CHECK_FACTOR: u32 = 6;
 
-/// Maximum time that a 3PC participant waits for the coordinator's response about its promises.
+/// Maximum time that a 3PC participant waits for the coordinator to report the state of the
+/// transactions in which it has voted yes.
 pub(super) const STANDING_QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Minimum interval between checks of 3PC promises. The interval is a quarter of
-/// [`AgentLimits::three_phase_timeout`], clamped to this minimum and the maximum below.
+/// Minimum interval between polls for 3PC branches whose order is overdue. The interval is a
+/// quarter of [`AgentLimits::three_phase_timeout`], clamped to this minimum and `PROMISE_POLL_MAX`.
 pub(super) const PROMISE_POLL_MIN: Duration = Duration::from_millis(100);
-/// Maximum interval between checks of 3PC promises, unless reading them is slow.
+/// Maximum interval between polls for 3PC branches whose order is overdue, unless the query is
+/// slow.
 pub(super) const PROMISE_POLL_MAX: Duration = Duration::from_secs(30);
-/// After reading promises, the agent waits at least this multiple of the time that the read took.
-/// Reading is slow if the table holds many finished branches.
+/// After a poll for 3PC branches whose order is overdue, the agent waits at least this multiple of
+/// the time that the query took. It is slow if `accede_fence` holds many finished branches.
 pub(super) const PROMISE_POLL_FACTOR: u32 = 10;
 
 /// New XA branches wait while their database has this many prepared transactions that are decided
@@ -136,7 +141,8 @@ pub(super) const XA_MAX_BACKLOG: usize = 64;
 /// not help.
 pub(super) const XA_BACKLOG_MAX_WAIT: Duration = Duration::from_secs(5);
 
-/// Maximum number of orphans per resource that the agent tracks and logs.
+/// Maximum number of orphans per resource that the agent tracks and logs. An orphan is an
+/// unfinished branch whose transaction has ended or is unknown to the coordinator.
 pub(super) const MAX_ORPHANS: usize = 10_000;
 
 /// Maximum total payload size of the unfinished orders for one resource, in bytes. The agent
@@ -167,12 +173,13 @@ pub(super) const RELAY_IDLE_FACTOR: u32 = 10;
 /// How long the agent stops sending a topic's messages after the coordinator has refused one,
 /// unless the coordinator specifies a delay.
 pub(super) const RELAY_TOPIC_PAUSE: Duration = Duration::from_secs(2);
-/// How long the agent keeps reading messages together with their global decisions after a cheaper
-/// read was not enough.
+/// How long the relay keeps using the full outbox query, which also looks up each message's global
+/// decision, after the fast query returned a full page or a message that may have to wait.
 pub(super) const RELAY_FULL_READ_PERIOD: Duration = Duration::from_secs(1);
 /// How often the agent deletes the rows of sent messages while new ones keep arriving.
 pub(super) const RELAY_DELETE_AFTER: Duration = Duration::from_millis(40);
-/// Number of sent messages at which their rows are deleted without waiting for that interval.
+/// Number of sent messages at which their outbox rows are deleted without waiting for
+/// `RELAY_DELETE_AFTER`.
 pub(super) const RELAY_MAX_PENDING_DELETES: usize = 128;
 /// Interval between checks for the outbox table while it does not exist.
 pub(super) const RELAY_NO_TABLE: Duration = Duration::from_secs(5);
@@ -186,7 +193,8 @@ pub(super) const RELAY_FAST_POLL: Duration = Duration::from_millis(20);
 /// How long the agent waits for a broker's response at startup. A slower broker is checked on first
 /// use.
 pub(super) const BROKER_STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
-/// Interval between checks for messages that a broker has settled or lost.
+/// Interval between checks whether a broker has durably stored, or may have lost, the messages that
+/// it acknowledged.
 pub(super) const SETTLE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval between reports of a database's message backlog.
 pub(super) const BACKLOG_REPORT_INTERVAL: Duration = Duration::from_secs(5);

@@ -1,5 +1,5 @@
 //! The running agent: it keeps the session with the coordinator, registers branches, executes
-//! phase-two orders and sweeps leftovers.
+//! phase-two orders and cleans up after ended transactions.
 //!
 //! One agent per process serves all of the process's databases. Each database is a *resource* with
 //! its own workers, so a database that is down does not delay the others.

@@ -44,12 +44,13 @@ struct InFlightOrder {
     payload: Bytes,
     step: Option<Arc<StepOrder>>,
     order_id: OrderId,
-    /// A newer order for a different job, which runs unless the current job finishes the branch.
+    /// A newer order that asks for something else, such as a rollback while a saga step is running.
+    /// It runs next, unless the current order finishes the branch.
     next: Option<(Job, OrderId, Option<Arc<StepOrder>>)>,
 }
 
 impl InFlightOrder {
-    /// The size of the payload and step results that are held for the handler.
+    /// The size, in bytes, of the order's payload and of the saga step results that it carries.
     fn bytes(&self) -> usize {
         let outputs = self.step.iter().flat_map(|step| &step.results);
         self.payload.len() + outputs.map(|output| output.result.len()).sum::<usize>()
@@ -72,7 +73,7 @@ impl InFlightOrder {
     }
 }
 
-/// A branch to work on.
+/// The work that one order asks for on one branch.
 #[derive(Clone, Debug)]
 pub(super) struct Work {
     pub(super) branch: BranchKey,
@@ -80,7 +81,7 @@ pub(super) struct Work {
     pub(super) job: Job,
     /// The payload with which the branch was registered.
     pub(super) payload: Bytes,
-    /// Set only for a saga step.
+    /// The saga-specific part of the order. Set only for a saga step.
     pub(super) step: Option<Arc<StepOrder>>,
     /// The tracing span, which ends with the work. Disabled unless the order is traced.
     pub(super) span: Span,
@@ -112,7 +113,7 @@ impl InFlightOrders {
     }
 }
 
-/// The orders of one resource.
+/// Accepts, tracks and responds to the phase-two orders for one resource.
 pub(super) struct Orders {
     resource: Arc<Resource>,
     participant: Participant,
@@ -122,7 +123,7 @@ pub(super) struct Orders {
     session: watch::Receiver<Option<Session<BranchFrames>>>,
 }
 
-/// A branch that is being worked on. Dropping it before `end` counts as a failure.
+/// An order that is being executed. Dropping the task without calling `end` counts as a failure.
 pub(super) struct Task {
     orders: Arc<Orders>,
     pub(super) work: Work,
@@ -130,8 +131,8 @@ pub(super) struct Task {
 }
 
 impl Orders {
-    /// Returns the orders and their work queue. The queue can be unbounded because the table of
-    /// orders in flight is bounded.
+    /// Returns the order tracker and the receiving end of its work queue. The queue can be
+    /// unbounded because at most `limit` orders are in flight.
     pub(super) fn new(
         resource: Arc<Resource>,
         participant: Participant,
@@ -270,8 +271,8 @@ impl Orders {
         }
     }
 
-    /// Responds without blocking. If the send queue is full, the response is dropped and the
-    /// coordinator repeats the order.
+    /// Responds to an order without blocking. If the send queue is full, the response is dropped
+    /// and the coordinator repeats the order.
     fn answer_now(&self, order: &Order, end: End) {
         let body = self.finished(
             order.xid,
@@ -311,14 +312,14 @@ impl Orders {
         })
     }
 
-    /// Removes a branch from the table, or starts its next job. Returns the attempt and epoch to
-    /// respond with, or `None` if no response is due.
+    /// Removes a branch from the orders in flight, or starts the newer order that is waiting for
+    /// it. Returns the attempt and epoch to respond with, or `None` if no response is due.
     fn end(&self, branch: BranchKey, finished: bool) -> Option<OrderId> {
         let mut in_flight = self.in_flight.lock();
         let mut running = in_flight.remove(branch)?;
         match running.next.take() {
-            // A finished branch also satisfies the newer order. A successful step or pre-commit
-            // does not finish the branch.
+            // If the branch is now finished, the newer order that was waiting needs no work either.
+            // A successful saga step or pre-commit does not finish the branch.
             Some((_, order_id, _)) if finished => Some(order_id),
             Some((job, order_id, step)) => {
                 running.job = job;
@@ -403,7 +404,8 @@ impl Drop for Task {
     }
 }
 
-/// Converts an order's action to a job.
+/// Converts the action that an order asks for to a `Job`. Fails if it does not fit the order's
+/// mode.
 fn job(order: &Order) -> Result<Job, &'static str> {
     let policy = match order.action() {
         Action::Commit => return Ok(Job::Commit),

@@ -1,4 +1,4 @@
-//! Finds orphans among prepared XA transactions.
+//! Finds orphans: prepared XA transactions that no phase-two order will ever finish.
 //!
 //! The coordinator's order finishes a prepared transaction whose global transaction is still open.
 //! If the global transaction has ended or was never begun, the prepared transaction is an orphan
@@ -14,19 +14,22 @@ use accede_proto::{Xid, v1::ended::State};
 use super::{database::PreparedTransactions, resource::Resource};
 use crate::limits::PREPARED_WARN_PERCENT;
 
-/// The orphan candidates that are carried from one sweep to the next.
+/// The prepared transactions that seem to have outlived their global transactions, remembered from
+/// one periodic check to the next.
 #[derive(Debug, Default)]
 pub(super) struct PreparedOrphans {
-    /// Suspected orphans of the previous sweep. A branch may finish between the database query and
-    /// the coordinator's response, so one sweep proves nothing.
+    /// Prepared transactions whose global transaction had ended or was unknown at the previous
+    /// check. A branch may finish between the database query and the coordinator's response, so one
+    /// check proves nothing.
     suspects: BTreeSet<String>,
-    /// Orphans that were already reported in the log.
+    /// The names of the abandoned prepared transactions that were already logged.
     reported: BTreeSet<String>,
 }
 
 impl PreparedOrphans {
-    /// Updates the counters and logs the orphans that a sweep has `found`. `states` holds the
-    /// coordinator's state for the global transactions in `found.old`.
+    /// Updates the counters from the prepared transactions in `found`, and logs those that have
+    /// outlived their global transactions. `states` holds the coordinator's state for the global
+    /// transactions in `found.old`.
     pub(super) fn conclude(
         &mut self,
         resource: &Resource,

@@ -15,7 +15,7 @@ use super::database::{BranchKey, CheckError, Database, Meta, PhaseTwoError, Undo
 use crate::store::phase_two::finish::{Ended, Job};
 use crate::store::tables::fence::Promise;
 
-/// Finishes the branches of an action. The same branch may be ordered more than once.
+/// Finishes the branches of a TCC or 3PC action. The same order may arrive more than once.
 pub(crate) trait Finish: Send + Sync + 'static {
     /// The mode of the action's branches.
     fn mode(&self) -> Mode;
@@ -28,7 +28,7 @@ pub(crate) trait Finish: Send + Sync + 'static {
         payload: &'a [u8],
     ) -> BoxFuture<'a, Result<Ended, PhaseTwoError>>;
 
-    /// Returns the 3PC promises that have had no order for `older_than`, oldest first.
+    /// Returns the 3PC promises (yes votes) that have had no order for `older_than`, oldest first.
     fn promises(
         &self,
         older_than: Duration,
@@ -50,7 +50,7 @@ pub(crate) trait Finish: Send + Sync + 'static {
     }
 }
 
-/// Runs and compensates saga steps. The same step may be ordered more than once.
+/// Runs and compensates saga steps. The same order may arrive more than once.
 pub(crate) trait StepRunner: Send + Sync + 'static {
     /// Runs one step. Its result must be durable.
     fn run<'a>(

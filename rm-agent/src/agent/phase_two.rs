@@ -51,8 +51,8 @@ pub(super) fn start(
     let limiters = limiters.clone();
     // XA commits never wait for a lock, so they must not queue behind rollbacks that do.
     let commit_limiter = Arc::new(Semaphore::new(limits.commits.max(1)));
-    // Orders for open branches have their own limit: they mostly use the branch's own connection,
-    // and a caller is waiting for the result.
+    // Orders for XA branches that were kept open have their own concurrency limit: they mostly use
+    // the branch's own connection, and a caller is waiting for the result.
     let open_limiter = Arc::new(Semaphore::new(limits.kept_open.max(1)));
     let orders = Arc::clone(orders);
     let stop = stop.clone();
@@ -61,7 +61,8 @@ pub(super) fn start(
         loop {
             tokio::select! {
                 count = queue.recv_many(&mut taken, RECEIVE_BATCH) => if count == 0 { return },
-                // Queued orders are left to other agents or to this agent's successor.
+                // On shutdown, drop the queued orders. The coordinator resends them to another
+                // agent, or to this one after a restart.
                 () = stop.cancelled() => return,
             }
             for work in taken.drain(..) {
@@ -70,7 +71,8 @@ pub(super) fn start(
                     (Participant::Database(database), _) if task.work.mode == Mode::Xa => {
                         BranchOperation::End(Arc::clone(database))
                     }
-                    // Only actions are pre-committed. The receivers live as long as these senders.
+                    // Only `Commit` occurs here for an AT branch. The send cannot fail, because the
+                    // batching task runs for as long as this sender lives.
                     (
                         Participant::Database(_),
                         Job::Commit
@@ -173,8 +175,7 @@ impl BranchOperation {
             Self::End(database) => {
                 let payload = &task.work.payload;
                 match task.work.job {
-                    // Only `Commit` occurs here: steps and pre-commits are never ordered for a
-                    // database.
+                    // Only `Commit` occurs here: an XA branch never gets a saga or 3PC order.
                     Job::Commit | Job::PreCommit | Job::Run => {
                         let end = database.commit_prepared(branch, payload);
                         within(limit, end).await.map(|()| Ended::Finished)
@@ -193,7 +194,7 @@ impl BranchOperation {
                 let work = finish.finish(branch, task.work.job, &task.work.payload);
                 run_handler_within(limit, work).await
             }
-            // Messages are only committed, never rolled back.
+            // A delivery arrives as a commit order. Any other order for a message needs no work.
             Self::Receive(receive, Job::Commit) => {
                 let work = receive.receive(Some(branch.xid), &task.work.payload);
                 run_handler_within(limit, work)
@@ -291,7 +292,8 @@ async fn undo_in_batches(
             continue;
         };
         let undo = database.roll_back_batch(&branches);
-        // The individual rollbacks will hit the error again and report it for the right branch.
+        // If the batch fails, the branches are rolled back one by one, which hits the error again
+        // and reports it for the right branch.
         let undone = within(limits.phase_two, undo)
             .await
             .unwrap_or_else(|error| {

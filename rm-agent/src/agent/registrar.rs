@@ -1,4 +1,5 @@
-//! The registrar that uses the agent's session with the coordinator.
+//! Sends the branches' phase-one requests, such as registrations and lock checks, over the agent's
+//! session with the coordinator.
 
 mod request;
 
@@ -47,7 +48,7 @@ const OUTSIDE: u64 = 0;
 /// never blocks or gets lost.
 pub(super) struct SessionRegistrar {
     resources: Arc<[Arc<Resource>]>,
-    /// Set once the first database is known and the session has started.
+    /// The session with the coordinator. `None` until the first database has been reached.
     session: watch::Receiver<Option<Session<BranchFrames>>>,
     agent: u64,
     last_request: AtomicU64,
@@ -240,7 +241,8 @@ impl Registrar for SessionRegistrar {
         let connected = |session: &Session<BranchFrames>| {
             matches!(*session.status().borrow(), SessionStatus::Connected { .. })
         };
-        // Without a connection or a free slot, the report is dropped: it would be stale when sent.
+        // While disconnected or if the send queue is full, drop the report that the transaction is
+        // blocked: it would be stale when sent.
         if let Some(session) = session.filter(connected)
             && let Ok(slot) = session.try_send_slot()
         {
@@ -253,7 +255,7 @@ impl Registrar for SessionRegistrar {
     }
 
     fn over(&self, xid: Xid, branch: u32) {
-        // Dropping the branch frees its slot.
+        // Dropping the branch frees the send-queue slot that was reserved for its phase-one report.
         drop(self.take(xid, branch));
     }
 

@@ -29,8 +29,8 @@ pub enum ResourceState {
         /// What is wrong and what to do.
         problem: String,
     },
-    /// The coordinator knows the name as another database or an action that is still needed. The
-    /// agent attaches automatically once the name is free.
+    /// At the coordinator, the resource name belongs to another database or action, which is still
+    /// needed. The agent attaches automatically once the name is free.
     Refused {
         /// The coordinator's message: what conflicts and what to do.
         problem: String,
@@ -41,7 +41,7 @@ pub enum ResourceState {
     Attached,
 }
 
-/// The identity with which a resource is announced.
+/// The database id that the agent announces to the coordinator together with a resource's name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Identity {
     /// The database's id, or `None` for an action.
@@ -55,14 +55,16 @@ pub(super) enum Verdict {
     None,
     /// A coordinator of this cluster has accepted the resource.
     Accepted(ClusterId),
-    /// The name belongs to another resource for at least this long. Zero means an unknown time.
+    /// The resource name belongs to another database or action for at least this long. Zero means
+    /// an unknown time.
     Refused(Duration),
     /// All coordinators belong to another cluster.
     ForeignCluster,
 }
 
 impl Verdict {
-    /// Whether the resource was rejected, for either reason.
+    /// Whether the coordinator rejected the resource, because its name is taken or the clusters
+    /// differ.
     pub(super) fn is_refusal(self) -> bool {
         matches!(self, Self::Refused(_) | Self::ForeignCluster)
     }
@@ -86,7 +88,8 @@ pub(super) struct Resource {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct RelayProblem {
     pub(super) reason: String,
-    /// The database refuses the relay's writes, and will until a person changes that.
+    /// The database refuses the relay's writes, for example for lack of a privilege, until an
+    /// operator fixes that.
     pub(super) is_stopped: bool,
 }
 
@@ -134,7 +137,8 @@ impl Resource {
         self.state.send_replace(state);
     }
 
-    /// The resource's identity, once its database has been reached and fits the agent's cluster.
+    /// The identity to announce to the coordinator. `None` until the database has been reached and
+    /// found to belong to no other cluster.
     pub(super) fn identity(&self) -> Option<Identity> {
         *self.identity.lock()
     }
@@ -143,13 +147,14 @@ impl Resource {
         *self.identity.lock() = identity;
     }
 
-    /// Records that a coordinator has accepted an opening frame that announces this resource.
+    /// Records that a coordinator has accepted a session that announces this resource.
     pub(super) fn take(&self, cluster: ClusterId) {
         self.verdict.send_replace(Verdict::Accepted(cluster));
     }
 
-    /// Records that a coordinator has refused an opening frame because of this resource. The
-    /// resource is not announced again until its name is free, so that the others can be served.
+    /// Records that a coordinator has refused the session because this resource's name is taken.
+    /// The resource is not announced again until the name is free, so that the agent's other
+    /// resources can be served.
     pub(super) fn refuse(&self, refusal: &Refusal) {
         self.set_identity(None);
         let after = Duration::from_millis(refusal.retry_after_ms.into());
@@ -172,7 +177,7 @@ impl Resource {
         }
     }
 
-    /// Sets a rejected state, and logs it if it has changed.
+    /// Sets the state of a resource that the coordinator rejected, and logs it if it has changed.
     fn set_rejected(&self, state: ResourceState) {
         if *self.state.borrow() != state {
             tracing::error!(
@@ -204,7 +209,8 @@ impl Resource {
         }
     }
 
-    /// Subscribes to the coordinator's verdicts on this resource.
+    /// Subscribes to the coordinator's responses, accepted or refused, to announcements of this
+    /// resource.
     pub(super) fn verdict(&self) -> watch::Receiver<Verdict> {
         self.verdict.subscribe()
     }

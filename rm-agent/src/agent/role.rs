@@ -17,9 +17,9 @@ pub(super) struct AgentRole {
     pub(super) orders: Vec<Arc<Orders>>,
     clusters: Arc<Clusters>,
     announce: Option<Announce>,
-    /// The resources that the latest opening frame announces, as indexes into `orders`.
+    /// The resources that the latest request to open a session announced, as indexes into `orders`.
     announced: Mutex<Vec<usize>>,
-    /// The trace context of the next order.
+    /// The trace context that the coordinator has sent ahead of the next order.
     traced: Mutex<Option<Traced>>,
 }
 
@@ -70,8 +70,8 @@ impl Role<BranchFrames> for AgentRole {
             agent: self.agent,
             resources,
             subscriptions,
-            // Prefer the databases' cluster: after an adoption, they name the new cluster before
-            // any coordinator does.
+            // Prefer the cluster id that is stored in the databases: after `accede schema adopt`
+            // has moved them, they know the new cluster before any coordinator reports it.
             cluster_id: self
                 .clusters
                 .ours()

@@ -29,7 +29,8 @@ use super::{
 };
 use crate::{Error, Registrar};
 
-/// The parts of an agent that are created before the pools, because the pools hold the registrar.
+/// The parts of an agent that are created before its connection pools, because each pool needs the
+/// `Registrar` through which its branches reach the coordinator.
 pub(super) struct Prepared {
     pub(super) announce: Option<Announce>,
     agent: u64,
@@ -42,7 +43,7 @@ pub(super) struct Prepared {
 /// connections.
 #[derive(Clone)]
 pub(super) struct Limiters {
-    /// Limits the branches that are finished individually.
+    /// Limits the concurrent phase-two orders that run one by one instead of in a batch.
     pub(super) finish: Arc<Semaphore>,
     /// Limits saga steps and message handlers.
     pub(super) steps: Arc<Semaphore>,
@@ -58,7 +59,7 @@ impl Limiters {
     }
 }
 
-/// A resource's participant and its concurrency limits.
+/// The database, action, saga step or subscription behind a resource, with its concurrency limits.
 pub(super) struct ServedParticipant {
     pub(super) participant: Participant,
     pub(super) limiters: Limiters,
@@ -76,7 +77,8 @@ pub(super) struct Running {
 }
 
 impl ServedParticipant {
-    /// The tables that the sweeper searches for leftovers.
+    /// The tables that the periodic cleanup searches: `undo_log`, and `accede_fence` if it is in
+    /// use.
     fn ledgers(&self) -> impl Iterator<Item = Ledger> {
         let fences = self.keeps_fences.then_some(Ledger::FENCES);
         [Ledger::UNDO].into_iter().chain(fences)
@@ -196,8 +198,8 @@ impl Prepared {
     }
 }
 
-/// Checks all participants concurrently. A database that is down may come up later, but a
-/// misconfigured one fails the startup.
+/// Checks the databases of all resources concurrently. A database that is down may come up later,
+/// but a misconfigured one fails the startup.
 async fn initial_checks(
     session_starter: &SessionStarter,
     resources: &[Arc<Resource>],

@@ -68,31 +68,35 @@ pub struct ResourceStatus {
     pub failed: u64,
     /// Orders that failed permanently.
     pub stuck: u64,
-    /// DELETE statements that finished the committed branches.
+    /// DELETE statements that were run to remove the undo records of committed branches.
     pub deletes: u64,
-    /// Orphaned undo records, as of the last sweep.
+    /// Undo records whose transactions have ended or were never begun, as of the last periodic
+    /// check.
     pub orphan_undo: u64,
-    /// Fenced tries whose transactions have ended or were never begun, as of the last sweep. The
-    /// agent does not touch them; they need manual repair.
+    /// TCC tries and other unfinished fences whose transactions have ended or were never begun, as
+    /// of the last periodic check. The agent does not touch them; they need manual repair.
     pub orphan_fences: u64,
-    /// Markers that the sweeper has released. A marker that an older local transaction may still
-    /// hit stays until the next sweep and is then counted again.
+    /// Markers (rows that record a branch as finished) that the periodic cleanup has tried to
+    /// delete. A marker that an older local transaction may still hit stays until the next cleanup
+    /// and is then counted again.
     pub markers_purged: u64,
-    /// Completed sweeps.
+    /// Completed sweeps: periodic searches of the database for what ended transactions left behind.
     pub sweeps: u64,
-    /// Prepared transactions of this cluster's XA branches, as of the last sweep. Only databases
-    /// that support XA are queried.
+    /// Prepared transactions of this cluster's XA branches, as of the last periodic check. Only
+    /// databases that support XA are queried.
     pub prepared: u64,
-    /// The age of the oldest of them at that time.
+    /// The age of this cluster's oldest prepared transaction, as of the last periodic check.
     pub prepared_oldest: Duration,
-    /// Those whose global transaction has ended or was never begun. These orphans keep their locks
-    /// and need manual repair.
+    /// Prepared transactions whose global transaction has ended or was never begun. These orphans
+    /// keep their locks and need manual repair.
     pub orphan_prepared: u64,
-    /// 3PC promises that are past their timeout and await a decision, as of the last check.
+    /// 3PC promises (yes votes) that are past their timeout and await a decision, as of the last
+    /// check.
     pub promises: u64,
-    /// The age of the oldest of them at that time.
+    /// The age of the oldest 3PC branch that awaits a decision, as of the last check.
     pub promises_oldest: Duration,
-    /// Those that no failure covered by the protocol can explain. They need manual repair.
+    /// 3PC promises (yes votes) that contradict the coordinator's state, as after a restore from a
+    /// backup. They need manual repair.
     pub impossible_promises: u64,
     /// Steps that 3PC participants took on their own, without an order.
     pub alone: u64,

@@ -1,4 +1,5 @@
-//! Sweeps a database for leftovers of finished transactions.
+//! Periodically searches a database for rows and prepared transactions that ended transactions have
+//! left behind.
 //!
 //! The marker of a finished branch is deleted once its transaction has ended and none of its work
 //! can still arrive. An undo record whose transaction has ended or was never begun must not exist:
@@ -37,15 +38,17 @@ pub(super) struct Sweeper {
     ledger: Ledger,
     session: watch::Receiver<Option<Session<BranchFrames>>>,
     limits: AgentLimits,
-    /// Suspected orphans of the previous round. A branch may finish between the read of its undo
-    /// record and the query to the coordinator, so one round proves nothing.
+    /// Unfinished branches whose transaction had ended or was unknown in the previous sweep. A
+    /// branch may finish between the read of its row and the query to the coordinator, so one sweep
+    /// proves nothing.
     suspects: BTreeSet<(Xid, u32)>,
-    /// Orphans that were already reported in the log.
+    /// The unfinished branches of ended or unknown transactions that were already logged.
     reported: BTreeSet<(Xid, u32)>,
     prepared: PreparedOrphans,
 }
 
-/// The suspected and confirmed orphans of one round.
+/// The unfinished branches of ended or unknown transactions that one sweep has found. They are
+/// `confirmed` if the previous sweep found them too.
 #[derive(Default)]
 struct Round {
     suspects: BTreeSet<(Xid, u32)>,
@@ -96,7 +99,8 @@ impl Sweeper {
         }
     }
 
-    /// Runs one round over all leftovers.
+    /// Scans the old rows of `undo_log` or `accede_fence` once: deletes those that are no longer
+    /// needed, and reports unfinished branches of ended transactions.
     async fn sweep(&mut self, session: &Session<BranchFrames>) -> Result<(), String> {
         let mut round = Round::default();
         let mut after = None;
@@ -116,7 +120,8 @@ impl Sweeper {
         }
         self.conclude(round);
         match self.ledger {
-            // Only one of a database's sweepers checks prepared transactions, once per round.
+            // A database has one sweeper per table. Only the one for `undo_log` also checks
+            // prepared transactions.
             Ledger::UNDO => self.sweep_prepared(session).await,
             _ => Ok(()),
         }

@@ -1,5 +1,6 @@
-//! The 3PC timeout path: a participant that receives no order asks the coordinator about its
-//! overdue promises, then follows the decision table for the response, or for the lack of one.
+//! The 3PC timeout path. A participant that has voted yes and receives no order asks the
+//! coordinator about the transaction. It then does what the 3PC rules allow for the response, or
+//! for the lack of one.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -31,23 +32,23 @@ use super::{
 };
 use crate::{clock, store::tables::fence::Promise};
 
-/// Resolves the overdue promises of one 3PC action.
+/// Advances the branches of one 3PC action that have voted yes and whose order is overdue.
 pub(super) struct TimeoutResolver {
     resource: Arc<Resource>,
     finish: Arc<dyn Finish>,
     session: watch::Receiver<Option<Session<BranchFrames>>>,
     limits: AgentLimits,
-    /// Impossible promises that were already reported in the log.
+    /// Branches that contradict the coordinator's state and were already logged.
     reported: BTreeSet<BranchKey>,
     /// How long the last poll took to read the database.
     read_took: Duration,
     metrics: ReportedMetrics,
 }
 
-/// The state of the promise metrics that are reported to the coordinator.
+/// What the agent remembers between its reports of waiting 3PC branches to the coordinator.
 #[derive(Default)]
 struct ReportedMetrics {
-    /// The last report said that some promises are waiting.
+    /// The last report said that some 3PC branches are waiting for a decision.
     some_waiting: bool,
     /// The number of steps taken without an order that have not been reported yet.
     unreported_steps: u32,
@@ -80,7 +81,7 @@ impl TimeoutResolver {
         }
     }
 
-    /// Polls the promises periodically until the task is cancelled.
+    /// Polls for 3PC branches whose order is overdue, until the task is cancelled.
     pub(super) async fn run(mut self) {
         let shortest = self.limits.three_phase_timeout / 4;
         let shortest = shortest.clamp(PROMISE_POLL_MIN, PROMISE_POLL_MAX);
@@ -89,7 +90,8 @@ impl TimeoutResolver {
             // Add jitter, so that many agents do not ask at the same moment.
             sleep(pause.mul_f64(0.75 + rand::random::<f64>() / 2.0)).await;
             let polled = self.poll_promises().await;
-            // Keep reading to a small fraction of the time, however large the table is.
+            // Pause longer after a slow query, so that polling takes only a small fraction of the
+            // time, however large the fence table is.
             pause = shortest.max(self.read_took * PROMISE_POLL_FACTOR);
             if let Err(reason) = polled {
                 tracing::info!(
@@ -149,7 +151,8 @@ impl TimeoutResolver {
         Ok(())
     }
 
-    /// Reports the promise metrics to the coordinator, unless they were and still are all zero.
+    /// Reports the metrics on waiting 3PC branches to the coordinator, unless they were and still
+    /// are all zero.
     async fn report_metrics(&mut self, waiting: u64, oldest_ms: u64, impossible: u64) {
         if waiting == 0 && !self.metrics.some_waiting && self.metrics.unreported_steps == 0 {
             return;
@@ -179,7 +182,8 @@ impl TimeoutResolver {
         }
     }
 
-    /// Applies the 3PC decision table to one promise.
+    /// Pre-commits, commits or aborts one overdue 3PC branch, if its transaction's state allows
+    /// that.
     async fn resolve(&self, promise: &Promise, state: TransactionState) -> Resolution {
         let phase = if promise.is_pre_committed {
             Phase::PreCommitted
@@ -190,8 +194,8 @@ impl TimeoutResolver {
             TransactionState::Knows(knows) => (knows, None),
             TransactionState::Lost(why) => (Knows::Silence, Some(why)),
         };
-        // `resolve_without_order` consults the table again under the row lock, because an order may arrive
-        // concurrently.
+        // This is only a first check. `resolve_without_order` applies the 3PC rules again while it
+        // holds the lock on the fence row, because an order may arrive concurrently.
         match (may(phase, knows), lost) {
             (May::Ask | May::Choose | May::Rest, None) => return Resolution::Waiting,
             (May::Ask | May::Choose | May::Rest, Some(why)) => {
@@ -247,8 +251,8 @@ impl TimeoutResolver {
         );
     }
 
-    /// Asks the coordinator for the state of the promises' transactions. Any error counts as no
-    /// response.
+    /// Asks the coordinator for the state of these 3PC branches' transactions. Any error counts as
+    /// no response.
     async fn query_states(&self, found: &[Promise]) -> HashMap<Xid, TransactionState> {
         let session = self.session.borrow().clone();
         let Some(session) = session else {
@@ -280,12 +284,12 @@ impl TimeoutResolver {
     }
 }
 
-/// The result of applying the decision table to a promise.
+/// The result of trying to advance an overdue 3PC branch without an order.
 enum Resolution {
     Advanced,
-    /// The promise keeps waiting.
+    /// The branch keeps waiting for an order.
     Waiting,
-    /// The promise contradicts the coordinator's state.
+    /// The branch's state contradicts the coordinator's, for this reason.
     Impossible(String),
 }
 

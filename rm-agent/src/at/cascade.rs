@@ -20,13 +20,13 @@ use crate::error::Error;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Effect {
     Delete,
-    /// These columns are assigned.
+    /// An update that assigns these columns.
     Update(Vec<Arc<str>>),
 }
 
 impl Effect {
-    /// The foreign keys that cascade this effect from `table`, each with its effect on the
-    /// referencing rows.
+    /// The foreign keys through which this delete or update of `table` changes referencing rows,
+    /// each with the kind of change that it makes to them.
     pub(crate) fn cascading_keys<'t>(
         &self,
         table: &'t Table,
@@ -66,13 +66,14 @@ pub(crate) struct Cascade {
     pub(crate) table: Arc<Table>,
     pub(crate) effect: Effect,
     children: HashMap<TableName, Arc<Table>>,
-    /// Why the cascaded changes cannot be undone. An UPDATE is planned anyway, because it usually
-    /// assigns a key the value that it already has.
+    /// Why the cascaded changes cannot be undone, if they cannot. An UPDATE may run anyway, because
+    /// it usually assigns a referenced column the value that it already has.
     refusal: Option<String>,
 }
 
 impl Cascade {
-    /// The cascade of an UPDATE that must fail if it really changes a referenced value.
+    /// Creates the cascade of an UPDATE whose cascaded changes could not be undone. The UPDATE
+    /// fails only if it really changes a referenced value.
     pub(crate) fn refused(table: &Arc<Table>, effect: &Effect, why: &Error) -> Self {
         Self {
             refusal: Some(why.to_string()),
@@ -96,15 +97,15 @@ impl Cascade {
     }
 }
 
-/// A table that a foreign key changes.
+/// A table that a cascading foreign key changes, with the kind of change.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Reached {
     pub(crate) table: TableName,
     pub(crate) effect: Effect,
 }
 
-/// Builds a [`Cascade`]. The planner reads and checks each table that [`next`](Self::next) names,
-/// and hands it to [`visit`](Self::visit).
+/// Builds a [`Cascade`] by following foreign keys. The caller reads the metadata of each table that
+/// [`next`](Self::next) returns, and passes it to [`visit`](Self::visit).
 #[derive(Debug)]
 pub(crate) struct Walk {
     cascade: Cascade,

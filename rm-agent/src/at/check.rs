@@ -1,4 +1,5 @@
-//! Checks that need the changed row itself, because the statement text is not enough.
+//! Checks that an updated row can be restored, where the statement's text cannot show that and the
+//! row's images are needed.
 
 use super::{image::RowImage, table::Table};
 use crate::error::Error;
@@ -37,7 +38,8 @@ pub(super) fn check_update(
     Ok(())
 }
 
-/// Checks that an update whose plan does not follow foreign keys has not cascaded through any.
+/// Fails if an updated row changed a column from which a foreign key cascades. It is for statements
+/// that were not expected to cascade, so the referencing rows were not recorded.
 pub(super) fn check_not_cascaded(
     table: &Table,
     before: &RowImage,

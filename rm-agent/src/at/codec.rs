@@ -67,8 +67,8 @@ const CHANGED: u8 = 2;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct UndoRecord {
     pub(crate) tables: Vec<UndoTable>,
-    /// The sequence number (`order`) of each statement's last change. Empty if no row has a
-    /// history.
+    /// The sequence number (`order`) of each statement's last change. Empty if the record holds no
+    /// intermediate row states.
     pub(crate) ends: Vec<u32>,
     /// PostgreSQL: the undo must fire no triggers and no foreign key actions.
     pub(crate) without_triggers: bool,
@@ -84,8 +84,8 @@ pub(crate) struct UndoTable {
     pub(crate) key: Vec<usize>,
     /// Sorted by primary key, without duplicates.
     pub(crate) rows: Vec<UndoRow>,
-    /// PostgreSQL: identifies the table and columns that the names referred to. Missing in records
-    /// of older agents.
+    /// PostgreSQL: the table's oid, column numbers and triggers when the branch ran, from which an
+    /// undo detects a migration. Missing in records of older agents.
     pub(crate) definition: Option<Definition>,
 }
 
@@ -106,9 +106,10 @@ pub(crate) struct UndoColumn {
 pub(crate) struct UndoRow {
     /// The sequence number of the row's last change within the branch.
     pub(crate) order: u32,
-    /// `None`: the branch inserted the row.
+    /// The row before the branch, or `None` if the branch inserted it.
     pub(crate) before: Option<RowImage>,
-    /// `None`: the branch deleted the row. Only a row with a history can lack both images.
+    /// The row after the branch, or `None` if the branch deleted it. Only a row whose intermediate
+    /// states are recorded can lack both images.
     pub(crate) after: Option<RowImage>,
     /// The branch only added to escrow columns, so an undo subtracts from their current values.
     pub(crate) escrow: bool,
@@ -206,7 +207,7 @@ pub(crate) fn pack(record: Vec<u8>) -> Vec<u8> {
 
 fn unpack(packed: &[u8]) -> Result<Vec<u8>, DecodeError> {
     let (length, _) = packed.split_first_chunk().ok_or(DecodeError("truncated"))?;
-    // Check the length before allocating for it.
+    // Check the uncompressed length that the record claims before allocating memory for it.
     if u32::from_le_bytes(*length) as usize > limits::MAX_UNDO_BYTES {
         return Err(DecodeError("record exceeds its size limit"));
     }
@@ -215,7 +216,7 @@ fn unpack(packed: &[u8]) -> Result<Vec<u8>, DecodeError> {
 }
 
 impl UndoTable {
-    /// The values of the primary key in an image of one of its rows.
+    /// The primary key values in an image of one of this table's rows.
     pub(crate) fn key_of(&self, image: &RowImage) -> Vec<Value> {
         let key = self.key.iter();
         key.map(|&column| image.values[column].clone()).collect()

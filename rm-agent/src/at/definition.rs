@@ -3,12 +3,12 @@
 //! A migration can give those names to other tables and columns, and add triggers that the branch
 //! never saw. The undo detects this by comparing the definition with the catalog.
 
-/// A table as a branch saw it.
+/// A table's catalog entry at the time of a branch, from which an undo detects a later migration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Definition {
     pub(crate) oid: u32,
-    /// The oid of `undo_log`. If that has changed too, the database was restored from a dump, and
-    /// none of the oids and column numbers here mean anything.
+    /// The oid of `undo_log`. If it has changed by the time of the undo, the database was restored
+    /// from a dump, and none of the oids and column numbers here mean anything.
     pub(crate) undo_log: u32,
     pub(crate) storage: Storage,
     /// The highest column number. Columns that are added later have higher ones.
@@ -25,21 +25,22 @@ pub(crate) struct Definition {
 /// with their number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Storage {
-    /// The highest oid. Partitions that are created later have higher ones.
+    /// The highest oid of the table's partitions. Partitions that are created later have higher
+    /// ones.
     pub(crate) newest: u32,
-    /// The sum of the oids.
+    /// The sum of the partitions' oids.
     pub(crate) oids: u32,
-    /// The sum of the file numbers, which change when the rows are rewritten.
+    /// The sum of the partitions' file numbers, which change when their rows are rewritten.
     pub(crate) files: u32,
 }
 
-/// A column as a branch saw it.
+/// A column's catalog entry at the time of a branch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ColumnDefinition {
     /// `pg_attribute.attnum`, which a rename keeps.
     pub(crate) number: u32,
-    /// A hash of its type's name and modifier; 0 for a built-in type without a modifier. If the type
-    /// contains a composite type, a hash of the attributes instead.
+    /// A hash of the name and modifier of the column's type; 0 for a built-in type without a
+    /// modifier. If the type contains a composite type, a hash of the attributes instead.
     pub(crate) type_hash: u32,
     /// The low bits of the id of the transaction that last altered the column.
     pub(crate) version: u32,

@@ -26,7 +26,7 @@ pub(crate) struct Bounds {
 const INT8: u32 = 20;
 const INT2: u32 = 21;
 const INT4: u32 = 23;
-/// MariaDB's integer types, whose values are stored as decimal digits.
+/// The type ids of MariaDB's integers, whose values row images store as decimal digits.
 const SIGNED: u32 = Class::Signed as u32;
 const UNSIGNED: u32 = Class::Unsigned as u32;
 
@@ -99,15 +99,18 @@ pub(crate) fn obstacle(table: &Table, position: usize) -> Option<&'static str> {
 /// The columns that an UPDATE only increments or decrements, without depending on their values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Deltas {
-    /// All assigned columns, or none if any assignment is not such a delta.
+    /// All columns that the UPDATE assigns, or none if any assignment is more than an increment or
+    /// decrement.
     pub(crate) columns: Vec<String>,
-    /// Pairs of parameter numbers whose values must be equal for the UPDATE to qualify.
+    /// Pairs of parameter numbers whose values must be equal for the UPDATE to count as a pure
+    /// decrement, as in `SET c = c - ?1 WHERE c >= ?2`.
     pub(crate) equal: Vec<(usize, usize)>,
 }
 
 /// Finds the columns that an UPDATE only increments or decrements. A condition `c >= e` does not
-/// count as reading `c` if the UPDATE subtracts `e`, because the lower bound expresses the same.
-/// Parameters with the same name are equal; those written `?1`, `?2` … may turn out to be equal.
+/// count as reading `c` if the UPDATE subtracts `e`, because the column's lower bound enforces that
+/// condition. If `e` is written as two parameters, such as `?1` and `?2`, the result lists them so
+/// that their values can be compared later.
 pub(crate) fn deltas(update: &Update, identifier: fn(&Ident) -> String) -> Deltas {
     let reader = DeltaReader { identifier };
     reader.read(update).unwrap_or_default()
@@ -157,7 +160,7 @@ impl DeltaReader {
                 _ => return None,
             }
         }
-        // Returning the table's name, as in `to_jsonb(stock)`, returns the whole row.
+        // A RETURNING list that names the table, as in `to_jsonb(stock)`, reads every column.
         if seen.contains(&self.row_name(update)?) {
             return None;
         }
@@ -246,7 +249,8 @@ impl DeltaReader {
     }
 }
 
-/// Stands for any column among those that are read. No column has an empty name.
+/// A pseudo column name that means "all columns" in a set of columns that are read. No real column
+/// has an empty name.
 const WILDCARD: &str = "";
 
 fn has_wildcard(expr: &Expr) -> bool {
@@ -311,8 +315,8 @@ pub(crate) fn deltas_of_row(
 }
 
 /// Returns a zero delta for a row that an increment left unchanged, because it added zero or added
-/// to NULL. Other transactions may keep adding to the row, but must not delete it. Returns `None`
-/// if the row's value is out of bounds.
+/// to NULL. The resulting escrow lock lets other transactions add to the row, but not delete it.
+/// Returns `None` if the row's value is out of bounds.
 pub(crate) fn zero_delta(table: &Table, row: &RowImage) -> Option<Delta> {
     let mut columns = table.columns.iter().enumerate();
     columns.find_map(|(position, column)| {

@@ -15,7 +15,7 @@ pub(crate) struct RowImage {
     pub(crate) values: Vec<Value>,
 }
 
-/// Why a record is not an image of the table.
+/// Why a row in PostgreSQL's binary record format cannot be decoded as an image of the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ImageError {
     /// The columns or their types differ from the cached metadata.
@@ -23,9 +23,10 @@ pub(crate) enum ImageError {
     /// The row lives in another table: a child, a partition, or a temporary
     /// table of the same name.
     OtherTable,
-    /// A text form was written in a style that another session may read differently.
+    /// The session's `DateStyle` or `IntervalStyle` formats values as text that another session may
+    /// read differently.
     OtherStyle,
-    /// The bytes are not a record.
+    /// The bytes are not in PostgreSQL's binary record format.
     Malformed,
 }
 
@@ -35,7 +36,7 @@ pub(crate) fn split_record(record: &[u8]) -> Result<Vec<(u32, Value)>, ImageErro
     let record = Bytes::copy_from_slice(record);
     let mut at = 0;
     let count = usize::try_from(take_i32(&record, &mut at)?).map_err(|_| ImageError::Malformed)?;
-    // Allow twice the column limit, because text forms follow the columns.
+    // Allow twice the column limit, because a row image may repeat each column in text form.
     if count > 2 * limits::MAX_COLUMNS {
         return Err(ImageError::Malformed);
     }
@@ -71,8 +72,9 @@ fn take_i32(record: &Bytes, at: &mut usize) -> Result<i32, ImageError> {
 }
 
 impl RowImage {
-    /// Reads `ROW(t.tableoid, t.*, text forms …, computed …, whether the texts' style is the usual
-    /// one)`.
+    /// Decodes the record that a rewritten statement returns for a row: its `tableoid`, all
+    /// columns, the text forms of some columns, the values computed for lock keys, and a flag that
+    /// says whether other sessions would read the text forms the same way.
     pub(crate) fn decode(table: &Table, record: &[u8]) -> Result<Self, ImageError> {
         let mut fields = split_record(record)?;
         let texts = table.columns.iter().filter(|c| c.as_text).count();

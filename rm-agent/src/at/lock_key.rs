@@ -12,7 +12,7 @@ use super::{
 };
 use crate::limits;
 
-/// The first byte of every key, so that the format can change.
+/// The format version, which is the first byte of every lock key.
 pub(super) const VERSION: u8 = 1;
 pub(super) const NULL: u8 = 0;
 pub(super) const BYTES: u8 = 1;
@@ -72,7 +72,7 @@ impl LockKeys {
         }
     }
 
-    /// The keys that the branch which inserted this row holds exclusively.
+    /// The lock keys that a branch holds exclusively after inserting this row.
     pub(crate) fn of_row(table: &Table, image: &RowImage) -> BTreeSet<Vec<u8>> {
         let mut keys = Self::default();
         keys.add(table, None, Some(image));
@@ -111,29 +111,31 @@ pub(crate) fn primary_key(table: &Table, image: &RowImage) -> Vec<u8> {
     value_key(table, "", columns, image)
 }
 
-/// A key that represents any row of the table. No branch locks it.
+/// A lock key without values, which stands for any row of the table. No branch locks it.
 pub(crate) fn of_table(table: &Table) -> Vec<u8> {
     start(&table.schema, &table.name, "")
 }
 
-/// A key as `undo_log.row_keys` stores it.
+/// Hashes a lock key to the 64-bit form that `undo_log.row_keys` stores.
 pub(crate) fn hash(key: &[u8]) -> i64 {
     let hash = fnv1a_128(key);
     (((hash >> 64) ^ hash) as u64).cast_signed()
 }
 
-/// The single key of an index whose values all share one lock.
+/// The only lock key of a unique index whose values all share one row lock.
 pub(crate) fn index_key(table: &Table, index: &UniqueIndex) -> Vec<u8> {
     start(&table.schema, &table.name, &index.name)
 }
 
-/// The keys of a row of which only some columns are known. Unknown columns are NULL in `image`.
+/// The lock keys of a row of which only some columns are known. Unknown columns are NULL in
+/// `image`.
 pub(crate) fn named_keys(table: &Table, image: &RowImage) -> LockKeys {
     let is_given = |column: &usize| image.values[*column].is_some();
     let indexes = table.unique.iter();
     let values = indexes
         .filter(|index| match index.nulls_are_equal {
-            // A NULL may be the value that was given.
+            // This index treats NULLs as equal, so a NULL may be a real value instead of an unknown
+            // one, and one known column is enough.
             true => index.columns.iter().any(is_given),
             false => !index.columns.is_empty() && index.columns.iter().all(is_given),
         })
@@ -150,7 +152,8 @@ pub(crate) fn named_keys(table: &Table, image: &RowImage) -> LockKeys {
     }
 }
 
-/// The key of a row's value in a unique index, or `None` if a NULL exempts the row from it.
+/// The lock key of a row's value in a unique index, or `None` if a NULL exempts the row from the
+/// index.
 fn unique_key(
     table: &Table,
     index: &UniqueIndex,
@@ -172,8 +175,8 @@ fn value_key(table: &Table, index: &str, columns: &[usize], image: &RowImage) ->
     key
 }
 
-/// The key of the row that this row references, which is the key that a change of that row locks.
-/// `None` if the reference is NULL.
+/// The lock key of the value that this row references through a foreign key. A branch that removes
+/// that value locks the same key exclusively. `None` if the reference is NULL.
 fn referenced_key(table: &Table, foreign: &OutgoingKey, image: &RowImage) -> Option<Vec<u8>> {
     let mut key = start(&foreign.schema, &foreign.table, &foreign.index);
     for &column in &foreign.columns {
@@ -189,7 +192,7 @@ fn referenced_key(table: &Table, foreign: &OutgoingKey, image: &RowImage) -> Opt
 fn start(schema: &str, table: &str, index: &str) -> Vec<u8> {
     let mut key = vec![VERSION];
     for part in [schema, table, index] {
-        // Names have at most 63 bytes unless the server was built otherwise.
+        // The length fits: identifiers have at most 63 bytes in a default PostgreSQL build.
         key.extend((part.len() as u32).to_be_bytes());
         key.extend(part.as_bytes());
     }

@@ -73,8 +73,8 @@ fn value(left: &mut &[u8]) -> Option<String> {
     })
 }
 
-/// Formats the common key types, whose oids are fixed in PostgreSQL's catalog (pg_type.dat). A
-/// SQLite value carries its own type.
+/// Formats a value of one of the common key types, whose oids are fixed in PostgreSQL's catalog
+/// (pg_type.dat). A SQLite value carries its own type.
 fn of_type(type_oid: u32, bytes: &[u8]) -> Option<String> {
     Some(match type_oid {
         16 => (bytes == [1]).to_string(),

@@ -9,17 +9,17 @@ use super::{
 /// The state to which an undo must bring a row.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct UndoTarget {
-    /// The row as it was before the branch, plus the permitted changes of other writers. `None` if
-    /// the row must be deleted.
+    /// The row as it was before the branch, plus other writers' changes to mergeable or escrow
+    /// columns. `None` if the row must be deleted.
     pub(crate) target: Option<RowImage>,
-    /// Whether other writers made only permitted changes to the row.
+    /// Whether the undo loses nothing that other writers have written to the row since the branch.
     pub(crate) clean: bool,
 }
 
 impl UndoTarget {
-    /// Returns the target for a row whose present state is `current`, or `None` if there is nothing
-    /// to do. `has_more` means that the row holds values outside the images, which a delete would
-    /// lose. `forced` also overwrites the changes of other writers.
+    /// Returns the state to which an undo must bring a row that is now `current`, or `None` if
+    /// there is nothing to do. `has_more` means that the row holds values outside the images, which
+    /// a delete would lose. `forced` also overwrites the changes of other writers.
     pub(crate) fn of(
         columns: &[UndoColumn],
         row: &UndoRow,
@@ -79,8 +79,8 @@ pub(crate) fn merge(
     Some(RowImage { values })
 }
 
-/// Whether an undone row matches its target. Mergeable columns may differ, because a trigger may
-/// have set them again.
+/// Whether the row that an undo wrote (`got`) is the one that it wanted. Columns that other writers
+/// may change (`merges`) may differ, because a trigger may have set them again.
 pub(crate) fn is_undone(columns: &[UndoColumn], wanted: &RowImage, got: &RowImage) -> bool {
     let any_merges = columns.iter().any(|column| column.merges);
     columns.iter().enumerate().all(|(position, column)| {
@@ -175,7 +175,7 @@ mod tests {
             "both changed it"
         );
         assert_eq!(merged(before, after, [1, 5, 9, 10]), None, "not listed");
-        // The branch changed the listed column itself.
+        // Now the branch itself has also changed `note`, the column that other writers may change.
         let after = [1, 6, 8, 12];
         assert_eq!(
             merged(before, after, [1, 6, 9, 12]),

@@ -24,18 +24,20 @@ pub(crate) use self::expected::Expected;
 use self::expected::{alternatives, looked_up};
 use crate::at::names::identifier;
 
-/// The rows that a statement names, each with the columns whose values appear in the text.
+/// The rows that a statement identifies by values in its text, as in `WHERE id = 7`. Each row is a
+/// list of columns with their values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Named {
     rows: Vec<Vec<(Column, Given)>>,
-    /// If set, the rows are produced once per row of this source.
+    /// An array or a query that the values refer to. If set, `rows` is evaluated once for each of
+    /// its elements or rows.
     source: Option<Source>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Column {
     Name(String),
-    /// A column of an INSERT without a column list.
+    /// The position of a value in an INSERT that has no column list.
     Position(usize),
 }
 
@@ -48,25 +50,27 @@ struct Given {
     parameter: Option<usize>,
 }
 
-/// The row source that the values refer to as `accede_source`.
+/// An array or a query from the statement that supplies key values. The generated SQL calls it
+/// `accede_source`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Source {
-    /// The elements of an array.
+    /// The SQL text of the array in `column = ANY(array)`. Each element identifies one row.
     Elements(String),
-    /// A query, whose columns are called `accede_c0` and so on.
+    /// The query of `INSERT … SELECT`. The generated SQL calls its columns `accede_c0` and so on.
     Query { text: String, columns: usize },
 }
 
-/// Which of a statement's rows to extract.
+/// Which rows to extract from a statement's text, in order to compute their lock keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RowSelection {
-    /// The rows that its condition searches for.
+    /// The rows that the statement's WHERE clause searches for.
     Searched,
-    /// The rows that it would write.
+    /// The rows that the statement would write.
     Written,
-    /// The rows that it would write, and the existing rows that conflict with them.
+    /// The rows that the statement would write, and the existing rows that conflict with them on a
+    /// unique key.
     WrittenAndConflicting,
-    /// The rows that it would write and that conflict with no existing row.
+    /// The rows that the statement would write and that conflict with no existing row.
     NonConflicting,
 }
 
@@ -90,7 +94,8 @@ fn parse_counted(dialect: &dyn Dialect, sql: &str) -> Option<(Statement, usize)>
     Some((parser.parse_statement().ok()?, count))
 }
 
-/// Extracts the rows that a statement names. `width` is the number of columns of the table.
+/// Extracts the rows that a statement identifies by values in its text. `width` is the number of
+/// columns of the table.
 fn named(statement: &Statement, which: RowSelection, width: usize) -> Option<Named> {
     match (statement, which) {
         (Statement::Insert(insert), RowSelection::Searched) => sought(looked_up(insert)?),
@@ -102,7 +107,8 @@ fn named(statement: &Statement, which: RowSelection, width: usize) -> Option<Nam
             (SetExpr::Select(select), RowSelection::Searched) => sought(select.selection.as_ref()?),
             (SetExpr::Insert(inner) | SetExpr::Update(inner) | SetExpr::Delete(inner), _) => {
                 let mut named = named(inner, which, width)?;
-                // The source query may refer to the WITH clause.
+                // The query of `INSERT … SELECT` may refer to the statement's WITH clause, so
+                // prepend that.
                 if let (Some(Source::Query { text, .. }), Some(with)) =
                     (&mut named.source, &query.with)
                 {
@@ -143,7 +149,8 @@ fn constant(expression: &Expr) -> Option<Given> {
             let all = elements.all(|element| element.is_some());
             all.then(|| Given::text(expression.to_string()))
         }
-        // For example `lower($1)`, used with a unique index on `lower(email)`.
+        // A call such as `lower($1)` counts as a constant too, for unique indexes on
+        // `lower(email)`.
         Expr::Function(_) => {
             let (function, inner) = idempotent_call(expression)?;
             constant(inner).map(|value| value.within(&format!("{function}("), ")"))
@@ -200,7 +207,8 @@ fn column(expression: &Expr) -> Option<Column> {
     }
 }
 
-/// Returns the rows that a condition can match, as far as it compares columns with values.
+/// Returns the rows that a WHERE condition searches for, as the column values that its equality
+/// comparisons imply. `None` if it implies no value.
 fn sought(condition: &Expr) -> Option<Named> {
     let mut named = Named {
         rows: vec![Vec::new()],
@@ -262,7 +270,8 @@ impl Named {
         }
     }
 
-    /// `id = 1 OR id = 2` lists rows as `id IN (1, 2)` does.
+    /// Adds one row for each alternative of an OR, so that `id = 1 OR id = 2` yields the same rows
+    /// as `id IN (1, 2)`.
     fn add_choices(&mut self, conditions: Vec<&Expr>) {
         let (None, [row]) = (&self.source, &self.rows[..]) else {
             return;

@@ -8,7 +8,7 @@ pub(crate) const RESERVED_PREFIX: &str = "accede_";
 pub(crate) const HOW_TO_PUBLISH: &str = "in Rust, send messages with `publish`, so that they wait for the global decision; otherwise, \
      send them after the global transaction";
 
-/// An identifier as the catalog stores it.
+/// Returns an identifier as PostgreSQL's catalog stores it: in lowercase unless it is quoted.
 pub(crate) fn identifier(ident: &Ident) -> String {
     match ident.quote_style {
         Some(_) => ident.value.clone(),

@@ -29,8 +29,8 @@ pub(super) fn record(table: &Table, rows: Vec<SlimRow>, narrow: bool) -> Vec<Und
     if changed.iter().all(has_all) {
         parts.push((columns, changed));
     } else {
-        // One row changed a column that was left out of another, so group the rows by the columns
-        // that they lack.
+        // One row changed a column whose large, unchanged value was dropped from another row's
+        // images. They cannot share a column list, so group the rows by their dropped columns.
         let mut alike: BTreeMap<Vec<usize>, Vec<SlimRow>> = BTreeMap::new();
         for row in changed {
             alike.entry(row.left_out.clone()).or_default().push(row);
@@ -47,7 +47,7 @@ pub(super) fn record(table: &Table, rows: Vec<SlimRow>, narrow: bool) -> Vec<Und
         .collect()
 }
 
-/// The columns that are recorded for every row.
+/// The columns that an undo record holds for every row, whether or not they changed.
 pub(super) fn always_kept(table: &Table) -> BTreeSet<usize> {
     let unique = table.unique.iter().flat_map(|index| &index.columns);
     let known_by = table.key.iter().chain(unique).chain(&table.recorded);
@@ -69,7 +69,7 @@ fn kept(table: &Table, rows: &[SlimRow]) -> Vec<usize> {
             }
         }
     }
-    // Drop generated columns: they derive from columns that other writers may change in the
+    // Leave out generated columns: they derive from columns that other writers may change in the
     // meantime.
     kept.retain(|position| !table.columns[*position].generated || table.key.contains(position));
     kept.into_iter().collect()

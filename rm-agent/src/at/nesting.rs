@@ -8,7 +8,7 @@ use super::{
 };
 use crate::limits;
 
-/// Up to this depth, the stack of any task is large enough.
+/// Up to this depth of a syntax tree, the stack of any task is large enough.
 const SAFE_DEPTH: usize = 500;
 
 /// A stack size that is ample for [`limits::MAX_EXPRESSION`]. Only the used part occupies memory.
@@ -67,13 +67,14 @@ pub(in crate::at) fn read<T: Send>(
     })
 }
 
-/// Like `read`, for a statement that the database has already accepted. Returns `None` if `read`
-/// finds nothing or the stack cannot be allocated.
+/// Like `read`, for a statement that the database has already accepted, so no depth limit applies.
+/// Returns `None` if the closure does, or if the stack cannot be allocated.
 pub(in crate::at) fn read_again<T: Send>(
     sql: &str,
     read: impl FnOnce() -> Option<T> + Send,
 ) -> Option<T> {
-    // Each level needs at least two characters: an operator and an operand.
+    // A text this short cannot exceed the safe depth, because each level of the tree needs at least
+    // two characters: an operator and an operand.
     if sql.len() <= 2 * SAFE_DEPTH {
         return read();
     }
@@ -110,7 +111,7 @@ mod tests {
             let refused = at::postgres::analysis::analyse(&sql).expect_err("too long");
             assert!(refused.part.contains("an expression of"), "{refused:?}");
         }
-        // Deeply nested parentheses.
+        // Deeply nested parentheses are refused instead of overflowing the stack.
         let nested = format!("SELECT {}1{}", "(".repeat(5000), ")".repeat(5000));
         at::postgres::analysis::analyse(&nested).expect_err("too deep for the parser");
     }

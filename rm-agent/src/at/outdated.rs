@@ -1,12 +1,12 @@
-//! Handles undo records of tables whose columns have changed since.
+//! Adapts an undo record to a table whose columns were dropped or changed after the branch ran.
 
 use super::codec::{UndoColumn, UndoRow, UndoTable};
 
-/// The current status of a column in an undo record.
+/// What has happened to a column of an undo record since the branch ran.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ColumnStatus {
     AsBefore,
-    /// Dropped, or renamed.
+    /// The column was dropped or renamed.
     Gone,
     OtherType,
 }
@@ -142,7 +142,8 @@ mod tests {
             remaining_columns(&mut table(&[inserted]), false, "count", ColumnStatus::Gone),
             Ok(2)
         );
-        // The column may have been renamed, and another writer may have changed its value.
+        // The table has a new column, so `count` may only have been renamed, and deleting the row
+        // could lose another writer's change to it.
         assert!(
             remaining_columns(&mut table(&[inserted]), true, "count", ColumnStatus::Gone).is_err()
         );

@@ -90,7 +90,8 @@ impl<'a, D: Dialect> Reader<'a, D> {
         let reserved = self.tokens.iter().find(|t| {
             let text = self.sql[t.span.clone()].trim_start_matches(['"', '`']);
             matches!(t.kind, TokenKind::Word | TokenKind::QuotedIdentifier)
-                // These two tables are allowed, because their rows are undone like any others.
+                // The names of these two tables of Accede are allowed, because their rows are
+                // undone like the application's own.
                 && !matches!(text, "accede_inbox" | "accede_answer")
                 && text
                     .get(..RESERVED_PREFIX.len())

@@ -6,10 +6,12 @@
 
 use super::{image::RowImage, table::Table};
 
-/// The changes of a row that can affect a constraint.
+/// The states that a row went through in a branch, counting only changes that can affect a unique
+/// index or a foreign key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RowHistory {
-    /// The sequence number of the first such change, or 0 if there is none.
+    /// The sequence number of the row's first change that can affect a constraint, or 0 if there is
+    /// none.
     pub(crate) began: u32,
     /// The states between the changes, oldest first.
     pub(crate) states: Vec<State>,
@@ -55,7 +57,8 @@ impl RowHistory {
         }
     }
 
-    /// Whether the history adds nothing to `order`, the sequence number of the row's net change.
+    /// Whether the history can be left out: it has no intermediate state, and its only change, if
+    /// any, has the sequence number `order`, which the undo record stores for the row anyway.
     pub(super) fn is_implied_by(&self, order: u32) -> bool {
         self.states.is_empty() && (self.began == 0 || self.began == order)
     }
@@ -76,6 +79,7 @@ pub(super) fn affects_constraints(
     let (Some(before), Some(after)) = (before, after) else {
         return constrained.next().is_some();
     };
-    // Positions past the columns hold values computed for row locks, which change with the columns.
+    // A position past the table's columns holds a value that is computed for lock keys. It changes
+    // with its columns, so it can be compared in the same way.
     constrained.any(|&position| before.values.get(position) != after.values.get(position))
 }

@@ -9,7 +9,7 @@ use super::{codec::UndoRow, image::RowImage, narrow, table::Table};
 /// Minimum size of a value that is worth dropping, in bytes.
 const LARGE: usize = 1024;
 
-/// A row's net change so far.
+/// A row's net change in a branch so far, without the large values that did not change.
 #[derive(Debug)]
 pub(super) struct SlimRow {
     pub(super) row: UndoRow,
@@ -25,7 +25,8 @@ impl SlimRow {
         }
     }
 
-    /// Restores the dropped values from `now`, a complete image of the row.
+    /// Puts the large values that were dropped back into the row's images, taking them from `now`,
+    /// a complete image of the row.
     pub(super) fn fill(&mut self, now: Option<&RowImage>) {
         let left_out = std::mem::take(&mut self.left_out);
         if let Some(now) = now {
@@ -59,7 +60,7 @@ impl SlimRow {
         self.leave(left_out.collect());
     }
 
-    /// Drops the values of these columns.
+    /// Sets these columns to NULL in all of the row's images, and remembers them as dropped.
     pub(super) fn leave(&mut self, columns: Vec<usize>) {
         self.set(&columns, |image, column| image.values[column] = None);
         self.left_out = columns;

@@ -15,7 +15,7 @@ pub(crate) enum Analysis {
     Write(Box<WriteStatement>),
 }
 
-/// A statement that reads.
+/// A statement that changes and locks no rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Read {
     pub(crate) uses: Uses,
@@ -24,13 +24,13 @@ pub(crate) struct Read {
 /// The objects that a statement uses, which must be checked for hidden writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Uses {
-    /// Functions, by their plain names.
+    /// The called functions, without their schemas.
     pub(crate) functions: Vec<String>,
     /// Names that follow a dot: columns, or functions of a row (`stock.touch`).
     pub(crate) attributes: Vec<String>,
     /// Tables and views.
     pub(crate) tables: Vec<TableName>,
-    /// Parameters that the statement sets until the local transaction ends.
+    /// The configuration parameters that the statement sets until the local transaction ends.
     pub(crate) sets: Vec<String>,
 }
 
@@ -80,7 +80,8 @@ pub(crate) struct LockingRead {
     pub(crate) expected: Expected,
     pub(crate) uses: Uses,
     pub(crate) wait: Wait,
-    /// The offset at which extra output columns are inserted, right after the select list.
+    /// The offset in the text, right after the select list, at which the agent adds its own output
+    /// columns.
     pub(crate) select_list_end: usize,
     /// Where the statement ends, before a semicolon.
     pub(crate) end: usize,
@@ -97,31 +98,32 @@ pub(crate) enum WriteKind {
     Delete,
 }
 
-/// A write of one table, as pieces of the user's text.
+/// An INSERT, UPDATE or DELETE of one table, with the positions of its clauses in the text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct WriteStatement {
     pub(crate) kind: WriteKind,
     pub(crate) table: TableName,
-    /// How the statement's expressions refer to the table, quoted.
+    /// The quoted name or alias by which the statement refers to the table.
     pub(crate) reference: String,
     /// Whether `reference` is an alias.
     pub(crate) aliased: bool,
     /// Columns that an UPDATE or ON CONFLICT DO UPDATE assigns.
     pub(crate) assigned: Vec<String>,
-    /// UPDATE: all assigned columns if it only increments or decrements them, otherwise none.
+    /// The columns that an UPDATE assigns, if it only increments or decrements all of them.
+    /// Otherwise empty.
     pub(crate) deltas: Vec<String>,
-    /// INSERT: it has ON CONFLICT DO UPDATE.
+    /// Whether the statement is an INSERT with ON CONFLICT DO UPDATE.
     pub(crate) updates_on_conflict: bool,
     pub(crate) expected: Expected,
     pub(crate) uses: Uses,
-    /// UPDATE, DELETE: the text before the keyword (a WITH clause).
+    /// The text before the keyword UPDATE or DELETE, which is a WITH clause or empty.
     pub(crate) prefix: Range<usize>,
-    /// UPDATE, DELETE: the table with its alias.
+    /// The target table of an UPDATE or DELETE, with its alias.
     pub(crate) head: Range<usize>,
     /// UPDATE: the assignments. INSERT, DELETE: everything before RETURNING and before
     /// the condition of DO UPDATE.
     pub(crate) body: Range<usize>,
-    /// UPDATE, DELETE: the other tables.
+    /// The tables in the FROM clause of an UPDATE, or in the USING clause of a DELETE.
     pub(crate) from: Option<Range<usize>>,
     /// The condition of an UPDATE, a DELETE or ON CONFLICT DO UPDATE.
     pub(crate) condition: Option<Range<usize>>,

@@ -9,11 +9,12 @@ use super::{definition::Definition, escrow::Bounds, statement::TableName};
 pub(crate) enum Equality {
     /// Values are equal exactly when their binary forms are.
     Bytes,
-    /// `numeric`: trailing zeros do not count.
+    /// `numeric`: values that differ only in trailing zeros are equal.
     Numeric,
-    /// `real` and `double precision`: zero has two signs.
+    /// `real` and `double precision`: 0 and -0 are equal.
     Float,
-    /// Unknown (collations that ignore case, intervals, extensions …).
+    /// Equality cannot be told from the bytes, as with intervals, extension types and collations
+    /// that ignore case. All values then share one lock key.
     Unknown,
 }
 
@@ -39,7 +40,7 @@ pub(crate) struct Column {
     pub(crate) merges: bool,
     /// If set, several transactions may add to the column concurrently, within these bounds.
     pub(crate) escrow: Option<Bounds>,
-    /// Computed by the database; never written.
+    /// Whether the column is generated, so that an undo never writes it.
     pub(crate) generated: bool,
     /// `GENERATED ALWAYS AS IDENTITY`: an UPDATE cannot restore the column's value.
     pub(crate) identity_always: bool,
@@ -71,16 +72,16 @@ pub(crate) struct UniqueIndex {
     /// The values that form the lock key, as positions in [`Table::columns`] followed by
     /// [`Table::computed`]. If empty, all rows share one lock.
     pub(crate) columns: Vec<usize>,
-    /// Other columns that determine whether a row is in the index, and with which value.
+    /// Further columns that determine whether a row is in the index, and with which value, such as
+    /// those in a partial index's predicate.
     pub(crate) depends_on: Vec<usize>,
     pub(crate) nulls_are_equal: bool,
-    /// The columns from which older agents, which cannot tell such values apart, build the lock
-    /// key. This agent takes that lock shared and older agents take it exclusively, so they exclude
-    /// each other.
+    /// The columns from which older agents build a coarser lock key for this index. This agent
+    /// takes that lock shared and older agents take it exclusively, so they exclude each other.
     pub(crate) legacy_columns: Option<Vec<usize>>,
 }
 
-/// What the database does to referencing rows.
+/// A foreign key's ON DELETE or ON UPDATE action.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum ReferentialAction {
     /// NO ACTION or RESTRICT.
@@ -89,7 +90,7 @@ pub(crate) enum ReferentialAction {
     Cascade,
     /// SET NULL or SET DEFAULT.
     Set,
-    /// The catalog does not show the action to this user.
+    /// The catalog does not show the foreign key's action to the agent's database user.
     Unknown,
 }
 
@@ -100,7 +101,8 @@ pub(crate) struct IncomingKey {
     /// The referencing table, qualified and quoted.
     pub(crate) child: Arc<str>,
     pub(crate) child_table: TableName,
-    /// Joins a row of `accede_parent` with those of `accede_child` that reference it.
+    /// The SQL condition that joins a referenced row (`accede_parent`) with the rows that reference
+    /// it (`accede_child`).
     pub(crate) join: Arc<str>,
     /// InnoDB checks a new referencing row by locking an entry of this secondary index.
     pub(crate) index: Option<Arc<str>>,
@@ -117,9 +119,10 @@ pub(crate) struct IncomingKey {
 pub(crate) struct OutgoingKey {
     pub(crate) schema: Arc<str>,
     pub(crate) table: Arc<str>,
-    /// The name of that table's [`UniqueIndex`].
+    /// The name of the [`UniqueIndex`] of the referenced table that covers the referenced columns.
     pub(crate) index: Arc<str>,
-    /// The positions of the referencing values, in that index's order and with its types.
+    /// The positions of the referencing values in this table's row images. They have the order and
+    /// the types of the referenced index's columns.
     pub(crate) columns: Vec<usize>,
 }
 
@@ -140,8 +143,8 @@ pub(crate) struct Table {
     pub(crate) computed: Vec<Computed>,
     /// The primary key: positions in `columns`.
     pub(crate) key: Vec<usize>,
-    /// The values that form the row's lock key, if they differ from `key`. Positions are as in
-    /// [`UniqueIndex`].
+    /// The positions in a row image of the values that form the row's lock key. Empty if they are
+    /// those of `key`. Positions are as in [`UniqueIndex`].
     pub(crate) key_lock: Vec<usize>,
     /// All unique indexes except the primary key, plus the column sets that foreign keys reference.
     pub(crate) unique: Vec<UniqueIndex>,
@@ -149,11 +152,13 @@ pub(crate) struct Table {
     pub(crate) outgoing: Vec<OutgoingKey>,
     /// Columns that undo records always hold, in addition to those of `key` and `unique`.
     pub(crate) recorded: Vec<usize>,
-    /// PostgreSQL: columns whose types might refuse their existing values.
+    /// PostgreSQL: columns whose type can output a value that it rejects as input, which an undo
+    /// could not write back.
     pub(crate) unreadable: Vec<usize>,
     /// PostgreSQL: columns that a NOT VALID constraint checks.
     pub(crate) constrained: Vec<usize>,
-    /// PostgreSQL: the definition that lets an undo detect a migration.
+    /// PostgreSQL: the table's catalog details, which undo records store so that an undo can detect
+    /// a migration.
     pub(crate) definition: Option<Definition>,
 }
 
@@ -216,7 +221,7 @@ const XML_ARRAY: u32 = 143;
 
 /// Returns the SQL expression for a column's text form.
 pub(crate) fn text_form(column: &str, type_oid: u32) -> String {
-    // Cast the elements to text first, or they would lose their xml declarations.
+    // Cast the elements of an `xml[]` to text first, or they would lose their XML declarations.
     let elements = if type_oid == XML_ARRAY {
         "::text[]"
     } else {

@@ -13,7 +13,7 @@ use crate::limits;
 pub(crate) enum TokenKind {
     /// An unquoted word: keyword or identifier.
     Word,
-    /// `"…"`, in MariaDB and MySQL with backticks.
+    /// An identifier in double quotes, or in backticks in MariaDB and MySQL.
     QuotedIdentifier,
     /// Any form of string constant.
     Text,
@@ -21,7 +21,7 @@ pub(crate) enum TokenKind {
     Number,
     /// `$1` or `?`.
     Parameter,
-    /// One character of anything else.
+    /// Any other single character, such as an operator or a bracket.
     Symbol(char),
 }
 
@@ -29,9 +29,9 @@ pub(crate) enum TokenKind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Token {
     pub(crate) kind: TokenKind,
-    /// Its position in the text, in bytes.
+    /// The token's position in the text, in bytes.
     pub(crate) span: Range<usize>,
-    /// How many brackets are open around it; a bracket itself counts as outside.
+    /// How many brackets are open around the token. A bracket does not count itself.
     pub(crate) depth: usize,
 }
 
@@ -125,7 +125,8 @@ impl<'a> Scanner<'a> {
         self.tokens.push(Token { kind, span, depth });
     }
 
-    /// Reads one ASCII character; every non-ASCII byte starts a word.
+    /// Consumes one character as a symbol token. It is always ASCII, because a non-ASCII byte
+    /// starts a word.
     pub(in crate::at) fn symbol(&mut self) {
         let start = self.at;
         self.at += 1;

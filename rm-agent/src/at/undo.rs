@@ -39,7 +39,8 @@ pub(crate) struct Changes {
     order: u32,
     /// The size of the rows in the undo record and in memory.
     bytes: usize,
-    /// The entries for rolling back to a mark, oldest first. Kept only while a mark exists.
+    /// The information that is needed to revert recorded changes to a savepoint, oldest first. Kept
+    /// only while a savepoint exists.
     journal: Vec<Entry>,
     marks: usize,
     /// Only lock keys are collected, because the changes will never be undone.
@@ -50,9 +51,11 @@ pub(crate) struct Changes {
     keeps_histories: bool,
     /// The sequence number of each statement's last change.
     ends: Vec<u32>,
-    /// A row got a new primary key in a table whose deletes cascade through foreign keys.
+    /// A row got a new primary key in a table whose deletes cascade through foreign keys. An undo
+    /// deletes and reinserts such a row, which may cascade.
     moved_parent: bool,
-    /// Copies of the changes, for a caller that looks for the effects of foreign keys.
+    /// Copies of the row changes since `observe` was called, from which the caller finds the rows
+    /// that foreign keys changed.
     observed: Option<Vec<RowChange>>,
 }
 
@@ -113,8 +116,9 @@ impl Changes {
         self.record_change(table, before, after, false)
     }
 
-    /// Starts keeping copies of recorded changes. The caller must handle the cascades from changed
-    /// referenced values.
+    /// Starts keeping copies of the recorded changes, until `stop_observing`. In the meantime, a
+    /// change that cascades through a foreign key is not refused: the caller must record its
+    /// effects.
     pub(crate) fn observe(&mut self) {
         self.observed = Some(Vec::new());
     }
@@ -222,8 +226,8 @@ impl Changes {
                 let was_as_before = slim.row.before == slim.row.after;
                 slim.fill(before.as_ref());
                 let row = &mut slim.row;
-                // An inserted row keeps the order of its insert, so that the undo deletes it after
-                // all rows that referenced it later.
+                // An inserted row keeps the sequence number of its insert, so that the undo deletes
+                // it after all rows that referenced it later.
                 if row.before.is_some() || row.after.is_none() {
                     row.order = order;
                 }
@@ -255,7 +259,8 @@ impl Changes {
         }
     }
 
-    /// Takes a shared lock, so that others cannot change the row until the transaction is decided.
+    /// Takes a shared row lock, so that other transactions cannot change the row until this one is
+    /// decided.
     fn rely_on(&mut self, table: &Table, row: &RowImage) {
         let key = lock_key::primary_key(table, row);
         let keys = LockKeys {
@@ -374,8 +379,8 @@ impl Changes {
     pub(crate) fn take_record(&mut self) -> UndoRecord {
         let mut tables = std::mem::take(&mut self.tables);
         let mut rows = tables.iter().flat_map(|table| table.rows.values());
-        // Once histories are needed, keep temporary rows too: intermediate states of other rows may
-        // reference them.
+        // If any row's intermediate states must be recorded, also keep the rows that the branch
+        // inserted and deleted again, because those states may reference them.
         let has_histories = rows.any(|SlimRow { row, .. }| {
             let stays = row.before.is_some() || row.after.is_some();
             stays
@@ -416,7 +421,8 @@ fn adds_within_bounds(table: &Table, before: &RowImage, after: &RowImage) -> Res
     for change in deltas {
         let Bounds { lower, upper } = change.bounds;
         let bounds = lower..=upper;
-        // The old value predates the bounds and violates them, so lock the row exclusively.
+        // The old value is already out of bounds, because it predates them, so take an exclusive
+        // lock instead of an escrow lock.
         if !bounds.contains(&(change.value - change.delta)) {
             return Ok(false);
         }

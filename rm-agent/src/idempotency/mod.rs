@@ -29,7 +29,8 @@ use crate::{
     store::tables::messages::inbox::InboxTables,
 };
 
-/// The pseudo subscription names under which keys and tokens are stored in `accede_inbox`.
+/// The values of the subscription column under which `accede_inbox` stores the idempotency keys of
+/// requests and the tokens that were issued.
 const REQUESTS: &str = "accede.request";
 const TOKENS: &str = "accede.token";
 

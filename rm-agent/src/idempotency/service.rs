@@ -119,8 +119,8 @@ impl<DB: InboxTables> IdempotencyLayer<DB> {
             return repeat(DB::answer(&mut tx, id).await?, &digest).map(Admitted::Repeat);
         }
         if self.demand == Demand::Token {
-            // Accept only the canonical spelling, since another spelling of the token would be
-            // another key.
+            // Accept only the token's canonical UUID spelling. Another spelling would count as a
+            // different idempotency key, and let the token be used twice.
             let token = Uuid::try_parse_ascii(key)
                 .ok()
                 .filter(|token| token.to_string().as_bytes() == key);

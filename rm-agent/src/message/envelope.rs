@@ -118,7 +118,7 @@ where
     }
 }
 
-/// An envelope subscriber that is bound to its database.
+/// A subscriber whose handler begins a global transaction, bound to its database.
 struct BoundEnvelopes<S, B> {
     of: Arc<OfEnvelopes<S, B>>,
     tables: Arc<dyn MessageTables>,

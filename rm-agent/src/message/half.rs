@@ -110,7 +110,8 @@ pub enum Answer {
 
 type CheckFn = dyn Fn(Question) -> BoxFuture<'static, Result<Answer, HandlerError>> + Send + Sync;
 
-/// The application's function that resolves half messages, before it is bound to an agent.
+/// The application's function that tells the coordinator whether the work of a half message has
+/// happened, before it is bound to an agent.
 pub(crate) struct HalfMessageChecker(Box<CheckFn>);
 
 impl HalfMessageChecker {
@@ -121,8 +122,8 @@ impl HalfMessageChecker {
         Self(Box::new(move |question| Box::pin(answer(question))))
     }
 
-    /// Turns the checker into a subscriber, because questions arrive as messages of a special
-    /// topic.
+    /// Turns the half-message checker into a subscriber, because the coordinator's queries arrive
+    /// as messages of a special topic.
     pub(crate) fn bind(self, name: &str, coordinator: Coordinator) -> Arc<dyn Receive> {
         Arc::new(Answering {
             topic: format!("{QUESTIONS}{name}"),
@@ -164,8 +165,8 @@ impl Receive for Answering {
             let answer = catch_panic(async { (self.check_fn)(question).await }).await;
             let later = |reason| PhaseTwoError::Unavailable { reason };
             match answer.map_err(|error| error.into_phase_two_error(PhaseTwoError::of_driver))? {
-                // The question is acknowledged only after this, so a crash in between causes at
-                // worst a duplicate.
+                // The coordinator's query is acknowledged only after the message is published, so a
+                // crash in between causes at worst a duplicate.
                 Answer::Happened => self.coordinator.publish_one(message).await.map_err(later),
                 Answer::DidNot => Ok(()),
                 Answer::StillRunning if age < HALF_MESSAGE_PATIENCE => {

@@ -41,7 +41,8 @@ impl<H: MessageHandler> Receive for Bound<H> {
             })?;
             let mut tx = fences.begin_step(limits::LOCK_WAIT).await?;
             let received = self.receive_in(fences, &mut tx, xid, delivery).await;
-            // A new message was committed. After a duplicate or an error, nothing may remain.
+            // For a new message, `receive_in` has committed. After a duplicate or an error, roll
+            // back.
             if !matches!(received, Ok(Delivery::New)) {
                 <FencesOf<H> as Fences>::roll_back(&mut tx).await;
             }

@@ -56,7 +56,7 @@ use crate::{
 };
 pub use operator::{repair, repair_all, waiting};
 
-/// For `#[subscriber]` only.
+/// Used only by the code that `#[subscriber]` generates.
 #[doc(hidden)]
 pub mod __macros {
     pub use crate::saga::__macros::ended;
@@ -132,7 +132,7 @@ impl Subscriber {
     }
 }
 
-/// A subscriber before its agent has started.
+/// A subscriber that is not yet bound to its database, because its agent has not started.
 pub(crate) trait UnboundSubscriber: Send + Sync {
     fn topic(&self) -> &str;
     fn name(&self) -> &str;

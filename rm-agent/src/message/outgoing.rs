@@ -107,7 +107,8 @@ impl Message {
         self
     }
 
-    /// Drops the message if its topic has no subscribers. By default it waits for the first one.
+    /// Drops the message if its topic has no subscribers. By default the message waits until the
+    /// topic has one.
     pub fn may_go_unheard(mut self) -> Self {
         self.may_go_unheard = true;
         self
@@ -151,7 +152,7 @@ impl Message {
     }
 }
 
-/// Refuses a message of these parts if it could never be delivered.
+/// Fails if a message with this topic, key, headers and body could never be delivered.
 pub(crate) fn check(
     topic: &str,
     key: Option<&str>,

@@ -61,11 +61,11 @@ pub struct Registration {
 /// The row locks that a branch needs. Each list is sorted, and no key is in two of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RowLocks {
-    /// [`Registration::row_locks`]
+    /// The exclusive locks; see [`Registration::row_locks`].
     pub(crate) exclusive: Vec<LockKey>,
     /// Shared locks on rows that the branch depends on; see [`Registrar::register_sharing`].
     pub(crate) shared: Vec<LockKey>,
-    /// [`Registration::escrow_locks`]
+    /// The escrow locks; see [`Registration::escrow_locks`].
     pub(crate) escrow: Vec<EscrowLock>,
 }
 
@@ -100,7 +100,7 @@ pub struct RowCheck {
     pub resource: Arc<str>,
     /// The rows, sorted and without duplicates.
     pub row_locks: Vec<LockKey>,
-    /// How long the request may wait for their holders.
+    /// How long the request may wait for other transactions to release these row locks.
     pub wait_limit: Duration,
 }
 
@@ -196,7 +196,8 @@ pub trait Registrar: Send + Sync + 'static {
     /// lasts, so losing one is harmless.
     fn blocked(&self, xid: Xid);
 
-    /// Notes that the response to the branch's order reports its outcome, so nothing is sent.
+    /// Ends a registered branch without sending a report, because the response to its order already
+    /// tells the coordinator the outcome.
     fn over(&self, xid: Xid, branch: u32) {
         let _ = (xid, branch);
     }

@@ -31,13 +31,13 @@ impl<S: SagaStep> StepRunner for Bound<S> {
         Box::pin(async move {
             let fences = self.fences()?;
             let attempt_timeout = Duration::from_millis(step.attempt_timeout_ms.into());
-            // Report a blocked wait: a transaction that waits for this one at the coordinator may
-            // hold the connection or lock that it needs.
+            // Tell the coordinator if beginning the local transaction blocks: a transaction that
+            // waits for this saga's row locks may hold the connection or lock that the step needs.
             let watch = Watch::new(fences, Some(branch.xid), None);
             let begun = watch.over(fences.begin_step(attempt_timeout.min(limits::LOCK_WAIT)));
             let mut tx = begun.await?;
             let ran = self.run_in(fences, &mut tx, branch, input, step).await;
-            // A successful step was committed. After any other result, nothing may remain.
+            // For a successful step, `run_in` has committed. After any other result, roll back.
             if !matches!(ran, Ok(Ended::Ran(_))) {
                 <FencesOf<S> as Fences>::roll_back(&mut tx).await;
             }
@@ -161,8 +161,8 @@ impl<S: SagaStep> Bound<S> {
                     .close(tx, branch, Some(Status::Cancelled), None)
                     .await
             }
-            // This attempt or an earlier one wrote the barrier: the step has not run, and cannot
-            // run now.
+            // A compensation, this attempt or an earlier one, found no fence row and wrote one that
+            // blocks the step. So the step has not run, and cannot run now.
             Status::Barred if !was_done || accept => fences.close(tx, branch, None, None).await,
             Status::Cancelled => fences.close(tx, branch, None, None).await,
             Status::Barred | Status::Tried | Status::PreCommitted | Status::Running => {

@@ -34,13 +34,13 @@ use crate::{
     error::Error,
 };
 
-/// For `#[saga_step]` only.
+/// Used only by the code that `#[saga_step]` generates.
 #[doc(hidden)]
 pub mod __macros {
     use super::HandlerError;
     pub use crate::tcc::__macros::Outcome;
 
-    /// Converts a handler's result.
+    /// Converts the error in a handler's result to a `HandlerError`.
     pub fn ended<T, E: Into<HandlerError>>(result: Result<T, E>) -> Result<T, HandlerError> {
         result.map_err(Into::into)
     }
@@ -124,7 +124,7 @@ impl SagaAction {
     }
 }
 
-/// A step before its agent has started.
+/// A saga step that is not yet bound to its database, because its agent has not started.
 pub(crate) trait UnboundStep: Send + Sync {
     fn resource(&self) -> &str;
 

@@ -24,7 +24,7 @@ use crate::{
     error::Error,
 };
 
-/// For `#[tcc]` only.
+/// Used only by the code that `#[tcc]` generates.
 #[doc(hidden)]
 pub mod __macros {
     use crate::action::HandlerError;
@@ -42,7 +42,7 @@ pub mod __macros {
         type Error = E;
     }
 
-    /// Converts the result of a confirm or cancel.
+    /// Converts the error in the result of a confirm or cancel to a `HandlerError`.
     pub fn ended<E: Into<HandlerError>>(result: Result<(), E>) -> Result<(), HandlerError> {
         result.map_err(Into::into)
     }

@@ -11,13 +11,13 @@ use crate::{error::Error, tcc::Handler};
 pub struct ThreePhaseHandlers<S, T, A, E, O = ()> {
     /// The action's name.
     pub resource: &'static str,
-    /// Votes, and makes the promise.
+    /// Phase one: votes. Success is a promise that both `do_commit` and `abort` will work.
     pub can_commit: Handler<S, T, A, O, E>,
     /// Called once the commit is decided. `None` if there is nothing to do then.
     pub pre_commit: Option<Handler<S, T, A, (), HandlerError>>,
-    /// Fulfills the promise.
+    /// Commits the work that `can_commit` prepared.
     pub do_commit: Handler<S, T, A, (), HandlerError>,
-    /// Withdraws the promise.
+    /// Releases what `can_commit` reserved.
     pub abort: Handler<S, T, A, (), HandlerError>,
 }
 

@@ -49,8 +49,8 @@ pub trait ThreePhase: Send + Sync + 'static {
     /// `account.pay`.
     fn resource(&self) -> &str;
 
-    /// Votes, and makes the promise. It is not retried automatically. An error is a no vote and
-    /// rolls back its local transaction.
+    /// Phase one: votes. Success is a promise that both `do_commit` and `abort` will work. It is
+    /// not retried automatically. An error is a no vote and rolls back its local transaction.
     fn can_commit(
         &self,
         tx: &mut Self::Transaction,
@@ -68,14 +68,15 @@ pub trait ThreePhase: Send + Sync + 'static {
         async { Ok(()) }
     }
 
-    /// Fulfills the promise. Called only after a yes vote, and takes effect once.
+    /// Commits the work that `can_commit` prepared. Called only after a yes vote, and takes effect
+    /// once.
     fn do_commit(
         &self,
         tx: &mut Self::Transaction,
         arguments: Self::Arguments,
     ) -> impl Future<Output = Result<(), HandlerError>> + Send;
 
-    /// Withdraws the promise. Called only after a yes vote, and takes effect once.
+    /// Releases what `can_commit` reserved. Called only after a yes vote, and takes effect once.
     fn abort(
         &self,
         tx: &mut Self::Transaction,

@@ -81,7 +81,8 @@ async fn take_one(pool: AtPool, number: u64) {
     tx.commit().await.expect("commits");
 }
 
-/// Grants the registrations of `count` branches, and acknowledges their done reports.
+/// Acts as the coordinator: accepts the registrations of `count` branches, and acknowledges their
+/// reports that phase one is done.
 async fn serve_phase_one(connection: &mut Connection, count: usize) {
     let mut done = 0;
     while done < count {
@@ -253,7 +254,7 @@ async fn agent_recovers_when_its_database_comes_back() {
         );
     }
     postgres.up();
-    // The pool may notice a dead connection only by using it.
+    // The pool may notice a dead connection only by using it, so repeat the order a few times.
     let mut attempt = 2;
     let answer = loop {
         send_order(&connection, 7, Action::RollBack, attempt).await;

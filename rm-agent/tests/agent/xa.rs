@@ -127,7 +127,7 @@ async fn prepared_branches_survive_crashes_and_any_agent_finishes_them<S: Server
         assert!(is_finished(&end), "{end:?}");
     }
     // Prepare one more branch, whose connection is still open when the agent stops. A second agent
-    // then finishes all of them.
+    // then finishes all remaining branches.
     payloads.taken::<S>(&agent, &mut connection, 5).await;
     drop(connection);
     agent.shutdown().await;
@@ -169,7 +169,8 @@ async fn orphaned_prepared_transactions_are_counted_and_left_alone<S: Server>() 
     let (_coordinator, agent, mut connection) = attached::<S>(&url, limits).await;
     let take = |number| tokio::spawn(S::take_one(S::pool(&agent, RESOURCE), number));
     let taking: Vec<JoinHandle<_>> = [11, 12, 13].map(take).into();
-    // Respond to the concurrent sweeps: 11 is open, 12 has ended, 13 was never begun.
+    // Act as the coordinator while the branches run and the agent's cleanup asks about their
+    // transactions: 11 is open, 12 has ended, 13 was never begun.
     soon(async {
         loop {
             let status = agent.status().resources.remove(0);
@@ -287,8 +288,8 @@ async fn disabled_or_exhausted_prepared_transactions_give_specific_errors() {
     let end = payloads.order(&mut connection, 1, Action::RollBack).await;
     assert!(is_finished(&end), "{end:?}");
 
-    // Disable prepared transactions again without the pool noticing. Without the checkpoint,
-    // recovery would have to replay a prepared transaction, which it then cannot.
+    // Disable prepared transactions again without the pool noticing. The checkpoint is needed
+    // because the restarted server could not replay a prepared transaction during recovery.
     let plain = sqlx::PgPool::connect(&url).await.expect("connects");
     let checkpoint = sqlx::raw_sql("CHECKPOINT").execute(&plain).await;
     checkpoint.expect("a checkpoint");

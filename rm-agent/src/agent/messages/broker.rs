@@ -21,17 +21,20 @@ use crate::{agent::limits::SETTLE_CHECK_INTERVAL, clock, store::tables::messages
 pub(super) struct BrokerTransport {
     broker: Broker,
     tables: Arc<dyn MessageTables>,
-    /// Taken out during use and put back only on success, so that any error forces a reconnect.
+    /// The connection to the broker. It is taken out during use and put back only on success, so
+    /// that any error forces a reconnect.
     connection: Option<Connection>,
     settle_at: Instant,
-    /// Sent messages that could not be written to `accede_unsettled`. Nothing is sent until they are,
-    /// because their rows stay in the outbox and would be sent on every pass.
+    /// Messages that the broker has acknowledged, but whose backup copy could not be written to
+    /// `accede_unsettled`. Nothing is sent until that write succeeds, because their rows stay in
+    /// the outbox and would be sent again on every scan.
     unrecorded: Option<Publish>,
 }
 
 struct Connection {
     sender: Box<dyn Sender>,
-    /// Since this instant, the broker has held all unsettled messages and has not restarted.
+    /// Since this instant, the broker has not restarted and has held all messages that are backed
+    /// up in `accede_unsettled`.
     since: Instant,
 }
 
@@ -54,8 +57,8 @@ impl BrokerTransport {
         Ok(())
     }
 
-    /// Takes the connection or opens a new one. A new connection first resends the unsettled
-    /// messages, so that no later message overtakes a lost one.
+    /// Takes the broker connection or opens a new one. A new connection first resends the messages
+    /// that the broker may have lost (`accede_unsettled`), so that no later message overtakes them.
     async fn connection(&mut self) -> Result<Connection, BoxError> {
         if let Some(connection) = self.connection.take() {
             return Ok(connection);

@@ -82,8 +82,8 @@ impl Coordinator {
             .try_for_each(|outcome| outcome.map_err(|refused| refused.reason))
     }
 
-    /// Stores a half message at the coordinator. Returns the transaction that will ask for its
-    /// outcome.
+    /// Stores a half message at the coordinator, which does not deliver it yet. Returns the XID of
+    /// the transaction through which the coordinator will ask whether to deliver it.
     pub(crate) async fn prepare(
         &self,
         answerer: &str,
@@ -103,8 +103,8 @@ impl Coordinator {
         }
     }
 
-    /// Ends a half message without waiting for a response. If the request is lost, the coordinator
-    /// asks for the outcome later.
+    /// Tells the coordinator that a half message was confirmed or canceled, without waiting for a
+    /// response. If the request is lost, the coordinator asks for the outcome later.
     pub(crate) async fn end_half_message(&self, xid: Xid) {
         let finished = BranchFinished {
             xid: xid.as_u64(),
@@ -138,7 +138,7 @@ fn unexpected_response() -> Refused {
 
 /// Waits until a database is known to belong to the coordinator's cluster.
 pub(super) async fn attached(resource: &Resource) {
-    // The resource holds the sender, so this cannot fail.
+    // The resource owns the channel's sender, so the wait cannot fail.
     let _ = resource
         .state()
         .wait_for(|state| matches!(state, ResourceState::Attached))

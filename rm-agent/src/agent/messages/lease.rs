@@ -1,4 +1,5 @@
-//! The holder's side of a lease.
+//! Acquires, renews and releases the lease, stored in the database, that lets only one agent send
+//! an outbox's messages or read a subscription.
 
 use std::{
     sync::Arc,

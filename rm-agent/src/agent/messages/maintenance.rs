@@ -23,7 +23,8 @@ pub(super) async fn run(
     tables: Arc<dyn MessageTables>,
     coordinator: Coordinator,
 ) {
-    // Delay the first purge: after a long downtime, duplicates of old messages arrive first.
+    // Delay the first purge of the inbox: after a long downtime, its old rows are still needed to
+    // recognize the duplicates that arrive first.
     let mut forget_at = clock::now() + INBOX_PURGE_INTERVAL;
     loop {
         sleep(BACKLOG_REPORT_INTERVAL).await;
@@ -31,7 +32,7 @@ pub(super) async fn run(
         match report(&resource, &*tables, &coordinator).await {
             Ok(oldest) if forget_at <= clock::now() => {
                 // Any message that is still waiting somewhere may be a duplicate, so extend the
-                // retention by the age of the oldest.
+                // inbox's retention by the age of the oldest waiting message.
                 if let Err(reason) = tables.forget_received(INBOX_RETENTION + oldest).await {
                     tracing::warn!(resource = %resource.name, %reason, "could not delete old rows of accede_inbox");
                 }

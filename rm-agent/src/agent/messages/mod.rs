@@ -37,7 +37,8 @@ pub(super) struct Messaging {
     pub(super) broker: Option<Broker>,
     pub(super) databases: Vec<(Arc<Resource>, Arc<dyn MessageTables>)>,
     pub(super) readers: Vec<Reader>,
-    /// The databases are known to send messages, even before the first one.
+    /// The application has declared that its databases send messages, so the coordinator monitors
+    /// their relays even before the first message.
     pub(super) needs_relay: bool,
 }
 

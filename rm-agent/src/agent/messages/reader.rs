@@ -42,12 +42,12 @@ pub(in crate::agent) struct Reader {
     pub(in crate::agent) broker: Broker,
     pub(in crate::agent) receive: Arc<dyn Receive>,
     pub(in crate::agent) tables: Arc<dyn MessageTables>,
-    /// Limits how many keys are processed concurrently.
+    /// Limits the number of ordering keys whose messages are handled concurrently.
     pub(in crate::agent) limiter: Arc<Semaphore>,
     /// How long a handler may take.
     pub(in crate::agent) limit: Duration,
-    /// Whether a new message has failed since the last success. The coordinator detects outages by
-    /// the same rule.
+    /// Whether a message has failed on its first attempt since the handler last succeeded. Further
+    /// failures then count as an outage, as they do at the coordinator, and use up no retries.
     pub(in crate::agent) in_outage: AtomicBool,
 }
 
@@ -72,7 +72,8 @@ impl Reader {
                     () = self.until_failed(self.read()) => {}
                     () = self.until_failed(self.retry_parked()) => {}
                 }
-                // The failure may affect only this agent, so let another one take over.
+                // The lease was lost or reading failed. A failure may affect only this agent, so
+                // release the lease to let another agent take over.
                 lease.hand_over().await;
                 sleep(RELAY_PAUSE).await;
             }
@@ -92,8 +93,8 @@ impl Reader {
         }
     }
 
-    /// Runs `work` until it fails, and then pauses, so that parked messages are still retried while
-    /// the broker is down.
+    /// Runs `work` until it fails, and then pauses. While the broker is down, the pause gives the
+    /// concurrent retries of parked messages time to run.
     async fn until_failed(&self, work: impl Future<Output = Result<Infallible, BoxError>>) {
         let Err(reason) = work.await;
         self.warn(&*reason);
@@ -140,7 +141,8 @@ impl Reader {
     }
 
     async fn resume(&self, receiver: &mut dyn Receiver) -> Result<(), BoxError> {
-        // A schema from an older version lacks the table, so only the broker tracks the position.
+        // A schema from an older version lacks this table, so only the broker tracks how far the
+        // subscription has read.
         if !self.tables.has("accede_position").await? {
             tracing::warn!(
                 subscription = self.subscription,
@@ -165,7 +167,7 @@ impl Reader {
         }
     }
 
-    /// Handles the messages of one key. Parks the first one that fails and all after it.
+    /// Handles the messages of one ordering key. Parks the first one that fails and all after it.
     async fn take(
         &self,
         messages: &[MessageDelivery],
@@ -202,8 +204,8 @@ impl Reader {
         }
     }
 
-    /// Retries the parked messages of one key for a limited time, so that other keys are not
-    /// starved.
+    /// Retries the parked messages of one ordering key for a limited time, so that other keys are
+    /// not starved.
     async fn retry_key(&self, first: Due) -> Result<(), PhaseTwoError> {
         let _permit = self.limiter.acquire().await;
         let (key, until) = (key_id(&first.message), clock::now() + RELAY_PAUSE);
@@ -232,8 +234,8 @@ impl Reader {
     }
 }
 
-/// Decides how to park a failed message, with the same retry budget and backoff that the
-/// coordinator uses for its deliveries.
+/// Decides whether and when a failed message is retried, with the same retry budget and backoff
+/// that the coordinator uses for its deliveries.
 fn park_reason(error: PhaseTwoError, before: u32, in_outage: bool) -> ParkReason {
     let (failures, problem, pause) = match error {
         PhaseTwoError::Unavailable { reason } => (before, reason, Some(RELAY_PAUSE)),

@@ -46,7 +46,7 @@ pub(super) trait Transport: Send {
     /// Called before each poll of the outbox.
     async fn ready(&mut self, lease: &mut Lease) -> Result<(), BoxError>;
 
-    /// Sends messages. If one is refused, so are the later messages with its key.
+    /// Sends messages. If one is refused, so are the later messages with its ordering key.
     async fn send(&mut self, messages: Vec<OutgoingMessage>) -> Result<Outcomes, BoxError>;
 }
 
@@ -64,14 +64,18 @@ pub(super) struct Relay {
     lease: Lease,
     /// Topics whose messages were refused, and when to retry each of them.
     closed: HashMap<String, Instant>,
-    /// Until this instant the fast read is skipped, because the last one was not sufficient.
+    /// Until this instant, the relay skips the fast outbox query, which cannot see global
+    /// decisions, because it last returned a full page or a message that may have to wait.
     full_read_until: Instant,
-    /// Rows of earlier passes that are not deleted yet. One DELETE for many passes costs far less.
+    /// Outbox rows of messages that were sent or dropped, and are not deleted yet. One DELETE for
+    /// many scans of the outbox costs far less than one each.
     pending_deletes: Vec<RowKey>,
     deleted_at: Instant,
-    /// The database has passed the check for deletes, and has not failed since.
+    /// The relay has verified that it may delete outbox rows, and the database has not failed
+    /// since.
     can_delete: bool,
-    /// The database has refused a read, so the check is due even if no message was ever seen.
+    /// The database has refused a read of the outbox, so the relay verifies that it may delete rows
+    /// even if it has never seen a message.
     was_refused: bool,
 }
 
@@ -86,7 +90,8 @@ enum PassResult {
     NoLease,
 }
 
-/// The state of one pass. Later messages with a held key or a closed topic wait for the next pass.
+/// The state of one scan of the outbox. Once a message is held back, later messages with its
+/// ordering key (`held`) wait for the next scan, as do messages of paused topics (`closed`).
 #[derive(Debug, Default)]
 struct Pass {
     held: HashSet<OrderingKey>,
@@ -120,7 +125,8 @@ impl Relay {
     /// Relays messages until `stop` is cancelled.
     pub(super) async fn run(mut self, stop: CancellationToken) {
         stop.run_until_cancelled(self.keep_sending()).await;
-        // If this fails, the next agent sends the messages again, which is harmless.
+        // If deleting the sent rows fails, the next agent sends their messages again, which is
+        // harmless.
         let _ = timeout(RELAY_PAUSE, self.flush_deletes()).await;
         self.lease.hand_over().await;
     }
@@ -157,8 +163,8 @@ impl Relay {
                         sleep((slow * RELAY_IDLE_FACTOR).min(RELAY_TOPIC_PAUSE)).await;
                     }
                     pause = match timeout(pause, self.tables.written()).await {
-                        // A message was written, but its local commit or global decision may be
-                        // pending.
+                        // This process wrote a message, but its local commit or global decision may
+                        // be pending, so poll frequently again.
                         Ok(()) => RELAY_IDLE_FIRST,
                         Err(_) => (pause * 2).min(RELAY_IDLE_LONGEST),
                     };
@@ -169,7 +175,8 @@ impl Relay {
                     }
                     let failure = reason.downcast_ref::<PhaseTwoError>();
                     self.was_refused |= matches!(failure, Some(PhaseTwoError::Stuck { .. }));
-                    // The failure may affect only this agent, so let another one take over.
+                    // The failure may affect only this agent, so release the lease to let another
+                    // agent take over.
                     self.lease.hand_over().await;
                     sleep(RELAY_PAUSE).await;
                 }
@@ -194,7 +201,8 @@ impl Relay {
         Ok(())
     }
 
-    /// Publishes the result of an attempt for probes, and logs it. A stop is logged only once.
+    /// Makes the error of the last attempt to send messages, if any, available to health checks,
+    /// and logs it. An error that stops the relay is logged only once.
     fn report(&self, error: Option<&BoxError>) {
         let problem = error.map(|error| RelayProblem {
             reason: error.to_string(),
@@ -248,7 +256,8 @@ impl Relay {
         let mut page = self.first_page(&pass.closed).await?;
         let end = page.first().and_then(|first| first.newest.clone());
         let mut passed = PassResult::Idle;
-        // The rows of the previous page, which are also the last ones in `pending_deletes`.
+        // The rows of the previous page that were sent or dropped. They are also the last entries
+        // of `pending_deletes`.
         let mut gone: Vec<RowKey> = Vec::new();
         while let Some(last) = page.last().map(|last| last.row.id) {
             self.database.needs_relay.store(true, Ordering::Relaxed);
@@ -273,7 +282,7 @@ impl Relay {
                 self.pending_deletes
                     .truncate(self.pending_deletes.len() - gone.len());
             }
-            // Whatever has failed, these rows must not be sent again.
+            // Remember the sent rows before returning any error, so that they are not sent again.
             gone = std::mem::take(&mut pass.gone);
             self.pending_deletes.extend_from_slice(&gone);
             deleted?;
@@ -371,7 +380,8 @@ impl Relay {
                 }
             }
         }
-        // This comes last, so that a failure here does not lose track of the accepted messages.
+        // Set the unsendable messages aside last, so that a failure here does not lose track of the
+        // accepted messages.
         for (row, reason) in impossible {
             self.set_aside(&row, &reason).await?;
         }

@@ -1,5 +1,5 @@
-//! A branch's request to the coordinator: admitted, sent, and withdrawn if the caller stops waiting
-//! for the response.
+//! Sends a branch's request to the coordinator, and withdraws it if the caller stops waiting for
+//! the response.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -69,8 +69,8 @@ impl Branch {
 
 pub(super) fn deliver(slot: Slot, body: RequestBody, xid: Option<Xid>) {
     if let Err(error) = slot.deliver(body) {
-        // Without the message the coordinator never counts the branch as done:
-        // the transaction rolls back, at its deadline at the latest.
+        // Without this report the coordinator never counts the branch's phase one as done, so the
+        // transaction rolls back, at its deadline at the latest.
         tracing::warn!(?xid, %error, "cannot report a branch's outcome to the coordinator");
     }
 }
@@ -88,8 +88,8 @@ impl SessionRegistrar {
         }
     }
 
-    /// Waits until the resource is attached, and reserves a slot for the message that ends phase
-    /// one.
+    /// Waits until the coordinator has accepted the resource, and reserves a slot in the send queue
+    /// for the message that ends phase one.
     async fn admit(&self, resource: &str) -> Result<(Session<BranchFrames>, Slot), Refused> {
         let found = self.resource(resource).ok_or_else(|| {
             Refused::new(
@@ -124,7 +124,8 @@ impl SessionRegistrar {
         Ok((session, slot))
     }
 
-    /// Admits and sends a request, within `wait_limit` plus a margin for the response.
+    /// Waits until the resource can take requests and sends one to the coordinator, all within
+    /// `wait_limit` plus a margin for the response.
     pub(super) async fn send_request(
         &self,
         xid: Option<Xid>,
@@ -151,8 +152,8 @@ impl SessionRegistrar {
         let wait_limit = remaining.saturating_sub(ANSWER_MARGIN);
         let body = body(request, millis(wait_limit));
         match session.call(body, Call::idempotent(remaining)).await {
-            // The resource was detached, so the request went over a new connection, on which the
-            // name refers to another database.
+            // The resource was detached in the meantime, so the request went over a new connection,
+            // on which the resource name refers to another database.
             Ok(_) if !self.is_announced(resource) => Err(Refused::new(
                 RefusalCode::ResourceMismatch,
                 format!(

@@ -57,7 +57,8 @@ async fn fixture(database: &Arc<Fake>) -> Fixture {
         .expect("starts");
     let mut connection = agent.coordinator.session().await;
     let mut open = connection.open().await;
-    // The resource whose check finishes first is announced alone, before the other.
+    // The first session may announce only the resource whose database check finished first, so wait
+    // for a session that announces both.
     while open.resources.len() < 2 {
         connection = agent.coordinator.session().await;
         open = connection.open().await;

@@ -86,7 +86,8 @@ async fn database_of_another_cluster_is_not_announced() {
         .await;
     assert_eq!(theirs.cluster(), Some([9; 16]), "left alone");
 
-    // An operator has repaired it: it is announced without a restart.
+    // Once an operator has cleared the database's cluster id, the agent announces the database
+    // without a restart.
     theirs.set_cluster(None);
     let mut connection = agent.coordinator.session().await;
     assert_eq!(connection.open().await.resources.len(), 2);
@@ -113,7 +114,8 @@ async fn an_agent_pins_the_cluster_of_its_database() {
         }
     })
     .await;
-    // A problem that needs manual repair is reported immediately.
+    // The cluster mismatch needs manual repair, so a registration fails immediately instead of
+    // waiting.
     agent
         .until_state(0, |state| matches!(state, ResourceState::Wrong { .. }))
         .await;
@@ -203,7 +205,8 @@ async fn database_claimed_by_another_cluster_first_is_withdrawn() {
     )
     .await
     .expect("starts");
-    // The second database is announced once together with the first, and then withdrawn.
+    // The agent first announces both databases, and then reopens the session without the one that
+    // the other cluster has claimed.
     let mut connection = agent.coordinator.session().await;
     let mut most = connection.open().await.resources.len();
     soon(async {

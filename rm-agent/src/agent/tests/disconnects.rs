@@ -48,7 +48,8 @@ impl Received {
     }
 }
 
-/// Registers one branch, which is dropped, withdrawn or done depending on its number.
+/// Registers one branch. Depending on `number`, it then abandons the registration, withdraws the
+/// branch, or reports phase one as done.
 async fn branch(registrar: Arc<SessionRegistrar>, number: u64) {
     let registration = Registration {
         xid: xid(number),

@@ -34,9 +34,10 @@ pub(super) struct Fake {
     pub(super) result: Mutex<Result<(), PhaseTwoError>>,
     pub(super) done: Mutex<Vec<Operation>>,
     pub(super) left: Mutex<Vec<Leftover>>,
-    /// The branches that a batch rollback leaves out, or `None` if batches are not supported.
+    /// The branches that a batch rollback leaves to individual rollbacks, or `None` if batches are
+    /// not supported.
     pub(super) batch_undo_except: Mutex<Option<Vec<BranchKey>>>,
-    /// A cluster that claims the database just before the agent does.
+    /// Another cluster, which binds the database to itself just before the agent tries to bind it.
     pub(super) claimed_first_by: Mutex<Option<[u8; 16]>>,
 }
 

@@ -37,7 +37,7 @@ fn quick() -> AgentLimits {
     AgentLimits {
         database_backoff_first: Duration::from_millis(5),
         database_backoff_longest: Duration::from_millis(20),
-        // Only the sweeper's own tests sweep.
+        // A long interval keeps the periodic cleanup from running, except in its own tests.
         sweep_interval: Duration::from_secs(3600),
         ..AgentLimits::default()
     }

@@ -223,7 +223,8 @@ async fn hanging_database_is_unavailable_and_does_not_delay_others() {
     .await
     .expect("starts");
     let mut connection = agent.coordinator.session().await;
-    // The database that was ready first opened the session, which is reopened for the other.
+    // The first session may announce only the database that was ready first, so wait for a session
+    // that announces both.
     let mut announced = connection.open().await.resources.len();
     while announced < 2 {
         connection = agent.coordinator.session().await;
@@ -323,7 +324,8 @@ async fn queued_rollbacks_are_batched_and_the_rest_run_individually() {
     assert_eq!(agent.running.status().resources[0].rolled_back, 14);
 }
 
-/// A batch's error is not reported. The individual rollback that follows reports its own.
+/// The agent does not report the error of a failed batch. It rolls the branch back individually,
+/// and reports the error of that attempt.
 #[tokio::test]
 async fn failed_rollback_batch_is_retried_per_branch() {
     let (_agent, mut connection, fake) = attached(quick(), session_limits()).await;
@@ -393,7 +395,8 @@ async fn new_xa_branch_waits_while_prepared_backlog_is_full() {
     };
     let in_flight = XA_MAX_BACKLOG as u64;
     fake.hold();
-    // A branch that is waiting to be prepared does not count towards the backlog.
+    // A branch that is still to be prepared does not count towards the limit of unfinished prepared
+    // transactions.
     let prepare = Action::Prepare;
     for next_order in (1..in_flight).map(of_xa).chain([Order {
         action: prepare.into(),

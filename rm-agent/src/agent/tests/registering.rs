@@ -161,7 +161,8 @@ async fn a_refused_registration_needs_no_withdrawal() {
         .await;
     let refused = soon(registering).await.expect("ran").expect_err("refused");
     assert_eq!(refused.code, RefusalCode::HolderRollingBack);
-    // The very next frame is another registration, with an id of its own.
+    // No withdrawal is sent: the agent's next message is the second registration, with a new
+    // request id.
     let second = registered(&agent, &mut connection, 5).await;
     assert_ne!(second.request, first.request);
 }
@@ -215,7 +216,7 @@ async fn registrations_wait_while_too_many_branches_are_open() {
         .expect("ran")
         .expect_err("no free slot");
     assert_eq!(refused.code, RefusalCode::Overloaded);
-    // The slot is freed only when the coordinator acknowledges the message.
+    // The first branch counts towards the limit until the coordinator acknowledges its done report.
     agent.registrar.done(xid(5), 1);
     let done = connection.next().await;
     let waiting = register(&agent, 7, SOON);
@@ -302,7 +303,7 @@ async fn lock_checks_are_sent_and_withdrawn_like_registrations() {
         panic!("expected a check, got {request:?}");
     };
     assert_eq!(withdrawal.request, asked.request);
-    // A check outside any global transaction sends XID 0.
+    // A lock check outside any global transaction sends XID 0.
     assert_eq!((withdrawal.xid, asked.xid), (0, 0));
 
     // A response of the wrong type does not count as "the locks are free".

@@ -1,4 +1,5 @@
-//! Tests resource names and databases that change owners while the agent is running.
+//! Tests a running agent whose resource name is taken, or whose database is recreated or moved to
+//! another cluster.
 
 use accede_link::session::ClusterId;
 use accede_proto::v1::{Empty, Refusal, refusal::Code};
@@ -110,7 +111,8 @@ async fn agent_follows_its_adopted_database_to_the_new_cluster() {
     let former = Some(ClusterId::from_bytes([9; 16]));
     assert_eq!(adopted, Adoption::Done { former });
     loop {
-        // Opening frames with the former cluster's id may still arrive.
+        // The agent may still open sessions with the former cluster's id, so wait for one with the
+        // new id.
         let mut connection = agent.coordinator.session().await;
         let open = connection.open().await;
         if open.cluster_id.as_ref() == CLUSTER && open.resources.len() == 1 {

@@ -1,4 +1,4 @@
-//! Tests the sweep for leftovers of finished transactions.
+//! Tests the periodic search for rows that ended transactions have left in a database.
 
 use accede_proto::v1::{AskEnded, Ended, ended::State};
 
@@ -14,7 +14,8 @@ async fn question(connection: &mut Connection) -> (u64, AskEnded) {
     }
 }
 
-/// Responds to one query by each XID's last digit: 1 is open, 2 has ended, 3 was never begun.
+/// Answers the agent's next query about transactions by each XID's last digit: 1 is open, 2 has
+/// ended, 3 was never begun.
 async fn answer(connection: &mut Connection) -> AskEnded {
     let (tag, asked) = question(connection).await;
     let states = asked
@@ -45,7 +46,7 @@ async fn sweep_purges_markers_of_ended_transactions_and_counts_orphans() {
     for number in [21, 22, 23] {
         fake.leave(number, LeftoverKind::Marker, OLD);
     }
-    // These leftovers are too recent to be swept.
+    // These rows are too recent for the cleanup to examine.
     fake.leave(32, LeftoverKind::Undo, Duration::from_secs(1));
     fake.leave(42, LeftoverKind::Marker, Duration::from_secs(1800));
     let mut agent = start(&[("stock-db", &fake)], limits, session_limits())

@@ -1,4 +1,5 @@
-//! Tests 3PC promises that get no order: what the agent asks, and how it acts on the response.
+//! Tests 3PC branches that have voted yes and get no order: what the agent asks the coordinator,
+//! and how it acts on the response.
 
 use accede_proto::v1::{AskStanding, PromisesSeen, Standing, standing::State};
 use accede_rules::three_phase::{Knows, May, Phase, may};
@@ -12,7 +13,7 @@ use super::{
 use crate::store::phase_two::finish::{Ended, Job};
 use crate::store::tables::fence::Promise;
 
-/// A participant that keeps its promises in memory.
+/// A 3PC participant that keeps its promises (yes votes) in memory.
 #[derive(Default)]
 struct MemoryParticipant {
     promises: Mutex<Vec<Promise>>,
@@ -133,7 +134,8 @@ impl Fixture {
         }
     }
 
-    /// Returns the agent's next report on its promises, leaving its queries unanswered.
+    /// Returns the agent's next report on waiting 3PC branches, and leaves its queries about their
+    /// transactions unanswered.
     async fn seen(&mut self) -> PromisesSeen {
         loop {
             let request = self.connection.next().await;
@@ -170,7 +172,8 @@ impl Fixture {
         .await;
     }
 
-    /// Returns the steps taken without an order since the last call.
+    /// Returns the branches that the participant was asked to advance without an order since the
+    /// last call.
     fn done(&self) -> Vec<(u64, Knows, Vec<u8>)> {
         let done = std::mem::take(&mut *self.participant.done.lock());
         let done = done.into_iter();
@@ -179,13 +182,15 @@ impl Fixture {
     }
 }
 
-/// Checks how a prepared and a pre-committed promise react when the coordinator reports `state`.
+/// Checks what a prepared and a pre-committed 3PC branch do without an order when the coordinator
+/// reports `state`.
 async fn assert_reaction(state: State, knows: Knows) {
     let mut f = fixture().await;
     let both = [promise(1, false), promise(2, true)];
     f.participant.promises.lock().extend(both);
     assert_eq!(f.answer(state).await, [1, 2]);
-    // The agent asks again about unfinished promises, which shows that the first round is over.
+    // The agent asks again about branches that are still unfinished, which shows that its first
+    // poll is over.
     let left = |phase| {
         let allowed = may(phase, knows);
         !matches!(allowed, May::Commit | May::Abort)
@@ -262,7 +267,7 @@ async fn waiting_promises_are_reported_until_none_remain() {
     let seen = f.seen().await;
     assert_eq!((seen.waiting, seen.impossible, seen.alone), (1, 0, 0));
     assert_eq!(seen.oldest_ms, 60_000);
-    // A pre-committed promise is added. It commits on its own, because the coordinator is silent.
+    // Add a pre-committed branch. It commits on its own, because the coordinator does not respond.
     f.participant.promises.lock().push(promise(2, true));
     let mut alone = 0;
     while alone == 0 {
@@ -288,7 +293,7 @@ async fn promise_unknown_to_coordinator_raises_alarm_and_stays() {
         f.until(|status| status.impossible_promises == 1).await;
         assert!(f.done().is_empty());
         assert_eq!(f.status().promises, 1);
-        // The alarm clears once an operator has removed the promise.
+        // The count of impossible branches returns to zero once an operator has removed the branch.
         f.participant.promises.lock().clear();
         f.until(|status| status.impossible_promises == 0).await;
     }

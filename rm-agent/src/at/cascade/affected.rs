@@ -20,7 +20,7 @@ use crate::{
 #[derive(Debug, Default)]
 pub(crate) struct Affected {
     tables: Vec<Rows>,
-    /// The number of calls of `before`, which serves as a sequence number.
+    /// How many rows were passed to the method `before`. It numbers them in the order of discovery.
     count: usize,
 }
 
@@ -36,8 +36,8 @@ struct Rows {
 struct Row {
     before: Option<RowImage>,
     after: Option<RowImage>,
-    /// The sequence number at which the row was last found. A row is found after the rows that it
-    /// references.
+    /// The sequence number at which the walk along foreign keys last reached the row. A row is
+    /// reached after the rows that it references.
     found: usize,
     may_be_deleted: bool,
 }
@@ -79,7 +79,8 @@ impl Affected {
 
     /// Adds the rows that the statement itself wrote, in their order.
     pub(crate) fn written(&mut self, table: &Arc<Table>, changes: &[RowChange]) {
-        // An upsert may conflict with a row that it has just written.
+        // The rows that the statement has written so far. An upsert may hit one of them again,
+        // which must not count as a row that existed before.
         let mut own = HashSet::new();
         for (before, after) in changes {
             match before {
@@ -104,7 +105,8 @@ impl Affected {
         self.tables.iter().map(of_table).collect()
     }
 
-    /// Records the differences, in an order whose reverse restores parents before their children.
+    /// Records each row's change in `changes`, in an order whose reverse restores referenced rows
+    /// before the rows that reference them.
     pub(crate) fn record(self, changes: &mut Changes) -> Result<(), Error> {
         let (mut kept, mut gone, mut new) = (Vec::new(), Vec::new(), Vec::new());
         for rows in children_first(self.tables) {

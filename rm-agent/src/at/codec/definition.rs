@@ -20,7 +20,8 @@ const FORMAT: u32 = 1;
 const MORE: u8 = 0x40;
 const INVALID: DecodeError = DecodeError("invalid table definition");
 
-/// The table that carries the definition of `table`, if it has one.
+/// Encodes the `Definition` of `table`, if it has one, as an extra table without rows, which older
+/// agents ignore.
 pub(super) fn carrier(table: &UndoTable) -> Option<UndoTable> {
     let column = UndoColumn {
         text_type: Some(encode(table.definition.as_ref()?).into()),
@@ -36,7 +37,8 @@ pub(super) fn carrier(table: &UndoTable) -> Option<UndoTable> {
     })
 }
 
-/// Converts each carrier table to the definition of the table that precedes it.
+/// Decodes each extra table that only encodes a `Definition`, and moves that definition to the real
+/// table that precedes it.
 pub(super) fn attach(stored: Vec<UndoTable>) -> Result<Vec<UndoTable>, DecodeError> {
     let mut tables: Vec<UndoTable> = Vec::with_capacity(stored.len());
     for table in stored {

@@ -60,7 +60,8 @@ fn record() -> UndoRecord {
     }
 }
 
-/// Version 1 as it is stored in databases. Never change the file: add a version.
+/// The golden file is an undo record of version 1, as stored in databases. Never change the file:
+/// add a version.
 #[test]
 fn version_one_stays_readable() {
     let bytes = include_bytes!("../../../tests/golden/undo_v1.bin");
@@ -103,7 +104,8 @@ fn record_with_histories() -> UndoRecord {
     record
 }
 
-/// Version 3 as it is stored in databases. Never change the file: add a version.
+/// The golden file is an undo record of version 3, as stored in databases. Never change the file:
+/// add a version.
 #[test]
 fn version_three_stays_readable() {
     let bytes = include_bytes!("../../../tests/golden/undo_v3.bin");
@@ -119,7 +121,8 @@ fn version_three_stays_readable() {
     );
 }
 
-/// Version 4 as it is stored in databases. Never change the file: add a version.
+/// The golden file is an undo record of version 4, as stored in databases. Never change the file:
+/// add a version.
 #[test]
 fn version_four_stays_readable() {
     let bytes = include_bytes!("../../../tests/golden/undo_v4.bin");
@@ -157,7 +160,8 @@ fn record_with_definition() -> UndoRecord {
     record
 }
 
-/// Version 1 with a table's definition as it is stored in databases. Never change the file.
+/// The golden file is an undo record of version 1 with a table's `Definition`, as stored in
+/// databases. Never change the file.
 #[test]
 fn definition_stays_readable_and_is_an_empty_table_to_older_agents() {
     let bytes = include_bytes!("../../../tests/golden/undo_v1_definition.bin");

@@ -73,8 +73,8 @@ fn only_changed_unique_values_are_locked() {
     let other = row(&[Some(b"1"), Some(b"x"), Some(b"q")]);
     let renamed = row(&[Some(b"1"), Some(b"y"), Some(b"p")]);
     let unnamed = row(&[Some(b"1"), None, Some(b"p")]);
-    // Two keys: the row's, and that of the index without known values, which depends on the last
-    // column.
+    // Changing the last column locks two keys: the primary key, and the single key of the second
+    // index, which has no key columns but depends on that column.
     assert_eq!(keys(&table, Some(&old), Some(&other)), 2);
     assert_eq!(keys(&table, Some(&old), Some(&renamed)), 3);
     assert_eq!(keys(&table, Some(&old), Some(&unnamed)), 2);
@@ -157,7 +157,8 @@ fn equal_values_have_equal_keys() {
             &row(&[Some(value)]),
         )
     };
-    // 1.0 and 1.00; then 10000 with and without a trailing zero digit; then zero.
+    // These pairs of binary `numeric` values must be equal: 1.0 and 1.00; 10000 with and without a
+    // trailing zero digit; zero with different weights and scales.
     let one = |scale| [0, 1, 0, 0, 0, 0, 0, scale, 0, 1];
     assert_eq!(
         key(Equality::Numeric, &one(1)),

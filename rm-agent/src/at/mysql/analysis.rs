@@ -52,7 +52,7 @@ impl Reader<'_> {
         }
     }
 
-    /// The name at `index` without its quotes, if there is one.
+    /// The identifier at the token `index`, without its quotes, or `None` for any other token.
     pub(super) fn name_at(&self, index: usize) -> Option<String> {
         let token = self.tokens.get(index)?;
         let text = &self.sql[token.span.clone()];
@@ -235,7 +235,8 @@ impl Reader<'_> {
         }
     }
 
-    /// Returns the offset of `AS new`, which follows the rows and precedes the token `until`.
+    /// Returns the offset of an INSERT's row alias (`AS new`), which follows the rows and precedes
+    /// the token `until`.
     fn alias(&self, until: Option<usize>) -> Result<usize, Unsupported> {
         let before = &self.tokens[..until.unwrap_or(self.tokens.len())];
         let mut words = before.iter().rev();
@@ -268,7 +269,7 @@ pub(super) fn assigned(
     assignments.iter().map(one).collect()
 }
 
-/// A name as the catalog stores it.
+/// Returns an identifier without its quotes, as the catalog stores it.
 pub(super) fn ident(ident: &Ident) -> String {
     ident.value.clone()
 }

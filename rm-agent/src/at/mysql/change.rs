@@ -85,7 +85,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Returns the assigned values, starting at the token `from`.
+    /// Returns the values that an UPDATE's SET clause assigns, starting at the token `from`.
     fn values(&self, from: usize, end: usize, count: usize) -> Result<Vec<Assigned>, Unsupported> {
         let until = self.tokens.partition_point(|t| t.span.start < end);
         let parts = self.tokens[from..until].split(|t| t.is_symbol(',') && t.depth == 0);

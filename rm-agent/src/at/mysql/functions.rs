@@ -269,7 +269,7 @@ const HARMLESS: &[&str] = &[
     "yearweek",
 ];
 
-/// Harmless built-in functions that only MariaDB has.
+/// Built-in functions that neither write nor lock, and that only MariaDB has.
 const HARMLESS_ON_MARIADB: &[&str] = &[
     "chr",
     "crc32c",
@@ -291,7 +291,7 @@ const HARMLESS_ON_MARIADB: &[&str] = &[
     "to_char",
 ];
 
-/// Harmless built-in functions that only MySQL has.
+/// Built-in functions that neither write nor lock, and that only MySQL has.
 const HARMLESS_ON_MYSQL: &[&str] = &[
     "any_value",
     "bin_to_uuid",
@@ -317,13 +317,14 @@ const HARMLESS_ON_MYSQL: &[&str] = &[
     "vector_to_string",
 ];
 
-/// Whether the function with this lowercase name is known to be harmless. `LAST_INSERT_ID` is
-/// harmless only without an argument.
+/// Whether the function with this lowercase name is known to neither write nor lock.
+/// `LAST_INSERT_ID` qualifies only without an argument.
 pub(crate) fn is_harmless(name: &str, has_arguments: bool) -> bool {
     HARMLESS.contains(&name) || name == "last_insert_id" && !has_arguments
 }
 
-/// Whether a server-specific function is known to be harmless on MySQL (`on_mysql`) or on MariaDB.
+/// Whether a server-specific function is known to neither write nor lock on MySQL (`on_mysql`) or
+/// on MariaDB.
 pub(crate) fn is_harmless_on_server(name: &str, on_mysql: bool) -> bool {
     let there = if on_mysql {
         HARMLESS_ON_MYSQL

@@ -27,7 +27,8 @@ pub(crate) struct InsertParts {
     pub(crate) own: Vec<OwnValue>,
 }
 
-/// An assignment in ON DUPLICATE KEY UPDATE that is written only for its effect on the result.
+/// An assignment in ON DUPLICATE KEY UPDATE that gives a column its own value, from the existing
+/// row or the new one. Applications write it to avoid a duplicate-key error or to get the row's id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum OwnValue {
     /// `id = VALUES(id)` or `id = new.id`: assigns the value that caused the conflict.
@@ -38,7 +39,7 @@ pub(crate) enum OwnValue {
     Kept(String),
 }
 
-/// How `AS new (columns)` names the new row's values.
+/// The aliases that `INSERT … AS new (columns)` gives the new row and its columns.
 #[derive(Debug, Default)]
 pub(super) struct NewRow {
     name: Option<String>,
@@ -47,7 +48,7 @@ pub(super) struct NewRow {
 }
 
 impl NewRow {
-    /// `columns` is the INSERT's column list.
+    /// Reads the row and column aliases of an INSERT. `columns` is its column list.
     pub(super) fn of(insert: &Insert, columns: Option<&[String]>) -> Self {
         let Some(alias) = &insert.insert_alias else {
             return Self::default();
@@ -131,7 +132,7 @@ pub(crate) enum OnConflict {
     Replace(Range<usize>),
 }
 
-/// One value of a row.
+/// One value in a row of an INSERT, as a span of the statement's text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Cell {
     pub(crate) span: Range<usize>,
@@ -139,14 +140,14 @@ pub(crate) struct Cell {
     pub(crate) kind: CellKind,
 }
 
-/// What is known about a value.
+/// What the text of an INSERT reveals about one of its values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CellKind {
     /// DEFAULT or NULL.
     Absent,
     /// Constants, parameters and arithmetic, which evaluate to the same value each time.
     Plain,
-    /// Anything else.
+    /// Any other expression, such as a function call, whose result cannot be predicted.
     Other,
 }
 
@@ -226,7 +227,7 @@ fn rows(reader: &Reader<'_>, until: usize, parsed: usize) -> Result<Vec<Vec<Cell
     Ok(rows)
 }
 
-/// The parts between commas at this depth.
+/// Splits tokens at the commas that are at this bracket depth.
 fn split(tokens: &[Token], depth: usize) -> Vec<&[Token]> {
     if tokens.is_empty() {
         return Vec::new();
@@ -244,7 +245,8 @@ fn cell(reader: &Reader<'_>, tokens: &[Token]) -> Result<Cell, Unsupported> {
         && (first.is_word(reader.sql, "DEFAULT") || first.is_word(reader.sql, "NULL"));
     let plain = tokens.iter().all(|token| match token.kind {
         TokenKind::Parameter | TokenKind::Number => true,
-        // X'61' and b'1' are strings or numbers depending on the context, so they are not plain.
+        // X'61' and b'1' are strings or numbers depending on the context, so only ordinary quoted
+        // strings count as predictable constants.
         TokenKind::Text => reader.sql[token.span.clone()].starts_with(['\'', '"']),
         TokenKind::Symbol(symbol) => matches!(symbol, '+' | '-' | '*'),
         TokenKind::Word => token.is_word(reader.sql, "TRUE") || token.is_word(reader.sql, "FALSE"),

@@ -46,7 +46,7 @@ fn next(text: &mut Scanner<'_>) -> Result<(), LexError> {
     Ok(())
 }
 
-/// A number, or a name that begins with a digit.
+/// Consumes a number, or an identifier that begins with a digit.
 fn number(text: &mut Scanner<'_>, start: usize) {
     text.take_while(|b| b.is_ascii_digit());
     if text.peek(0) != b'.' && in_word(text.peek(0)) && !matches!(text.peek(0), b'e' | b'E') {
@@ -67,7 +67,8 @@ fn number(text: &mut Scanner<'_>, start: usize) {
 fn word(text: &mut Scanner<'_>, start: usize) -> Result<(), LexError> {
     text.take_while(in_word);
     let word = &text.bytes[start..text.at];
-    // Only these prefixes form one token with a quote that directly follows.
+    // The prefixes b, x and n form one string token with a quote that directly follows, as in
+    // x'00'.
     if text.peek(0) == b'\'' && matches!(word, b"b" | b"B" | b"x" | b"X" | b"n" | b"N") {
         text.quoted(b'\'', true)?;
         text.push(TokenKind::Text, start);

@@ -13,7 +13,8 @@ use crate::at::{
     statement::{LockedTable, Unsupported, Wait},
 };
 
-/// One locking clause. MySQL accepts several, each for its own tables.
+/// One locking clause, such as `FOR UPDATE OF t NOWAIT`. MySQL accepts several, each for its own
+/// tables.
 pub(super) struct LockingClause {
     /// The tables after OF, quoted and in lowercase. Empty means all tables.
     of: Vec<String>,

@@ -14,7 +14,7 @@ use crate::at::{
 pub(crate) enum Analysis {
     /// A statement that changes and locks nothing, and runs unmodified.
     Read(Uses),
-    /// `SELECT … FOR UPDATE` and its weaker form.
+    /// `SELECT … FOR UPDATE`, `FOR SHARE` or `LOCK IN SHARE MODE`.
     Locking(Locking),
     /// INSERT, UPDATE or DELETE of one table.
     Write(Box<Write>),
@@ -25,7 +25,7 @@ pub(crate) enum Analysis {
 pub(crate) struct Uses {
     /// Tables and views.
     pub(crate) tables: Vec<TableName>,
-    /// Functions that are not known to be harmless, in lowercase.
+    /// The called functions that may write or lock, in lowercase.
     pub(crate) functions: Vec<String>,
 }
 
@@ -36,7 +36,8 @@ pub(crate) struct Locking {
     pub(crate) expected: Expected,
     pub(crate) uses: Uses,
     pub(crate) wait: Wait,
-    /// The offset at which extra output columns are inserted.
+    /// The offset in the text, right after the select list, at which the agent adds its own output
+    /// columns.
     pub(crate) select_list_end: usize,
     pub(crate) end: usize,
 }
@@ -52,32 +53,32 @@ pub(crate) struct Clause {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Assigned {
     pub(crate) clause: Clause,
-    /// The lowercase names in the value, if it consists only of names, constants, parameters and
-    /// operators, and therefore evaluates the same each time.
+    /// The lowercase column names in the value, if it consists only of names, constants, parameters
+    /// and operators, and therefore evaluates the same each time. Otherwise `None`.
     pub(crate) names: Option<Vec<String>>,
 }
 
-/// A write of one table, as pieces of the user's text.
+/// An INSERT, UPDATE or DELETE of one table, with the positions of its clauses in the text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Write {
     pub(crate) kind: WriteKind,
     pub(crate) table: TableName,
-    /// How the statement's expressions refer to the table, quoted.
+    /// The quoted name or alias by which the statement refers to the table.
     pub(crate) reference: String,
-    /// UPDATE, ON DUPLICATE KEY UPDATE: the columns that it assigns.
+    /// The columns that an UPDATE or ON DUPLICATE KEY UPDATE assigns.
     pub(crate) assigned: Vec<String>,
-    /// UPDATE: their values, in the same order.
+    /// The values that an UPDATE assigns, in the order of `assigned`.
     pub(crate) values: Vec<Assigned>,
-    /// UPDATE: the lowercase columns that it only increments or decrements.
+    /// The lowercase columns that an UPDATE only increments or decrements.
     pub(crate) deltas: Deltas,
     pub(crate) expected: Expected,
     pub(crate) uses: Uses,
-    /// UPDATE, DELETE: the table as the statement names it, with its alias; or all tables, if
-    /// it joins several.
+    /// The table of an UPDATE or DELETE as the statement names it, with its alias; or all tables,
+    /// if it joins several.
     pub(crate) target: Clause,
-    /// UPDATE, DELETE: it joins several tables, of which it writes one.
+    /// Whether an UPDATE or DELETE joins several tables, of which it writes one.
     pub(crate) joins: bool,
-    /// Everything before the condition, the order or RETURNING.
+    /// The statement's text before its WHERE, ORDER BY, LIMIT or RETURNING clause.
     pub(crate) head: Clause,
     pub(crate) condition: Option<Clause>,
     pub(crate) order: Option<Clause>,
@@ -88,7 +89,7 @@ pub(crate) struct Write {
     pub(crate) insert: Option<InsertParts>,
 }
 
-/// Returns the refusal for a statement that its first keyword rules out.
+/// Returns the error for a statement that AT refuses by its first keyword, such as TRUNCATE.
 pub(super) fn refused_by_name(word: &str) -> Unsupported {
     match word {
         "SAVEPOINT" | "RELEASE" => Unsupported::new(

@@ -3,7 +3,7 @@
 use super::{lexer::tokenize, quote};
 use crate::at::token::TokenKind;
 
-/// How a column's values are transferred. The numbers are stored in undo records.
+/// How a column's values are encoded in row images. The discriminants are stored in undo records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
 pub(crate) enum Class {
@@ -19,7 +19,7 @@ pub(crate) enum Class {
     Temporal = 0x4d00_0005,
     /// Characters, as the column's own bytes.
     Text = 0x4d00_0006,
-    /// Bytes.
+    /// Binary strings, blobs, geometries and vectors, as raw bytes.
     Bytes = 0x4d00_0007,
     /// `ENUM`, `SET`, `BIT` and `YEAR`, as their underlying number.
     Number = 0x4d00_0008,
@@ -59,7 +59,7 @@ impl Class {
         })
     }
 
-    /// The class with this number.
+    /// The class whose discriminant, as stored in undo records, is `number`.
     pub(crate) fn from_number(number: u32) -> Option<Self> {
         [
             Self::Signed,
@@ -96,7 +96,8 @@ impl Class {
         }
     }
 
-    /// The expression that compares a key column with a bound value.
+    /// The SQL expression that converts a bound parameter for comparison with a key column of this
+    /// class.
     pub(crate) fn comparison(self, signature: &str) -> String {
         let mut parts = signature.split('|');
         let type_name = parts.next().unwrap_or_default();
@@ -134,7 +135,7 @@ pub(crate) fn signature(
 /// the value has become a plain string, as it does in a UNION on MySQL 8.0. `None` for other types.
 pub(crate) fn member_number(value: &str, signature: &str) -> Option<String> {
     let (kind, _) = signature.split_once('(')?;
-    // The catalog shows some characters as question marks.
+    // The catalog shows some characters as question marks, so a member list with one is unreliable.
     if !matches!(kind, "enum" | "set") || signature.contains('?') {
         return None;
     }
@@ -148,7 +149,7 @@ pub(crate) fn member_number(value: &str, signature: &str) -> Option<String> {
         let bit = |(bit, member)| format!("(FIND_IN_SET({member}, CONCAT({value})) > 0) << {bit}");
         members.enumerate().map(bit).collect::<Vec<_>>().join(" | ")
     };
-    // A statement may also give the number itself.
+    // If no member matches by name, the statement may have given the member's number.
     Some(format!(
         "COALESCE(NULLIF({by_name}, 0), CAST({value} AS UNSIGNED))"
     ))

@@ -14,7 +14,8 @@ use super::{
 };
 use crate::at::{statement::Unsupported, token::TokenKind};
 
-/// Syntax, types and the server's internal functions, which it prints like calls.
+/// Keywords, type names and internal functions that look like function calls in a view's
+/// definition, but are not calls that need checking.
 const NOT_CALLS: &[&str] = &[
     "bigint",
     "binary",
@@ -65,7 +66,8 @@ pub(crate) fn uses(definition: &str, foreign: Option<&str>) -> Result<Uses, Unsu
 }
 
 impl Reader<'_> {
-    /// Returns the lowercase name of the function that is called at `index`, unless it is harmless.
+    /// Returns the lowercase name of the function that is called at the token `index`, unless it is
+    /// known to neither write nor lock.
     fn called_at(&self, index: usize, foreign: Option<&str>) -> Option<String> {
         if index > 0 && self.symbol_at(index - 1, '.') {
             return None;

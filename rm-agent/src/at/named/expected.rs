@@ -1,4 +1,5 @@
-//! Decides whether a statement missed some of the rows that it names.
+//! Works out how many rows a statement identifies by key. If it affects fewer, it has missed a row,
+//! which another transaction's undo may still bring back or remove.
 
 use sqlparser::ast::{
     BinaryOperator, Expr, Insert, ObjectName, OnConflictAction, OnInsert, SetExpr,
@@ -8,7 +9,8 @@ use sqlparser::ast::{
 use super::RowSelection;
 use crate::at::names::identifier;
 
-/// The rows that a statement names, and how many rows it must affect to have missed none.
+/// How many rows a statement must affect to have missed none of those that it identifies by key,
+/// and which of its rows these are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Expected {
     pub(crate) which: RowSelection,
@@ -16,7 +18,7 @@ pub(crate) struct Expected {
 }
 
 impl Expected {
-    /// The expectation for an INSERT, UPDATE or DELETE.
+    /// Returns the rows that an INSERT, UPDATE or DELETE is expected to affect.
     pub(crate) fn of(statement: &Statement) -> Self {
         match statement {
             Statement::Insert(insert) => Self::of_insert(insert),
@@ -32,7 +34,7 @@ impl Expected {
         }
     }
 
-    /// The expectation for a statement that searches for rows with this condition.
+    /// Returns the rows that a statement with this WHERE condition is expected to find.
     pub(crate) fn of_condition(condition: Option<&Expr>) -> Self {
         Self {
             which: RowSelection::Searched,
@@ -48,13 +50,15 @@ impl Expected {
             || insert.ignore
             || matches!(insert.or, Some(SqliteOnConflict::Ignore));
         let rows = match insert.source.as_ref().map(|source| &*source.body) {
-            // A constraint's own conflict clause may also skip rows, whatever the statement says.
+            // Expect every listed row even without a conflict clause, because a constraint's own ON
+            // CONFLICT clause (SQLite) can skip rows too.
             Some(SetExpr::Values(values)) => values.rows.len(),
             Some(_) if leaves_out => usize::MAX,
             Some(_) => 0,
             None => 1,
         };
-        // Whether an upsert updates a conflicting row may depend on that row's contents.
+        // Whether an upsert updates a conflicting row may depend on that row's contents, so the
+        // conflicting rows count too.
         let updates = matches!(&insert.on, Some(OnInsert::OnConflict(on))
             if matches!(on.action, OnConflictAction::DoUpdate(_)));
         let which = if updates {
@@ -66,7 +70,7 @@ impl Expected {
     }
 }
 
-/// How many rows a condition lists.
+/// How many rows a condition lists: 3 for `id IN (1, 2, 3)`, and 1 if it has no list or OR.
 fn listed(condition: &Expr) -> usize {
     match condition {
         Expr::Nested(inner) => listed(inner),
@@ -87,7 +91,8 @@ fn listed(condition: &Expr) -> usize {
             negated: false,
             ..
         } => list.len(),
-        // The array's length is unknown here.
+        // The length of the array in `= ANY(…)` is unknown here, so always assume that a row was
+        // missed.
         Expr::AnyOp {
             compare_op: BinaryOperator::Eq,
             ..

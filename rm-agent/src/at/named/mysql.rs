@@ -1,4 +1,5 @@
-//! The rows that a statement names, as MariaDB would store them.
+//! Builds a query for the key values that a statement gives in its text, as MariaDB would store
+//! them.
 //!
 //! A stored value can differ from the written one: it may be converted, truncated or padded. The
 //! database applies the same conversions to the rows of a recursive query, whose column types come
@@ -21,22 +22,23 @@ use crate::at::{
     table::{self, Table},
 };
 
-/// A query for the rows that a statement names.
+/// A query that returns the key values which a statement gives in its text, in the form of row
+/// images.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NamedImages {
     /// The query's text, which takes all the parameters of the user's statement.
     pub(crate) sql: String,
     pub(crate) parameters: usize,
-    /// The image columns that the query returns for each named row.
+    /// The positions in the table of the key columns that the query returns for each row.
     pub(crate) shown: Vec<usize>,
-    /// The image columns that follow them, of an existing row with the same value in a unique
-    /// index. They are NULL if there is no such row.
+    /// The positions of the columns that the query returns after `shown`. They come from an
+    /// existing row with the same value in a unique index, and are NULL if there is no such row.
     pub(crate) found: Vec<usize>,
 }
 
-/// Builds the query. `visible` lists the columns that an INSERT without a column list fills, and
-/// `row` the image columns that form a row's own lock key. Returns `None` if the statement gives no
-/// complete primary key or unique value.
+/// Builds the query for the key values that the statement `sql` gives. `visible` lists the columns
+/// that an INSERT without a column list fills, and `row` the image columns that form a row's own
+/// lock key. Returns `None` if the statement gives no complete primary key or unique value.
 pub(crate) fn named_images(
     sql: &str,
     which: RowSelection,
@@ -71,7 +73,8 @@ fn read(
     if !covers(&table.key) {
         let mut outgoing = table.outgoing.iter();
         if indexes.is_empty() {
-            // The row that a foreign key references may be missing.
+            // The statement gives no primary key or unique value. Its foreign key values still
+            // matter, because the referenced row may be missing.
             let refers = which == RowSelection::Written && outgoing.any(|key| covers(&key.columns));
             return refers.then(|| NamedImages {
                 sql: query.sql(),
@@ -100,8 +103,8 @@ struct Query {
     outputs: Vec<String>,
     from: String,
     condition: String,
-    /// Set only if the query reads table rows, which must be the latest versions instead of the
-    /// transaction's snapshot.
+    /// The query's locking clause. It is set only if the query reads table rows, to get their
+    /// latest versions instead of the transaction's snapshot.
     lock: &'static str,
 }
 
@@ -129,7 +132,8 @@ impl Query {
         self.lock = " LOCK IN SHARE MODE";
     }
 
-    /// MariaDB silently stops recursing at the session's `max_recursive_iterations`.
+    /// Renders the query. It sets `max_recursive_iterations`, because MariaDB silently stops
+    /// recursing at the session's value.
     fn sql(&self) -> String {
         format!(
             "/*M!SET STATEMENT max_recursive_iterations = 1000 FOR*/ \
@@ -151,13 +155,14 @@ fn is_locked(table: &Table, position: usize) -> bool {
     table.key.contains(&position) || others.any(|columns| columns.contains(&position))
 }
 
-/// Returns the table column from which an image column is derived.
+/// Returns the position of the real column behind a value in a row image: the column itself, or the
+/// one whose collation weight the value is.
 fn base(table: &Table, position: usize) -> Option<usize> {
     let column = &table.columns[position];
     if column.type_oid != Class::Weight as u32 {
         return Some(position);
     }
-    // A weight's expression names exactly one column.
+    // The SQL expression of a collation weight contains exactly one column name.
     let is_in = |base: &table::Column| column.type_name.contains(&quote(&base.name));
     table.columns.iter().position(is_in)
 }
@@ -165,7 +170,7 @@ fn base(table: &Table, position: usize) -> Option<usize> {
 /// The values that the statement gives for one row.
 type Row<'a> = Vec<Option<&'a Given>>;
 
-/// The named rows, restricted to the columns that are part of lock keys.
+/// The rows whose values a statement gives, restricted to the columns that are part of lock keys.
 struct Rows<'a> {
     source: Option<Selected>,
     /// The columns' positions, in the order in which the statement gives them.
@@ -298,7 +303,7 @@ impl<'a> Rows<'a> {
     }
 }
 
-/// The query that gives an INSERT its rows.
+/// The query of an `INSERT … SELECT`.
 struct Selected {
     /// The query as the WITH item `accede_source`.
     part: String,
@@ -306,7 +311,8 @@ struct Selected {
 }
 
 impl Selected {
-    /// Returns `None` if the numbered parameters do not appear in ascending order.
+    /// Wraps the query as a WITH item. Returns `None` if its numbered parameters are not in
+    /// ascending order.
     fn new(query: &str, columns: usize) -> Option<Self> {
         let dialect = MySqlDialect {};
         let mut tokenizer = Tokenizer::new(&dialect, query).with_unescape(false);
@@ -331,8 +337,9 @@ impl Selected {
     }
 }
 
-/// Renders a value after `taken` parameters have been consumed. The SQL also consumes, and ignores,
-/// any parameters before the value's own. Returns `None` if that one was already consumed.
+/// Renders a value as SQL, given that the query so far uses the first `taken` parameters. `?`
+/// parameters are positional, so the SQL also consumes, and ignores, those before the value's own.
+/// Returns `None` if the value's parameter was already used.
 fn render_value(value: Option<&Given>, taken: &mut usize) -> Option<String> {
     let Some(value) = value else {
         return Some("NULL".to_owned());
@@ -358,7 +365,8 @@ fn output(column: &table::Column, of: &str) -> String {
     let name = format!("{of}.{}", quote(&column.name));
     let class = Class::from_number(column.type_oid).unwrap_or(Class::Bytes);
     if class == Class::Weight {
-        // The only backtick-quoted name in a weight's expression is the column's.
+        // Qualify the column in the collation weight's expression, where it is the only name in
+        // backticks.
         return column.type_name.replacen('`', &format!("{of}.`"), 1);
     }
     if let Some(number) = member_number(&name, &column.type_name) {
@@ -366,7 +374,7 @@ fn output(column: &table::Column, of: &str) -> String {
     }
     let width = column.type_name.split(['(', ')']).nth(1);
     match width.filter(|_| column.type_name.contains("zerofill")) {
-        // The server zero-fills only real table columns, so pad explicitly.
+        // The server pads ZEROFILL values only in real table columns, so pad explicitly here.
         Some(width) if class != Class::Decimal => {
             let filled = format!("LPAD({name}, GREATEST({width}, LENGTH({name})), '0')");
             class.output(&filled, &column.type_name)

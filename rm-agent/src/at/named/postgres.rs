@@ -1,4 +1,5 @@
-//! The rows that a statement names, as PostgreSQL would store them.
+//! Builds a query for the key values that a statement gives in its text, as PostgreSQL would store
+//! them.
 
 use std::collections::BTreeSet;
 
@@ -9,8 +10,9 @@ use crate::at::{
     table::{Table, UniqueIndex, quote, quote_qualified},
 };
 
-/// Builds a query for the images of the rows that a statement names, with NULL for the columns that
-/// it does not give. Returns `None` if it gives no complete primary key or unique value.
+/// Builds a query for the images of the rows that a statement identifies by values in its text,
+/// with NULL for the other columns. Returns `None` if it gives no complete primary key or unique
+/// value.
 pub(crate) fn named_images(sql: &str, which: RowSelection, table: &Table) -> Option<String> {
     nesting::read_again(sql, || {
         named(&parse(sql)?, which, table.columns.len())?.query(which, table)
@@ -108,7 +110,8 @@ impl Source {
 /// Whether the given columns identify a row that a foreign key references.
 fn refers(table: &Table, given: impl Fn(usize) -> bool) -> bool {
     let mut outgoing = table.outgoing.iter();
-    // A position past the table's columns is a value that is computed from one of them.
+    // A position past the table's columns stands for a value that is computed from a column, so
+    // assume that it is given.
     outgoing.any(|key| {
         key.columns
             .iter()
@@ -123,8 +126,8 @@ fn is_known(table: &Table, given: impl Fn(usize) -> bool) -> bool {
         || table.unique.iter().any(|index| {
             let plain = index.columns.iter().filter(|column| **column < columns);
             let mut needed = plain.chain(&index.depends_on).peekable();
-            // Columns of the index's predicate may be missing; the row then has NULL or a default
-            // there.
+            // One given column is enough. The statement may omit columns of the index's predicate,
+            // and the row then has NULL or a default there.
             needed.peek().is_some() && needed.any(|&column| given(column))
         })
 }

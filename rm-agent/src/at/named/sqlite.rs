@@ -1,4 +1,5 @@
-//! The rows that a statement names, as SQLite would store them.
+//! Builds a query for the key values that a statement gives in its text, as SQLite would store
+//! them.
 
 use sqlparser::{
     ast::{FromTable, ObjectName, SetExpr, Statement, TableFactor, TableObject, TableWithJoins},
@@ -35,7 +36,8 @@ impl Affinity {
         }
     }
 
-    /// The expression for a value as it is stored. `value` has no affinity of its own.
+    /// Returns an SQL expression that converts `value` as a column with this affinity would when
+    /// storing it. `value` must have no affinity of its own.
     fn stored(self, value: &str) -> String {
         match self {
             Self::Text => format!(
@@ -52,7 +54,7 @@ impl Affinity {
     }
 }
 
-/// A table's columns, as a statement can refer to them.
+/// The names and affinities of a table's columns.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Columns<'a> {
     pub(crate) names: &'a [(&'a str, Affinity)],
@@ -97,13 +99,13 @@ fn plain(table: &TableWithJoins) -> Option<&ObjectName> {
     }
 }
 
-/// The rows that a statement names.
+/// SQL that yields the rows which a statement identifies by values in its text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NamedValues {
     /// The items of a WITH clause. The last is `accede_named`, in which the column at position 3 is
     /// called `accede_c3`.
     pub(crate) with: String,
-    /// The columns whose values the text gives.
+    /// The positions of the columns for which the statement's text gives values.
     pub(crate) given: Vec<usize>,
 }
 

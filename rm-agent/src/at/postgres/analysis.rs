@@ -180,7 +180,8 @@ impl Reader<'_> {
         Ok(Analysis::Write(Box::new(write)))
     }
 
-    /// Analyzes an INSERT or DELETE, for which RETURNING alone yields the complete image.
+    /// Analyzes an INSERT or DELETE. Adding a RETURNING clause is all that they need to yield their
+    /// row images.
     pub(in crate::at) fn simple_write(
         &self,
         kind: WriteKind,
@@ -290,7 +291,8 @@ pub(in crate::at) fn table_name(name: &ObjectName) -> Result<TableName, Unsuppor
     }
 }
 
-/// A table factor that is a plain table, and how the statement refers to it.
+/// If a FROM item is a plain table, returns its name and the name or alias by which the statement
+/// refers to it.
 pub(in crate::at) fn plain_table(
     factor: &TableFactor,
 ) -> Result<Option<(TableName, String)>, Unsupported> {

@@ -47,7 +47,7 @@ pub(crate) fn irreversible(function: &str) -> Unsupported {
     Unsupported::new(part, advice)
 }
 
-/// Whether this function is allowed depends on its arguments.
+/// The function that sets a parameter. Whether a branch may call it depends on its arguments.
 pub(super) const SET_CONFIG: &str = "set_config";
 
 fn is_set_config(name: &ObjectName) -> bool {
@@ -78,8 +78,8 @@ struct Finder {
     attributes: BTreeSet<String>,
     tables: BTreeSet<TableName>,
     sets: BTreeSet<String>,
-    /// True until the first query is visited: `WITH … UPDATE` parses as a query whose body is the
-    /// write that the caller analyzes.
+    /// Whether the next query that is visited may be a write. Only the outermost one may, because
+    /// `WITH … UPDATE` parses as a query whose body is the write.
     write_query_allowed: bool,
 }
 

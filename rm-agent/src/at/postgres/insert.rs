@@ -52,7 +52,8 @@ impl Reader<'_> {
         Ok(Analysis::Write(Box::new(write)))
     }
 
-    /// Finds `DO UPDATE SET … WHERE …`.
+    /// Records the assigned columns and the condition of an upsert's `DO UPDATE SET … WHERE …` in
+    /// `write`.
     fn conflict_update(
         &self,
         main: usize,

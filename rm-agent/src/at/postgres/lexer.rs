@@ -71,7 +71,8 @@ fn number(text: &mut Scanner<'_>) {
 fn word(text: &mut Scanner<'_>, start: usize) -> Result<(), LexError> {
     text.take_while(continues_word);
     let word = &text.sql[start..text.at];
-    // Only these prefixes form one token with a quote that directly follows.
+    // The prefixes e, b, x and n form one string token with a quote that directly follows, as in
+    // E'a'.
     if text.peek(0) == b'\'' && matches!(word, "e" | "E" | "b" | "B" | "x" | "X" | "n" | "N") {
         text.quoted(b'\'', word.eq_ignore_ascii_case("e"))?;
         text.push(TokenKind::Text, start);

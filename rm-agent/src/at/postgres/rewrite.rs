@@ -11,7 +11,7 @@ use crate::at::{
     table::{Table, quote, quote_qualified, text_form},
 };
 
-/// A statement text whose last output columns are images.
+/// A statement that was rewritten to return row images in its last output columns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Rewritten {
     pub(crate) sql: String,
@@ -19,22 +19,23 @@ pub(crate) struct Rewritten {
     pub(crate) has_before: bool,
     /// Whether the last column is an after image.
     pub(crate) has_after: bool,
-    /// Whether the before image is text that `captured` decodes. An extra last column then holds
-    /// the statement's start time.
+    /// Whether the before image is hex text that the function `captured` decodes, as for an upsert.
+    /// An extra last column then holds the statement's start time.
     pub(crate) captured: bool,
 }
 
-/// An extra image field that says whether other sessions would read the text forms the same way.
+/// An extra field of a row image. It says whether the session formats dates and intervals as text
+/// that other sessions would read the same way.
 const STYLE: &str = ", pg_catalog.current_setting('DateStyle') LIKE 'ISO%' \
                      AND pg_catalog.current_setting('IntervalStyle') LIKE 'postgres%'";
 
-/// The image of a row as one output column.
+/// Returns the SQL expression that yields the image of the row `reference` as one output column.
 pub(crate) fn image(table: &Table, reference: &str) -> String {
     image_of(table, reference, &format!("{reference}.tableoid"))
 }
 
-/// Like `image`, for a row that may not be stored. `home` is the oid of the table that holds, or
-/// would hold, the row.
+/// Like `image`, for a row that may exist only in a query. `home` is the oid of the table that
+/// holds, or would hold, the row.
 pub(crate) fn image_of(table: &Table, reference: &str, home: &str) -> String {
     let mut sql = format!("ROW({home}, {reference}.*");
     for column in table.columns.iter().filter(|c| c.as_text) {
@@ -86,8 +87,8 @@ pub(crate) fn rewrite(sql: &str, statement: &WriteStatement, table: &Table) -> R
     }
 }
 
-/// The setting, local to the transaction, that carries a before image from DO
-/// UPDATE's condition to RETURNING.
+/// The name of a transaction-local setting. An upsert saves a row's before image in it while
+/// evaluating the condition of DO UPDATE, and reads it back in RETURNING.
 const CAPTURED: &str = "'accede.before'";
 
 /// Rewrites an upsert, whose RETURNING shows only the new row. The condition of DO UPDATE sees the
@@ -128,8 +129,8 @@ fn rewrite_upsert(sql: &str, statement: &WriteStatement, table: &Table) -> Rewri
     }
 }
 
-/// Returns the image record that the statement which started at `began` saved for this row, or
-/// `None` if the row was inserted.
+/// Decodes the before image that an upsert, which started at `began`, saved in a setting for this
+/// row. Returns `None` if the row was inserted.
 pub(crate) fn captured(setting: Option<&str>, began: &str) -> Option<Vec<u8>> {
     from_hex(setting?.strip_prefix(began)?.strip_prefix('=')?)
 }
@@ -190,7 +191,8 @@ fn rewrite_update(sql: &str, statement: &WriteStatement, table: &Table) -> Rewri
 /// A DELETE in two steps, lock and delete, between which the referencing rows are read.
 #[derive(Debug)]
 pub(crate) struct TwoStepDelete {
-    /// Locks the rows. Returns the image, the `tableoid` and the `ctid` of each.
+    /// The query that locks the rows to delete. It returns the image, `tableoid` and `ctid` of
+    /// each.
     pub(crate) lock: String,
     before_rows: String,
     reference: String,
@@ -204,8 +206,8 @@ impl TwoStepDelete {
         let mut lock = prefix.to_owned();
         let place = format!(", {reference}.tableoid::int8, {reference}.ctid::text");
         push_locking_read(&mut lock, (sql, statement), table, &place);
-        // The condition might select different rows the second time. It is kept only to join the
-        // tables.
+        // The DELETE picks the locked rows by `ctid`, because its condition might select different
+        // rows the second time. The condition is kept only to join the tables of USING.
         let before_rows = match (&statement.from, &statement.condition) {
             (Some(from), Some(condition)) => {
                 format!(
@@ -226,8 +228,8 @@ impl TwoStepDelete {
         }
     }
 
-    /// Deletes the locked rows. The arrays of their `tableoid` and `ctid` follow the user's
-    /// `parameters`.
+    /// Returns the DELETE for the locked rows. It takes the arrays of their `tableoid` and `ctid`
+    /// as two parameters after the user's `parameters`.
     pub(crate) fn delete(&self, parameters: usize) -> String {
         let Self {
             before_rows,
@@ -245,7 +247,7 @@ impl TwoStepDelete {
     }
 }
 
-/// The columns of the key, quoted.
+/// The quoted columns of the table's primary key.
 fn key_of(table: &Table) -> impl Iterator<Item = String> {
     let key = table.key.iter();
     key.map(|&column| quote(&table.columns[column].name))
@@ -282,8 +284,8 @@ fn push_locking_read(
     let order: Vec<String> = key_of(table)
         .map(|column| format!("{reference}.{column}"))
         .collect();
-    // An UPDATE of a unique column takes the stronger lock later. Taking it now avoids an upgrade,
-    // which can deadlock.
+    // An UPDATE of a unique column needs FOR UPDATE instead of FOR NO KEY UPDATE. Taking that lock
+    // now avoids a later upgrade, which can deadlock.
     let strength = if statement.kind == WriteKind::Delete || assigns_unique(statement, table) {
         "UPDATE"
     } else {

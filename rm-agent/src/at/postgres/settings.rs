@@ -10,7 +10,8 @@ use crate::at::{
 /// Parameters that determine which table a name refers to, and which rows are visible.
 pub(crate) const NAMES: &[&str] = &["search_path", "role"];
 
-/// The parameter that limits lock waits. A branch also sets its own limit.
+/// The parameter that limits lock waits. The application may set it, but the agent sets it for each
+/// branch too.
 pub(crate) const LOCK_TIMEOUT: &str = "lock_timeout";
 
 /// Other parameters that affect neither durability, isolation, triggers nor the format of values.
@@ -41,7 +42,7 @@ const HARMLESS: &[&str] = &[
     "work_mem",
 ];
 
-/// Prefixes of further harmless parameters.
+/// Prefixes of further parameters that a branch may set, such as the planner's `enable_` switches.
 const HARMLESS_FAMILIES: &[&str] = &[
     "cpu_",
     "enable_",

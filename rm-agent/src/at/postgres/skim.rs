@@ -22,7 +22,8 @@ const CAPTURED: &[&str] = &[
 
 const ROW_WRITES: &[&str] = &["insert", "update", "delete", "merge"];
 
-/// Other words with which a function body may change something, or hide what it runs.
+/// Keywords besides INSERT, UPDATE, DELETE and MERGE with which a function body may change
+/// something, or hide what it runs.
 const OTHER_WRITES: &[&str] = &[
     "alter", "call", "copy", "create", "do", "drop", "execute", "grant", "import", "refresh",
     "reset", "revoke", "set", "truncate",
@@ -39,7 +40,7 @@ pub(crate) struct Words {
     pub(crate) all: BTreeSet<String>,
     /// Unquoted words that do not follow a dot.
     keywords: BTreeSet<String>,
-    /// The fields of `NEW` that the text names.
+    /// The fields of a trigger's `NEW` row that the text mentions.
     fields_of_new: BTreeSet<String>,
     /// Whether the text assigns `NEW` as a whole.
     replaces_new: bool,
@@ -100,7 +101,8 @@ impl Words {
     }
 }
 
-/// The first few statements in parentheses, such as those of a WITH clause.
+/// Returns the first few SELECT, UPDATE or DELETE statements that `sql` contains in parentheses,
+/// such as those of a WITH clause.
 pub(crate) fn nested_statements(sql: &str) -> Vec<&str> {
     const MOST: usize = 16;
     let tokens = tokenize(sql).unwrap_or_default();
@@ -126,7 +128,7 @@ pub(crate) fn has_word(text: &str, keywords: &[&str]) -> bool {
     Words::of(text).is_none_or(|words| words.has(keywords))
 }
 
-/// A name as the catalog stores it.
+/// Returns an identifier token as the catalog stores it: in lowercase unless it is quoted.
 pub(super) fn identifier(text: &str, token: &Token) -> String {
     let name = &text[token.span.clone()];
     match token.kind {
@@ -135,7 +137,8 @@ pub(super) fn identifier(text: &str, token: &Token) -> String {
     }
 }
 
-/// The functions of a statement that the parser refused, if it can run with the capture instead.
+/// For a statement that the parser refused, returns the functions that it may call. Returns `None`
+/// if the capture triggers would not record all of its effects, so that it must not run.
 pub(crate) fn skim(sql: &str) -> Option<Uses> {
     let reader = Reader::new(sql, tokenize, PostgreSqlDialect {}).ok()??;
     reader.no_reserved_names().ok()?;

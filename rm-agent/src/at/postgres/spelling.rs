@@ -42,8 +42,8 @@ impl Reader<'_> {
         }
     }
 
-    /// Returns the spans of the marks in `U&'…' UESCAPE '…'`. Without them, it is an ordinary
-    /// string.
+    /// Returns the spans of `U&` and `UESCAPE '…'` around Unicode strings. With those blanked out,
+    /// the parser sees ordinary strings.
     pub(in crate::at) fn unicode_marks(&self) -> Vec<Range<usize>> {
         let mut spans = Vec::new();
         for (index, token) in self.tokens.iter().enumerate() {

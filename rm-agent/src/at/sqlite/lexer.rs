@@ -16,9 +16,9 @@ pub(crate) enum Token<'a> {
     Word(&'a str),
     /// A quoted name, without its quotes.
     Name(String),
-    /// `'text'`.
+    /// A string constant, such as `'text'`.
     Text,
-    /// Anything else.
+    /// Any other token, represented by its first byte.
     Symbol(u8),
 }
 
@@ -60,7 +60,7 @@ pub(crate) fn replaces(tokens: &[Token<'_>]) -> bool {
     })
 }
 
-/// Splits the text.
+/// Splits SQLite SQL into tokens.
 pub(crate) fn tokenize(sql: &str) -> Result<Vec<Token<'_>>, LexError> {
     let bytes = sql.as_bytes();
     let mut tokens = Vec::with_capacity(sql.len() / 4);
@@ -96,7 +96,8 @@ pub(crate) fn tokenize(sql: &str) -> Result<Vec<Token<'_>>, LexError> {
             }
             b'$' | b'@' | b'#' | b':' => {
                 let end = at + 1 + word_length(&bytes[at + 1..]);
-                // In this form, SQLite lets a parameter name continue with anything, even quotes.
+                // After `(` or `::`, SQLite lets a parameter name continue with anything, even
+                // quotes. This lexer would split such a text differently, so refuse it.
                 if end > at + 1
                     && (bytes.get(end) == Some(&b'(') || bytes[end..].starts_with(b"::"))
                 {
@@ -196,7 +197,8 @@ mod tests {
         for sql in ["SELECT 'x", "SELECT \"x", "SELECT [x", "SELECT /* 1"] {
             assert!(refusal(sql).contains("unterminated"), "{sql}");
         }
-        // SQLite reads the first text as a parameter, a semicolon, a statement and a comment.
+        // SQLite reads `$x(')` as one parameter, so the first text hides a DELETE in what looks
+        // like a string.
         for sql in [
             "SELECT $x('); DELETE FROM t --'",
             "SELECT :a::b(x)",

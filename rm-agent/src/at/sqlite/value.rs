@@ -19,13 +19,13 @@ const REAL: u8 = 2;
 const TEXT: u8 = 3;
 const BLOB: u8 = 4;
 
-/// One value.
+/// A SQLite value, by storage class.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Datum<'a> {
     Null,
     Integer(i64),
     Real(f64),
-    /// Not always UTF-8, because SQLite does not validate text.
+    /// A text value. It is not always UTF-8, because SQLite does not validate text.
     Text(&'a [u8]),
     Blob(&'a [u8]),
 }
@@ -155,7 +155,7 @@ impl Collation {
     reason = "the number is whole and in the range of the integers"
 )]
 fn whole(real: f64) -> Option<i64> {
-    // Both bounds are powers of two, so exact.
+    // Both bounds of the `i64` range are powers of two, so an `f64` represents them exactly.
     let in_range = (-9_223_372_036_854_775_808.0..9_223_372_036_854_775_808.0).contains(&real);
     (in_range && real.trunc() == real).then_some(real as i64)
 }

@@ -3,7 +3,7 @@
 use super::Changes;
 use crate::at::{image::RowImage, lock_key::LockKeys};
 
-/// A point to which the recorded changes can be rolled back.
+/// A savepoint in a branch's recorded changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Mark {
     order: u32,
@@ -17,13 +17,15 @@ pub(super) enum Entry {
     Row {
         table: usize,
         identity: Vec<u8>,
-        /// `None` if the branch had not touched the row before.
+        /// The row's recorded state before this change, or `None` if the branch had not touched the
+        /// row.
         previous: Option<Previous>,
     },
     NewLocks(LockKeys),
 }
 
-/// The fields of a row's net change that a further change overwrites.
+/// The fields of a row's recorded change that a later change overwrites, saved for a rollback to a
+/// savepoint.
 #[derive(Debug)]
 pub(super) struct Previous {
     pub(super) order: u32,
@@ -33,7 +35,8 @@ pub(super) struct Previous {
 }
 
 impl Changes {
-    /// Sets a mark. Every mark must be freed with [`release`](Self::release).
+    /// Sets a mark, a savepoint in the recorded changes. Every mark must be freed with
+    /// [`release`](Self::release).
     pub(crate) fn mark(&mut self) -> Mark {
         self.marks += 1;
         Mark {
@@ -43,8 +46,8 @@ impl Changes {
         }
     }
 
-    /// Discards the images and lock keys that were recorded after the mark. The mark stays valid,
-    /// and later marks must be released.
+    /// Discards the images and lock keys that were recorded after the savepoint `mark`. It stays
+    /// valid, and later marks must be released.
     pub(crate) fn roll_back_to_mark(&mut self, mark: Mark) {
         self.moved.clear();
         self.moved_bytes = 0;
@@ -80,7 +83,7 @@ impl Changes {
         }
     }
 
-    /// Releases the last `marks` marks, keeping the changes that were recorded after them.
+    /// Releases the last `marks` savepoints, keeping the changes that were recorded after them.
     pub(crate) fn release(&mut self, marks: usize) {
         self.marks = self.marks.saturating_sub(marks);
         if self.marks == 0 {

@@ -219,7 +219,7 @@ fn histories(record: &UndoRecord) -> Vec<RowHistory> {
     rows.filter_map(|row| row.history.clone()).collect()
 }
 
-/// A history with one intermediate state.
+/// A row history with one intermediate state, `image`, between the changes `began` and `left`.
 fn history(began: u32, left: u32, image: Option<RowImage>) -> RowHistory {
     let states = vec![State { image, left }];
     RowHistory { began, states }
@@ -241,7 +241,7 @@ fn swapping_unique_values_records_the_intermediate_state() {
     record(row([1, 9, 0, 5]), row([1, 2, 0, 5]));
     let undo = changes.take_record();
     assert_eq!(undo.ends, [1, 2, 3, 4]);
-    // The second row changed only once, so it needs no history.
+    // Only the first row has an intermediate state. The second row changed only once.
     assert_eq!(histories(&undo), [history(1, 4, row([1, 9, 0, 5]))]);
     assert_eq!(UndoRecord::decode(&undo.encode()), Ok(undo));
 }
@@ -264,7 +264,8 @@ fn record_has_no_histories_unless_needed() {
         }
         changes.take_record()
     };
-    // Each row changed its unique value only once, or existed only temporarily.
+    // No intermediate state is needed here: each row changes its unique value only once, or is
+    // inserted and deleted again.
     let rows = [
         (None, row([1, 1, 0, 0])),
         (row([1, 1, 0, 0]), row([1, 1, 0, 7])),
@@ -328,7 +329,8 @@ fn unchanged_large_values_do_not_count_towards_the_size_limit() {
         let recorded = changes.record(&table, changed.0, changed.1, false);
         recorded.expect("a status is short");
     }
-    // A delete needs the large value after all. Two such rows fit, since each value counts once.
+    // Deleting a row needs its large value in the undo record. Two such rows fit the size limit,
+    // and a third does not.
     for id in 0..2 {
         let gone = changes.record(&table, document(id, 2, 7, LONG), None, false);
         gone.expect("it fits");
@@ -357,7 +359,8 @@ fn large_value_is_recorded_only_for_rows_that_change_it() {
     };
     record(document(1, 1, 7, 2_000), document(1, 2, 7, 2_000));
     record(document(2, 1, 7, 2_000), document(2, 1, 8, 2_000));
-    // This row's large value is dropped first, and changed afterwards.
+    // The first change of row 3 leaves its large value out of the record, and the second one
+    // changes that value.
     record(document(3, 1, 7, 2_000), document(3, 2, 7, 2_000));
     record(document(3, 2, 7, 2_000), document(3, 2, 9, 2_000));
     let record = changes.take_record();
