@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn polled_stops_at_the_limit_and_the_future_can_resume() {
+    async fn future_stopped_at_the_poll_limit_can_resume() {
         let mut future = pin!(async {
             tokio::task::yield_now().await;
             tokio::task::yield_now().await;
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn cancel_point_yields_only_inside_polled() {
+    async fn cancel_point_yields_only_under_a_poll_limit() {
         let steps = || async {
             cancel_point().await;
             7

@@ -102,7 +102,7 @@ async fn take_one(tx: &mut AtTransaction) {
 }
 
 #[tokio::test]
-async fn single_statement_branch_has_a_fixed_statement_overhead() {
+async fn branch_with_one_update_runs_a_fixed_list_of_extra_statements() {
     tracing::subscriber::set_global_default(Log).expect("the only one");
     let folder = tempfile::tempdir().expect("a folder");
     let url = format!("sqlite://{}", folder.path().join("stock.db").display());

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn agent_leaves_cluster_once_no_database_names_it() {
+    fn agent_leaves_cluster_once_no_database_belongs_to_it() {
         let clusters = Clusters::default();
         let [stock, order]: [Arc<str>; 2] = ["stock-db".into(), "order-db".into()];
         let [former, next] = [1, 2].map(|id| Some(Uuid::from_bytes([id; 16])));

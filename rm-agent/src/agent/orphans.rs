@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn prepared_transaction_is_an_orphan_after_two_sweeps_find_it_ended() {
+    fn prepared_transaction_is_an_orphan_once_two_checks_find_its_global_transaction_ended() {
         let resource = Resource::new("stock-db");
         let mut orphans = PreparedOrphans::default();
         let found = PreparedTransactions {
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn nearly_full_means_above_the_threshold_of_a_nonzero_limit() {
+    fn prepared_transactions_are_nearly_full_above_80_percent_of_a_nonzero_limit() {
         let full = |used, most| {
             is_nearly_full(&PreparedTransactions {
                 used,

@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn pure_increments_and_decrements_are_deltas() {
+    fn pure_increments_and_decrements_qualify_for_escrow_locks() {
         for sql in [
             "UPDATE stock SET count = count - 1",
             "UPDATE stock SET count = count + $1 WHERE product = $2",
@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn updates_that_depend_on_the_value_are_not_deltas() {
+    fn updates_that_read_or_overwrite_the_column_do_not_qualify_for_escrow_locks() {
         for sql in [
             "UPDATE stock SET count = 5",
             "UPDATE stock SET count = count * 2",

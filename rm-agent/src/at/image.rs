@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn splits_a_record() {
+    fn binary_record_is_split_into_typed_values_unless_malformed() {
         let record = [
             &2_i32.to_be_bytes()[..],
             &23_u32.to_be_bytes(),
@@ -149,7 +149,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn random_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
+        fn splitting_random_bytes_as_a_record_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
             let _ = split_record(&bytes);
         }
     }

@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn target_is_clean_unless_others_changed_unmergeable_columns() {
+    fn undo_has_no_conflict_unless_another_writer_changed_an_unmergeable_column() {
         let undo = |[before, after, now]: [Option<[u8; 4]>; 3], has_more, forced| {
             let changed = UndoRow {
                 order: 1,

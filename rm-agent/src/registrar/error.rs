@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_codes_are_not_retried() {
+    fn unknown_refusal_codes_are_not_retryable() {
         let refused = Refused::from(&v1::Refusal {
             code: 9_999,
             ..v1::Refusal::default()

@@ -144,7 +144,7 @@ async fn number(url: &str, sql: &'static str) -> i64 {
 }
 
 #[tokio::test]
-async fn branches_are_undone_and_committed_in_batches() {
+async fn rollback_restores_the_row_and_many_commits_share_few_deletes() {
     let postgres = Postgres::start();
     let url = postgres.url("postgres");
     let error = RmAgent::builder("stock")

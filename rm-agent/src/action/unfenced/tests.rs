@@ -160,7 +160,7 @@ async fn handlers_receive_xid_and_branch_number() {
 }
 
 #[tokio::test]
-async fn failed_or_dropped_try_dooms_the_transaction() {
+async fn failed_or_dropped_try_reports_that_the_transaction_must_roll_back() {
     let f = fixture();
     *f.airline.taken.lock() = true;
     let error = inside(f.book.call(Book { seat: 7 })).await;

@@ -262,7 +262,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failures_use_up_the_retry_budget_but_outages_do_not() {
+    fn handler_failures_use_up_a_messages_retries_but_outages_do_not() {
         let failed = |before| {
             park_reason(
                 PhaseTwoError::Failed {

@@ -95,7 +95,7 @@ async fn database_of_another_cluster_is_not_announced() {
 }
 
 #[tokio::test]
-async fn an_agent_pins_the_cluster_of_its_database() {
+async fn agent_rejects_a_coordinator_of_another_cluster_than_its_database() {
     let fake = Fake::new(1);
     fake.set_cluster(Some([9; 16]));
     let mut agent = start(&[("stock-db", &fake)], quick(), session_limits())
@@ -195,7 +195,7 @@ async fn refused_resource_is_left_out_of_the_next_session() {
 }
 
 #[tokio::test]
-async fn database_claimed_by_another_cluster_first_is_withdrawn() {
+async fn database_that_another_cluster_binds_first_is_no_longer_announced() {
     let (ours, claimed_elsewhere) = (Fake::new(1), Fake::new(2));
     *claimed_elsewhere.claimed_first_by.lock() = Some([9; 16]);
     let mut agent = start(

@@ -15,7 +15,7 @@ fn key(number: u64) -> BranchKey {
 }
 
 #[tokio::test]
-async fn commits_share_deletes_and_each_is_answered() {
+async fn commit_orders_share_undo_log_deletes_and_each_gets_a_response() {
     let (agent, mut connection, fake) = attached(quick(), session_limits()).await;
     fake.hold();
     send_order(&connection, order(1, Action::Commit, 3)).await;
@@ -87,7 +87,7 @@ async fn commit_batch_size_is_limited() {
 }
 
 #[tokio::test]
-async fn duplicate_order_gets_in_progress_and_final_response_has_its_attempt() {
+async fn duplicate_order_is_answered_in_progress_and_final_response_has_its_attempt_number() {
     let (_agent, mut connection, fake) = attached(quick(), session_limits()).await;
     fake.hold();
     send_order(&connection, order(1, Action::RollBack, 1)).await;
@@ -110,7 +110,7 @@ async fn duplicate_order_gets_in_progress_and_final_response_has_its_attempt() {
 }
 
 #[tokio::test]
-async fn another_order_for_the_same_branch_runs_after_a_failure() {
+async fn newer_order_for_the_same_branch_runs_after_the_current_one_fails() {
     let (_agent, mut connection, fake) = attached(quick(), session_limits()).await;
     fake.hold();
     *fake.result.lock() = Err(PhaseTwoError::Stuck {
@@ -209,7 +209,7 @@ async fn each_kind_of_failure_gets_its_own_response() {
 }
 
 #[tokio::test]
-async fn hanging_database_is_unavailable_and_does_not_delay_others() {
+async fn hanging_database_is_reported_unavailable_and_does_not_delay_other_databases() {
     let limits = AgentLimits {
         phase_two: Duration::from_millis(200),
         ..quick()
@@ -278,7 +278,7 @@ async fn rollbacks_run_concurrently_up_to_the_limit() {
 }
 
 #[tokio::test]
-async fn queued_rollbacks_are_batched_and_the_rest_run_individually() {
+async fn queued_rollbacks_are_batched_but_forced_or_skipped_ones_run_individually() {
     let limits = AgentLimits {
         rollback_batch: 10,
         ..quick()
@@ -364,7 +364,7 @@ async fn too_many_orders_are_answered_with_unavailable() {
 }
 
 #[tokio::test]
-async fn order_keeps_running_across_reconnect_and_duplicate_gets_in_progress() {
+async fn order_keeps_running_across_reconnect_and_its_duplicate_is_answered_in_progress() {
     let (mut agent, mut connection, fake) = attached(quick(), session_limits()).await;
     fake.hold();
     send_order(&connection, order(1, Action::Commit, 1)).await;
@@ -385,7 +385,7 @@ async fn order_keeps_running_across_reconnect_and_duplicate_gets_in_progress() {
 }
 
 #[tokio::test]
-async fn new_xa_branch_waits_while_prepared_backlog_is_full() {
+async fn new_xa_branch_waits_while_too_many_prepared_transactions_are_unfinished() {
     let (agent, mut connection, fake) = attached(quick(), session_limits()).await;
     let caught_up = || agent.registrar.caught_up("stock-db");
     caught_up().await;

@@ -80,7 +80,7 @@ async fn registered(agent: &Agent, connection: &mut Connection, number: u64) -> 
 }
 
 #[tokio::test]
-async fn done_report_is_resent_until_acknowledged() {
+async fn phase_one_done_report_is_resent_until_acknowledged() {
     let (mut agent, mut connection, _) = attached(quick(), session_limits()).await;
     let asked = registered(&agent, &mut connection, 5).await;
     assert_eq!(asked.xid, 5);
@@ -118,7 +118,7 @@ async fn done_report_is_resent_until_acknowledged() {
 }
 
 #[tokio::test]
-async fn a_dropped_registration_is_withdrawn_until_acknowledged() {
+async fn canceled_registration_is_withdrawn_and_the_withdrawal_is_resent_after_reconnect() {
     let (mut agent, mut connection, _) = attached(quick(), session_limits()).await;
     let registering = register(&agent, 5, SOON);
     let (_, request) = asked(&mut connection).await;
@@ -183,7 +183,7 @@ async fn registration_is_resent_with_the_same_id_after_reconnect() {
 }
 
 #[tokio::test]
-async fn withdrawn_and_doomed_reports_identify_the_branch() {
+async fn reports_of_a_local_rollback_or_unknown_commit_identify_the_branch() {
     let (agent, mut connection, _) = attached(quick(), session_limits()).await;
     let request = registered(&agent, &mut connection, 5).await;
     agent.registrar.withdrawn(xid(5), 1);
@@ -227,7 +227,7 @@ async fn registrations_wait_while_too_many_branches_are_open() {
 }
 
 #[tokio::test]
-async fn without_a_coordinator_or_database_the_refusal_says_why() {
+async fn registration_without_a_coordinator_or_database_is_refused_with_the_reason() {
     let down = Fake::new(1);
     down.set_up(false);
     let agent = start(&[("stock-db", &down)], quick(), session_limits())
@@ -359,7 +359,7 @@ async fn dropped_agent_refuses_registrations_immediately() {
 }
 
 #[tokio::test]
-async fn blocked_report_is_dropped_while_disconnected() {
+async fn report_of_a_blocked_transaction_is_dropped_while_disconnected() {
     let (mut agent, mut connection, _) = attached(quick(), session_limits()).await;
     agent.registrar.blocked(xid(5));
     let request = connection.next().await;

@@ -31,7 +31,7 @@ async fn next_session(agent: &mut Agent) -> (Connection, Vec<[u8; 16]>) {
 }
 
 #[tokio::test]
-async fn refused_name_is_polled_until_it_is_free() {
+async fn agent_polls_a_taken_resource_name_and_attaches_once_it_is_free() {
     let fake = Fake::new(1);
     let mut agent = start(&[("stock-db", &fake)], quick(), session_limits())
         .await
@@ -83,7 +83,7 @@ async fn recreated_database_is_announced_with_its_new_id() {
 }
 
 #[tokio::test]
-async fn agent_follows_its_adopted_database_to_the_new_cluster() {
+async fn agent_joins_the_new_cluster_after_its_database_is_moved_there() {
     let fake = Fake::new(1);
     fake.set_cluster(Some([9; 16]));
     let mut agent = start(&[("stock-db", &fake)], quick(), session_limits())

@@ -34,7 +34,7 @@ async fn answer(connection: &mut Connection) -> AskEnded {
 }
 
 #[tokio::test]
-async fn sweep_purges_markers_of_ended_transactions_and_counts_orphans() {
+async fn cleanup_of_ended_transactions_deletes_finished_branches_and_only_counts_undo_records() {
     let limits = AgentLimits {
         sweep_interval: Duration::from_millis(10),
         ..quick()
@@ -77,7 +77,7 @@ async fn sweep_purges_markers_of_ended_transactions_and_counts_orphans() {
 }
 
 #[tokio::test]
-async fn sweep_queries_leftovers_in_batches() {
+async fn cleanup_asks_the_coordinator_about_old_undo_records_in_batches() {
     let limits = AgentLimits {
         sweep_interval: Duration::from_millis(10),
         sweep_batch: 2,
@@ -102,7 +102,7 @@ async fn sweep_queries_leftovers_in_batches() {
 }
 
 #[tokio::test]
-async fn sweep_ignores_response_of_wrong_length() {
+async fn cleanup_deletes_nothing_if_the_coordinator_returns_too_few_states() {
     let limits = AgentLimits {
         sweep_interval: Duration::from_millis(10),
         ..quick()

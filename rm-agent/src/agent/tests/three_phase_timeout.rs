@@ -225,7 +225,7 @@ async fn assert_reaction(state: State, knows: Knows) {
 }
 
 #[tokio::test]
-async fn promises_follow_the_decision_table_for_each_response() {
+async fn overdue_branches_follow_the_3pc_rules_for_each_transaction_state() {
     tokio::join!(
         assert_reaction(State::Undecided, Knows::Undecided),
         assert_reaction(State::PreCommitted, Knows::PreCommitted),
@@ -236,7 +236,7 @@ async fn promises_follow_the_decision_table_for_each_response() {
 }
 
 #[tokio::test]
-async fn without_coordinator_pre_committed_promise_commits_and_prepared_one_waits() {
+async fn without_coordinator_pre_committed_branch_commits_and_prepared_one_waits() {
     let f = fixture().await;
     f.connection.fail("gone").await;
     f.agent.until_disconnected().await;
@@ -261,7 +261,7 @@ async fn without_coordinator_pre_committed_promise_commits_and_prepared_one_wait
 }
 
 #[tokio::test]
-async fn waiting_promises_are_reported_until_none_remain() {
+async fn waiting_branches_are_reported_to_the_coordinator_until_none_remain() {
     let mut f = fixture().await;
     f.participant.promises.lock().push(promise(1, false));
     let seen = f.seen().await;
@@ -285,7 +285,7 @@ async fn waiting_promises_are_reported_until_none_remain() {
 }
 
 #[tokio::test]
-async fn promise_unknown_to_coordinator_raises_alarm_and_stays() {
+async fn branch_unknown_to_the_coordinator_is_counted_as_impossible_and_left_alone() {
     for state in [State::NeverBegun, State::Forgotten] {
         let mut f = fixture().await;
         f.participant.promises.lock().push(promise(1, false));
@@ -300,7 +300,7 @@ async fn promise_unknown_to_coordinator_raises_alarm_and_stays() {
 }
 
 #[tokio::test]
-async fn response_of_wrong_length_counts_as_no_response() {
+async fn coordinator_response_with_too_few_states_counts_as_no_response() {
     let mut f = fixture().await;
     let both = [promise(1, false), promise(2, true)];
     f.participant.promises.lock().extend(both);

@@ -163,7 +163,7 @@ fn record_with_definition() -> UndoRecord {
 /// The golden file is an undo record of version 1 with a table's `Definition`, as stored in
 /// databases. Never change the file.
 #[test]
-fn definition_stays_readable_and_is_an_empty_table_to_older_agents() {
+fn stored_table_definition_stays_readable_and_older_agents_see_an_empty_table() {
     let bytes = include_bytes!("../../../tests/golden/undo_v1_definition.bin");
     assert_eq!(UndoRecord::decode(bytes), Ok(record_with_definition()));
     assert_eq!(record_with_definition().encode(), bytes);
@@ -183,7 +183,7 @@ fn definition_stays_readable_and_is_an_empty_table_to_older_agents() {
 }
 
 #[test]
-fn refuses_other_versions_and_damage() {
+fn decoding_rejects_unknown_versions_truncation_and_trailing_bytes() {
     let bytes = record().encode();
     for length in 0..bytes.len() {
         assert!(
@@ -284,7 +284,7 @@ proptest! {
     }
 
     #[test]
-    fn random_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn decoding_random_bytes_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
         let _ = UndoRecord::decode(&bytes);
     }
 

@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn splits_like_mariadb() {
+    fn tokenizes_quotes_comments_and_numbers_like_mariadb() {
         assert_eq!(
             texts("SELECT a.`b``c`, 'it\\'s' # where\n FROM \"x\" /* /* n */ WHERE x=? -- end"),
             [
@@ -146,7 +146,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn never_panics_and_spans_are_in_order(sql in "[a-zé'\"`#/*!\\-\\\\()0-9 .;?@\n]{0,60}") {
+        fn tokenizing_random_text_never_panics_and_yields_ordered_spans(sql in "[a-zé'\"`#/*!\\-\\\\()0-9 .;?@\n]{0,60}") {
             if let Ok(tokens) = tokenize(&sql) {
                 let mut end = 0;
                 for token in tokens {

@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn equality_conditions_yield_named_rows() {
+    fn key_values_are_extracted_from_equality_conditions() {
         let sought = |condition: &str| {
             rows(
                 &format!("DELETE FROM t WHERE {condition}"),

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn splits_like_postgres() {
+    fn tokenizes_quotes_comments_and_numbers_like_postgres() {
         assert_eq!(
             texts("SELECT a.b, 'it''s' -- where\n FROM \"T\"\"x\" /* /* n */ */ WHERE x=$1"),
             [
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_brackets() {
+    fn each_token_records_its_bracket_depth() {
         let tokens = tokenize("f((a))[1]").expect("valid");
         let depths: Vec<_> = tokens.iter().map(|t| t.depth).collect();
         assert_eq!(depths, [0, 0, 1, 2, 1, 0, 0, 1, 0]);
@@ -189,7 +189,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn never_panics_and_spans_are_in_order(sql in "[a-zé'\"$/*\\-\\\\()\\[\\]0-9 .;eEuU&\n]{0,60}") {
+        fn tokenizing_random_text_never_panics_and_yields_ordered_spans(sql in "[a-zé'\"$/*\\-\\\\()\\[\\]0-9 .;eEuU&\n]{0,60}") {
             if let Ok(tokens) = tokenize(&sql) {
                 let mut end = 0;
                 for token in tokens {

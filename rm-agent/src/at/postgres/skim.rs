@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_keywords_count_as_writes() {
+    fn write_keywords_in_strings_comments_or_names_do_not_make_a_function_a_writer() {
         for (body, writes) in [
             (
                 "BEGIN IF TG_OP = 'UPDATE' THEN NEW.a := 1; END IF; END",

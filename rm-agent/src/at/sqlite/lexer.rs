@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn finds_words_and_names() {
+    fn tokenizes_keywords_quoted_names_and_symbols_and_skips_comments() {
         use Token::{Name, Symbol, Text, Word};
         assert_eq!(
             tokenize("UPDATE \"a\"\"b\" SET[c d]=`e` -- 'x\n/* ; */ + x'00' || 12.5 ?1 :n $n"),
@@ -223,7 +223,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn random_text_never_panics(text in "[ -~\u{e4}\0\n]{0,60}") {
+        fn tokenizing_random_text_never_panics(text in "[ -~\u{e4}\0\n]{0,60}") {
             let _ = one_statement(&text);
         }
     }

@@ -147,7 +147,7 @@ fn row_count_and_image_size_are_limited() {
 }
 
 #[test]
-fn a_narrow_record_holds_keys_unique_and_changed_columns() {
+fn narrow_undo_record_keeps_only_key_unique_and_changed_columns_of_updated_rows() {
     let mut table = Table::clone(&table());
     table.unique.push(UniqueIndex {
         name: "u".into(),
@@ -190,7 +190,7 @@ fn a_narrow_record_holds_keys_unique_and_changed_columns() {
 }
 
 #[test]
-fn narrow_record_keeps_always_recorded_columns() {
+fn undo_record_keeps_unchanged_columns_that_the_table_requires() {
     let mut table = Table::clone(&table());
     table.recorded = vec![3, 2];
     let table = Arc::new(table);
@@ -247,7 +247,7 @@ fn swapping_unique_values_records_the_intermediate_state() {
 }
 
 #[test]
-fn record_has_no_histories_unless_needed() {
+fn intermediate_states_are_recorded_only_if_a_unique_value_changes_twice() {
     let table = table_with_unique_value();
     let record = |keep: bool, rows: &[(Option<RowImage>, Option<RowImage>)]| {
         let changes = Changes::default();
@@ -283,7 +283,7 @@ fn record_has_no_histories_unless_needed() {
 }
 
 #[test]
-fn savepoint_rollback_removes_changes_from_histories() {
+fn savepoint_rollback_discards_later_intermediate_row_states() {
     let table = table_with_unique_value();
     let mut changes = Changes::default().keep_histories();
     let record = |changes: &mut Changes, before, after| {

@@ -49,7 +49,7 @@ fn text_of(sql: &str, span: Option<Range<usize>>) -> String {
 }
 
 #[test]
-fn reads_the_rows_of_an_insert() {
+fn insert_values_are_classified_as_constant_absent_or_other() {
     use super::super::insert::CellKind::{Absent, Other, Plain};
     let kinds = |sql: &str| {
         let rows = write(sql).insert.and_then(|parts| parts.rows).expect(sql);
@@ -214,7 +214,7 @@ fn refusal_names_the_unsupported_part() {
 }
 
 #[test]
-fn lists_functions_not_known_to_be_harmless() {
+fn lists_the_called_functions_that_may_write_or_lock() {
     let functions = |sql: &str| match analyse(sql) {
         Ok(Analysis::Read(uses)) => uses.functions,
         Ok(Analysis::Write(write)) => write.uses.functions,

@@ -39,7 +39,7 @@ fn finds_the_clauses_of_an_update() {
 }
 
 #[test]
-fn finds_with_and_tuple_assignments() {
+fn finds_the_with_clause_and_tuple_assignments_of_an_update() {
     let sql = "with x as (select 1 as update) update t set (a, b) = (select 1, 2), c[0].d = 1";
     assert_eq!(write(sql).assigned, ["a", "b", "c"]);
     let sql = "with x as (select 1) update t set (a, b) = (select 1, 2), c.d = 1";
@@ -50,7 +50,7 @@ fn finds_with_and_tuple_assignments() {
 }
 
 #[test]
-fn reads_inserts_and_deletes() {
+fn finds_the_target_table_of_inserts_and_deletes() {
     let found =
         write("INSERT INTO T (a) VALUES ($1), (DEFAULT) ON CONFLICT (a) DO NOTHING RETURNING a");
     assert_eq!((found.kind, &*found.table.name), (WriteKind::Insert, "t"));
@@ -66,7 +66,7 @@ fn reads_inserts_and_deletes() {
 }
 
 #[test]
-fn reads_upserts() {
+fn finds_the_assigned_columns_and_condition_of_an_upsert() {
     let sql = "INSERT INTO s.t AS x SELECT 1 FROM u WHERE true ON CONFLICT (lower(a), b) WHERE b > 0 DO UPDATE \
                SET b = excluded.b, (c, d) = (1, x.d) WHERE x.b IS DISTINCT FROM 1 -- so\n RETURNING *";
     let found = write(sql);
@@ -80,7 +80,7 @@ fn reads_upserts() {
 }
 
 #[test]
-fn reads_updates_from_other_tables() {
+fn finds_the_from_clause_and_row_sources_of_an_update() {
     let sql = "UPDATE t SET a = u.a IS NOT DISTINCT FROM 1 FROM u AS \"U\" JOIN s.v ON true, \
                generate_series(1, 2) g WHERE t.id = \"U\".id RETURNING *, t.a";
     let found = write(sql);
@@ -199,7 +199,7 @@ mod random {
 
     proptest! {
         #[test]
-        fn never_panics(words in proptest::collection::vec(prop_oneof![
+        fn analyzing_random_keywords_never_panics(words in proptest::collection::vec(prop_oneof![
             Just("UPDATE"), Just("t"), Just("SET"), Just("a"), Just("="), Just("1"), Just("WHERE"),
             Just("RETURNING"), Just("*"), Just(","), Just("("), Just(")"), Just("FROM"),
             Just("FOR"), Just("SELECT"), Just("DELETE"), Just("INSERT"), Just("INTO"), Just("WITH"),

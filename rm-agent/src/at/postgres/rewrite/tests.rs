@@ -104,7 +104,7 @@ fn upsert_saves_the_before_image_in_a_setting() {
 }
 
 #[test]
-fn saved_image_of_another_statement_is_ignored() {
+fn upsert_ignores_a_before_image_saved_by_another_statement() {
     assert_eq!(captured(Some("12:00=00ff"), "12:00"), Some(vec![0, 255]));
     assert_eq!(captured(Some("12:00=00ff"), "12:01"), None);
     assert_eq!(
@@ -116,7 +116,7 @@ fn saved_image_of_another_statement_is_ignored() {
 }
 
 #[test]
-fn an_update_from_other_tables_joins_them_twice() {
+fn update_from_repeats_its_join_in_the_locking_subquery() {
     let text = rewritten("UPDATE t SET m = u.m FROM u, v WHERE t.id = u.id RETURNING *");
     assert!(text.contains("FROM  u, v \n, (SELECT ROW"), "{text}");
     assert!(
