@@ -102,7 +102,7 @@ mod tests {
 
         /// The names range from empty to longer than a sample, and the run spans several samples.
         #[test]
-        fn packed_transactions_round_trip(names in prop::collection::vec(("[abé]{0,8}", 0..100_usize), 0..400)) {
+        fn compressed_transactions_round_trip(names in prop::collection::vec(("[abé]{0,8}", 0..100_usize), 0..400)) {
             let mut packer = Packer::default();
             let all: Vec<_> = (1..).zip(names).map(|(number, (word, times))| named(number, &word.repeat(times))).collect();
             let packed: Vec<_> = all.iter().map(|transaction| packer.pack(transaction)).collect();

@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn older_ended_transactions_are_packed_and_stay_readable() {
+    fn older_ended_transactions_are_compressed_and_stay_readable() {
         let known = many();
         assert_eq!(
             (known.by_xid.len(), known.len() as u64),
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn packed_transaction_can_be_modified_and_removed() {
+    fn compressed_transaction_can_be_modified_and_removed() {
         let mut known = many();
         assert_eq!(known.get(xid(1)), Some(&ended(1)));
         known.get_mut(xid(1)).expect("known").lease_ended = true;

@@ -514,7 +514,7 @@ fn registration_with_one_lock_encodes_in_64_bytes() {
 /// If this test fails, raise `LEVEL` too: members that run the previous version cannot decode the
 /// new format.
 #[test]
-fn format_changes_require_a_new_level() {
+fn new_command_tag_or_encoding_version_requires_a_new_format_level() {
     use super::{BATCH_VERSION, LEVEL, Reader, get_command};
     let is_known = |tag: &u8| {
         !matches!(

@@ -24,7 +24,7 @@ fn refused(registration: &RegisterBranch, holder: Xid) -> (Waiter, Reply) {
 }
 
 #[test]
-fn waiter_with_local_locks_is_refused_when_its_holder_is_blocked() {
+fn waiter_with_local_locks_is_refused_when_the_holder_is_blocked_in_its_database() {
     let mut w = World::new();
     let (t1, t2, t3) = (w.begin(), w.begin(), w.begin());
     w.branch(t1, "a", &["1"]);
@@ -40,7 +40,7 @@ fn waiter_with_local_locks_is_refused_when_its_holder_is_blocked() {
 }
 
 #[test]
-fn request_queued_behind_a_blocked_transaction_is_refused() {
+fn request_queued_behind_a_transaction_blocked_in_its_database_is_refused() {
     let mut w = World::new();
     let (t1, t2, t3) = (w.begin(), w.begin(), w.begin());
     w.branch(t1, "a", &["1"]);
@@ -53,7 +53,7 @@ fn request_queued_behind_a_blocked_transaction_is_refused() {
 }
 
 #[test]
-fn lock_check_is_refused_when_its_holder_is_blocked() {
+fn lock_check_is_refused_when_the_holder_is_blocked_in_its_database() {
     let mut w = World::new();
     let (t1, t2) = (w.begin(), w.begin());
     w.branch(t1, "a", &["1"]);
@@ -73,7 +73,7 @@ fn lock_check_is_refused_when_its_holder_is_blocked() {
 }
 
 #[test]
-fn writer_is_refused_when_one_shared_holder_is_blocked() {
+fn writer_is_refused_when_one_shared_holder_is_blocked_in_its_database() {
     let mut w = World::new();
     let (reader, second, writer) = (w.begin(), w.begin(), w.begin());
     let shared = |registration: &mut RegisterBranch| {
@@ -91,7 +91,7 @@ fn writer_is_refused_when_one_shared_holder_is_blocked() {
 }
 
 #[test]
-fn waiter_without_local_locks_stays_queued() {
+fn waiter_without_local_locks_stays_queued_when_the_holder_is_blocked() {
     let mut w = World::new();
     let (t1, t2) = (w.begin(), w.begin());
     w.branch(t1, "a", &["1"]);
@@ -103,7 +103,7 @@ fn waiter_without_local_locks_stays_queued() {
 }
 
 #[test]
-fn waiter_for_another_holder_stays_queued() {
+fn waiter_stays_queued_when_an_unrelated_transaction_is_blocked() {
     let mut w = World::new();
     let (t1, t2, t3) = (w.begin(), w.begin(), w.begin());
     w.branch(t1, "a", &["1"]);

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn commit_orders_every_branch_and_releases_locks() {
+fn commit_sends_an_order_to_every_branch_and_releases_row_locks() {
     let mut w = World::new();
     let xid = w.begin();
     let a = w.branch(xid, "a", &["1"]);
@@ -49,7 +49,7 @@ fn a_transaction_without_branches_ends_with_its_decision() {
 }
 
 #[test]
-fn commit_waits_for_a_pending_done_report() {
+fn commit_waits_until_a_registered_branch_reports_its_local_commit() {
     let mut w = World::new();
     let xid = w.begin();
     let branch = w.register(xid, "a", &["1"]);
@@ -72,7 +72,7 @@ fn commit_waits_for_a_pending_done_report() {
 }
 
 #[test]
-fn commit_rolls_back_if_a_branch_never_reports_done() {
+fn commit_request_ends_in_rollback_if_a_branch_never_reports_its_local_commit() {
     let mut w = World::new();
     let xid = w.begin();
     w.branch(xid, "a", &["1"]);
@@ -194,7 +194,7 @@ fn decided_transaction_refuses_new_branches() {
 }
 
 #[test]
-fn not_begun_and_forgotten_xids_get_different_refusals() {
+fn xids_not_yet_begun_and_no_longer_retained_get_different_refusals() {
     let mut w = World::new();
     let never = w.next_xid();
     assert_eq!(w.commit(never), Reply::Refused(Rejection::NotBegun));
@@ -263,7 +263,7 @@ fn oldest_ended_transaction_is_forgotten_at_the_retention_limit() {
 }
 
 #[test]
-fn requests_that_arrive_before_the_begin_are_parked() {
+fn requests_that_arrive_before_the_begin_wait_for_it() {
     let mut w = World::new();
     let xid = w.next_xid();
     let early = w.queue(xid, "a", &["1"]);
@@ -285,7 +285,7 @@ fn requests_that_arrive_before_the_begin_are_parked() {
 }
 
 #[test]
-fn parked_request_is_refused_if_the_begin_never_arrives() {
+fn request_waiting_for_a_begin_that_never_arrives_is_refused() {
     let mut w = World::new();
     let xid = w.next_xid();
     let early = w.queue(xid, "a", &["1"]);

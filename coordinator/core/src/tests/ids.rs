@@ -36,7 +36,7 @@ fn sequence_numbers_only_increase() {
 }
 
 #[test]
-fn id_leases_start_at_the_current_time_despite_frequent_restarts() {
+fn leases_for_time_ordered_ids_start_at_the_current_time_despite_frequent_restarts() {
     let mut w = World::new();
     let mut workers = Vec::new();
     for life in 0..6 {

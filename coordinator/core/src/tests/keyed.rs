@@ -57,7 +57,7 @@ impl World {
 }
 
 #[test]
-fn keyed_transaction_outlives_its_lease_and_commits_branches_in_order() {
+fn transaction_with_callbacks_outlives_its_lease_and_commits_branches_in_order() {
     let mut w = World::new();
     let xid = w.prepared("k");
     w.pass(400 * u64::from(limits::MAX_TIMEOUT_MS));
@@ -80,7 +80,7 @@ fn keyed_transaction_outlives_its_lease_and_commits_branches_in_order() {
 }
 
 #[test]
-fn key_identifies_one_transaction_until_it_is_forgotten() {
+fn callers_key_identifies_one_transaction_until_its_retention_ends() {
     let mut w = World::new();
     w.begin_keyed("k", |begin| {
         (begin.branches, begin.plan) = (vec![], Some(vec![]))
@@ -96,7 +96,7 @@ fn key_identifies_one_transaction_until_it_is_forgotten() {
 }
 
 #[test]
-fn partly_invalid_keyed_begin_leaves_the_state_unchanged() {
+fn begin_with_a_key_creates_nothing_if_any_part_of_it_is_invalid() {
     let changes: [fn(&mut BeginKeyed); 4] = [
         |begin| begin.branches[1].mode = Mode::Message,
         |begin| begin.branches[1].payload = vec![0; limits::MAX_PAYLOAD_BYTES + 1][..].into(),
@@ -118,7 +118,7 @@ fn partly_invalid_keyed_begin_leaves_the_state_unchanged() {
 }
 
 #[test]
-fn a_branch_is_added_once_and_only_before_the_decision() {
+fn callback_branch_is_added_once_and_only_before_the_decision() {
     let mut w = World::new();
     let (xid, request) = (w.prepared("k"), w.request());
     let add = |name| {
@@ -149,7 +149,7 @@ fn a_branch_is_added_once_and_only_before_the_decision() {
 }
 
 #[test]
-fn options_can_change_until_the_end_and_ordering_until_the_decision() {
+fn callback_options_can_change_until_the_end_but_commit_order_only_until_the_decision() {
     let mut w = World::new();
     let xid = w.prepared("k");
     let amend = |w: &mut World, options: &[u8], in_turn| {

@@ -4,7 +4,7 @@ use super::*;
 use LockMode::{Exclusive, Shared};
 
 #[test]
-fn waiters_are_served_in_order() {
+fn row_lock_is_granted_to_waiters_in_arrival_order() {
     let mut w = World::new();
     let (t1, t2, t3) = (w.begin(), w.begin(), w.begin());
     w.branch(t1, "a", &["1"]);
@@ -121,7 +121,7 @@ fn cycle_avoided_by_one_hold(w: &mut World) -> (RegisterBranch, RegisterBranch, 
 }
 
 #[test]
-fn deadlock_caused_by_withdrawing_a_hold_is_refused() {
+fn deadlock_caused_by_withdrawing_a_lock_holding_branch_is_refused() {
     let mut w = World::new();
     let (hold, again, [t1, t2, t3, _]) = cycle_avoided_by_one_hold(&mut w);
     w.apply(Command::WithdrawBranch(WithdrawBranch {
@@ -235,7 +235,7 @@ fn rollback_refuses_waiters_that_hold_local_locks() {
 }
 
 #[test]
-fn the_request_that_closes_a_cycle_is_refused() {
+fn lock_request_that_would_close_a_deadlock_cycle_is_refused() {
     let mut w = World::new();
     let (t1, t2, t3) = (w.begin(), w.begin(), w.begin());
     for (xid, key) in [(t1, "1"), (t2, "2"), (t3, "3")] {
@@ -331,7 +331,7 @@ fn lock_check_waits_but_acquires_nothing() {
 }
 
 #[test]
-fn second_request_of_a_new_holder_overtakes_the_queue() {
+fn transaction_granted_a_row_gets_its_second_request_for_it_ahead_of_the_queue() {
     let mut w = World::new();
     let (t1, t2) = (w.begin(), w.begin());
     let t3 = w.begin();
@@ -482,7 +482,7 @@ fn a_rolled_back_escrow_holds_its_row_until_it_is_undone() {
 }
 
 #[test]
-fn at_level_5_a_writer_waits_for_a_reader_that_rolls_back() {
+fn at_format_level_5_a_writer_waits_for_a_reader_that_rolls_back() {
     let mut w = World::at_level_5();
     let (t1, t2) = (w.begin(), w.begin());
     take(&mut w, t1, "1", &Shared);

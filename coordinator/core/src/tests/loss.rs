@@ -288,7 +288,7 @@ fn recovery_after_a_restore_reissues_no_xid_or_token() {
 }
 
 #[test]
-fn random_histories_reissue_no_xid_or_token() {
+fn random_sequences_of_work_and_restores_reissue_no_xid_or_token() {
     for seed in 1..=100_u64 {
         std::println!("seed {seed}");
         let mut random = seed;
@@ -354,7 +354,7 @@ fn restore_with_a_clock_behind_the_backup_reissues_no_xid_or_token() {
 }
 
 #[test]
-fn new_leases_return_to_the_clock_after_a_restore() {
+fn xid_ranges_of_new_leases_follow_the_wall_clock_again_after_a_restore() {
     let mut h = History::at_level(codec::LEVEL);
     h.work();
     let backup = h.backup();

@@ -59,7 +59,7 @@ fn thousands_of_branches_are_undone_newest_first() {
 }
 
 #[test]
-fn a_stopped_transaction_orders_no_further_branch() {
+fn stopping_phase_two_sends_no_order_to_the_remaining_branches() {
     for decision in [Decision::Commit, Decision::RollBack] {
         let mut w = World::new();
         w.begin_keyed("k", |begin| {

@@ -222,7 +222,7 @@ fn new_leader_resends_only_deliveries_in_flight() {
 }
 
 #[test]
-fn name_can_subscribe_to_only_one_topic() {
+fn subscription_name_cannot_be_used_for_a_second_topic() {
     let mut w = shop();
     assert_eq!(w.subscribe(SHOP, "stock.reserve"), Reply::Ok);
     let topic = SHOP.into();

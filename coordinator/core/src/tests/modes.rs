@@ -273,7 +273,7 @@ fn commit_orders_branches_of_all_modes_concurrently() {
 }
 
 #[test]
-fn parked_payloads_count_toward_memory_until_they_expire() {
+fn payloads_of_requests_waiting_for_a_begin_count_toward_memory_until_they_expire() {
     let mut w = World::new();
     let [comes, never] = [0, 1].map(|_| w.next_xid());
     for xid in [comes, never] {

@@ -123,7 +123,7 @@ fn readers_share_a_lock_and_the_lowest_permit_count_applies() {
 }
 
 #[test]
-fn lost_lock_is_handed_over_only_after_its_work_is_undone() {
+fn lost_lock_is_handed_over_only_after_the_transactions_under_it_are_undone() {
     let mut w = World::new();
     let (lock, _) = w.lock("job", Sharing::Exclusive, 1_000, None);
     let (work, next) = (w.under(lock), w.queued("job", Sharing::Exclusive));
@@ -148,7 +148,7 @@ fn lost_lock_is_handed_over_only_after_its_work_is_undone() {
 }
 
 #[test]
-fn work_cannot_commit_after_the_lease_ends_even_before_it_is_expired() {
+fn transaction_under_a_lock_cannot_commit_once_the_holders_lease_has_ended() {
     let mut w = World::new();
     let lock = w.held("job", Sharing::Exclusive);
     let work: Vec<Xid> = (0..EXPIRE_BATCH + 2).map(|_| w.under(lock)).collect();
@@ -159,7 +159,7 @@ fn work_cannot_commit_after_the_lease_ends_even_before_it_is_expired() {
 }
 
 #[test]
-fn work_cannot_commit_after_its_lock_is_released() {
+fn transaction_cannot_commit_after_its_named_lock_is_released() {
     let mut w = World::new();
     let lock = w.held("job", Sharing::Exclusive);
     let (plain, alone, nested) = (w.under(lock), w.under(lock), w.next_xid());

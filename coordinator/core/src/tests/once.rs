@@ -20,7 +20,7 @@ impl World {
 }
 
 #[test]
-fn duplicate_claims_get_the_committed_result_until_it_is_forgotten() {
+fn duplicate_claims_of_an_idempotency_key_get_the_stored_result_while_it_is_retained() {
     let mut w = World::new();
     let (first, second) = (w.begin(), w.begin());
     for (xid, content, claim) in [
@@ -51,7 +51,7 @@ fn duplicate_claims_get_the_committed_result_until_it_is_forgotten() {
 }
 
 #[test]
-fn key_is_released_only_when_the_rollback_has_finished() {
+fn idempotency_key_is_released_only_when_the_rollback_has_finished() {
     let mut w = World::new();
     let (first, second) = (w.begin(), w.begin());
     w.claim(first, "k", 1);

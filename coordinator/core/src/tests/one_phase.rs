@@ -148,7 +148,7 @@ fn failed_one_phase_commit_is_retried_forever_and_never_stuck() {
 }
 
 #[test]
-fn new_leader_resends_the_order_and_accepts_an_old_success() {
+fn new_leader_resends_the_one_phase_commit_and_accepts_success_from_the_old_epoch() {
     let (mut w, xid, branch) = delegated();
     let bytes = w.state.to_snapshot();
     w.state = State::from_snapshot(&bytes).expect("a snapshot that was just written decodes");
@@ -290,7 +290,7 @@ fn failed_prepare_is_retried() {
 }
 
 #[test]
-fn rollback_orders_kept_open_and_preparing_branches() {
+fn rollback_sends_orders_to_kept_open_and_preparing_branches() {
     let (mut w, xid, branch) = alone();
     w.roll_back(xid);
     assert_eq!(w.orders(), [(xid, 1, Action::RollBack, 1)]);
@@ -326,7 +326,7 @@ fn kept_open_branch_can_report_done_or_failure_without_an_order() {
 }
 
 #[test]
-fn a_repeated_request_gets_the_same_answer() {
+fn retried_request_for_a_kept_open_branch_gets_the_same_reply() {
     let (mut w, xid, _) = alone();
     let xid_two = w.begin();
     let (registration, first) = open(&mut w, xid_two);

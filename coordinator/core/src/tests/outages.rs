@@ -64,7 +64,7 @@ fn failing_message_uses_up_its_attempts_while_others_succeed() {
 }
 
 #[test]
-fn outage_stops_counting_failures_of_an_already_failing_message() {
+fn failures_of_an_already_failing_message_stop_counting_when_the_subscriber_goes_down() {
     let mut w = shop();
     let early = w.send(None);
     w.fail(early);
@@ -77,7 +77,7 @@ fn outage_stops_counting_failures_of_an_already_failing_message() {
 }
 
 #[test]
-fn outage_uses_up_attempts_at_level_6() {
+fn subscriber_outage_uses_up_attempts_at_format_level_6() {
     let mut w = World::at_level_5();
     w.apply(Command::RaiseLevel(6));
     w.subscribe(SHOP, "stock.reserve");
@@ -87,7 +87,7 @@ fn outage_uses_up_attempts_at_level_6() {
 }
 
 #[test]
-fn a_failing_message_is_compensated_only_between_attempts() {
+fn failing_message_can_be_dropped_with_a_notice_to_its_sender_only_between_attempts() {
     let mut w = shop();
     w.subscribe("back", "order.cancel");
     let drop = |xid, compensates: bool| {
@@ -116,7 +116,7 @@ fn a_failing_message_is_compensated_only_between_attempts() {
 }
 
 #[test]
-fn full_subscription_blocks_its_topic_only_after_the_overfill_period() {
+fn full_subscription_blocks_its_topic_only_after_a_grace_period() {
     let mut w = shop();
     let publish = |w: &mut World, count| {
         let messages = vec![message(SHOP, None); count];
@@ -150,7 +150,7 @@ fn invalid_delivery_settings_are_refused() {
 }
 
 #[test]
-fn a_database_needs_a_relay_until_its_name_is_forgotten() {
+fn database_that_sent_messages_is_expected_to_have_a_relay_until_its_name_is_freed() {
     let mut w = shop();
     let unknown = w.apply(Command::ExpectRelay("freeze".into()));
     assert_eq!(unknown, Reply::Refused(Rejection::ResourceUnknown));

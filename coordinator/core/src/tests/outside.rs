@@ -17,7 +17,7 @@ fn waits(w: &mut World, keys: &[&str]) -> CheckLocks {
 }
 
 #[test]
-fn check_waits_for_the_commit_decision_and_acquires_nothing() {
+fn lock_check_waits_for_the_holders_commit_decision_and_acquires_nothing() {
     let mut w = World::new();
     let t1 = w.begin();
     let branch = w.branch(t1, "a", &["1"]);
@@ -41,7 +41,7 @@ fn check_waits_for_the_commit_decision_and_acquires_nothing() {
 }
 
 #[test]
-fn check_is_refused_when_the_holder_rolls_back() {
+fn lock_check_is_refused_when_the_holder_rolls_back() {
     let mut w = World::new();
     let t1 = w.begin();
     w.branch(t1, "a", &["1"]);
@@ -67,7 +67,7 @@ fn check_is_refused_when_the_holder_rolls_back() {
 }
 
 #[test]
-fn check_is_refused_when_the_holder_is_blocked_in_the_database() {
+fn lock_check_is_refused_when_the_holder_is_blocked_in_the_database() {
     let mut w = World::new();
     let t1 = w.begin();
     w.branch(t1, "a", &["1"]);
@@ -79,7 +79,7 @@ fn check_is_refused_when_the_holder_is_blocked_in_the_database() {
 }
 
 #[test]
-fn check_times_out_at_its_wait_limit() {
+fn lock_check_times_out_at_its_wait_limit() {
     let mut w = World::new();
     let t1 = w.begin();
     w.branch(t1, "a", &["1"]);
@@ -96,7 +96,7 @@ fn check_times_out_at_its_wait_limit() {
 }
 
 #[test]
-fn waiting_check_can_be_withdrawn() {
+fn waiting_lock_check_can_be_withdrawn() {
     let mut w = World::new();
     let t1 = w.begin();
     w.branch(t1, "a", &["1"]);
@@ -118,7 +118,7 @@ fn waiting_check_can_be_withdrawn() {
 }
 
 #[test]
-fn check_with_unknown_resource_or_changed_content_is_refused() {
+fn lock_check_with_unknown_resource_or_changed_content_is_refused() {
     let mut w = World::new();
     let t1 = w.begin();
     w.branch(t1, "a", &["1"]);
@@ -138,7 +138,7 @@ fn check_with_unknown_resource_or_changed_content_is_refused() {
 }
 
 #[test]
-fn check_keeps_its_queue_position_and_takes_part_in_deadlock_detection() {
+fn lock_check_keeps_its_queue_position_and_takes_part_in_deadlock_detection() {
     let mut w = World::new();
     let (t1, t2) = (w.begin(), w.begin());
     w.branch(t1, "a", &["1"]);

@@ -35,7 +35,7 @@ fn failures_are_retried_with_backoff_until_the_budget_is_spent() {
 }
 
 #[test]
-fn outage_does_not_use_up_the_retry_budget() {
+fn unreachable_database_does_not_use_up_the_retry_budget() {
     let mut w = World::new();
     let (xid, branch) = committing(&mut w);
     for _ in 0..3 * limits::RETRY_BUDGET {
@@ -105,7 +105,7 @@ fn failures_of_older_attempts_and_epochs_are_ignored_and_success_is_final() {
 }
 
 #[test]
-fn an_outcome_without_an_order_is_refused() {
+fn outcome_for_a_branch_that_received_no_order_is_refused() {
     let mut w = World::new();
     let xid = w.begin();
     let branch = w.branch(xid, "a", &["1"]);

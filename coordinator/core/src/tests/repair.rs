@@ -29,7 +29,7 @@ fn repair(w: &mut World, xid: Xid, branch: Option<BranchId>, verb: RepairVerb) -
 }
 
 #[test]
-fn retry_apply_and_accept_send_their_orders_and_are_recorded() {
+fn retry_apply_and_accept_repairs_send_their_orders_and_are_recorded() {
     for (verb, action, end) in [
         (RepairVerb::Retry, Action::RollBack, BranchStatus::Finished),
         (
@@ -60,7 +60,7 @@ fn retry_apply_and_accept_send_their_orders_and_are_recorded() {
 }
 
 #[test]
-fn skip_finishes_without_the_branch() {
+fn skipping_a_stuck_branch_ends_the_transaction_without_it() {
     let mut w = World::new();
     let (xid, branch) = stuck(&mut w, Decision::Commit);
     repair(&mut w, xid, Some(branch), RepairVerb::Skip);
@@ -98,7 +98,7 @@ fn a_branch_whose_database_is_gone_is_skipped_by_its_number() {
 }
 
 #[test]
-fn skip_lets_earlier_branches_of_the_resource_roll_back() {
+fn skipping_a_stuck_branch_lets_earlier_branches_of_its_resource_roll_back() {
     let mut w = World::new();
     let xid = w.begin();
     let first = w.branch(xid, "a", &["1"]);
@@ -133,7 +133,7 @@ fn a_late_success_resolves_a_stuck_branch() {
 }
 
 #[test]
-fn retry_brings_a_waiting_attempt_forward() {
+fn operator_retry_starts_the_next_attempt_without_waiting_for_the_backoff() {
     let mut w = World::new();
     let xid = w.begin();
     let branch = w.branch(xid, "a", &["1"]);

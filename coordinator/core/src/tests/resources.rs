@@ -23,7 +23,7 @@ fn needed(by: Xid) -> Reply {
 }
 
 #[test]
-fn unused_name_can_be_forgotten_and_reused() {
+fn unused_resource_name_can_be_freed_and_reused() {
     let mut w = World::new();
     assert!(matches!(
         bind(&mut w, "a", 9),
@@ -40,7 +40,7 @@ fn unused_name_can_be_forgotten_and_reused() {
 }
 
 #[test]
-fn name_cannot_be_forgotten_while_it_has_unfinished_branches() {
+fn resource_name_cannot_be_freed_while_it_has_unfinished_branches() {
     let mut w = World::new();
     let xid = w.begin();
     let registration = w.registration(xid, "a", &["1"]);
@@ -65,7 +65,7 @@ fn name_cannot_be_forgotten_while_it_has_unfinished_branches() {
 }
 
 #[test]
-fn withdrawn_branch_does_not_prevent_forgetting_its_resource() {
+fn withdrawn_branch_does_not_prevent_freeing_its_resource_name() {
     let mut w = World::new();
     let xid = w.begin();
     let registration = w.registration(xid, "a", &["1"]);
@@ -79,7 +79,7 @@ fn withdrawn_branch_does_not_prevent_forgetting_its_resource() {
 }
 
 #[test]
-fn parked_request_prevents_forgetting_its_resource() {
+fn request_waiting_for_its_begin_prevents_freeing_its_resource_name() {
     let mut w = World::new();
     let early = w.next_xid();
     let registration = w.registration(early, "a", &["1"]);
@@ -90,7 +90,7 @@ fn parked_request_prevents_forgetting_its_resource() {
 }
 
 #[test]
-fn unstarted_step_prevents_forgetting_its_action() {
+fn unstarted_saga_step_prevents_freeing_its_action_name() {
     let mut w = World::new();
     let xid = w.begin();
     let step = |name: &str, place: &str, after: &[u16]| StepPlan {
@@ -117,7 +117,7 @@ fn unstarted_step_prevents_forgetting_its_action() {
 }
 
 #[test]
-fn forgetting_requires_a_known_name_an_operator_and_a_reason() {
+fn freeing_a_resource_name_requires_a_known_name_an_operator_and_a_reason() {
     let mut w = World::new();
     let unknown = forget(&mut w, "unheard-of");
     assert_eq!(unknown, Reply::Refused(Rejection::ResourceUnknown));

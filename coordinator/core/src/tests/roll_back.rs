@@ -44,7 +44,7 @@ fn rollback_undoes_each_resource_in_reverse_and_resources_in_parallel() {
 }
 
 #[test]
-fn branches_that_are_not_done_are_undone_too() {
+fn rollback_also_undoes_branches_that_never_reported_their_local_commit() {
     let mut w = World::new();
     let xid = w.begin();
     let branch = w.register(xid, "a", &["1"]);
@@ -83,7 +83,7 @@ fn withdrawal_after_the_rollback_decision_finishes_the_branch() {
 }
 
 #[test]
-fn a_branch_that_is_done_cannot_be_withdrawn() {
+fn branch_that_reported_its_local_commit_cannot_be_withdrawn() {
     let mut w = World::new();
     let xid = w.begin();
     let registration = w.registration(xid, "a", &["1"]);

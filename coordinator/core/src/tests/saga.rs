@@ -148,7 +148,7 @@ fn independent_steps_run_concurrently() {
 }
 
 #[test]
-fn refused_step_compensates_the_completed_steps() {
+fn refused_step_causes_the_completed_steps_to_be_compensated() {
     let mut w = World::new();
     let xid = w.begin();
     let plan = w.start(xid, chain(), true);
@@ -179,7 +179,7 @@ fn refused_step_compensates_the_completed_steps() {
 }
 
 #[test]
-fn backward_steps_have_limited_attempts_and_forward_steps_retry_until_the_deadline() {
+fn backward_recovery_limits_attempts_and_forward_recovery_retries_until_the_deadline() {
     let mut w = World::new();
     let [backward, forward] = [w.begin(), w.begin()];
     w.start(backward, chain(), true);
@@ -221,7 +221,7 @@ fn orders_of(effects: &Effects, action: Action) -> usize {
 }
 
 #[test]
-fn outage_costs_no_attempt_and_a_participant_can_delay_the_retry() {
+fn unreachable_participant_uses_up_no_attempt_and_a_participant_can_delay_the_retry() {
     let mut w = World::new();
     let xid = w.begin();
     w.start(xid, chain(), true);
@@ -636,7 +636,7 @@ fn plan_counts_against_the_branch_and_payload_limits() {
 }
 
 #[test]
-fn plan_that_arrives_before_the_begin_is_parked() {
+fn saga_plan_that_arrives_before_the_begin_waits_for_it() {
     let mut w = World::new();
     let [comes, never] = [w.next_xid(), w.next_xid()];
     let plans = [comes, never].map(|xid| {
@@ -655,7 +655,7 @@ fn plan_that_arrives_before_the_begin_is_parked() {
 }
 
 #[test]
-fn results_are_forgotten_with_their_transaction() {
+fn step_results_are_freed_when_their_transactions_retention_ends() {
     let mut w = World::new();
     let xid = w.begin();
     w.start(xid, vec![step("a", &[])], true);

@@ -121,7 +121,7 @@ fn other_modes_commit_and_release_rows_during_pre_commit() {
 }
 
 #[test]
-fn only_done_3pc_branches_are_pre_committed() {
+fn only_3pc_branches_that_voted_yes_are_pre_committed() {
     let mut w = World::new();
     let xid = w.begin();
     prepared_branch(&mut w, xid);
@@ -151,7 +151,7 @@ fn new_leader_resends_unacknowledged_pre_commits() {
 }
 
 #[test]
-fn failed_pre_commit_is_retried_and_its_failures_reset_for_the_commit() {
+fn failed_pre_commit_is_retried_and_its_failure_count_is_reset_for_the_commit() {
     let (mut w, xid) = decided();
     w.finish(xid, BranchId(1), Outcome::Failed(problem("busy")));
     let branch = w.branch_of(xid, BranchId(1));

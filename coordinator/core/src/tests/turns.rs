@@ -73,7 +73,7 @@ fn seata_branches_finish_in_sequence_across_modes() {
 }
 
 #[test]
-fn level_9_orders_the_xa_rollbacks_that_were_waiting_for_their_turn() {
+fn raising_the_format_level_to_9_starts_xa_rollbacks_that_waited_for_other_branches() {
     let mut w = World::at_level_5();
     w.apply(Command::RaiseLevel(8));
     let xid = w.begin_with_all_modes();
@@ -103,7 +103,7 @@ fn stuck_branch_holds_back_later_branches_until_it_is_repaired() {
 }
 
 #[test]
-fn branch_keeps_its_application_while_parked_and_queued() {
+fn branch_keeps_its_seata_application_while_it_waits_for_the_begin_and_for_locks() {
     let mut w = World::new();
     let holder = w.begin();
     w.branch(holder, "a", &["1"]);
@@ -119,7 +119,7 @@ fn branch_keeps_its_application_while_parked_and_queued() {
 }
 
 #[test]
-fn callback_branches_finish_in_sequence_from_level_6() {
+fn callback_branches_finish_one_at_a_time_from_format_level_6() {
     for (mode, in_turn) in [(Mode::Tcc, [[3], [2], [1]]), (Mode::Xa, [[1], [2], [3]])] {
         for decision in [Decision::Commit, Decision::RollBack] {
             let rounds = |mut w: World| {

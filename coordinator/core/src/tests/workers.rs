@@ -30,7 +30,7 @@ fn take_all_unused(w: &mut World) {
 }
 
 #[test]
-fn level_7_reuses_the_lowest_worker_id_immediately() {
+fn format_level_7_reuses_the_lowest_worker_id_immediately() {
     let mut w = World::at_level_5();
     w.apply(Command::RaiseLevel(7));
     let first = granted(lease(&mut w, 10, None));
@@ -47,7 +47,7 @@ fn level_7_reuses_the_lowest_worker_id_immediately() {
 }
 
 #[test]
-fn last_free_worker_id_is_leased_only_when_a_new_range_fits() {
+fn last_free_worker_id_is_leased_only_once_the_clock_leaves_room_for_a_new_xid_range() {
     let mut w = World::new();
     let first = granted(lease(&mut w, 10, None));
     end(&mut w, 10, first.worker);
@@ -67,7 +67,7 @@ fn last_free_worker_id_is_leased_only_when_a_new_range_fits() {
 }
 
 #[test]
-fn exhausted_worker_id_is_revoked_and_never_leased_again() {
+fn worker_id_without_xids_left_is_revoked_and_never_leased_again() {
     let mut w = World::new();
     w.pass(1 << 41);
     let exhausted = granted(lease(&mut w, 10, None));
@@ -82,7 +82,7 @@ fn exhausted_worker_id_is_revoked_and_never_leased_again() {
 }
 
 #[test]
-fn leases_get_disjoint_worker_ids_or_ranges() {
+fn leases_get_different_worker_ids_or_disjoint_xid_ranges() {
     let mut w = World::new();
     let first = granted(lease(&mut w, 10, None));
     assert_eq!(
@@ -110,7 +110,7 @@ fn leases_get_disjoint_worker_ids_or_ranges() {
 }
 
 #[test]
-fn renewal_extends_the_range_and_the_lease() {
+fn renewal_extends_the_xid_range_and_the_lease() {
     let mut w = World::new();
     let first = granted(lease(&mut w, 10, None));
     w.pass(10_000);
@@ -128,7 +128,7 @@ fn renewal_extends_the_range_and_the_lease() {
 }
 
 #[test]
-fn ranges_keep_growing_without_overlap_when_the_clock_is_set_back() {
+fn xid_ranges_keep_growing_without_overlap_when_the_clock_is_set_back() {
     let mut w = World::new();
     w.pass(100_000);
     let first = granted(lease(&mut w, 10, None));

@@ -193,7 +193,7 @@ fn mismatch_report_includes_the_line_number() {
 }
 
 #[test]
-fn invalid_step_returns_a_descriptive_error() {
+fn invalid_scenario_line_returns_a_descriptive_error() {
     let mut world = World::new();
     for (line, why) in [
         ("dance", "\"dance\" is no verb"),

@@ -66,7 +66,7 @@ const FINDINGS: [(Bug, &str); 20] = [
 /// A planted bug affects the whole process, so no other test may run concurrently with this one.
 #[cfg(feature = "planted-bugs")]
 #[test]
-fn planted_bugs_are_found() {
+fn exhaustive_search_finds_the_deliberately_injected_bugs() {
     for (bug, finding) in FINDINGS {
         plant(Some(bug));
         let mut stories = PLOTS.iter().filter_map(|plot| {

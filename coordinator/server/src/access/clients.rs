@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_line_is_reported_without_quoting_it() {
+    fn invalid_line_in_the_clients_file_is_reported_without_quoting_it() {
         for (text, why) in [
             ("a view\nb view secret", "line 2: word 3"),
             ("a view sha256:secret", "word 3"),
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn only_clients_whose_lines_have_changed_lose_their_sessions() {
+    fn reloading_the_clients_file_ends_only_the_sessions_of_changed_clients() {
         let mut clients = Clients::parse("a view\nb view\nc view").unwrap();
         let before = ["a", "b", "c"].map(|name| Arc::clone(clients.named(name).unwrap()));
         let revoked = || {

@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_registry_shows_no_part_of_its_password() {
+    fn error_for_an_invalid_registry_url_shows_no_part_of_its_password() {
         for url in [
             "etcd://h:2379/dtm?user=app&password=P@secret",
             "etcd://h:2379/dtm?password=P&secret&secret2&secret3",

@@ -52,7 +52,7 @@ fn defaults_load_and_report_default_as_their_source() {
 }
 
 #[test]
-fn every_default_can_be_set_and_every_setting_has_an_effect() {
+fn every_setting_accepts_its_default_value_from_an_environment_variable() {
     let defaults = loaded(None, &[], &[]).expect("valid");
     for (setting, (key, value, _)) in SETTINGS.iter().zip(&defaults.effective) {
         assert_eq!(setting.key, *key);
@@ -106,7 +106,7 @@ fn dtm_listener_raises_default_retention_to_30_days() {
 }
 
 #[test]
-fn every_key_takes_effect() {
+fn every_key_in_the_config_file_takes_effect() {
     let id = "00112233445566778899aabbccddeeff";
     let flags = [
         ("data-dir", "/srv/a"),
@@ -157,7 +157,7 @@ fn unknown_setting_is_refused_with_a_suggestion() {
 }
 
 #[test]
-fn wrong_types_are_refused() {
+fn setting_with_a_value_of_the_wrong_type_is_refused() {
     for (line, reason) in [
         ("listen = 7700", "has the wrong type: a number"),
         ("listen = true", "has the wrong type: a boolean"),
@@ -208,7 +208,7 @@ fn values_out_of_range_are_refused() {
 }
 
 #[test]
-fn non_loopback_address_is_refused_and_its_source_is_named() {
+fn non_loopback_listen_address_is_refused_and_the_error_names_where_it_was_set() {
     let text = refused(Some("listen = '0.0.0.0:7700'"), &[], &[]);
     assert_has(&text, &["accede.toml", "0.0.0.0:7700", "--insecure"]);
 }

@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn last_code_constant_is_the_highest_refusal_code() {
+    fn last_code_constant_equals_the_highest_refusal_code_in_the_protocol() {
         assert!(Code::try_from(LAST_CODE as i32).is_ok());
         assert!(Code::try_from(LAST_CODE as i32 + 1).is_err());
     }

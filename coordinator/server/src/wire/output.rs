@@ -186,7 +186,7 @@ mod tests {
     use tokio_stream::StreamExt as _;
 
     #[tokio::test]
-    async fn stream_yields_the_latest_superseding_event_before_queued_events() {
+    async fn replaceable_event_is_sent_only_in_its_latest_version_and_before_queued_events() {
         let output = Output::new();
         let mut stream = OutputStream::new(Arc::clone(&output));
         output.push(1);
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_session_that_does_not_read_is_ended() {
+    async fn session_whose_client_does_not_read_its_events_is_ended() {
         let output = Output::new();
         let mut stream = OutputStream::new(Arc::clone(&output));
         let orders = (0..SESSION_EVENTS)

@@ -107,7 +107,7 @@ async fn client_that_does_not_read_is_disconnected_without_affecting_others() {
 
 /// Simulates a downgrade, after which the log has entries of a newer version.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_entry_that_cannot_be_read_is_never_skipped() {
+async fn log_entry_that_cannot_be_decoded_is_never_skipped() {
     struct Writer;
     impl accede_log::StateMachine for Writer {
         type Response = ();

@@ -49,7 +49,7 @@ const HOST: &str = "host: localhost:7700";
 const GRPC: &str = "content-type: application/grpc";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn grpc_needs_its_own_content_type() {
+async fn grpc_request_without_the_grpc_content_type_is_refused() {
     let daemon = Daemon::start().await;
     for refused in [
         "content-type: text/plain",

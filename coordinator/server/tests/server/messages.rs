@@ -180,7 +180,7 @@ async fn publish_returns_an_outcome_per_message_in_request_order() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn backlog_delivery_is_limited_by_the_agents_window() {
+async fn agent_receives_a_backlog_only_up_to_its_limit_of_messages_in_flight() {
     let daemon = Daemon::start().await;
     let mut stock = subscriber(&daemon, "order.placed", "stock.reserve").await;
     let mut relay = Rm::connect(&daemon, &["shop"]).await;

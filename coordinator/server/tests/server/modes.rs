@@ -216,7 +216,7 @@ async fn three_phase_branches_get_a_pre_commit_before_the_commit() {
 
 /// Two agents of one action report on the same database, so their counts are not added.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn waiting_promises_are_in_the_metrics_while_their_agents_are_attached() {
+async fn overdue_3pc_branches_are_in_the_metrics_while_their_agents_are_connected() {
     let daemon = Daemon::start().await;
     let mut one = attach(&daemon, vec![action("pay"), action("ship")]).await;
     let mut other = attach(&daemon, vec![action("pay")]).await;

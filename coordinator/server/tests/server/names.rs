@@ -34,7 +34,7 @@ async fn forget(daemon: &Daemon, name: &str) -> Result<Vec<u8>, String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn resource_can_be_forgotten_only_when_unserved_and_unused() {
+async fn resource_name_can_be_freed_only_when_no_agent_or_transaction_uses_it() {
     let daemon = Daemon::start().await;
     let mut tm = Tm::connect(&daemon).await;
     let mut rm = Rm::connect(&daemon, &["stock", "account"]).await;

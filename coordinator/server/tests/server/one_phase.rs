@@ -103,7 +103,7 @@ async fn second_branch_triggers_prepare_and_the_commit_waits_for_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_explanation_names_a_kept_open_branch_and_its_missing_agent() {
+async fn status_explanation_for_operators_names_a_kept_open_branch_and_its_missing_agent() {
     let daemon = Daemon::start().await;
     let mut tm = Tm::connect(&daemon).await;
     let mut rm = Rm::connect(&daemon, &["stock"]).await;
@@ -135,7 +135,7 @@ async fn the_explanation_names_a_kept_open_branch_and_its_missing_agent() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn after_a_restart_a_one_phase_order_waits_briefly_for_its_own_agent() {
+async fn after_a_restart_a_one_phase_commit_waits_briefly_for_the_agent_that_kept_the_branch() {
     let daemon = Daemon::start().await;
     let me = process();
     let mut tm = Tm::connect(&daemon).await;

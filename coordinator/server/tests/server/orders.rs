@@ -168,7 +168,7 @@ async fn unfinishable_branch_becomes_stuck_and_can_be_repaired() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ask_ended_reports_the_state_of_each_transaction() {
+async fn agent_can_ask_whether_transactions_are_open_ended_or_never_begun() {
     let daemon = Daemon::start().await;
     let mut tm = Tm::connect(&daemon).await;
     let mut rm = Rm::connect(&daemon, &["stock"]).await;

@@ -5,7 +5,7 @@ use accede_proto::v1::{self, Action, Decision, Status, branch_event, roll_back_r
 use crate::support::{Daemon, Rm, Tm};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_branches_commit() {
+async fn transaction_with_two_branches_commits_over_sessions() {
     let daemon = Daemon::start().await;
     let mut tm = Tm::connect(&daemon).await;
     let mut stock = Rm::connect(&daemon, &["stock"]).await;

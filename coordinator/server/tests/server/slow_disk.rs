@@ -137,7 +137,7 @@ async fn propose_commit(daemon: &Daemon, tm: &mut Tm, xid: u64) {
 }
 
 #[tokio::test]
-async fn requests_that_arrive_during_an_fsync_share_the_next() {
+async fn requests_that_arrive_during_an_fsync_share_the_next_fsync() {
     let (daemon, disk) = start().await;
     let mut tm = Tm::connect(&daemon).await;
     let mut xids = Vec::new();

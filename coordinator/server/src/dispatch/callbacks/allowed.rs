@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn strict_prefix_must_be_in_the_allowlist() {
+    fn prefix_marked_as_strict_about_idempotency_keys_must_be_in_the_allowlist() {
         let allowed = || Allowed::read(["http://h/steps/"]).expect("valid");
         let strict = allowed().with_strict(["http://h/steps/new/"]);
         let strict = strict.expect("below the prefix");

@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn hanging_receivers_leave_slots_for_other_receivers() {
+    fn hanging_services_leave_call_slots_for_other_services() {
         let share = Share::new(30, 9);
         let held: Vec<_> = (0..11)
             .map(|receiver| all_it_gets(&share, &receiver.to_string()))

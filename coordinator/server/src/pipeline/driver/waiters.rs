@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn one_waiter_has_a_bounded_number_of_callers() {
+    fn number_of_callers_waiting_for_the_same_reply_is_bounded() {
         let mut waiters = Waiters::default();
         let mut answers = Vec::new();
         for _ in 0..CALLERS_PER_WAITER + 3 {

@@ -47,7 +47,7 @@ async fn answer(queue: &CommandQueue, command: Command) -> Option<SubmitError> {
 }
 
 #[tokio::test]
-async fn overload_sheds_begins_first_and_never_commits() {
+async fn overloaded_queue_refuses_begins_first_and_never_refuses_commits() {
     let queue = CommandQueue::new();
     fill(&queue, QUEUE_FOR_NEW_WORK - 1);
     assert_eq!(answer(&queue, begin()).await, None);
@@ -80,7 +80,7 @@ async fn overload_sheds_begins_first_and_never_commits() {
 }
 
 #[tokio::test]
-async fn full_queue_blocks_readers_until_a_batch_is_taken() {
+async fn full_queue_makes_sessions_wait_until_a_batch_is_taken() {
     let queue = CommandQueue::new();
     fill(&queue, QUEUE_FOR_ALL);
     let mut room = std::pin::pin!(queue.wait_for_capacity());
@@ -104,7 +104,7 @@ async fn waited(queue: &CommandQueue) -> std::time::Duration {
 }
 
 #[tokio::test(start_paused = true)]
-async fn deferred_command_is_flushed_with_the_next_awaited_command() {
+async fn command_without_a_waiting_caller_is_flushed_with_the_next_command_that_has_one() {
     let queue = CommandQueue::new();
     submit_deferred(&queue);
     let (once, _answer) = oneshot::channel();
@@ -115,7 +115,7 @@ async fn deferred_command_is_flushed_with_the_next_awaited_command() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn deferred_command_is_flushed_alone_after_a_delay() {
+async fn command_without_a_waiting_caller_is_flushed_alone_after_a_delay() {
     let queue = CommandQueue::new();
     submit_deferred(&queue);
     let start = clock::now();
@@ -144,7 +144,7 @@ fn finish(queue: &CommandQueue) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn finish_branch_is_flushed_as_soon_as_the_log_is_idle() {
+async fn phase_two_outcome_is_flushed_as_soon_as_the_log_is_idle() {
     let queue = CommandQueue::new();
     finish(&queue);
     assert!(waited(&queue).await.is_zero());
@@ -159,7 +159,7 @@ async fn finish_branch_is_flushed_as_soon_as_the_log_is_idle() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn finish_branch_waits_for_the_request_that_follows_a_begin() {
+async fn phase_two_outcome_waits_to_share_an_fsync_with_the_request_expected_after_a_begin() {
     let queue = CommandQueue::new();
     submit_deferred(&queue);
     finish(&queue);
@@ -172,7 +172,7 @@ async fn finish_branch_waits_for_the_request_that_follows_a_begin() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn finish_branch_waits_for_the_request_that_follows_a_registration() {
+async fn phase_two_outcome_waits_to_share_an_fsync_with_the_request_after_a_registration() {
     let register = Command::RegisterBranch(accede_core::RegisterBranch {
         xid: Xid::new(2 << 22).expect("an id"),
         request: accede_core::RequestId {
@@ -262,7 +262,7 @@ async fn commit_is_flushed_alone_if_branch_done_does_not_arrive() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn deferred_commands_are_due_immediately_when_expedited_or_an_entry_is_full() {
+async fn delayed_commands_are_flushed_at_once_when_expedited_or_when_they_fill_a_log_entry() {
     let queue = CommandQueue::new();
     queue.expedite();
     submit_deferred(&queue);
@@ -279,7 +279,7 @@ async fn deferred_commands_are_due_immediately_when_expedited_or_an_entry_is_ful
 }
 
 #[tokio::test(start_paused = true)]
-async fn remainder_of_a_burst_is_due_immediately() {
+async fn commands_left_over_after_a_full_batch_are_flushed_immediately() {
     let queue = CommandQueue::new();
     fill(&queue, 2);
     submit_deferred(&queue);

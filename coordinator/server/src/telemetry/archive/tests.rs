@@ -251,7 +251,7 @@ async fn catch_up_after_a_crash_archives_all_retained_transactions() {
 }
 
 #[tokio::test]
-async fn catch_up_adds_only_missing_transactions_of_the_same_timestamp() {
+async fn scan_after_a_crash_adds_only_the_missing_ones_of_transactions_that_ended_together() {
     let folder = tempfile::tempdir().expect("a folder");
     let mut world = World::new();
     let all: Vec<Xid> = (0..1_000).map(|_| world.begin()).collect();
@@ -310,7 +310,7 @@ async fn full_archive_queue_drops_transactions_without_blocking() {
 }
 
 #[tokio::test]
-async fn transaction_forgotten_before_archiving_is_counted_as_dropped() {
+async fn transaction_evicted_from_memory_before_archiving_is_counted_as_dropped() {
     let folder = tempfile::tempdir().expect("a folder");
     let mut world = World::new();
     let never = world.begin();

@@ -164,7 +164,7 @@ fn refusal_has_fields_for_decision_holder_and_retry_delay() {
 }
 
 #[test]
-fn every_submit_error_has_a_code_and_advice() {
+fn every_failure_to_log_a_command_has_a_refusal_code_and_advice() {
     let cases = [
         (SubmitError::Overloaded, Code::Overloaded, "retry later"),
         (
