@@ -27,7 +27,7 @@ impl From<Status> for Knows {
 /// The coordinator's response to a participant's status query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// The transaction is known.
+    /// The coordinator still has the transaction, and reports what it knows about it.
     Known(Knows),
     /// The transaction never began.
     NeverBegun,

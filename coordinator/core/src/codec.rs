@@ -1,9 +1,10 @@
 //! The binary encoding of command batches in the log and of the records in a snapshot.
 //!
-//! A batch consists of a version byte, `at`, `wall`, the command count and the commands. A command
-//! is a tag byte followed by its fields in declaration order. Numbers that are usually small are
-//! varints (LEB128, shortest form only), random numbers are 8 bytes little-endian, and strings and
-//! keys have a varint length prefix. Tags and versions are never reused, so old logs stay readable.
+//! A batch consists of a version byte, the leader's timestamp and wall-clock time, the command
+//! count and the commands. A command is a tag byte followed by its fields in declaration order.
+//! Numbers that are usually small are varints (LEB128, shortest form only), random numbers are 8
+//! bytes little-endian, and strings and keys have a varint length prefix. Tags and versions are
+//! never reused, so old logs stay readable.
 
 mod command;
 mod id;
@@ -26,7 +27,7 @@ use crate::{
     id::{Timestamp, WallTime},
 };
 
-// Snapshots are encoded with the same building blocks.
+// Snapshots reuse these encoders and decoders.
 pub(crate) use self::{
     command::{
         get_command, get_mode, get_problem, get_repair_verb, put_command, put_mode, put_problem,

@@ -28,7 +28,7 @@ pub struct Entry {
     pub index: u64,
     /// The leader's timestamp, which never decreases along the log.
     pub at: Timestamp,
-    /// The leader's wall-clock time, for display and lease floors.
+    /// The leader's wall-clock time, for display and for placing the XID ranges of new leases.
     pub wall: WallTime,
     /// The command to apply.
     pub command: Command,
@@ -48,25 +48,26 @@ pub enum Command {
     Begin(Begin),
     /// Binds a resource name to a database.
     BindResource(BindResource),
-    /// Registers a resource name as an action.
+    /// Registers a resource name as an action: a named operation that agents perform, such as a TCC
+    /// action.
     NameAction(NameAction),
-    /// Releases a resource name.
+    /// Frees the name of an unused database or action, so that the name can be reused.
     ForgetResource(ForgetResource),
     /// Registers a branch atomically with all its row locks.
     RegisterBranch(RegisterBranch),
     /// Waits until no other transaction holds the given rows.
     CheckLocks(CheckLocks),
-    /// Reports that a branch's local commit is durable.
+    /// Reports that a branch has finished phase one: its local commit is durable.
     BranchDone(BranchDone),
     /// Reports that a branch's local transaction definitely rolled back, or that its request was
     /// abandoned.
     WithdrawBranch(WithdrawBranch),
     /// Reports that the outcome of a branch's local commit is unknown.
     DoomBranch(DoomBranch),
-    /// Reports that a transaction is blocked in a database, so its waiters must release their local
-    /// locks.
+    /// Reports that a transaction is blocked in a database, so the requests that wait for its row
+    /// locks must release their local locks.
     Blocked(Blocked),
-    /// Decides to commit if every branch is done.
+    /// Decides to commit if every branch has finished phase one.
     Commit(Commit),
     /// Decides to roll back.
     RollBack(RollBack),
@@ -74,11 +75,11 @@ pub enum Command {
     FinishBranch(FinishBranch),
     /// Fires the timers that are due at the entry's timestamp.
     Expire,
-    /// Resolves a stuck branch on an operator's request.
+    /// Repairs a stuck branch on an operator's request.
     Repair(Repair),
     /// Attaches a saga plan to a transaction and starts it.
     StartSaga(StartSaga),
-    /// Subscribes a name to a topic.
+    /// Creates a named subscription to a topic.
     Subscribe(Subscribe),
     /// Publishes messages to the subscriptions of their topics.
     Publish(Publish),
@@ -86,38 +87,41 @@ pub enum Command {
     RemoveSubscription(RemoveSubscription),
     /// Creates a subscription that delivers to a URL.
     SubscribeUrl(SubscribeUrl),
-    /// Stores a half message.
+    /// Stores a half message: one that is published only if its sender's local transaction commits.
     PrepareMessage(PrepareMessage),
     /// Drops a stuck message on an operator's request.
     DropMessage(DropMessage),
-    /// Associates a transaction with a trace.
+    /// Records the distributed-tracing span in which a transaction began.
     Trace(Trace),
     /// Replaces a branch's payload.
     AmendBranch(AmendBranch),
-    /// Creates a keyed transaction atomically.
+    /// Atomically creates a keyed transaction: one that its caller identifies by its own key, such
+    /// as a DTM gid.
     BeginKeyed(Box<BeginKeyed>),
-    /// Adds a branch to a keyed transaction.
+    /// Adds a branch that the leader calls by URL to a transaction that was created by
+    /// `BeginKeyed`.
     AddBranch(AddBranch),
     /// Begins a transaction that commits only while a named lock is held.
     BeginUnderLock(BeginUnderLock),
-    /// Turns a transaction into a named lock.
+    /// Acquires a named lock, which the given transaction then represents.
     TakeLock(TakeLock),
-    /// Extends a named lock.
+    /// Extends the time for which a named lock is held.
     RenewLock(RenewLock),
     /// Claims an idempotency key for a transaction.
     ClaimKey(ClaimKey),
-    /// Decides to commit a transaction that claimed a key, and stores its result.
+    /// Decides to commit a transaction that claimed an idempotency key, and stores its result.
     CommitWithResult(CommitWithResult),
-    /// Like [`LeaseWorker`], for a process that generates time-ordered ids.
+    /// Like [`LeaseWorker`], but for a process that uses its worker id to generate time-ordered ids
+    /// instead of XIDs.
     LeaseForIds(ProcessId),
     /// Allocates numbers from a sequence.
     TakeNumbers(TakeNumbers),
-    /// Applies the rules of this [level](crate::codec::LEVEL) to later entries. The level never
-    /// decreases.
+    /// Applies the rules of this [format level](crate::codec::LEVEL) to later entries. The level
+    /// never decreases.
     RaiseLevel(u32),
-    /// Like [`RegisterBranch`], for a branch that only one application can finish.
+    /// Like [`RegisterBranch`], for a branch that only one Seata application can finish.
     RegisterOwned(Box<RegisterOwned>),
-    /// Replaces the options of a keyed transaction.
+    /// Replaces the callback options of a transaction that was created by `BeginKeyed`.
     AmendKeyed(AmendKeyed),
     /// Changes how a subscription's messages are delivered.
     ConfigureSubscription(ConfigureSubscription),
@@ -125,7 +129,7 @@ pub enum Command {
     ExpectRelay(Resource),
     /// Sets how many branches a transaction can have.
     LimitBranches(u32),
-    /// Ends a decided transaction without making its remaining callbacks.
+    /// Ends a decided transaction without calling the URLs of its unfinished branches.
     StopKeyed(StopKeyed),
 }
 
@@ -214,7 +218,8 @@ pub struct TakeOffice {
 }
 
 impl TakeOffice {
-    /// Returns a leader's first batch, which also enables this version's rules.
+    /// Returns the commands of a new leader's first log entry. They start its epoch, and raise the
+    /// format level to this version's.
     #[must_use]
     pub fn with_level(self) -> [Command; 2] {
         [
@@ -229,7 +234,7 @@ impl TakeOffice {
 pub struct LeaseWorker {
     /// The requesting process.
     pub process: ProcessId,
-    /// Shown to operators.
+    /// The name of the process, which is shown to operators.
     pub name: String,
     /// The worker id that the process believes it holds.
     pub worker: Option<WorkerId>,
@@ -249,42 +254,44 @@ pub struct EndLease {
 pub struct Begin {
     /// The process that holds the lease.
     pub process: ProcessId,
-    /// Must be greater than all earlier XIDs of the same worker.
+    /// The new transaction's XID. It must be greater than all earlier XIDs of the same worker.
     pub xid: Xid,
-    /// Shown to operators.
+    /// The transaction's name, which is shown to operators.
     pub name: Arc<str>,
     /// Milliseconds until the transaction is rolled back if it is still undecided.
     pub timeout_ms: u32,
-    /// The suspended enclosing transaction.
+    /// For a nested transaction, the enclosing one, which is suspended meanwhile.
     pub parent: Option<Xid>,
 }
 
-/// Follows [`Begin`] when the caller is recording a trace.
+/// Records the tracing span in which a transaction began. It follows [`Begin`] when the caller is
+/// recording a trace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trace {
     /// The transaction.
     pub xid: Xid,
-    /// The caller's span.
+    /// The tracing span in which the caller began the transaction.
     pub parent: TraceParent,
 }
 
 /// Binds a resource name to a database, one to one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BindResource {
-    /// The name chosen by the operator.
+    /// The resource name, as chosen by the operator.
     pub resource: Resource,
-    /// The id stored in the database.
+    /// The database's id, which is stored in one of its tables.
     pub database: DatabaseId,
 }
 
 /// Registers a name as an action: an operation that agents perform, not tied to a known database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NameAction {
-    /// For example `account.freeze`.
+    /// The action's name, for example `account.freeze`.
     pub action: Resource,
 }
 
-/// Releases an unused resource name. The next agent to present the name defines it again.
+/// Frees an unused resource name. The next agent that announces the name binds it to its own
+/// database or action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForgetResource {
     /// The name of a database or an action.
@@ -308,32 +315,32 @@ pub struct RegisterBranch {
     pub resource: Resource,
     /// How the branch is finished.
     pub mode: Mode,
-    /// Sorted by key and unique. Empty if the mode takes no row locks.
+    /// The row locks to acquire, sorted by key and unique. Empty if the mode takes no row locks.
     pub locks: Vec<RowLock>,
-    /// Sent back with every order. Empty if the mode takes no payload.
+    /// The data that the agent gets back with every order. Empty if the mode takes no payload.
     pub payload: Payload,
     /// Milliseconds the request may wait in the lock queues.
     pub wait_limit_ms: u32,
-    /// The caller's open local transaction holds database locks on these rows.
+    /// The caller's open local transaction holds database locks on the requested rows.
     pub holds_local_locks: bool,
     /// XA only: the caller can keep its local transaction open after its last statement, until it
     /// is ordered to prepare or commit.
     pub can_keep_open: bool,
 }
 
-/// Registers a branch whose orders go only to the agents of one application.
+/// Registers a branch whose orders go only to the agents of one Seata application.
 ///
 /// Such branches are finished one at a time. They commit in registration order (except AT branches)
 /// and roll back in reverse order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RegisterOwned {
-    /// The branch.
+    /// The registration of the branch.
     pub register: RegisterBranch,
-    /// The name of the application.
+    /// The name of the Seata application that owns the branch.
     pub application: Arc<str>,
 }
 
-/// Waits until no other transaction holds the rows, without taking them.
+/// A lock check: waits until no other transaction holds the given rows, without locking them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckLocks {
     /// The reading transaction, or [`Xid::outside`] for a local transaction outside any global one.
@@ -342,13 +349,13 @@ pub struct CheckLocks {
     pub request: RequestId,
     /// The database.
     pub resource: Resource,
-    /// Sorted and unique.
+    /// The keys of the rows to check, sorted and unique.
     pub locks: Vec<LockKey>,
     /// The caller only reads, so it does not conflict with shared locks.
     pub shared: bool,
     /// Milliseconds the request may wait in the lock queues.
     pub wait_limit_ms: u32,
-    /// The caller's open local transaction holds database locks on these rows.
+    /// The caller's open local transaction holds database locks on the requested rows.
     pub holds_local_locks: bool,
 }
 
@@ -361,8 +368,9 @@ pub struct BranchDone {
     pub branch: BranchId,
 }
 
-/// Withdraws a request whose local transaction has definitely rolled back. A request in flight is
-/// refused on arrival, a waiting one is dequeued, and a granted one is undone.
+/// Withdraws a branch registration or lock check whose local transaction has definitely rolled
+/// back. A request in flight is refused on arrival, a waiting one is dequeued, and a granted one is
+/// undone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WithdrawBranch {
     /// The request's transaction.
@@ -378,7 +386,7 @@ pub struct DoomBranch {
     pub xid: Xid,
     /// The branch number.
     pub branch: BranchId,
-    /// A human-readable explanation.
+    /// A human-readable explanation of why the local commit's outcome is unknown.
     pub detail: String,
 }
 
@@ -404,7 +412,7 @@ pub struct Commit {
 pub struct RollBack {
     /// The transaction.
     pub xid: Xid,
-    /// The application's human-readable reason.
+    /// The application's human-readable reason for the rollback.
     pub detail: String,
 }
 
@@ -426,9 +434,9 @@ pub struct FinishBranch {
     pub xid: Xid,
     /// The branch number.
     pub branch: BranchId,
-    /// The order's attempt.
+    /// The attempt number of the order that this outcome answers.
     pub attempt: Attempt,
-    /// The order's epoch.
+    /// The epoch of the order that this outcome answers.
     pub epoch: Epoch,
     /// The result of the attempt.
     pub outcome: Outcome,
@@ -437,7 +445,7 @@ pub struct FinishBranch {
 /// The result of an attempt to finish a branch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Durable in the participant's database.
+    /// The branch's commit or rollback is durable in the participant's database.
     Finished,
     /// A failure that may be transient. Counts against the retry budget.
     Failed(Problem),
@@ -452,7 +460,7 @@ pub enum Outcome {
     /// A saga step was refused and had no effect. For an XA prepare or one-phase commit: the branch
     /// was rolled back and will never commit.
     Refused(Problem),
-    /// Like `Failed`, but with a minimum retry delay in milliseconds.
+    /// Like `Failed`, but the retry must wait at least this many milliseconds.
     Later(Problem, u32),
     /// The prepare is durable in the participant's database.
     Prepared,
@@ -473,7 +481,7 @@ pub struct Problem {
 /// dependencies are done.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StartSaga {
-    /// The transaction; it must have no other plan.
+    /// The transaction that runs the saga. It must not have a saga plan yet.
     pub xid: Xid,
     /// Identifies this request and its retries.
     pub request: RequestId,
@@ -484,7 +492,7 @@ pub struct StartSaga {
     pub commit_when_done: bool,
 }
 
-/// An operator's request to resolve a stuck branch.
+/// An operator's request to repair a stuck branch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Repair {
     /// The transaction.
@@ -502,13 +510,13 @@ pub struct Repair {
 /// What an operator can do with a stuck branch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RepairVerb {
-    /// Retry with a fresh retry budget.
+    /// Order the branch again, with its count of failed attempts reset.
     Retry,
-    /// Undo the branch regardless of what the rows contain now.
+    /// Undo the branch even if its rows have changed since it wrote them.
     Apply,
     /// Keep the rows as they are and drop the undo record.
     Accept,
-    /// Finish without this branch.
+    /// End the transaction without committing or rolling back this branch.
     Skip,
 }
 

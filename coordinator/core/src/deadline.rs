@@ -21,7 +21,7 @@ pub(crate) enum Timer {
     StepAnswer(Xid, BranchId),
     /// A request times out while waiting for its row locks.
     LockWait(TicketId),
-    /// Parked requests time out while waiting for their transaction to begin.
+    /// Requests that arrived before their transaction's begin time out while waiting for it.
     Parked(Xid),
     /// A worker's lease ends.
     Lease(WorkerId),

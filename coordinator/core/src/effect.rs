@@ -28,7 +28,7 @@ pub enum Effect {
     Answer {
         /// The waiting callers.
         waiter: Waiter,
-        /// The response.
+        /// The reply that the waiting callers receive.
         reply: Reply,
     },
     /// A transaction was decided: for logs and metrics.
@@ -42,7 +42,7 @@ pub enum Effect {
     Ended {
         /// The transaction.
         xid: Xid,
-        /// How it was decided.
+        /// Whether the transaction committed or rolled back.
         decision: Decision,
     },
     /// An attempt at a saga step has ended: for logs and metrics.
@@ -75,15 +75,16 @@ pub struct Order {
     pub resource: Resource,
     /// The branch's mode.
     pub mode: Mode,
-    /// The agent that registered it.
+    /// The agent that registered the branch.
     pub agent: ProcessId,
-    /// What to do.
+    /// What the agent must do with the branch.
     pub action: Action,
-    /// Which attempt this is.
+    /// The number of this attempt to finish the branch, starting at 1.
     pub attempt: Attempt,
     /// The leader's epoch.
     pub epoch: Epoch,
-    /// The branch reported phase one, so its records must exist. [`Mode`] describes the other case.
+    /// Whether the branch reported the end of phase one, in which case its undo record or fence
+    /// must exist. [`Mode`] describes what the agent does otherwise.
     pub was_done: bool,
     /// The payload that the branch was registered with, or the input of a saga step.
     pub payload: Payload,
@@ -99,14 +100,14 @@ pub enum Action {
     /// Undo, cancel or compensate. AT undoes only if the rows are unchanged since the branch wrote
     /// them.
     RollBack,
-    /// Undo regardless of what the rows contain now, on an operator's request.
+    /// Undo the branch even if its rows have changed since it wrote them, on an operator's request.
     RollBackForced,
-    /// Keep the current state and delete the rollback data, on an operator's request.
+    /// Keep the rows as they are and delete the branch's rollback data, on an operator's request.
     Accept,
-    /// 3PC only: record that every branch is done and the commit is decided. The commit order
+    /// 3PC only: record that every branch has voted yes and the commit is decided. The commit order
     /// follows.
     PreCommit,
-    /// Run a saga step, before any decision.
+    /// Run a saga step. This order is sent before the transaction is decided.
     Run,
     /// XA only: prepare the local transaction that was kept open, before any decision.
     Prepare,

@@ -1,7 +1,7 @@
 //! Revokes the leases on worker ids whose XIDs are exhausted.
 //!
-//! Earlier versions logged any wall time, however far in the future, and a range never moves back.
-//! An id exhausted in that way is never leased again, but a process may still hold it.
+//! Earlier versions logged any wall time, however far in the future, and a worker's XID range never
+//! moves back. An id exhausted in that way is never leased again, but a process may still hold it.
 
 use alloc::vec::Vec;
 

@@ -1,14 +1,14 @@
 //! A hash function that is identical on every replica and in every run, used for hash tables and
 //! request digests.
 //!
-//! It must not change, because snapshots contain the digests. The tables are never iterated, so
-//! there it affects only speed. It is not keyed: a client that may register branches could
-//! deliberately slow down a table, just as it could by requesting millions of locks. The limits
-//! bound both.
+//! The function must not change, because snapshots contain the digests. The tables are never
+//! iterated, so there it affects only speed. It is not keyed: a client that may register branches
+//! could deliberately slow down a table, just as it could by requesting millions of locks. The
+//! limits bound both.
 
 use core::hash::{BuildHasherDefault, Hasher};
 
-/// A hash table with this module's function.
+/// A hash table that uses the deterministic `FoldHasher`.
 pub(crate) type HashMap<K, V> = hashbrown::HashMap<K, V, BuildHasherDefault<FoldHasher>>;
 
 /// Constants taken from the digits of pi. They are odd, and have about as many ones as zeros.

@@ -8,7 +8,7 @@ use core::{fmt, num::NonZeroU64};
 pub struct Xid(NonZeroU64);
 
 impl Xid {
-    /// Bits below the time part.
+    /// The number of bits below an XID's timestamp: those of the sequence and the worker id.
     const TIME_SHIFT: u32 = 22;
     /// The smallest XID.
     pub(crate) const MIN: Self = Self(NonZeroU64::MIN);
@@ -50,7 +50,8 @@ impl Xid {
         }
     }
 
-    /// Returns a worker's first XID with this time part, or `None` if the time part is too large.
+    /// Returns a worker's first XID with the timestamp `time_ms`, or `None` if the timestamp is too
+    /// large.
     pub(crate) const fn first_at(time_ms: u64, worker: WorkerId) -> Option<Self> {
         if time_ms >> (63 - Self::TIME_SHIFT) != 0 {
             return None;
@@ -64,7 +65,7 @@ impl Xid {
         Self::new(self.get() + (1 << WorkerId::BITS))
     }
 
-    /// The 64-bit form.
+    /// Returns the XID as a 64-bit number.
     #[must_use]
     pub const fn get(self) -> u64 {
         self.0.get()
@@ -76,7 +77,8 @@ impl Xid {
         WorkerId(self.get() as u16 & WorkerId::MAX.0)
     }
 
-    /// The time part, in milliseconds since 2026-01-01, taken from the worker's leased range.
+    /// Returns the XID's timestamp (its "time part"), in milliseconds since 2026-01-01. It lies
+    /// within the range leased to the worker.
     #[must_use]
     pub const fn time_ms(self) -> u64 {
         self.get() >> Self::TIME_SHIFT
@@ -162,7 +164,8 @@ impl Timestamp {
     }
 }
 
-/// Wall time in milliseconds since 1970-01-01 UTC, for display and lease floors only.
+/// Wall time in milliseconds since 1970-01-01 UTC, for display and for placing the XID ranges of
+/// leases, never for deadlines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WallTime(pub u64);
 

@@ -11,14 +11,15 @@ use crate::{
     saga::StepPlan,
 };
 
-/// Creates a keyed transaction atomically. Does nothing if a known transaction already has the key.
+/// Atomically creates a transaction that its caller identifies by its own key. Does nothing if a
+/// retained transaction already has the key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BeginKeyed {
     /// The process that holds the lease.
     pub process: ProcessId,
-    /// Must be greater than all earlier XIDs of the same worker.
+    /// The new transaction's XID. It must be greater than all earlier XIDs of the same worker.
     pub xid: Xid,
-    /// Shown to operators.
+    /// The transaction's name, which is shown to operators.
     pub name: Arc<str>,
     /// Milliseconds until the transaction is rolled back if it is still undecided, up to
     /// [`NO_TIMEOUT_MS`](crate::limits::NO_TIMEOUT_MS).
@@ -27,15 +28,17 @@ pub struct BeginKeyed {
     pub keyed: Keyed,
     /// The initial branches.
     pub branches: Vec<CalledBranch>,
-    /// Callbacks to run before committing automatically; an empty plan commits immediately. With
-    /// `None`, the transaction waits for its caller.
+    /// Saga steps, all of them callbacks, after which the transaction commits automatically. An
+    /// empty plan commits immediately. With `None`, the transaction waits for its caller's
+    /// decision.
     pub plan: Option<Vec<StepPlan>>,
 }
 
-/// The additional state of a keyed transaction.
+/// The additional state of a transaction that its caller identifies by its own key, such as a DTM
+/// gid.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Keyed {
-    /// Unique among known transactions.
+    /// The caller's key for the transaction. It is unique among the open and retained transactions.
     pub key: Arc<str>,
     /// A digest that distinguishes a retry from a different request with the same key.
     pub content: u64,
@@ -45,29 +48,31 @@ pub struct Keyed {
     pub in_turn: bool,
 }
 
-/// A callback branch. It is done as soon as it joins, and the leader executes its orders.
+/// A branch that the leader finishes by calling a URL, without an agent. Its phase one counts as
+/// complete as soon as it joins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CalledBranch {
-    /// Shown to operators.
+    /// The callback's URL, as shown to operators.
     pub resource: Resource,
-    /// XA, TCC or saga.
+    /// The branch's mode, which must be XA, TCC or saga.
     pub mode: Mode,
-    /// Sent back with every order.
+    /// The data that is included in every order for the branch.
     pub payload: Payload,
 }
 
-/// Updates [`Keyed`] from a later request. Allowed until the transaction ends.
+/// Replaces a transaction's callback options in [`Keyed`]. Allowed until the transaction ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AmendKeyed {
     /// The transaction.
     pub xid: Xid,
-    /// The options for all later calls.
+    /// The opaque options for all later calls to the transaction's branches.
     pub options: Payload,
-    /// Ignored after the decision.
+    /// Whether the callback branches commit one at a time. Ignored after the decision.
     pub in_turn: bool,
 }
 
-/// Skips all unfinished branches of a decided keyed transaction, and records that as repairs.
+/// Skips all unfinished branches of a decided transaction that has only callback branches, and
+/// records each skip as a repair.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StopKeyed {
     /// The transaction.
@@ -78,7 +83,7 @@ pub struct StopKeyed {
     pub reason: String,
 }
 
-/// Adds a branch to an undecided keyed transaction.
+/// Adds a callback branch to an undecided transaction that was created by `BeginKeyed`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AddBranch {
     /// The transaction.

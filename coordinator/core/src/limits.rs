@@ -24,8 +24,8 @@ pub const MAX_ESCROW_COLUMNS: usize = 16;
 pub const MAX_LOCK_BYTES_PER_BRANCH: usize = 2_097_152;
 /// Maximum number of rows in a branch of a Seata client.
 pub const MAX_SEATA_LOCKS: usize = 500_000;
-/// Maximum total size of those rows' keys, each with its table name, in bytes. They must fit in one
-/// log entry, so a `segment_bytes` below 16 MiB lowers this limit.
+/// Maximum total size of the row keys in a branch of a Seata client, each with its table name, in
+/// bytes. They must fit in one log entry, so a `segment_bytes` below 16 MiB lowers this limit.
 pub const MAX_SEATA_LOCK_BYTES: usize = 12_582_912;
 /// Largest branch payload, in bytes. Payloads are meant for the arguments of one call, not for
 /// documents.
@@ -169,16 +169,18 @@ pub const MAX_REPAIRS: usize = 64;
 pub const EXPIRE_BATCH: usize = 256;
 
 const _: () = {
-    // A parked request is answered long before its caller gives up waiting for a row lock.
+    // A request that waits for its transaction's begin times out sooner than a new leader's grace
+    // period lasts.
     assert!(PARK_MS < GRACE_MS);
     // A lease that is renewed in time never runs out of ids.
     assert!(LEASE_RANGE_MS > 2 * LEASE_TTL_MS as u64);
-    // The grace period ends before a lease that was renewed just before it can end.
+    // A new leader's grace period is shorter than a worker's lease, so it ends before a lease that
+    // was renewed just before the election.
     assert!(GRACE_MS < LEASE_TTL_MS as u64);
     assert!(MAX_BRANCHES <= MAX_REQUESTS);
     assert!(MAX_PAYLOAD_BYTES as u64 <= MAX_PAYLOAD_BYTES_IN_ALL);
     assert!(MAX_STEPS <= MAX_BRANCHES && MAX_STEPS <= u16::MAX as usize);
-    // One order, and one answer, can carry the results of all steps.
+    // The results of all of a saga's steps fit in one order, and in one reply.
     assert!(MAX_STEPS * MAX_STEP_RESULT_BYTES <= MAX_PLAN_BYTES);
     assert!(MAX_PAYLOAD_BYTES <= MAX_PLAN_BYTES);
     assert!(MAX_SUBSCRIPTIONS_PER_TOPIC <= MAX_BRANCHES && MAX_SUBSCRIPTIONS <= MAX_ACTIONS);

@@ -37,7 +37,7 @@ pub enum LockMode {
 }
 
 /// A branch's change to one numeric column. All values are integer multiples of the column's
-/// smallest unit, which its agents agree on.
+/// smallest unit, which all agents of the resource agree on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ColumnDelta {
     /// The column name.

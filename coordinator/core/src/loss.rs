@@ -29,8 +29,8 @@ use crate::{
 /// The period that the lost entries may cover, in milliseconds since the XID epoch.
 #[derive(Clone, Copy)]
 struct Gap {
-    /// A lower bound for the time of the last surviving entry. `None` if the state comes from an
-    /// older version and has no such time.
+    /// A lower bound for the wall time of the last log entry that was not lost. `None` if the state
+    /// comes from an older version and has no such time.
     from_ms: Option<u64>,
     until_ms: u64,
 }
@@ -40,7 +40,8 @@ impl Gap {
         self.until_ms + LEASE_RANGE_MS
     }
 
-    /// Returns the first safe time part for a counter that had reached `reached_ms` before the gap.
+    /// Returns the first XID timestamp that the lost log entries cannot have used, for a lease or
+    /// counter that had reached `reached_ms` before the loss.
     fn skip(self, reached_ms: u64) -> u64 {
         let length_ms = match self.from_ms {
             Some(from_ms) => self.until_ms - from_ms,
@@ -107,14 +108,16 @@ impl State {
         }
     }
 
-    /// Moves the leased ranges past the gap. The holders keep their leases and open transactions,
-    /// but their ranges stay empty until they renew them.
+    /// Moves the XID ranges of current leases past anything that the lost log entries could have
+    /// granted. The holders keep their leases and open transactions, but their ranges stay empty
+    /// until they renew them.
     fn skip_held_ranges(&mut self, gap: Gap) {
         for worker in self.workers.values_mut() {
             let Some(holder) = &worker.lease else {
                 continue;
             };
-            // The next renewal adds this time to the ceiling.
+            // The lease's next renewal extends the end of its XID range by the time since its last
+            // renewal.
             let since_renewal_ms = self.now.plus(LEASE_TTL_MS.into()).since(holder.until);
             worker.floor_ms = gap.skip(worker.ceiling_ms.saturating_add(since_renewal_ms));
             worker.ceiling_ms = worker.floor_ms - since_renewal_ms;

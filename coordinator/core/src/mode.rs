@@ -7,20 +7,20 @@
 /// rollback. In a commit, every branch has reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Mode {
-    /// Undone from the images in the database's undo log. If unreported: no undo record means that
-    /// nothing was committed locally, and a late commit must fail.
+    /// Undone from the images in the database's undo log. If phase one was not reported: no undo
+    /// record means that nothing was committed locally, and a late commit must fail.
     At,
-    /// Prepared in the database, then committed or rolled back there. If unreported: no prepared
-    /// transaction means nothing to roll back, and a late prepare must fail.
+    /// Prepared in the database, then committed or rolled back there. If phase one was not
+    /// reported: no prepared transaction means nothing to roll back, and a late prepare must fail.
     Xa,
-    /// Tried, then confirmed or canceled by application code. If unreported: no record of the try
-    /// means an empty cancel, and a late try must fail.
+    /// Tried, then confirmed or canceled by application code. If phase one was not reported: no
+    /// record of the try means an empty cancel, and a late try must fail.
     Tcc,
-    /// Committed immediately and compensated by application code. If unreported: the step is
-    /// compensated only if there is a record of it, and a late step must fail.
+    /// Committed immediately and compensated by application code. If phase one was not reported:
+    /// the step is compensated only if there is a record of it, and a late step must fail.
     Saga,
-    /// Votes, pre-commits once all have agreed, then commits. If unreported: there is no yes vote
-    /// to revoke, and a late one must fail.
+    /// Votes, pre-commits once all have agreed, then commits. If phase one was not reported: there
+    /// is no yes vote to revoke, and a late one must fail.
     ThreePhase,
     /// A message delivery to a subscription. Its transaction starts out committing, so it has no
     /// phase one and no rollback.
@@ -34,7 +34,8 @@ pub enum Mode {
 pub(crate) enum ResourceKind {
     /// A name that is bound to a database.
     Database,
-    /// The name of an action, whose arguments the branch carries.
+    /// The name of an action: an operation that agents perform with the arguments in the branch's
+    /// payload.
     Action,
     /// The built-in resource of named locks, [`LOCKS`](crate::LOCKS).
     Locks,
@@ -62,7 +63,7 @@ impl Mode {
         Self::Message,
     ];
 
-    /// Returns the name used in tables and records.
+    /// Returns the mode's name, as shown to operators.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -117,7 +118,8 @@ impl Mode {
             // A later branch's before-image of a row contains the earlier branch's change.
             Self::At => UndoOrder::LastOfResourceFirst,
             Self::Saga => UndoOrder::LastOfModeFirst,
-            // These branches have not exposed their changes, so they are independent.
+            // Branches of these modes have not made their changes visible, so they can be undone in
+            // any order.
             Self::Xa | Self::Tcc | Self::ThreePhase | Self::Message | Self::Lock => {
                 UndoOrder::Concurrent
             }

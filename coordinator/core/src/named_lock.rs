@@ -25,13 +25,14 @@ pub const LOCKS: &str = "accede.locks";
 /// transaction rolls back immediately.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BeginUnderLock {
-    /// The transaction, which may become a lock itself.
+    /// The transaction to begin. It may later acquire a nested named lock.
     pub begin: Begin,
-    /// The lock.
+    /// The XID of the named lock under which the transaction runs.
     pub lock: Xid,
 }
 
-/// Turns a newly begun transaction into the lock with the same name. Idempotent.
+/// Acquires the named lock that has the name of a newly begun transaction, which then represents
+/// the lock. Idempotent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TakeLock {
     /// The transaction.
@@ -45,22 +46,22 @@ pub struct TakeLock {
     pub term_ms: u32,
 }
 
-/// Restarts a lock's term.
+/// Renews a named lock, so that it lasts for another `term_ms` from now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RenewLock {
-    /// The lock.
+    /// The XID of the named lock to renew.
     pub xid: Xid,
 }
 
 /// Determines which other transactions may hold a named lock concurrently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sharing {
-    /// No other holders.
+    /// The lock allows no other holder.
     Exclusive,
-    /// Other shared holders.
+    /// The lock allows other holders that also requested it as shared.
     Shared,
-    /// Other permit holders, up to this many in total. If holders specify different numbers, the
-    /// lowest applies.
+    /// The lock is a semaphore with up to this many holders in total. If holders specify different
+    /// numbers, the lowest applies.
     Permits(u32),
 }
 
@@ -74,7 +75,7 @@ pub(crate) struct NamedLock {
 }
 
 impl TakeLock {
-    /// The id of the only request that a lock makes.
+    /// The fixed request id of a named lock's only row lock request.
     pub const REQUEST: RequestId = RequestId {
         process: ProcessId(0),
         sequence: 0,
@@ -138,7 +139,8 @@ impl State {
         core::iter::successors(find(lock), move |lock| find(lock.under)).take(MAX_LOCK_DEPTH + 1)
     }
 
-    /// Whether one of the locks around a transaction was released or lost.
+    /// Returns whether a named lock that the transaction runs under, directly or through nesting,
+    /// was released or lost.
     pub(crate) fn has_lost_a_lock(&self, xid: Xid) -> bool {
         !self.under_locks.is_empty() && {
             let under = self.transactions.get(xid).and_then(|known| known.under);

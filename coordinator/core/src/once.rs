@@ -7,8 +7,8 @@ use alloc::sync::Arc;
 
 use crate::{id::Xid, payload::Payload};
 
-/// Claims a unique key for an undecided transaction. The key is released when the transaction is
-/// forgotten or fully rolled back.
+/// Claims an idempotency key for an undecided transaction. The key is released when the transaction
+/// has fully rolled back, or has committed and is no longer retained.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClaimKey {
     /// The transaction.
@@ -22,7 +22,7 @@ pub struct ClaimKey {
 /// Like [`Commit`](crate::Commit), but also stores the response for duplicate requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommitWithResult {
-    /// A transaction that has claimed a key.
+    /// A transaction that has claimed an idempotency key.
     pub xid: Xid,
     /// The opaque result.
     pub result: Payload,
@@ -37,7 +37,7 @@ pub enum Claim {
     Running,
     /// Another transaction has committed with this result.
     Done(Payload),
-    /// Another transaction owns the key for different content.
+    /// Another transaction owns the idempotency key, but claimed it for a different request.
     OtherContent,
 }
 

@@ -14,7 +14,8 @@ use crate::{snapshot, transaction::Transaction};
 /// The size of the compression dictionary. Each compression reads all of it, so a larger one is
 /// slower.
 const SAMPLE_BYTES: usize = 512;
-/// How many transactions are compressed against the same sample.
+/// How many transactions are compressed against the same dictionary, which is a sample of earlier
+/// transactions.
 const PER_SAMPLE: usize = 128;
 
 /// A compressed ended transaction.
@@ -51,13 +52,15 @@ impl Packed {
     }
 }
 
-/// Packs transactions, and keeps the sample up to date.
+/// Compresses ended transactions, and periodically replaces the dictionary with a sample of recent
+/// ones.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Packer {
     sample: Arc<Vec<u8>>,
-    /// How many more transactions are compressed before the sample is replaced.
+    /// How many more transactions are compressed before the dictionary is replaced.
     uses_left: usize,
-    /// The bytes of the last transactions, which will be the next sample.
+    /// The encoded bytes of the most recent transactions, which become the next compression
+    /// dictionary.
     recent: Vec<u8>,
 }
 
@@ -100,7 +103,8 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { cases: 16, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
-        /// The names range from empty to longer than a sample, and the run spans several samples.
+        /// The transaction names range from empty to longer than the compression dictionary, and
+        /// there are enough transactions to replace the dictionary several times.
         #[test]
         fn compressed_transactions_round_trip(names in prop::collection::vec(("[abé]{0,8}", 0..100_usize), 0..400)) {
             let mut packer = Packer::default();

@@ -10,13 +10,13 @@ use core::sync::atomic::{AtomicU8, Ordering::Relaxed};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Bug {
-    /// Row locks of a branch are not restored from a snapshot.
+    /// Bug: a branch's row locks are not restored from a snapshot.
     LockLostInSnapshot = 1,
     /// The deadline of a transaction is not restored from a snapshot.
     DeadlineLostInSnapshot,
-    /// The outcome of an old attempt from a former leader is accepted.
+    /// Bug: the outcome of an old attempt from a former leader is accepted.
     LateOutcomeCounts,
-    /// A request acquires free rows ahead of earlier waiters.
+    /// Bug: a request acquires free rows ahead of requests that were queued earlier.
     WaiterSkipped,
     /// Released rows are not granted to waiters.
     WaiterForgotten,
@@ -24,27 +24,31 @@ pub enum Bug {
     AttemptReused,
     /// A transaction that timed out is decided again by a commit request.
     DecidedTwice,
-    /// Request ids are not looked up.
+    /// Bug: request ids are not looked up, so a retried request is treated as a new one.
     RequestIdsForgotten,
-    /// The row locks of a rollback are released when it is decided.
+    /// Bug: a rollback releases its row locks at the decision, before its branches are undone.
     LocksReleasedTooEarly,
-    /// A commit is decided although a branch is not done.
+    /// Bug: a commit is decided although a branch has not finished phase one.
     CommitWithoutDone,
     /// A new leader does not resend outstanding orders.
     OrdersLostInRestart,
-    /// The first branch of a resource is undone first.
+    /// Bug: a resource's branches are undone oldest first instead of newest first.
     UndoneInWrongOrder,
     /// Deadlock detection is disabled.
     CyclesAllowed,
-    /// A request that bypasses a queue is treated as waiting for everything ahead of it.
+    /// Bug: deadlock detection assumes that a request waits for everything ahead of it in a row's
+    /// queue, even if the request bypasses that queue.
     OvertakersMisjudged,
     /// Writers ignore shared locks.
     ReadersIgnored,
-    /// Escrow is granted as if every transaction will commit.
+    /// Bug: an escrow lock is granted as if every holder will commit, so a rollback can push a
+    /// column out of bounds.
     EscrowUnbounded,
-    /// A lease starts at the wall-clock time instead of above the previous lease.
+    /// Bug: a lease's XID range starts at the wall-clock time instead of above the previous lease's
+    /// range.
     LeaseFollowsTheClock,
-    /// Waiters are not refused when their holder is blocked in a database.
+    /// Bug: lock requests are not refused when the transaction that they wait for is blocked in a
+    /// database.
     BlockedIgnored,
     /// 3PC branches are ordered to commit without a pre-commit.
     PreCommitSkipped,
@@ -54,7 +58,7 @@ pub enum Bug {
     PreCommitWaitsForEver,
     /// A 3PC branch that votes yes is pre-committed before the decision.
     PreCommitBeforeDecision,
-    /// The first step of a saga is compensated first.
+    /// Bug: saga steps are compensated in start order instead of in reverse.
     CompensatedInStartOrder,
     /// A step starts before one of its dependencies is done.
     StepTooEarly,
@@ -62,11 +66,13 @@ pub enum Bug {
     StepInFlightForgotten,
     /// A step's late success is mistaken for the success of its compensation.
     LateStepEndsCompensation,
-    /// A try that has not reported when the rollback is decided is treated as never started.
+    /// Bug: a TCC try that has not reported when the rollback is decided is treated as never
+    /// started.
     TryInFlightForgotten,
-    /// A prepare that has not reported when the rollback is decided is treated as never started.
+    /// Bug: an XA prepare that has not reported when the rollback is decided is treated as never
+    /// started.
     PrepareInFlightForgotten,
-    /// A rollback confirms a try.
+    /// Bug: a rollback confirms a TCC branch instead of canceling it.
     TryConfirmedInRollback,
     /// A delegated transaction is rolled back at its deadline.
     DelegatedTimesOut,
@@ -75,10 +81,11 @@ pub enum Bug {
     /// The simulated agent commits in one phase without writing a fence, so the commit cannot be
     /// detected.
     CommittedWithoutFence,
-    /// The simulated agent does not lock the row that its own row references.
+    /// Bug: the simulated agent does not lock the parent row that its row references by a foreign
+    /// key.
     ReferenceNotLocked,
-    /// The simulated agent deletes or inserts a row that others may reference, without locking its
-    /// existence.
+    /// Bug: the simulated agent deletes or inserts a row that foreign keys may reference, without
+    /// taking the lock that guards the row's existence.
     ReferencedNotLocked,
     /// A failed delivery of a message without a key is treated as done.
     FailedDeliveryCounts,
@@ -86,17 +93,18 @@ pub enum Bug {
     KeysIgnored,
     /// A stuck message is dropped without being counted.
     StuckMessageDropped,
-    /// A half message is dropped when its first check gets no response.
+    /// Bug: a half message is dropped when the first check-back to its sender gets no response.
     HalfMessageExpires,
     /// The simulated relay sends a message before its transaction is decided.
     HeldMessageSent,
-    /// The simulated relay keeps reading rows that were written after its pass started.
+    /// Bug: the simulated relay keeps reading outbox rows that were written after its scan started,
+    /// so the scan may never end.
     PassWithoutEnd,
     /// The simulated relay leaves a message that was rolled back in the outbox.
     TakenBackMessageStays,
     /// The simulated relay locks the rows that it is sending.
     RelayLocksRows,
-    /// A transaction that begins under a lost named lock continues without it.
+    /// Bug: a transaction that begins under a lost named lock continues instead of rolling back.
     WorkOutlivesItsLock,
     /// A transaction commits although its named lock was lost.
     LockNotCheckedAtCommit,
@@ -105,14 +113,16 @@ pub enum Bug {
     LockPassesBeforeUndo,
     /// A named lock's fencing token comes from the wall clock alone.
     TokensFollowTheClock,
-    /// A key is free as soon as its rollback is decided.
+    /// Bug: an idempotency key is freed as soon as its transaction's rollback is decided, before
+    /// the undo has finished.
     KeyFreedBeforeUndo,
-    /// A caller that specifies a lower bound gets the numbers just above it, even if they were
-    /// already allocated.
+    /// Bug: a caller that gives a sequence a lower bound gets the numbers just above that bound,
+    /// even if they were already allocated.
     SequenceStartsAnew,
     /// Requests keep their local locks while they wait for the shared row locks of a rollback.
     UndoIgnoresSharedLocks,
-    /// A new lease gets the lowest free worker id, even if its last range is not over.
+    /// Bug: a new lease gets the lowest free worker id, even if that id's previous XID range still
+    /// reaches into the future.
     WorkerReusedAtOnce,
 }
 
@@ -246,7 +256,8 @@ pub(crate) fn any() -> bool {
     PLANTED.load(Relaxed) != 0
 }
 
-/// Returns whether the enabled bug makes a rollback skip this mode's unreported branches.
+/// Returns whether the enabled bug makes a rollback skip the branches of this mode that have not
+/// reported phase one.
 pub(crate) fn forgets(mode: Mode) -> bool {
     is(match mode {
         Mode::Saga => Bug::StepInFlightForgotten,

@@ -16,13 +16,14 @@ pub enum Reply {
     /// To `TakeOffice`: the leadership has started, and the leader may execute this epoch's
     /// effects.
     InOffice(Epoch),
-    /// To `LeaseWorker`.
+    /// The reply to `LeaseWorker`: the lease that was granted or renewed.
     Leased(Lease),
     /// To `RegisterBranch`: commit locally within `give_up_ms`, then send `BranchDone`.
     Registered {
         /// The branch's number.
         branch: BranchId,
-        /// Milliseconds, counted from when the caller sent the request.
+        /// The time within which the agent must commit locally, in milliseconds from when it sent
+        /// the request.
         give_up_ms: u32,
         /// Keep the local transaction open until an order arrives. No `BranchDone` is expected.
         keep_open: bool,
@@ -36,27 +37,28 @@ pub enum Reply {
     /// To `StartSaga`: every step is done. A saga that commits automatically is now decided; any
     /// other may still be undecided. A saga that rolls back gets `Decided` instead.
     SagaDone(Vec<StepResult>, Option<Decision>),
-    /// To `Repair`: the branches it resolved.
+    /// The reply to `Repair`: the branches that were repaired.
     Repaired(Vec<BranchId>),
     /// To `Publish`: the result for each message, in order.
     Published(Vec<Result<(), Rejection>>),
-    /// To `PrepareMessage`: the transaction whose only branch is the status check.
+    /// The reply to `PrepareMessage`: the transaction that stores the half message. Its only branch
+    /// is the check-back to the sender.
     MessagePrepared(Xid),
-    /// To `RemoveSubscription`.
+    /// The reply to `RemoveSubscription`: the subscription was removed.
     SubscriptionRemoved {
         /// The number of undelivered messages that were dropped.
         dropped: u64,
     },
-    /// To `TakeLock` and `RenewLock`.
+    /// The reply to `TakeLock` and `RenewLock`: the caller holds the named lock.
     LockHeld {
         /// The fencing token, which is greater than that of every lock granted earlier.
         token: u64,
     },
-    /// To `ClaimKey`.
+    /// The reply to `ClaimKey`: whether the transaction got the idempotency key.
     Claimed(Claim),
-    /// To `TakeNumbers`.
+    /// The reply to `TakeNumbers`: the numbers that were allocated from the sequence.
     Numbers {
-        /// The last number of the contiguous range.
+        /// The last of the consecutive numbers that were allocated.
         last: u64,
     },
     /// To `Expire`: more timers are due, so send another `Expire`.
@@ -74,14 +76,14 @@ pub enum Waiter {
     Commit(Xid),
 }
 
-/// The right to generate XIDs.
+/// A worker's lease: the right to generate XIDs with one worker id, within a range of timestamps.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lease {
     /// The worker id.
     pub worker: WorkerId,
-    /// First usable time part.
+    /// The first XID timestamp that the holder may use, in milliseconds since 2026-01-01.
     pub floor_ms: u64,
-    /// First time part that is not usable.
+    /// The exclusive upper bound of the XID timestamps that the holder may use.
     pub ceiling_ms: u64,
     /// The lease duration in milliseconds, measured from when the holder sent its request.
     pub ttl_ms: u32,
@@ -101,7 +103,7 @@ pub enum Decision {
 /// Why a transaction rolled back.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RollBackReason {
-    /// The application requested it, with this reason.
+    /// The application requested the rollback, with this reason.
     Requested(String),
     /// The deadline passed before a decision.
     TimedOut,
@@ -138,14 +140,14 @@ pub enum Rejection {
     LeaseEnded,
     /// All worker ids are leased, or were until a few seconds ago. Retry later.
     NoWorkerLeft,
-    /// The XID is outside its worker's leased range, or not above its earlier ones.
+    /// The XID is outside its worker's leased range, or not above the worker's earlier XIDs.
     OutsideLease,
     /// Too many transactions are open. Retry later.
     TooManyOpen {
         /// The maximum number of open transactions.
         limit: u64,
     },
-    /// The worker has not begun this XID.
+    /// No begin has arrived for this XID.
     NotBegun,
     /// The transaction ended too long ago for its outcome to be known.
     Forgotten,
@@ -159,20 +161,22 @@ pub enum Rejection {
     AlreadyDecided(Decision),
     /// A commit was requested, so no branch can join.
     CommitAsked,
-    /// The resource is neither bound to a database nor registered as an action.
+    /// The resource name is unknown: no agent has announced it as a database or as an action.
     ResourceUnknown,
-    /// The resource is an action, so it cannot have a database, row locks, or AT or XA branches.
+    /// The resource is a named action, so it cannot have a database, row locks, or AT or XA
+    /// branches.
     ResourceIsAction,
     /// The resource is a database, so it cannot be an action or have TCC, saga or 3PC branches.
     ResourceIsDatabase,
-    /// The resource cannot be forgotten because a transaction is using it or waiting for it.
+    /// The resource name cannot be freed, because a transaction is using the resource or waiting
+    /// for it.
     ResourceNeeded {
-        /// The first such transaction that was found.
+        /// One transaction that is using the resource or waiting for it.
         by: Xid,
     },
     /// No agent has ever served a step's action, or the name belongs to a database.
     ActionUnknown {
-        /// The name.
+        /// The action name that the saga step refers to.
         action: Resource,
     },
     /// The resource's name belongs to another database, or the database to another name.
@@ -192,19 +196,19 @@ pub enum Rejection {
         /// The limit, in bytes.
         limit: u64,
     },
-    /// Too many requests are waiting. Retry later.
+    /// Too many requests are waiting for row locks or for their transaction's begin. Retry later.
     TooManyWaiting {
         /// The maximum number of waiting requests.
         limit: u64,
     },
-    /// A holder is rolling back or stuck and needs the caller's local locks. Release them and
-    /// retry.
+    /// A transaction that holds the requested rows is rolling back or stuck and needs the caller's
+    /// local locks. Release them and retry.
     HolderRollingBack {
-        /// The holder.
+        /// The transaction that holds the rows and is rolling back or stuck.
         holder: Xid,
     },
-    /// A holder is blocked in a database and may need the caller's local locks or connection.
-    /// Release them and retry.
+    /// A transaction that the request waits for is blocked in a database and may need the caller's
+    /// local locks or connection. Release them and retry.
     HolderBlocked {
         /// The blocking transaction.
         holder: Xid,
@@ -222,11 +226,12 @@ pub enum Rejection {
     },
     /// There is no such branch.
     BranchUnknown,
-    /// The branch is in a state that does not allow this.
+    /// The branch's status does not allow the command, for the given reason.
     BranchState(&'static str),
-    /// Repair: the branch is not stuck.
+    /// A repair was requested for a branch that is not stuck.
     NotStuck,
-    /// The topic of a message has no subscription. It can be published when there is one.
+    /// The topic of a message has no subscription. The message can be published once the topic has
+    /// one.
     NobodyListens {
         /// The topic.
         topic: Arc<str>,
@@ -243,23 +248,24 @@ pub enum Rejection {
     BehindRefused,
     /// There is no subscription with this name.
     SubscriptionUnknown,
-    /// The name is already subscribed to another topic.
+    /// A subscription with this name already exists for another topic.
     SubscribedToOther {
-        /// The topic that it is subscribed to.
+        /// The topic of the existing subscription.
         topic: Arc<str>,
     },
-    /// The resource cannot be forgotten while it is a subscription.
+    /// The resource name cannot be freed while a subscription has that name.
     ResourceIsSubscription,
 }
 
-/// Whether the coordinator knows an XID.
+/// Whether the coordinator has the transaction with an XID, and if not, why.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Whereabouts {
     /// The transaction can be looked up.
     Known,
-    /// The XID is above the highest one that its worker has begun.
+    /// The transaction has not begun: its XID is above the highest one that its worker has begun.
     NotBegun,
-    /// The XID is at or below the highest one that its worker has begun, but is not in the state.
+    /// The transaction is no longer retained: its XID is at or below the highest one that its
+    /// worker has begun, but is not in the state.
     Forgotten,
 }
 

@@ -42,8 +42,8 @@ impl State {
         let known = self.transactions.open();
         let mut open = known.filter(|t| t.open_places().any(|place| place == name));
         let mut waiting = self.locks.tickets().map(|(_, ticket)| &ticket.lock_request);
-        // Parked requests count too: they would join whatever the name refers to when their begin
-        // arrives.
+        // Requests that wait for their transaction's begin count too: once it arrives, they would
+        // register with whatever the name then refers to.
         let mut parked = self.parked.iter();
         None.or_else(|| open.next().map(|t| t.xid))
             .or_else(|| waiting.find(|w| w.resource() == name).map(LockRequest::xid))
@@ -65,7 +65,8 @@ impl State {
 }
 
 impl Command {
-    /// Returns whether a parkable command refers to this resource.
+    /// Returns whether this command, which is waiting for its transaction's begin, refers to the
+    /// resource `name`.
     fn wants(&self, name: &Resource) -> bool {
         match self {
             Self::RegisterBranch(c) => c.resource == *name,
@@ -77,7 +78,8 @@ impl Command {
 }
 
 impl Parked {
-    /// Returns the total size of the parked commands' payloads, in bytes.
+    /// Returns the total payload size, in bytes, of these commands that are waiting for their
+    /// transaction's begin.
     pub(crate) fn payload_bytes(&self) -> u64 {
         let bytes = self.commands.iter().map(|command| command.payload_bytes());
         bytes.sum()

@@ -30,8 +30,8 @@ impl Default for Retention {
 }
 
 impl Retention {
-    /// The fixed retention from before it was configurable. Old entries and snapshots imply these
-    /// values, whatever the defaults are now.
+    /// The retention that was hard-coded before it became a setting. Old log entries and snapshots
+    /// imply these values, whatever the defaults are now.
     pub(crate) const LEGACY: Self = Self {
         ms: 600_000,
         transactions: 100_000,

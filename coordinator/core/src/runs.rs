@@ -3,20 +3,20 @@
 use alloc::collections::{BTreeMap, VecDeque};
 use core::ops::{Bound, RangeBounds as _};
 
-/// The number of entries at which a run is split.
+/// The number of entries at which a run (one sorted chunk of the map) is split in two.
 const RUN: usize = 128;
-/// How many entries stay in a run when it is split. The spare capacity is for keys that arrive out
-/// of order.
+/// How many entries stay in a run (one sorted chunk of the map) when it is split. The spare
+/// capacity is for keys that arrive out of order.
 const KEPT: usize = RUN - RUN / 8;
 
-/// A sorted map that stores its entries in runs of consecutive keys.
+/// A sorted map that stores its entries in runs: chunks of neighboring keys.
 ///
 /// A `BTreeMap` splits its nodes in the middle, so ascending keys leave every node half empty. This
 /// map splits near the end, and needs little more memory than its entries.
 #[derive(Clone, Debug)]
 pub(crate) struct Runs<K, V> {
-    /// Each run is sorted, non-empty, and indexed by the lowest key that belongs in it. `None`
-    /// sorts below all keys.
+    /// The map's chunks. Each is sorted, non-empty, and indexed by the lowest key that belongs in
+    /// it. `None` sorts below all keys.
     runs: BTreeMap<Option<K>, VecDeque<(K, V)>>,
     len: usize,
 }
@@ -30,7 +30,8 @@ impl<K, V> Default for Runs<K, V> {
     }
 }
 
-/// Compares only the entries, because run boundaries depend on the order of changes.
+/// Compares only the entries, because how they are divided into chunks depends on the order of
+/// insertions and removals.
 impl<K: Copy + Ord, V: PartialEq> PartialEq for Runs<K, V> {
     fn eq(&self, other: &Self) -> bool {
         self.iter().eq(other.iter())
@@ -96,7 +97,8 @@ impl<K: Copy + Ord, V> Runs<K, V> {
         if run.is_empty() {
             self.runs.remove(&lowest);
         } else if run.len() * 8 <= run.capacity() {
-            // Shrink the run, so that a few long-lived entries do not pin the memory of a full one.
+            // Shrink the chunk, so that a few long-lived entries do not pin the memory of a full
+            // one.
             run.shrink_to_fit();
         }
         Some(value)

@@ -7,14 +7,15 @@ use crate::{
     payload::Payload,
 };
 
-/// One step of a plan, as submitted.
+/// One step of a saga plan, as the client submitted it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StepPlan {
     /// The step's name, which also identifies its result. Unique within a plan.
     pub name: Arc<str>,
     /// The action that agents serve, or the URL of a callback.
     pub resource: Resource,
-    /// The resource is a URL that the leader calls itself.
+    /// Whether `resource` is a URL that the leader calls itself, instead of an action that agents
+    /// serve.
     pub callback: bool,
     /// The opaque input for the step and its compensation.
     pub input: Payload,
@@ -40,8 +41,8 @@ pub enum OnTrouble {
     Forward,
 }
 
-/// A transaction's saga plan. A step becomes a branch when it starts. It is logged before its order
-/// is sent, and numbered in start order.
+/// A transaction's saga plan. A step becomes a branch when it starts. That branch is logged before
+/// its order is sent, and branches are numbered in start order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Saga {
     /// The id of the request that submitted the plan, which its retries reuse.
@@ -111,7 +112,7 @@ impl Saga {
         steps.filter(|step| step.branch.is_none()).count()
     }
 
-    /// The results so far, in the order of the plan.
+    /// Returns the results of the steps that have completed so far, in plan order.
     pub(crate) fn results(&self) -> Vec<StepResult> {
         self.steps.iter().filter_map(Step::named_result).collect()
     }
@@ -211,7 +212,8 @@ pub struct StepResult {
 pub struct StepOrder {
     /// The step's name.
     pub name: Arc<str>,
-    /// The resource is a URL that the leader calls itself.
+    /// Whether the order's resource is a URL that the leader calls itself, instead of an action
+    /// that agents serve.
     pub callback: bool,
     /// Milliseconds that an attempt may take.
     pub attempt_timeout_ms: u32,
@@ -246,7 +248,7 @@ impl StepOver {
         Self::Refused,
     ];
 
-    /// Returns the name used in tables and metrics.
+    /// Returns the outcome's name, as shown to operators and in metrics.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {

@@ -33,11 +33,11 @@ use crate::{
     transactions::Walk,
 };
 
-/// The version that is written. The `WITH_*` constants below say what each version added.
+/// The snapshot version that is written. The `WITH_*` constants below say what each version added.
 ///
-/// Version 4's pre-commit is the 3PC phase. Version 7 also added traces, and version 9's services
-/// are named locks, claimed keys and sequences. Version 11 also added the outages of subscriptions,
-/// and version 12 the wall time.
+/// `WITH_PRE_COMMIT` refers to 3PC's pre-commit phase, and `WITH_SERVICES` to named locks,
+/// idempotency keys and sequences. Version 7 also added traces. Version 11 also added the outages
+/// of subscriptions, and version 12 the wall time.
 const SNAPSHOT_VERSION: u8 = 12;
 /// Each `WITH_*` constant is the first snapshot version that contains the feature.
 const WITH_RETENTION: u8 = 2;

@@ -29,37 +29,41 @@ use crate::{
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
     pub(crate) now: Timestamp,
-    /// The wall time of the last entry or restore. Entries of level 7 and before do not set it.
+    /// The wall time of the last entry or restore. Entries of format level 7 and before do not set
+    /// it.
     pub(crate) last_wall: Option<WallTime>,
     pub(crate) epoch: Epoch,
-    /// The level whose rules apply; 0 in logs of level 5 and earlier.
+    /// The format level, which selects the version of the rules for applying entries; 0 in logs of
+    /// level 5 and earlier.
     pub(crate) level: u32,
     /// The end of a new leader's grace period. Nothing expires before this time.
     pub(crate) grace_until: Timestamp,
     pub(crate) retention: Retention,
-    /// The limit on branches per transaction; `None` in logs of level 6 and earlier.
+    /// The limit on branches per transaction; `None` in logs of format level 6 and earlier.
     pub(crate) max_branches: Option<u32>,
     pub(crate) workers: BTreeMap<WorkerId, Worker>,
     /// The leased worker ids, by the process that holds them.
     pub(crate) leased: BTreeMap<ProcessId, WorkerId>,
     /// Known worker ids that are not under lease.
     pub(crate) free_workers: BTreeSet<WorkerId>,
-    /// No new range starts below this time part, because lost entries may have leased it.
+    /// No new lease's XID range starts below this timestamp, because log entries that were lost in
+    /// a restore may have leased the earlier ones.
     pub(crate) floor_ms: u64,
-    /// Worker ids below this number are never leased again, because lost entries may have used
-    /// them.
+    /// Worker ids below this number are never leased again, because log entries that were lost in a
+    /// restore may have used them.
     pub(crate) retired_workers: u16,
     pub(crate) databases: BTreeMap<Resource, DatabaseId>,
     /// The databases that send messages, and so need a relay.
     pub(crate) relayed: BTreeSet<Resource>,
-    /// The names of actions. A name is never both an action and a database.
+    /// The resource names that are actions (operations that agents perform). A name is never both
+    /// an action and a database.
     pub(crate) actions: BTreeSet<Resource>,
     /// The subscriptions. Each one's name is also in `actions`.
     pub(crate) subscriptions: Subscriptions,
     pub(crate) transactions: Transactions,
     /// The undecided nested transactions, by their parent.
     pub(crate) nested: BTreeMap<Xid, BTreeSet<Xid>>,
-    /// Named locks, and the transactions under them that have not ended.
+    /// For each named lock, the transactions that run under it and have not ended.
     pub(crate) under_locks: BTreeMap<Xid, BTreeSet<Xid>>,
     /// An upper bound for all fencing tokens issued so far.
     pub(crate) last_token: u64,
@@ -72,7 +76,8 @@ pub struct State {
     /// Requests that arrived before their transaction's begin.
     pub(crate) parked: BTreeMap<Xid, Parked>,
     pub(crate) parked_requests: usize,
-    /// Bytes of the payloads of all branches, plans and parked requests, and of steps' results.
+    /// The total size in bytes of all branch payloads, saga inputs and results, and payloads of
+    /// requests that wait for their transaction's begin.
     pub(crate) payload_bytes: u64,
     pub(crate) locks: RowLocks,
     pub(crate) deadlines: Deadlines,
@@ -96,11 +101,11 @@ pub struct Counts {
     pub pre_committed: u64,
     /// Decided to commit, not finished.
     pub committing: u64,
-    /// Committed and still known.
+    /// Transactions that have committed and are still retained.
     pub committed: u64,
     /// Decided to roll back, not finished.
     pub rolling_back: u64,
-    /// Rolled back and still known.
+    /// Transactions that have rolled back and are still retained.
     pub rolled_back: u64,
     /// Transactions with a branch that needs manual repair.
     pub stuck: u64,
@@ -123,7 +128,7 @@ pub struct WaitingRequest {
     pub row_locks: usize,
     /// The blocking transactions: holders and earlier waiters.
     pub blocked_by: Vec<Xid>,
-    /// When it began to wait.
+    /// When the request began to wait for its row locks.
     pub since: Timestamp,
     /// When the wait times out.
     pub until: Timestamp,
@@ -159,7 +164,7 @@ pub struct LockWaiter {
     pub xid: Xid,
     /// The requested mode.
     pub mode: LockMode,
-    /// When it began to wait.
+    /// When the request began to wait for the row.
     pub since: Timestamp,
     /// When the wait times out.
     pub until: Timestamp,
@@ -216,7 +221,7 @@ impl State {
         self.retention
     }
 
-    /// Returns when the oldest ended transaction is due to be forgotten.
+    /// Returns when the oldest ended transaction is due to be dropped from memory.
     pub(crate) fn next_forgotten(&self) -> Option<Timestamp> {
         let (ended_at, _) = self.ended.first_key()?;
         Some(match self.too_many_ended() {
@@ -229,7 +234,8 @@ impl State {
         self.ended.len() as u64 > self.retention.transactions
     }
 
-    /// Returns whether an XID is known, not yet begun or forgotten.
+    /// Returns whether the transaction with this XID is in the state, has not begun yet, or is no
+    /// longer retained.
     #[must_use]
     pub fn whereabouts(&self, xid: Xid) -> Whereabouts {
         if self.transactions.contains(xid) {
@@ -246,19 +252,19 @@ impl State {
         }
     }
 
-    /// A known transaction.
+    /// Returns the transaction with this XID, if it is open or still retained.
     #[must_use]
     pub fn transaction(&self, xid: Xid) -> Option<&Transaction> {
         self.transactions.get(xid)
     }
 
-    /// Looks up a transaction by its caller's key.
+    /// Looks up a transaction by the key that its caller gave it, such as a DTM gid.
     #[must_use]
     pub fn transaction_by_key(&self, key: &str) -> Option<&Transaction> {
         self.transactions.with_key(key)
     }
 
-    /// All known transactions above `after`, in ascending order.
+    /// Returns the open and retained transactions with XIDs above `after`, in ascending order.
     pub fn transactions_after(&self, after: Option<Xid>) -> impl Iterator<Item = &Transaction> {
         self.transactions.after(after)
     }
@@ -465,12 +471,12 @@ impl State {
         }
     }
 
-    /// The known actions, in order.
+    /// Returns the resource names that are registered as actions, sorted.
     pub fn actions(&self) -> impl Iterator<Item = &Resource> {
         self.actions.iter()
     }
 
-    /// Returns whether a name is a known action.
+    /// Returns whether a resource name is registered as an action.
     #[must_use]
     pub fn is_action(&self, name: &Resource) -> bool {
         self.actions.contains(name)
@@ -499,8 +505,9 @@ impl State {
         self.subscriptions.urls.get(subscription)
     }
 
-    /// Returns the earlier message with the same key that must be delivered first. For a decided
-    /// lock, returns an open transaction under it.
+    /// Returns the transaction that holds this one back. For a message, that is the earlier message
+    /// with the same key. For a named lock that was released or lost, it is an open transaction
+    /// under the lock.
     #[must_use]
     pub fn held_back_by(&self, transaction: &Transaction, branch: &Branch) -> Option<Xid> {
         if transaction.lock.is_some() {

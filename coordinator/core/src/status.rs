@@ -8,7 +8,7 @@ pub enum Status {
     /// Open: branches may register.
     Active,
     /// Decided to commit. 3PC branches are being notified while the others are being finished. Only
-    /// transactions with done 3PC branches have this status.
+    /// transactions with 3PC branches that voted yes have this status.
     PreCommitted,
     /// Decided to commit; branches are being finished.
     Committing,
@@ -44,10 +44,11 @@ pub(crate) enum Event {
 }
 
 impl Status {
-    /// Represents all stuck transactions in lists, which ignore the decision.
+    /// The status that stands for every stuck transaction when listing by status, whether it was
+    /// committing or rolling back.
     pub const STUCK: Self = Self::Stuck(Decision::RollBack);
 
-    /// The statuses that lists distinguish.
+    /// Every status by which transactions can be listed. Stuck appears once, for both decisions.
     pub const ALL: [Self; 8] = [
         Self::Active,
         Self::Delegated,
@@ -152,26 +153,27 @@ impl Status {
 /// A branch's status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BranchStatus {
-    /// Joined; its local commit is not reported yet.
+    /// The branch has joined, but has not reported its local commit yet.
     Registered,
-    /// Its local commit is durable.
+    /// The branch has finished phase one: its local commit is durable.
     Done,
-    /// Its local transaction rolled back before the decision; it no longer counts.
+    /// The branch's local transaction rolled back before the decision, so the branch takes no part
+    /// in the outcome.
     Withdrawn,
     /// Ordered to finish, or waiting for the next attempt.
     Finishing,
-    /// Finished as decided.
+    /// The branch has committed or rolled back, as its transaction decided.
     Finished,
     /// Needs manual repair.
     Stuck,
     /// An operator kept the rows as they were and dropped the undo record.
     Accepted,
-    /// An operator finished the transaction without it.
+    /// An operator let the transaction end without committing or rolling back this branch.
     Skipped,
-    /// 3PC only: it has recorded the commit decision and is waiting for the commit order.
+    /// 3PC only: the branch has recorded the commit decision and is waiting for the commit order.
     PreCommitted,
-    /// XA only: its statements are done, and its local transaction stays open until the coordinator
-    /// chooses between a prepare and a one-phase commit.
+    /// XA only: the branch's statements are done, and its local transaction stays open until the
+    /// coordinator chooses between a prepare and a one-phase commit.
     KeptOpen,
     /// Messages only: an operator removed the subscription before delivery.
     Dropped,
@@ -217,7 +219,8 @@ impl BranchStatus {
             (Self::Finishing, BranchEvent::GetStuck) => Some(Self::Stuck),
             (Self::Finishing, BranchEvent::Accept) => Some(Self::Accepted),
             (Self::Stuck | Self::Finishing, BranchEvent::Skip) => Some(Self::Skipped),
-            // A delivery is still `Done` while an earlier message with the same key holds it back.
+            // A message's branch is still `Done`, not `Finishing`, while it waits behind an earlier
+            // message with the same key. It can be dropped then too.
             (Self::Done | Self::Stuck | Self::Finishing, BranchEvent::Drop) => Some(Self::Dropped),
             (
                 Self::Registered | Self::KeptOpen,
@@ -291,7 +294,7 @@ impl BranchStatus {
         )
     }
 
-    /// Returns the name used in tables and in the protocol.
+    /// Returns the status's name, as shown to operators and used in the protocol.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {

@@ -45,7 +45,8 @@ pub struct Subscription {
     pub(crate) in_outage: bool,
 }
 
-/// What an operator has set for a subscription. Zero means the default.
+/// The delivery settings that an operator has chosen for a subscription. A field that is zero uses
+/// its default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DeliverySettings {
     /// How many messages are delivered at once. The leader enforces it.
@@ -116,12 +117,13 @@ impl Subscription {
     pub fn delivered(&self) -> u64 {
         self.delivered
     }
-    /// Returns the number of messages that operators have dropped since it was created.
+    /// Returns the number of messages that operators have dropped since the subscription was
+    /// created.
     #[must_use]
     pub fn dropped(&self) -> u64 {
         self.dropped
     }
-    /// Returns what an operator has set.
+    /// Returns the delivery settings that an operator has chosen.
     #[must_use]
     pub fn settings(&self) -> DeliverySettings {
         self.settings

@@ -11,7 +11,7 @@ use crate::{
     transaction::{Branch, RepairRecord},
 };
 
-/// The span in which a transaction began.
+/// The distributed-tracing span in which a transaction began.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TraceParent {
     /// The trace id.
@@ -55,17 +55,17 @@ impl After {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BranchTimes {
-    /// When it started waiting for row locks.
+    /// When the branch's registration started waiting for row locks.
     pub queued: Option<After>,
-    /// When it was registered and granted its row locks.
+    /// When the branch was registered and granted its row locks.
     pub joined: Option<After>,
-    /// When it reported phase one.
+    /// When the branch reported the end of phase one.
     pub done: Option<After>,
-    /// When the current attempt was ordered.
+    /// When the order for the branch's current attempt was sent.
     pub ordered: Option<After>,
-    /// When it ended.
+    /// When the branch ended.
     pub over: Option<After>,
-    /// Its most recent failed attempts.
+    /// The branch's most recent failed attempts.
     pub failed: Option<Box<FailedAttempts>>,
 }
 
@@ -84,7 +84,7 @@ pub struct FailedAttempts {
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub enum Happening<'a> {
-    /// It was decided.
+    /// The transaction was decided.
     Decided,
     /// A request stopped waiting for row locks.
     Waited {
@@ -101,7 +101,7 @@ pub enum Happening<'a> {
     Attempted {
         /// The branch.
         branch: &'a Branch,
-        /// When it was ordered.
+        /// When the attempt's order was sent.
         ordered: After,
         /// The failure, if any.
         problem: Option<&'a Problem>,

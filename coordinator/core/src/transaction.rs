@@ -21,7 +21,7 @@ use crate::{
     timeline::{After, TraceParent},
 };
 
-/// A global transaction, from its begin until it is forgotten.
+/// A global transaction, from its begin until its retention ends.
 ///
 /// It owns its branches and the replies to their requests. It is decided if and only if
 /// [`Status::decision`] says so, and has a reason if and only if the decision is to roll back.
@@ -64,7 +64,8 @@ pub struct Transaction {
 #[derive(Clone, Copy, Debug, Default, Eq)]
 pub(crate) struct Skipped {
     oldest: u32,
-    /// Stays 0 until the decision, because new branches can still join.
+    /// The number of newest branches to skip. It stays 0 until the decision, because new branches
+    /// can still join.
     newest: u32,
 }
 
@@ -74,7 +75,7 @@ impl PartialEq for Skipped {
     }
 }
 
-/// An operator's repair of a branch, kept until the transaction is forgotten.
+/// An operator's repair of a branch, kept for as long as the transaction is retained.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RepairRecord {
     /// The branch.
@@ -130,7 +131,7 @@ impl Transaction {
     pub fn name(&self) -> &str {
         &self.name
     }
-    /// Returns the suspended enclosing transaction.
+    /// For a nested transaction, returns the enclosing one, which is suspended meanwhile.
     #[must_use]
     pub fn parent(&self) -> Option<Xid> {
         self.parent
@@ -145,32 +146,33 @@ impl Transaction {
     pub fn decision(&self) -> Option<Decision> {
         self.status.decision()
     }
-    /// Why it rolled back, if it did.
+    /// Returns why the transaction rolled back, if it did.
     #[must_use]
     pub fn reason(&self) -> Option<&RollBackReason> {
         self.reason.as_ref()
     }
-    /// When its begin was logged.
+    /// Returns the coordinator's time at which the transaction began.
     #[must_use]
     pub fn began_at(&self) -> Timestamp {
         self.began_at
     }
-    /// When its begin was logged, for display.
+    /// Returns the wall-clock time at which the transaction began, for display.
     #[must_use]
     pub fn began_wall(&self) -> WallTime {
         self.began_wall
     }
-    /// When it rolls back if it is still undecided.
+    /// Returns when the transaction rolls back if it is still undecided.
     #[must_use]
     pub fn deadline(&self) -> Timestamp {
         self.deadline
     }
-    /// When it was decided, unless an older version decided it without recording the time.
+    /// Returns when the transaction was decided, unless it is undecided or an older version did not
+    /// record the time.
     #[must_use]
     pub fn decided(&self) -> Option<After> {
         self.decided
     }
-    /// Returns the span in which it began.
+    /// Returns the tracing span in which the transaction began.
     #[must_use]
     pub fn trace(&self) -> Option<&TraceParent> {
         self.trace.as_deref()
@@ -180,7 +182,7 @@ impl Transaction {
     pub fn after(&self, at: Timestamp) -> After {
         After::new(at.since(self.began_at))
     }
-    /// When its last branch was finished.
+    /// Returns when the transaction's last branch was finished.
     #[must_use]
     pub fn ended_at(&self) -> Option<Timestamp> {
         self.ended_at
@@ -207,13 +209,14 @@ impl Transaction {
         self.saga.as_deref()
     }
 
-    /// Returns the key and options of a keyed transaction.
+    /// Returns the caller's key and the callback options, if the caller identifies this transaction
+    /// by a key, as DTM clients do.
     #[must_use]
     pub fn keyed(&self) -> Option<&Keyed> {
         self.keyed.as_deref()
     }
 
-    /// Whether it delivers a message.
+    /// Returns whether this transaction exists to deliver a published message.
     #[must_use]
     pub fn is_message(&self) -> bool {
         let first = self.branches.first();
@@ -293,19 +296,20 @@ impl Transaction {
         }
     }
 
-    /// Returns whether a kept-open branch was ordered to prepare and has not voted yet.
+    /// Returns whether a kept-open branch was ordered to prepare and has not responded yet.
     pub(crate) fn awaits_vote(&self) -> bool {
         self.branches.iter().any(Branch::is_preparing)
     }
 
-    /// Returns the branches that are not over, oldest first.
+    /// Returns the branches that have not ended, oldest first.
     pub fn unfinished(&self) -> impl DoubleEndedIterator<Item = &Branch> {
         let end = self.branches.len() - self.skipped.newest as usize;
         let rest = self.branches[self.skipped.oldest as usize..end].iter();
         rest.filter(|branch| !branch.status.is_over())
     }
 
-    /// Narrows later scans of [`Self::unfinished`]. Takes constant time on average.
+    /// Records how many of the oldest and newest branches have ended, so that [`Self::unfinished`]
+    /// need not scan them. Takes constant time on average.
     pub(crate) fn skip_finished(&mut self) {
         let all = self.branches.len() as u32;
         let first = self.unfinished().next().map(|branch| branch.id.0);
@@ -345,7 +349,7 @@ impl Transaction {
         self.status = next;
     }
 
-    /// Returns the first branch that is not done, and so prevents a commit decision.
+    /// Returns the first branch that has not finished phase one, and so prevents a commit decision.
     pub(crate) fn unfinished_branch(&self) -> Option<BranchId> {
         self.branches
             .iter()

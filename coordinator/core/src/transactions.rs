@@ -22,8 +22,8 @@ use crate::{
     transaction::Transaction,
 };
 
-/// A key prefixed with its hash, so that a search compares numbers and reads only the matching
-/// string.
+/// The key that a caller gave its transaction, prefixed with its hash, so that a search compares
+/// numbers and reads only the matching string.
 type HashedKey = (u64, Arc<str>);
 
 fn hashed(key: Arc<str>) -> HashedKey {
@@ -32,7 +32,7 @@ fn hashed(key: Arc<str>) -> HashedKey {
     (hasher.finish(), key)
 }
 
-/// Every transaction from its begin until it is forgotten.
+/// Every transaction from its begin until its retention ends.
 ///
 /// Lookups use a hash table. Nearly every command looks up a transaction several times, and with a
 /// million of them a tree search would cost more than the rest of the command. Only snapshots and
@@ -44,17 +44,17 @@ fn hashed(key: Arc<str>) -> HashedKey {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Transactions {
     by_xid: HashMap<Xid, Box<Transaction>>,
-    /// The ended transactions that are still in `by_xid`, in the order in which they will be
-    /// packed.
+    /// The ended transactions that are still uncompressed in `by_xid`, in the order in which they
+    /// will be compressed.
     to_pack: VecDeque<Xid>,
-    /// The packed transactions. A sorted map suits them, because they are added at one end and
-    /// removed at the other, and both ends stay in the CPU cache.
+    /// The ended transactions that have been compressed. A sorted map suits them, because they are
+    /// added at one end and removed at the other, and both ends stay in the CPU cache.
     packed: Runs<Xid, Packed>,
     packer: Packer,
     /// One index per status, so that listing the few stuck transactions does not scan the others.
     by_status: [Runs<Xid, ()>; Status::ALL.len()],
-    /// The XIDs of keyed transactions. This is a tree, because callers choose the keys and could
-    /// force collisions in the fixed hasher.
+    /// The XIDs of transactions by the keys that their callers gave them. This is a tree, because
+    /// callers choose the keys and could force collisions in the fixed hasher.
     by_key: BTreeMap<HashedKey, Xid>,
 }
 
@@ -82,7 +82,7 @@ impl Transactions {
         unpacked.or_else(|| self.packed(xid).map(Packed::read))
     }
 
-    /// Returns a transaction's packed form, if it is currently packed.
+    /// Returns a transaction's compressed form, if it is currently compressed.
     pub(crate) fn packed(&self, xid: Xid) -> Option<&Packed> {
         self.packed.get(xid)
     }
@@ -125,7 +125,7 @@ impl Transactions {
         }
     }
 
-    /// Inserts a transaction from a snapshot, and packs it immediately if it has ended.
+    /// Inserts a transaction from a snapshot, and compresses it immediately if it has ended.
     pub(crate) fn restore(&mut self, transaction: Transaction) {
         if transaction.status.has_ended() {
             self.to_pack.push_back(transaction.xid);
@@ -137,7 +137,7 @@ impl Transactions {
     fn pack_beyond(&mut self, kept: usize) {
         let surplus = self.to_pack.len().saturating_sub(kept);
         for xid in self.to_pack.drain(..surplus) {
-            // The transaction may have been forgotten since it was queued for packing.
+            // The transaction's retention may have ended since it was queued for compression.
             if let Some(ended) = self.by_xid.remove(&xid) {
                 self.packed.insert(xid, self.packer.pack(&ended));
             }
@@ -161,7 +161,7 @@ impl Transactions {
         self.walk(&Status::ALL, Walk::Up(after))
     }
 
-    /// Returns all transactions in ascending order. Packed ones are decompressed without being
+    /// Returns all transactions in ascending order. Compressed ones are decompressed without being
     /// cached.
     pub(crate) fn iter_uncached(&self) -> impl Iterator<Item = Cow<'_, Transaction>> {
         let look = |xid| match self.packed(xid) {
@@ -222,7 +222,7 @@ pub enum Walk {
 }
 
 impl Walk {
-    /// Returns the same walk, continuing after `xid`.
+    /// Returns a listing position with the same direction that continues after `xid`.
     #[must_use]
     pub fn behind(self, xid: Xid) -> Self {
         match self {

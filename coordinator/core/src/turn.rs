@@ -22,13 +22,14 @@ pub(crate) enum Turn {
     NewestFirst,
 }
 
-/// The parts of the ordering that depend on the log's level.
+/// The rules for the order of phase two that depend on the log's format level.
 #[derive(Clone, Copy)]
 pub(crate) struct TurnRules {
     /// TCC and XA callback branches are finished one at a time.
     pub(crate) orders_calls: bool,
-    /// An application's XA rollback neither waits for other branches nor holds them back. Its changes
-    /// were never visible, and it keeps its database's locks until it is rolled back.
+    /// The rollback of a Seata client's XA branch neither waits for other branches nor holds them
+    /// back. Its changes were never visible, and it keeps its database's locks until it is rolled
+    /// back.
     pub(crate) frees_xa_rollbacks: bool,
 }
 
@@ -54,7 +55,8 @@ impl Transaction {
         }
     }
 
-    /// Returns the next unfinished branch of each sequence: oldest-first and newest-first.
+    /// Returns the next branch to finish among those that are finished one at a time: one for the
+    /// oldest-first sequence, and one for the newest-first sequence.
     pub(crate) fn next_in_turn(&self, rules: TurnRules) -> [Option<BranchId>; 2] {
         let of = |turn| {
             let unfinished = self.unfinished();
@@ -67,7 +69,8 @@ impl Transaction {
         [oldest, newest].map(|branch| branch.map(Branch::id))
     }
 
-    /// Returns the unfinished branch that follows the ended branch `over` in its sequence.
+    /// Returns the branch to finish after the ended branch `over`, if the two are in the same
+    /// sequence of branches that are finished one at a time.
     pub(crate) fn in_turn_after(&self, over: &Branch, rules: TurnRules) -> Option<&Branch> {
         let turn = self.turn_of(over, rules)?;
         let (older, newer) = self.branches.split_at(over.id.0 as usize);

@@ -4,17 +4,17 @@ use alloc::{collections::BTreeSet, sync::Arc};
 
 use crate::id::{ProcessId, Timestamp, WallTime, WorkerId, Xid};
 
-/// The latest plausible time part, in the year 2060. A clock beyond it is wrong, and following it
-/// would exhaust the XIDs.
+/// The latest plausible XID timestamp, in the year 2060. A clock beyond it is wrong, and following
+/// it would exhaust the XIDs.
 pub(crate) const MAX_PLAUSIBLE_MS: u64 = 1 << 40;
 
-/// The record of a worker id, leased or not. It is never deleted, because the next holder's range
-/// must start above the previous ones.
+/// The record of a worker id, leased or not. It is never deleted, because the next holder's XID
+/// range must start above the previous ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Worker {
-    /// The current lease's first usable time part.
+    /// The first XID timestamp that the current lease may use.
     pub(crate) floor_ms: u64,
-    /// The first time part that no lease has covered yet.
+    /// The first XID timestamp that no lease has covered yet.
     pub(crate) ceiling_ms: u64,
     pub(crate) lease: Option<Holder>,
     /// The highest XID that was begun with this worker id.
@@ -24,15 +24,15 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
-    /// The first time part that no holder could have used. The floor is above the ceiling only
-    /// after a restore.
+    /// Returns the first XID timestamp that no holder of this worker id could have used. `floor_ms`
+    /// exceeds `ceiling_ms` only after a backup was restored.
     pub(crate) fn unused_from_ms(&self) -> u64 {
         self.ceiling_ms.max(self.floor_ms)
     }
 
-    /// Generates the next XID of a worker id that no client holds, above all its earlier XIDs. It
-    /// follows the clock, so that a restore can skip lost XIDs. Returns `None` if they are
-    /// exhausted.
+    /// Generates the next XID of a worker id that no client holds, above all its earlier XIDs. The
+    /// XID follows the wall clock, so that a restore can skip the XIDs of lost log entries. Returns
+    /// `None` if the id has no XIDs left.
     pub(crate) fn make_xid(&mut self, id: WorkerId, wall: WallTime) -> Option<Xid> {
         let clock = wall.since_xid_epoch().min(MAX_PLAUSIBLE_MS);
         let by_clock = Xid::first_at(clock.max(self.floor_ms), id)?;

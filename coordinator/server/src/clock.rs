@@ -15,8 +15,8 @@ pub(crate) fn now() -> Instant {
     Instant::now()
 }
 
-/// Wall time, for display and lease floors only. Ranges of XIDs follow it and never move back, so
-/// it is never later than [`WallTime::LATEST_BELIEVED`].
+/// Returns the wall time, which is used only for display and for placing the XID ranges of leases.
+/// Those ranges never move back, so the result is capped at [`WallTime::LATEST_BELIEVED`].
 #[expect(
     clippy::disallowed_methods,
     reason = "the only clock reader in this crate"
@@ -52,8 +52,9 @@ impl Readings {
                 "the system clock is beyond the year 2060 and is ignored; set it right"
             );
         }
-        // Estimate from the last plausible reading. Without one, use the latest allowed time: only
-        // that is sure not to repeat a fencing token after a restore.
+        // The system clock is implausibly far ahead, so estimate the time from the last plausible
+        // reading. Without one, use the latest allowed time: only that is sure not to repeat a
+        // fencing token after a restore.
         let estimate = self.last_plausible.map_or(reading, |(wall, at)| {
             WallTime(wall.0 + millis(now.saturating_duration_since(at)))
         });
@@ -114,7 +115,7 @@ impl Clock {
     /// The local instant at which the coordinator's time reaches `at`.
     pub(crate) fn instant_of(&self, at: Timestamp) -> Instant {
         let (base, since) = *self.base.lock();
-        // The cap is harmless, because the timer is set again when it fires.
+        // Cap the wait at one year. That is harmless, because the timer is set again when it fires.
         since + Duration::from_millis(at.since(base).min(LONGEST_TIMER_MS))
     }
 }
@@ -129,7 +130,7 @@ pub(crate) fn millis(duration: Duration) -> u64 {
 
 /// Adds the sample `latest` to the exponential moving average `usual`.
 pub(crate) fn smoothed(usual: Duration, latest: Duration) -> Duration {
-    /// The inverse of the newest sample's weight.
+    /// The newest sample has a weight of 1/8 in the average.
     const SMOOTHING: u32 = 8;
     (usual * (SMOOTHING - 1) + latest) / SMOOTHING
 }
@@ -147,7 +148,7 @@ mod tests {
         assert_eq!(clock.at(), Timestamp(1250));
         let fires = clock.instant_of(Timestamp(1300));
         assert_eq!(fires - now(), Duration::from_millis(50));
-        // The time without a leader does not count.
+        // The coordinator's clock does not count the time in which there was no leader.
         clock.resume_from(Timestamp(1007));
         assert_eq!(clock.at(), Timestamp(1007));
         assert!(clock.instant_of(Timestamp(u64::MAX)) > now());

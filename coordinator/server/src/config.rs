@@ -69,7 +69,7 @@ impl fmt::Display for Place {
     }
 }
 
-/// The unvalidated sources of settings.
+/// The sources of settings, before validation: a file, environment variables and flags.
 #[derive(Clone, Debug, Default)]
 pub struct Inputs {
     /// The configuration file, if any.
@@ -135,7 +135,7 @@ pub enum ConfigError {
         key: &'static str,
         /// The value given.
         value: String,
-        /// What is wrong with it.
+        /// What is wrong with the value.
         reason: String,
         /// The allowed values.
         allowed: &'static str,
@@ -241,7 +241,8 @@ pub fn load(inputs: &Inputs) -> Result<Settings, ConfigError> {
     Ok(settings)
 }
 
-/// All values in rising precedence, under the names that their sources use.
+/// Collects the values from the file, the environment and the flags, in increasing order of
+/// precedence. Each has the name that its source uses.
 fn collect(inputs: &Inputs) -> Result<Vec<(Place, String, Raw)>, ConfigError> {
     let mut values = Vec::new();
     if let Some(path) = &inputs.file {
@@ -293,7 +294,8 @@ fn read_file(path: &Path) -> Result<Vec<(String, Raw)>, ConfigError> {
         .collect()
         .map_err(|error| ConfigError::Syntax {
             path: path.to_path_buf(),
-            // The parser's message quotes the line, which may contain a secret.
+            // Redact the TOML parser's message, because it quotes the file's line, which may
+            // contain a secret.
             reason: error
                 .to_string()
                 .trim_end()
@@ -306,7 +308,7 @@ fn read_file(path: &Path) -> Result<Vec<(String, Raw)>, ConfigError> {
         .into_iter()
         .map(|(key, value)| (key, Raw::from(value)))
         .collect();
-    // The table is unordered, so sort it to make the first reported error deterministic.
+    // The TOML table is unordered, so sort it to make the first reported error deterministic.
     values.sort_by(|(a, _), (b, _)| a.cmp(b));
     Ok(values)
 }
@@ -327,7 +329,8 @@ impl Settings {
             });
         };
         if raw.to_string().contains("-----BEGIN") {
-            // Check this first, because every other error would quote the PEM content.
+            // Refuse PEM content in place of a file path first, because every other error message
+            // would quote the value, which may be a private key.
             let reason = format!("{} takes a file path, not the file's content", setting.key);
             return Err(ConfigError::Refused {
                 place: place.clone(),

@@ -51,12 +51,13 @@ pub(crate) struct LeaderEpoch {
     pub(crate) ended: CancellationToken,
 }
 
-/// The daemon's components, shared by the request handlers, the driver and the HTTP endpoints.
+/// The daemon's components, shared by the request handlers, the task that writes commands to the
+/// log, and the HTTP endpoints.
 pub(crate) struct ServerContext {
     pub(crate) config: ServerConfig,
     pub(crate) cluster: Bytes,
     pub(crate) log: Log<Machine>,
-    /// `None` on a single node.
+    /// This daemon's cluster membership; `None` on a single node.
     pub(crate) member: Option<Member>,
     pub(crate) access: Arc<Access>,
     pub(crate) state: SharedState,
@@ -82,8 +83,9 @@ pub(crate) struct ServerContext {
     pub(crate) is_resigning: AtomicBool,
     leadership: watch::Sender<Option<LeaderEpoch>>,
     session_numbers: AtomicU64,
-    /// Held from the lookup of a name's binding until the announcing agent is attached, so that the
-    /// name cannot be reassigned to another database in between.
+    /// A lock that is held from the lookup of a resource name's binding until the agent that
+    /// announced the name is registered for orders, so that the name cannot be reassigned to
+    /// another database in between.
     pub(crate) names: tokio::sync::Mutex<()>,
 }
 
@@ -181,8 +183,8 @@ impl ServerContext {
         answer.await.unwrap_or_else(|_| Err(leadership_lost()))
     }
 
-    /// Like [`Self::execute`], but `take` extracts the expected reply. Anything else becomes a
-    /// refusal that names the XID and resource in `about`.
+    /// Logs a command and waits for its reply, from which `take` extracts the expected result. Any
+    /// other reply becomes a refusal that names the XID and resource in `about`.
     pub(crate) async fn execute_with<T>(
         &self,
         command: Command,
@@ -247,10 +249,11 @@ impl ServerContext {
         self.state.read().holds_up(blocked.xid)
     }
 
-    /// Wraps a session's command in a job, which is deferred if no request waits for its effect.
+    /// Wraps a session's command in a job for the command queue. If no request waits for the
+    /// command's effect, the job is deferred, so that it can share a later fsync.
     ///
     /// The state may lag behind the entries in flight. If a request starts waiting after this
-    /// check, the driver expedites the queue.
+    /// check, the queue is flushed at once.
     pub(crate) fn job(&self, command: Command, to: ReplyTo) -> Job {
         let state = self.state.read();
         let kind = match &command {
@@ -320,7 +323,8 @@ impl ServerContext {
     }
 }
 
-/// The error for a caller that the driver dropped without a reply.
+/// The error for a caller whose request was dropped without a reply, because this daemon stopped
+/// being the leader.
 pub(crate) fn leadership_lost() -> SubmitError {
     SubmitError::Unknown("the daemon lost leadership".to_owned())
 }

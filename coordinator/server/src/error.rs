@@ -68,7 +68,7 @@ pub enum Error {
     /// This daemon did not become the leader of its cluster.
     #[error("this daemon did not become the leader within {seconds} s; see its log for the reason")]
     NoOffice {
-        /// How long it waited.
+        /// How long the daemon waited to become the leader, in seconds.
         seconds: u64,
     },
     /// A component of the daemon stopped unexpectedly, which is a bug.

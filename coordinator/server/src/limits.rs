@@ -10,8 +10,8 @@ pub const BATCH_BYTES: usize = 1024 * 1024;
 /// The commands and bytes that are proposed but not yet applied are limited to the capacity of this
 /// many maximum-size entries. Further commands wait in the queue.
 pub const ENTRIES_IN_FLIGHT: usize = 2;
-/// A log entry counts as at least this many commands toward that limit. This keeps the number of
-/// entries in flight below the 300 that one Raft request replicates.
+/// A log entry counts as at least this many commands toward the limit on commands in flight. This
+/// keeps the number of entries in flight below the 300 that one Raft request replicates.
 pub const ENTRY_COMMANDS_LEAST: usize = 32;
 /// A burst is logged in parts of this many commands, so that the disk, the daemon and the clients
 /// work in parallel.
@@ -22,9 +22,11 @@ pub const PART_WRITE: Duration = Duration::from_millis(1);
 /// no request arrives within the time that this many log entries recently took, it is written on
 /// its own.
 pub const ANNOUNCED_ENTRIES: u32 = 4;
-/// How long such a command waits before any log entry has been timed.
+/// How long a begin or a branch-done report waits for a request to share its fsync, before any log
+/// entry has been timed.
 pub const ANNOUNCED_WAIT: Duration = Duration::from_millis(2);
-/// Maximum time that such a command waits, however slow the disk has been.
+/// Maximum time that a begin or a branch-done report waits for a request to share its fsync,
+/// however slow the disk has been.
 pub const ANNOUNCED_WAIT_LONGEST: Duration = Duration::from_millis(50);
 /// Begins and messages are refused once this many commands are queued. The rest of the queue is
 /// reserved for transactions that have begun.
@@ -104,12 +106,14 @@ pub const SEATA_LOCK_WAIT: Duration = Duration::from_millis(20);
 /// How long the response to a Seata commit or rollback waits for a slow phase two. Java clients time
 /// out after 30 s.
 pub const SEATA_END_WAIT: Duration = Duration::from_secs(25);
-/// The same for `seata-go`, which times out after 20 s.
+/// How long the response to a commit or rollback of `seata-go` waits for a slow phase two. That
+/// client times out after 20 s.
 pub const SEATA_GO_END_WAIT: Duration = Duration::from_secs(15);
 /// How much earlier than the coordinator a Seata client may have started counting a timeout.
 pub const SEATA_CLOCK_LEAD: Duration = Duration::from_secs(30);
-/// The same for `seata-go`, which counts from the whole second before the begin. The time for which
-/// the begin may have been delayed is added.
+/// How much earlier than the coordinator `seata-go` may have started counting a timeout. It counts
+/// from the whole second before the begin. The time for which the begin may have been delayed is
+/// added.
 pub const SEATA_GO_CLOCK_LEAD: Duration = Duration::from_millis(1_200);
 /// How long the response to a rollback waits for an XA branch of `seata-go`, which stays silent if the
 /// branch was never prepared.
@@ -161,10 +165,10 @@ pub const HEADER_BYTES: usize = 16 * 1024;
 pub const DELIVERIES_AT_ONCE: usize = 1024;
 /// Default number of concurrent deliveries to a subscription's URL.
 pub const URL_DELIVERIES_AT_ONCE: usize = 8;
-/// A delivery that has had no response for this long no longer counts toward that default, so
-/// that it blocks only its own key.
+/// A delivery that has had no response for this long no longer counts toward its subscription's
+/// default concurrency, so that it blocks only its own key.
 pub const URL_DELIVERY_OVERDUE: Duration = Duration::from_secs(5);
-/// Maximum number of such deliveries per subscription.
+/// Maximum number of overdue deliveries to a URL per subscription.
 pub const URL_DELIVERIES_OVERDUE: usize = 56;
 /// Default timeout for delivering one message to a URL.
 pub const URL_DELIVERY: Duration = Duration::from_secs(30);
@@ -303,7 +307,7 @@ pub const CALLBACK_UNDER_WAY: Duration = Duration::from_secs(300);
 pub const CALLBACK_CONNECT: Duration = Duration::from_secs(5);
 /// Maximum number of idle connections that are kept to one host for callbacks.
 pub const CALLBACK_IDLE_PER_HOST: usize = 64;
-/// How long such a connection is kept.
+/// How long an idle connection for callbacks is kept.
 pub const CALLBACK_IDLE: Duration = Duration::from_secs(90);
 /// Maximum number of idle connections to one host of a registry, or to the trace collector.
 pub const REGISTRY_IDLE_PER_HOST: usize = 2;

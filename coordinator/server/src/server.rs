@@ -114,7 +114,8 @@ impl Server {
         let ports = Port::bind_all(&config).await?;
         let calls = cluster::Calls::default();
         let member = cluster::start(&config, &access, addr, &calls).await?;
-        // While a member catches up, refused connections send Seata and DTM clients to the others.
+        // A cluster member closes its Seata and DTM ports again until it has caught up, so that
+        // those clients are refused and try the other members.
         let ports = member.is_none().then_some(ports);
         let state = Arc::new(RwLock::new(State::new()));
         let broken = Arc::new(OnceLock::new());
@@ -272,15 +273,16 @@ impl Server {
         self.hand_over().await;
         self.context.queue.restrict(Gate::Finishing);
         let drained = timeout(DRAIN, self.idle.wait_for(|idle| *idle));
-        // This fails only on a timeout. If the driver has ended, nothing is in flight either.
+        // Waiting for the requests in progress fails only on a timeout. If the task that writes to
+        // the log has ended, nothing is in flight either.
         if drained.await.is_err() {
             tracing::warn!(
                 "requests are still open after {DRAIN:?}; their callers will retry them"
             );
         }
         self.context.queue.restrict(Gate::Shut);
-        // Stopping the driver tells callers that wait for a row lock or a decision to ask the next
-        // daemon.
+        // Stop the task that writes to the log. Callers that are waiting for a row lock or a
+        // decision are then told to retry with the next daemon.
         self.stop_driver.cancel();
         self.context.end_sessions.cancel();
         self.signals.graceful.cancel();
@@ -321,7 +323,8 @@ impl Server {
     }
 }
 
-/// Reports an unreadable entry in preference to the log's own error.
+/// Converts an error from opening the log. If the cause was an entry that could not be decoded,
+/// reports that instead of the log's own error.
 fn open_error(error: OpenError, broken: &OnceLock<String>) -> Error {
     match broken.get() {
         Some(what) => Error::Entry(what.clone()),

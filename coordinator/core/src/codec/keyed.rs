@@ -1,4 +1,4 @@
-//! Encodes and decodes keyed transactions.
+//! Encodes and decodes keyed transactions, which their callers identify by a key of their own.
 
 use super::{
     DecodeError, Reader, Writer, get_mode, get_process, get_request, get_step, get_xid, put_mode,

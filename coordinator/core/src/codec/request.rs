@@ -24,9 +24,9 @@ const HAS_PAYLOAD: u8 = 8;
 /// Flag: the caller can keep its local transaction open.
 const CAN_KEEP_OPEN: u8 = 16;
 
-/// Flag of a lock check: the caller holds local locks.
+/// Flag of a lock check: the caller's local transaction holds database locks.
 const CHECK_HOLDS_LOCAL_LOCKS: u8 = 1;
-/// Flag of a lock check: it does not conflict with shared locks.
+/// Flag of a lock check: the caller only reads, so shared locks do not block the check.
 const CHECK_SHARED: u8 = 2;
 
 pub(super) fn put_register_branch(w: &mut Writer, register: &RegisterBranch) {

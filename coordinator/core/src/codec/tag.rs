@@ -1,6 +1,7 @@
 //! The tag byte of each command. Tags are never renumbered or reused.
 
-/// The old form of `TakeOffice`, without retention settings. It is decoded but no longer written.
+/// The old form of `TakeOffice` (a new leader's first command), without retention settings. It is
+/// decoded but no longer written.
 pub(super) const TAKE_OFFICE_LEGACY: u8 = 1;
 pub(super) const LEASE_WORKER: u8 = 2;
 pub(super) const END_LEASE: u8 = 3;

@@ -16,7 +16,7 @@ fn xid() -> impl Strategy<Value = Xid> {
     (1..=u64::MAX >> 1).prop_filter_map("not zero", Xid::new)
 }
 
-/// Generates a real XID or the pseudo-XID of a local transaction.
+/// Generates a real XID or the pseudo-XID of a local transaction outside any global one.
 fn requester_xid() -> impl Strategy<Value = Xid> {
     prop_oneof![xid(), request().prop_map(Xid::outside)]
 }
@@ -511,8 +511,8 @@ fn registration_with_one_lock_encodes_in_64_bytes() {
     assert!(with_it - alone <= 64, "{} bytes", with_it - alone);
 }
 
-/// If this test fails, raise `LEVEL` too: members that run the previous version cannot decode the
-/// new format.
+/// If this test fails, the encoding has changed, so raise the format level `LEVEL` too: members
+/// that run the previous version cannot decode the new format.
 #[test]
 fn new_command_tag_or_encoding_version_requires_a_new_format_level() {
     use super::{BATCH_VERSION, LEVEL, Reader, get_command};

@@ -7,7 +7,7 @@ use super::DecodeError;
 /// The most list items to preallocate for an untrusted length prefix. Longer lists grow as their
 /// items are decoded.
 const MAX_ITEMS_RESERVED: usize = 256;
-/// How many distinct strings a reader interns. A batch names only a few resources.
+/// How many distinct strings a decoder interns. A batch of commands names only a few resources.
 const MAX_SHARED_TEXTS: usize = 8;
 
 /// Appends encoded values to a buffer. Cannot fail.

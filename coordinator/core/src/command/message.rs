@@ -13,7 +13,7 @@ use crate::{
 pub struct Subscribe {
     /// The topic to subscribe to.
     pub topic: Arc<str>,
-    /// The subscription's action name. Deliveries are orders for this action.
+    /// The subscription's name. It is also the resource of the orders that deliver its messages.
     pub name: Resource,
 }
 
@@ -52,7 +52,7 @@ pub struct RemoveSubscription {
 /// Creates a subscription that the leader delivers to a URL, or changes its URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SubscribeUrl {
-    /// The topic and an otherwise unused name.
+    /// The topic, and a subscription name that no agent or database uses.
     pub subscribe: Subscribe,
     /// The delivery URL, which is opaque to the state machine.
     pub url: Arc<str>,
@@ -67,15 +67,16 @@ pub struct ConfigureSubscription {
     pub settings: DeliverySettings,
 }
 
-/// Stores a half message as a status check for the sender's service. The check is delivered like a
-/// message, unless its branch is finished first.
+/// Stores a half message, which is published only if its sender's local transaction commits. It is
+/// stored as a delayed check-back that asks the sender's service for that outcome. The check-back
+/// is delivered like a message, unless its branch is finished first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PrepareMessage {
-    /// The topic of the service that handles the check.
+    /// The topic on which the sender's service receives check-backs.
     pub topic: Arc<str>,
     /// The opaque half message.
     pub payload: Payload,
-    /// Delay before the check, in milliseconds.
+    /// How long to wait before the check-back asks the sender for the outcome, in milliseconds.
     pub ask_after_ms: u32,
 }
 
@@ -84,12 +85,13 @@ pub struct PrepareMessage {
 pub struct DropMessage {
     /// The message's transaction.
     pub xid: Xid,
-    /// The delivery.
+    /// The branch that delivers the message to one subscription.
     pub branch: BranchId,
     /// The operator's name.
     pub by: String,
     /// The operator's reason.
     pub reason: String,
-    /// A notification for the sender. If it is refused, nothing is dropped.
+    /// A message that tells the sender about the drop. If publishing it is refused, the delivery is
+    /// not dropped.
     pub notice: Option<Box<Message>>,
 }

@@ -1,4 +1,5 @@
-//! Adds a callback branch, which the leader calls itself, to a keyed transaction.
+//! Adds a callback branch, which the leader calls itself, to a transaction that its caller
+//! identifies by a key, as DTM clients do.
 
 use core::hash::Hasher as _;
 
@@ -44,8 +45,8 @@ impl Context<'_> {
                 "only a transaction with a key can have callback branches",
             ));
         }
-        // Refuse even a retry of an earlier request, because its caller would go on to do the
-        // branch's work.
+        // Once the transaction is decided, refuse even a retry of a successful request, because its
+        // caller would go on to do the branch's work.
         if let Some(decision) = transaction.decision() {
             return Err(Rejection::AlreadyDecided(decision));
         }

@@ -32,7 +32,8 @@ impl Context<'_> {
         let branch = transaction
             .branch_mut(branch)
             .ok_or(Rejection::BranchUnknown)?;
-        // All orders for a branch must carry the same payload, so it is fixed after the first one.
+        // All orders for a branch must carry the same payload, so the payload cannot change after
+        // the first order.
         if !branch.mode.takes_payload() || branch.status.is_over() || branch.attempt.0 > 0 {
             return Err(Rejection::BranchState("its payload cannot be changed"));
         }

@@ -1,4 +1,4 @@
-//! Updates a keyed transaction's options from a later request.
+//! Replaces the callback options of a transaction that its caller identifies by a key.
 
 use super::begin_keyed::check_options_size;
 use crate::{
@@ -25,8 +25,8 @@ impl Context<'_> {
         let keyed = transaction.keyed.as_mut().ok_or(Rejection::Malformed(
             "only a transaction with a key has options",
         ))?;
-        // The ordering cannot change after the decision, which has already ordered the branches or
-        // left them waiting for their turn.
+        // Whether branches commit one at a time cannot change after the decision, because by then
+        // each branch has its order or is waiting for its predecessor.
         if is_undecided {
             keyed.in_turn = command.in_turn;
         }

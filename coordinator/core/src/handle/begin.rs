@@ -55,7 +55,7 @@ impl Context<'_> {
             return Err(Rejection::LeaseEnded);
         }
         match self.state.whereabouts(xid) {
-            // The client resent the begin after a reconnect.
+            // The transaction exists already: the client resent the begin after a reconnect.
             Whereabouts::Known => return Ok(false),
             Whereabouts::Forgotten => return Err(Rejection::Forgotten),
             Whereabouts::NotBegun => {}
@@ -68,8 +68,8 @@ impl Context<'_> {
         if !(worker.floor_ms..worker.ceiling_ms).contains(&xid.time_ms()) {
             return Err(Rejection::OutsideLease);
         }
-        // Consume the XID even if the begin is refused below, so that no request is parked for it
-        // from now on.
+        // Mark the XID as used even if the begin is refused below, so that later requests for this
+        // XID do not wait for a begin.
         worker.begun_through = Some(xid);
         if let Err(rejection) = self.check_transaction_capacity() {
             self.unpark(xid);
@@ -132,7 +132,7 @@ impl Context<'_> {
                 ),
                 Command::CheckLocks(c) => (c.request, self.check_locks(c)),
                 Command::StartSaga(c) => (c.request, self.start_saga(c)),
-                // Send no reply: the withdrawal was acknowledged when it was parked, and its id
+                // Send no reply: the withdrawal was acknowledged on arrival, and its request id
                 // belongs to the request that it withdraws.
                 Command::WithdrawBranch(c) => {
                     self.withdraw_branch(&c);

@@ -1,4 +1,5 @@
-//! Creates a keyed transaction atomically, so that a crash leaves all of it or none.
+//! Creates a transaction with its caller's key, its branches and its saga plan in one command, so
+//! that a crash leaves all of them or none.
 
 use alloc::{boxed::Box, format, vec::Vec};
 
@@ -73,8 +74,8 @@ impl Context<'_> {
                 commit_when_done: true,
             }),
         };
-        // The plan was validated earlier. If that validation ever misses something, roll back, so
-        // that the transaction cannot commit without its plan.
+        // The saga plan was validated earlier. If that validation ever misses something, roll back,
+        // so that the transaction cannot commit without its plan.
         if let Reply::Refused(rejection) = reply {
             self.decide_roll_back(xid, RollBackReason::Requested(format!("{rejection:?}")));
         }

@@ -13,8 +13,9 @@ use crate::{
 };
 
 impl Context<'_> {
-    /// Always succeeds. A report about a transaction that is decided, forgotten or not yet begun is
-    /// too late or too early to matter.
+    /// Refuses the requests that hold local locks while they wait for the blocked transaction. The
+    /// reply is always `Ok`: a report about a transaction that is decided, forgotten or not yet
+    /// begun is ignored.
     pub(crate) fn blocked(&mut self, command: Blocked) -> Reply {
         #[cfg(feature = "planted-bugs")]
         if planted::is(Bug::BlockedIgnored) {
@@ -27,8 +28,9 @@ impl Context<'_> {
                 return Reply::Ok;
             }
             for (ticket, holder) in blocking {
-                // Check again: refusing one request may have unblocked the next. If that one still
-                // waits for another blocked transaction, the next pass finds it.
+                // Check again that the request still waits for `holder`, because refusing an
+                // earlier request may have unblocked it. If it waits for another blocked
+                // transaction, the next pass finds it.
                 if self.state.locks.waits_for(ticket, holder) {
                     self.refuse_ticket(ticket, Rejection::HolderBlocked { holder });
                 }

@@ -16,7 +16,7 @@ use crate::{
 impl Context<'_> {
     pub(crate) fn branch_done(&mut self, command: &BranchDone) -> Reply {
         match self.try_done(command) {
-            // A late report for a forgotten transaction is harmless.
+            // A late report is harmless if the transaction has ended and is no longer retained.
             Ok(()) | Err(Rejection::Forgotten) => Reply::Ok,
             Err(rejection) => Reply::Refused(rejection),
         }
@@ -62,7 +62,7 @@ impl Context<'_> {
                 "it was withdrawn, so its local transaction cannot have committed",
             )),
             // The rollback was decided before this report arrived. Record the local commit, so that
-            // the next order includes it.
+            // the next order tells the agent that there is something to undo.
             BranchStatus::Finishing | BranchStatus::Stuck => {
                 branch.was_done = true;
                 Ok(())

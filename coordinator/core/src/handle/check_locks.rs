@@ -12,8 +12,8 @@ impl Context<'_> {
     pub(crate) fn check_locks(&mut self, command: CheckLocks) -> Reply {
         let locks = command.locks.iter();
         let locks = locks.map(|key| (key, &LockMode::Exclusive));
-        // Use the higher limits for Seata clients. The listener has already applied the lower ones
-        // to agents.
+        // Check against the size limits for Seata clients, which are the higher ones. The server
+        // has already checked requests from agents against the lower limits.
         let checked = size::name("a resource's name", &command.resource)
             .and_then(|()| size::locks(locks, size::SEATA_LOCK_LIMITS));
         if let Err(rejection) = checked {

@@ -41,8 +41,8 @@ impl Context<'_> {
                 Some(Decision::RollBack) | None => Claim::Running,
             });
         }
-        // Results are retained for a long time, so they may use only half of the payload memory.
-        // The rest is left for running transactions.
+        // The results stored under idempotency keys are retained for a long time, so they may use
+        // only half of the payload memory. The rest is left for running transactions.
         let limit = MAX_PAYLOAD_BYTES_IN_ALL / 2;
         if self.state.payload_bytes > limit {
             return Err(Rejection::PayloadsFull { limit });

@@ -47,7 +47,8 @@ impl Context<'_> {
         let now = self.now();
         let transaction = self.transaction_mut(xid);
         let until = match transaction.plan_is_done() && !transaction.awaits_vote() {
-            // `BranchDone` arrives on a different stream than the commit request, so wait briefly.
+            // A branch's `BranchDone` report travels on a different stream than the commit request
+            // and may still be in flight, so wait briefly for it.
             true => now.plus(DONE_WAIT_MS),
             false => transaction.deadline,
         };
@@ -67,8 +68,8 @@ impl Context<'_> {
         Reply::Decided(decision, None)
     }
 
-    /// Returns whether the transaction can commit: every branch is done or withdrawn, no lock
-    /// request is waiting, and no saga step is left.
+    /// Returns whether the transaction can commit: every branch has finished phase one or was
+    /// withdrawn, no lock request is waiting, and no saga step is left.
     pub(super) fn is_complete(&self, xid: Xid) -> bool {
         let transaction = self.state.transactions.get(xid);
         #[cfg(feature = "planted-bugs")]
@@ -94,8 +95,8 @@ impl Context<'_> {
     /// Rolls back a transaction whose commit request timed out. The timer is already disarmed.
     pub(super) fn on_commit_timeout(&mut self, xid: Xid) {
         let unfinished = self.transaction_mut(xid).unfinished_branch();
-        // If no branch is unfinished, a queued lock request delayed the commit. Report the branch
-        // number that it would have received.
+        // If no branch is unfinished, a queued lock request delayed the commit. Blame the branch
+        // number that this request would have received.
         let next = BranchId(self.transaction_mut(xid).branches.len() as u32 + 1);
         let reason = RollBackReason::BranchUnfinished(unfinished.unwrap_or(next));
         self.rearm_commit_wait(xid);

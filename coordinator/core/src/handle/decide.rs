@@ -41,8 +41,8 @@ impl Context<'_> {
             );
         }
         let (mut freed, mut turns_began) = (BTreeSet::new(), false);
-        // Release the newest branch first, so that each removed hold is the transaction's last one
-        // in its row's list.
+        // Release the newest branch's locks first, so that each one is removed from the end of this
+        // transaction's entries in the row's list of holders.
         for (id, _) in done.iter().rev() {
             freed.extend(self.take_locks_of(xid, *id));
         }
@@ -144,13 +144,15 @@ impl Context<'_> {
         }
     }
 
-    /// Re-arms a deadline timer that has just fired, because the decision expects to disarm it.
+    /// Re-arms a deadline timer that has just fired, because the code that decides a transaction
+    /// expects to disarm that timer.
     pub(super) fn rearm_deadline(&mut self, xid: Xid) {
         let deadline = self.transaction_mut(xid).deadline;
         self.state.deadlines.arm(deadline, Timer::Deadline(xid));
     }
 
-    /// Re-arms a commit timer that has just fired, because the decision expects to disarm it.
+    /// Re-arms a commit timer that has just fired, because the code that decides a transaction
+    /// expects to disarm that timer.
     pub(super) fn rearm_commit_wait(&mut self, xid: Xid) {
         if let Some(until) = self.transaction_mut(xid).commit_until {
             self.state.deadlines.arm(until, Timer::CommitWait(xid));

@@ -11,8 +11,9 @@ use crate::{
 };
 
 impl Context<'_> {
-    /// Returns the retry budget that a failed attempt counts against. Returns `None` if the branch
-    /// is a keyed transaction's callback, or delivers a message to a subscriber that has an outage.
+    /// Returns how many failed attempts the branch may have before it becomes stuck. Returns `None`
+    /// if this failure does not count: the branch is a DTM callback, or delivers a message to a
+    /// subscriber that is down.
     ///
     /// A message's first failure counts, and may be the start of an outage. Its later failures
     /// count only once another message has been delivered, which shows that the subscriber works.
@@ -52,8 +53,8 @@ impl Context<'_> {
         let (name, bytes) = (&branch.resource, branch.payload.len() as u64);
         state.subscriptions.waiting -= 1;
         state.subscriptions.waiting_bytes -= bytes;
-        // If an operator is removing the subscription, it is already gone, and no further message
-        // is delivered.
+        // If an operator is removing the subscription, the lookup finds nothing, and no further
+        // message is delivered.
         let subscription = state.subscriptions.get_mut(&transaction.name, name);
         let Some(subscription) = subscription else {
             return;

@@ -23,8 +23,8 @@ impl Context<'_> {
             return Reply::Refused(Rejection::BranchUnknown);
         };
         match transaction.decision() {
-            // A commit is decided only after the branch has reported its local commit, so the
-            // outcome is no longer unknown.
+            // A commit is decided only after every branch that takes part has reported its local
+            // commit. This branch has not, so refuse its report.
             Some(Decision::Commit) if !branch.was_done => {
                 Reply::Refused(Rejection::AlreadyDecided(Decision::Commit))
             }

@@ -1,4 +1,4 @@
-//! Drops a delivery on an operator's request.
+//! Drops a message's delivery to one subscription on an operator's request.
 //!
 //! The same entry notifies the sender, so the sender never compensates a message that will be
 //! retried and never misses one that was dropped.
@@ -36,9 +36,9 @@ impl Context<'_> {
             .branch(branch)
             .filter(|found| found.mode == Mode::Message);
         let delivery = delivery.ok_or(Rejection::BranchUnknown)?;
-        // During an outage, a delivery never becomes stuck, so a failing one can be dropped too. An
-        // attempt in flight may still take effect, so the sender can be asked to compensate only
-        // between attempts.
+        // While its subscriber is down, a delivery never becomes stuck, so a delivery that is
+        // merely failing can be dropped too. An attempt in flight may still take effect, so the
+        // sender can be asked to compensate only between attempts.
         let is_failing = tolerates_outages
             && delivery.status == BranchStatus::Finishing
             && delivery.problem.is_some()

@@ -41,8 +41,8 @@ impl Context<'_> {
         let now = self.state.now;
         for xid in undecided {
             let transaction = self.transaction_mut(xid);
-            // The coordinator drives this saga without the worker, so only its own deadline ends
-            // it.
+            // A saga that commits automatically needs no worker, so it outlives the lease and keeps
+            // its own deadline.
             if transaction.commits_by_itself() {
                 continue;
             }

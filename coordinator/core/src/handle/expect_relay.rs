@@ -1,4 +1,5 @@
-//! Records that a database sends messages. The record lasts until its name is forgotten.
+//! Records that a database sends messages. The record lasts until the database's resource name is
+//! freed.
 
 use crate::{
     handle::Context,

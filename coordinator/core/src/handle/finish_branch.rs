@@ -23,7 +23,7 @@ use crate::{
 impl Context<'_> {
     pub(crate) fn finish_branch(&mut self, command: &FinishBranch) -> Reply {
         match self.try_finish(command) {
-            // A late outcome for a forgotten transaction is harmless.
+            // A late outcome is harmless if the transaction has ended and is no longer retained.
             Ok(()) | Err(Rejection::Forgotten) => Reply::Ok,
             Err(rejection) => Reply::Refused(rejection),
         }
@@ -72,7 +72,8 @@ impl Context<'_> {
             | Outcome::Stuck(_)
             // A late result of a saga step that is no longer being run.
             | Outcome::Ran(_)
-            // A late vote of a branch that has since been ordered to finish.
+            // A late "prepared" response from an XA branch that has since been ordered to commit or
+            // roll back.
             | Outcome::Prepared
             | Outcome::Refused(_) => {}
         }
@@ -101,8 +102,8 @@ impl Context<'_> {
         }
     }
 
-    /// Schedules a retry after an outage. Outages do not count against the retry budget, because
-    /// they are not the branch's fault and end on their own.
+    /// Schedules a retry after the participant was unreachable. Such outages never make a branch
+    /// stuck, because they are not the branch's fault and end on their own.
     pub(super) fn outage(&mut self, xid: Xid, id: BranchId, problem: &Problem, after_ms: u32) {
         let Some(branch) = self.transaction_mut(xid).branch_mut(id) else {
             return;

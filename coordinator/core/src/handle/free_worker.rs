@@ -1,7 +1,7 @@
-//! Chooses the worker id for a new holder, and starts its range.
+//! Chooses the worker id for a new lease, and assigns the lease's range of XIDs.
 //!
-//! A range starts above the previous holder's. Reusing an id immediately would therefore move it
-//! ever further ahead of the clock, where [a restore](crate::loss) could not skip it.
+//! A range starts above the previous holder's. Reusing an id immediately would therefore move its
+//! range ever further ahead of the clock, where [a restore](crate::loss) could not skip it.
 
 #[cfg(feature = "planted-bugs")]
 use crate::planted::{self, Bug};
@@ -13,7 +13,8 @@ use crate::{
     worker::MAX_PLAUSIBLE_MS,
 };
 
-/// The kind of ids that a worker will generate. It matters only in logs of level 7 and earlier.
+/// Whether a worker id is leased to generate XIDs or other time-ordered ids. This matters only in
+/// logs of format level 7 and earlier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
     Xids,
@@ -21,7 +22,7 @@ pub(super) enum Purpose {
 }
 
 impl Context<'_> {
-    /// Takes a free worker id, and gives it a range that has never been used.
+    /// Takes a free worker id, and gives it a range of XIDs that has never been used.
     pub(super) fn take_free_worker(&mut self, purpose: Purpose) -> Result<WorkerId, Rejection> {
         let id = self.choose_worker(purpose).ok_or(Rejection::NoWorkerLeft)?;
         let (start_ms, reach_ms) = (self.start_ms(), self.reach_ms());
@@ -33,8 +34,8 @@ impl Context<'_> {
             (worker.floor_ms, worker.ceiling_ms) = (0, 0);
         }
         worker.floor_ms = worker.unused_from_ms().max(start_ms).max(1);
-        // A floor beyond `reach_ms` means that the clock was set back. Leases must be granted
-        // anyway.
+        // If the new XID range starts above `reach_ms`, the latest time at which a range should
+        // end, then the clock was set back. Grant the lease anyway.
         worker.ceiling_ms = match follows_the_clock && worker.floor_ms <= reach_ms {
             true => reach_ms.max(worker.floor_ms + MIN_LEASE_RANGE_MS),
             false => worker.floor_ms + LEASE_RANGE_MS,
@@ -42,12 +43,12 @@ impl Context<'_> {
         Ok(id)
     }
 
-    /// Returns the highest time part at which a range may end now.
+    /// Returns the latest XID timestamp at which a range that is leased now may end.
     pub(super) fn reach_ms(&self) -> u64 {
         self.wall.since_xid_epoch() + LEASE_RANGE_MS
     }
 
-    /// The earliest time part at which a range may start now.
+    /// Returns the earliest XID timestamp at which a range that is leased now may start.
     fn start_ms(&self) -> u64 {
         self.wall.since_xid_epoch().max(self.state.floor_ms)
     }
@@ -66,15 +67,15 @@ impl Context<'_> {
         }
     }
 
-    /// Returns the known worker ids that can be leased, in ascending order. Each is paired with its
-    /// first unused time part.
+    /// Returns the known worker ids that can be leased, in ascending order. Each is paired with the
+    /// first XID timestamp that it has not used.
     fn free_workers(&self) -> impl Iterator<Item = (u64, WorkerId)> {
         let state = &*self.state;
         let free = state.free_workers.range(WorkerId(state.retired_workers)..);
         free.map(|id| (state.workers[id].unused_from_ms(), *id))
     }
 
-    /// Returns a free worker id whose previous range lies entirely in the past.
+    /// Returns a free worker id whose previous XID range lies entirely in the past.
     fn reusable_worker(&self) -> Option<WorkerId> {
         let start_ms = self.start_ms();
         let reusable = self.free_workers().find(|(ms, _)| *ms <= start_ms);
@@ -87,7 +88,7 @@ impl Context<'_> {
         Some(WorkerId(next.max(self.state.retired_workers))).filter(|id| *id <= WorkerId::MAX)
     }
 
-    /// Returns the free worker id whose previous range is the least far ahead of the clock.
+    /// Returns the free worker id whose previous XID range is the least far ahead of the clock.
     ///
     /// Returns `None` if even that id was held so recently that no new range fits below `reach_ms`;
     /// the caller's retry then succeeds within seconds. Waiting does not help if the clock was set

@@ -30,8 +30,8 @@ impl Context<'_> {
             // A retry of the initial request gets the lease that was already granted.
             (Some(worker), None) => Ok(self.renew(worker)),
             (Some(worker), Some(asked)) if worker == asked => Ok(self.renew(worker)),
-            // The lease that the process names has ended. Refuse, so that it stops using that
-            // range.
+            // The lease that the process names has ended. Refuse the renewal, so that the process
+            // stops generating XIDs under that lease.
             (_, Some(_)) => Err(Rejection::LeaseEnded),
             (None, None) => {
                 let id = self.take_free_worker(Purpose::Xids)?;
@@ -62,9 +62,9 @@ impl Context<'_> {
         self.state.deadlines.disarm(holder.until, Timer::Lease(id));
         let until_before = core::mem::replace(&mut holder.until, until);
         self.state.deadlines.arm(until, Timer::Lease(id));
-        // If the wall clock was set back, the range still grows as fast as time passes.
+        // If the wall clock was set back, the lease's XID range still grows as fast as time passes.
         let grown_ms = worker.ceiling_ms + until.since(until_before);
-        // Guarantee a minimum size, because a restore leaves the range empty.
+        // Give the XID range a minimum size, because restoring a backup leaves the range empty.
         let least_ms = worker.floor_ms + MIN_LEASE_RANGE_MS;
         worker.ceiling_ms = reach_ms.max(grown_ms).max(least_ms);
         lease(id, worker)

@@ -39,7 +39,8 @@ impl BranchLimit {
             .ok_or(Rejection::TooManyBranches { limit })
     }
 
-    /// The limit on requests, if the transaction has reached it.
+    /// Returns the maximum number of requests remembered per transaction if `transaction` has
+    /// reached it, or else `None`.
     pub(super) fn requests_reached(self, transaction: &Transaction) -> Option<u64> {
         let max_count = self.0 * (MAX_REQUESTS / MAX_BRANCHES);
         (transaction.requests.len() >= max_count).then_some(max_count as u64)

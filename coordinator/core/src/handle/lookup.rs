@@ -9,7 +9,8 @@ use crate::{
 };
 
 impl Context<'_> {
-    /// Returns the transaction, or a rejection that says whether it is forgotten or not yet begun.
+    /// Returns the transaction, or a rejection that says whether it is no longer retained or has
+    /// not begun yet.
     pub(super) fn known(&mut self, xid: Xid) -> Result<&mut Transaction, Rejection> {
         match self.state.whereabouts(xid) {
             Whereabouts::Known => Ok(self.transaction_mut(xid)),

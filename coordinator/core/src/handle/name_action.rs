@@ -1,4 +1,5 @@
-//! Registers a name as an action.
+//! Registers a resource name as an action: a named operation that agents perform, such as a TCC
+//! action.
 //!
 //! The name cannot also refer to a database, because an agent serving one would receive the other's
 //! orders.

@@ -67,7 +67,8 @@ impl Context<'_> {
         }
     }
 
-    /// Updates a branch's times and notifies the observer. Any event ends the attempt in flight.
+    /// Updates a branch's event times and notifies the observer, which feeds metrics and traces. If
+    /// an attempt was in flight, it is reported as ended.
     fn note(
         &mut self,
         xid: Xid,

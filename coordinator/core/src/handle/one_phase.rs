@@ -81,8 +81,8 @@ impl Context<'_> {
         Reply::Waiting(Waiter::Commit(xid))
     }
 
-    /// Handles the outcome of an order to prepare or to commit in one phase. Returns `None` if the
-    /// outcome belongs to another kind of order.
+    /// Handles the outcome of an order that told a kept-open XA branch to prepare or to commit in
+    /// one phase. Returns `None` if the outcome belongs to another kind of order.
     pub(super) fn handle_kept_open_outcome(
         &mut self,
         command: &FinishBranch,
@@ -104,7 +104,8 @@ impl Context<'_> {
         match &command.outcome {
             Outcome::Prepared if kept_open => self.branch_is_prepared(xid, id),
             Outcome::Finished if delegated => self.delegate_committed(xid, id),
-            // A refusal is as final as a success, so accept it from any attempt.
+            // A refusal means that the branch has rolled back for good, so accept it from any
+            // attempt, even an old one.
             Outcome::Refused(problem) if kept_open => self.prepare_refused(xid, id, problem),
             Outcome::Refused(problem) => self.delegate_refused(xid, id, &problem.reason),
             Outcome::Finished | Outcome::PreCommitted | Outcome::Ran(_) => {
@@ -112,15 +113,18 @@ impl Context<'_> {
                     "it was only ordered to prepare or to commit in one phase",
                 )));
             }
-            // The branch prepared on its own. The one-phase commit order will find it prepared.
+            // The agent prepared the delegated branch without an order. Nothing changes: the
+            // one-phase commit order also commits a prepared branch.
             Outcome::Prepared => {}
             _ if !current => {}
-            // The branch can never be prepared, so roll back. It becomes stuck if that fails too.
+            // The branch can never be prepared, so roll back the transaction. The branch becomes
+            // stuck if its rollback fails too.
             Outcome::Stuck(problem) if kept_open => {
                 let reason = RollBackReason::BranchFailed(id, size::text(&problem.reason));
                 self.decide_roll_back(xid, reason);
             }
-            // Retry forever. The branch never becomes stuck, because an operator cannot decide it.
+            // Retry the prepare or the one-phase commit forever. The branch never becomes stuck,
+            // because an operator cannot decide the transaction.
             Outcome::Stuck(problem) | Outcome::Failed(problem) => {
                 self.retry_kept_open(xid, id, problem, 0);
             }
@@ -204,7 +208,8 @@ impl Context<'_> {
         }
     }
 
-    /// Stops waiting for a branch's vote, and cancels its prepare order and any scheduled retry.
+    /// Stops waiting for a kept-open XA branch to prepare, and cancels its prepare order and any
+    /// scheduled retry.
     pub(super) fn cancel_prepare(&mut self, xid: Xid, id: BranchId) {
         let Some(branch) = self.transaction_mut(xid).branch_mut(id) else {
             return;
@@ -221,7 +226,8 @@ impl Context<'_> {
     }
 }
 
-/// Handles a vote that is a duplicate, or that arrives after the rollback decision.
+/// Handles a response to an XA prepare order that is a duplicate, or that arrives after the
+/// rollback decision.
 fn late_vote(branch: &mut Branch, outcome: &Outcome) -> Option<Result<(), Rejection>> {
     let voted = branch.mode == Mode::Xa && branch.status != BranchStatus::Registered;
     match outcome {
@@ -229,7 +235,7 @@ fn late_vote(branch: &mut Branch, outcome: &Outcome) -> Option<Result<(), Reject
             let why = "it was not ordered to prepare";
             return Some(Err(Rejection::BranchState(why)));
         }
-        // Record the prepare, so that the next rollback order includes it.
+        // Record that the branch is prepared, so that the next rollback order tells the agent so.
         Outcome::Prepared => branch.was_done = true,
         Outcome::Refused(_) if voted => {}
         _ => return None,

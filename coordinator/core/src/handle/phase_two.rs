@@ -26,7 +26,8 @@ enum UndoQueue<'a> {
 }
 
 impl<'a> UndoQueue<'a> {
-    /// Returns the queue that a branch belongs to, or `None` if it is undone independently.
+    /// Returns the group of branches with which this branch is undone one at a time, or `None` if
+    /// it is undone independently.
     fn of(branch: &'a Branch) -> Option<Self> {
         match branch.mode.undo_order() {
             UndoOrder::LastOfResourceFirst => Some(Self::Resource(&branch.resource)),
@@ -45,7 +46,8 @@ fn waits(branch: &Branch) -> bool {
 }
 
 impl Transaction {
-    /// Returns the unfinished branch that follows the ended branch `over` in its undo queue.
+    /// Returns the next branch to undo after the ended branch `over`, among those of the same
+    /// resource (AT) or mode (saga).
     fn next_in_undo_queue(&self, over: &Branch) -> Option<&Branch> {
         let queue = UndoQueue::of(over)?;
         let mut older = self.branches[..over.id.0 as usize].iter();
@@ -74,7 +76,8 @@ impl Transaction {
         next
     }
 
-    /// Returns whether a newer branch in the same undo queue is unfinished.
+    /// Returns whether this branch's undo must wait for a newer unfinished branch of the same
+    /// resource (AT) or mode (saga).
     fn is_behind_in_undo_queue(&self, branch: &Branch) -> bool {
         let queue = UndoQueue::of(branch);
         let mut newer = self.unfinished().rev().take_while(|b| b.id > branch.id);
@@ -105,7 +108,7 @@ impl Context<'_> {
         self.order_as(xid, id, action);
     }
 
-    /// Sends an order for a new attempt with this action.
+    /// Starts a new attempt by sending the branch an order to perform `action`.
     pub(super) fn order_as(&mut self, xid: Xid, id: BranchId, action: Action) {
         self.note_ordered(xid, id);
         let epoch = self.state.epoch;
@@ -134,8 +137,8 @@ impl Context<'_> {
         }
     }
 
-    /// Orders every branch that is not waiting for another, and ends the transaction if no branch
-    /// is unfinished.
+    /// Sends a phase-two order to every branch that is not waiting for another branch, and ends the
+    /// transaction if all branches are finished.
     pub(super) fn advance_phase_two(&mut self, xid: Xid) {
         self.order_ready_branches(xid);
         self.end_if_over(xid);
@@ -345,8 +348,8 @@ impl Context<'_> {
         self.transition(xid, Event::End);
         self.state.ended.insert((now, xid), ());
         self.effects.push(Effect::Ended { xid, decision });
-        // Forget at most one transaction here. If the limit was lowered, `Expire` removes the rest
-        // of the excess in batches.
+        // Evict at most one ended transaction here. If the retention limit was lowered, `Expire`
+        // removes the rest of the excess in batches.
         if self.state.too_many_ended() {
             self.forget_oldest();
         }

@@ -104,8 +104,9 @@ impl Context<'_> {
         self.end_pre_commit(xid);
     }
 
-    /// Ends the pre-commit phase when a branch's retry timer fires after the phase's timeout. That
-    /// timer is already disarmed, and the retry is sent as an order of the next phase.
+    /// Ends the pre-commit phase when a branch's retry timer fires after the phase's timeout. The
+    /// retry timer is already disarmed. A pre-commit retry is replaced by the commit order, and any
+    /// other retry is sent as usual.
     pub(super) fn end_pre_commit_by(&mut self, xid: Xid, id: BranchId) {
         let action = self.transaction_mut(xid).branch_mut(id).map(|branch| {
             branch.next_attempt_at = None;

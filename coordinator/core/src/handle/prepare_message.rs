@@ -1,4 +1,5 @@
-//! Stores a half message as a delayed status check for the sender's service.
+//! Stores a half message, which is published only if its sender's local transaction commits, as a
+//! delayed check that asks the sender's service for that outcome.
 //!
 //! The check is retried, becomes stuck and is repaired like any other delivery, and it never
 //! expires.

@@ -1,4 +1,5 @@
-//! Enables the rules of a newer version. Earlier entries still replay as they were first applied.
+//! Raises the format level, which enables the state machine rules of a newer version. Earlier log
+//! entries still replay as they were first applied.
 
 use alloc::vec::Vec;
 
@@ -15,8 +16,8 @@ impl Context<'_> {
         let before = self.state.turn_rules();
         self.state.level = self.state.level.max(level);
         if self.state.turn_rules().frees_xa_rollbacks && !before.frees_xa_rollbacks {
-            // XA rollbacks that were waiting for their turn have left the sequence, so no other
-            // branch's end would trigger them. Order them now.
+            // From this level on, Seata XA branches roll back without waiting for other branches.
+            // Nothing else would wake those that are already waiting, so send their orders now.
             let open = self.state.transactions.open();
             let rolling_back = open.filter(|t| t.decision() == Some(Decision::RollBack));
             for xid in rolling_back.map(Transaction::xid).collect::<Vec<_>>() {
@@ -28,7 +29,8 @@ impl Context<'_> {
 }
 
 impl State {
-    /// Whether a rollback refuses the requests that wait for its shared row locks.
+    /// Whether the log's format level has this rule: a rollback refuses the requests that hold
+    /// local locks while they wait for its shared row locks.
     pub(crate) fn undo_needs_shared_rows(&self) -> bool {
         #[cfg(feature = "planted-bugs")]
         if crate::planted::is(crate::planted::Bug::UndoIgnoresSharedLocks) {
@@ -37,12 +39,14 @@ impl State {
         self.level >= 6
     }
 
-    /// Whether a subscriber's outage uses up no attempts, and may overfill its backlog for a while.
+    /// Whether the log's format level has this rule: while a subscriber is down, its messages use
+    /// up no attempts, and its backlog may exceed the limit for a while.
     pub(crate) fn tolerates_outages(&self) -> bool {
         self.level >= 7
     }
 
-    /// Whether new leases stay within a range of the clock, and the state records the wall time.
+    /// Whether the log's format level has this rule: the XID ranges of new leases stay close to the
+    /// wall clock, and the state records the wall time.
     pub(crate) fn ranges_follow_the_clock(&self) -> bool {
         self.level >= 8
     }

@@ -44,8 +44,8 @@ fn check(command: &RegisterBranch, application: Option<&str>) -> Result<(), Reje
             "only AT and XA branches can take row locks",
         ));
     }
-    // A Seata client's branch may always have a payload: the listener stores the client's address
-    // there.
+    // A Seata client's branch may always have a payload: the Seata listener stores the client's
+    // address there.
     if !command.payload.is_empty() && !command.mode.takes_payload() && application.is_none() {
         return Err(Rejection::Malformed("AT branches cannot have a payload"));
     }

@@ -31,7 +31,8 @@ impl Context<'_> {
         for (at, xid) in waiting.iter().enumerate() {
             self.drop_delivery(*xid, command, at < MAX_DROPPED_KNOWN);
         }
-        // No agent ever presents the name of a URL subscription, so release the name here.
+        // No agent uses the resource name of a subscription that delivers to a URL, so free the
+        // name together with the subscription.
         let url = self.state.subscriptions.urls.remove(&command.name);
         if url.is_some() && self.state.needs(&command.name).is_none() {
             self.state.actions.remove(&command.name);

@@ -112,7 +112,8 @@ impl Context<'_> {
             {
                 decided
             }
-            // Retry a plain rollback, not an earlier `Apply` or `Accept`, which has failed.
+            // On a retry, order a plain rollback, even if the failed order was an operator's
+            // `Apply` (forced undo) or `Accept` (keep the rows).
             RepairVerb::Retry => Action::RollBack,
         };
         self.order_as(xid, id, action);

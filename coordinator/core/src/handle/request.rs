@@ -141,7 +141,7 @@ impl Context<'_> {
         }
     }
 
-    /// Parks a request until its transaction's begin arrives.
+    /// Holds back a request that arrived before its transaction's begin, until that begin arrives.
     pub(super) fn park(&mut self, xid: Xid, request: RequestId, command: Command) -> Reply {
         let waiting = Reply::Waiting(Waiter::Request(xid, request));
         let now = self.state.now;
@@ -173,7 +173,8 @@ impl Context<'_> {
         waiting
     }
 
-    /// Runs the checks that do not depend on row locks, in order of precedence.
+    /// Checks whether the transaction can accept this registration or lock check, apart from lock
+    /// conflicts. The first check that fails determines the refusal.
     fn admit(&mut self, lock_request: &LockRequest) -> Result<(), Refusal> {
         let resource_check = self.state.check_resource(lock_request);
         let capacity_check = self
@@ -259,8 +260,8 @@ impl Context<'_> {
 
     fn timed_out(&self, lock_request: &LockRequest, ticket: Option<TicketId>) -> Rejection {
         Rejection::LockWaitTimedOut {
-            // Without another blocker, the request is behind one of its own transaction, which
-            // cannot last long. Report that transaction.
+            // If no other transaction blocks the request, it is queued behind another request of
+            // its own transaction, so name that transaction as the holder.
             holder: self
                 .state
                 .locks
@@ -414,14 +415,15 @@ impl Context<'_> {
         self.effects.push(Effect::Answer { waiter, reply });
     }
 
-    /// Ends a request's wait with `answer`.
+    /// Removes a waiting lock request from its queues, and sends `answer` to its caller.
     fn end_wait(&mut self, id: TicketId, answer: Answer) {
         if let Some(left) = self.leave_queues(id) {
             self.wait_ended(left, answer);
         }
     }
 
-    /// Answers a request that has left the queues, and serves those behind it.
+    /// Answers a request that has left the row lock queues, and grants the requests behind it that
+    /// are no longer blocked.
     fn wait_ended(&mut self, left: Dequeued, answer: Answer) {
         let Dequeued {
             ticket,
@@ -468,8 +470,8 @@ impl Context<'_> {
         }
     }
 
-    /// Refuses the parked requests of a transaction whose begin never arrived. The timer is already
-    /// disarmed.
+    /// Refuses the requests that were waiting for a transaction's begin, which never arrived. The
+    /// timer is already disarmed.
     pub(super) fn on_park_timeout(&mut self, xid: Xid) {
         let Some(parked) = self.state.parked.remove(&xid) else {
             return;

@@ -52,8 +52,8 @@ pub(super) fn digest(lock_request: &LockRequest) -> u64 {
     hash.finish()
 }
 
-/// Hashes a registration's mode and payload. AT adds nothing, so that digests from before the other
-/// modes existed stay valid.
+/// Hashes a registration's mode and payload. For AT, nothing is hashed, so that digests from before
+/// the other modes existed stay valid.
 fn digest_end(hash: &mut FoldHasher, register: &RegisterBranch) {
     hash.write_u64(match register.mode {
         Mode::At => return,
@@ -70,7 +70,7 @@ fn digest_end(hash: &mut FoldHasher, register: &RegisterBranch) {
     }
 }
 
-/// Hashes a lock mode. Exclusive is the default mode and adds nothing.
+/// Hashes a lock mode. Nothing is hashed for the default mode, which is exclusive.
 fn digest_mode(hash: &mut FoldHasher, mode: &LockMode) {
     match mode {
         LockMode::Exclusive => {}

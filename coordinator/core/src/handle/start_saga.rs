@@ -53,7 +53,8 @@ impl Context<'_> {
         Reply::Waiting(Waiter::Request(xid, request))
     }
 
-    /// Runs the checks that depend on the state, in order of precedence.
+    /// Checks whether the transaction can accept this saga plan now. The first check that fails
+    /// determines the refusal.
     fn admit_saga(&mut self, command: &StartSaga) -> Result<(), Rejection> {
         let unknown = command.steps.iter().find(|step| {
             let known = self.state.actions.contains(&step.resource);
@@ -119,7 +120,8 @@ fn repeated(transaction: &Transaction, command: &StartSaga, content: u64) -> Opt
     })
 }
 
-/// Runs the checks on a plan that do not depend on the state, in order of precedence.
+/// Validates a saga plan's sizes, names and dependencies, without looking at the state. The first
+/// check that fails determines the refusal.
 pub(super) fn validate(steps: &[StepPlan]) -> Result<(), Rejection> {
     size::check("the number of saga steps", steps.len(), MAX_STEPS)?;
     for step in steps {

@@ -101,7 +101,8 @@ impl Context<'_> {
         let current =
             branch.is_ordered() && branch.attempt == command.attempt && epoch == command.epoch;
         match &command.outcome {
-            // Accept a success from any attempt, even an old one.
+            // Accept the step's success from any attempt, even one that timed out or was ordered by
+            // a former leader.
             Outcome::Ran(result) => self.step_ran(xid, id, result),
             Outcome::Finished | Outcome::PreCommitted | Outcome::Prepared => {
                 return Some(Err(Rejection::BranchState(
@@ -125,7 +126,8 @@ impl Context<'_> {
         Some(Ok(()))
     }
 
-    /// Like `handle_step_outcome`, for a step that is already done or is to be compensated.
+    /// Handles an outcome for a saga step that is no longer running, because it has completed or is
+    /// to be compensated. Returns `None` if the outcome belongs to the compensation.
     fn handle_late_step_outcome(
         &mut self,
         command: &FinishBranch,
@@ -143,8 +145,8 @@ impl Context<'_> {
             self.branch_is_finished(command.xid, id);
             return Some(Ok(()));
         }
-        // The rollback was decided before this result arrived. Record it, so that the next
-        // compensation order includes it.
+        // The rollback was decided before this result arrived. Record the step's result, so that
+        // the next compensation order carries it.
         branch.was_done = true;
         let saga = transaction.saga.as_mut();
         if let Some(step) = saga.and_then(|saga| saga.step_mut(id))

@@ -1,4 +1,5 @@
-//! Stops phase two of a keyed transaction: no remaining branch is called.
+//! Stops phase two of a transaction whose branches are all callbacks, as in DTM: no remaining
+//! branch is called.
 
 use alloc::vec::Vec;
 

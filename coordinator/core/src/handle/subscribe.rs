@@ -1,4 +1,4 @@
-//! Subscribes a name to a topic.
+//! Creates a named subscription to a topic.
 
 use alloc::sync::Arc;
 
@@ -62,7 +62,8 @@ impl Context<'_> {
         if self.state.databases.contains_key(name) {
             return Err(Rejection::ResourceIsDatabase);
         }
-        // The name must be a known action, because agents receive deliveries as orders for it.
+        // The subscription's name must already be registered as an action, because agents receive
+        // its messages as orders for that action.
         let Some(name) = self.state.actions.get(name).cloned() else {
             return Err(Rejection::ResourceUnknown);
         };

@@ -97,8 +97,8 @@ impl Context<'_> {
             ));
         }
         let (name, under) = (Arc::clone(&transaction.name), transaction.under);
-        // A reentrant lock shares the token of the outer lock, which keeps the name until this one
-        // has ended.
+        // If an enclosing named lock already covers this name, the new lock is reentrant and shares
+        // its fencing token. The enclosing lock keeps the name until the inner one has ended.
         let covers =
             |outer: &NamedLock| outer.sharing == sharing || outer.sharing == Sharing::Exclusive;
         let token = self
@@ -120,9 +120,10 @@ impl Context<'_> {
         Ok(())
     }
 
-    /// Issues the fencing token and starts the term when a named lock is granted.
+    /// Issues the fencing token and starts the expiry timer when a named lock is granted.
     pub(super) fn lock_is_granted(&mut self, xid: Xid, id: BranchId) {
-        // Derive the token from the clock, so that a restore can skip the tokens in lost entries.
+        // Derive the fencing token from the clock, so that after restoring a backup, new tokens
+        // exceed those issued by the lost log entries.
         let by_clock = self.wall.since_xid_epoch().min(MAX_PLAUSIBLE_MS) * TOKENS_PER_MILLISECOND;
         let token = by_clock.max(self.state.last_token.saturating_add(1));
         #[cfg(feature = "planted-bugs")]

@@ -1,11 +1,12 @@
-//! Records the span in which a transaction began.
+//! Records the tracing span in which a transaction began.
 
 use alloc::boxed::Box;
 
 use crate::{command::Trace, handle::Context, reply::Reply};
 
 impl Context<'_> {
-    /// Keeps only the first span. If the begin was refused, there is nothing to trace.
+    /// Stores the transaction's tracing span, unless it already has one. Does nothing if the
+    /// transaction's begin was refused.
     pub(crate) fn trace(&mut self, command: &Trace) -> Reply {
         if let Some(transaction) = self.state.transactions.get_mut(command.xid) {
             transaction

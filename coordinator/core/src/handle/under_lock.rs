@@ -16,7 +16,8 @@ use crate::{
     status::{BranchEvent, Status},
 };
 
-/// The branch that holds a named lock's name. It is the lock's only branch.
+/// A named lock is a transaction with a single branch, which holds the row lock on the lock's name.
+/// This is the number of that branch.
 const NAME: BranchId = BranchId(1);
 
 impl Context<'_> {
@@ -78,8 +79,8 @@ impl Context<'_> {
         }
     }
 
-    /// Frees the name of a decided lock. Returns false, and keeps the name, while a transaction
-    /// under the lock has not ended.
+    /// Releases a named lock whose transaction is decided, so that the next waiter can acquire it.
+    /// Returns false, and keeps the lock, while a transaction that runs under it has not ended.
     pub(super) fn release_named_lock(&mut self, lock: Xid) -> bool {
         let is_busy = self.state.under_locks.contains_key(&lock);
         #[cfg(feature = "planted-bugs")]
@@ -95,7 +96,8 @@ impl Context<'_> {
         !is_busy
     }
 
-    /// Detaches an ended transaction from its named lock. A decided lock ends with its last one.
+    /// Detaches an ended transaction from its named lock. If the lock was already released or lost,
+    /// it ends together with the last transaction under it.
     pub(super) fn leave_lock(&mut self, xid: Xid, lock: Xid) {
         if let Some(work) = self.state.under_locks.get_mut(&lock)
             && work.remove(&xid)

@@ -18,8 +18,8 @@ impl Context<'_> {
         }
         match self.state.whereabouts(xid) {
             Whereabouts::Forgotten => return Reply::Ok,
-            // The request may still be in flight. Park the withdrawal, so that the request is
-            // refused after the begin.
+            // The transaction has not begun, and the withdrawn request may still be in flight. Keep
+            // the withdrawal until the begin, so that the request is then refused.
             Whereabouts::NotBegun => {
                 let parked = Command::WithdrawBranch(command.clone());
                 return match self.park(xid, command.request, parked) {
@@ -92,7 +92,7 @@ impl Context<'_> {
                 Reply::Ok
             }
             // The one-phase commit was ordered before this withdrawal arrived. Treat the withdrawal
-            // as its refusal.
+            // as a refusal of that commit.
             BranchStatus::Finishing if delegated => {
                 let why = "it was withdrawn by its agent";
                 self.delegate_refused(xid, id, why);

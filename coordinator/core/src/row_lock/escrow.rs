@@ -21,7 +21,8 @@ struct Undo {
 }
 
 impl Undo {
-    /// Adds the next change to be undone. Call this from the newest change to the oldest.
+    /// Extends the simulated rollback by undoing one more change, `delta`. Call this from the
+    /// newest change to the oldest.
     fn then(&mut self, delta: i64) {
         self.moved += i128::from(delta);
         self.down = self.down.max(self.moved);
@@ -62,7 +63,8 @@ pub(super) fn stays_in_bounds<'a>(
     }
     others.add(&other);
     if of.is_none() {
-        // With no other holder, a rollback only restores values that the column had before.
+        // With no other holder, a rollback only restores values that the column had before, so it
+        // stays within bounds.
         return true;
     }
     others.add(&own);
@@ -97,7 +99,8 @@ mod tests {
 
     #[test]
     fn concurrent_decrements_within_bounds_are_allowed() {
-        // The column started at 10, and others took 4 and 3. If all roll back, it is 10 again.
+        // The column started at 10, and two other transactions subtracted 4 and 3. If all roll
+        // back, it is 10 again.
         assert!(fits(
             &change(-3, 0),
             &[(2, change(-4, 6)), (3, change(-3, 3))]
@@ -122,10 +125,11 @@ mod tests {
     #[test]
     fn bounds_check_undoes_each_transactions_changes_newest_first() {
         let taker = (2, change(-1, 9));
-        // The transaction added 5 and now takes 3, so its undo never goes below the initial value.
+        // The transaction added 5 and now subtracts 3, so its undo never goes below the initial
+        // value.
         assert!(fits(&change(-3, 2), &[(1, change(5, 6)), taker]));
-        // The other transaction took 5 and put it back, so its undo passes through the low value
-        // again.
+        // The other transaction subtracted 5 and added it back, so undoing its changes in reverse
+        // takes the column down to 0 on the way.
         let passes = [(1, change(-5, 0)), (1, change(5, 5))];
         let held = vec![passes[0].clone(), passes[1].clone()];
         let held: Vec<_> = held.into_iter().map(|(_, c)| (2, c)).collect();

@@ -23,7 +23,8 @@ use crate::{
     transactions::Walk,
 };
 
-/// The result of [`RowLocks::dequeue`].
+/// The result of [`RowLocks::dequeue`]: the removed request, and the waiters that its removal
+/// affects.
 pub(crate) struct Dequeued {
     pub(crate) ticket: Ticket,
     /// The requests that may now be granted.
@@ -153,8 +154,8 @@ impl RowLocks {
         })
     }
 
-    /// Locks all rows for a branch. The caller must have checked that they are free. Returns true
-    /// if other transactions may have started waiting for this one as a result.
+    /// Locks the given rows for a branch. The caller must have checked that they are free. Returns
+    /// true if other transactions may have started waiting for this one as a result.
     pub(crate) fn hold(
         &mut self,
         xid: Xid,
@@ -221,8 +222,8 @@ impl RowLocks {
         id
     }
 
-    /// Restores a waiting request from a snapshot. Restore all holders first, then the tickets in
-    /// order.
+    /// Restores a waiting request from a snapshot. Restore all holders first, then the waiting
+    /// requests, oldest first.
     pub(crate) fn restore(&mut self, id: TicketId, ticket: Ticket) {
         self.enqueue_as(id, ticket);
     }
@@ -301,8 +302,9 @@ impl RowLocks {
                 }
             }
         }
-        // Readers that can now pass each other matter only to a transaction that is queued behind
-        // another request of its own.
+        // Removing a request can make two groups of shared requests adjacent, so that they may pass
+        // each other. That can cause a deadlock only for a transaction with several queued
+        // requests, so check only those.
         suspects.retain(|xid| self.has_multiple_requests(*xid));
         Some(Dequeued {
             ticket,

@@ -17,8 +17,8 @@ use crate::{
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Row {
     exclusive: Option<Exclusive>,
-    /// The shared and escrow holds, sorted by transaction and branch. Boxed, because most rows have
-    /// none.
+    /// The shared and escrow locks on this row, sorted by transaction and branch. Boxed, because
+    /// most rows have none.
     #[expect(
         clippy::box_collection,
         reason = "a row without shared or escrow holds must stay small"
@@ -51,7 +51,8 @@ pub(super) struct Queued {
 }
 
 impl Row {
-    /// Returns the exclusive holder, then each branch's shared or escrow hold.
+    /// Returns the row's holders with their modes: the exclusive holder, then one item for each
+    /// branch's shared or escrow lock.
     pub(super) fn holds(&self) -> impl Iterator<Item = (Xid, &LockMode)> {
         let exclusive = self.exclusive.iter().map(|h| (h.xid, &LockMode::Exclusive));
         exclusive.chain(
@@ -61,8 +62,8 @@ impl Row {
         )
     }
 
-    /// Like `holds`, but skips the holds of `xid` without visiting them, because it may have one
-    /// for each of many branches.
+    /// Returns the row's holders other than `xid`. It skips the locks of `xid` without visiting
+    /// them, because there may be one for each of many branches.
     fn holds_of_others(&self, xid: Xid) -> impl Iterator<Item = (Xid, &LockMode)> {
         let exclusive = self.exclusive.iter().filter(move |h| h.xid != xid);
         let compatible_holds = self.compatible_holds();
@@ -76,7 +77,7 @@ impl Row {
         )
     }
 
-    /// Like `holds`, but repeats the exclusive holder once for each of its branches.
+    /// Returns the row's holders with one item per branch, even for the exclusive holder.
     #[cfg(test)]
     pub(super) fn each_hold(&self) -> impl Iterator<Item = (Xid, &LockMode)> {
         let more = self.exclusive.map_or(0, |holder| holder.branches - 1);
@@ -167,7 +168,7 @@ impl Row {
         })
     }
 
-    /// Adds a branch's hold. Returns true if the row was unlocked before.
+    /// Locks this row for a branch. Returns true if the row was unlocked before.
     pub(super) fn hold(&mut self, xid: Xid, branch: BranchId, mode: &LockMode) -> bool {
         let first = !self.is_held();
         if *mode == LockMode::Exclusive {
@@ -188,7 +189,7 @@ impl Row {
         first
     }
 
-    /// Removes a branch's hold. Returns false if the branch had none.
+    /// Releases a branch's lock on this row. Returns false if the branch had none.
     pub(super) fn release(&mut self, xid: Xid, branch: BranchId, mode: &LockMode) -> bool {
         if *mode == LockMode::Exclusive {
             let Some(holder) = self.exclusive.as_mut().filter(|h| h.xid == xid) else {
@@ -232,8 +233,8 @@ impl Row {
         before.chain(after.take_while(move |queued| is_shared && queued.shared))
     }
 
-    /// Call this after a request has left `position`. If that joined two runs of shared requests,
-    /// returns the waiters behind the position.
+    /// Returns the waiters behind `position`, if the request that just left that position was
+    /// separating two groups of shared requests. Otherwise returns nothing.
     pub(super) fn behind_merged_readers(&self, position: usize) -> impl Iterator<Item = &Queued> {
         let shared = |at: Option<usize>| {
             at.and_then(|at| self.queue.get(at))
@@ -272,7 +273,7 @@ impl Row {
         queue.filter(|queued| self.is_held_by(queued.xid))
     }
 
-    /// Returns whether the row has any shared or escrow hold.
+    /// Returns whether any branch has a shared or escrow lock on the row.
     pub(super) fn has_compatible_holds(&self) -> bool {
         self.compatible_holds.is_some()
     }

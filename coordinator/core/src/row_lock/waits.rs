@@ -38,7 +38,7 @@ impl RowLocks {
             .is_some_and(|ticket| self.blockers(&ticket.lock_request, Some(id)).contains(&xid))
     }
 
-    /// The requests in the queues of these rows.
+    /// Returns the requests that are queued for any of the given rows.
     pub(crate) fn queued_for<'a>(
         &self,
         resource: &Resource,
@@ -168,11 +168,12 @@ impl RowLocks {
         None
     }
 
-    /// Returns the transactions that may have started waiting for `xid` when it got these rows.
+    /// Returns the transactions that may have started waiting for `xid` when `xid` was granted
+    /// these rows.
     ///
-    /// A request that is granted in queue order adds no edges, because all later waiters already
-    /// waited for it. Edges are new if `xid` joined other holders that are waiting to upgrade, or
-    /// if it bypassed the queue to add to its own locks.
+    /// A request that is granted in queue order adds no edges to the wait-for graph, because all
+    /// later waiters already waited for it. Edges are new if `xid` joined other holders that are
+    /// waiting to upgrade, or if it bypassed the queue to add to its own locks.
     pub(crate) fn new_waits(
         &self,
         xid: Xid,

@@ -1,4 +1,4 @@
-//! Encodes and decodes named locks, claimed keys and sequences.
+//! Encodes and decodes named locks, idempotency keys and sequences.
 
 use alloc::{boxed::Box, sync::Arc};
 

@@ -63,7 +63,8 @@ pub(super) fn get_subscriptions(
 }
 
 impl State {
-    /// Reserves the worker id for messages again. It must exist and must not be leased to a client.
+    /// After loading a snapshot, reserves the worker id that generates the XIDs of messages. That
+    /// id must exist and must not be leased to a client.
     pub(super) fn restore_message_worker(&mut self) -> Result<(), DecodeError> {
         let Some(id) = self.subscriptions.worker else {
             return Ok(());

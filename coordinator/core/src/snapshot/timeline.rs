@@ -1,4 +1,5 @@
-//! Encodes and decodes a transaction's timeline and trace, which follow its record.
+//! Encodes and decodes a transaction's event times and tracing span, which follow the transaction
+//! in a snapshot.
 
 use alloc::boxed::Box;
 use core::num::NonZeroU32;

@@ -139,8 +139,8 @@ fn retry_gets_the_same_reply_and_different_content_is_refused() {
     let xid = w.begin();
     let registration = w.registration(xid, "a", &["1"]);
     let first = w.apply(Command::RegisterBranch(registration.clone()));
-    // The retry's reply repeats the original `give_up_ms`, because the agent counts it from its
-    // first request.
+    // The retry's reply repeats the original time limit for the local commit (`give_up_ms`),
+    // because the agent counts that limit from its first request.
     w.pass(700);
     assert_eq!(
         w.apply(Command::RegisterBranch(registration.clone())),

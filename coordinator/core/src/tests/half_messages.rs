@@ -1,4 +1,5 @@
-//! Tests that only a response ends a half message.
+//! Tests that a half message never expires: it is kept until its sender reports whether the local
+//! transaction committed.
 
 use super::{
     messages::{ONLY, SHOP, message, shop},

@@ -1,4 +1,4 @@
-//! Tests sequences and leases for ids.
+//! Tests number sequences, and the worker leases of processes that generate time-ordered ids.
 
 use super::*;
 

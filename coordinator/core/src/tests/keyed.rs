@@ -1,4 +1,5 @@
-//! Tests keyed transactions, whose branches the leader calls.
+//! Tests transactions that their callers identify by a key, as DTM clients do, and whose branches
+//! the leader calls by URL.
 
 use alloc::vec;
 
@@ -12,8 +13,8 @@ pub(crate) fn called(name: &str) -> CalledBranch {
     }
 }
 
-/// Builds a keyed transaction whose two branches commit in sequence once a status check (branch 3)
-/// has succeeded.
+/// Builds the begin of a transaction with the caller's `key`. Its two callback branches commit one
+/// after the other once a status check (branch 3) has succeeded.
 pub(crate) fn sample_begin(xid: Xid, process: ProcessId, key: &str) -> BeginKeyed {
     let status_check = StepPlan {
         name: "q".into(),
@@ -89,7 +90,7 @@ fn callers_key_identifies_one_transaction_until_its_retention_ends() {
     assert_eq!((w.status(xid), w.orders()), (Status::Committed, vec![]));
     w.pass(limits::RETENTION_MS + limits::GRACE_MS);
     w.expire();
-    // The lease has expired too, so acquire a new one.
+    // The worker's lease has expired by now as well, so acquire a new one.
     w.lease.ceiling_ms = 0;
     w.renew();
     assert_ne!(w.prepared("k"), xid);

@@ -28,7 +28,7 @@ fn later_request_does_not_overtake_a_waiter_on_a_free_row() {
     let (t1, t2, t3) = (w.begin(), w.begin(), w.begin());
     w.branch(t1, "a", &["1"]);
     w.queue(t2, "a", &["1", "2"]);
-    // Row 2 is free, but the second transaction came first.
+    // Row 2 is not held, but t2 is already queued for it, so t3 must wait.
     let third = w.queue(t3, "a", &["2"]);
     assert_eq!(w.state.waiting(t3)[0].blocked_by, [t2]);
     w.commit(t1);
@@ -463,8 +463,8 @@ fn a_rolled_back_escrow_holds_its_row_until_it_is_undone() {
     take(&mut w, t1, "1", &escrow(5, 5));
     w.done(t1, BranchId(1));
     w.roll_back(t1);
-    // A compatible escrow lock is granted: its local lock is released before it could block the
-    // undo.
+    // A compatible escrow lock is granted even during the rollback: the requester does not wait, so
+    // its local lock cannot block the undo for long.
     take(&mut w, t2, "1", &escrow(1, 6));
     let third = w.begin();
     let mut request = w.in_mode(third, "1", &Exclusive);
@@ -648,8 +648,8 @@ fn holder_and_newcomer(w: &mut World) -> (Xid, Xid) {
     (t1, t2)
 }
 
-/// Like `holder_and_newcomer`, but the first transaction is also queued for row 1 (shared) and row
-/// 2.
+/// Returns a transaction that holds row 3 and is queued for row 1 (shared) and row 2, and a
+/// transaction that holds nothing.
 fn queued_reader_and_newcomer(w: &mut World) -> (Xid, Xid) {
     let (t1, t2) = holder_and_newcomer(w);
     let mut both = w.registration(t1, "a", &["1", "2"]);

@@ -1,4 +1,4 @@
-//! Tests that nothing is issued twice after log entries were lost.
+//! Tests that no XID or fencing token is issued twice after log entries were lost.
 
 use super::{messages::SHOP, *};
 use crate::limits::{LEASE_RANGE_MS, LEASE_TTL_MS, MIN_LEASE_RANGE_MS, PAUSE_AFTER_LOSS_MS};
@@ -13,11 +13,12 @@ struct History {
     at: Timestamp,
     clock_ms: u64,
     last_process: u64,
-    /// The processes that renew their leases, also across a loss.
+    /// The processes that keep renewing their leases, even after log entries were lost.
     services: Vec<ProcessId>,
-    /// For each worker id, the first time part that no lease or message has used.
+    /// For each worker id, the first XID timestamp that no lease or message has used.
     unused_from: BTreeMap<WorkerId, u64>,
-    /// The value of `unused_from` when log entries were last lost.
+    /// A copy of `unused_from`, each worker id's first unused XID timestamp, from when log entries
+    /// were last lost.
     lost_below: BTreeMap<WorkerId, u64>,
     last_token: u64,
 }
@@ -187,15 +188,16 @@ impl History {
         self.at = self.state.now();
     }
 
-    /// Restores the backup, then raises the level as the current version does when it starts.
+    /// Restores the backup, then raises the format level as the current version does when it
+    /// starts.
     fn restart_from(&mut self, backup: &[u8]) {
         self.restore(backup);
         self.apply(Command::RaiseLevel(codec::LEVEL));
     }
 }
 
-/// A test case: its name, the level of the backup and of the lost entries, and the setup that runs
-/// before the backup.
+/// A test case: its name, the format level of the backup and of the lost entries, and the setup
+/// that runs before the backup.
 type Prelude = (&'static str, u32, fn(&mut History));
 
 const PRELUDES: [Prelude; 8] = [
@@ -230,8 +232,8 @@ const PRELUDES: [Prelude; 8] = [
     }),
 ];
 
-/// Pushes the ranges of a service, of messages and of a free worker id more than an hour ahead of
-/// the clock.
+/// Pushes three XID ranges more than an hour ahead of the clock: that of a running service, that of
+/// the worker id for messages, and that of a free worker id.
 fn run_far_ahead(h: &mut History) {
     let jobs = |h: &mut History| (0..100).for_each(|_| h.run_job());
     jobs(h);
@@ -241,7 +243,8 @@ fn run_far_ahead(h: &mut History) {
     jobs(h);
 }
 
-/// For each prelude, takes a backup, does more work that the backup lacks, and calls `check`.
+/// For each test case in turn, runs its setup, takes a backup, does more work that the backup
+/// lacks, and calls `check`.
 fn after_each_prelude(check: fn(&mut History, &[u8])) {
     for (name, level, prelude) in PRELUDES {
         std::println!("after {name}");

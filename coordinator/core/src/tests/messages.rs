@@ -155,8 +155,8 @@ fn refused_message_holds_back_later_messages_with_its_key() {
     assert_eq!(outcomes[0], Ok(()));
     assert!(matches!(outcomes[1], Err(Rejection::TooLarge { .. })));
     assert_eq!(outcomes[2..], [Err(Rejection::BehindRefused), Ok(())]);
-    // The key is held back only within one request, because the sender may have since dropped the
-    // oversized message.
+    // A refused message blocks later ones with its key only within the same request, because the
+    // sender may have since dropped the oversized message.
     assert_eq!(w.publish(vec![message(SHOP, Some("a"))]), [Ok(())]);
 }
 

@@ -1,7 +1,7 @@
 //! The shared harness for the scripted, table-driven and randomized tests of every command.
 //!
-//! After each entry, it checks the invariants and verifies that the state survives a snapshot round
-//! trip, including its derived parts.
+//! After each entry, the harness checks the invariants and verifies that the state survives a
+//! snapshot round trip, including its derived parts.
 
 mod blocked;
 mod commit;
@@ -67,7 +67,8 @@ impl World {
         world
     }
 
-    /// Creates a world without a `RaiseLevel` entry, as in logs of level 5 and earlier.
+    /// Creates a test coordinator whose log has no `RaiseLevel` entry, so that it follows the rules
+    /// of format level 5 and earlier.
     pub(super) fn at_level_5() -> Self {
         let mut world = Self::without_actions();
         for action in ["freeze", "ship"] {

@@ -1,4 +1,4 @@
-//! Tests the differences between modes.
+//! Tests the differences between the branch modes, such as AT, XA, TCC and saga.
 
 use std::vec;
 
@@ -239,7 +239,7 @@ fn each_mode_is_undone_in_its_own_order() {
     );
     expected.sort_unstable();
     assert_eq!(at_once, expected);
-    // A stuck step holds back the earlier ones.
+    // A saga step whose compensation is stuck holds back the compensations of the earlier steps.
     w.finish(xid, saga[2], Outcome::Stuck(problem("the parcel is gone")));
     w.finish(xid, at[1], Outcome::Finished);
     assert_eq!(ordered(&w), [at[0].0]);

@@ -19,7 +19,7 @@ fn kept(reply: &Reply) -> bool {
     }
 }
 
-/// Creates a world with a transaction whose only branch is kept open.
+/// Creates a test coordinator with a transaction whose only branch is kept open.
 fn alone() -> (World, Xid, BranchId) {
     let mut w = World::new();
     let xid = w.begin();
@@ -57,7 +57,7 @@ fn one_phase_commit_decides_the_transaction_and_answers_the_caller() {
     assert_eq!(w.status(xid), Status::Committed);
     assert!(w.branch_of(xid, branch).was_done());
     assert_eq!(w.commit(xid), reply);
-    // A late refusal does not change the decision.
+    // A late refusal of the one-phase commit does not change the decision.
     assert_eq!(
         w.finish(xid, branch, Outcome::Refused(problem("late"))),
         Reply::Ok
@@ -123,7 +123,8 @@ fn failed_one_phase_commit_is_retried_forever_and_never_stuck() {
         assert!(w.branch_of(xid, branch).problem().is_some());
         w.expire();
         while w.orders().is_empty() {
-            // The timer that fired was the lease's, so continue to the retry timer.
+            // The timer that just fired was the worker lease's, so advance again to reach the retry
+            // timer.
             w.expire();
         }
         let again = (xid, 1, Action::CommitOnePhase, attempt + 1);
@@ -201,7 +202,8 @@ fn second_branch_makes_the_first_prepare_and_commit_awaits_its_vote() {
     assert_eq!(w.orders(), [(xid, 1, Action::Prepare, 1)]);
     assert_eq!(w.done(xid, BranchId(2)), Reply::Ok);
     assert_eq!(w.commit(xid), Reply::Waiting(Waiter::Commit(xid)));
-    // The commit waits longer for a vote than it would for a `BranchDone` in flight.
+    // A commit request waits longer for an XA branch to prepare than it would for a `BranchDone`
+    // report in flight.
     w.pass(limits::DONE_WAIT_MS * 2);
     w.expire_now();
     assert_eq!(w.status(xid), Status::Active);
@@ -267,7 +269,8 @@ fn refused_or_timed_out_prepare_rolls_the_transaction_back() {
     assert_eq!(reason, Some(RollBackReason::TimedOut));
     let undo = [(xid, 2, Action::RollBack, 1), (xid, 1, Action::RollBack, 2)];
     assert_eq!(orders(&effects), undo);
-    // A vote that arrives after the rollback decision is recorded for the rollback order.
+    // A "prepared" response that arrives after the rollback decision is recorded, so that the
+    // rollback order says that the branch is prepared.
     w.finish(xid, BranchId(1), Outcome::Prepared);
     assert!(w.branch_of(xid, BranchId(1)).was_done());
     assert_eq!(status(&w, xid, 1), BranchStatus::Finishing);

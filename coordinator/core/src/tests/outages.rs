@@ -1,4 +1,5 @@
-//! Tests that a subscriber's outage is distinguished from a message that it cannot handle.
+//! Tests that a subscriber that is down is distinguished from a single message that the subscriber
+//! cannot handle.
 
 use std::vec;
 

@@ -49,7 +49,7 @@ fn lock_check_is_refused_when_the_holder_rolls_back() {
     let refused = Reply::Refused(Rejection::HolderRollingBack { holder: t1 });
     w.roll_back(t1);
     assert_eq!(w.answers(), [(waiter_of(&check), refused.clone())]);
-    // Until the undo is durable, a new check that holds local locks is refused immediately.
+    // Until the undo is durable, a new lock check that holds local locks is refused immediately.
     assert_eq!(check_locks(&mut w, &check), refused);
     let no_local_locks = CheckLocks {
         holds_local_locks: false,
@@ -143,7 +143,7 @@ fn lock_check_keeps_its_queue_position_and_takes_part_in_deadlock_detection() {
     let (t1, t2) = (w.begin(), w.begin());
     w.branch(t1, "a", &["1"]);
     let check = waits(&mut w, &["1", "2"]);
-    // Row 2 is not held, but the local transaction's check is ahead in its queue.
+    // Row 2 is not held, but the local transaction's lock check is ahead in the row's queue.
     let behind = w.queue(t2, "a", &["2"]);
     let closing = w.try_register(t1, "a", &["2"]);
     let cycle = alloc::vec![t1, t2, check.xid];

@@ -350,8 +350,8 @@ impl Run {
         }
     }
 
-    /// Begins a keyed transaction with one of eight keys. `shape` selects TCC, a message or a
-    /// prepared message.
+    /// Begins a DTM-style transaction under one of eight caller-chosen keys. `shape` selects TCC, a
+    /// message or a prepared message.
     fn begin_keyed(&mut self, shape: u8, timeout: u32) {
         let mut begin = keyed::sample_begin(
             self.world.next_xid(),
@@ -405,7 +405,8 @@ impl Run {
     }
 
     fn plan(&mut self, xid: Xid, shape: u8, timeout: u32) -> StartSaga {
-        // The dependency graphs: a chain, independent steps, a fan-out and a diamond.
+        // The dependency graphs of the saga steps: a chain, independent steps, a fan-out and a
+        // diamond.
         let shapes: [&[&[u16]]; 4] = [
             &[&[], &[0], &[1]],
             &[&[], &[]],
@@ -472,8 +473,8 @@ proptest! {
             }
             run.take(step);
         }
-        // If every order succeeds, every transaction must end. Messages with the same key need one
-        // round each.
+        // If every order succeeds, every transaction must end. Messages with the same key are
+        // delivered one at a time, so allow one more round of orders for each.
         for _ in 0..40 + run.world.state.counts().committing {
             run.world.pass(limits::BACKOFF_CAP_MS);
             let mut owed = run.world.expire_now();
@@ -485,7 +486,7 @@ proptest! {
                     Action::Prepare => Outcome::Prepared,
                     _ => Outcome::Finished,
                 };
-                // Skip messages that were already delivered, and therefore forgotten.
+                // Skip messages that were already delivered, and therefore removed from the state.
                 if run.world.state.whereabouts(xid) == Whereabouts::Known {
                     run.world.finish(xid, BranchId(branch), outcome);
                 }

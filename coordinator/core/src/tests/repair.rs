@@ -91,7 +91,8 @@ fn a_branch_whose_database_is_gone_is_skipped_by_its_number() {
             Some(decision)
         );
         assert!(w.status(xid).has_ended());
-        // A late success from an agent that had the order after all leaves the branch skipped.
+        // An agent turns out to have received the order, and reports success late. The branch stays
+        // skipped.
         w.finish(xid, gone, Outcome::Finished);
         assert_eq!(w.branch_of(xid, gone).status(), BranchStatus::Skipped);
     }

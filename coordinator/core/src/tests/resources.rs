@@ -17,7 +17,7 @@ fn bind(w: &mut World, name: &str, id: u8) -> Reply {
     }))
 }
 
-/// Returns the refusal to forget a resource that this transaction needs.
+/// Builds the expected refusal to free a resource name that the transaction `by` still needs.
 fn needed(by: Xid) -> Reply {
     Reply::Refused(Rejection::ResourceNeeded { by })
 }

@@ -82,7 +82,7 @@ fn lower_retention_limit_forgets_the_oldest_transactions_in_batches() {
     assert_eq!(w.state.counts().committed as usize, known);
     assert_eq!(w.state.whereabouts(all[more - 1]), Whereabouts::Forgotten);
     assert_eq!(w.state.whereabouts(all[more]), Whereabouts::Known);
-    // At the limit, each transaction that ends evicts the oldest one.
+    // At the retention limit, each transaction that ends evicts the oldest ended one.
     let next = Xid::new(last.get() + (1 << 13)).expect("the XID is in range");
     assert_eq!(w.begin_reply(next, 60_000, None), Reply::Ok);
     w.commit(next);
@@ -286,7 +286,8 @@ fn a_snapshot_of_version_10_is_read() {
     let mut w = as_in_version_6();
     w.apply(Command::RaiseLevel(6));
     let (begun, early) = (w.begin(), w.next_xid());
-    // The first request is granted, the second waits for its row, and the third is parked.
+    // The first request is granted, the second waits for its row, and the third waits for its
+    // transaction's begin.
     for (xid, row) in [(begun, "9"), (begun, "1"), (early, "8")] {
         let register = w.registration(xid, "a", &[row]);
         w.owned(register);

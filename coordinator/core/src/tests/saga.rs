@@ -48,7 +48,8 @@ impl World {
         self.finish(xid, BranchId(branch), Outcome::Ran(result))
     }
 
-    /// The steps that the last command ordered, with their action and attempt.
+    /// Returns the saga steps for which the last command sent orders, each with the order's action
+    /// and attempt number.
     fn ordered_steps(&self) -> Vec<(String, Action, u32)> {
         let orders = self.effects.iter().filter_map(|effect| match effect {
             Effect::Order(o) => Some((o.step.as_ref()?.name.to_string(), o.action, o.attempt.0)),
@@ -99,7 +100,7 @@ fn steps_run_in_sequence_and_the_saga_commits_automatically() {
     w.ran(xid, 2, "");
     let order = w.order_of("c");
     let step = order.step.expect("it is a step");
-    // The order includes the results of indirect dependencies too.
+    // The step's order also carries the results of the steps that it depends on indirectly.
     assert_eq!(step.results, results(&[("a", "one"), ("b", "")]));
     assert_eq!((step.attempt_timeout_ms, step.result), (2_000, None));
     w.ran(xid, 3, "three");
@@ -284,8 +285,8 @@ fn late_success_of_a_step_does_not_end_its_compensation() {
     w.start(xid, steps, false);
     w.roll_back(xid);
     assert_eq!(w.ordered_steps(), [("b".into(), Action::RollBack, 2)]);
-    // A late success ends neither the compensation in flight (branch 2) nor the one that is waiting
-    // (branch 1).
+    // A step's late success ends neither the compensation in flight (branch 2) nor the one that is
+    // still waiting for its order (branch 1).
     for branch in [2, 1] {
         let late = FinishBranch {
             xid,

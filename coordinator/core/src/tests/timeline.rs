@@ -1,4 +1,4 @@
-//! Tests timelines and listing by status.
+//! Tests the recorded event times of transactions, and listing transactions by status.
 
 use super::*;
 

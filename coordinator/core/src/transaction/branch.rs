@@ -30,7 +30,8 @@ pub struct Branch {
     /// The action of the latest order.
     pub(crate) action: Action,
     pub(crate) attempt: Attempt,
-    /// Failures in a row that count against the retry budget.
+    /// The number of consecutive failed attempts that count toward the limit at which the branch
+    /// becomes stuck.
     pub(crate) failures: u32,
     /// The number of consecutive attempts in which the database was unreachable.
     pub(crate) outages: u32,
@@ -91,8 +92,8 @@ impl Branch {
     pub fn agent(&self) -> ProcessId {
         self.agent
     }
-    /// Returns the only application whose agents can finish it, or `None` if any agent of its
-    /// resource can.
+    /// Returns the Seata application whose agents alone can finish this branch, or `None` if any
+    /// agent of its resource can.
     #[must_use]
     pub fn application(&self) -> Option<&Arc<str>> {
         self.application.as_ref()
@@ -102,12 +103,12 @@ impl Branch {
     pub fn status(&self) -> BranchStatus {
         self.status
     }
-    /// Returns whether its local commit was reported.
+    /// Returns whether the branch's local commit was reported.
     #[must_use]
     pub fn was_done(&self) -> bool {
         self.was_done
     }
-    /// How many row locks it holds.
+    /// Returns how many row locks the branch holds.
     #[must_use]
     pub fn row_locks(&self) -> usize {
         self.locks.len()
@@ -127,7 +128,8 @@ impl Branch {
     pub fn action(&self) -> Action {
         self.action
     }
-    /// Returns the number of consecutive failures that count against the retry budget.
+    /// Returns the number of consecutive failures that count toward the limit at which the branch
+    /// becomes stuck.
     #[must_use]
     pub fn failures(&self) -> u32 {
         self.failures

@@ -26,7 +26,8 @@ pub(crate) enum Answer {
     Waiting(TicketId),
     Registered {
         branch: BranchId,
-        /// The value from the first reply, so that a retry gets an identical one.
+        /// The time limit for the local commit, as sent in the first reply, so that a retry gets an
+        /// identical reply.
         give_up_ms: u32,
         keep_open: bool,
     },
@@ -36,7 +37,7 @@ pub(crate) enum Answer {
     Withdrawn,
 }
 
-/// A transaction's remembered requests, in order of arrival.
+/// The requests that a transaction remembers in order to answer retries, in order of arrival.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Requests {
     list: Vec<Request>,

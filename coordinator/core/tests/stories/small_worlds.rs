@@ -33,8 +33,8 @@ fn invariants_hold_in_every_interleaving() {
     println!("{states:>7} states {runs:>22} runs: all together");
 }
 
-/// The planted bugs that this search detects, each with text that its first counterexample must
-/// contain. The simulator finds the other bugs.
+/// The deliberately injected bugs that this search detects, each with text that its first
+/// counterexample must contain. The simulator finds the other bugs.
 #[cfg(feature = "planted-bugs")]
 const FINDINGS: [(Bug, &str); 20] = [
     (Bug::LockLostInSnapshot, "broken: "),
@@ -56,7 +56,8 @@ const FINDINGS: [(Bug, &str); 20] = [
     (Bug::CompensatedInStartOrder, "is undone before later ones"),
     (Bug::StepTooEarly, "is run too early"),
     (Bug::StepInFlightForgotten, "is never compensated"),
-    // The step's duplicated result wrongly ends a compensation.
+    // With this bug, a saga step's duplicated result is mistaken for the success of its
+    // compensation.
     (
         Bug::LateStepEndsCompensation,
         "outcome: Ran(Payload(0 bytes)) }) repeated: ",

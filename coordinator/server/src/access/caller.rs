@@ -70,8 +70,8 @@ impl Caller {
         }))
     }
 
-    /// Checks that the client may serve the branch's resource. An unknown branch passes, and the
-    /// state machine deals with it.
+    /// Checks that the client is authorized to act as an agent for the branch's resource. An
+    /// unknown branch passes, and is left to the state machine.
     pub(crate) fn serves_branch(
         &self,
         state: &RwLock<accede_core::State>,
@@ -102,7 +102,8 @@ pub(crate) async fn check(
         }
         Err(refused) => refused,
     };
-    // The console calls from inside the process, and sends no token until a user logs in.
+    // Report the failed login, except for a console request without a token: the console calls from
+    // inside the process, and sends no token until a user logs in.
     match request.extensions().get::<SocketAddr>() {
         Some(peer) => context.access.refuse_login(peer, refused.message()),
         None if request.headers().contains_key(AUTHORIZATION) => {

@@ -16,12 +16,12 @@ use crate::{
     config::{read_text, settings::setting},
 };
 
-/// What a role allows.
+/// A right that a role in the clients file grants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Right {
     /// Begin, commit and roll back transactions.
     Decide,
-    /// Act as an agent.
+    /// The right to act as an agent: to register and finish branches.
     Serve,
     /// Read lists and metrics.
     View,
@@ -46,17 +46,20 @@ impl Right {
 pub(super) struct Client {
     pub(super) name: String,
     rights: Vec<Right>,
-    /// The resources that the client may serve: exact names, or prefixes followed by `*`.
+    /// The resources that the client may act as an agent for: exact names, or prefixes followed by
+    /// `*`.
     resources: Vec<String>,
     /// The hashes of the client's tokens. If there are none, the client is identified by a
     /// certificate for its name.
     hashes: Vec<String>,
-    /// Canceled when the client's line changes or is removed.
+    /// Canceled when the client's line in the clients file changes or is removed, which ends its
+    /// sessions.
     pub(super) revoked: CancellationToken,
 }
 
 impl Client {
-    /// Parses one line. Errors never quote the line, because it may contain a misplaced token.
+    /// Parses one line of the clients file. Errors never quote the line, because it may contain a
+    /// misplaced token.
     fn read(line: &str) -> Result<Self, String> {
         let mut words = line.split_whitespace();
         let name = words.next().unwrap_or_default().to_owned();
@@ -143,15 +146,16 @@ impl Clients {
                 ));
             }
         }
-        // An editor may briefly leave the file empty while saving, which must not lock out all
-        // clients.
+        // An editor may briefly leave the clients file empty while saving, which must not lock out
+        // all clients.
         match clients.is_empty() {
             true => Err("it lists no clients; add a line such as: admin operate".to_owned()),
             false => Ok(Self(clients)),
         }
     }
 
-    /// Replaces the list. Only clients whose lines are unchanged keep their sessions.
+    /// Replaces the list of clients after the clients file was reloaded. Only clients whose lines
+    /// are unchanged keep their sessions.
     pub(super) fn replace_by(&mut self, new: Self) {
         for (name, former) in std::mem::replace(&mut self.0, new.0) {
             match self.0.get_mut(&name) {

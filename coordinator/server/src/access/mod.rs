@@ -41,10 +41,11 @@ impl ServerConfig {
     }
 }
 
-/// The state of the files and of logins, for metrics and alerts.
+/// The state of the certificate, client and credential files, and of failed logins, for metrics and
+/// alerts.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Health {
-    /// The time since the Unix epoch; zero without TLS.
+    /// When the certificate expires, as time since the Unix epoch; zero without TLS.
     pub(crate) certificate_expiry: Duration,
     pub(crate) certificate_expires_soon: bool,
     pub(crate) reload_failed: bool,
@@ -73,7 +74,8 @@ impl Access {
         })
     }
 
-    /// Loads the files, and reloads them on every change until the returned value is dropped.
+    /// Loads the certificate, client and credential files, and reloads them on every change until
+    /// the returned value is dropped.
     pub(crate) fn watch(config: &ServerConfig) -> Result<Arc<Self>, Error> {
         let mut seen = contents(config);
         let access = Arc::new(Self::read(config)?);
@@ -84,8 +86,8 @@ impl Access {
                 sleep(RELOAD).await;
                 let Some(access) = weak.upgrade() else { return };
                 let now = contents(&config);
-                // Retry after a failure too: a certificate that is not yet valid becomes valid
-                // without any change to its file.
+                // Reload if the files have changed, or if the last reload failed: a certificate
+                // that is not yet valid becomes valid without any change to its file.
                 if std::mem::replace(&mut seen, now) != seen || access.health().reload_failed {
                     access.reload(&config);
                 }
@@ -133,7 +135,8 @@ impl Access {
         }
     }
 
-    /// A warning for operators if the files need attention.
+    /// Returns a warning for operators if a changed certificate, client or credential file could
+    /// not be reloaded, or if the certificate is invalid or expires soon.
     pub(crate) fn warning(&self) -> Option<String> {
         if let Some(failure) = &*self.reload_failure.read() {
             return Some(format!(
@@ -175,7 +178,8 @@ impl Access {
         let tls = self.tls.read().clone();
         // The timeout keeps a silent peer from holding a connection slot for long.
         let accepted = timeout(FIRST_BYTES, async {
-            // Small responses must not wait until earlier ones are acknowledged.
+            // Disable Nagle's algorithm, so that small responses do not wait until earlier ones are
+            // acknowledged.
             stream.set_nodelay(true)?;
             match tls {
                 Some(tls) => tls.accept(stream).await,
@@ -202,8 +206,8 @@ impl Access {
     }
 }
 
-/// Reads the files to detect changes. Modification times would miss a swapped symlink, which is how
-/// Kubernetes updates files.
+/// Reads the certificate, client and credential files to detect changes. Modification times would
+/// miss a swapped symlink, which is how Kubernetes updates files.
 fn contents(config: &ServerConfig) -> Vec<Option<Vec<u8>>> {
     let files = [
         &config.tls_certificate,

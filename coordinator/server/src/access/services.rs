@@ -16,10 +16,10 @@ use crate::{
     dispatch::callbacks::{Allowed, is_below},
 };
 
-/// The specification's range for the size of a secret.
+/// The size range that the Standard Webhooks specification allows for a signing secret, in bytes.
 const SECRET_BYTES: std::ops::RangeInclusive<usize> = 24..=64;
-/// Shorter strings are not redacted from responses: they are not secrets, and could match by
-/// chance.
+/// The minimum length of a value that is redacted from a service's responses. Shorter strings are
+/// not secrets, and could match by chance.
 const SHORTEST_HIDDEN: usize = 8;
 /// Headers that the coordinator or its HTTP client sets, by name or by prefix.
 const OWN_HEADERS: [&str; 6] = [
@@ -89,7 +89,8 @@ impl Services {
         self.0.iter().find(|service| is_below(url, &service.prefix))
     }
 
-    /// Adds the fixed headers and the signatures for a call. `id` is the same in all its attempts.
+    /// Adds the fixed headers and the signatures for a call to a service. `id` is the webhook id,
+    /// which stays the same when the call is retried.
     pub(crate) fn sign(&self, url: &Url, id: &str, body: &[u8], headers: &mut HeaderMap) {
         let Some(service) = self.of(url) else { return };
         headers.extend(service.headers.clone());
@@ -103,7 +104,8 @@ impl Services {
             ("webhook-timestamp", &timestamp),
             ("webhook-signature", &signatures),
         ] {
-            // If a header has to be omitted, the receiver refuses the call.
+            // Omit a signature header whose value is not valid in HTTP. The receiver then refuses
+            // the call.
             if let Ok(value) = value.parse() {
                 headers.insert(name, value);
             }

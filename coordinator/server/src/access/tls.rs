@@ -24,7 +24,8 @@ use crate::{
 pub(super) struct Tls {
     acceptor: TlsAcceptor,
     connector: TlsConnector,
-    /// When the certificate, its chain or the last authority expires, as time since the Unix epoch.
+    /// The earliest expiry among the certificate, its chain and the longest-lived certificate
+    /// authority, as time since the Unix epoch.
     pub(super) expiry: Option<Duration>,
     /// Why peers would refuse the certificate, as of the time it was loaded.
     pub(super) defect: Option<String>,
@@ -79,8 +80,8 @@ impl Tls {
         if let Some(file) = &config.tls_ca {
             let bad_ca = |why| setting("tls_ca", &file.display(), why);
             add_authorities(&mut roots, file).map_err(bad_ca)?;
-            // Only the latest expiry counts, because the old authority may expire during a
-            // rotation.
+            // Of the certificate authorities, only the one that expires last counts, because the
+            // old one may expire during a rotation.
             expiries.push(
                 certificates(file)
                     .map_err(bad_ca)?

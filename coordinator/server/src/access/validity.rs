@@ -49,8 +49,8 @@ pub(super) fn expiry(certificate: &CertificateDer<'_>) -> Option<Duration> {
     }
 }
 
-/// Verifies the certificate for both roles, because a member is both a server and a client of the
-/// other members.
+/// Verifies the certificate for both TLS roles, because a member is both a server and a client of
+/// the other members.
 pub(super) fn check_member(
     chain: &[CertificateDer<'_>],
     roots: &RootCertStore,

@@ -131,7 +131,8 @@ impl Branches for BranchesService {
 
     async fn blocked(&self, request: Request<BranchBlocked>) -> Result<Response<Empty>, Status> {
         let blocked = convert::blocked(request.into_inner()).map_err(refused)?;
-        // Only the leader knows whether any request waits for this transaction.
+        // Skip logging the "blocked" report if no lock request waits for this transaction. Only the
+        // leader can tell that reliably.
         if self.context.leader_epoch().is_some() && !self.context.has_waiters(blocked) {
             return Ok(Response::new(Empty {}));
         }

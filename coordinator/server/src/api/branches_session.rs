@@ -23,7 +23,7 @@ use crate::{
     wire::{convert, output::Output, refusal, submit_error::SubmitError},
 };
 
-/// Reads a session until it ends.
+/// Reads and handles the requests of an agent's session until it ends.
 pub(super) async fn run(
     context: Arc<ServerContext>,
     caller: Caller,
@@ -99,7 +99,8 @@ async fn open(
     let session = Arc::new(session);
     let names: Vec<&str> = resources.iter().map(|resource| &**resource).collect();
     tracing::info!(name, agent = agent.0, resources = ?names, "an agent attached");
-    // Attach after queuing the response, so that waiting orders follow it on the stream.
+    // Register the agent for orders only after queuing the response to its opening frame, so that
+    // waiting orders follow that response on the stream.
     context.orders.attach(&session, name, None, &resources);
     Some((session, resources))
 }
@@ -196,7 +197,8 @@ impl Reader {
         }
     }
 
-    /// Converts a request to a job for the driver. Returns `None` if the request needs no job.
+    /// Converts an agent's request to a job for the driver, the task that writes commands to the
+    /// log. Returns `None` if the request needs no job.
     fn job(
         &mut self,
         context: &ServerContext,
@@ -357,7 +359,8 @@ impl Reader {
         session.push(tag, branch_event::Body::UndoMissing(missing));
     }
 
-    /// Returns the command that makes later leaders expect these reports, if it is still needed.
+    /// Records a relay's report about its database's outbox. Returns the command that tells later
+    /// leaders to expect a relay for that database, unless that is already logged or not needed.
     fn messages_seen(
         &self,
         context: &ServerContext,
@@ -378,7 +381,7 @@ impl Reader {
     }
 
     /// Builds a linearizable read about transactions. It is answered only by a leader that a
-    /// majority has confirmed, and only after that leader's first entry.
+    /// majority has confirmed, and only after that leader's first log entry is applied.
     fn ask_about(
         &self,
         tag: u64,

@@ -31,9 +31,9 @@ impl ClusterService {
         self.0.member.as_ref().ok_or_else(alone)
     }
 
-    /// Returns this member for a change that removes the member `name`. A leader that would remove
-    /// itself transfers leadership instead, because its process would exit before the operator got
-    /// the response.
+    /// Returns this daemon's cluster handle, for a membership change that removes the member
+    /// `name`. A leader that would remove itself transfers leadership instead, because its process
+    /// would exit before the operator got the response.
     async fn leader_without(&self, name: &str) -> Result<&Member, Status> {
         let member = self.member()?;
         if member.name() != name {

@@ -1,4 +1,5 @@
-//! The gRPC service for half messages of services without an agent.
+//! The gRPC service for half messages, which are published only if the sender's local work commits.
+//! It is for services without an agent.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -28,7 +29,8 @@ use crate::{
 pub(crate) struct HalfMessagesService(pub(crate) Arc<ServerContext>);
 
 impl HalfMessagesService {
-    /// Returns the command that ends the check-back, or `None` if the check-back has already ended.
+    /// Returns the command that cancels a half message's check-back (the query to its sender about
+    /// the outcome), or `None` if the check-back has already ended.
     fn ending(&self, half: &HalfMessage) -> Checked<Option<FinishBranch>> {
         let (state, xid) = (self.0.state.read(), convert::xid(half.xid)?);
         let Some(known) = state

@@ -147,8 +147,8 @@ pub(crate) async fn set_serving(health: &HealthReporter, serving: bool) {
     }
 }
 
-/// Ready means that the next member may be stopped. So a follower is ready too, once it is a voter
-/// and has caught up.
+/// Handles the readiness probe. Ready means that a rolling restart may stop the next member, so a
+/// follower is ready too, once it is a voter and has caught up.
 async fn ready(State(context): State<Arc<ServerContext>>) -> (StatusCode, String) {
     let Some(member) = &context.member else {
         return leader_probe(State(context)).await;

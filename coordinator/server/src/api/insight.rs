@@ -89,7 +89,8 @@ impl OperatorService {
             .trace_url
             .as_ref()
             .zip(trace_id.as_ref());
-        // Once the client is done with the transaction, its worker id may belong to another client.
+        // Show the client's name only while the transaction is undecided and not a saga. Otherwise,
+        // the worker id in its XID may since have been leased to another client.
         let has_client = transaction.decision().is_none() && transaction.saga().is_none();
         let client = state
             .worker_name(transaction.xid().worker())
@@ -114,7 +115,8 @@ impl OperatorService {
     fn waits(&self, state: &State) -> Waits {
         let (now, counts) = (self.context.clock.moment(), state.counts());
         let (mut all, mut named) = (state.rows_waited_for(), BTreeSet::new());
-        // Skip similar rows, or one request for many rows of the same holder would fill the list.
+        // Skip rows with the same holder and waiters as an earlier row, or one request for many
+        // rows would fill the list of contended rows.
         let mut pairs = BTreeSet::new();
         let distinct = all.by_ref().take(SCAN_CHUNK).filter(|row| {
             let (holder, last) = (row.holders.first(), row.waiting.last());

@@ -27,8 +27,8 @@ const RENEW_AFTER: Duration = Duration::from_millis(LEASE_TTL_MS as u64 / 3);
 /// expires.
 const USABLE: Duration = Duration::from_millis(LEASE_TTL_MS as u64 * 2 / 3);
 
-/// Every leader uses the same process id, so that its successor finds the lease and the open
-/// transactions continue.
+/// The process id under which the daemon leases its own worker id. Every leader uses the same one,
+/// so that its successor finds the lease and the open transactions continue.
 const PROCESS: ProcessId = ProcessId(0xacce_deac_cede_acce);
 
 /// The daemon's own worker, with its lease and its XID generator.
@@ -48,7 +48,7 @@ struct LeaseState {
 }
 
 impl LeaseState {
-    /// Returns `None` if the lease must be acquired or renewed first.
+    /// Generates the next XID, or returns `None` if the lease must be acquired or renewed first.
     fn next_xid(&mut self, epoch: Option<Epoch>) -> Option<Xid> {
         let (lease, _) = self
             .lease_in(epoch)
@@ -83,7 +83,8 @@ impl LocalWorker {
         self.begin_by(begin).await
     }
 
-    /// Like [`Self::begin`], for any command that begins a transaction.
+    /// Generates an XID, builds a command that begins a transaction with it, and waits until that
+    /// command is logged.
     pub(crate) async fn begin_by(
         self: &Arc<Self>,
         command: impl FnOnce(ProcessId, Xid) -> Checked<Command>,
@@ -91,7 +92,8 @@ impl LocalWorker {
         let ((once, answer), mut is_renewed) = (oneshot::channel(), false);
         let xid = loop {
             {
-                // The id is generated and its begin queued in one step, so begins are queued in id order.
+                // Generate the XID and queue its begin under one lock, so that begins are logged in
+                // XID order.
                 let mut held = self.held.lock();
                 if let Some(xid) = held.next_xid(self.context.leader_epoch()) {
                     self.context
@@ -131,7 +133,7 @@ impl LocalWorker {
             .lease_in(epoch)
             .is_some_and(|(_, since)| is_fresh(since))
         {
-            // Another call has just renewed it.
+            // A concurrent call has just renewed the lease.
             return Ok(());
         }
         let command = Command::LeaseWorker(LeaseWorker {
@@ -153,15 +155,15 @@ impl LocalWorker {
     }
 
     /// Renews the lease while this daemon leads, because its expiry would roll back the open
-    /// transactions. Also ends the leases of used-up worker ids.
+    /// transactions. Also ends the leases of worker ids that have no XIDs left.
     async fn keep_alive(self: Arc<Self>) {
         let mut epoch = self.context.leadership_changes();
         loop {
             let is_ours = self.context.leader_epoch().is_some()
                 && self.context.state.read().has_lease(PROCESS);
             if self.context.leader_epoch().is_some() {
-                // This must precede the renewal, which replaces this worker's own id if that is
-                // used up.
+                // End the leases of worker ids that have no XIDs left. Do this before the renewal
+                // below, so that the daemon gets a new worker id if its own is one of them.
                 let commands = self.context.state.read().set_spoilt_workers_aside();
                 let job = |command| Job::Command(command, ReplyTo::Nobody);
                 self.context.queue.submit(commands.into_iter().map(job));
@@ -188,10 +190,11 @@ impl XidGenerator {
     const WORKER_BITS: u32 = 13;
     const SEQUENCE_BITS: u32 = 9;
 
-    /// `None` when the lease's range is used up.
+    /// Generates the next XID, or returns `None` if the lease's range of XIDs is used up.
     fn generate(&mut self, lease: &Lease, wall: WallTime) -> Option<Xid> {
         let shift = Self::WORKER_BITS + Self::SEQUENCE_BITS;
-        // The time and sequence bits, which are above the worker id, count as one number.
+        // Treat an XID's timestamp and sequence bits, which are above the worker id, as one
+        // counter.
         let from_time = wall.since_xid_epoch().max(lease.floor_ms) << Self::SEQUENCE_BITS;
         let begun = lease.begun_through.map_or(0, Xid::get);
         // Ignore the last XID if it had another worker id, whose range may have been far ahead.

@@ -28,7 +28,8 @@ pub(crate) struct LocksService {
     pub(crate) worker: Arc<LocalWorker>,
 }
 
-/// Rolls back the lock's transaction if the caller is refused, or disconnects while it waits.
+/// Rolls back the transaction that represents a named lock if the caller is refused the lock, or
+/// disconnects while waiting for it.
 struct RollbackGuard<'a>(&'a ServerContext, Option<Xid>);
 
 impl Drop for RollbackGuard<'_> {
@@ -115,7 +116,8 @@ impl Locks for LocksService {
 
     async fn release(&self, request: Request<LockRequest>) -> Answered<Empty> {
         let xid = convert::xid(request.get_ref().lock).map_err(refused)?;
-        // This read needs no barrier: a caller learns the id of a lock only after it is logged.
+        // This read needs no read barrier, because a caller learns the id of a named lock only
+        // after the lock is logged.
         let is_other = |known: &Transaction| known.token().is_none();
         if self
             .context
@@ -130,7 +132,8 @@ impl Locks for LocksService {
             )));
         }
         let answer = match self.context.execute(Command::Commit(Commit { xid })).await {
-            // A released lock is forgotten immediately, so a repeated release also succeeds.
+            // A released lock is removed from the state immediately, so treat `Forgotten` as the
+            // success of a repeated release.
             Ok(Reply::Decided(Decision::Commit, _) | Reply::Refused(Rejection::Forgotten)) => {
                 return Ok(Response::new(Empty {}));
             }

@@ -50,8 +50,8 @@ impl OperatorService {
         found
     }
 
-    /// Whether a delivery needs an operator: it is stuck, or it is the check-back of a half message
-    /// whose service is not running.
+    /// Whether a delivery needs an operator: it is stuck, or it is the check-back that asks a half
+    /// message's sender for the outcome, and that sender is not running.
     fn needs_operator(&self, state: &State, transaction: &Transaction, branch: &Branch) -> bool {
         let is_asked = transaction.name().starts_with(QUESTIONS) && branch.attempt().0 > 0;
         branch.status() == BranchStatus::Stuck
@@ -95,7 +95,7 @@ impl OperatorService {
         }
     }
 
-    /// Drops a stuck delivery.
+    /// Drops a message's delivery to one subscription if it is stuck or failing.
     pub(super) async fn drop_delivery(&self, wire: DropMessageRequest) -> Checked<()> {
         let drop = convert::messages::drop(&self.context.state.read(), wire)?;
         let xid = drop.xid;

@@ -1,5 +1,5 @@
 //! The gRPC services. Sessions and unary calls share the validation in [`crate::wire::convert`] and
-//! the driver's queue.
+//! the queue of commands for the log.
 
 pub(crate) mod branches;
 mod branches_session;
@@ -70,7 +70,7 @@ enum Incoming<T> {
     End,
 }
 
-/// Reads the requests that have arrived, up to `READ_CHUNK`.
+/// Reads the session's requests that have already arrived, at most `READ_CHUNK` of them.
 async fn read_chunk<T, E>(
     context: &ServerContext,
     requests: &mut Streaming<T>,
@@ -89,7 +89,7 @@ async fn read_chunk<T, E>(
     }
 }
 
-/// Reads the opening frame, with a timeout.
+/// Reads a session's first request, its opening frame, with a timeout.
 async fn first<T>(context: &ServerContext, requests: &mut Streaming<T>) -> Result<T, Status> {
     let in_time = tokio::time::timeout(OPENING, requests.message());
     let read = tokio::select! {
@@ -110,7 +110,7 @@ async fn first<T>(context: &ServerContext, requests: &mut Streaming<T>) -> Resul
     }
 }
 
-/// Collects the requests that are ready.
+/// A future that collects the requests that a session's stream has ready.
 struct Chunk<'a, T> {
     requests: &'a mut Streaming<T>,
     taken: Vec<T>,
@@ -126,8 +126,8 @@ impl<T> Future for Chunk<'_, T> {
         while this.taken.len() < READ_CHUNK {
             match Pin::new(&mut *this.requests).poll_next(cx) {
                 Poll::Ready(Some(Ok(request))) => this.taken.push(request),
-                // If requests were read first, they are returned, and the next poll sees the end
-                // again.
+                // The stream has ended. If this poll has already read requests, return those first;
+                // the next poll sees the end again.
                 Poll::Ready(None) if this.taken.is_empty() => return Poll::Ready(Incoming::End),
                 Poll::Ready(Some(Err(status))) => {
                     tracing::debug!(%status, "a session stream failed");

@@ -30,7 +30,7 @@ use crate::{
 /// A resource name and its database. `None` means that the name is an action.
 type Binding = (Resource, Option<DatabaseId>);
 
-/// Binds a name to the database or action that an agent announces. The caller must hold
+/// Binds a name to the database or action that an agent announces. The caller must hold the lock
 /// [`ServerContext::names`].
 pub(crate) async fn bind(
     context: &ServerContext,
@@ -39,7 +39,7 @@ pub(crate) async fn bind(
     announced: Option<DatabaseId>,
 ) -> Checked<()> {
     let announced = (Arc::clone(name), announced);
-    // An existing binding needs no log entry.
+    // If the name is already bound as announced, nothing needs to be logged.
     let Some(conflicts) = conflicts(&context.state.read(), &announced) else {
         return Ok(());
     };
@@ -106,7 +106,7 @@ pub(crate) fn check_unserved(context: &ServerContext, name: &Resource) -> Checke
     }
 }
 
-/// Creates a subscription that an agent announces, unless it exists. The caller must hold
+/// Creates a subscription that an agent announces, unless it exists. The caller must hold the lock
 /// [`ServerContext::names`].
 pub(crate) async fn subscribe(context: &ServerContext, subscribe: Subscribe) -> Checked<()> {
     if convert::messages::is_known(&context.state.read(), &subscribe) {
@@ -183,7 +183,8 @@ fn check_reassignable(
                 agents.join(", ")
             )));
         }
-        // A database is never recreated as an action: that is a mistake, or needs an operator's decision.
+        // Never reassign a name from a database to an action, or the reverse, automatically: that
+        // is a mistake, or needs an operator's decision.
         Service::Idle(_) if known.1.is_some() != announced.1.is_some() => {
             return Err(refuse(&format!(
                 "a name never changes its kind automatically; give the {kind} another name, \
@@ -202,7 +203,8 @@ fn check_reassignable(
         }
         Service::Idle(_) => {}
     }
-    // Checking here avoids logging a command that the state machine would refuse.
+    // Check here whether a transaction still needs the resource, to avoid logging a command that
+    // the state machine would refuse.
     let needs = context.state.read().needs(name);
     match needs {
         None => Ok(()),

@@ -213,14 +213,14 @@ impl OperatorService {
         }
     }
 
-    /// Returns who has the order for a branch, and whether the order is waiting because no agent is
-    /// attached.
+    /// Returns the agent or URL that has a branch's order, and whether the order is waiting because
+    /// no agent is connected.
     pub(super) fn agent_of(&self, xid: Xid, branch: &core::Branch) -> (String, bool) {
         match self.context.orders.location(xid, branch.id()) {
             OrderLocation::Sent(agent) => (agent, false),
             OrderLocation::Waits => {
-                // A message can also wait because the windows of its subscription's agents are
-                // full.
+                // A message's order can also wait because all agents of its subscription are at
+                // their limit of messages in flight.
                 let has_agent = branch.mode() == core::Mode::Message
                     && self.context.orders.of_resource(branch.resource()).0 > 0;
                 (String::new(), !has_agent)
@@ -359,7 +359,7 @@ impl Operator for OperatorService {
     ) -> Result<Response<TransactionDetail>, Status> {
         let is_local = route::is_local(&request);
         let xid = convert::xid(request.into_inner().xid).map_err(refused)?;
-        // The barrier makes the response reflect all earlier requests.
+        // Pass a read barrier first, so that the response reflects all earlier requests.
         self.context
             .read_as_asked(is_local, |_| ())
             .await

@@ -73,7 +73,8 @@ impl SessionRegistrations {
             );
             tokio::spawn(async move {
                 tokio::select! {
-                    // Ending all sessions removes their endpoints, which watchers must not see.
+                    // Check for shutdown first: ending all sessions removes their endpoints, and
+                    // watchers must not be told that.
                     biased;
                     () = ending.cancelled() => {}
                     () = leadership.ended.cancelled() => {}

@@ -68,7 +68,7 @@ impl OperatorService {
         }
     }
 
-    /// Frees a name.
+    /// Frees a resource name at an operator's request.
     pub(super) async fn forget(
         &self,
         wire: ForgetResourceRequest,

@@ -6,7 +6,7 @@ use accede_core::{State, Status, Transaction, Walk};
 
 use crate::{context::ServerContext, limits::SCAN_CHUNK, wire::convert};
 
-/// Selects the transactions to scan. The others are never visited.
+/// Selects which transactions a scan visits.
 #[derive(Clone, Copy)]
 pub(super) enum ScanFilter<'a> {
     Statuses(&'a [Status]),
@@ -32,7 +32,7 @@ pub(super) fn statuses(wire: &[i32]) -> Vec<Status> {
     Status::ALL.into_iter().filter(is_named).collect()
 }
 
-/// Calls `visit` for each selected transaction, until it breaks.
+/// Calls `visit` for each selected transaction, until `visit` returns `Break`.
 pub(super) async fn scan(
     context: &ServerContext,
     scan_filter: ScanFilter<'_>,

@@ -1,4 +1,4 @@
-//! Determines what a transaction is waiting for, and searches by that.
+//! Determines what a transaction is waiting for, and searches for transactions by that cause.
 
 use std::ops::ControlFlow;
 

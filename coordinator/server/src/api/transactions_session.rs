@@ -23,7 +23,7 @@ use crate::{
     },
 };
 
-/// Reads a session until it ends.
+/// Reads and handles the requests of a client's session until it ends.
 pub(super) async fn run(
     context: Arc<ServerContext>,
     caller: Caller,
@@ -175,7 +175,8 @@ async fn close(context: &ServerContext, process: ProcessId, worker: WorkerId) {
     }
 }
 
-/// Converts a request to a job for the driver. Returns `None` if the request was already handled.
+/// Converts a client's request to a job for the driver, the task that writes commands to the log.
+/// Returns `None` if the request was already handled.
 fn job(
     context: &ServerContext,
     session: &Arc<TransactionSession>,

@@ -45,7 +45,8 @@ impl Forwarder {
     /// Forwards a session on its own connection, so that a client that stops reading delays no
     /// other.
     pub(super) async fn forward_session(&self, request: Request, leader: &Leader) -> Response {
-        // Each session needs a permit, because one client connection can carry any number of them.
+        // Each forwarded session needs a permit from the connection limit, because one client
+        // connection can carry any number of sessions.
         let Some(permit) = FORWARDED.admit(&leader.name) else {
             return refusal::status(&refusal::of_submit_error(&SubmitError::Overloaded))
                 .into_http();

@@ -28,7 +28,8 @@ use crate::{
     },
 };
 
-/// The routes for the calls that other members forward, once the daemon serves.
+/// The routes for the calls that other members forward to this one. They are set once the daemon
+/// starts serving.
 pub(crate) type Calls = Arc<OnceLock<(Router, ShutdownSignals)>>;
 
 /// Opens the peer port and starts looking for the other members. Returns `None` on a single node.
@@ -76,7 +77,8 @@ impl PeerPort {
             return self.member.answer(Box::new(connection), is_called).await;
         }
         let is_member = self.member.names().iter().any(|name| is_called(name));
-        // Forwarded sessions count as clients, so that they cannot crowd out the log's connections.
+        // Forwarded sessions count as clients, toward the connection limit, so that they cannot
+        // crowd out the connections for Raft.
         if let Some((routes, signals)) = self.calls.get().filter(|_| is_member).cloned()
             && let Some(permit) = CLIENTS.admit(peer)
         {

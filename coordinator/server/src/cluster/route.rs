@@ -91,13 +91,15 @@ pub(crate) async fn route(
     let can_forward =
         !request.headers().contains_key(FORWARDED_FOR) || context.is_resigning.load(Relaxed);
     match (kind, leader) {
-        // If all members share one load balancer, a redirect could lead back here.
+        // The leader advertises the same address as this member, as behind a shared load balancer.
+        // A redirect could lead back here, so forward the session instead.
         (Kind::Session, Leader::At(leader))
             if can_forward && leader.takes_calls && leader.address == member.address() =>
         {
             forwarder.forward_session(request, &leader).await
         }
-        // On a follower, the handler refuses the opening frame, and the header names the leader.
+        // Redirect the session: this follower's handler refuses the opening frame, and a response
+        // header names the leader.
         (Kind::Session, Leader::At(leader)) => with(
             next.run(request).await,
             header::LEADER,

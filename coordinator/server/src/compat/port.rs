@@ -31,7 +31,8 @@ use crate::{
     },
 };
 
-/// `seata-go` reconnects without a pause, so a connection that cannot be served stays open this long.
+/// How long a Seata connection that cannot be served stays open before it is closed. Without this
+/// delay, `seata-go` would reconnect in a tight loop.
 const BEFORE_REFUSING: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy)]
@@ -183,9 +184,11 @@ async fn serve_dtm(
 /// Where a connection is served.
 enum Route {
     Here,
-    /// The leader's name, a connection to it, and the permit for that connection.
+    /// Proxy the connection to the leader. Holds the leader's name, a connection to it, and the
+    /// permit for that connection.
     Leader(String, TcpStream, SemaphorePermit<'static>),
-    /// The client sent nothing, too many are forwarded already, or the daemon is shutting down.
+    /// Close the connection: the client sent nothing, too many connections are proxied already, or
+    /// the daemon is shutting down.
     Close,
 }
 
@@ -244,8 +247,8 @@ async fn connect(leader: &str, own: SocketAddr) -> Result<TcpStream, BoxError> {
     Ok(stream)
 }
 
-/// Runs `copy` until it ends, another member leads, or the daemon shuts down. The client reconnects in
-/// each case.
+/// Runs `copy`, which proxies a client's connection to the leader, until it ends, another member
+/// leads, or the daemon shuts down. The client reconnects in each case.
 async fn relay(
     context: &ServerContext,
     leader: &str,

@@ -25,7 +25,8 @@ pub(crate) fn start(until: impl Future<Output = ()> + Send + 'static) -> Handle 
         until.await;
         drop(ends);
     });
-    // The caller's runtime waits for blocking tasks when it ends, so no task outlives it.
+    // Run the side thread as a blocking task, which the caller's runtime waits for when it ends, so
+    // that no task outlives that runtime.
     spawn_blocking(
         move || match Builder::new_current_thread().enable_all().build() {
             Ok(runtime) if handle_sender.send(runtime.handle().clone()).is_ok() => {

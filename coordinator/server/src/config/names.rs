@@ -2,16 +2,19 @@
 
 use super::{Place, SETTINGS, Setting, VARIABLE_PREFIX};
 
-/// Variables with the prefix that belong to CLI commands instead of the daemon.
+/// Environment variables that start with `ACCEDE_` but belong to CLI commands instead of the
+/// daemon.
 const OF_COMMANDS: [&str; 4] = [
     "ACCEDE_COORDINATOR",
     "ACCEDE_CONFIG",
     "ACCEDE_LOCK",
     "ACCEDE_LOCK_TOKEN",
 ];
-/// The maximum edit distance of a misspelled name. Short names must be closer.
+/// The maximum edit distance at which an unknown name counts as a misspelled setting. Short names
+/// must be closer.
 const NEAR: usize = 3;
-/// The names that other programs use for these settings, and the corresponding keys.
+/// The names that other programs use for some settings, each with Accede's key, for hints in error
+/// messages.
 const ELSEWHERE: [(&str, &str); 5] = [
     ("port", "listen"),
     ("log", "log_filter"),
@@ -29,7 +32,8 @@ pub(super) fn in_place(setting: &Setting, place: &Place) -> String {
     }
 }
 
-/// Whether a variable has the prefix and is not known to serve another purpose.
+/// Returns whether an environment variable starts with `ACCEDE_` and is not known to serve another
+/// purpose.
 pub(super) fn may_be_setting(name: &str, value: &str) -> bool {
     name.starts_with(VARIABLE_PREFIX)
         && !OF_COMMANDS.contains(&name)

@@ -38,7 +38,7 @@ pub struct ServerConfig {
     pub data_dir: PathBuf,
     /// The address to listen on; port 0 picks a free port.
     pub listen: SocketAddr,
-    /// Allows a non-loopback address without TLS or a clients file.
+    /// Whether the daemon may listen on a non-loopback address without TLS or a clients file.
     pub insecure: bool,
     /// Allows non-loopback addresses for the Seata and DTM ports only.
     pub insecure_compat_ports: bool,
@@ -81,7 +81,7 @@ pub struct ServerConfig {
     /// The URL prefixes that the coordinator may call for saga steps. If empty, it calls no URLs.
     pub saga_callbacks: Vec<String>,
     /// The prefixes among `saga_callbacks` whose services strictly enforce `Idempotency-Key`
-    /// semantics.
+    /// semantics, and so require the same body in every retry.
     pub saga_callbacks_strict: Vec<String>,
     /// A PEM file of certificate authorities to trust for TLS callbacks, in addition to the
     /// system's.
@@ -92,12 +92,13 @@ pub struct ServerConfig {
     pub seata_listen: Option<SocketAddr>,
     /// The URLs of the Nacos and Eureka servers in which the Seata listener registers.
     pub seata_registry: Vec<String>,
-    /// Whether the XIDs of Seata clients have no address. `None`: only in a cluster.
+    /// Whether the XIDs given to Seata clients omit the coordinator's address. With `None`, they
+    /// omit it only in a cluster.
     pub seata_plain_xids: Option<bool>,
     /// Whether an XA branch that a Seata client rolls back locally rolls back its transaction.
     pub seata_xa_strict: bool,
     /// The address for DTM SDKs that use HTTP. `None` disables the listener. Combine it with a long
-    /// `retention`.
+    /// `retention`, because DTM clients may resend a gid much later.
     pub dtm_listen: Option<SocketAddr>,
     /// The address for DTM SDKs that use gRPC. `None` disables the listener.
     pub dtm_grpc_listen: Option<SocketAddr>,
@@ -116,7 +117,8 @@ pub struct ServerConfig {
     pub trace_url: Option<String>,
     /// The file system that the log uses. Crash tests substitute a simulated one.
     pub fs: Arc<dyn Fs>,
-    /// Variables that have the prefix but are not settings. They are reported at startup.
+    /// Environment variables that start with `ACCEDE_` but are not settings. They are reported at
+    /// startup.
     pub(crate) ignored: Vec<String>,
     /// The effective settings, for the console.
     pub(crate) effective: EffectiveSettings,

@@ -51,10 +51,11 @@ impl Kind {
         }
     }
 
-    /// A valid value as `check-config` and the console show it.
+    /// Formats a valid value of a setting as `check-config` and the console show it.
     pub(super) fn show(&self, key: &str, value: &str) -> String {
         match self {
-            // A registry's URL is valid only with known options, none of which is a secret.
+            // Show a registry's URL unredacted: it is valid only with known options, none of which
+            // is a secret.
             Self::List if key.ends_with("_registry") => value.to_owned(),
             Self::List => value.split(' ').map(redact).collect::<Vec<_>>().join(" "),
             Self::Text if !matches!(key, "name" | "log_filter") => redact(value),
@@ -75,8 +76,9 @@ impl Kind {
                 let items = text.split_whitespace().flat_map(each_url);
                 let items = items.map(|item| item.trim_matches([',', ';', '"', '\'']));
                 let items: Vec<&str> = items.filter(|item| !item.is_empty()).collect();
-                // Refuse this here: a password may contain a separator, and later errors quote
-                // single items.
+                // Refuse an item that looks like part of a URL's credentials. A password that
+                // contains a separator is split across items, and later error messages would quote
+                // the pieces.
                 match items
                     .iter()
                     .any(|item| item.contains('@') && !item.contains("://"))
@@ -108,7 +110,8 @@ impl Kind {
     }
 }
 
-/// Splits before each scheme that follows a comma or a semicolon. Other commas separate the hosts of one URL.
+/// Splits a list of URLs before each scheme that follows a comma or a semicolon. Other commas
+/// separate the hosts of one URL.
 fn each_url(text: &str) -> Vec<&str> {
     let is_in_scheme = |c: char| c.is_ascii_alphanumeric() || "+\"'".contains(c);
     let (mut urls, mut start) = (Vec::new(), 0);
@@ -163,7 +166,7 @@ const DURATION_UNITS: [(&str, u64); 5] = [
     ("ms", 1),
 ];
 
-/// The shortest form that [`parse_duration`] reads back.
+/// Formats a duration in the shortest form that [`parse_duration`] reads back.
 pub(super) fn show_duration(duration: Duration) -> String {
     let ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let whole = |(_, factor): &&(&str, u64)| ms > 0 && ms.is_multiple_of(*factor);

@@ -41,14 +41,16 @@ struct Table {
     by_resource: HashMap<Resource, Vec<ProcessId>>,
     /// When the last agent of each resource detached. Entries are kept for at least `NAME_IDLE`.
     left: HashMap<Resource, Instant>,
-    /// When this daemon became the leader: agents may still be reconnecting.
+    /// When this daemon became the leader. Shortly after that, an absent agent may still be
+    /// reconnecting.
     since: Instant,
     open: HashMap<Key, Open>,
     /// The keys of the open orders that are not sent yet, by resource.
     unsent: HashMap<Resource, BTreeSet<Key>>,
     /// The round-robin position for orders that cannot go to their own agent.
     turn: usize,
-    /// The concurrency of the subscriptions that have one set.
+    /// The maximum number of messages in flight per agent, for each subscription for which an
+    /// operator has set it.
     windows: HashMap<Resource, usize>,
 }
 
@@ -60,7 +62,8 @@ struct Agent {
     since: Instant,
     open: u32,
     messages: Window,
-    /// The agent's latest report about 3PC promises, by resource.
+    /// The agent's latest report, by resource, about 3PC branches that voted yes and are overdue
+    /// for the decision.
     promises: HashMap<Resource, Promises>,
 }
 
@@ -108,8 +111,8 @@ impl Orders {
         })
     }
 
-    /// Attaches an agent and sends it the waiting orders. Any earlier session of the same process
-    /// is ended.
+    /// Registers a connected agent and sends it the waiting orders. Any earlier session of the same
+    /// process is ended.
     pub(crate) fn attach(
         &self,
         session: &Arc<BranchSession>,
@@ -159,7 +162,7 @@ impl Orders {
         }
     }
 
-    /// Adds a resource to an attached agent.
+    /// Makes a connected agent eligible for the orders of one more resource.
     pub(crate) fn serve(&self, process: ProcessId, resource: &Resource) {
         let mut table = self.table.lock();
         if let Some(agent) = table.agents.get_mut(&process) {
@@ -242,7 +245,7 @@ impl Orders {
         Some(open.sent?.to)
     }
 
-    /// Closes an order that the state machine has dropped.
+    /// Removes an order that the state machine no longer needs.
     pub(crate) fn drop_order(&self, xid: Xid, branch: BranchId) {
         self.table.lock().close((xid, branch));
     }
@@ -358,7 +361,8 @@ impl Orders {
         )
     }
 
-    /// Which agents serve a resource, not counting the process `asks`.
+    /// Returns which agents serve a resource, or for how long none has. The agent process `asks` is
+    /// not counted.
     pub(crate) fn service(&self, resource: &str, asks: Option<ProcessId>) -> Service {
         let table = self.table.lock();
         let agents = table.by_resource.get(resource).into_iter().flatten();
@@ -419,7 +423,8 @@ impl Orders {
         }
     }
 
-    /// Records an agent's report about the 3PC promises of one of its resources.
+    /// Records an agent's report about a resource's 3PC branches that voted yes and are overdue for
+    /// the decision.
     pub(crate) fn promises_seen(&self, agent: ProcessId, resource: &Resource, seen: Promises) {
         let mut table = self.table.lock();
         if let Some(agent) = table.agents.get_mut(&agent)

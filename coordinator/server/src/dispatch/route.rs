@@ -28,7 +28,8 @@ pub(crate) fn order(context: &Arc<ServerContext>, order: Order) {
     }
 }
 
-/// The only application whose connections may get the orders of a branch.
+/// Returns the Seata application whose connections alone may get a branch's orders, or `None` if
+/// any agent of the resource may.
 pub(crate) fn bound_application(branch: &Branch) -> Option<&Arc<str>> {
     branch
         .application()

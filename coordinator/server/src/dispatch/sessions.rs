@@ -1,5 +1,5 @@
-//! The driver's view of client and agent sessions: an output stream, and the expected response type
-//! of each open request.
+//! What is needed to send replies to client and agent sessions: an output stream, and the expected
+//! response type of each open request.
 
 use std::sync::Arc;
 
@@ -43,7 +43,7 @@ pub(crate) enum TransactionAsk {
     Renew,
     /// Run a saga, or return its outcome.
     Saga(Xid),
-    /// Take a lock, claim a key or take sequence numbers.
+    /// Take a named lock, claim an idempotency key or allocate sequence numbers.
     Service(Option<Xid>),
 }
 
@@ -132,7 +132,8 @@ fn begun(session: &TransactionSession, xid: Xid, answer: Answer) {
                 body: Some(transaction_event::Body::BegunThrough(begun)),
             });
         }
-        // Nothing is lost, because the client resends the begin on its next connection.
+        // The begin may not have been logged, so end the session. The client resends the begin on
+        // its next connection.
         Err(SubmitError::Unknown(_) | SubmitError::NotLeader | SubmitError::ShuttingDown) => {
             session.output.fail(Status::unavailable(
                 "the begin could not be logged; reconnect and announce it again",
@@ -144,7 +145,7 @@ fn begun(session: &TransactionSession, xid: Xid, answer: Answer) {
 
 /// A resource manager's session.
 pub(crate) struct BranchSession {
-    /// Distinguishes the sessions of the same process.
+    /// A number that distinguishes successive sessions of the same agent process.
     pub(crate) number: u64,
     pub(crate) agent: ProcessId,
     pub(crate) output: Arc<Output<BranchEvent>>,
@@ -159,9 +160,10 @@ pub(crate) enum BranchAsk {
     Join(Xid, Resource),
     /// Record how phase one ended.
     Note(Xid),
-    /// Publish messages. Holds those that were refused before logging.
+    /// Publish messages. The field lists the request's messages that were already refused during
+    /// validation, before the rest were logged.
     Publish(RefusedEarly),
-    /// Store a half message.
+    /// Store a half message, which is published only if its sender's local work commits.
     PrepareMessage,
     /// Record the outcome of an order.
     Finish {
@@ -207,8 +209,8 @@ impl BranchCall {
                 epoch,
                 finished,
             } => {
-                // Any reply means that the state machine has seen the outcome. A further attempt is
-                // a new order.
+                // Any reply means that the state machine has seen the order's outcome, so stop
+                // tracking the order. A retry arrives as a new order.
                 if answer.is_ok() {
                     session
                         .orders

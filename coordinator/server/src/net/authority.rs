@@ -25,14 +25,15 @@ use tokio_util::io::poll_read_buf;
 
 /// The length (3 bytes), type, flags and stream id (4 bytes) before each frame's payload.
 const FRAME_HEADER_BYTES: usize = 9;
-/// HTTP/2's default, which our listeners do not raise. h2 refuses a longer frame.
+/// The largest frame payload. This is HTTP/2's default, which our listeners do not raise, so the h2
+/// crate refuses a longer frame.
 const MAX_PAYLOAD_BYTES: usize = 16_384;
 const HEADERS: u8 = 0x1;
 const PADDED: u8 = 0x8;
 const PRIORITY: u8 = 0x20;
 /// The index of `:authority` in HPACK's static table.
 const AUTHORITY_INDEX: usize = 1;
-/// The flag in the first byte of a string.
+/// The bit in the first byte of an HPACK string that marks it as Huffman-encoded.
 const HUFFMAN: u8 = 0x80;
 
 /// Holds back each HEADERS frame until it is complete and checked. It buffers at most one frame and
@@ -45,7 +46,8 @@ pub(super) struct AuthorityFilter {
 }
 
 impl AuthorityFilter {
-    /// `received` are the first bytes of the connection, with a preface of this length.
+    /// Creates a filter from the first bytes of a connection, `received`, which start with an
+    /// HTTP/2 preface of `preface` bytes.
     pub(super) fn new(received: Vec<u8>, preface: usize) -> Self {
         Self {
             received,
@@ -77,7 +79,8 @@ impl AuthorityFilter {
         }
     }
 
-    /// Returns `None` if more bytes are needed.
+    /// Checks the next HTTP/2 frame, and replaces a malformed `:authority` in it. Returns `None` if
+    /// more bytes are needed.
     fn check_frame(&mut self) -> Option<()> {
         let frame = self.received.get(self.checked..)?;
         let &[high, middle, low, kind, flags, ..] = frame.first_chunk::<FRAME_HEADER_BYTES>()?;
@@ -121,8 +124,8 @@ fn replacement(payload: &[u8], flags: u8) -> Option<(Range<usize>, Vec<u8>)> {
     Some((start..fields.at, filler(value.len())?))
 }
 
-/// Encodes a host name of this length. No Huffman code is shorter than that of `a`, so the frame
-/// never grows.
+/// Encodes a placeholder host name of this length, to replace a malformed `:authority`. No Huffman
+/// code is shorter than that of `a`, so the frame never grows.
 fn filler(length: usize) -> Option<Vec<u8>> {
     let mut name = Vec::new();
     httlib_huffman::encode(&vec![b'a'; length], &mut name).ok()?;
@@ -145,7 +148,8 @@ struct Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
-    /// Stops before the value of the first `:authority` that is not a reference to a table.
+    /// Advances to the value of the first `:authority` header that is spelled out, rather than a
+    /// reference to an HPACK table.
     fn skip_to_authority(&mut self) -> Option<()> {
         loop {
             let (prefix, has_value) = match self.bytes.get(self.at)? {
@@ -174,7 +178,7 @@ impl<'a> Fields<'a> {
         self.bytes.get(self.at - 1).copied()
     }
 
-    /// `prefix` masks the bits of the first byte that belong to the number.
+    /// Reads an HPACK integer. `prefix` masks the bits of the first byte that belong to the number.
     fn integer(&mut self, prefix: u8) -> Option<usize> {
         let mut number = usize::from(self.byte()? & prefix);
         if number < usize::from(prefix) {
@@ -200,7 +204,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// An encoded name or value.
+/// A header's name or value as HPACK encodes it, with or without Huffman coding.
 struct Literal<'a> {
     bytes: &'a [u8],
     is_huffman: bool,
@@ -218,8 +222,8 @@ impl<'a> Literal<'a> {
 
     fn is_authority(&self) -> bool {
         const NAME: &[u8] = b":authority";
-        // The Huffman code of the name has 8 bytes. Comparing lengths avoids decoding most other
-        // names.
+        // The Huffman code of `:authority` has 8 bytes. Comparing lengths avoids decoding most
+        // other names.
         let length = if self.is_huffman { 8 } else { NAME.len() };
         self.bytes.len() == length && self.decode().is_some_and(|name| *name == *NAME)
     }

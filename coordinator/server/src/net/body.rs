@@ -31,7 +31,7 @@ pub(super) fn bounded(request: Request<Incoming>) -> Request<Body> {
     request.map(|incoming| {
         Body::new(Bounded {
             incoming,
-            // Only gRPC streams may stay open.
+            // Only the body of a gRPC stream may stay open without a deadline.
             is_stream: is_stream && messages.is_some(),
             deadline: None,
             messages,
@@ -42,7 +42,8 @@ pub(super) fn bounded(request: Request<Incoming>) -> Request<Body> {
 struct Bounded {
     incoming: Incoming,
     is_stream: bool,
-    /// Starts when the body first has to wait for data, which most requests never do.
+    /// The deadline for the whole body to arrive. It starts when the body first has to wait for
+    /// data, which most requests never do.
     deadline: Option<Pin<Box<Sleep>>>,
     messages: Option<Messages>,
 }
@@ -85,7 +86,8 @@ impl http_body::Body for Bounded {
     }
 }
 
-/// Follows the gRPC messages in a body, and keeps a copy of a large one until it is complete.
+/// Tracks the boundaries of the gRPC messages in a request body. It buffers a large message until
+/// it is complete, in order to estimate its decoded size.
 #[derive(Default)]
 struct Messages {
     uri: Uri,
@@ -106,8 +108,9 @@ impl Messages {
                 (self.head_bytes, bytes) = ((self.head_bytes + 1) % HEAD_BYTES, rest);
                 if let (0, [_, length @ ..]) = (self.head_bytes, self.head) {
                     self.missing = u32::from_be_bytes(length) as usize;
-                    // A larger message needs no check, because the decoder refuses it by its
-                    // length.
+                    // Estimate the decoded size only for a message that could be too costly. One
+                    // above the message size limit needs no estimate, because the decoder refuses
+                    // it by its length.
                     let needs_count =
                         (lists::HARMLESS_BYTES..=MESSAGE_BYTES).contains(&self.missing);
                     self.copy = needs_count.then(Vec::new);

@@ -16,7 +16,8 @@ use crate::limits::{
     RESERVED_FILES,
 };
 
-/// Raises the process's limit on open files as far as it may, and returns it.
+/// Raises the process's limit on open files as far as the OS allows, and returns the resulting
+/// limit.
 pub fn raise_file_limit() -> usize {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
@@ -39,7 +40,7 @@ pub(crate) struct Shares {
     peers: usize,
     /// Calls in progress for sagas, TCC and DTM, with their lookups in a registry.
     pub(crate) callbacks: usize,
-    /// Deliveries and check-backs in progress.
+    /// The file descriptors for message deliveries and half-message check-backs in progress.
     pub(crate) deliveries: usize,
     pub(crate) idle_http: usize,
     pub(crate) idle_grpc: usize,
@@ -84,14 +85,14 @@ pub(crate) static SHARES: LazyLock<Shares> = LazyLock::new(|| {
 pub(crate) static CLIENTS: LazyLock<ConnectionLimiter> =
     LazyLock::new(|| ConnectionLimiter::new(SHARES.clients));
 
-/// The connections that a follower opens to the leader for its clients.
+/// Limits the connections that a follower opens to the leader for its clients.
 pub(crate) static FORWARDED: LazyLock<ConnectionLimiter> =
     LazyLock::new(|| ConnectionLimiter::new(SHARES.clients));
 
 pub(crate) static PEERS: LazyLock<ConnectionLimiter> =
     LazyLock::new(|| ConnectionLimiter::new(SHARES.peers));
 
-/// The DNS lookups for services, registries and the trace collector.
+/// Limits the concurrent DNS lookups for services, registries and the trace collector.
 pub(crate) static LOOKUPS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(SHARES.lookups));
 
 /// Limits the number of open connections of one kind.

@@ -52,7 +52,7 @@ pub(crate) async fn only_grpc(request: Request, next: Next) -> Response {
     require_grpc(request, next, text).await
 }
 
-/// Like [`only_grpc`], for routes where JSON has already been translated to gRPC.
+/// Like [`only_grpc`], but also accepts a JSON request that was already translated to gRPC.
 pub(crate) async fn only_grpc_or_json(request: Request, next: Next) -> Response {
     let text = "the Content-Type header must be application/json or application/grpc; with curl, add \
                 -H 'Content-Type: application/json'\n";
@@ -98,7 +98,8 @@ pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
         .is_some_and(|start| start.eq_ignore_ascii_case(grpc))
 }
 
-/// Refuses foreign host names on loopback. On other addresses, the port can have any name.
+/// On a loopback listener, refuses a request whose `Host` is not a loopback name, which stops DNS
+/// rebinding. Other listeners accept any host name.
 fn check_host(listen: IpAddr, request: &Request) -> Result<(), Refused> {
     if !listen.to_canonical().is_loopback() {
         return Ok(());

@@ -101,7 +101,8 @@ pub(crate) async fn each_connection<F>(
         let Some(permit) = limiter.admit(peer) else {
             continue;
         };
-        // If this fails, the connection still works, but without this timeout.
+        // Ignore a failure to set the TCP timeout for unacknowledged data: the connection still
+        // works without it.
         #[cfg(target_os = "linux")]
         let _ = socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(UNREAD_RESPONSE));
         let served = serve(stream, peer);
@@ -116,7 +117,8 @@ fn builder() -> auto::Builder<TokioExecutor> {
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder
         .http1()
-        // Most answers are small: a copy costs less than a vectored write.
+        // Disable vectored writes: most responses are small, so copying them into one buffer is
+        // cheaper.
         .writev(false)
         .timer(TokioTimer::new())
         .header_read_timeout(FIRST_BYTES);

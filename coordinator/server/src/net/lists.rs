@@ -1,5 +1,6 @@
-//! Counts the lists in a request before it is decoded. An empty element takes two bytes on the wire
-//! and up to hundreds in memory, so the limit on a request's size is not enough.
+//! Estimates the memory that a gRPC request's repeated fields will take, before the request is
+//! decoded. An empty element takes two bytes on the wire and up to hundreds in memory, so the limit
+//! on a request's size is not enough.
 
 use std::sync::LazyLock;
 
@@ -10,10 +11,12 @@ use tonic::Status;
 
 use crate::{limits::DECODED_BYTES, wire::refusal};
 
-/// A request of this size cannot exceed the limit, whatever it holds.
+/// A request of up to this many bytes cannot exceed the limit on decoded memory, whatever it
+/// contains, so it needs no check.
 pub(crate) const HARMLESS_BYTES: usize = 16 * 1024;
 
-/// The approximate decoded size of each kind of element, in bytes.
+/// The approximate memory, in bytes, of one decoded element of a repeated field: a message, a
+/// string or a number.
 const MESSAGE: usize = 128;
 const TEXT: usize = 32;
 const NUMBER: usize = 8;
@@ -59,8 +62,8 @@ pub(crate) fn check_json(text: &[u8]) -> Result<(), Status> {
 
 pub(crate) fn check_protobuf(path: &str, message: &[u8]) -> Result<(), Status> {
     let mut decoded = 0;
-    // Count a malformed message too: the decoder refuses it only after allocating the fields before
-    // the error.
+    // Ignore a parse error and keep the estimate so far, because a malformed message costs memory
+    // too: the decoder refuses it only after allocating the fields before the error.
     let _ = add_fields(
         method(path).map(|method| method.input()).as_ref(),
         message,
@@ -83,7 +86,7 @@ fn add_fields(
             WireType::Varint => decode_varint(&mut bytes).map(|_| 0).ok()?,
             WireType::SixtyFourBit => 8,
             WireType::ThirtyTwoBit => 4,
-            // The fields of a group are counted as fields of the enclosing message.
+            // The fields of a protobuf group are counted as fields of the enclosing message.
             WireType::StartGroup | WireType::EndGroup => 0,
         };
         let value;

@@ -23,7 +23,8 @@ const HTTP2: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 pub(crate) struct Prefaced {
     pub(crate) is_http2: bool,
     first: Bytes,
-    /// If present, the filter holds the first bytes instead of `first`.
+    /// The filter that repairs a malformed `:authority` header. If it is set, it holds the
+    /// connection's first bytes instead of `first`.
     filter: Option<AuthorityFilter>,
     rest: Box<dyn Connection>,
 }
@@ -50,7 +51,8 @@ impl Prefaced {
         })
     }
 
-    /// Lets HTTP/2 requests through whose authority is malformed. Call it before the first read.
+    /// Lets HTTP/2 requests through whose `:authority` header is malformed, by replacing its value.
+    /// Call this before the first read.
     pub(crate) fn with_any_authority(mut self) -> Self {
         if self.is_http2 {
             let first = std::mem::take(&mut self.first);

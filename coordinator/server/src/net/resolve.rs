@@ -60,7 +60,8 @@ pub(crate) async fn lookup(
     Ok(found)
 }
 
-/// Connects to another member. Its lookup never waits behind those of callbacks.
+/// Connects to another member. Its DNS lookup bypasses the limit on concurrent lookups, so it never
+/// waits behind those for callbacks.
 pub(crate) async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
     let addresses = lookup(host, port, None).await?;
     TcpStream::connect(&addresses[..]).await

@@ -1,4 +1,4 @@
-//! Keeps clients from flooding the log.
+//! Rate-limits the warnings that clients can cause, so that they cannot flood the diagnostic log.
 
 use parking_lot::Mutex;
 use tokio::time::Instant;

@@ -20,7 +20,7 @@ pub(crate) type SharedState = Arc<RwLock<State>>;
 /// Applies entries to the state.
 pub(crate) struct Machine {
     state: SharedState,
-    /// Why the machine has stopped, if an entry could not be decoded.
+    /// Why the state machine has stopped, if a log entry could not be decoded.
     broken: Arc<OnceLock<String>>,
     pub(crate) makes_spans: bool,
 }
@@ -34,9 +34,10 @@ pub(crate) struct Applied {
     pub(crate) effects: Effects,
     /// For each command, where its effects end in `effects`.
     pub(crate) ends: Vec<u32>,
-    /// When the state machine next needs an `Expire`.
+    /// When the state machine's next timer is due, so that an `Expire` command must be logged.
     pub(crate) next_deadline: Option<Timestamp>,
-    /// Like the effects, the timings and spans are used only by the leader that proposed the entry.
+    /// The latency samples for the metrics. Like the effects and the spans, they are used only by
+    /// the leader that proposed the entry.
     pub(crate) times: Vec<(Timed, Duration)>,
     pub(crate) spans: Vec<Span>,
 }
@@ -62,8 +63,8 @@ impl StateMachine for Machine {
         let batch = match codec::decode_batch(entry) {
             Ok(batch) => batch,
             Err(error) => {
-                // Skipping the entry would make the state differ from what was acknowledged. The
-                // panic ends the log's task, which stops the whole daemon.
+                // Skipping an undecodable log entry would make the state differ from what was
+                // acknowledged. The panic ends the log's task, which stops the whole daemon.
                 let what = format!("log entry {index} cannot be read: {error}");
                 panic!("{}", self.broken.get_or_init(|| what));
             }

@@ -1,4 +1,5 @@
-//! The queue of commands that request handlers submit to the driver.
+//! The queue in which request handlers submit commands to the driver, the task that writes them to
+//! the log.
 
 mod due;
 mod size;
@@ -23,15 +24,16 @@ use crate::{
 /// A read of the state, which runs once everything queued before it has been applied.
 pub(crate) type Read = Box<dyn FnOnce(Result<&State, SubmitError>) + Send>;
 
-/// A unit of work for the driver.
+/// A command or a read that waits in the queue for the task that writes to the log.
 pub(crate) enum Job {
     /// A command to log immediately.
     Command(Command, ReplyTo),
-    /// A command that no caller waits for. It shares the entry and the fsync of the next awaited
-    /// command, if that arrives soon.
+    /// A command that no caller waits for. It shares the log entry and the fsync of the next
+    /// command that a caller does wait for, if that arrives soon.
     Deferred(Command, ReplyTo),
-    /// An awaited command that cannot be answered until a begin or a branch-done report of its
-    /// transaction is logged. That report comes on another stream, and may arrive a moment later.
+    /// A commit or registration that has overtaken the branch-done report or the begin that it
+    /// depends on. That one comes on another stream, so the command waits briefly to share a log
+    /// entry with it.
     Ahead(Command, ReplyTo),
     /// A read, which is answered from the state.
     Read(Read),
@@ -49,11 +51,11 @@ pub(crate) struct Drained {
 /// Which commands the queue accepts, which narrows during a shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Gate {
-    /// All commands.
+    /// The queue accepts all commands.
     Open,
-    /// Only commands that finish transactions.
+    /// The queue accepts only commands that finish transactions.
     Finishing,
-    /// No commands.
+    /// The queue accepts no commands.
     Shut,
 }
 
@@ -85,7 +87,8 @@ impl CommandQueue {
         }
     }
 
-    /// Queues jobs in order. Jobs that are shed are refused immediately.
+    /// Queues jobs in order. Jobs that the queue does not accept, because of overload or a
+    /// shutdown, are refused immediately.
     pub(crate) fn submit(&self, jobs: impl IntoIterator<Item = Job>) {
         let mut shed = Vec::new();
         let sooner = {
@@ -107,8 +110,8 @@ impl CommandQueue {
         }
     }
 
-    /// Makes deferred commands due now, because a request has started waiting and may depend on one
-    /// of them.
+    /// Makes the commands that are waiting to share an fsync due now, because a request has started
+    /// waiting and may depend on one of them.
     pub(crate) fn expedite(&self) {
         if self.queue.lock().schedule.expedite() {
             self.filled.notify_one();
@@ -131,13 +134,13 @@ impl CommandQueue {
         self.queue.lock().schedule.written_in(time);
     }
 
-    /// Records that no entry is in flight. This wakes no task, because the driver calls
-    /// [`Self::filled`] next.
+    /// Records that no proposed log entry is outstanding. This wakes no task, because the caller
+    /// calls [`Self::filled`] next.
     pub(crate) fn log_is_idle(&self) {
         self.queue.lock().schedule.log_is_idle();
     }
 
-    /// Waits until the queue has jobs that are due.
+    /// Waits until the queue has jobs that should be written to the log now.
     pub(crate) async fn filled(&self) {
         loop {
             let notified = self.filled.notified();
@@ -145,7 +148,8 @@ impl CommandQueue {
             match due {
                 Due::Now => return,
                 Due::At(at) if at <= clock::now() => return,
-                // The loop checks the schedule again, after either a notification or the timeout.
+                // Sleep until the queued jobs are due or a new job arrives. The loop then checks
+                // again.
                 Due::At(at) => drop(timeout_at(at, notified).await),
                 Due::Never | Due::WhenIdle => notified.await,
             }
@@ -185,7 +189,7 @@ impl CommandQueue {
         self.queue.lock().jobs.len()
     }
 
-    /// Restricts which commands are accepted. The gate never widens again.
+    /// Restricts which commands are accepted. A restriction is never lifted.
     pub(crate) fn restrict(&self, to: Gate) {
         let mut queue = self.queue.lock();
         queue.gate = queue.gate.max(to);
@@ -238,8 +242,8 @@ impl Queue {
     }
 }
 
-/// The queue length at which a command is shed. A lease renewal is never shed, because its
-/// transactions would roll back.
+/// Returns the queue length at which this command is refused as overload, or `None` if it never is.
+/// A lease renewal is never refused, because the worker's transactions would roll back.
 fn shed_from(command: &Command) -> Option<usize> {
     match command {
         Command::BeginKeyed(_)

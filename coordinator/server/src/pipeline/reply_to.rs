@@ -11,11 +11,11 @@ use crate::{
 pub(crate) enum ReplyTo {
     /// No reply is needed.
     Nobody,
-    /// A unary call.
+    /// The reply goes to a unary call.
     Once(oneshot::Sender<Answer>),
-    /// A transaction manager's session.
+    /// The reply goes to a transaction manager's session.
     Transactions(TransactionCall),
-    /// A resource manager's session.
+    /// The reply goes to a resource manager's session.
     Branches(BranchCall),
 }
 

@@ -1,9 +1,10 @@
 //! The archive: one JSON line per ended transaction, for history beyond the retention period.
 //!
-//! A transaction is archived when it ends, not when it is forgotten. At that point its record is
-//! complete and still in the state, and readers do not have to wait for the retention period. The
-//! driver only queues the id; a separate thread looks it up and writes it. Decisions and responses
-//! never wait for the archive: if the queue is full, the transaction is skipped and counted.
+//! A transaction is archived when it ends, not when its retention expires. At that point its record
+//! is complete and still in the state, and readers do not have to wait for the retention period.
+//! The driver only queues the id; a separate thread looks it up and writes it. Decisions and
+//! responses never wait for the archive: if the queue is full, the transaction is skipped and
+//! counted.
 //!
 //! Each transaction that is still retained after a crash is written at least once, because a new
 //! leader rescans those that ended since the last readable line. The same XID can therefore appear
@@ -46,13 +47,13 @@ pub(crate) struct ArchiveConfig {
 enum Job {
     /// This transaction ended at this time.
     Ended(Xid, WallTime),
-    /// This daemon became the leader: some transactions may have ended without a notification.
+    /// This daemon became the leader, so scan for transactions that ended without being archived.
     CatchUp,
 }
 
 /// The handle to the thread that writes the archive.
 pub(crate) struct Archive {
-    /// `None` once the archive is closed.
+    /// The queue of jobs for the archive's thread; `None` once the archive is closed.
     jobs: Mutex<Option<SyncSender<Job>>>,
     ended: Mutex<Option<oneshot::Receiver<()>>>,
     metrics: Arc<Metrics>,
@@ -90,7 +91,8 @@ impl Archive {
                 // Release the directory lock before signaling, so that the waiter can reopen the
                 // archive.
                 drop(writer);
-                // The receiver may have been dropped.
+                // Ignore a send error, which only means that nothing waits for the archive's thread
+                // to end.
                 let _ = ended_sender.send(());
             })
             .map_err(failed)?;
@@ -129,7 +131,8 @@ impl Archive {
                     );
                 }
             }
-            // The thread has panicked, which was already printed.
+            // The archive's thread has panicked, and the panic was already printed. Count the
+            // transaction as dropped.
             Err(TrySendError::Disconnected(_)) => self.metrics.archive_dropped("behind", 1),
         }
     }
@@ -209,8 +212,8 @@ impl Writer {
         }
     }
 
-    /// Archives the transactions that ended after the last line, and those with the same timestamp
-    /// that are missing.
+    /// Archives the retained transactions that ended after the archive's last line, and those that
+    /// ended at the same instant but are missing.
     fn catch_up(&mut self) {
         let (mut from, until) = (self.last.at.unwrap_or_default(), self.state.read().now());
         let mut after = None;
@@ -224,7 +227,8 @@ impl Writer {
             let Some(newest) = found.last() else { break };
             let ended_at = newest.ended_at().unwrap_or_default();
             (from, after) = (ended_at, Some(newest.xid()));
-            // Transactions that ended after this scan began are queued separately.
+            // Skip transactions that ended after this scan began, because they are queued for the
+            // archive separately.
             let ended_before = |t: &&Transaction| t.ended_at().is_some_and(|at| at <= until);
             for transaction in found.iter().filter(ended_before) {
                 if !self.last.has(transaction) {
@@ -233,7 +237,8 @@ impl Writer {
                 }
             }
             self.write();
-            // The remaining transactions are queued when they end.
+            // Stop once the scan reaches transactions that ended after it began, which are queued
+            // for the archive separately.
             if ended_at > until {
                 break;
             }

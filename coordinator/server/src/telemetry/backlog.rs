@@ -19,7 +19,8 @@ pub(crate) fn oldest_ms(state: &State, subscription: &Subscription, now: Moment)
     oldest.map_or(0, |transaction| now.age(transaction))
 }
 
-/// The latest report of each database's relay. Reports are not logged, because relays repeat them.
+/// The latest report of each database's relay. Reports are not written to the replicated log,
+/// because relays repeat them.
 #[derive(Default)]
 pub(crate) struct Outboxes(Mutex<BTreeMap<String, (Instant, MessagesSeen)>>);
 
@@ -35,8 +36,9 @@ impl Outboxes {
         }
     }
 
-    /// The databases that have pending messages or need a relay. Silence counts from `leads_since` at
-    /// the earliest, because the relays reported to another leader before.
+    /// The databases that have pending messages or need a relay. A relay's time without a report
+    /// counts from `leads_since` at the earliest, because before that it reported to another
+    /// leader.
     pub(crate) fn all(&self, state: &State, leads_since: Instant) -> Vec<MessagesSeen> {
         let mut all: BTreeMap<_, _> = self
             .pending()
@@ -56,8 +58,8 @@ impl Outboxes {
         all.into_values().collect()
     }
 
-    /// The reports with pending messages. Their ages keep growing if a relay falls silent, so that
-    /// the alert fires.
+    /// Returns the relays' reports that show pending messages. The messages' ages keep growing if a
+    /// relay stops reporting, so that the backlog alert fires.
     fn pending(&self) -> Vec<MessagesSeen> {
         let all = self.0.lock();
         let fresh = all

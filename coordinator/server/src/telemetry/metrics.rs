@@ -75,7 +75,8 @@ pub(crate) struct Metrics {
     pub(crate) spans_exported: Counter,
     pub(crate) spans_dropped: Counter,
     pub(crate) times: Histograms,
-    /// Copies for the console's alerts, because the exporter's counters cannot be read.
+    /// Copies of some counters, for the console's alerts, because the Prometheus exporter's
+    /// counters cannot be read.
     timed_out: AtomicU64,
     overloaded: AtomicU64,
     lost_branches: AtomicU64,
@@ -176,7 +177,8 @@ impl Metrics {
         self.lost_branches.fetch_add(1, Relaxed);
     }
 
-    /// Counts steps that 3PC participants took without an order.
+    /// Counts the times that 3PC participants advanced a branch on their own, without an order from
+    /// the coordinator.
     pub(crate) fn went_alone(&self, steps: u64) {
         self.alone.increment(steps);
     }

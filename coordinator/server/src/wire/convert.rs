@@ -192,7 +192,7 @@ pub(crate) fn register(
     agent: ProcessId,
     resource: Resource,
 ) -> Checked<core::RegisterBranch> {
-    // Check the size before the payload is copied.
+    // Check the payload's size before copying it.
     at_most(
         "the branch's payload (in bytes)",
         wire.payload.len(),
@@ -284,7 +284,8 @@ pub(crate) fn roll_back(wire: v1::RollBackRequest) -> Checked<core::RollBack> {
     })
 }
 
-/// Converts the outcome of an order. The flag is true if the agent is still working on it.
+/// Converts an agent's report about an order. The returned flag is true if the agent is still
+/// working on the order.
 pub(crate) fn finished(wire: v1::BranchFinished) -> Checked<(core::FinishBranch, bool)> {
     use branch_finished::Result as Wire;
     let (outcome, in_progress) = match wire.result {
@@ -318,7 +319,7 @@ fn problem(wire: v1::PhaseTwoFailure) -> Problem {
     Problem {
         reason: truncate(wire.reason, most),
         difference: truncate(wire.difference, most),
-        // Omit an oversized statement, because a truncated one is worse than none.
+        // Omit an oversized SQL repair statement, because a truncated one is worse than none.
         repair_statement: if wire.repair_statement.len() > most {
             String::new()
         } else {
@@ -327,7 +328,8 @@ fn problem(wire: v1::PhaseTwoFailure) -> Problem {
     }
 }
 
-/// Parses the database id of a resource. Returns `None` for an action.
+/// Parses the database id of a resource. Returns `None` if the resource is a named action instead
+/// of a database.
 pub(crate) fn database_id(bytes: &[u8], resource: &str) -> Checked<Option<core::DatabaseId>> {
     if bytes.is_empty() {
         return Ok(None);

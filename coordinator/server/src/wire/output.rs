@@ -25,10 +25,11 @@ pub(crate) struct Output<E> {
 #[derive(Debug)]
 struct Inner<E> {
     queue: VecDeque<E>,
-    /// The latest of the events that supersede each other. It is written before the queue.
+    /// An event that replaces its predecessor instead of queuing behind it, because only the latest
+    /// one matters. It is written before the queued events.
     newest: Option<E>,
     waker: Option<Waker>,
-    /// How the stream ends once everything before is written.
+    /// The status with which the stream ends once all queued events are written.
     end: Option<Result<(), Box<Status>>>,
 }
 
@@ -83,7 +84,8 @@ impl<E> Output<E> {
         taken == Some(true)
     }
 
-    /// Queues an event that supersedes the previous one queued by this method.
+    /// Queues an event of which only the latest matters. It replaces any unsent event that this
+    /// method queued before.
     pub(crate) fn push_newest(&self, event: E) {
         self.change(|inner| inner.newest = Some(event));
     }

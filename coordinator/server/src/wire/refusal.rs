@@ -1,5 +1,5 @@
-//! Converts rejections and submit errors to refusals, each with a machine-readable code and a
-//! message.
+//! Converts the state machine's rejections, and failures to get a command into the log, to the
+//! protocol's refusals. Each has a machine-readable code and a message.
 
 use accede_core::{Decision, Rejection, Reply, Xid};
 use accede_proto::message::QUESTIONS;
@@ -43,7 +43,8 @@ pub(crate) fn too_large(what: &str, found: usize, limit: usize) -> Refusal {
     )
 }
 
-/// Converts a rejection, a submit error or an unexpected reply to a refusal.
+/// Converts an unsuccessful result of a command to a refusal: a rejection by the state machine, a
+/// failure to log the command, or an unexpected reply.
 pub(crate) fn of_answer(answer: Answer, xid: Option<Xid>, resource: Option<&str>) -> Refusal {
     match answer {
         Ok(Reply::Refused(rejection)) => of_rejection(&rejection, xid, resource),
@@ -61,7 +62,7 @@ pub(crate) fn of_answer(answer: Answer, xid: Option<Xid>, resource: Option<&str>
     }
 }
 
-/// Converts a submit error to a refusal.
+/// Converts a failure to get a command into the log to a refusal.
 pub(crate) fn of_submit_error(error: &SubmitError) -> Refusal {
     match error {
         SubmitError::Overloaded => Refusal {

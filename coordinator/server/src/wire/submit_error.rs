@@ -6,7 +6,8 @@ use accede_log::ProposeError;
 /// Why a request got no reply from the state machine. The request itself is not at fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum SubmitError {
-    /// The request was shed because the queue is too long. Nothing was done, so retry later.
+    /// The request was refused because the command queue is too long. Nothing was done, so retry
+    /// later.
     Overloaded,
     /// The request may or may not be in the log. Retry it with the same id.
     Unknown(String),
@@ -24,8 +25,8 @@ impl From<ProposeError> for SubmitError {
         match error {
             ProposeError::NotLeader { .. } => Self::NotLeader,
             ProposeError::Overloaded { .. } => Self::Overloaded,
-            // Even if the entry was not queued, the daemon is about to stop, so the caller should
-            // ask its successor.
+            // Report any other log error as an unknown outcome. Even if the log did not accept the
+            // entry, the daemon is about to stop, so the caller should retry with the next leader.
             other => Self::Unknown(other.to_string()),
         }
     }

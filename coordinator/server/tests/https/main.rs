@@ -20,7 +20,7 @@ struct Coordinator {
 }
 
 impl Coordinator {
-    /// Starts a coordinator that trusts this authority and may call these services.
+    /// Starts a coordinator that trusts this certificate authority and may call these services.
     async fn start(authority: &Authority, services: &[&Service]) -> Self {
         let folder = tempfile::tempdir().expect("a folder");
         let file = folder.path().join("ca.pem");

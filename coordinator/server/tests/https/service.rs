@@ -126,7 +126,8 @@ async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {
         .await;
 }
 
-/// Returns the number of the attempt.
+/// Handles a saga step over HTTP, and responds with the attempt number. The steps `moved` and
+/// `page` simulate a redirect and a proxy's error page.
 async fn by_http(Path(what): Path<String>, Json(call): Json<Value>) -> Response {
     match what.as_str() {
         "moved" => (StatusCode::FOUND, [(LOCATION, "/steps/book")]).into_response(),

@@ -72,7 +72,7 @@ async fn repeated_registration_is_idempotent_unless_changed_or_withdrawn() {
     other.row_locks.push(b"c"[..].into());
     let refused = refusal(rm.call(RmBody::Register(other)).await);
     assert_eq!(refused.code(), Code::DifferentContent);
-    // A request can be withdrawn before it arrives, and is then refused.
+    // A registration can be withdrawn before it arrives, and is then refused.
     let unseen = rm.registration(xid, "stock", &["z"]);
     let withdrawn = v1::BranchWithdrawn {
         xid,
@@ -138,7 +138,7 @@ async fn oversized_fields_and_messages_are_refused() {
         assert_eq!(refused.xid, xid);
         assert_eq!(refused.refusal.expect("a reason").code(), code);
     }
-    // A message above the limit ends its own stream only.
+    // A gRPC message above the size limit ends only the stream that sent it.
     let huge = rm.registration(xid, "stock", &[&"x".repeat(5 * 1024 * 1024)]);
     rm.send(9, RmBody::Register(huge)).await;
     let over = soon(rm.events.message()).await;
@@ -266,7 +266,7 @@ async fn daemon_keeps_serving_after_random_bytes_on_its_port() {
         let mut stream = tokio::net::TcpStream::connect(address)
             .await
             .expect("the daemon listens");
-        // The daemon may close the connection at any point.
+        // Ignore write errors, because the daemon may close the connection at any point.
         let _ = stream.write_all(&sent).await;
         let _ = stream.shutdown().await;
         let mut answer = Vec::new();

@@ -90,7 +90,8 @@ async fn loopback_listener_refuses_other_host_names() {
         ("host: 127.0.0.1:7700", 200),
         ("host: 127.1.2.3", 200),
         ("host: [::1]:9", 200),
-        // Old HTTP/1.0 probes send no host, but every browser does.
+        // A request without a `Host` header is accepted: old HTTP/1.0 probes send none, but every
+        // browser does.
         ("accept: */*", 200),
         ("host: rebind.example", 421),
         ("host: 127.0.0.1.example.org", 421),
@@ -156,7 +157,7 @@ async fn unknown_path_returns_not_found_with_a_hint() {
     let answer = daemon.page("/console").await;
     assert_eq!(status(&answer), 404);
     assert!(answer.contains("accede console --coordinator"), "{answer}");
-    // A gRPC client gets a gRPC status instead.
+    // For an unknown path, a gRPC client gets a gRPC status instead of an HTTP error.
     let request = format!(
         "POST /accede.v1.Nothing/Begin HTTP/1.1\r\n{HOST}\r\n{GRPC}\r\nconnection: close\r\n\r\n"
     );

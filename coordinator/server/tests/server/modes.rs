@@ -1,4 +1,5 @@
-//! Tests branches on actions: their names, their arguments and how operators see them.
+//! Tests branches whose resource is a named action, as in TCC and 3PC: the action names, their
+//! arguments and how operators see them.
 
 use accede_proto::v1::{
     self, Mode, Status, branch_event, branch_request::Body as RmBody, refusal::Code,
@@ -214,7 +215,8 @@ async fn three_phase_branches_get_a_pre_commit_before_the_commit() {
     daemon.server.shutdown().await.expect("clean shutdown");
 }
 
-/// Two agents of one action report on the same database, so their counts are not added.
+/// Two agents of one action report the same waiting 3PC branches, so the metrics do not add their
+/// counts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn overdue_3pc_branches_are_in_the_metrics_while_their_agents_are_connected() {
     let daemon = Daemon::start().await;

@@ -81,7 +81,8 @@ async fn resource_name_is_not_reassigned_while_its_database_is_served() {
     let mut other = Rm::connect(&daemon, &[]).await;
     for shown in [
         recreated("stock"),
-        // The same database under another name, and an action under the same name.
+        // These conflict too: the same database under another name, and an action under the same
+        // name.
         v1::Resource {
             name: "stores".into(),
             ..resource("stock")
@@ -100,7 +101,8 @@ async fn resource_name_is_not_reassigned_while_its_database_is_served() {
             assert!(refusal.message.contains("agent serves it"), "{refusal:?}");
         }
     }
-    // Right after a restart, the agents of the old database may still be reconnecting.
+    // The name is not reassigned right after a restart either, because the agents of the old
+    // database may still be reconnecting.
     drop((first, other));
     let daemon = daemon.restart().await;
     let mut other = Rm::connect(&daemon, &[]).await;

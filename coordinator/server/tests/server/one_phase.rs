@@ -157,7 +157,7 @@ async fn after_a_restart_a_one_phase_commit_waits_briefly_for_the_agent_that_kep
     rm.finished(&orders[0]).await;
     let mut tm = Tm::connect_as(&daemon, client, Some(worker)).await;
     tm.reaches(first, Status::Committed).await;
-    // If the agent does not return, the order goes to another agent.
+    // If the agent that kept the branch open does not reconnect, the order goes to another agent.
     drop(rm);
     let order = other.order().await;
     assert_eq!(

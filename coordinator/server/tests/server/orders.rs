@@ -78,7 +78,7 @@ async fn restart_resends_open_orders_and_keeps_leases() {
         (after.xid, after.branch, after.attempt),
         (xid, 1, before.attempt)
     );
-    // The lease has survived, and so have the begun transactions.
+    // The worker's lease has survived the restart, and so have the transactions that it began.
     let mut tm = Tm::connect_as(&daemon, client, Some(worker)).await;
     assert_eq!(tm.lease.worker, worker);
     assert_eq!(tm.lease.begun_through, open);
@@ -195,7 +195,8 @@ async fn agent_can_ask_whether_transactions_are_open_ended_or_never_begun() {
     daemon.server.shutdown().await.expect("clean shutdown");
 }
 
-/// Whether exactly `count` `Blocked` commands have been logged.
+/// Whether exactly `count` `Blocked` commands, which report a transaction as blocked in its
+/// database, have been logged.
 async fn logged_blocked(daemon: &Daemon, count: u32) -> bool {
     let line = format!("accede_commands_total{{verb=\"blocked\"}} {count}");
     daemon
@@ -214,7 +215,8 @@ async fn row_lock_wait_is_refused_when_the_holder_is_blocked() {
     let branch = agent.register(x, "stock", &["apple"]).await;
     agent.done(x, branch).await;
 
-    // While no request waits for the transaction, the report is accepted but not logged.
+    // While no request waits for the transaction, a report that it is blocked is accepted but not
+    // logged.
     let blocked = v1::BranchBlocked { xid: x };
     for _ in 0..3 {
         let answer = agent.call(RmBody::Blocked(blocked)).await;

@@ -66,7 +66,7 @@ async fn row_lock_passes_to_the_waiter_when_the_holder_commits() {
     let request = second.registration(waiter, "stock", &["a"]);
     let body = v1::branch_request::Body::Register(request);
     let tag = second.ask(body.clone()).await;
-    // A repeated request joins the wait, and both get a response.
+    // A retry of the waiting lock request joins the same wait, and both requests get a response.
     let repeat = second.ask(body).await;
     first.done(holder, branch).await;
     assert_eq!(tm.commit(holder).await.decision(), Decision::Commit);

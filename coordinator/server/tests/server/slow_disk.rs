@@ -35,7 +35,8 @@ impl Gate {
     }
 }
 
-/// Opens the gate when a test fails, so that the daemon can stop.
+/// A guard that lets all fsyncs finish when it is dropped, so that the daemon can stop even if a
+/// test fails.
 struct Disk(Arc<Gate>);
 
 impl Drop for Disk {
@@ -100,7 +101,8 @@ impl FsFile for Gated<Box<dyn FsFile>> {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        // Another thread prepares the next segment, and must not take a permit.
+        // Hold back only the fsyncs of the log's writer. Another thread prepares the next log
+        // segment, and must not use up the fsyncs that the test allows.
         if std::thread::current().name() == Some("accede-log-writer") {
             self.1.pass();
         }
@@ -148,7 +150,8 @@ async fn requests_that_arrive_during_an_fsync_share_the_next_fsync() {
     for &xid in &xids {
         propose_commit(&daemon, &mut tm, xid).await;
     }
-    // The last commit may not have reached the log's writer yet.
+    // Do not expect a response for the last commit, which may not have reached the log's writer
+    // yet.
     xids.pop();
 
     disk.0.permit(Some(2));
@@ -183,8 +186,9 @@ async fn overload_is_refused_and_the_backlog_takes_few_fsyncs() {
     }
     assert!(room + 1 - refused.len() >= QUEUE_FOR_NEW_WORK);
 
-    // A commit is never refused. It is queued behind everything that was accepted, and gets its
-    // response after no more than two fsyncs per part.
+    // A commit is never refused, even under overload. It is queued behind everything that was
+    // accepted, and gets its response after at most two fsyncs for each log entry that the backlog
+    // is split into.
     tm.send(open, Body::Commit(v1::CommitRequest { xid: open }))
         .await;
     disk.0.permit(Some((room / PART_COMMANDS * 2) as u32));

@@ -183,7 +183,8 @@ impl Tm {
             .expect("one more event")
     }
 
-    /// Sends a request and waits for its response, skipping untagged events.
+    /// Sends a request and waits for its response, skipping events that are not responses to a
+    /// request.
     pub(crate) async fn call(
         &mut self,
         body: transaction_request::Body,

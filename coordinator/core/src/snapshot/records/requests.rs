@@ -1,4 +1,5 @@
-//! Encodes and decodes remembered requests and their refusals.
+//! Encodes and decodes the requests that a transaction remembers in order to answer retries,
+//! including their refusals.
 
 use super::Get;
 use super::{get_decision, put_decision};

@@ -1,12 +1,12 @@
-//! Defines the configurations to explore.
+//! Defines the small configurations whose interleavings are searched exhaustively.
 
 /// A configuration to explore: two transactions, and the faults that may occur at any point.
 pub(crate) struct Plot {
     pub(crate) name: &'static str,
     pub(crate) parts: [Part; 2],
-    /// One order may fail.
+    /// Whether the search may let one phase-two order fail.
     pub(crate) fails: bool,
-    /// One saga step may be refused.
+    /// Whether the search may let a participant refuse one saga step.
     pub(crate) refuses: bool,
     /// How many times the clock may advance to the next deadline.
     pub(crate) passes: u8,
@@ -85,7 +85,8 @@ const READS_FIRST: Part = Part {
     ],
     ..COMMITS
 };
-/// A transaction that adds 2 to an escrow column that was 0. `DECREMENTS` then takes 1 of them.
+/// A transaction that adds 2 to an escrow column that was 0. `DECREMENTS` then subtracts 1 from
+/// that column.
 const INCREMENTS: Part = Part {
     branches: [
         "stock: apple +2 to 2 wait 8s local",

@@ -35,7 +35,7 @@ type Traces = Vec<(Option<usize>, Move)>;
 /// The states at one depth of the breadth-first search.
 type Layer = HashMap<(Vec<u8>, Stage), Node>;
 
-/// Explores every interleaving of a plot's moves.
+/// Explores every interleaving of the client, agent and fault actions that a configuration allows.
 ///
 /// # Errors
 ///
@@ -102,7 +102,8 @@ fn explore_move(
     Ok(())
 }
 
-/// Checks the invariants of a state that the ledger does not cover.
+/// Checks the invariants of one explored state that the per-entry checker, `Ledger`, does not
+/// cover.
 fn check_state(world: &mut World, stage: &Stage, bytes: &[u8]) -> ScenarioResult<()> {
     let owed = world.state.resume();
     let mut orders = 0;
@@ -164,8 +165,8 @@ fn check_duplicates_are_harmless(world: &World, bytes: &[u8]) -> ScenarioResult<
     Ok(())
 }
 
-/// Checks that, from a state with no moves left, every transaction ends and is forgotten if time
-/// passes and all orders succeed.
+/// Checks that, from a state with no moves left, every transaction ends and is removed from the
+/// state if time passes and all orders succeed.
 fn check_termination(plot: &Plot, node: &Node) -> ScenarioResult<()> {
     let (mut world, mut stage) = (node.world.clone(), node.stage.clone());
     let open = |world: &World| {

@@ -146,7 +146,8 @@ impl Stage {
         (world, stage)
     }
 
-    /// Returns every move that is possible in this state.
+    /// Returns every action of a client, an agent or the environment that is possible in this
+    /// state.
     pub(crate) fn moves(&self, plot: &Plot, world: &World) -> Vec<Move> {
         let mut moves = Vec::new();
         for p in 0..PARTS.len() {
@@ -229,7 +230,7 @@ impl Stage {
         }
     }
 
-    /// Formats a move as a scenario line.
+    /// Formats an action of a client, an agent or the environment as a line of a scenario file.
     pub(crate) fn line(plot: &Plot, step: Move) -> String {
         let name = |p: usize| PARTS[p].0;
         match step {
@@ -282,7 +283,8 @@ impl Stage {
         }
     }
 
-    /// Updates the clients and agents with a move and its output.
+    /// Updates the modeled clients and agents after the action `step`, from the output that it
+    /// produced.
     pub(crate) fn take(&mut self, step: Move, output: &StepOutput, world: &mut World) {
         match step {
             Move::Begin(p) => self.parts[p].begun = true,
@@ -347,7 +349,8 @@ impl Stage {
                 waiter: Waiter::Request(xid, id),
                 reply,
             } => {
-                // The last byte of a request's name is its branch number, as an ASCII digit.
+                // A request id encodes the request's name in the scenario. The last byte of that
+                // name is its branch number, as an ASCII digit.
                 let i = (id.sequence as u8 - b'1') as usize;
                 self.answered(part_of(world, *xid), i, Some(reply));
             }

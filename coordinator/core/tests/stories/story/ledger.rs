@@ -78,7 +78,7 @@ impl Ledger {
         for effect in effects {
             self.enter_effect(state, effect)?;
         }
-        // Drop the locks that this same entry both granted and released.
+        // Remove from the model the locks that this log entry both granted and released.
         self.forget_released(state)?;
         for lock_request in &self.queue {
             self.must_be_blocked(lock_request)?;

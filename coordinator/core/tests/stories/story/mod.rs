@@ -33,7 +33,7 @@ pub(crate) struct StepOutput {
     pub(crate) reply: Option<Reply>,
     /// The effects, each with the milliseconds elapsed since the step began.
     pub(crate) effects: Vec<(u64, Effect)>,
-    /// The lines printed by a `show` step.
+    /// The lines printed by a scenario's `show` step, which displays part of the state.
     pub(crate) shown: Vec<String>,
 }
 
@@ -65,8 +65,8 @@ pub(crate) struct World {
 }
 
 impl World {
-    /// Creates a world with a leader whose grace period is over, the client `front`, and the
-    /// resources `stock`, `orders` and `account`.
+    /// Creates a test coordinator with a leader whose grace period is over, the client `front`, and
+    /// the resources `stock`, `orders` and `account`.
     pub(crate) fn new() -> Self {
         let mut world = Self {
             state: State::new(),
@@ -119,7 +119,8 @@ impl World {
         Ok((reply, effects))
     }
 
-    /// Replaces the logged `Waiting` replies of this waiter with its final reply.
+    /// Replaces the `Waiting` replies that the test's log recorded for the caller `answered` with
+    /// its final reply.
     fn resolve_waiters(&mut self, answered: Waiter, answer: &Reply) {
         for (_, reply) in &mut self.log {
             if *reply == Reply::Waiting(answered) {
@@ -147,7 +148,8 @@ impl World {
         Ok(state)
     }
 
-    /// Returns the XID of a transaction name. If the name is new, `client` generates the XID.
+    /// Returns the XID of the transaction that a scenario calls `name`. If the name is new,
+    /// `client` generates the XID.
     pub(crate) fn xid(&mut self, name: &str, client: &str) -> ScenarioResult<Xid> {
         if let Some(xid) = self.names.get(name) {
             return Ok(*xid);

@@ -1,4 +1,4 @@
-//! Turns a DTM request into a transaction with its branches and its plan.
+//! Turns a DTM request into a transaction with its branches and its saga plan.
 
 use accede_core::{
     BeginKeyed, CalledBranch, Command, Keyed, Mode, OnTrouble, StepPlan, Xid,
@@ -10,8 +10,9 @@ use prost::Message as _;
 use super::{DtmService, Result, error, transaction};
 
 impl DtmService {
-    /// Begins the transaction, unless its gid is known. A message with a check-back (`question`)
-    /// waits for its submit.
+    /// Begins the transaction, unless one with its gid exists. A prepared message, which has a
+    /// check-back URL (`question`), stays undecided until it is submitted or the check-back
+    /// succeeds.
     pub(super) async fn begin(&self, global: &Global, question: Option<&Branch>) -> Result<Xid> {
         let (gid, kind, content) = (&*global.gid, global.kind, global.content());
         if self.context.state.read().transaction_by_key(gid).is_none() {
@@ -68,7 +69,8 @@ impl DtmService {
                 callback: true,
                 input: payload,
                 after: after.to_vec(),
-                // The call has its own timeout, which starts once it has a slot.
+                // Effectively disable the state machine's attempt timeout. The call to the service
+                // has its own, which starts once a connection is available.
                 attempt_timeout_ms: MAX_TIMEOUT_MS,
                 on_trouble: match global.options.retry_limit {
                     0 => OnTrouble::Forward,
@@ -97,7 +99,8 @@ impl DtmService {
         steps.map(Some)
     }
 
-    /// Converts a branch, and refuses it if its forward or backward URL may not be called.
+    /// Converts a DTM branch, and refuses it if its forward or backward URL is not in the
+    /// allowlist.
     pub(super) fn called(&self, kind: Kind, branch: &Branch) -> Result<CalledBranch> {
         let urls = [&branch.forward, &branch.backward];
         for url in urls.into_iter().filter(|url| !url.is_empty()) {

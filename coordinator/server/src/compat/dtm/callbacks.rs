@@ -36,16 +36,18 @@ struct Call {
     options: Options,
     /// The call is not made before this wall time.
     not_before_ms: u64,
-    /// For the first commit of an XA transaction, the remaining branches. See
-    /// [`Callbacks::commit_xa`].
+    /// Set only for the commit of an XA transaction's first branch: the transaction's other
+    /// branches. See [`Callbacks::commit_xa`].
     xa_behind: Option<Vec<Branch>>,
 }
 
-/// The verdict on a response, and its description for operators.
+/// How a service's response is classified, such as success, failure or ongoing, and its description
+/// for operators.
 type Answer = (Verdict, String);
 
 impl Call {
-    /// Returns `None` if the transaction has ended, or its logged data cannot be decoded.
+    /// Builds the call for an order. Returns `None` if the transaction has ended, or its logged
+    /// data cannot be decoded.
     fn of(transaction: &Transaction, order: &Order, defaults: &Defaults) -> Option<Self> {
         let known = DtmTransaction::of(transaction)?;
         let options = known.options()?.with_defaults(defaults);
@@ -71,7 +73,8 @@ impl Call {
             not_before_ms: if wait_ms == 0 {
                 0
             } else {
-                // A clock that was far ahead at the begin must not lengthen the delay.
+                // A clock that was far ahead when the transaction began must not lengthen the delay
+                // before the call.
                 let began = transaction.began_wall().min(clock::wall());
                 began.0.saturating_add(wait_ms)
             },
@@ -103,24 +106,28 @@ impl Call {
             .try_into()
             .unwrap_or(u32::MAX);
         match (self.action, self.kind, verdict) {
-            // A workflow ends only through its own submit.
+            // A DTM workflow ends only when its client submits the outcome, so keep calling it
+            // whatever this response is.
             (Action::Run, Kind::Workflow, _) => Outcome::Later(problem(description), pause),
             (Action::Run, _, Verdict::Success) => Outcome::Ran(Payload::default()),
             (Action::Run, _, Verdict::Failure) => Outcome::Refused(problem(description)),
-            // An ongoing call does not count toward the retry limit.
+            // DTM's ONGOING response means that the service is still working, so it does not count
+            // toward the retry limit.
             (Action::Run, _, Verdict::Ongoing) if self.options.retry_limit > 0 => {
                 Outcome::Unavailable(problem(description))
             }
             (Action::Run, ..) => Outcome::Later(problem(description), pause),
             (.., Verdict::Success) => Outcome::Finished,
-            // These branches have no retry budget.
+            // Retry a failed commit or rollback indefinitely, because DTM branches never become
+            // stuck.
             _ => Outcome::Later(problem(description), pause),
         }
     }
 }
 
 impl Callbacks {
-    /// Like [`Callbacks::open`], for a DTM transaction.
+    /// Starts the call to a DTM service for an order, replacing any earlier order for the same
+    /// branch.
     pub(crate) fn open_dtm(&self, context: &Arc<ServerContext>, order: Order) {
         let call = context
             .state
@@ -153,7 +160,8 @@ impl Callbacks {
         if url.is_empty() {
             return (Verdict::Success, "there is no URL to call".to_owned());
         }
-        // Boxed, so that the many calls that wait for their time stay small.
+        // Box the future, so that the many tasks that are still sleeping until their call is due
+        // stay small.
         let mut answer = Box::pin(self.ask(context, call, url)).await;
         if let (Some(behind), Ok((Verdict::Success, _))) = (&call.xa_behind, &answer) {
             answer = Box::pin(self.commit_xa(context, call, behind)).await;
@@ -164,7 +172,8 @@ impl Callbacks {
                 format!("did not respond: {}", reason(&*error)),
             )
         });
-        // The description of a success is shown only for a workflow, whose calls continue after it.
+        // Add the URL to the description only if operators will see it: after a failure, or for a
+        // workflow, which is called again even after a success.
         match verdict {
             Verdict::Success if call.kind != Kind::Workflow => (verdict, description),
             _ => (
@@ -180,8 +189,9 @@ impl Callbacks {
     /// 2. The commit comes before the database has seen the end of the connection.
     /// 3. The database says that it knows no such branch, which the SDK reports as a success.
     ///
-    /// The first branch has had its first call. The others get theirs now, so that they do not keep their
-    /// locks during the delay, and their second one when it is their turn.
+    /// The first branch has already had its first commit. This sends the other branches theirs now,
+    /// so that they do not keep their locks during the delay, and then repeats the first branch's.
+    /// The others get their second commit with their own orders.
     async fn commit_xa(
         &self,
         context: &ServerContext,

@@ -18,8 +18,8 @@ use serde_json::{Value, json};
 use super::{DtmService, new_gid, query::Filter};
 use crate::{limits::DTM_BYTES, net::lists};
 
-/// The requests that every transaction makes. They bypass the router, to avoid its allocations and
-/// copies.
+/// The DTM requests that every transaction makes. They bypass the router, to avoid its allocations
+/// and copies.
 pub(super) enum Verb {
     Prepare,
     Register,
@@ -58,7 +58,7 @@ impl Verb {
     }
 }
 
-/// All requests that are not a [`Verb`].
+/// The routes for DTM's less frequent requests, which are those that are not a [`Verb`].
 pub(super) fn routes(service: DtmService) -> Router {
     let version =
         || async { Json(json!({"version": concat!("accede-", env!("CARGO_PKG_VERSION"))})) };
@@ -94,7 +94,7 @@ impl From<Error> for Refused {
 
 impl IntoResponse for Refused {
     fn into_response(self) -> Response {
-        // Log the reason, because some SDKs do not show it.
+        // Log why the request was invalid, because some DTM SDKs do not show the reason.
         if let Error::Invalid(reason) = &self.0 {
             tracing::warn!(reason, "refused a request from a DTM client");
         }
@@ -149,7 +149,8 @@ fn done(result: super::Result) -> SuccessResponse {
     Ok(([(CONTENT_TYPE, json)], r#"{"dtm_result":"SUCCESS"}"#))
 }
 
-/// Returns errors as plain text, because the Go SDK would parse JSON as a workflow and panic.
+/// Handles DTM's `prepareWorkflow` request. Errors are returned as plain text, because the Go SDK
+/// would parse JSON as a workflow and panic.
 async fn prepare_workflow(
     State(service): State<DtmService>,
     body: Result<Body, Refused>,
@@ -206,8 +207,8 @@ async fn delete_topic(
     done(service.unsubscribe(&topic, None).await)
 }
 
-/// Refuses requests from browsers. Any web page can make a browser send a GET, and the port's guard
-/// lets those through.
+/// Refuses requests from browsers. Any web page can make a browser send a GET, and the port's
+/// cross-site protection lets GETs through.
 fn refuse_browser(headers: &HeaderMap) -> super::Result {
     // Node's `fetch` is not a browser, and sends `*` as its language.
     let has_language = headers

@@ -116,7 +116,8 @@ impl DtmService {
         inspect(&known(state.transaction_by_key(gid), gid)?)
     }
 
-    /// Like [`Self::inspect`], but faster when the XID is known.
+    /// Like [`Self::inspect`], but looks the transaction up by its XID, which is faster than by its
+    /// gid.
     fn inspect_by_xid<T>(
         &self,
         (xid, gid): XidAndGid<'_>,

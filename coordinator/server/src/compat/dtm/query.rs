@@ -16,7 +16,8 @@ use crate::{limits::DTM_PAGE, wire::refusal};
 const CLIENT: &str = "a client of DTM";
 pub(super) const FORCE_STOP: &str = "forceStop";
 
-/// The query parameters of `all`. An empty parameter matches everything.
+/// The query parameters of DTM's `all` endpoint, which lists transactions. An empty parameter
+/// matches everything.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct Filter {
@@ -116,7 +117,8 @@ impl DtmService {
             by,
             reason,
         }));
-        // A refusal only means that no branch is waiting for a retry, so it is ignored.
+        // Ignore a refusal of the retry command, which only means that no branch is waiting for a
+        // retry.
         asked
             .await
             .map(drop)
@@ -145,7 +147,8 @@ impl DtmTransaction<'_> {
         json
     }
 
-    /// Returns a row for each operation of each branch, with the backward operation first.
+    /// Returns the transaction's branches as DTM lists them: one row for each operation of each
+    /// branch, with the backward (undo) operation first.
     fn branches(&self) -> Vec<Value> {
         let all = self.transaction.branches();
         match (self.kind, self.transaction.saga()) {

@@ -24,7 +24,7 @@ pub(crate) struct Services {
 pub(super) enum Destination<'a> {
     One(Arc<Url>),
     Several(Vec<Arc<Url>>),
-    /// The instances are looked up for each call.
+    /// A service in etcd, whose instances are looked up for each call.
     Registered((&'a Etcd, Name<'a>)),
 }
 
@@ -47,8 +47,8 @@ impl Services {
         Ok(Self { mapped, allowed })
     }
 
-    /// The hosts of the longest matching prefix. Only whole names match, so `stock` does not match
-    /// `stock-v2`.
+    /// Returns the hosts that the `dtm_services` setting gives for a service name, by the longest
+    /// matching prefix. Only whole names match, so `stock` does not match `stock-v2`.
     fn hosts_of(&self, name: &str) -> Option<&str> {
         self.mapped.iter().find_map(|(prefix, hosts)| {
             let rest = name.strip_prefix(prefix)?;
@@ -63,7 +63,8 @@ fn has_port(host: &str) -> bool {
 }
 
 impl ServerContext {
-    /// Refuses a URL that may not be called, or whose name cannot be resolved here.
+    /// Resolves a DTM branch's URL to the addresses to call. Refuses a URL that is not in the
+    /// allowlist, or whose service name is unknown.
     pub(super) fn dtm_target<'a>(
         &'a self,
         url: &'a str,
@@ -107,7 +108,7 @@ impl ServerContext {
         )))
     }
 
-    /// The registered instances that may be called.
+    /// Looks up a service's instances in etcd, and returns those that the allowlist permits.
     pub(super) async fn instances_of(
         &self,
         (etcd, name): (&Etcd, Name<'_>),

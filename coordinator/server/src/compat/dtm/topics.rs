@@ -98,7 +98,8 @@ impl DtmService {
                         ..branch.clone()
                     },
                 )?;
-                // Check the size as it grows, because each subscriber adds a copy of the payload.
+                // Check the message's total size after each branch, because each subscriber adds a
+                // copy of the payload.
                 bytes += called.payload.len();
                 if bytes > MAX_PLAN_BYTES {
                     return Err(error(refusal::too_large(

@@ -72,7 +72,8 @@ impl<'a> DtmTransaction<'a> {
     }
 
     pub(super) fn status(&self) -> &'static str {
-        // A workflow submits its outcome only after it has run all its steps.
+        // A DTM workflow submits its outcome only after it has run all its steps, so it counts as
+        // ended as soon as it is decided.
         let has_ended = self.transaction.status().has_ended() || self.kind == Kind::Workflow;
         match self.transaction.decision() {
             _ if self.is_stopped() => "failed",

@@ -57,7 +57,8 @@ impl DtmService {
             );
         };
         self.begin(&global, Some(question)).await?;
-        // A deposed leader could return incomplete progress, and steps would run again.
+        // Confirm leadership first: a deposed leader could return a workflow's progress
+        // incompletely, and the client would run steps again.
         self.read_barrier().await?;
         self.inspect(&global.gid, |known| {
             let steps = known
@@ -165,7 +166,8 @@ impl DtmService {
     }
 
     /// Applies the options of a later request to all further calls, unless the request will be
-    /// refused. SDKs send options late when they are set inside the transaction's function.
+    /// refused. SDKs send options late when they are set inside the function that the SDK runs as
+    /// the transaction.
     async fn amend(&self, global: &Global, wanted: Option<Decision>) -> Result {
         let amend = self.inspect(&global.gid, |known| {
             let content = (!global.steps.is_empty()).then(|| global.content());
@@ -181,7 +183,8 @@ impl DtmService {
                 .filter(|_| counts)
                 .map(|kept| (xid, kept, was_in_turn)))
         });
-        // Ignore errors: either the gid is new, or the calling function reports the problem.
+        // Ignore lookup errors: either the gid is new, or the caller of this function reports the
+        // problem.
         let Ok(Some((xid, kept, was_in_turn))) = amend else {
             return Ok(());
         };
@@ -218,7 +221,8 @@ impl DtmService {
         else {
             return Ok(xid);
         };
-        // The state machine accepts a success from any attempt, so the numbers do not matter.
+        // The state machine accepts a success from any attempt, so the attempt number and the epoch
+        // do not matter.
         let (attempt, epoch, outcome) = (Attempt(0), Epoch::default(), Outcome::Ran(result.into()));
         self.log(Command::FinishBranch(FinishBranch {
             xid,
@@ -231,8 +235,8 @@ impl DtmService {
         Ok(xid)
     }
 
-    /// Succeeds unless the decision differs from `wanted`. With `wait_result`, the transaction must
-    /// also have ended.
+    /// Builds the result of a DTM submit or abort, which is a success unless the decision differs
+    /// from `wanted`. If the request set `wait_result`, the transaction must also have ended.
     async fn report(&self, global: &Global, xid: Xid, wanted: Decision) -> Result {
         let found = (xid, &*global.gid);
         if global.wait_result {

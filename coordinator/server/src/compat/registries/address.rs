@@ -1,4 +1,4 @@
-//! The address that the daemon registers.
+//! The address under which the daemon registers itself in a service registry.
 
 use std::{
     fmt,
@@ -15,7 +15,8 @@ pub(super) struct Address {
 }
 
 impl Address {
-    /// Parses the parameter `address`, and takes what it omits from the listener.
+    /// Parses the `address` parameter of a registry's URL. A missing host or port is taken from the
+    /// listener.
     pub(super) fn parse(text: &str, listener: SocketAddr) -> Result<Self, String> {
         if let Ok(address) = text.parse::<SocketAddr>() {
             return Self::from(address).with_port(&address.port().to_string());
@@ -53,8 +54,9 @@ impl Address {
 const MALFORMED: &str = "address must be one host name or IP address, optionally with a port from \
     1 to 65535, as in address=accede-1:36790";
 
-/// Allows underscores, which occur in the names of Compose services. Refuses a numeric last label,
-/// which is a port without its host or a mistyped IP address.
+/// Returns whether `name` is a valid host name. Allows underscores, which occur in the names of
+/// Docker Compose services. Refuses a numeric last label, which is a port without its host or a
+/// mistyped IP address.
 fn is_host_name(name: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
     let mut labels = name.strip_suffix('.').unwrap_or(name).rsplit('.');

@@ -1,4 +1,5 @@
-//! Reads and writes the records of go-zero and Kratos, through etcd's JSON gateway.
+//! Reads and writes the service discovery records of go-zero and Kratos, through etcd's JSON
+//! gateway.
 //!
 //! | framework | key | value |
 //! |---|---|---|
@@ -54,7 +55,7 @@ impl Name<'_> {
         }
     }
 
-    /// The gRPC address in a record.
+    /// Extracts an instance's gRPC address from its record in etcd.
     fn address(self, record: &str) -> Option<String> {
         if let Self::GoZero(_) = self {
             return Some(record.to_owned());
@@ -81,7 +82,7 @@ impl Etcd {
         Self { remote, cache }
     }
 
-    /// Whether one of these comma-separated hosts belongs to this cluster.
+    /// Returns whether one of these comma-separated hosts belongs to this etcd cluster.
     pub(crate) fn is_among(&self, hosts: &str) -> bool {
         let bare = |host: &str| host.replace("localhost:", "127.0.0.1:");
         let is_own = |host| self.remote.hosts.iter().any(|own| bare(own) == bare(host));
@@ -94,8 +95,8 @@ impl Etcd {
         let known = match self.cache.lock().get_mut(&prefix) {
             Some((until, known)) if clock::now() < *until => return Ok(Arc::clone(known)),
             Some((until, known)) => {
-                // Extend the entry, so that concurrent calls do not wait for this lookup, and a
-                // failed lookup is not repeated immediately.
+                // Extend the cache entry's lifetime, so that concurrent calls do not wait for this
+                // lookup, and a failed lookup is not repeated immediately.
                 *until = clock::now() + REGISTRY_HEARTBEAT;
                 Some(Arc::clone(known))
             }
@@ -118,13 +119,14 @@ impl Etcd {
     }
 
     async fn read(&self, prefix: &str, name: Name<'_>) -> Result<Arc<[String]>> {
-        // The range ends at '0', the character after '/'.
+        // To select all keys with the prefix, end the key range at '0', the character after '/'.
         let end = format!("{}0", &prefix[..prefix.len() - 1]);
         let range = json!({"key": encode(prefix), "range_end": encode(end), "serializable": true});
         let found = self.call("kv/range", range).await?;
         let records = found["kvs"].as_array().into_iter().flatten();
         let addresses = records.filter_map(|record| {
-            // A deeper key belongs to another service.
+            // Skip a key with further path segments after the prefix, which belongs to another
+            // service.
             let key = decode(&record["key"])?;
             key.strip_prefix(prefix).filter(|id| !id.contains('/'))?;
             name.address(&decode(&record["value"])?)
@@ -132,7 +134,8 @@ impl Etcd {
         Ok(addresses.collect())
     }
 
-    /// Writes the records in the forms of both frameworks, whose keys do not overlap.
+    /// Registers this daemon's address in the formats of both go-zero and Kratos, whose keys do not
+    /// overlap.
     async fn put_missing(&self, own: &Address, lease: &str, is_new: bool) -> Result {
         let name = &self.remote.path;
         let instance = json!({"id": lease, "name": name, "endpoints": [format!("grpc://{own}")]});
@@ -206,7 +209,8 @@ impl Registry for Etcd {
         if renewed["result"]["TTL"].is_null() {
             return Ok(false);
         }
-        // A lease outlives the deletion of its keys, so restore them if they are missing.
+        // An etcd lease outlives the deletion of its keys, so write the keys again if they are
+        // missing.
         self.put_missing(own, lease, false).await.map(|()| true)
     }
 

@@ -25,7 +25,8 @@ impl Eureka {
         let context = Some(&*self.0.path).filter(|path| !path.is_empty());
         let mut path = format!("{}/apps", context.unwrap_or("eureka"));
         for segment in [&*self.application().to_uppercase()].into_iter().chain(id) {
-            // Spring Security refuses an encoded dot.
+            // The characters to percent-encode in a URL path. Dots are left alone, because Spring
+            // Security refuses an encoded dot.
             const ENCODED: &percent_encoding::AsciiSet = &NON_ALPHANUMERIC
                 .remove(b'.')
                 .remove(b':')
@@ -66,7 +67,8 @@ impl Registry for Eureka {
             "instanceId": id,
             "app": application.to_uppercase(),
             "hostName": host,
-            // Seata's clients dial this field, and resolve a name in it.
+            // Seata's clients connect to the address in `ipAddr`, and also accept a host name
+            // there.
             "ipAddr": host,
             "port": {"$": port, "@enabled": "true"},
             "status": "UP",

@@ -28,7 +28,7 @@ use crate::{
 
 type Result<T = (), E = BoxError> = std::result::Result<T, E>;
 
-/// A registry in which a record lasts as long as its heartbeats.
+/// A service registry in which a record lasts as long as it receives heartbeats.
 trait Registry: Send + Sync + 'static {
     fn remote(&self) -> &Remote;
     /// Registers the address, and returns the id of the record.

@@ -55,7 +55,8 @@ impl Api {
         }
     }
 
-    /// Returns false if a heartbeat was for an unknown instance.
+    /// Interprets Nacos's response. Returns false if it says that a heartbeat was for an unknown
+    /// instance.
     fn outcome(self, action: Action, response: &Response) -> Result<bool> {
         // Some other implementations of the API also respond to a heartbeat with a plain `ok`.
         if self == Self::V1 && response.require(StatusCode::OK, "ok").is_ok() {
@@ -74,7 +75,7 @@ impl Api {
 
 pub(super) struct Nacos {
     remote: Remote,
-    /// Whether the last successful request used version 1.
+    /// Whether the last successful request used version 1 of Nacos's API.
     prefers_v1: AtomicBool,
 }
 
@@ -106,7 +107,7 @@ impl Nacos {
     }
 
     fn query(&self, api: Api, action: Action, own: &Address) -> String {
-        // The defaults of Seata's server.
+        // Default to the names under which Seata's own server registers.
         let group = self.remote.parameter("group", "SEATA_GROUP");
         let application = self.remote.parameter("application", "seata-server");
         let service = match api {
@@ -150,8 +151,9 @@ impl Nacos {
         api.outcome(action, &response)
     }
 
-    /// Tries the other version after any failure. A missing API shows as 404, 410, 500 or 501, or as
-    /// whatever a gateway makes of it, and the server may be upgraded at any time.
+    /// Sends a request with the version of Nacos's API that last worked, and tries the other
+    /// version after any failure. A missing API shows as 404, 410, 500 or 501, or as whatever a
+    /// gateway makes of it, and the server may be upgraded at any time.
     async fn call_either(&self, action: Action, own: &Address) -> Result<bool> {
         let order = match self.prefers_v1.load(Relaxed) {
             true => [Api::V1, Api::V3],

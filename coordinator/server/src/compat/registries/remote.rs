@@ -36,7 +36,8 @@ pub(super) struct Remote {
     /// The path, without leading or trailing slashes.
     pub(super) path: String,
     parameters: HashMap<String, String>,
-    /// The listener to register, if any.
+    /// The address of this daemon's Seata or DTM listener, if it is to be registered in this
+    /// registry.
     listener: Option<Address>,
     client: client::Client,
     /// The index of the host that responded last.
@@ -45,7 +46,7 @@ pub(super) struct Remote {
     pub(super) token: Mutex<Option<String>>,
 }
 
-/// A request, without its host.
+/// An HTTP request to a registry, which can be sent to any of its hosts.
 pub(super) struct Call<'a> {
     pub(super) method: Method,
     pub(super) path: &'a str,
@@ -225,7 +226,8 @@ impl Remote {
                     SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
                     SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
                 };
-                // This only selects a route. Nothing is sent.
+                // Connecting a UDP socket sends nothing. It only makes the OS choose the local
+                // address from which the registry is reached.
                 let socket = UdpSocket::bind((any, 0)).await?;
                 if socket.connect(registry).await.is_ok() {
                     return Ok(SocketAddr::new(socket.local_addr()?.ip(), listener.port).into());

@@ -26,10 +26,11 @@ use crate::{
     },
 };
 
-/// The client reported that phase one failed. XA branches have no data of their own, so their
-/// payload stores this and the following markers.
+/// The marker for an XA branch whose client reported that phase one failed. XA branches have no
+/// data of their own, so their payload stores such markers.
 pub(super) const XA_FAILED: &str = "failed";
-/// The XA branch was rolled back locally, and the transaction can commit without it.
+/// The payload marker for an XA branch that was rolled back locally, and without which the
+/// transaction can commit.
 pub(super) const XA_DROPPED: &str = "dropped";
 pub(super) const XA_READ_ONLY: &str = "read only";
 
@@ -89,8 +90,8 @@ impl Peer {
             .context
             .execute_with(command, (Some(xid), Some(&resource)), take)
             .await?;
-        // Seata clients report only failures, so mark the branch as done now. If a crash loses this
-        // command, the transaction rolls back.
+        // Seata clients report only failures, so record now that the branch has finished phase one.
+        // If a crash loses this command, the transaction rolls back.
         let done = Command::BranchDone(BranchDone { xid, branch });
         self.context
             .queue
@@ -134,8 +135,9 @@ impl Peer {
         let xid = xid(text)?;
         let found = find(&self.context.state.read(), xid, id)
             .map(|branch| (branch.id(), branch.mode(), branch.payload().to_vec()));
-        // The states of a state machine are not branches here, and their reports do not name a
-        // branch type.
+        // Accept and ignore a report about a state of a Seata state machine saga. Such states are
+        // not branches here, and the report does not name a branch type, so check the transaction's
+        // kind.
         if found.is_none()
             && self
                 .context
@@ -150,11 +152,13 @@ impl Peer {
             .ok_or_else(|| refusal::invalid(format!("transaction {xid} has no branch {id}")))?;
         let is_dropped = (mode, status) == (Mode::Xa, BranchStatus::PhaseOneFailed)
             && self.may_drop(xid, branch);
-        // Newer clients have further statuses for failures.
+        // Treat every status except success and read-only as a failure, because newer clients have
+        // additional failure statuses.
         let has_failed =
             !is_dropped && !matches!(status, BranchStatus::PhaseOneOk | BranchStatus::ReadOnly);
         let data = match (mode, status) {
-            // The local commit may still have happened. The commit or rollback order will find out.
+            // Ignore an AT branch's failure report, because its local commit may still have
+            // happened. The commit or rollback order will find out.
             (Mode::At, BranchStatus::PhaseOneFailed | BranchStatus::PhaseOneTimedOut) => {
                 return Ok(());
             }
@@ -181,8 +185,8 @@ impl Peer {
                 .await
         };
         let amended = amend.await;
-        // Roll back here, because the client library may swallow the error and the application
-        // would then commit the other branches.
+        // Roll back the transaction now, because the client library may swallow the error and the
+        // application would then commit the other branches.
         if has_failed || amended.is_err() {
             let why = amended
                 .as_ref()
@@ -216,7 +220,8 @@ impl Peer {
     fn lock_keys(&self, rows: &str) -> Checked<Vec<LockKey>> {
         let count = names::lock_keys(rows).count();
         at_most("the number of rows", count, MAX_SEATA_LOCKS)?;
-        // The log entry also holds a few bytes for each key, and other commands.
+        // Compute how many bytes of lock keys fit in one log segment. The log entry also holds a
+        // few bytes of overhead for each key, and other commands.
         let room = self.context.config.segment_bytes as usize - 2 * BATCH_BYTES - 4 * count;
         let (mut keys, mut bytes) = (Vec::<LockKey>::with_capacity(count), 0);
         for (table, key) in names::lock_keys(rows) {

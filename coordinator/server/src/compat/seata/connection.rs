@@ -123,7 +123,8 @@ impl Peer {
                     Some(Body::Order(order)) => in_flight.send(order),
                     _ => None,
                 },
-                // Flush only when no other frame is ready, so that frames share one write.
+                // Flush only when no other frame is ready, so that several frames share one socket
+                // write.
                 () = async {}, if has_unsent => timeout(SEATA_SILENCE, wire.flush()).await?.map(|()| None)?,
                 frame = wire.next(), if answers.len() < SEATA_REQUESTS => {
                     if let Some(Err(Unreadable::Damaged | Unreadable::Size(..))) = frame {

@@ -16,12 +16,14 @@ use crate::{
     limits::{SEATA_HELLO, SEATA_RESOURCES},
 };
 
-/// What is known about `seata-go` clients. It is not logged, so a new leader learns it again.
+/// What is known about `seata-go` clients. It is not in the replicated log, so a new leader learns
+/// it again.
 #[derive(Default)]
 pub(crate) struct GoClients {
-    /// The applications that have registered with `seata-go`.
+    /// The applications that are known to use the `seata-go` client library.
     applications: Mutex<HashSet<Arc<str>>>,
-    /// The application that uses each resource id, credentials included, or `None` if several do.
+    /// For each resource id as clients send it, credentials included: the application that uses it,
+    /// or `None` if several do.
     users: Mutex<HashMap<String, Option<Arc<str>>>>,
     /// All open Seata connections.
     connections: Mutex<HashMap<ProcessId, Weak<Peer>>>,
@@ -59,8 +61,8 @@ impl GoClients {
         self.users.lock().get(given)?.clone()
     }
 
-    /// Records that a database finished an XA branch. Only known resources get orders, which bounds
-    /// the map.
+    /// Records that a database finished an XA branch. The map stays bounded, because only known
+    /// resources get orders.
     pub(super) fn note_finished(&self, resource: &str, at: Timestamp) {
         self.last_finished.lock().insert(resource.to_owned(), at);
     }
@@ -80,11 +82,13 @@ impl GoClients {
 }
 
 impl Peer {
-    /// Whether to close this connection so that the client sends a new RegisterTM. All its earlier ones
-    /// may have gone over dying connections, and then orders wait for an application that is connected.
+    /// Returns whether to close this connection, so that `seata-go` reconnects and sends a new
+    /// `RegisterTM`, which names its application. Its earlier ones may all have gone over
+    /// connections that are now closed. Orders would then wait for an application that is in fact
+    /// connected.
     ///
-    /// A request that crosses the close is lost. So a busy connection is closed only if it uses a
-    /// resource whose orders are waiting.
+    /// A request that is in transit when the connection closes is lost. So a busy connection is
+    /// closed only if it uses a resource whose orders are waiting.
     pub(super) fn should_register(&self, is_idle: bool) -> bool {
         if self.registered.get().is_some() || clock::now() - self.accept_info.at < SEATA_HELLO {
             return false;
@@ -96,8 +100,9 @@ impl Peer {
             .any(|name| used.contains_key(name) || is_idle && used.is_empty())
     }
 
-    /// Called when this connection carries the response to an order that was sent only to `sender`.
-    /// Both connections then belong to the same process.
+    /// Copies the application identity between this connection and the connection `sender`, if only
+    /// one of them has it. Call this when an order that was sent only to `sender` is answered here,
+    /// which proves that both belong to the same process.
     pub(super) fn share_identity_with(&self, sender: ProcessId) {
         let sender = self
             .context
@@ -117,14 +122,16 @@ impl Peer {
         }
     }
 
-    /// Passes the resources of a closed connection on to another one of the same application. The
-    /// client does not announce them again, and cannot reconnect while its member is down.
+    /// Passes the resources of a closed `seata-go` connection on to the other connections of the
+    /// same application. The client does not announce them again, and cannot reconnect while the
+    /// member that it was connected to is down.
     pub(super) fn hand_over_resources(&self) {
         if self.client() != Client::Go {
             return;
         }
         let go = &self.context.seata_go;
-        // Copy the list first, because dropping a peer takes this lock.
+        // Copy the list of connections first, because dropping the last reference to a connection
+        // locks that list.
         let others: Vec<_> = go.connections.lock().values().cloned().collect();
         let others: Vec<_> = others.iter().filter_map(Weak::upgrade).collect();
         let own = self.registered.get().map(|identity| &identity.owner);

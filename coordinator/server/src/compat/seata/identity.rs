@@ -26,7 +26,8 @@ pub(super) struct Identity {
     /// The client's name as operators see it.
     name: String,
     claimed: Client,
-    /// Whether `seata-go` could have sent this registration as well.
+    /// Whether the client may really be `seata-go`, which claims to be an old Java client when it
+    /// announces a resource.
     is_doubtful: bool,
 }
 
@@ -65,8 +66,9 @@ impl Peer {
         self.registered.get().unwrap_or(&self.unknown)
     }
 
-    /// Waits briefly for a new connection's registration. Returns `None` if none arrives, which
-    /// means that it went over another connection.
+    /// Waits briefly for a new connection's `RegisterTM` or `RegisterRM`, which identifies the
+    /// client. Returns `None` if none arrives, which means that `seata-go` sent it over another
+    /// connection.
     pub(super) async fn await_identity(&self) -> Option<&Identity> {
         let until = self.accept_info.at + SEATA_HELLO;
         timeout_at(until, self.registered.wait()).await.ok()
@@ -85,7 +87,8 @@ impl Peer {
 
     /// Sets the connection's identity, unless it already has one.
     pub(super) fn identify(&self, identity: Identity) {
-        // Keeps `take_orders` from attaching the agent under the old identity in between.
+        // Hold this lock, so that `take_orders` cannot register the connection for orders under the
+        // old identity while the new one is being set.
         let _resources = self.resources.lock();
         if self.registered.set(identity).is_ok() {
             let (agent, Identity { name, owner, .. }) = (self.session.agent, self.identity());
@@ -110,7 +113,8 @@ impl Peer {
 
     pub(super) fn note_request(&self, request: &Request) {
         use Request::{GlobalBegin, GlobalCommit, GlobalRollback, GlobalStatus};
-        // Java clients never send these requests on a resource manager's connection.
+        // Java clients never begin, decide or query a global transaction on a resource manager's
+        // connection, so such a request reveals `seata-go`.
         let manages = matches!(
             request,
             GlobalBegin { .. } | GlobalCommit(_) | GlobalRollback(_) | GlobalStatus(_)

@@ -31,16 +31,19 @@ use crate::{
     wire::{convert::Checked, refusal},
 };
 
-/// The prefix that the engine adds to the name of a state machine.
+/// The prefix that Seata's saga engine, which runs in the application, adds to the transaction name
+/// of a state machine.
 pub(super) const NAME_PREFIX: &str = "$Saga_";
 const STEP: BranchId = BranchId(1);
-/// The rollback reason that means that the engine has nothing left to undo.
+/// The rollback reason that marks a Seata state machine saga as already compensated by the
+/// application, so that it needs no further order.
 const COMPENSATED: &str = "the state machine failed, and its engine has compensated it";
 
-/// The logged data of a state machine, stored in the options of its transaction.
+/// The logged data of a Seata state machine saga, stored in the options of its transaction.
 #[derive(Clone, Copy)]
 struct Machine {
-    /// `Begin` until the engine asks for recovery.
+    /// The Seata status of the saga. It stays `Begin` until the application's saga engine asks for
+    /// recovery.
     status: GlobalStatus,
     is_plain: bool,
     timeout_ms: u32,
@@ -77,8 +80,9 @@ pub(crate) fn is_machine(transaction: &Transaction) -> bool {
     transaction.keyed().is_some() && transaction.name().starts_with(NAME_PREFIX)
 }
 
-/// The engine sorts states that began at the same time by this id, as text. So ids rise, and all have
-/// 19 digits. They follow the wall clock, because the next one may come from another leader.
+/// Generates the branch id for a state of a Seata state machine saga. Seata's saga engine sorts
+/// states that began at the same time by this id, as text. So ids rise, and all have 19 digits.
+/// They follow the wall clock, because the next one may come from another leader.
 fn next_state_id() -> u64 {
     static LAST: AtomicU64 = AtomicU64::new(0);
     LAST.fetch_max(10_u64.pow(18) + (clock::wall().0 << 12), Relaxed);
@@ -90,7 +94,8 @@ fn compensated(xid: Xid) -> Command {
     Command::RollBack(RollBack { xid, detail })
 }
 
-/// Passes an order for a machine's step on to its engine, once the engine needs it.
+/// Sends an order for a Seata state machine saga to the saga engine in the application, but only
+/// once the saga has timed out, needs recovery or is rolling back.
 pub(crate) fn open(context: &Arc<ServerContext>, order: Order) {
     let shown = String::new();
     context
@@ -101,8 +106,8 @@ pub(crate) fn open(context: &Arc<ServerContext>, order: Order) {
             };
             sleep(wait).await;
             {
-                // Hold the state lock, so that any effect that supersedes this order runs
-                // afterward.
+                // Hold the lock on the coordinator's state, so that any effect that supersedes this
+                // order runs afterward.
                 let state = context.state.read();
                 let step = state.transaction(order.xid).and_then(|t| t.branch(STEP));
                 let is_current = step.is_some_and(|step| {
@@ -114,12 +119,15 @@ pub(crate) fn open(context: &Arc<ServerContext>, order: Order) {
                     context.orders.open(Order::clone(&order), None, None, 0);
                 }
             }
-            // The connection logs the outcome, and the next order or the end aborts this task.
+            // Never return an outcome from this task: the Seata connection logs the client's
+            // response. The next order, or the end of the transaction, aborts the task.
             pending().await
         });
 }
 
-/// How long to wait before sending the order, or `None` if the engine does not need it.
+/// Returns how long to delay an order for a Seata state machine saga: until its timeout if it is
+/// running normally, and otherwise not at all. Returns `None` if the order need not be sent,
+/// because there is nothing left to undo.
 fn wait_before(context: &ServerContext, order: &Order) -> Option<Duration> {
     let state = context.state.read();
     let transaction = state.transaction(order.xid)?;
@@ -135,7 +143,8 @@ fn wait_before(context: &ServerContext, order: &Order) -> Option<Duration> {
     }
 }
 
-/// The message for an order. The engine recovers forward only from a status that names a timeout.
+/// Builds the Seata request that tells the application to resume or compensate a state machine
+/// saga. Seata's saga engine recovers forward only from a status that names a timeout.
 pub(super) fn order(state: &State, order: &v1::Order, resource: String) -> Option<seata::Order> {
     let machine = Machine::of(state.transaction(Xid::new(order.xid)?)?)?;
     let status = match (order.action(), machine.status) {
@@ -153,14 +162,16 @@ pub(super) fn order(state: &State, order: &v1::Order, resource: String) -> Optio
     })
 }
 
-/// The resource id that an application's state machine engine announces.
+/// Returns the resource id under which an application's Seata saga engine registers with the
+/// coordinator.
 pub(super) fn engine(application: &str, group: &str) -> String {
     format!("{application}#{group}")
 }
 
 impl Peer {
-    /// The resource of this client's engine. An unregistered connection is assigned to the only
-    /// engine that has announced itself, and is refused otherwise.
+    /// Returns the resource name of the Seata saga engine in this client's application. If the
+    /// connection has not named its application, this is the only saga engine that has ever
+    /// registered; with none or several, the request is refused.
     async fn engine_resource(&self) -> Checked<Resource> {
         if let Some(Identity {
             application, group, ..
@@ -226,8 +237,8 @@ impl Peer {
         self.worker.begin_by(begin).await
     }
 
-    /// Returns a branch id for a state. The engine uses it as a key in its own tables, and no order
-    /// ever names it.
+    /// Returns a branch id for one state of a Seata state machine saga. The application's saga
+    /// engine uses the id as a key in its own tables; the coordinator creates no branch for it.
     pub(super) fn register_state(&self, text: &str) -> Checked<u64> {
         let (xid, state) = (xid(text)?, self.context.state.read());
         if state.transaction(xid).is_some_and(|t| !is_machine(t)) {

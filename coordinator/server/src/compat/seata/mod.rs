@@ -40,7 +40,7 @@ use crate::{
     },
 };
 
-/// The client of one connection.
+/// The state of one connection from a Seata client.
 struct Peer {
     context: Arc<ServerContext>,
     worker: Arc<LocalWorker>,
@@ -52,14 +52,15 @@ struct Peer {
     unknown: Identity,
     /// Whether a frame has shown that the library is `seata-go`.
     is_go: AtomicBool,
-    /// The frame id of `seata-go`'s latest RegisterTM here, or 0.
+    /// The frame id of the latest `RegisterTM` request that `seata-go` sent on this connection, or
+    /// 0.
     last_register_tm: AtomicU32,
     session: Arc<BranchSession>,
-    /// The client's own id for each resource. An id may contain a password, so it is logged only
-    /// for `seata-go`, which does not announce it again.
+    /// The client's own id for each resource. An id may contain a password, so it is written to the
+    /// replicated log only for `seata-go`, which does not announce it again.
     resources: Mutex<HashMap<Resource, String>>,
-    /// The internal names of the resources that the client has announced, including those not yet
-    /// served.
+    /// The internal names of the resources that the client has announced, including those for which
+    /// this connection does not receive orders yet.
     announced: Mutex<HashSet<String>>,
     requests: AtomicU64,
 }
@@ -111,7 +112,8 @@ impl Peer {
         };
         reply.map_or_else(
             |refusal| {
-                // Log the reason, because the client will not show it.
+                // Log why the request was refused, because the Seata client will not show the
+                // reason.
                 tracing::warn!(
                     client = self.name(),
                     reason = refusal.message,
@@ -124,8 +126,9 @@ impl Peer {
     }
 }
 
-/// Parses an XID. Only the two spellings that orders can reproduce are accepted, because the client
-/// writes the text into its undo record.
+/// Parses an XID. Only the exact forms that this coordinator issues, with or without an address,
+/// are accepted. The client writes the text into its undo record, so orders must be able to
+/// reproduce it.
 fn xid(text: &str) -> Checked<Xid> {
     let foreign = || {
         refusal::invalid(format!(

@@ -38,13 +38,15 @@ pub(super) struct InFlightOrders<'a> {
 struct Sent {
     order: Order,
     at: Instant,
-    /// When the order's database had last finished an XA branch of `seata-go`, as of sending.
+    /// The last time, before this order was sent, at which a `seata-go` client finished an XA
+    /// branch in the same database. It shows that the database was up then.
     database_seen: Option<Timestamp>,
 }
 
 impl<'a> InFlightOrders<'a> {
     pub(super) fn new(peer: &'a Peer) -> Self {
-        // Start at a random id, because `seata-go` may respond on another connection.
+        // Start at a random frame id, because `seata-go` may respond on another connection, where
+        // the id must not match a different order.
         Self {
             peer,
             sent: HashMap::new(),
@@ -63,7 +65,8 @@ impl<'a> InFlightOrders<'a> {
     /// Builds the frame for an order and tracks it. Returns `None` if no frame has to be sent.
     pub(super) fn send(&mut self, order: Order) -> Option<(u32, Outgoing)> {
         let (peer, branch) = (self.peer, names::branch_id(order.xid, order.branch));
-        // An order that was queued for long may have been finished by a repeat in the meantime.
+        // Skip the order if its branch has ended: while it was queued, a resent copy may have
+        // finished the branch.
         let agent = find(&peer.context.state.read(), Xid::new(order.xid)?, branch)
             .filter(|branch| !branch.status().is_over())?
             .agent();
@@ -72,7 +75,8 @@ impl<'a> InFlightOrders<'a> {
             machines::order(&peer.context.state.read(), &order, resource)?
         } else {
             let stored = Stored::read(&order.payload);
-            // One `seata-go` process may open a database with several logins.
+            // If this connection registered the branch, use the resource id stored with the branch,
+            // because one `seata-go` process may open a database with several logins.
             let is_own = agent == peer.session.agent && !stored.resource.is_empty();
             let resource = if is_own {
                 stored.resource.to_owned()
@@ -112,8 +116,8 @@ impl<'a> InFlightOrders<'a> {
         if let Some(order) = sent.as_ref().filter(|order| order.step.is_some()) {
             return peer.machine_answered(order, answer);
         }
-        // A success counts at any time and on any connection. A failure counts only for its own
-        // attempt.
+        // Accept a success report at any time and on any connection. Accept a failure report only
+        // as the response to an order that this connection has in flight.
         if let Some(order) = peer
             .order_of(answer)
             .filter(|order| is_success(order, answer))
@@ -149,14 +153,14 @@ impl<'a> InFlightOrders<'a> {
     }
 }
 
-/// A failure that is retried indefinitely, as in Seata. The clients do not distinguish an outage
-/// from a bug.
+/// Builds the outcome for a failed order, which is retried indefinitely, as in Seata. Seata clients
+/// do not distinguish an outage from a bug.
 pub(super) fn failed(reason: String) -> Outcome {
     Outcome::Unavailable(problem(reason))
 }
 
-/// The branch type for an order's message. Returns the order's outcome as the error if it needs no
-/// message, or cannot be expressed in one.
+/// Returns the Seata branch type with which to send an order. If the order need not or cannot be
+/// sent to a Seata client, the error is the outcome to record instead.
 fn kind(order: &Order, data: &str) -> Result<BranchType, Outcome> {
     let stuck = |reason: &str| Err(Outcome::Stuck(problem(reason.to_owned())));
     match (order.mode(), order.action()) {
@@ -176,8 +180,8 @@ fn kind(order: &Order, data: &str) -> Result<BranchType, Outcome> {
     }
 }
 
-/// Whether the order is sent as a commit. That includes `Accept`, for which the client must drop
-/// the AT undo record as a commit does.
+/// Whether the order is sent as a commit. That includes an operator's `Accept` (keep the rows), for
+/// which the client must drop the AT undo record as a commit does.
 fn commits(order: &Order) -> bool {
     matches!(order.action(), Action::Commit | Action::Accept)
 }
@@ -201,7 +205,7 @@ fn is_success(order: &Order, answer: &Finished) -> bool {
 }
 
 impl Peer {
-    /// The newest order for the branch that an answer names.
+    /// Returns the latest order for the branch that a client's phase-two response names.
     fn order_of(&self, answer: &Finished) -> Option<Order> {
         let (state, xid) = (self.context.state.read(), xid(&answer.xid).ok()?);
         let branch = find(&state, xid, answer.branch).filter(|branch| branch.attempt().0 > 0)?;
@@ -259,7 +263,8 @@ impl Peer {
         ))
     }
 
-    /// Whether a branch that the database does not know at this time will never appear there.
+    /// Returns whether, at the time `at`, it is too late for this XA branch to still be prepared.
+    /// If so, a database that does not know the branch never will.
     fn is_beyond_doubt(&self, order: &Order, at: Timestamp) -> Option<bool> {
         let state = self.context.state.read();
         let transaction = state.transaction(Xid::new(order.xid)?)?;
@@ -344,7 +349,8 @@ impl Peer {
         });
         self.context.queue.submit([match order.mode() {
             Mode::At => self.context.job(command, to),
-            // Not deferred, because the response to the commit waits for this outcome.
+            // Log the outcome immediately instead of waiting to share an fsync, because the
+            // response to the client's commit waits for it.
             _ => Job::Command(command, to),
         }]);
     }

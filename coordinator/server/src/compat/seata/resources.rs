@@ -33,12 +33,13 @@ pub(super) fn application_name(given: &str) -> Arc<str> {
 }
 
 impl Peer {
-    /// Records an announcement synchronously, because the next frame may already register a branch.
+    /// Records that the client has announced a resource. This is synchronous, because the next
+    /// frame may already register a branch on that resource.
     pub(super) fn announce(&self, given: &str) {
         let name = named(&self.identity().application, given).name;
         self.refresh_id(&name, given);
         let mut announced = self.announced.lock();
-        // Beyond the limit, `serve` ends the connection.
+        // Stop recording resources beyond the limit. `serve` then closes the connection.
         if announced.len() <= SEATA_RESOURCES {
             announced.insert(name);
         }
@@ -54,7 +55,8 @@ impl Peer {
         }
     }
 
-    /// Binds a resource, and makes this connection eligible for its orders.
+    /// Binds the name of a resource that the client has announced, and makes this connection
+    /// eligible for that resource's orders.
     pub(super) async fn serve(&self, given: &str) -> Checked<Resource> {
         let names::Resource { name, database } = named(&self.identity().application, given);
         let (context, name) = (&self.context, Resource::from(name));
@@ -124,7 +126,9 @@ impl Peer {
             return self.infer_owner(given).await;
         };
         let own = named(&identity.application, given);
-        // `seata-go` announces nothing after a reconnect, so it always owns its branches.
+        // The client's own application finishes the branch if the resource is a database, or an
+        // action that this connection announced. `seata-go` announces nothing after a reconnect, so
+        // it always finishes its own branches.
         let is_own = own.database.is_some()
             || self.client() == Client::Go
             || self.announced.lock().contains(&own.name);
@@ -145,9 +149,9 @@ impl Peer {
         })
     }
 
-    /// Like [`Self::owner_of`], for a connection on which `seata-go` has not registered. The
-    /// connection gets the branch's orders while it is open, so the application matters only
-    /// afterward.
+    /// Determines who must finish a branch that arrives on a `seata-go` connection that has not
+    /// named its application. This connection gets the branch's orders while it is open, so the
+    /// inferred application matters only after it closes.
     async fn infer_owner(&self, given: &str) -> Checked<Owner> {
         if named(ANY_APPLICATION, given).database.is_some() {
             let user = self.context.seata_go.only_user(given);
@@ -165,8 +169,8 @@ impl Peer {
         })
     }
 
-    /// The only application that has ever announced an action. If there is none, the action goes to
-    /// the first application that announces it.
+    /// Returns the application that provides a TCC action: the only one that has ever announced it.
+    /// If none has, the action goes to the first application that announces it.
     async fn provider_of(&self, given: &str) -> Checked<String> {
         let context = &self.context;
         let _names = context.names.lock().await;

@@ -42,7 +42,8 @@ impl Socket {
     pub(crate) async fn relay(&mut self, leader: &mut TcpStream) -> io::Result<()> {
         let (mut from_client, to_client) = tokio::io::split(self);
         let (from_leader, mut to_leader) = leader.split();
-        // The length follows the magic number and the version, and includes them.
+        // In a Seata frame, the length field follows the magic number and the version, and counts
+        // them too.
         let frames = LengthDelimitedCodec::builder()
             .length_field_offset(3)
             .num_skip(0)
@@ -59,7 +60,8 @@ impl Socket {
 impl Drop for Socket {
     fn drop(&mut self) {
         if !self.is_within_frame {
-            // If this write fails, the client still gets the reset.
+            // Send one byte that starts no frame, so that `seata-go` sees a read error and
+            // reconnects. If this write fails, the client still gets the TCP reset.
             let _ = self.stream.try_write(&[0]);
         }
     }
@@ -90,7 +92,8 @@ impl AsyncWrite for Socket {
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 
-    /// Only flushes, because the connection must never close cleanly.
+    /// Only flushes, and never closes the connection cleanly, because `seata-go` would then not
+    /// reconnect.
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.poll_flush(cx)
     }

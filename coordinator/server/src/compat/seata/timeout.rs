@@ -2,7 +2,8 @@
 //!
 //! Some clients then send a rollback instead of the commit, and report success to the application
 //! unless that rollback fails. They start counting before the coordinator sees the begin. An error
-//! takes `seata-go` 100 s, so its lead is estimated for each transaction.
+//! response costs `seata-go` 100 s, so for that client, the head start of its timer is estimated
+//! for each transaction.
 
 use std::{collections::HashMap, ops::Range, sync::atomic::Ordering::Relaxed, time::Duration};
 
@@ -20,18 +21,22 @@ use crate::{
 
 /// How long `seata-go` holds a request while it has no connection.
 const CONNECTION_WAIT: Duration = Duration::from_secs(60);
-/// Clients that were waiting for a leader reach it within this time.
+/// Clients that were waiting for a leader reach a newly elected one within this time.
 const RECONNECT: Duration = Duration::from_secs(2);
-/// [`SEATA_GO_CLOCK_LEAD`] covers delays up to this.
+/// The longest delay between a client sending a begin and the daemon handling it that
+/// [`SEATA_GO_CLOCK_LEAD`] already allows for.
 const USUAL_DELAY: Duration = Duration::from_millis(100);
-/// The frames that piled up during a stall are read within this time.
+/// After a connection or the daemon has stalled, the frames that piled up are assumed to be read
+/// within this time.
 const CATCH_UP: Duration = Duration::from_millis(250);
 
-/// The latest gap between the frames of a connection. A frame that follows it may have been sent at
-/// its start, and then have waited in a socket, a follower or a paused daemon.
+/// The latest long pause between two frames on a connection. A frame that is read after the pause
+/// may have been sent at its start, and then have waited in a socket, a follower or a paused
+/// daemon.
 #[derive(Default)]
 pub(super) struct Gap {
-    /// Without the heartbeats that `seata-go` sends every second, a gap only shows an idle client.
+    /// Whether the connection has carried heartbeats, which `seata-go` sends every second. Without
+    /// them, a pause between frames only means that the client was idle.
     has_heartbeats: bool,
     latest: Option<Range<Instant>>,
 }
@@ -44,7 +49,8 @@ impl Gap {
     }
 }
 
-/// The circumstances in which a connection was accepted.
+/// When a connection was accepted, and how long its client may have been waiting for a leader by
+/// then.
 #[derive(Clone, Copy)]
 pub(super) struct AcceptInfo {
     pub(super) at: Instant,
@@ -68,7 +74,8 @@ impl AcceptInfo {
     }
 }
 
-/// The transactions of `seata-go` whose begin may have been unusually slow, and by how much.
+/// For each transaction of `seata-go` whose begin request may have been unusually delayed, the
+/// estimated delay.
 #[derive(Default)]
 pub(super) struct BeginDelays(Mutex<HashMap<Xid, Duration>>);
 
@@ -77,7 +84,7 @@ impl BeginDelays {
         let mut delays = self.0.lock();
         if delays.len() == delays.capacity() {
             delays.retain(|xid, _| state.transaction(*xid).is_some());
-            // Reserve extra capacity to keep these sweeps rare.
+            // Reserve extra capacity, so that the removal of stale entries above runs rarely.
             let kept = delays.len();
             delays.reserve(kept);
         }
@@ -86,20 +93,22 @@ impl BeginDelays {
 }
 
 impl Peer {
-    /// Records the time between two frames. `is_heartbeat` is about the second.
+    /// Records the interval between two frames on the connection. `is_heartbeat` says whether the
+    /// later frame is a heartbeat.
     pub(super) fn note_gap(&self, between: Range<Instant>, is_heartbeat: bool) {
         let is_long = between.end - between.start > USUAL_DELAY;
         if is_long || is_heartbeat {
             let mut gap = self.gap.lock();
             gap.has_heartbeats |= is_heartbeat;
-            // Keep an earlier gap while its frames may still be arriving.
+            // Record this pause between frames, unless frames that were delayed by an earlier pause
+            // may still be arriving.
             if is_long && gap.has_heartbeats && gap.earliest(between.end) >= between.start {
                 gap.latest = Some(between);
             }
         }
     }
 
-    /// When a request that is being read now may have been sent, up to now.
+    /// Returns the interval in which a request that is being read now may have been sent.
     pub(super) fn transit(&self) -> Range<Instant> {
         let now = clock::now();
         self.gap.lock().earliest(now)..now
@@ -111,8 +120,9 @@ impl Peer {
             return;
         }
         let AcceptInfo { at, held } = self.accept_info;
-        // A request gets its id before it waits for a connection, and a RegisterTM gets its id when the
-        // connection opens. The very first request of a process waits long only during an outage.
+        // Detect a begin that waited in `seata-go` for a connection. A request gets its frame id
+        // before that wait, and a RegisterTM when the connection opens, so such a begin has the
+        // lower id. The very first request of a process waits long only during an outage.
         let was_queued = id < self.last_register_tm.load(Relaxed) && (id > 1 || held.is_some());
         let mut delay = clock::now() - transit.start;
         if was_queued {
@@ -136,7 +146,8 @@ impl Peer {
                 SEATA_GO_CLOCK_LEAD + delay.unwrap_or_default()
             }
         };
-        // The age includes outages, during which the client's clock runs and the deadline does not.
+        // Use the transaction's wall-clock age. It includes coordinator outages, during which the
+        // client's timer keeps running but the coordinator's deadline does not.
         let now = self.context.clock.moment();
         state.transaction(xid).is_none_or(|known| {
             now.age(known) + millis(lead) >= known.deadline().since(known.began_at())

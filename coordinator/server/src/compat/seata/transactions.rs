@@ -28,7 +28,8 @@ impl Peer {
         let transit = self.transit();
         let timeout_ms = u32::try_from(timeout_ms).ok().filter(|ms| *ms > 0);
         let timeout_ms = timeout_ms.unwrap_or(DEFAULT_TIMEOUT_MS);
-        // By default the name is a method signature, which can be long.
+        // Truncate the transaction's name, which in Seata defaults to a method signature and can be
+        // long.
         let name = convert::truncate(name, MAX_NAME_BYTES);
         let is_plain = self.context.config.has_plain_seata_xids();
         let xid = if name.starts_with(machines::NAME_PREFIX) {
@@ -45,7 +46,7 @@ impl Peer {
         Ok(xid_text(xid.get(), is_plain))
     }
 
-    /// Returns `None` if the transaction rolls back instead.
+    /// Commits a transaction and returns its Seata status, or `None` if it rolls back instead.
     pub(super) async fn commit(&self, text: &str) -> Checked<Option<GlobalStatus>> {
         let (xid, asked) = (xid(text)?, clock::now());
         if self.decide(Command::Commit(Commit { xid })).await? == Decision::RollBack {
@@ -92,12 +93,12 @@ impl Peer {
         self.context.execute_with(command, (xid, None), take).await
     }
 
-    /// Delays the response, because applications read their rows right after it. As in Seata, the
-    /// wait ends when phase two is over, or as soon as an attempt fails or cannot be made. Phase
-    /// two continues either way.
+    /// Delays the response to a commit or rollback until phase two is done, because applications
+    /// read their rows right after the response. As in Seata, the wait ends when phase two is over,
+    /// or as soon as an attempt fails or cannot be made. Phase two continues either way.
     async fn await_phase_two(&self, xid: Xid) {
-        // Ignore stalls in the first check: whether an order has an agent is known only after
-        // dispatch.
+        // In this first check, assume that every branch can make progress: whether an order has an
+        // agent is known only after it was dispatched.
         if !self.is_worth_waiting(xid, |_| false) {
             return;
         }
@@ -130,12 +131,13 @@ impl Peer {
         let makes_progress = |branch: &Branch| branch.problem().is_none() && !is_stalled(branch);
         let mut unfinished = transaction.unfinished();
         if transaction.decision() == Some(Decision::Commit) {
-            // The rows of AT branches are committed already.
+            // On a commit, do not wait for AT branches, because their rows are committed already.
             return unfinished
                 .find(|branch| branch.mode() != Mode::At)
                 .is_some_and(makes_progress);
         }
-        // XA rollbacks run concurrently with the others, which go from newest to oldest.
+        // XA branches roll back concurrently, while the other branches roll back one at a time,
+        // newest first.
         let next_in_turn = transaction
             .unfinished()
             .rfind(|branch| branch.mode() != Mode::Xa);
@@ -145,7 +147,7 @@ impl Peer {
 }
 
 /// Whether a rollback may get no response. `seata-go` does not respond for an XA branch whose
-/// statement has failed. Its branches are the only ones that store a resource id.
+/// statement has failed. Its branches are recognized by the resource id that only they store.
 fn may_stay_silent(branch: &Branch) -> bool {
     branch.mode() == Mode::Xa
         && branch.action() == Action::RollBack

@@ -8,7 +8,7 @@ use http::Uri;
 use ipnet::IpNet;
 use url::Url;
 
-/// The configured prefixes.
+/// The allowlist of URL prefixes and networks that the coordinator may call.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Allowed {
     prefixes: Vec<Url>,
@@ -48,7 +48,7 @@ fn address(url: &Url) -> Option<IpAddr> {
     url.host_str()?.trim_matches(['[', ']']).parse().ok()
 }
 
-/// Sequences that could disguise a path traversal.
+/// Character sequences that could disguise a path traversal in a URL.
 const HIDDEN: [&str; 4] = ["%2e", "%2f", "%5c", "\\"];
 
 impl Allowed {
@@ -68,7 +68,8 @@ impl Allowed {
         is_below_one(url, &self.prefixes) || self.networks.iter().any(|one| one.contains(url))
     }
 
-    /// Marks prefixes as strict. Fails if one of them is not in the allowlist.
+    /// Marks URL prefixes whose services strictly enforce `Idempotency-Key` semantics. Fails if one
+    /// of them is not in the allowlist.
     pub(crate) fn with_strict<'a>(
         mut self,
         prefixes: impl IntoIterator<Item = &'a str>,
@@ -93,7 +94,8 @@ impl Allowed {
         }
     }
 
-    /// Whether the service behind a URL is strict.
+    /// Returns whether the service behind a URL strictly enforces `Idempotency-Key` semantics, and
+    /// so requires the same body in every retry.
     pub(super) fn is_strict(&self, url: &Url) -> bool {
         is_below_one(url, &self.strict)
     }
@@ -105,7 +107,8 @@ impl Allowed {
             || self.networks.iter().any(|network| network.has_tls)
     }
 
-    /// Checks a URL against the allowlist. The error is worded to follow the name of a step.
+    /// Checks a URL against the allowlist. The error is a sentence fragment, to be appended to the
+    /// name of a saga step.
     pub(crate) fn check(&self, text: &str) -> Result<Url, String> {
         let (parsed, text) = (parse(text), redact(text));
         let url = parsed.map_err(|why| format!("has the callback {text:?}, which {why}"))?;

@@ -16,12 +16,12 @@ pub(super) fn may_be_in_progress(unanswered: Option<Instant>, attempt: Duration)
     unanswered.is_some_and(|since| clock::now() - since < attempt + CALLBACK_UNDER_WAY)
 }
 
-/// The earlier calls of each step. Only steps of open transactions have an entry, so the state's
-/// limits bound the map.
+/// The earlier calls to the service of each saga step. The map is bounded, because only steps of
+/// open transactions have an entry.
 #[derive(Default)]
 pub(super) struct CallHistory(Mutex<BTreeMap<Key, Calls>>);
 
-/// The calls for one step in one direction.
+/// The calls made for one saga step, either to run it or to compensate it.
 #[derive(Clone, Copy, Debug)]
 struct Calls {
     runs: bool,
@@ -50,8 +50,8 @@ impl CallHistory {
     pub(super) fn inherit(&self, owed: &[Effect]) {
         let now = clock::now();
         let orders = owed.iter().filter_map(|effect| match effect {
-            // Skip messages: their entries would never be removed, because their end is not
-            // reported.
+            // Skip message deliveries: their entries would never be removed, because the state
+            // machine emits no `Ended` effect for a message.
             Effect::Order(order) if order.mode != Mode::Message => {
                 Some((key(order), Calls::unanswered(order, now)))
             }
@@ -60,21 +60,22 @@ impl CallHistory {
         self.0.lock().extend(orders);
     }
 
-    /// Records the start of a call. Returns when the last unanswered call before it began.
+    /// Records the start of a call. Returns the start time of the latest earlier call that got no
+    /// response, if any.
     pub(super) fn begin(&self, order: &Order) -> Option<Instant> {
         let calls = Calls::unanswered(order, clock::now());
         match self.0.lock().insert(key(order), calls) {
             Some(before) if before.runs == calls.runs => before.unanswered,
             Some(_) => None,
-            // The first attempt of a step has no earlier call. For any other, a former leader may
-            // have made one.
+            // The first attempt of a step has no earlier call. For any other attempt without a
+            // history, assume that a former leader made a call that got no response.
             None if calls.runs && order.attempt == Attempt(1) => None,
             None => calls.unanswered,
         }
     }
 
-    /// Records that the latest call has ended at the service. `before` is the result of
-    /// [`CallHistory::begin`], which applies again.
+    /// Records that the service is no longer processing the latest call. `before`, the result of
+    /// [`CallHistory::begin`], again becomes the start time of the last unanswered call.
     pub(super) fn is_over(&self, order: &Order, before: Option<Instant>) {
         if let Some(calls) = self.0.lock().get_mut(&key(order)) {
             calls.unanswered = before;
@@ -146,7 +147,8 @@ mod tests {
         let third = order(Action::Run, 3);
         let unanswered = call_history.begin(&third);
         assert!(may_be_in_progress(unanswered, ATTEMPT));
-        // A response to a later call says nothing about the unanswered one.
+        // A response to a later call does not prove that the service has finished the earlier,
+        // unanswered call.
         call_history.is_over(&third, unanswered);
         assert_eq!(call_history.begin(&order(Action::Run, 4)), unanswered);
         tokio::time::advance(ATTEMPT + CALLBACK_UNDER_WAY).await;

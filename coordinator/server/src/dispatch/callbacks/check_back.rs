@@ -1,4 +1,5 @@
-//! Asks a service at a URL whether the work of a half message has happened.
+//! Asks the sender of a half message, at its URL, whether its local work committed, and so whether
+//! to publish the message.
 //!
 //! Only an explicit answer counts. A service that responds to everything with 200 must not cancel
 //! messages.
@@ -51,8 +52,8 @@ impl Callbacks {
         let question = question.to_string();
         let mut headers = HeaderMap::new();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-        // Sign with a different id than the message's, or a replayed check-back would pass for the
-        // message.
+        // Sign the check-back with a different webhook id than the message's, or a replayed
+        // check-back would pass for the message.
         let id = format!("check-{}", shown.id());
         self.access
             .services()
@@ -66,8 +67,8 @@ impl Callbacks {
             ))
         })?;
         match answer {
-            // The check-back ends only after the publish, so a crash in between causes a duplicate
-            // at worst.
+            // The sender's work committed, so publish the message. The check-back ends only after
+            // that, so a crash in between causes a duplicate at worst.
             Answer::Happened => {
                 let published = context.publish(message).await;
                 published.map_err(|refusal| DeliveryError::Unavailable(refusal.message, None))

@@ -18,7 +18,7 @@ use crate::{
     wire::convert,
 };
 
-/// The allowance for the gRPC message that wraps a step's result.
+/// The extra bytes allowed for the gRPC message that wraps a saga step's result.
 const ENVELOPE_BYTES: usize = 1_024;
 
 /// The endpoint for a `grpc://` or `grpcs://` URL.
@@ -44,7 +44,8 @@ pub(super) async fn call(connector: Connector, call: &Call<'_>) -> CallResult {
     };
     let most = match call.runs() {
         true => core_limits::MAX_STEP_RESULT_BYTES + ENVELOPE_BYTES,
-        // The result of a compensation is ignored, so it may be larger.
+        // The result of a compensation is ignored, so it may exceed the size limit for a step's
+        // result.
         false => MESSAGE_BYTES,
     };
     let mut client = SagaStepClient::new(channel).max_decoding_message_size(most);
@@ -80,8 +81,8 @@ fn from_status(call: &Call<'_>, status: &Status) -> CallResult {
         status.message()
     );
     match status.code() {
-        // A status with a source comes from a broken connection and not from the service, whatever
-        // its code.
+        // A gRPC status with a source error comes from a broken connection and not from the
+        // service, whatever its code.
         _ if status.source().is_some() => call.no_response(format!(
             "{} did not respond: {}",
             call.shown(),
@@ -90,7 +91,8 @@ fn from_status(call: &Call<'_>, status: &Status) -> CallResult {
         Code::FailedPrecondition if !status.message().is_empty() => {
             call.definite_failure(status.message().to_owned())
         }
-        // An oversized result also arrives as `OutOfRange`.
+        // These codes mean that no retry can succeed. tonic also reports an oversized result as
+        // `OutOfRange`.
         Code::FailedPrecondition | Code::OutOfRange => call.definite_failure(description),
         Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled => {
             call.no_response(description)

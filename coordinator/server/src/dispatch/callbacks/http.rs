@@ -34,7 +34,7 @@ pub(crate) type Client = legacy::Client<Connector, Full<Bytes>>;
 
 pub(crate) fn client(connector: Connector) -> Client {
     legacy::Client::builder(TokioExecutor::new())
-        // Calls are small: a copy costs less than a vectored write.
+        // Disable vectored writes: requests are small, so copying them into one buffer is cheaper.
         .http1_writev(false)
         .pool_timer(TokioTimer::new())
         .pool_max_idle_per_host(REGISTRY_IDLE_PER_HOST)
@@ -110,7 +110,7 @@ fn read(call: &Call<'_>, response: Response<Result<Bytes, BoxError>>) -> CallRes
     let most = core_limits::MAX_STEP_RESULT_BYTES;
     let text = match response.into_body() {
         Ok(text) => Some(text),
-        // An oversized body, such as a proxy's error page.
+        // Ignore a response body that is too large, such as a proxy's error page.
         Err(error) if error.is::<LengthLimitError>() => None,
         Err(error) => {
             return call.no_response(format!("{url} did not respond: {}", reason(&*error)));
@@ -156,7 +156,8 @@ fn read(call: &Call<'_>, response: Response<Result<Bytes, BoxError>>) -> CallRes
     }
 }
 
-/// Adds a hint about services that require the same body in all attempts.
+/// Adds a hint about the `saga_callbacks_strict` setting to the description of a failed retry,
+/// because some services require the same request body in all attempts.
 fn with_hint(call: &Call<'_>, description: String) -> String {
     match call.strict || call.unanswered.is_none() {
         true => description,
@@ -167,7 +168,7 @@ fn with_hint(call: &Call<'_>, description: String) -> String {
     }
 }
 
-/// Handles a status after which a retry may succeed.
+/// Handles an HTTP status after which a retry may succeed.
 fn later(
     call: &Call<'_>,
     status: StatusCode,
@@ -223,7 +224,7 @@ mod tests {
             (" 0 ", Some(0)),
             ("99999999999", Some(600_000)),
             ("Tue, 15 Nov 1994 12:01:30 GMT", Some(90_000)),
-            // The two obsolete HTTP date formats.
+            // The two obsolete HTTP date formats are accepted too.
             ("Tuesday, 15-Nov-94 12:01:30 GMT", Some(90_000)),
             ("Tue Nov 15 12:01:30 1994", Some(90_000)),
             ("Tue, 15 Nov 1994 11:00:00 GMT", Some(0)),

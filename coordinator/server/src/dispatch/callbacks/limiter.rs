@@ -11,8 +11,9 @@ use tokio::{
 
 use crate::limits::{URL_DELIVERIES_AT_ONCE, URL_DELIVERIES_OVERDUE, URL_DELIVERY_OVERDUE};
 
-/// One limiter per subscription that operators have created. They are separate from the limit for
-/// sagas, so that a backlog does not use up the timeouts of saga steps.
+/// The concurrency limiters of the subscriptions that deliver to URLs, one for each. They are
+/// separate from the limit for saga calls, so that a message backlog does not make saga steps time
+/// out.
 #[derive(Default)]
 pub(super) struct Limiters(Mutex<HashMap<Resource, Arc<Limiter>>>);
 
@@ -26,8 +27,8 @@ pub(super) struct Limiter {
 /// A permit to call the subscription's URL.
 pub(super) struct Permit<'a> {
     _permit: SemaphorePermit<'a>,
-    /// The permits for overdue calls. `None` if an operator has set the concurrency, which is then
-    /// a hard limit.
+    /// The separate permits for calls that are taking too long, which free their regular permit.
+    /// `None` if an operator has set the concurrency, which is then a hard limit.
     overdue: Option<&'a Semaphore>,
 }
 
@@ -50,8 +51,8 @@ impl Limiters {
 }
 
 impl Limiter {
-    /// Waits for a permit. `concurrency` is read afterward, so that a change also applies to the
-    /// backlog.
+    /// Waits for a permit to deliver a message. `concurrency` is read after the wait, so that a
+    /// changed setting also applies to messages that are already waiting.
     pub(super) async fn acquire(&self, concurrency: impl Fn() -> u32) -> Permit<'_> {
         loop {
             let permit = self
@@ -80,8 +81,8 @@ impl Limiter {
 }
 
 impl Permit<'_> {
-    /// Runs a call. A call that hangs passes its permit on to the next message, so that it blocks
-    /// only its own key.
+    /// Runs a delivery. One that hangs passes its permit on to the next message, so that it blocks
+    /// only the messages with its own ordering key.
     pub(super) async fn run<T>(&mut self, call: impl Future<Output = T>) -> T {
         let mut call = pin!(call);
         if let Some(overdue) = self.overdue {

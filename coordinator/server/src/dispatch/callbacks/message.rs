@@ -34,7 +34,8 @@ pub(super) enum DeliveryError {
 }
 
 impl Callbacks {
-    /// The URL of an order's subscription, if it may be called.
+    /// Returns the URL of the subscription that an order delivers to, or an error if the allowlist
+    /// does not permit it.
     pub(super) fn url_of(&self, context: &ServerContext, order: &Order) -> Result<Url, String> {
         let url = context.state.read().url_of(&order.resource).cloned();
         let url = self.allowed.check(&url.unwrap_or_default());
@@ -46,7 +47,8 @@ impl Callbacks {
         let mut permit = limiter
             .acquire(|| context.settings_of(order).concurrency)
             .await;
-        // The timeout starts after this wait, which is not the subscriber's fault.
+        // Wait for a free connection slot before starting the delivery's timeout, because this wait
+        // is not the subscriber's fault.
         let slot = self.deliveries.slot(&order.resource).await;
         // Read the URL now, because an operator may have changed it while the message waited.
         let url = self.url_of(context, order);
@@ -64,10 +66,11 @@ impl Callbacks {
             }
         };
         sleep(URL_DELIVERY_PAUSE).await;
-        // Release the permit before the delay: the service may be throttling only this message's
-        // tenant.
+        // Release the subscription's concurrency permit before waiting out the service's
+        // `Retry-After`, because the service may be throttling only this message's tenant.
         drop(permit);
-        // The requested delay applies to that URL, so it ends when an operator sets another.
+        // The delay that the service requested applies only to its URL, so stop waiting if an
+        // operator changes the subscription's URL.
         let moved = async {
             while self.url_of(context, order) == url {
                 sleep(URL_CHANGE_POLL).await;

@@ -63,7 +63,8 @@ pub(crate) struct Callbacks {
     /// Limits the concurrent deliveries, by subscription. They have their own limit, because a
     /// backlog must not delay phase two.
     deliveries: Share,
-    /// One entry per open order for a step or a delivery, so the state's limits bound the map.
+    /// The calls in progress, one for each open order for a saga step or a message delivery. The
+    /// state machine's limits bound their number.
     open: Mutex<HashMap<Key, Open>>,
     /// Cached gRPC channels. The map is cleared when full, because instances in an allowed network
     /// come and go.
@@ -92,7 +93,8 @@ struct Call<'a> {
     step: &'a StepOrder,
     url: Url,
     limit: Duration,
-    /// Whether the service requires the same body in all attempts, and the key as a quoted string.
+    /// Whether the service strictly enforces `Idempotency-Key` semantics: the same body in all
+    /// attempts, and the key as a quoted string.
     strict: bool,
     /// When the last unanswered call before this one began.
     unanswered: Option<Instant>,
@@ -110,7 +112,7 @@ struct CallResult {
 }
 
 impl From<Outcome> for CallResult {
-    /// The result of a call that is not in progress at the service.
+    /// The result of a call that the service is certainly no longer processing.
     fn from(outcome: Outcome) -> Self {
         Self {
             outcome,
@@ -132,7 +134,8 @@ impl Call<'_> {
         }
     }
 
-    /// The idempotency key, which is the same for all attempts in one direction.
+    /// Returns the call's idempotency key. All attempts to run a step share one key, and all
+    /// attempts to compensate it share another.
     fn idempotency_key(&self) -> String {
         callback::idempotency_key(self.order.xid, self.order.branch.0, self.direction())
     }
@@ -177,8 +180,8 @@ impl Call<'_> {
         }
     }
 
-    /// Requests a retry without using up an attempt. Only compensations honor the delay, because a
-    /// step's attempt would time out in the meantime.
+    /// Builds a result that requests a retry without using up an attempt. Only compensations honor
+    /// the service's delay, `pause_ms`, because a step's attempt would time out in the meantime.
     fn retry_later(&self, why: String, pause_ms: Option<u32>) -> CallResult {
         let pause = pause_ms.filter(|_| !self.runs());
         CallResult {
@@ -224,7 +227,7 @@ impl Callbacks {
         }
     }
 
-    /// Checks that a plan or a subscription may use this URL.
+    /// Checks that the allowlist permits this URL for a saga step or a subscription.
     pub(crate) fn check(&self, url: &str) -> Result<(), String> {
         self.allowed.check(url).map(drop)
     }
@@ -239,7 +242,8 @@ impl Callbacks {
         self.start(context, order, host, |context, order| async move {
             match order.mode {
                 Mode::Message => context.callbacks.deliver(&context, &order).await,
-                // Boxed, so that the many messages that wait for their turn stay small.
+                // Box the future of a saga call, so that the tasks of the many messages that are
+                // waiting for delivery stay small.
                 _ => Box::pin(context.callbacks.call(&order, context.span_of(&order), url)).await,
             }
         });
@@ -284,7 +288,7 @@ impl Callbacks {
 
     /// Returns the cached channel to a gRPC service, or creates one.
     pub(crate) fn channel(&self, url: &Url) -> Result<Channel, tonic::transport::Error> {
-        // Pings find a connection whose other end has vanished.
+        // Send HTTP/2 pings, to detect a connection whose other end has vanished.
         let endpoint = grpc::endpoint(url)?.http2_keep_alive_interval(URL_DELIVERY / 2);
         let connect = || endpoint.connect_with_connector_lazy(self.trust.grpc());
         let mut channels = self.channels.lock();
@@ -304,21 +308,23 @@ impl Callbacks {
             return Outcome::Stuck(problem("the order is not for a saga step".to_owned()));
         };
         if matches!(order.action, Action::Accept | Action::Commit) {
-            // The service is not called for these actions.
+            // A saga step needs no call when its transaction commits, or when an operator accepts
+            // its effects.
             return Outcome::Finished;
         }
         let limit = Duration::from_millis(step.attempt_timeout_ms.into());
         let url = match url {
             Ok(url) => url,
-            // The allowlist has changed since the saga began. An operator must restore it or repair
-            // the branch.
+            // The allowlist no longer permits the step's URL, because it was changed after the saga
+            // began. An operator must restore the allowlist or repair the branch.
             Err(why) => {
                 return Outcome::Unavailable(problem(format!("step {:?} {why}", step.name)));
             }
         };
         self.call_history.wait_out_pause(order).await;
         let slot = match order.action {
-            // The state machine times this attempt, and would count the wait as the service's failure.
+            // When running a step, wait at most half of the attempt's timeout for a connection
+            // slot, because the state machine would count a timeout as the service's failure.
             Action::Run => timeout(limit / 2, self.acquire_slot(&url)).await.ok(),
             _ => Some(self.acquire_slot(&url).await),
         };
@@ -351,7 +357,8 @@ impl Callbacks {
         self.redacted(&call.url, call_result.outcome)
     }
 
-    /// Keeps the secrets that a service has echoed out of the log.
+    /// Redacts the secrets that a service has echoed in its response, before the outcome is written
+    /// to the log.
     fn redacted(&self, url: &Url, mut outcome: Outcome) -> Outcome {
         use Outcome::{Failed, Later, Refused, Stuck, Unavailable};
         if let Failed(problem)
@@ -365,12 +372,13 @@ impl Callbacks {
         outcome
     }
 
-    /// Cancels the call for an order that the state machine has dropped.
+    /// Cancels the call for an order that the state machine no longer needs.
     pub(crate) fn drop_order(&self, xid: Xid, branch: BranchId) {
         self.open.lock().remove(&(xid, branch));
     }
 
-    /// Forgets all calls: the state machine will reissue those that are due.
+    /// Cancels all calls after a leadership change. The state machine reissues those that are still
+    /// due.
     pub(crate) fn clear(&self) {
         self.open.lock().clear();
         self.call_history.clear();
@@ -381,7 +389,8 @@ impl Callbacks {
         self.call_history.forget(xid);
     }
 
-    /// Takes over from a former leader, which may have made these calls.
+    /// Marks the calls for these outstanding orders as possibly in progress, because a former
+    /// leader may have made them.
     pub(crate) fn inherit(&self, owed: &[Effect]) {
         self.call_history.inherit(owed);
     }
@@ -395,7 +404,7 @@ impl Callbacks {
         }
     }
 
-    /// Where a branch is being called, for operators.
+    /// Returns the URL at which a branch is being called, for display to operators.
     pub(crate) fn location(&self, xid: Xid, branch: BranchId) -> Option<String> {
         Some(self.open.lock().get(&(xid, branch))?.host.clone())
     }

@@ -1,8 +1,8 @@
 //! The HTTP/1 connections of callbacks and deliveries.
 //!
 //! hyper-util's pool limits idle connections only per host, and goes on connecting after a request
-//! has found another connection. Here a request has one connection, which is closed if the request is
-//! canceled, and the idle ones have a limit in all. Redirects are not followed.
+//! has found another connection. Here a request has one connection, which is closed if the request
+//! is canceled, and the idle ones have a limit across all hosts. Redirects are not followed.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -86,7 +86,8 @@ impl Pool {
             let is_reused = idle.is_some();
             let mut connection = match idle {
                 Some(connection) => connection,
-                // Boxed, because a TLS handshake is large and most requests need none.
+                // Box the future that connects, because it is large with a TLS handshake, and most
+                // requests reuse a connection.
                 None => Box::pin(self.connect(uri.clone()))
                     .await
                     .map_err(Unanswered::Unreachable)?,
@@ -121,7 +122,7 @@ impl Pool {
             }))
         });
         let stream = self.connector.clone().oneshot(uri).await?;
-        // Calls are small: a copy costs less than a vectored write.
+        // Disable vectored writes: requests are small, so copying them into one buffer is cheaper.
         let (sender, connection) = Builder::new().writev(false).handshake(stream).await?;
         // Connection errors also reach the affected request, so they can be dropped here.
         let task = tokio::spawn(async move { drop(connection.await) });

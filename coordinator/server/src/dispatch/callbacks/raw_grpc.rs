@@ -22,7 +22,8 @@ pub(crate) async fn call(
     *request.metadata_mut() = MetadataMap::from_headers(headers);
     client.ready().await?;
     match client.unary(request, method.parse()?, Raw).await {
-        // A status with a source comes from a broken connection, whatever its code.
+        // A gRPC status with a source error comes from a broken connection and not from the
+        // service, whatever its code.
         Err(status) if std::error::Error::source(&status).is_some() => Err(status.into()),
         answer => Ok(answer.map(drop)),
     }

@@ -9,7 +9,8 @@ use std::{collections::HashMap, pin::pin, sync::Arc};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
-/// The slots for one kind of call.
+/// A limited number of slots for concurrent calls, divided fairly among the hosts or subscriptions
+/// that receive them.
 pub(super) struct Share {
     slots: usize,
     first: Semaphore,
@@ -20,7 +21,8 @@ pub(super) struct Share {
 }
 
 struct Receiver {
-    /// Only the call that has waited longest competes with other receivers.
+    /// Queues the calls to this host or subscription, so that only the oldest one competes for a
+    /// shared slot.
     queue: tokio::sync::Mutex<()>,
     first: Arc<Semaphore>,
     further: Arc<Semaphore>,
@@ -30,11 +32,13 @@ struct Receiver {
 pub(crate) struct Slot<'a> {
     share: &'a Share,
     permits: Option<Permits<'a>>,
-    /// Keeps the receiver in the map.
+    /// Keeps the state of the called host or subscription from being evicted while this slot is in
+    /// use.
     _receiver: Arc<Receiver>,
 }
 
-/// The receiver's own permit, and the share's.
+/// The two permits that a call holds: one from the limit of its host or subscription, and one from
+/// the overall limit.
 type Permits<'a> = (OwnedSemaphorePermit, SemaphorePermit<'a>);
 
 impl Drop for Slot<'_> {
@@ -57,7 +61,8 @@ impl Share {
         }
     }
 
-    /// Waits for a slot. The calls to one receiver get theirs in order.
+    /// Waits for a slot in which to call `receiver`, a host or a subscription. The calls to one
+    /// receiver get their slots in order.
     pub(super) async fn slot(&self, receiver: &str) -> Slot<'_> {
         let receiver = self.receiver(receiver);
         let head = receiver.queue.lock().await;

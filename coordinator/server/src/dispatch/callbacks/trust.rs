@@ -25,7 +25,8 @@ use crate::{
 /// Connects to services, by TLS where the scheme is `https`.
 pub(crate) type Connector = HttpsConnector<HttpConnector<Resolver>>;
 
-/// Resolves the names of services within their share of the file descriptors.
+/// A DNS resolver for the names of services. It limits concurrent lookups, so that they cannot use
+/// up the file descriptors.
 #[derive(Clone)]
 pub(crate) struct Resolver;
 
@@ -40,7 +41,7 @@ impl tower::Service<Name> for Resolver {
 
     fn call(&mut self, name: Name) -> Self::Future {
         Box::pin(async move {
-            // The connector sets the port.
+            // Resolve with port 0, because the HTTP connector fills in the real port.
             let found = resolve::lookup(name.as_str(), 0, Some(&*LOOKUPS)).await?;
             Ok(found.into_iter())
         })
@@ -123,7 +124,7 @@ pub(crate) fn reason(error: &(dyn StdError + 'static)) -> String {
             return of_tls(error);
         }
         let inner = match innermost.downcast_ref::<io::Error>() {
-            // `io::Error::source` would skip the wrapped error.
+            // For an `io::Error`, step to the error that it wraps, which `source` would skip.
             Some(error) => error
                 .get_ref()
                 .map(|held| held as &(dyn StdError + 'static)),

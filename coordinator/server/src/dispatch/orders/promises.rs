@@ -1,6 +1,8 @@
-//! Collects agents' reports about 3PC promises for the metrics.
+//! Collects, for the metrics, agents' reports about 3PC promises: branches that voted yes and are
+//! waiting for the decision.
 
-/// 3PC promises that have received no notification within their timeout.
+/// Counts of the 3PC branches that voted yes and have not been told the decision within their
+/// timeout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Promises {
     pub(crate) waiting: u64,
@@ -9,8 +11,8 @@ pub(crate) struct Promises {
 }
 
 impl Promises {
-    /// Merges two reports about the same resource. Its agents see the same promises, so counts are
-    /// not added.
+    /// Merges two agents' reports about the same resource. They see the same waiting 3PC branches,
+    /// so this takes the maximum of each count instead of the sum.
     pub(super) fn seen_by_both(self, other: Self) -> Self {
         Self {
             waiting: self.waiting.max(other.waiting),

@@ -16,7 +16,8 @@ pub(crate) struct AgentStatus {
     pub(crate) open_orders: u32,
 }
 
-/// Where an order is, for operators.
+/// Whether a branch's order has been sent to an agent or is still waiting, for display to
+/// operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum OrderLocation {
     /// The order was sent to the agent with this name.
@@ -27,7 +28,7 @@ pub(crate) enum OrderLocation {
     None,
 }
 
-/// Who serves a resource.
+/// Whether any agent serves a resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Service {
     /// The names of the agents that serve the resource.
@@ -36,7 +37,7 @@ pub(crate) enum Service {
     Idle(Duration),
 }
 
-/// The numbers of agents, orders and promises, for metrics.
+/// The numbers of agents, orders and overdue 3PC branches, for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct OrderCounts {
     pub(crate) agents: usize,

@@ -102,8 +102,8 @@ impl Table {
                 break;
             }
         }
-        // Add back the orders that were tried and still wait. The untried ones can be many, and are
-        // not moved.
+        // Merge the orders that were tried and must still wait back into the untried ones. Merging
+        // in this direction avoids moving the untried orders, which can be many.
         left.extend(self.unsent.remove(resource).into_iter().flatten());
         if !left.is_empty() {
             self.unsent.insert(Arc::clone(resource), left);
@@ -116,8 +116,8 @@ impl Table {
             return Sending::Sent;
         };
         let order = &open.order;
-        // These orders should go to the agent that keeps the branch open. Any other agent can only
-        // roll it back.
+        // An order to prepare or to commit in one phase should go to the agent that keeps the XA
+        // branch open. Any other agent can only roll the branch back.
         let of_open = matches!(order.action, Action::Prepare | Action::CommitOnePhase);
         let young = clock::now().duration_since(open.since) < OWN_AGENT_WAIT;
         let mut try_agent = |agents: &mut HashMap<ProcessId, Agent>, process: ProcessId| {
@@ -167,8 +167,9 @@ impl Table {
         if let Some(agents) = self.by_resource.get(&order.resource) {
             for offset in 0..agents.len() {
                 let process = agents[(self.turn + offset) % agents.len()];
-                // With the same URL, another application may have another schema. It would find no undo
-                // record there, and report a success.
+                // Skip agents of other Seata applications. Even with the same database URL, one may
+                // use another schema, where it would find no undo record and wrongly report a
+                // success.
                 let is_foreign = |agent: &Agent| agent.application != open.application;
                 if open.application.is_some() && self.agents.get(&process).is_some_and(is_foreign) {
                     left = Sending::Waits;

@@ -34,7 +34,8 @@ impl Window {
 }
 
 impl Table {
-    /// Sets the window of a subscription. 0 selects the default.
+    /// Sets how many of a subscription's messages an agent may have in flight. 0 selects the
+    /// default.
     pub(super) fn set_window(&mut self, subscription: &Resource, window: u32) {
         match window {
             0 => self.windows.remove(subscription),
@@ -42,10 +43,11 @@ impl Table {
         };
     }
 
-    /// Counts the unsent orders, except messages. A message backlog should not trigger that alert,
-    /// and has its own metrics.
+    /// Counts the unsent orders, except message deliveries. A message backlog has its own metrics,
+    /// and should not trigger the alert about orders without an agent.
     pub(super) fn unsent_except_messages(&self) -> usize {
-        // A resource has either only messages or none, so checking its first order is enough.
+        // A resource's orders are either all message deliveries or none of them are, so checking
+        // its first order is enough.
         let branches = self.unsent.values().filter_map(|keys| {
             let first = &self.open.get(keys.first()?)?.order;
             (first.mode != Mode::Message).then_some(keys.len())

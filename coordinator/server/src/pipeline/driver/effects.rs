@@ -43,8 +43,9 @@ impl Driver {
         }
     }
 
-    /// Reports branches that are retried beyond the budget. Seata and DTM branches never become
-    /// stuck, and neither do branches whose database is down.
+    /// Counts and warns about a branch that is still being retried after the number of attempts at
+    /// which it would normally be stuck. Seata and DTM branches never become stuck, and neither do
+    /// branches whose database is down.
     fn note_late_retry(&self, order: &Order) {
         if order.attempt.0 <= RETRY_BUDGET || order.mode == Mode::Message {
             return;

@@ -1,4 +1,5 @@
-//! Handles the driver's leadership changes and its clock.
+//! Handles leadership changes and the clock in the driver, the task that writes commands to the
+//! log.
 //!
 //! When the log reports that this daemon is the leader, the driver applies all entries of earlier
 //! leaders, sets its clock to their time, logs `TakeOffice` and resumes their unfinished work. Any
@@ -19,8 +20,8 @@ impl Driver {
         self.try_lead();
     }
 
-    /// Starts the takeover if the log reports this daemon as the leader. Called repeatedly while it
-    /// is not serving.
+    /// Starts taking over as the leader if Raft has elected this daemon. Called repeatedly while
+    /// the daemon is not serving as the leader.
     pub(super) fn try_lead(&mut self) {
         self.sync_clock_to_log();
         // A new cluster must not acknowledge anything while only its first member's disk would
@@ -50,14 +51,16 @@ impl Driver {
         commands.push(accede_core::Command::LimitBranches(
             self.context.config.max_branches,
         ));
-        // End the leases of used-up worker ids in this entry, before a client can renew one.
+        // In the new leader's first entry, end the leases of worker ids that have no XIDs left,
+        // before a client can renew one.
         commands.extend(self.context.state.read().set_spoilt_workers_aside());
         self.propose(&commands, Vec::new(), Vec::new(), Kind::FirstEntry)
             .await;
     }
 
     pub(super) fn become_leader(&mut self, epoch: Epoch) {
-        // The entry may have been committed by a successor.
+        // Do not start serving if leadership has changed meanwhile, because a later leader may have
+        // committed this daemon's first entry.
         if self.leadership.has_changed().unwrap_or(true) {
             return;
         }
@@ -94,8 +97,8 @@ impl Driver {
         self.context.completions.clear();
         self.in_flight.clear();
         self.waiters = Waiters::default();
-        // Refuse the queued requests, or they would overtake the dropped ones under the next
-        // leadership.
+        // Refuse the queued requests, or under this daemon's next leadership they would be logged
+        // ahead of earlier requests that were just dropped.
         while self.context.queue.len() > 0 {
             let queued = self.context.queue.take(usize::MAX, Drained::default());
             refuse(queued.callers, queued.reads, &SubmitError::NotLeader);

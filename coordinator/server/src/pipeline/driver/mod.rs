@@ -34,7 +34,8 @@ use crate::{
     wire::submit_error::SubmitError,
 };
 
-/// The number of spare caller lists to keep, which is enough for all entries of a burst.
+/// How many empty vectors of callers are kept for reuse, which is enough for all log entries that a
+/// burst of commands is split into.
 const SPARE_LISTS: usize = ENTRIES_IN_FLIGHT * BATCH_COMMANDS / PART_COMMANDS;
 
 /// A proposed entry and the callers that wait for it.
@@ -57,13 +58,14 @@ enum Pending {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
-    /// An entry with only callers' commands.
+    /// A log entry that contains only commands from clients and agents.
     Callers,
     /// A barrier with which a new leader waits until it has applied the entries of earlier leaders.
     CatchUp,
     /// The first entry of this leader.
     FirstEntry,
-    /// An entry that starts with the driver's own `Expire`, followed by callers' commands.
+    /// A log entry that starts with an `Expire` command, which fires due timers, followed by
+    /// commands from clients and agents.
     Expire,
 }
 
@@ -89,9 +91,9 @@ pub(crate) struct Driver {
     is_leader: bool,
     /// The coordinator's time at the last clock reading, used to detect pauses.
     awake_at: Timestamp,
-    /// When the state machine next needs an `Expire`.
+    /// When the state machine's next timer is due, so that an `Expire` command must be logged.
     deadline: Option<Timestamp>,
-    /// When the timer fires, which is never after `deadline`.
+    /// When the driver's own wake-up timer fires, which is never after `deadline`.
     armed: Option<Timestamp>,
     timer: Pin<Box<Sleep>>,
     expire_due: bool,
@@ -121,12 +123,13 @@ impl Driver {
         }
     }
 
-    /// Whether nothing is queued or in flight.
+    /// Returns a channel that says whether no command is queued or being written to the log.
     pub(crate) fn idle(&self) -> watch::Receiver<bool> {
         self.idle.subscribe()
     }
 
-    /// Runs until `stop`.
+    /// Moves commands from the queue to the log and dispatches the results, until `stop` is
+    /// canceled.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         let mut tick = interval(ORDER_TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -148,13 +151,15 @@ impl Driver {
                 () = std::future::ready(()), if room && self.is_leader && self.expire_due => {
                     self.propose_next().await;
                 }
-                // Poll the tick before the queue, which is never empty under overload.
+                // Poll the periodic tick before the command queue, which is never empty under
+                // overload and would starve the tick.
                 _ = tick.tick() => {
                     ticks = ticks.wrapping_add(1);
                     self.tick(ticks);
                 }
                 () = context.queue.filled(), if takes => {
-                    // Let other ready tasks add their commands, so that they share the entry.
+                    // Let other ready tasks add their commands, so that they share the next log
+                    // entry.
                     tokio::task::yield_now().await;
                     self.propose_next().await;
                 }
@@ -228,7 +233,8 @@ impl Driver {
             self.context.metrics.commands(commands);
             let entry = codec::encode_batch(self.now(), clock::wall(), commands);
             (weight.commands, weight.bytes) = (commands.len(), entry.len());
-            // Copy the bytes, or the log's cache would also retain the vector's spare capacity.
+            // Copy the encoded batch, or the log's cache would also retain the vector's spare
+            // capacity.
             match self
                 .context
                 .log
@@ -293,7 +299,8 @@ impl Driver {
                 tracing::warn!(%error, callers = callers.len(), "could not log an entry");
                 let is_deposed = match &error {
                     ProposeError::NotLeader { .. } => true,
-                    // The entry may still be applied, and this driver would then miss its effects.
+                    // The proposed entry may still be applied later, and this driver would then
+                    // miss its effects, so it must stop serving as the leader.
                     ProposeError::Unknown { .. } => {
                         matches!(pending, Pending::Entry(..))
                             && self.context.log.failure().is_none()
@@ -335,7 +342,8 @@ impl Driver {
         self.arm();
     }
 
-    /// Sends a reply to its caller, or parks the caller if the reply is deferred.
+    /// Sends a reply to its caller. If the reply is `Waiting`, remembers the caller until the final
+    /// reply arrives.
     fn settle(&mut self, reply: Reply, to: ReplyTo) {
         match reply {
             Reply::Waiting(waiter) => {
@@ -375,7 +383,8 @@ impl Driver {
         }
     }
 
-    /// Sets the timer for the deadline, unless it already fires early enough.
+    /// Sets the driver's wake-up timer for the state machine's next deadline, unless it already
+    /// fires early enough.
     fn arm(&mut self) {
         if !self.is_leader || self.expire_due || self.expire_in_flight {
             return;
@@ -400,8 +409,8 @@ fn refuse(callers: Vec<ReplyTo>, reads: Vec<Read>, why: &SubmitError) {
     }
 }
 
-/// Waits for the result of the oldest entry. The entry stays in `in_flight`, so this is
-/// cancel-safe.
+/// Waits for the result of the oldest proposed log entry. The entry stays in `in_flight`, so this
+/// is cancel-safe.
 async fn next_result(in_flight: &mut VecDeque<InFlight>) -> EntryResult {
     let Some(oldest) = in_flight.front_mut() else {
         return std::future::pending().await;

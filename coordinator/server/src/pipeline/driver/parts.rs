@@ -24,8 +24,9 @@ pub(super) struct Weight {
 }
 
 impl Weight {
-    /// Read barriers run one after another, and each delays the responses behind it. Counting one
-    /// as a full entry makes further reads wait in the queue, where they share the next.
+    /// The weight of a read barrier in the limit on entries in flight. Barriers run one after
+    /// another, and each delays the responses behind it. Counting one as a full entry makes further
+    /// reads wait in the queue, where they share the next barrier.
     pub(super) const BARRIER: Self = Self {
         commands: BATCH_COMMANDS,
         bytes: 0,
@@ -36,7 +37,7 @@ impl Weight {
 pub(super) struct Parts {
     /// The recent fsync latency.
     write_time: Duration,
-    /// The log's counters at the last observation.
+    /// The log's fsync counters as of the last call to `observe`.
     seen: LogStats,
 }
 
@@ -78,14 +79,16 @@ mod tests {
 
     use super::*;
 
-    /// The batch size after a hundred more observations, each of three fsyncs of this duration.
+    /// Feeds the latency estimate a hundred observations, each of three fsyncs that took `each`,
+    /// and returns the resulting batch size.
     fn after_writes_of(parts: &mut Parts, each: Duration) -> usize {
         for _ in 0..100 {
             let mut stats = parts.seen;
             stats.forced_writes += 3;
             stats.flush_time += 3 * each;
             parts.observe(stats);
-            // An entry that shared an fsync must not change the estimate.
+            // Observing the same counters again, as for an entry that shared an earlier fsync, must
+            // not change the latency estimate.
             parts.observe(stats);
         }
         parts.commands()
@@ -101,7 +104,7 @@ mod tests {
         assert_eq!(after_writes_of(&mut parts, PART_WRITE / 4), PART_COMMANDS);
     }
 
-    /// How many entries of this size may be in flight.
+    /// Returns how many log entries of this size may be proposed but not yet applied at once.
     fn most(commands: usize, bytes: usize) -> usize {
         let fits =
             |entries| Parts::default().has_room(repeat_n(Weight { commands, bytes }, entries));
@@ -110,7 +113,8 @@ mod tests {
             .count()
     }
 
-    /// Further commands must stay in the queue, whose length decides when new work is refused.
+    /// Commands beyond the limit on entries in flight must stay in the queue, whose length decides
+    /// when new work is refused.
     #[test]
     fn commands_and_bytes_in_flight_are_bounded() {
         let parts = ENTRIES_IN_FLIGHT * BATCH_COMMANDS / PART_COMMANDS;

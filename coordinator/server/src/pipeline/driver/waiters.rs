@@ -8,13 +8,14 @@ use crate::{
     limits::CALLERS_PER_WAITER, pipeline::reply_to::ReplyTo, wire::submit_error::SubmitError,
 };
 
-/// The parked callers, by what they wait for. The state machine bounds the number of waiters, and
-/// eventually answers each.
+/// The callers whose reply is deferred, by the request or commit that they wait for. The state
+/// machine bounds the number of such waits, and eventually answers each.
 #[derive(Default)]
 pub(super) struct Waiters(HashMap<Waiter, VecDeque<ReplyTo>>);
 
 impl Waiters {
-    /// Parks a caller, and forgets earlier callers of the same waiter that have disconnected.
+    /// Remembers a caller until its deferred reply arrives, and drops earlier callers of the same
+    /// request or commit that have disconnected.
     pub(super) fn park(&mut self, waiter: Waiter, to: ReplyTo) {
         let callers = self.0.entry(waiter).or_default();
         callers.retain(|caller| !caller.is_gone());
@@ -24,14 +25,14 @@ impl Waiters {
         callers.push_back(to);
     }
 
-    /// Answers all callers of one waiter.
+    /// Sends a deferred reply to all callers that wait for the same request or commit.
     pub(super) fn answer(&mut self, waiter: Waiter, reply: &Reply) {
         for caller in self.0.remove(&waiter).into_iter().flatten() {
             caller.answer(Ok(reply.clone()));
         }
     }
 
-    /// Fails all parked callers with this error.
+    /// Fails all callers that are waiting for a deferred reply with this error.
     pub(super) fn give_up(&mut self, why: &SubmitError) {
         for caller in std::mem::take(&mut self.0).into_values().flatten() {
             caller.answer(Err(why.clone()));

@@ -12,7 +12,8 @@ use crate::{
     limits::{ANNOUNCED_ENTRIES, ANNOUNCED_WAIT, ANNOUNCED_WAIT_LONGEST, BATCH_COMMANDS},
 };
 
-/// A queue with more jobs than this is worth its own fsync, so it is not searched for a report.
+/// The longest queue that is searched for the begin or branch-done report that a request depends
+/// on. A longer queue is worth its own fsync, so it is flushed without waiting.
 const SEARCHED: usize = 64;
 
 /// When the queue should be flushed.
@@ -22,13 +23,13 @@ pub(super) enum Due {
     /// As soon as all entries in flight have been written.
     WhenIdle,
     At(Instant),
-    /// The queue is empty.
+    /// There is nothing to flush, because the queue is empty.
     Never,
 }
 
 pub(super) struct Schedule {
     due: Due,
-    /// Whether an entry is in flight.
+    /// Whether a proposed log entry is still being written.
     is_busy: bool,
     /// The recent average latency of an entry.
     entry_time: Duration,
@@ -37,8 +38,8 @@ pub(super) struct Schedule {
     /// Whether the latest request registered a branch, so that its caller will send another
     /// request.
     more_to_come: bool,
-    /// Whether the queue contains a begin or a branch-done report. `writes_report` is the same for
-    /// the entries in flight.
+    /// Whether the queue contains a begin or a branch-done report. `writes_report` says whether a
+    /// log entry that is being written contains one.
     has_report: bool,
     writes_report: bool,
 }
@@ -79,12 +80,12 @@ impl Schedule {
         }
     }
 
-    /// When the queue is due once it contains this job.
+    /// Returns when the queue should be flushed to the log once it contains this job.
     fn due_of(&mut self, job: &Job, queued: &VecDeque<Job>) -> Due {
         match job {
             _ if queued.len() + 1 >= BATCH_COMMANDS => Due::Now,
-            // This is the last command of its transaction, so only another transaction could bring
-            // a request to share the fsync with.
+            // An order's outcome is the last command of its transaction, so no follow-up request is
+            // expected that could share the fsync. Flush as soon as the log is idle.
             Job::Deferred(Command::FinishBranch(_), _)
                 if matches!(self.due, Due::Never | Due::WhenIdle) && !self.more_to_come =>
             {
@@ -94,7 +95,8 @@ impl Schedule {
                 Due::Now
             }
             Job::Deferred(..) => self.with_next_request(),
-            // Wait for the missing report, unless it may be in an entry in flight.
+            // The begin or branch-done report that this request depends on is not queued. Wait
+            // briefly for it, unless it may be in a log entry that is being written.
             Job::Ahead(request, _) if !self.writes_report && lacks_report(request, queued) => {
                 self.ahead.extend(xid_of(request));
                 self.with_next_request()
@@ -103,8 +105,8 @@ impl Schedule {
         }
     }
 
-    /// Waits a limited time for the next request. Commands that were waiting for an idle log then
-    /// wait for that request too.
+    /// Returns a flush time that leaves a short while for another request to arrive and share the
+    /// fsync. Commands that were to be flushed once the log is idle then wait too.
     fn with_next_request(&self) -> Due {
         match self.due {
             Due::Never | Due::WhenIdle => {
@@ -149,7 +151,8 @@ fn lacks_report(request: &Command, queued: &VecDeque<Job>) -> bool {
     queued.len() <= SEARCHED && !queued.iter().any(is_report)
 }
 
-/// The XID of a report, or of a request that may arrive ahead of one.
+/// Returns the XID of a begin or a branch-done report, or of a commit or registration that may
+/// arrive ahead of one.
 fn xid_of(command: &Command) -> Option<Xid> {
     match command {
         Command::Begin(begin) => Some(begin.xid),

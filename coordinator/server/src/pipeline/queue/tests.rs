@@ -207,7 +207,7 @@ async fn flush_delay_scales_with_log_latency() {
         (0..100).for_each(|_| queue.written_in(entry));
         submit_deferred(&queue);
         let expected = ANNOUNCED_WAIT_LONGEST.min(entry * ANNOUNCED_ENTRIES);
-        // Timers count whole milliseconds.
+        // Allow one millisecond of error, because Tokio's timers count whole milliseconds.
         assert!(waited(&queue).await.abs_diff(expected) <= Duration::from_millis(1));
         take(&queue);
     }

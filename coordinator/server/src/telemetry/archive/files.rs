@@ -29,8 +29,8 @@ pub(super) struct Files {
 }
 
 impl Files {
-    /// Opens the directory, creating it if needed. Also returns the transactions of the last
-    /// complete lines.
+    /// Opens the archive's directory, creating it if needed. Also returns the transactions that
+    /// were archived last, so that they are not written again.
     pub(super) fn open(directory: &Path, most: u64) -> io::Result<(Self, LastInstant)> {
         fs::create_dir_all(directory)?;
         let lock = OpenOptions::new()
@@ -105,7 +105,7 @@ impl Files {
             .map_or(Ok(()), |(file, _)| file.sync_data())
     }
 
-    /// Removes the oldest files until another full one fits.
+    /// Removes the oldest archive files until another full-size file fits within the size limit.
     fn make_room(&self) -> io::Result<u64> {
         let files = self.list()?;
         let mut sizes = Vec::with_capacity(files.len());
@@ -165,7 +165,7 @@ fn open(path: &Path) -> io::Result<File> {
 fn open_and_trim(path: &Path) -> io::Result<(File, u64, Vec<u8>)> {
     let mut file = open(path)?;
     let length = file.metadata()?.len();
-    // Enough for the last complete line and a torn one after it.
+    // Read only the end of the file: enough for the last complete line and a torn one after it.
     let tail = length.min(2 * ARCHIVE_LINE_BYTES as u64);
     file.seek(SeekFrom::Start(length - tail))?;
     let mut bytes = Vec::new();

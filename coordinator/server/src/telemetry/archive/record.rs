@@ -63,7 +63,7 @@ struct RepairRecord<'a> {
     wall_ms: u64,
 }
 
-/// The fields that are read back from a line.
+/// The fields that are parsed from an archive line, to find out where archiving left off.
 #[derive(Deserialize)]
 struct Last {
     xid: String,
@@ -107,7 +107,8 @@ fn record(transaction: &Transaction, ended_wall: Option<WallTime>, shortened: bo
         },
         reason: transaction.reason().map(reason),
         began_wall_ms,
-        // The wall clock may have been set back since the begin.
+        // The wall clock may have been set back since the transaction began, so never report an end
+        // time earlier than the coordinator's clock implies.
         ended_wall_ms: ended_wall.map_or(at_least, |wall| wall.0.max(at_least)),
         ended_at: ended.0,
         branches: transaction

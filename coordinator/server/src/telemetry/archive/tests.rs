@@ -91,7 +91,7 @@ impl World {
     }
 }
 
-/// The files' lines, in order.
+/// Returns the lines of all archive files, in order.
 fn lines(directory: &Path) -> Vec<String> {
     let mut files: Vec<_> = fs::read_dir(directory)
         .expect("a directory")
@@ -178,7 +178,7 @@ fn displayed_age_and_end_time_include_coordinator_downtime() {
     let began = transaction.began_wall().0;
     for (wall, passed) in [
         (WallTime(began + HOUR_MS), HOUR_MS),
-        // The clock was set back.
+        // In this case, the wall clock was set back after the transaction began.
         (WallTime(began - HOUR_MS), 25),
     ] {
         let text = String::from_utf8(line(transaction, Some(wall))).expect("UTF-8");
@@ -242,7 +242,7 @@ async fn catch_up_after_a_crash_archives_all_retained_transactions() {
     assert!(missed.iter().all(|xid| found.contains(&xid.to_string())));
     drop(archive);
 
-    // A second catch-up finds nothing missing, so it adds nothing.
+    // A second scan for unarchived transactions finds none, so it adds no line.
     let before = lines(folder.path()).len();
     let (archive, _) = world.start(folder.path());
     archive.catch_up();
@@ -266,7 +266,7 @@ async fn scan_after_a_crash_adds_only_the_missing_ones_of_transactions_that_ende
         .for_each(|xid| archive.ended(*xid));
     archive.close(SOON).await;
     let (archive, _) = world.start(folder.path());
-    // Simulate two leaderships in a row.
+    // Scan for unarchived transactions twice, as if this daemon became the leader twice in a row.
     archive.catch_up();
     archive.catch_up();
     archive.close(SOON).await;
@@ -292,7 +292,8 @@ async fn full_archive_queue_drops_transactions_without_blocking() {
     let xid = world.committed();
     let (archive, metrics) = world.start(folder.path());
     {
-        // Holding the write lock blocks the archive's thread, at its first batch at the latest.
+        // Hold the state's write lock, which blocks the archive's thread when it looks up its first
+        // batch, so that the queue fills up.
         let state = Arc::clone(&world.state);
         let _write_guard = state.write();
         for _ in 0..ARCHIVE_QUEUE + ARCHIVE_BATCH + 7 {

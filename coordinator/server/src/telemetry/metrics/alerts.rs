@@ -30,10 +30,12 @@ pub struct Alert {
 /// How the daemon computes an alert's value for the console.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Value {
-    /// The console shows this problem directly without an alert, or only a proxy has the value.
+    /// The daemon does not compute the value, because the console shows this problem directly, or
+    /// only a proxy has the value.
     NotNeeded,
     Now(fn(&Sample) -> f64),
-    /// Computed from the sample of this many minutes ago and the newest sample.
+    /// The value is computed by this function from two metric samples: that of this many minutes
+    /// ago, and the newest.
     Over(u64, fn(&Sample, &Sample) -> f64),
 }
 
@@ -279,7 +281,8 @@ pub const ALERTS: &[Alert] = &[
     },
     Alert {
         name: "AccedeProxyNotReady",
-        // A proxy that has died reports nothing, so its target's earlier samples identify it.
+        // A proxy that has died reports nothing, so also match scrape targets that are down and
+        // reported proxy metrics within the last day.
         query: "1 - (accede_proxy_ready or (up == 0 and on (job, instance) last_over_time(accede_proxy_ready[1d])))",
         above: 0.0,
         minutes: 2,
@@ -291,7 +294,8 @@ pub const ALERTS: &[Alert] = &[
     },
     Alert {
         name: "AccedeProxyRefusesCommits",
-        // Use a ratio, because a busy service always has a few commits that arrive after a timeout.
+        // Alert on the share of refused commits instead of their count, because a busy service
+        // always has a few commits that arrive after a timeout.
         query: r#"sum without (result) (rate(accede_proxy_commits_total{result="refused"}[5m])) / sum without (result) (rate(accede_proxy_commits_total[5m]))"#,
         above: 0.05,
         minutes: 5,

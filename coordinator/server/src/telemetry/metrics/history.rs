@@ -42,8 +42,8 @@ pub(super) struct Sample {
     pub(super) oldest_message_ms: u64,
     pub(super) oldest_in_outbox_ms: u64,
     pub(super) relay_silent_ms: u64,
-    /// The highest backlog ratio among subscriptions whose oldest message is more than 30 seconds
-    /// old.
+    /// The fullest backlog, as a share of its limit, among the subscriptions whose oldest message
+    /// is more than 30 seconds old.
     pub(super) backlog_ratio: f64,
     pub(super) orders: OrderCounts,
     pub(super) log: LogStats,

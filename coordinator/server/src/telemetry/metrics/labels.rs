@@ -3,7 +3,7 @@
 use accede_core::{Command, Counts, RollBackReason, StepOver};
 use accede_proto::v1::refusal::Code;
 
-/// The verbs of commands, in the order of [`verb`].
+/// The metric label for each kind of command, in the order of [`verb`].
 pub(super) const VERBS: [&str; 42] = [
     "take_office",
     "lease_worker",

@@ -24,7 +24,7 @@ const OF_DATABASES: [&Metric; 4] = [
     &table::RELAY_SILENT,
 ];
 
-/// The values for each subscription and database, in the order of the metrics above.
+/// The current values of the message metrics, for each subscription and for each database's outbox.
 #[derive(Default)]
 pub(crate) struct MessageReading {
     subscriptions: Vec<(String, [f64; OF_SUBSCRIPTIONS.len()])>,

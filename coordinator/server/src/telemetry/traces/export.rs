@@ -161,7 +161,7 @@ struct Sender {
     connection: Connection,
     resource: Resource,
     metrics: Arc<Metrics>,
-    /// Whether the current outage has been logged.
+    /// Whether a warning has been logged for the collector's current outage.
     has_warned: bool,
 }
 

@@ -13,8 +13,8 @@ pub(crate) use self::export::{Collector, Exporter};
 use crate::{clock::millis, context::ServerContext, limits::TRACE_OPEN};
 
 impl ServerContext {
-    /// The command that logs the span in which a transaction began. Returns `None` without a
-    /// collector.
+    /// Builds the command that records the client's tracing span for a transaction. Returns `None`
+    /// if no trace collector is configured.
     pub(crate) fn trace(&self, xid: u64, traceparent: &str) -> Option<Command> {
         self.traces.as_ref()?;
         let caller = TraceContext::parse(traceparent).filter(|caller| caller.sampled)?;
@@ -64,14 +64,14 @@ impl<'a> Ids<'a> {
         {
             hash.update(number.to_be_bytes());
         }
-        // An id of 0 is not valid.
+        // Set the lowest bit, because a span or trace id of 0 is not valid.
         hash.finalize()
             .iter()
             .fold(0, |id, byte| id << 8 | u128::from(*byte))
             | 1
     }
 
-    /// A span in the caller's trace.
+    /// Derives the context of a span in the trace of the client that began the transaction.
     fn span(&self, what: &str, numbers: [u64; 2]) -> TraceContext {
         TraceContext {
             trace_id: u128::from_be_bytes(self.caller.trace),
@@ -81,7 +81,7 @@ impl<'a> Ids<'a> {
     }
 
     /// Like [`Self::span`], but a span that starts long after the decision gets its own trace,
-    /// because trace stores have closed the caller's by then.
+    /// because tracing backends have closed the client's trace by then.
     fn span_at(&self, start: After, what: &str, numbers: [u64; 2]) -> TraceContext {
         let mut span = self.span(what, numbers);
         if self

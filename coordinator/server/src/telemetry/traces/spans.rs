@@ -148,7 +148,7 @@ impl Ids<'_> {
         branch: &Branch,
         wall_ms: Range<u64>,
     ) -> Span {
-        // The query of a callback's URL may hold a secret.
+        // Omit the query from a callback's URL, because it may hold a secret.
         let resource = accede_proto::callback::shown(branch.resource());
         let step = self
             .transaction
@@ -176,7 +176,7 @@ impl Ids<'_> {
             name,
             kind: SpanKind::Internal.into(),
             start_time_unix_nano: wall_ms.start.saturating_mul(1_000_000),
-            // A wall clock may have been set back.
+            // Never let a span end before it starts, even if the wall clock was set back.
             end_time_unix_nano: wall_ms.end.max(wall_ms.start).saturating_mul(1_000_000),
             attributes: vec![text("accede.xid", &self.transaction.xid().to_string())],
             ..Span::default()

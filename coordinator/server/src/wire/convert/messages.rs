@@ -42,8 +42,8 @@ pub(crate) fn publish(wire: v1::Publish) -> Checked<(core::Publish, RefusedEarly
     }
     let mut messages = Vec::with_capacity(found);
     let mut refused = RefusedEarly::new();
-    // The keys of refused messages. Later messages with these keys are refused too, or they would
-    // overtake.
+    // The ordering keys of the messages refused so far. Later messages with these keys are refused
+    // too, or they would overtake the refused ones.
     let mut held = HashSet::new();
     for (place, message) in wire.messages.into_iter().enumerate() {
         let key = message.key.as_ref();
@@ -80,8 +80,8 @@ pub(crate) fn settings(settings: core::DeliverySettings) -> v1::DeliverySettings
 pub(crate) fn prepare(wire: v1::PrepareMessage) -> Checked<core::PrepareMessage> {
     let message = wire.message.unwrap_or_default();
     check(&message).map_err(refusal::invalid)?;
-    // Check the key and topic now. The state machine sees them only at the confirmation, after the
-    // work is done.
+    // Check a half message's key and topic now. The state machine sees them only when the message
+    // is confirmed, and by then the sender has done its work.
     let key = message.key.as_ref().map_or(0, String::len);
     super::at_most(
         "the key (in bytes)",
@@ -108,7 +108,8 @@ pub(crate) fn drop(
         .transaction(xid)
         .into_iter()
         .flat_map(core::Transaction::branches);
-    // If the branch does not exist, the state machine refuses the command.
+    // Look up the delivery only to build the notice for its sender. If it does not exist, the state
+    // machine refuses the command.
     let branch = branches
         .find(|branch| branch.id() == id)
         .filter(|_| wire.compensate);
@@ -123,12 +124,14 @@ pub(crate) fn drop(
     })
 }
 
-/// The message that a branch delivers, or the half message that it asks about.
+/// Decodes the message that a branch delivers, or the half message whose outcome the branch asks
+/// the sender about.
 pub(crate) fn delivery(branch: &core::Branch) -> MessageDelivery {
     MessageDelivery::decode(branch.payload()).unwrap_or_default()
 }
 
-/// Validates the fields that the state machine cannot check, because the payload is opaque to it.
+/// Validates the message fields that the state machine cannot check, because the payload is opaque
+/// to it.
 fn check(message: &v1::OutgoingMessage) -> Result<(), String> {
     let id = message.message_id.len();
     if id != 16 {
@@ -161,8 +164,8 @@ fn outgoing(wire: v1::OutgoingMessage) -> core::Message {
     }
 }
 
-/// Builds the response to a publish, merging the early refusals with the state machine's outcomes
-/// in request order.
+/// Builds the response to a publish request. It merges the messages refused during validation with
+/// the state machine's outcomes, in request order.
 pub(crate) fn published(
     early: RefusedEarly,
     outcomes: Vec<Result<(), Rejection>>,
@@ -188,7 +191,8 @@ fn refused(rejection: &Rejection) -> MessageRefused {
     let code = match rejection {
         Rejection::NobodyListens { .. } => Code::NobodyListens,
         Rejection::BehindRefused => Code::BehindAnother,
-        // A later retry may succeed.
+        // Report any other refusal with a retry delay as temporary overload, because a later retry
+        // may succeed.
         _ if refusal.retry_after_ms > 0 => Code::TooMuchWaiting,
         _ => Code::NeverPossible,
     };
@@ -214,7 +218,8 @@ pub(crate) fn summary(transaction: &core::Transaction) -> Option<v1::MessageSumm
     }
     let branches = transaction.branches().iter();
     let missed = branches.filter(|branch| branch.status() != core::BranchStatus::Finished);
-    // All unfinished branches have the same payload.
+    // Any unfinished branch will do for reading the message, because they all have the same
+    // payload.
     let payloads = transaction.branches().iter().map(core::Branch::payload);
     let payload = payloads.into_iter().find(|payload| !payload.is_empty());
     let delivery = payload.and_then(|payload| MessageDelivery::decode(payload).ok());

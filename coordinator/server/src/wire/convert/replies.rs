@@ -134,7 +134,8 @@ pub(crate) fn standing(state: &core::State, xids: &[Xid]) -> v1::Standing {
     use core::alone::{Knows, Standing};
     use v1::standing::State as Wire;
     let wire = |xid: &Xid| match state.standing(*xid) {
-        // `Silence` means that no response arrived, so it is never the coordinator's answer.
+        // `Knows::Silence` stands for a participant that got no response, so the coordinator never
+        // produces it. It is listed only to make the match exhaustive.
         Standing::Known(Knows::Undecided | Knows::Silence) => Wire::Undecided,
         Standing::Known(Knows::PreCommitted) => Wire::PreCommitted,
         Standing::Known(Knows::Committing) => Wire::Committing,

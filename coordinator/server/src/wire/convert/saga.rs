@@ -94,7 +94,7 @@ pub(super) fn ran(wire: &v1::StepRan) -> core::Outcome {
     core::Outcome::Ran(Payload::from(&wire.result[..]))
 }
 
-/// Builds a problem that has only a reason.
+/// Builds the description of a failed attempt from a reason alone.
 pub(crate) fn problem(reason: String) -> core::Problem {
     core::Problem {
         reason: super::truncate(reason, core_limits::MAX_PROBLEM_BYTES),

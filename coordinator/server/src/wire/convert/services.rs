@@ -1,4 +1,4 @@
-//! Converts locks, keys and sequences between the protocol and the state machine.
+//! Converts named locks, idempotency keys and sequences between the protocol and the state machine.
 
 use accede_core::{self as core, Claim, Command, Rejection, Reply, Sharing, Xid, limits};
 use accede_proto::v1::{self, Refusal, claim::State, transaction_event::Body};
@@ -68,7 +68,8 @@ pub(crate) fn take_numbers(wire: v1::TakeNumbers) -> Checked<Command> {
     }))
 }
 
-/// Converts the reply to a request for a lock, a key or sequence numbers into a session event.
+/// Converts the reply to a request for a named lock, an idempotency key or sequence numbers into a
+/// session event.
 pub(crate) fn event(xid: Option<Xid>, answer: Answer) -> Checked<Body> {
     let claim = |state: State, result: &[u8]| {
         Body::Claim(v1::Claim {
