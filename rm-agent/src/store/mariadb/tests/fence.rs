@@ -11,7 +11,7 @@ use crate::store::{
 };
 
 #[tokio::test]
-async fn query_for_unfinished_three_phase_branches_uses_index() {
+async fn query_for_unfinished_3pc_branches_uses_index() {
     let f = Fixture::new(SETUP).await;
     f.execute(
         "INSERT INTO accede_fence (xid, branch_id, status, resource, created, payload)

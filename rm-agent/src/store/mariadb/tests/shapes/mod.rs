@@ -108,7 +108,7 @@ fn cell(text: &str) -> String {
 }
 
 #[tokio::test]
-async fn every_shape_of_statement_has_expected_result_and_is_documented() {
+async fn every_shape_has_expected_result_and_is_documented() {
     let f = Fixture::new(SCHEMA).await;
     let (_, database) = f.url.rsplit_once('/').expect("a database");
     let database = database.to_owned();
