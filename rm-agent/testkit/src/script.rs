@@ -11,7 +11,7 @@ pub(crate) const MAX_POLLS: usize = 14;
 /// The fault that is injected into phase one: the try of a TCC action, or a 3PC vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TryFault {
-    /// The try runs without a fault.
+    /// Phase one runs without a fault.
     Undisturbed,
     /// The agent crashes after the try's future was polled this many times.
     Dies(usize),

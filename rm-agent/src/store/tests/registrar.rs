@@ -24,7 +24,8 @@ pub(crate) enum Event {
     Done(Xid, u32),
     Withdrawn(Xid, u32),
     Doomed(Xid, u32),
-    /// The branch's outcome is reported in the response to an order.
+    /// The branch ended without a phase-one report, because the response to its order already
+    /// tells the coordinator the outcome.
     Over(Xid, u32),
     Dropped(Xid),
     /// A lock check outside a global transaction was canceled.

@@ -97,8 +97,8 @@ impl Peer {
     /// read their rows right after the response. As in Seata, the wait ends when phase two is over,
     /// or as soon as an attempt fails or cannot be made. Phase two continues either way.
     async fn await_phase_two(&self, xid: Xid) {
-        // In this first check, assume that every branch can make progress: whether an order has an
-        // agent is known only after it was dispatched.
+        // No branch counts as stalled yet: whether a connected agent can run an order is known only
+        // after the order has been dispatched.
         if !self.is_worth_waiting(xid, |_| false) {
             return;
         }

@@ -141,8 +141,8 @@ async fn park_one(
             continue;
         };
         let table = &tables[step.table];
-        // Inserting the row again would lose the values of columns that were added after the
-        // branch.
+        // Deleting and reinserting the row would lose the values of columns that were added after
+        // the branch ran.
         if table.has_new_columns {
             continue;
         }
