@@ -221,7 +221,7 @@ async fn startup_check_names_each_schema_problem() {
     }
     connect().await.expect("as before");
     for (bad, part) in [
-        ("oracle://x", "scheme \"oracle\""),
+        ("oracle://x", "scheme in \"oracle://x\""),
         ("postgres://[", "URL is invalid"),
     ] {
         let error = crate::schema::check(bad).await.expect_err(bad).to_string();
