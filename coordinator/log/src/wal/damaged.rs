@@ -37,6 +37,10 @@ pub(super) fn save(
         *name == name_of(*number)
             && fs::read_file(fs, &dir.join(name)).is_ok_and(|content| content == bytes)
     });
+    // Removed first, so that the fsync of the directory after the write makes this durable too.
+    for (_, old) in saved.iter().rev().skip(KEPT - 1) {
+        fs.remove(&dir.join(old))?;
+    }
     let name = match repeated {
         Some((_, name)) => name,
         None => {
@@ -45,8 +49,5 @@ pub(super) fn save(
             name
         }
     };
-    for (_, old) in saved.iter().rev().skip(KEPT - 1) {
-        fs.remove(&dir.join(old))?;
-    }
     Ok(dir.join(name))
 }
