@@ -7,7 +7,7 @@ use accede_log::sim::Faults;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::time::sleep;
 
-use crate::world::{FIVE, THREE, World};
+use crate::world::{FIVE, THREE, World, has_truncated_log, sleep_secs};
 
 const FAULTS: usize = 24;
 
@@ -70,7 +70,25 @@ async fn run(seed: u64) {
     }
     world.net.heal();
     world.start_all();
-    world.until_healthy().await;
+    // A wiped disk and a truncated log together can rule out every election, since a commit may be
+    // lost. The members must then say so.
+    let needs_recovery = |world: &World| {
+        names
+            .iter()
+            .map(|name| world.member(name))
+            .any(|member| member.needs_recovery() && member.status().iter().any(has_truncated_log))
+    };
+    // Let the probes cross the healed network first.
+    sleep_secs(2).await;
+    let is_settled = |world: &World| world.is_healthy() || needs_recovery(world);
+    world.until("the cluster is healthy", 20, is_settled).await;
+    if needs_recovery(&world) {
+        // The diagnosis must be right.
+        sleep_secs(30).await;
+        assert!(needs_recovery(&world) && world.leader().is_none());
+    } else {
+        world.until_healthy().await;
+    }
 }
 
 fn first_failure(mut seeds: Range<u64>) -> Option<u64> {
