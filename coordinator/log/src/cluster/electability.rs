@@ -37,8 +37,10 @@ impl Member {
         };
         // A voter's data counts as lost if a new node responds under its name. The exception is a
         // new node with a longer log than this member's: it may have become a voter since, and
-        // reports its own assessment.
-        let is_lost = |id| successor(id).is_some_and(|new| new.last <= own.last);
+        // reports its own assessment. A node that is still opening its log may be such a one.
+        let is_behind =
+            |new: &Hello| (new.is_running || new.cluster.is_empty()) && new.last <= own.last;
+        let is_lost = |id| successor(id).is_some_and(is_behind);
         let mut electability = assess(view, reachable, is_lost);
         if let Electability::Needs(voters) = &mut electability {
             voters.retain(|id| successor(*id).is_none());
