@@ -172,7 +172,7 @@ upgrade_from() {
     mkdir -p "$old"
     git archive "$1" | tar -x -C "$old"
     cargo build --locked --manifest-path "$old/Cargo.toml" --target-dir "$old/target" -p accede-cli
-    ACCEDE_TEST_OLD_DAEMON=$old/target/debug/accede run_suite tests/system:cluster one_node_is_upgraded "${@:2}"
+    ACCEDE_TEST_OLD_DAEMON=$old/target/debug/accede run_suite tests/system:cluster node_is_upgraded "${@:2}"
 }
 
 # Reruns the tracing tests against a real OpenTelemetry Collector.
