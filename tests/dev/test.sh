@@ -92,6 +92,11 @@ run_suite() {
     if [ "${ACCEDE_TEST_SERVER:-}" = mysql ]; then unset ACCEDE_TEST_MARIADB_URL; fi
     # The guide compiles for minutes, so lower its priority: concurrent tests have timeouts.
     if [ "$area" = guide ]; then renice -n 5 -p "$BASHPID" >/dev/null; fi
+    # After a test is renamed, a filter could select nothing, and the step would pass.
+    if [ $# -gt 1 ] && [[ $("${executables[$1]}" --list "${@:2}") != *': test'* ]]; then
+        echo "error: no test of $1 matches ${*:2}"
+        return 1
+    fi
     CARGO_MANIFEST_DIR=$PWD "${executables[$1]}" "${@:2}"
 }
 
