@@ -233,16 +233,16 @@ impl Orders {
 
     /// The resource of an order, if it was sent to this agent and has never been sent before.
     pub(crate) fn first_sent_to(&self, agent: ProcessId, key: Key) -> Option<Resource> {
-        let table = self.table.lock();
-        let open = table.open.get(&key).filter(|open| !open.is_repeat)?;
-        (open.sent?.to == agent).then(|| Arc::clone(&open.order.resource))
+        let (recipient, resource) = self.only_recipient(key)?;
+        (recipient == agent).then_some(resource)
     }
 
-    /// The agent that an order was sent to, if it has never been sent before.
-    pub(crate) fn only_recipient(&self, key: Key) -> Option<ProcessId> {
+    /// The agent that an order was sent to, and the order's resource, if it has never been sent
+    /// before.
+    pub(crate) fn only_recipient(&self, key: Key) -> Option<(ProcessId, Resource)> {
         let table = self.table.lock();
         let open = table.open.get(&key).filter(|open| !open.is_repeat)?;
-        Some(open.sent?.to)
+        Some((open.sent?.to, Arc::clone(&open.order.resource)))
     }
 
     /// Removes an order that the state machine no longer needs.

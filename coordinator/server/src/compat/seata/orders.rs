@@ -223,7 +223,7 @@ impl Peer {
         }
         let key = Xid::new(order.xid).map(|xid| (xid, BranchId(order.branch)));
         if !was_sent_here
-            && let Some(sender) = key.and_then(|key| context.orders.only_recipient(key))
+            && let Some((sender, _)) = key.and_then(|key| context.orders.only_recipient(key))
         {
             self.share_identity_with(sender);
         }
