@@ -168,7 +168,7 @@ impl RmAgent {
         Some(self.inner.running.relay_problem(resource)?.reason)
     }
 
-    /// Returns the [`relay_problem`](Self::relay_problem) if it needs a person: the database does not
+    /// Returns the [`relay_problem`](Self::relay_problem) if it needs an operator: the database does not
     /// let the agent delete sent messages, for example for lack of a privilege. The agent sends none
     /// until that is fixed, and then resumes. Its other work is not affected.
     #[must_use]

@@ -29,7 +29,7 @@ pub(crate) struct State {
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Coordinator {
     is_up: bool,
-    /// Whether the coordinator is counting votes. It stops for good when it crashes.
+    /// Whether the coordinator is counting votes. It stops permanently when it crashes.
     counts: bool,
     /// The decision, which survives crashes.
     decided: Option<Outcome>,

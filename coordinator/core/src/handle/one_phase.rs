@@ -104,7 +104,7 @@ impl Context<'_> {
         match &command.outcome {
             Outcome::Prepared if kept_open => self.branch_is_prepared(xid, id),
             Outcome::Finished if delegated => self.delegate_committed(xid, id),
-            // A refusal means that the branch has rolled back for good, so accept it from any
+            // A refusal means that the branch has rolled back irrevocably, so accept it from any
             // attempt, even an old one.
             Outcome::Refused(problem) if kept_open => self.prepare_refused(xid, id, problem),
             Outcome::Refused(problem) => self.delegate_refused(xid, id, &problem.reason),

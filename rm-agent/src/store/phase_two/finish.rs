@@ -289,7 +289,7 @@ pub(crate) trait XaPhaseTwo: Send + Sync {
     ) -> BoxFuture<'a, Result<(), PhaseTwoError>>;
 
     /// Prepares a branch that was kept open. If its session is gone, a fence row blocks the branch
-    /// for good instead. Both results are durable.
+    /// permanently instead. Both results are durable.
     fn prepare_open<'a>(
         &'a self,
         branch: BranchKey,
@@ -297,7 +297,7 @@ pub(crate) trait XaPhaseTwo: Send + Sync {
     ) -> BoxFuture<'a, Result<Ended, PhaseTwoError>>;
 
     /// Commits a branch that was kept open in one phase. If its session is gone, a fence row blocks
-    /// the branch for good instead. Both results are durable.
+    /// the branch permanently instead. Both results are durable.
     fn commit_open<'a>(
         &'a self,
         branch: BranchKey,
