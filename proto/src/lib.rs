@@ -9,6 +9,8 @@ pub mod cloud_event;
 pub mod header;
 pub mod message;
 #[doc(hidden)]
+pub mod retryable;
+#[doc(hidden)]
 pub mod secret;
 #[doc(hidden)]
 pub mod text_file;

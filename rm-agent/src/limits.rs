@@ -108,6 +108,23 @@ pub const BLOCKED_AGAIN: Duration = Duration::from_millis(100);
 /// phase-two connection. If it times out, the statement counts as waiting.
 pub const BLOCKED_QUESTION: Duration = Duration::from_millis(50);
 
+/// How often the proxy reports who blocks whom while a statement of a held session is slow. It
+/// takes up to three reports to prove a deadlock across databases.
+pub const HELD_WAITS_AGAIN: Duration = Duration::from_millis(200);
+
+/// How often the proxy looks for plain sessions that wait for a held branch, and how old the branch
+/// must be. Nearly all branches have ended by then.
+pub const PLAIN_WAITS_AGAIN: Duration = Duration::from_secs(1);
+
+/// Timeout of the queries that find who blocks whom, which occupy a phase-two connection.
+pub const WAITS_QUESTION: Duration = Duration::from_secs(2);
+
+/// Maximum number of sessions in a report of who blocks whom, which keeps it below 2 MiB.
+pub const REPORTED_SESSIONS: usize = 4_096;
+
+/// Maximum number of blockers in that report. The waiters get equal shares.
+pub const REPORTED_BLOCKERS: usize = 32_768;
+
 /// Minimum number of attempts that `AtPool::run` and single statements make if a local transaction
 /// fails with a transient error. They keep retrying for as long as the transaction may wait for
 /// locks.

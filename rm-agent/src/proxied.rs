@@ -10,6 +10,11 @@ pub use crate::store::postgres::proxied::{
     Connection, Duplicate, Local, Mode, Proxied, Request, Scope,
 };
 
+/// Branches that the proxy keeps open on sessions of its own until the global commit.
+pub mod held {
+    pub use crate::store::postgres::proxied::waits::{Deadlock, IS_MARK, mark};
+}
+
 /// A token of a statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Token<'a> {

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use accede_proto::{
-    Xid,
+    Xid, retryable,
     v1::{self, Decision, Status, roll_back_reason::Code},
 };
 
@@ -125,6 +125,15 @@ impl fmt::Display for RolledBack {
 }
 
 impl RolledBack {
+    /// Returns true after a deadlock or a serialization failure in a held session of the proxy.
+    /// Running all of the work again in a new transaction is then likely to succeed.
+    #[must_use]
+    pub fn is_retryable(&self) -> bool {
+        use RollBackCause::{BranchFailed, LocalCommitUnknown};
+        matches!(self.cause, BranchFailed | LocalCommitUnknown)
+            && retryable::is_marked(retryable::of_branch(&self.detail))
+    }
+
     fn from_wire(xid: Xid, outcome: v1::Outcome, phase_two: PhaseTwo) -> Self {
         Self::of_reason(xid, outcome.reason, phase_two)
     }
@@ -205,6 +214,7 @@ mod tests {
                 code: code.into(),
                 detail: "d".into(),
             }),
+            retryable: false,
         }
     }
 
@@ -250,6 +260,24 @@ mod tests {
                 cause.may_be_tried_again(),
                 cause != RollBackCause::Requested
             );
+        }
+    }
+
+    #[test]
+    fn rollback_is_retryable_only_if_a_branch_failed_with_a_marked_reason() {
+        let marked = format!("branch 1: {}", retryable::deadlock("a cycle"));
+        for (cause, detail, expected) in [
+            (RollBackCause::BranchFailed, &*marked, true),
+            (RollBackCause::BranchFailed, "branch 1: no", false),
+            (RollBackCause::Requested, &marked, false),
+        ] {
+            let back = RolledBack {
+                xid: xid(),
+                cause,
+                detail: detail.to_owned(),
+                phase_two: PhaseTwo::Running,
+            };
+            assert_eq!(back.is_retryable(), expected, "{back}");
         }
     }
 

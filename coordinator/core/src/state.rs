@@ -297,6 +297,12 @@ impl State {
         ))
     }
 
+    /// Returns the undecided transactions that are nested in this one, whose code waits for them.
+    pub fn nested_in(&self, xid: Xid) -> impl Iterator<Item = &Transaction> {
+        let nested = self.nested.get(&xid).into_iter().flatten();
+        nested.filter_map(|inner| self.transaction(*inner))
+    }
+
     /// Returns the rows that have waiters, starting with those of the oldest request.
     pub fn rows_waited_for(&self) -> impl Iterator<Item = RowLockStatus> {
         let rows = self

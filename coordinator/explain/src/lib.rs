@@ -5,5 +5,6 @@ pub mod bulk;
 pub mod escape;
 pub mod members;
 pub mod text;
+pub mod waits;
 pub mod why;
 pub mod words;

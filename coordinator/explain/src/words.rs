@@ -1,6 +1,9 @@
 //! Display names for ids, statuses and reasons, also used in `--json` output and console URLs.
 
-use accede_proto::v1::{Decision, Mode, RepairVerb, RollBackReason, Status, roll_back_reason};
+use accede_proto::{
+    retryable,
+    v1::{Decision, Mode, RepairVerb, RollBackReason, Status, roll_back_reason},
+};
 
 /// The resource whose rows are the named locks.
 pub const LOCKS: &str = "accede.locks";
@@ -84,6 +87,11 @@ pub fn verb_word(verb: RepairVerb) -> &'static str {
 pub fn roll_back_sentence(reason: &RollBackReason) -> String {
     use roll_back_reason::Code;
     let detail = reason.detail.trim();
+    if matches!(reason.code(), Code::BranchFailed | Code::LocalCommitUnknown)
+        && let Some(cycle) = retryable::cycle(retryable::of_branch(detail))
+    {
+        return format!("it was the victim of a deadlock, in which {cycle}");
+    }
     let with = |text: &str| match detail {
         "" => text.to_owned(),
         _ => format!("{text}: {detail}"),

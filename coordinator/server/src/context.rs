@@ -36,6 +36,7 @@ use crate::{
         metrics::{History, MessageReading, Metrics, Reading},
         traces::Exporter,
     },
+    waits::LockWaits,
     wire::{
         convert::{self, Checked},
         refusal,
@@ -71,6 +72,7 @@ pub(crate) struct ServerContext {
     pub(crate) registries: Registries,
     pub(crate) registry: Arc<Registry>,
     pub(crate) outboxes: Outboxes,
+    pub(crate) lock_waits: LockWaits,
     pub(crate) archive: Option<Archive>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) history: Mutex<History>,
@@ -123,6 +125,7 @@ impl ServerContext {
             seata_go: Default::default(),
             registry: Arc::default(),
             outboxes: Outboxes::default(),
+            lock_waits: LockWaits::default(),
             metrics,
             archive,
             history: Mutex::default(),
@@ -137,6 +140,7 @@ impl ServerContext {
     }
 
     pub(crate) fn set_leader_epoch(&self, epoch: Option<Epoch>) {
+        self.lock_waits.clear();
         let ended = CancellationToken::new();
         let leadership = epoch.map(|epoch| LeaderEpoch {
             epoch,
@@ -313,6 +317,7 @@ impl ServerContext {
             counts,
             messages,
             orders: self.orders.counts(),
+            lock_waits: self.lock_waits.counts(self.clock.at()),
             log: self.log.stats(),
             access: self.access.health(),
             queued: self.queue.len(),

@@ -35,6 +35,7 @@ mod pipeline;
 mod registry;
 mod server;
 mod telemetry;
+mod waits;
 mod wire;
 
 pub use cluster::name::{DEFAULT_PEER_PORT, MemberName};

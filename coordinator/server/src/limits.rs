@@ -84,6 +84,19 @@ pub const SEARCH_TIME: Duration = Duration::from_millis(80);
 pub const CONTENDED_ROWS: usize = 50;
 /// Maximum number of holders and waiters listed for each contended row.
 pub const NAMED_PER_ROW: usize = 10;
+/// Maximum number of lock waits in databases that the console and `tx why` are given.
+pub const DATABASE_WAITS_SHOWN: usize = 100;
+/// Maximum number of sessions in an agent's report of who blocks whom.
+pub const REPORTED_SESSIONS: usize = 4_096;
+/// Maximum number of blockers in that report, over all its waiters.
+pub const REPORTED_BLOCKERS: usize = 65_536;
+/// How long such a report is shown, in milliseconds. Agents repeat it at least once a second.
+pub const DATABASE_WAITS_KEPT_MS: u64 = 3_000;
+/// How old such a report may be to prove a deadlock, in milliseconds.
+pub const DEADLOCK_REPORT_AGE_MS: u64 = 1_500;
+/// How long a deadlock among the sessions of one database is left to that database, in
+/// milliseconds. PostgreSQL's `deadlock_timeout` is one second by default.
+pub const LOCAL_DEADLOCK_MS: u64 = 1_200;
 /// Sampling interval for the console's charts and alerts.
 pub const HISTORY_STEP: Duration = Duration::from_secs(2);
 /// Number of samples kept for the console, which covers 15 minutes.

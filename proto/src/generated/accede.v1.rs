@@ -337,6 +337,60 @@ pub struct Traced {
     #[prost(string, tag = "2")]
     pub traceparent: ::prost::alloc::string::String,
 }
+/// A session or a prepared transaction that waits for a lock in its database, or blocks another.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DatabaseSession {
+    /// Identifies its local transaction within the database.
+    #[prost(fixed64, tag = "1")]
+    pub id: u64,
+    /// 0 for a plain session, which is not known to work for a global transaction.
+    #[prost(fixed64, tag = "2")]
+    pub xid: u64,
+    /// The database's process id. 0 for a prepared transaction.
+    #[prost(uint32, tag = "3")]
+    pub pid: u32,
+    #[prost(string, tag = "4")]
+    pub role: ::prost::alloc::string::String,
+    /// The session's application name, or the name of the prepared transaction.
+    #[prost(string, tag = "5")]
+    pub application: ::prost::alloc::string::String,
+    /// The client's address, the session's state and the age of its local transaction. Empty or 0 if
+    /// the agent's role may not see them.
+    #[prost(string, tag = "6")]
+    pub address: ::prost::alloc::string::String,
+    #[prost(string, tag = "7")]
+    pub state: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "8")]
+    pub age_ms: u64,
+    /// The ids of the sessions that it waits for.
+    #[prost(fixed64, repeated, tag = "9")]
+    pub blocked_by: ::prost::alloc::vec::Vec<u64>,
+    /// What it waits for, such as "a row of stock".
+    #[prost(string, tag = "10")]
+    pub lock: ::prost::alloc::string::String,
+    /// 0 if unknown.
+    #[prost(uint64, tag = "11")]
+    pub waiting_for_ms: u64,
+}
+/// A lock wait in a database.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DatabaseWait {
+    #[prost(string, tag = "1")]
+    pub resource: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub waiter: ::core::option::Option<DatabaseSession>,
+    #[prost(message, optional, tag = "3")]
+    pub blocker: ::core::option::Option<DatabaseSession>,
+}
+/// Lock waits that proxies with held sessions have reported, the longest first.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DatabaseWaits {
+    #[prost(message, repeated, tag = "1")]
+    pub waits: ::prost::alloc::vec::Vec<DatabaseWait>,
+    /// How many were left out.
+    #[prost(uint64, tag = "2")]
+    pub more: u64,
+}
 /// The transaction mode of a branch, which determines how it is finished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -1050,6 +1104,10 @@ pub struct Outcome {
     /// Set when the decision is to roll back.
     #[prost(message, optional, tag = "4")]
     pub reason: ::core::option::Option<RollBackReason>,
+    /// The transaction was rolled back for a deadlock or a serialization failure in a held session, so
+    /// running all of it again under a new XID may succeed.
+    #[prost(bool, tag = "5")]
+    pub retryable: bool,
 }
 /// Attaches a saga plan to a transaction and starts it. A transaction can have only one.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3021,7 +3079,7 @@ pub struct BranchRequest {
     pub tag: u64,
     #[prost(
         oneof = "branch_request::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20"
     )]
     pub body: ::core::option::Option<branch_request::Body>,
 }
@@ -3068,6 +3126,9 @@ pub mod branch_request {
         /// Sent before these branches are reported as finished. The response is `undo_missing`.
         #[prost(message, tag = "18")]
         UndoMissing(super::UndoMissing),
+        /// The response is `victims`.
+        #[prost(message, tag = "20")]
+        LockWaitsSeen(super::LockWaitsSeen),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3077,7 +3138,7 @@ pub struct BranchEvent {
     pub tag: u64,
     #[prost(
         oneof = "branch_event::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 16"
     )]
     pub body: ::core::option::Option<branch_event::Body>,
 }
@@ -3117,6 +3178,8 @@ pub mod branch_event {
         /// has lost them.
         #[prost(message, tag = "14")]
         UndoMissing(super::UndoMissing),
+        #[prost(message, tag = "16")]
+        Victims(super::Victims),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3277,6 +3340,34 @@ pub struct BranchBlocked {
     #[prost(fixed64, tag = "1")]
     pub xid: u64,
 }
+/// The lock waits in a database that involve a global transaction. A report replaces the agent's
+/// previous one, is not logged, and expires within seconds.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LockWaitsSeen {
+    #[prost(string, tag = "1")]
+    pub resource: ::prost::alloc::string::String,
+    /// The waiters and their blockers.
+    #[prost(message, repeated, tag = "2")]
+    pub sessions: ::prost::alloc::vec::Vec<DatabaseSession>,
+    /// The agent read the locks after it had received the response to its previous report. Only then
+    /// can the two reports prove that a wait lasted.
+    #[prost(bool, tag = "3")]
+    pub follows_response: bool,
+}
+/// The reported waiters that were rolled back to end a deadlock.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Victims {
+    #[prost(message, repeated, tag = "1")]
+    pub victims: ::prost::alloc::vec::Vec<Victim>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Victim {
+    #[prost(fixed64, tag = "1")]
+    pub xid: u64,
+    /// Says who waited for whom.
+    #[prost(string, tag = "2")]
+    pub cycle: ::prost::alloc::string::String,
+}
 /// A phase-two order, which tells an agent to finish a branch. It may arrive more than once. Respond
 /// with the same xid, branch, attempt and epoch.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3305,6 +3396,9 @@ pub struct Order {
     /// Set for saga steps.
     #[prost(message, optional, tag = "10")]
     pub step: ::core::option::Option<StepOrder>,
+    /// For the rollback of an XA branch: the transaction is the victim of a deadlock.
+    #[prost(bool, tag = "11")]
+    pub is_deadlock: bool,
 }
 /// The additional fields of an order for a saga step.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4550,6 +4644,9 @@ pub struct TransactionDetail {
     pub commit_waiting: bool,
     #[prost(uint32, tag = "7")]
     pub worker: u32,
+    /// Whom it waits for in databases, and who waits for it there.
+    #[prost(message, optional, tag = "8")]
+    pub database_waits: ::core::option::Option<DatabaseWaits>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BranchDetail {
@@ -7332,6 +7429,8 @@ pub struct Waits {
     pub row_locks: u64,
     #[prost(uint64, tag = "5")]
     pub waiting_requests: u64,
+    #[prost(message, optional, tag = "6")]
+    pub database_waits: ::core::option::Option<DatabaseWaits>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ContendedRow {
@@ -7362,6 +7461,8 @@ pub enum WaitsFor {
     Answer = 6,
     LocalCommit = 7,
     Application = 8,
+    /// A held session waits for a lock in its database. Reported in place of APPLICATION.
+    DatabaseLock = 9,
 }
 impl WaitsFor {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -7379,6 +7480,7 @@ impl WaitsFor {
             Self::Answer => "WAITS_FOR_ANSWER",
             Self::LocalCommit => "WAITS_FOR_LOCAL_COMMIT",
             Self::Application => "WAITS_FOR_APPLICATION",
+            Self::DatabaseLock => "WAITS_FOR_DATABASE_LOCK",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -7393,6 +7495,7 @@ impl WaitsFor {
             "WAITS_FOR_ANSWER" => Some(Self::Answer),
             "WAITS_FOR_LOCAL_COMMIT" => Some(Self::LocalCommit),
             "WAITS_FOR_APPLICATION" => Some(Self::Application),
+            "WAITS_FOR_DATABASE_LOCK" => Some(Self::DatabaseLock),
             _ => None,
         }
     }

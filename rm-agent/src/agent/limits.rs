@@ -113,6 +113,8 @@ pub(super) const NAME_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for reporting commit orders that found no undo record. The coordinator responds with
 /// those that were not duplicates.
 pub(super) const REPORT_MISSING_UNDO: Duration = Duration::from_secs(2);
+/// Timeout for reporting who blocks whom. A later response would be about stale waits.
+pub(super) const REPORT_LOCK_WAITS: Duration = Duration::from_secs(1);
 /// How often the agent checks the identity of an attached database, as a multiple of
 /// [`AgentLimits::database_backoff_longest`]. The database may have been recreated or moved to
 /// another cluster.

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use accede_link::session::{BranchFrames, Session, SessionStatus};
+use accede_link::session::{BranchFrames, Call, Session, SessionStatus};
 use accede_proto::{
     Xid,
     v1::{
@@ -28,7 +28,7 @@ use tokio::{
 };
 
 use super::{
-    limits::{MAX_DETAIL_BYTES, XA_BACKLOG_MAX_WAIT, XA_MAX_BACKLOG},
+    limits::{MAX_DETAIL_BYTES, REPORT_LOCK_WAITS, XA_BACKLOG_MAX_WAIT, XA_MAX_BACKLOG},
     resource::Resource,
 };
 use crate::registrar::{
@@ -252,6 +252,20 @@ impl Registrar for SessionRegistrar {
                 tracing::debug!(%xid, %error, "cannot report that a transaction is blocked");
             }
         }
+    }
+
+    fn lock_waits(&self, seen: v1::LockWaitsSeen) -> BoxFuture<'_, Option<Vec<v1::Victim>>> {
+        Box::pin(async move {
+            let session = self.session.borrow().clone()?;
+            let body = RequestBody::LockWaitsSeen(seen);
+            match session.call(body, Call::once(REPORT_LOCK_WAITS)).await {
+                Ok(EventBody::Victims(found)) => Some(found.victims),
+                other => {
+                    tracing::debug!(?other, "cannot report who blocks whom");
+                    None
+                }
+            }
+        })
     }
 
     fn over(&self, xid: Xid, branch: u32) {

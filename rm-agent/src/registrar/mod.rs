@@ -7,7 +7,10 @@ mod error;
 
 use std::{sync::Arc, time::Duration};
 
-use accede_proto::{Xid, v1::Mode};
+use accede_proto::{
+    Xid,
+    v1::{LockWaitsSeen, Mode, Victim},
+};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
@@ -195,6 +198,14 @@ pub trait Registrar: Send + Sync + 'static {
     /// the coordinator receives this report. Never blocks. The report is repeated while the wait
     /// lasts, so losing one is harmless.
     fn blocked(&self, xid: Xid);
+
+    /// Reports who blocks whom in a database. Returns the waiters that were rolled back to end a
+    /// deadlock, or `None` without a response.
+    #[doc(hidden)]
+    fn lock_waits(&self, seen: LockWaitsSeen) -> BoxFuture<'_, Option<Vec<Victim>>> {
+        drop(seen);
+        Box::pin(std::future::ready(None))
+    }
 
     /// Ends a registered branch without sending a report, because the response to its order already
     /// tells the coordinator the outcome.

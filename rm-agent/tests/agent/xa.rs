@@ -79,7 +79,7 @@ impl Payloads {
             epoch: 5,
             was_done: true,
             payload: payload.unwrap_or_else(|| Bytes::from_static(&[0; 8])),
-            step: None,
+            ..Order::default()
         };
         connection.answer(0, EventBody::Order(order)).await;
     }

@@ -474,7 +474,7 @@ impl State {
                 xid,
                 status: status.into(),
                 decision: decision.into(),
-                reason: None,
+                ..Outcome::default()
             };
             more(&mut outcome);
             outcome

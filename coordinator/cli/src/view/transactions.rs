@@ -195,6 +195,7 @@ mod tests {
             parent: 0x10,
             commit_waiting: false,
             worker: 12,
+            database_waits: None,
         }
     }
 

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use accede_explain::text;
-use accede_proto::v1::{Empty, RowLockStatus, Situation, Waits};
+use accede_explain::{text, waits};
+use accede_proto::v1::{DatabaseSession, DatabaseWaits, Empty, RowLockStatus, Situation, Waits};
 use maud::{Markup, html};
 
 use super::PageResult;
@@ -32,8 +32,38 @@ pub(super) async fn page(visit: &Visit) -> PageResult {
             (Tree::new(&waits, visit.console.options.name_row).draw())
             @if waits.more { p.soft { "More rows have waiters. These have the longest waits." } }
         }
+        (in_databases(&waits.database_waits.unwrap_or_default()))
     };
     Ok(Page::live("Row locks", body))
+}
+
+/// The waits that proxies with held sessions report. They can form a cycle, so they get a table.
+fn in_databases(all: &DatabaseWaits) -> Markup {
+    let who = |session: &DatabaseSession| {
+        html! {
+            @if session.xid == 0 { (user(&waits::session(session))) } @else {
+                (parts::xid(session.xid))
+                span.soft { @if session.pid == 0 { " prepared" } @else { " session " (session.pid) } }
+            }
+        }
+    };
+    let rows = all.waits.iter().filter_map(|wait| {
+        let (waiter, blocker) = (wait.waiter.as_ref()?, wait.blocker.as_ref()?);
+        Some([
+            who(waiter),
+            html! { (user(&waiter.lock)) " in " (parts::resource(&wait.resource)) },
+            who(blocker),
+            duration(waiter.waiting_for_ms),
+        ])
+    });
+    let heads = ["Waiter", "Waits for", "Behind", "#Waiting"];
+    html! {
+        section #database-waits {
+            h2 { "Waits in databases" }
+            (parts::table(heads, rows, "No held session is waiting for a lock or blocking another session."))
+            @if all.more > 0 { p.soft { "There are " (number(all.more)) " more. These are the longest." } }
+        }
+    }
 }
 
 struct Tree<'a> {

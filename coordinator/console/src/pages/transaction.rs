@@ -72,6 +72,9 @@ fn facts(timeline: &Timeline, summary: &TransactionSummary, detail: &Transaction
         .iter()
         .flat_map(|request| request.blocked_by.iter().copied());
     let ahead = ahead.chain(detail.branches.iter().map(|branch| branch.held_back_by));
+    let in_databases = detail.database_waits.iter().flat_map(|all| &all.waits);
+    let in_databases = in_databases.filter_map(|wait| Some(wait.blocker.as_ref()?.xid));
+    let ahead = ahead.chain(in_databases.filter(|xid| *xid != summary.xid));
     let began = text::wall_time(summary.began_wall_ms);
     html! {
         ul #facts.facts {

@@ -37,6 +37,7 @@ const WAITS: &Choices<WaitsFor> = &[
     ("agent", WaitsFor::Agent),
     ("next-attempt", WaitsFor::NextAttempt),
     ("row-lock", WaitsFor::RowLock),
+    ("database-lock", WaitsFor::DatabaseLock),
     ("earlier-message", WaitsFor::EarlierMessage),
     ("answer", WaitsFor::Answer),
     ("local-commit", WaitsFor::LocalCommit),

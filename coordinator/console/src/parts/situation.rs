@@ -41,6 +41,10 @@ pub(crate) fn waits_for(situation: &Situation) -> Markup {
                 @if situation.resource == words::LOCKS { "the named lock" } @else { "a row of " (resource) }
                 ", behind " (xid(situation.behind))
             }
+            WaitsFor::DatabaseLock => {
+                "a lock in " (resource) ", behind "
+                @if situation.behind == 0 { "a plain session" } @else { (xid(situation.behind)) }
+            }
             WaitsFor::EarlierMessage => { "an earlier message, " (xid(situation.behind)) }
             WaitsFor::Answer => { "a response from " (resource) }
             WaitsFor::LocalCommit => { "the local commit at " (resource) }

@@ -6,6 +6,7 @@ mod branch;
 mod repair;
 #[cfg(test)]
 mod tests;
+mod waits;
 
 use accede_proto::v1::{
     BranchDetail, Decision, Mode, Status, TransactionDetail, TransactionSummary, WaitingRequest,
@@ -75,6 +76,11 @@ pub fn why(detail: &TransactionDetail) -> Why {
              version as the coordinator.",
             named(&summary)
         )),
+    }
+    if let Some(waits) = &detail.database_waits
+        && !matches!(summary.status(), Status::Committed | Status::RolledBack)
+    {
+        why.database_waits(summary.xid, waits);
     }
     why.repaired(detail);
     why
@@ -166,7 +172,7 @@ impl Why {
                 "A commit was requested. The coordinator is waiting for {who} to report {what}, \
                  and will roll the transaction back if no report arrives in time."
             ));
-        } else if detail.waiting.is_empty() && (votes.is_empty() || !open.is_empty()) {
+        } else if !is_blocked(summary, detail) && (votes.is_empty() || !open.is_empty()) {
             self.add_sentence(match open.as_slice() {
                 [] if of_status(detail, "kept open").next().is_some() => {
                     "It is up to the application to continue, commit or roll back.".to_owned()
@@ -324,6 +330,13 @@ impl Why {
             ));
         }
     }
+}
+
+/// Whether the transaction waits for a lock, at the coordinator or in a database.
+fn is_blocked(summary: &TransactionSummary, detail: &TransactionDetail) -> bool {
+    let waits = detail.database_waits.iter().flat_map(|all| &all.waits);
+    let mut waiters = waits.flat_map(|wait| &wait.waiter);
+    !detail.waiting.is_empty() || waiters.any(|waiter| waiter.xid == summary.xid)
 }
 
 fn named(summary: &TransactionSummary) -> String {

@@ -1,9 +1,9 @@
 //! Tests the explanation for each transaction status.
 
 use accede_proto::v1::{
-    BranchDetail, Decision, MessageSummary, PhaseTwoProblem, RepairRecord, RepairVerb,
-    RollBackReason, Status, TransactionDetail, TransactionSummary, WaitingRequest,
-    roll_back_reason::Code,
+    BranchDetail, DatabaseSession, DatabaseWait, DatabaseWaits, Decision, MessageSummary,
+    PhaseTwoProblem, RepairRecord, RepairVerb, RollBackReason, Status, TransactionDetail,
+    TransactionSummary, WaitingRequest, roll_back_reason::Code,
 };
 
 use accede_proto::v1::Mode;
@@ -467,4 +467,65 @@ fn waiting_message_names_what_blocks_each_delivery() {
             "accede tx why 000000000000002a",
         ],
     );
+}
+
+#[test]
+fn database_waits_name_transactions_and_plain_sessions_and_are_escaped() {
+    let mut detail = transaction(Status::Active, vec![branch(1, "stock-db", "kept open")]);
+    let session = |xid, pid| DatabaseSession {
+        xid,
+        pid,
+        lock: "a row of stock".to_owned(),
+        waiting_for_ms: 2_000,
+        ..Default::default()
+    };
+    let own = session(0x000c_1f40_a2e0_0001, 11);
+    let plain = DatabaseSession {
+        role: "app".to_owned(),
+        application: "cron\n\u{1b}[2J".to_owned(),
+        address: "10.0.0.7:5000".to_owned(),
+        age_ms: 3_000,
+        ..session(0, 12)
+    };
+    let pairs = [
+        (own.clone(), plain.clone()),
+        (plain, session(0x2a, 0)),
+        (session(0, 13), own),
+    ];
+    let waits = pairs.map(|(waiter, blocker)| DatabaseWait {
+        resource: "stock-db".to_owned(),
+        waiter: Some(waiter),
+        blocker: Some(blocker),
+    });
+    detail.database_waits = Some(DatabaseWaits {
+        waits: waits.into(),
+        more: 2,
+    });
+    let why = why(&detail);
+    assert_parts(
+        &why,
+        &[
+            "In stock-db, its session 11 has been waiting 2 s for a row of stock, behind plain \
+             session 12 (role app, application cron\\n\\u{1b}[2J, from 10.0.0.7:5000, began 3 s ago).",
+            "plain session 12 in turn has been waiting 2 s",
+            "behind transaction 000000000000002a (prepared).",
+            "it blocks plain session 13, which has been waiting 2 s",
+            "2 more lock waits",
+            "accede tx why 000000000000002a",
+            "accede tx rollback 000c1f40a2e00001",
+        ],
+    );
+    assert!(!why.to_text().contains("up to the application"));
+}
+
+#[test]
+fn deadlock_victim_is_explained_by_its_cycle() {
+    let mut detail = transaction(Status::RolledBack, Vec::new());
+    let reason = accede_proto::retryable::deadlock("a waits for b");
+    detail.summary.as_mut().expect("a summary").reason = Some(RollBackReason {
+        code: Code::BranchFailed.into(),
+        detail: format!("branch 1: {reason}"),
+    });
+    let expected = "because it was the victim of a deadlock, in which a waits for b.";
+    assert_parts(&why(&detail), &[expected]);
 }

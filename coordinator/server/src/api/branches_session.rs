@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use accede_core::{BranchId, Command, ProcessId, Resource, State, Xid};
 use accede_proto::v1::{
-    Attached, Backlog, BranchEvent, BranchRequest, Empty, MessagesSeen, OpenBranchSession, Refusal,
-    UndoMissing, branch_event, branch_request::Body, refusal::Code,
+    Attached, Backlog, BranchEvent, BranchRequest, Empty, LockWaitsSeen, MessagesSeen,
+    OpenBranchSession, Refusal, UndoMissing, branch_event, branch_request::Body, refusal::Code,
 };
 use tonic::Streaming;
 
@@ -324,6 +324,9 @@ impl Reader {
                 self.undo_missing(tag, missing);
                 Ok(None)
             }
+            Some(Body::LockWaitsSeen(seen)) => {
+                self.lock_waits_seen(context, tag, seen).map(|()| None)
+            }
             Some(Body::Announce(announce)) => self.registrations.announce(announce).map(|()| None),
             Some(Body::Open(_)) => Err(Box::new(refusal::invalid(
                 "the session is already open; open another stream to serve other resources",
@@ -357,6 +360,33 @@ impl Reader {
             true
         });
         session.push(tag, branch_event::Body::UndoMissing(missing));
+    }
+
+    /// Records who blocks whom in a database, and ends the deadlocks that this proves.
+    fn lock_waits_seen(
+        &self,
+        context: &ServerContext,
+        tag: u64,
+        seen: LockWaitsSeen,
+    ) -> Result<(), Box<Refusal>> {
+        let served = self.resources.iter().find(|name| ***name == seen.resource);
+        let resource = served.ok_or_else(|| {
+            refusal::invalid("an agent can report lock waits only for its own resources")
+        })?;
+        let (source, seen) = (
+            (Arc::clone(resource), self.session.agent),
+            convert::lock_waits(seen)?,
+        );
+        let (commands, victims) =
+            (context.lock_waits).note(&context.state.read(), context.clock.at(), source, seen);
+        let jobs = commands.into_iter();
+        context
+            .queue
+            .submit(jobs.map(|command| Job::Command(command, ReplyTo::Nobody)));
+        if tag != 0 {
+            self.session.push(tag, branch_event::Body::Victims(victims));
+        }
+        Ok(())
     }
 
     /// Records a relay's report about its database's outbox. Returns the command that tells later

@@ -145,6 +145,7 @@ impl OperatorService {
             more: all.next().is_some(),
             row_locks: counts.row_locks,
             waiting_requests: counts.waiting,
+            database_waits: Some(self.context.lock_waits.list(None, now.at)),
         }
     }
 }

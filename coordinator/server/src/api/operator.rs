@@ -210,6 +210,7 @@ impl OperatorService {
             parent: transaction.parent().map_or(0, Xid::get),
             commit_waiting: transaction.commit_asked() && transaction.decision().is_none(),
             worker: u32::from(xid.worker().0),
+            database_waits: Some(self.context.lock_waits.list(Some(xid), now)),
         }
     }
 

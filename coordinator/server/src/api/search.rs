@@ -3,7 +3,8 @@
 use std::ops::ControlFlow;
 
 use accede_core::{
-    Action, Branch, BranchStatus, Mode, State, Transaction, Walk, Xid, limits::FAILED_REASON_BYTES,
+    Action, Branch, BranchStatus, Mode, Resource, State, Transaction, Walk, Xid,
+    limits::FAILED_REASON_BYTES,
 };
 use accede_proto::callback::shown;
 use accede_proto::v1::{Matches, Search, Situation, WaitsFor};
@@ -138,8 +139,18 @@ impl OperatorService {
         } else if let Some((resource, holder)) = state.first_wait(transaction.xid()) {
             situation.resource = resource.to_string();
             situation.behind = holder.map_or(0, convert::on_wire);
+        } else if let Some((resource, behind)) = self.database_wait(transaction) {
+            (situation.resource, situation.behind) = (resource.to_string(), behind);
         }
         situation
+    }
+
+    fn database_wait(&self, transaction: &Transaction) -> Option<(Resource, u64)> {
+        if transaction.decision().is_some() {
+            return None;
+        }
+        let now = self.context.clock.at();
+        self.context.lock_waits.first_wait(transaction.xid(), now)
     }
 
     fn waits_for<'a>(
@@ -150,6 +161,7 @@ impl OperatorService {
         let own = match state.first_wait(transaction.xid()) {
             _ if transaction.status().has_ended() => return (WaitsFor::Unspecified, None),
             Some(_) => WaitsFor::RowLock,
+            None if self.database_wait(transaction).is_some() => WaitsFor::DatabaseLock,
             None => WaitsFor::Application,
         };
         let of_branches = transaction.branches().iter().filter_map(|branch| {

@@ -75,6 +75,8 @@ struct Open {
     sent: Option<Sent>,
     /// Whether an agent may have executed the order before it was last sent.
     is_repeat: bool,
+    /// Whether the order rolls back the victim of a deadlock.
+    is_deadlock: bool,
     /// When the order was opened, or when its agent detached.
     since: Instant,
 }
@@ -200,6 +202,7 @@ impl Orders {
         application: Option<Arc<str>>,
         span: Option<TraceContext>,
         window: u32,
+        is_deadlock: bool,
     ) {
         let mut table = self.table.lock();
         let key = (order.xid, order.branch);
@@ -218,6 +221,7 @@ impl Orders {
                 span,
                 sent,
                 is_repeat,
+                is_deadlock,
                 since,
             },
         );

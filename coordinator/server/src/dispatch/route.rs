@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use accede_core::{Branch, Mode, Order};
+use accede_core::{Action, Branch, Mode, Order};
 use accede_seata::names::{ANY_APPLICATION, PREFIX};
 
-use crate::{compat::seata::machines, context::ServerContext};
+use crate::{compat::seata::machines, context::ServerContext, waits::deadlock_of};
 
 /// Starts delivering an order, without waiting.
 pub(crate) fn order(context: &Arc<ServerContext>, order: Order) {
@@ -24,8 +24,18 @@ pub(crate) fn order(context: &Arc<ServerContext>, order: Order) {
             Mode::Message => context.settings_of(&order).concurrency,
             _ => 0,
         };
-        context.orders.open(order, application, span, window);
+        let is_deadlock = is_deadlock(context, &order);
+        context
+            .orders
+            .open(order, application, span, window, is_deadlock);
     }
+}
+
+fn is_deadlock(context: &ServerContext, order: &Order) -> bool {
+    (order.mode, order.action) == (Mode::Xa, Action::RollBack)
+        && (context.state.read().transaction(order.xid))
+            .and_then(deadlock_of)
+            .is_some()
 }
 
 /// Returns the Seata application whose connections alone may get a branch's orders, or `None` if

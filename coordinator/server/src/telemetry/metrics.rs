@@ -9,7 +9,10 @@ use accede_proto::v1::refusal::Code;
 use metrics::{Counter, Gauge, Key, Label, Level, Metadata, Recorder as _};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
 
-use crate::dispatch::orders::OrderCounts;
+use crate::{
+    dispatch::orders::OrderCounts,
+    waits::{KINDS, WaitCounts},
+};
 
 mod alerts;
 mod histograms;
@@ -25,12 +28,12 @@ pub(crate) use history::History;
 pub(crate) use messages::MessageReading;
 use table::{
     AGENTS, ARCHIVE_DROPPED, ARCHIVE_REMOVED, ARCHIVED, BEGUN, CERTIFICATE_EXPIRY, COMMANDS,
-    DECIDED, ENTRIES, FLUSH, FLUSH_MAX, FLUSH_PENDING, FLUSH_SUM, FSYNCS, LATE_RETRIES, LEADER,
-    LOG_BYTES, LOG_INDEX, MEMBERS, MEMBERS_PRESENT, OPEN_ORDERS, PAYLOAD_BYTES, PREPARE_FAILURES,
-    PROMISES, PROMISES_ALONE, PROMISES_IMPOSSIBLE, PROMISES_OLDEST, QUEUE, REFUSALS,
-    REFUSED_LOGINS, REGISTRATION_FAILURES, RELOAD_FAILED, ROLLED_BACK, ROW_LOCKS, SEGMENTS,
-    SESSIONS, SNAPSHOT_INDEX, SPANS, STEPS_OVER, STUCK, TRANSACTIONS, UNATTACHED, UNDO_MISSING,
-    UPTIME, WAITING, WORKERS,
+    DATABASE_WAITS, DEADLOCKS, DECIDED, ENTRIES, FLUSH, FLUSH_MAX, FLUSH_PENDING, FLUSH_SUM,
+    FSYNCS, LATE_RETRIES, LEADER, LOG_BYTES, LOG_INDEX, MEMBERS, MEMBERS_PRESENT, OPEN_ORDERS,
+    PAYLOAD_BYTES, PLAIN_WAIT_LONGEST, PREPARE_FAILURES, PROMISES, PROMISES_ALONE,
+    PROMISES_IMPOSSIBLE, PROMISES_OLDEST, QUEUE, REFUSALS, REFUSED_LOGINS, REGISTRATION_FAILURES,
+    RELOAD_FAILED, ROLLED_BACK, ROW_LOCKS, SEGMENTS, SESSIONS, SNAPSHOT_INDEX, SPANS, STEPS_OVER,
+    STUCK, TRANSACTIONS, UNATTACHED, UNDO_MISSING, UPTIME, WAITING, WORKERS,
 };
 pub use table::{Kind, Metric, TABLE};
 
@@ -62,6 +65,7 @@ pub(crate) struct Metrics {
     decided_roll_back: Counter,
     pub(crate) begun: Counter,
     pub(crate) stuck: Counter,
+    pub(crate) deadlocks: Counter,
     pub(crate) late_retries: Tally,
     pub(crate) registration_failures: Tally,
     pub(crate) archived: Counter,
@@ -88,6 +92,7 @@ pub(crate) struct Reading {
     pub(crate) counts: Counts,
     pub(crate) messages: MessageReading,
     pub(crate) orders: OrderCounts,
+    pub(crate) lock_waits: WaitCounts,
     pub(crate) log: LogStats,
     pub(crate) access: crate::access::Health,
     pub(crate) queued: usize,
@@ -127,6 +132,7 @@ impl Metrics {
             decided_roll_back: decided.next().unwrap_or_else(Counter::noop),
             begun: one(&BEGUN),
             stuck: one(&STUCK),
+            deadlocks: one(&DEADLOCKS),
             late_retries: Tally(one(&LATE_RETRIES), AtomicU64::new(0)),
             registration_failures: Tally(one(&REGISTRATION_FAILURES), AtomicU64::new(0)),
             archived: one(&ARCHIVED),
@@ -220,6 +226,9 @@ impl Metrics {
         for (status, count) in STATUSES.iter().zip(by_status(&reading.counts)) {
             self.gauge(&TRANSACTIONS, status, count as f64);
         }
+        for (kind, count) in KINDS.iter().zip(reading.lock_waits.sessions) {
+            self.gauge(&DATABASE_WAITS, kind, count as f64);
+        }
         let log = &reading.log;
         for (metric, value) in [
             (&ENTRIES, log.entries),
@@ -245,6 +254,10 @@ impl Metrics {
             (&SEGMENTS, log.segments as f64),
             (&ROW_LOCKS, reading.counts.row_locks as f64),
             (&WAITING, reading.counts.waiting as f64),
+            (
+                &PLAIN_WAIT_LONGEST,
+                reading.lock_waits.longest_plain_ms as f64 / 1_000.0,
+            ),
             (&PAYLOAD_BYTES, reading.counts.payload_bytes as f64),
             (&WORKERS, reading.counts.workers as f64),
             (&AGENTS, reading.orders.agents as f64),
@@ -319,6 +332,7 @@ mod tests {
             },
             messages: MessageReading::default(),
             orders: OrderCounts::default(),
+            lock_waits: WaitCounts::default(),
             log,
             access: crate::access::Health::default(),
             queued: 7,

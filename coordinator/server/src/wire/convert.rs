@@ -277,6 +277,30 @@ pub(crate) fn blocked(wire: v1::BranchBlocked) -> Checked<core::Blocked> {
     })
 }
 
+/// Checks the size of a report of lock waits, and truncates its texts.
+pub(crate) fn lock_waits(mut wire: v1::LockWaitsSeen) -> Checked<v1::LockWaitsSeen> {
+    let sessions = &mut wire.sessions;
+    let blockers = sessions.iter().map(|one| one.blocked_by.len()).sum();
+    at_most(
+        "the list of sessions",
+        sessions.len(),
+        limits::REPORTED_SESSIONS,
+    )?;
+    at_most("the list of blockers", blockers, limits::REPORTED_BLOCKERS)?;
+    for one in sessions {
+        for text in [
+            &mut one.role,
+            &mut one.application,
+            &mut one.address,
+            &mut one.state,
+            &mut one.lock,
+        ] {
+            text.truncate(text.floor_char_boundary(2 * core_limits::MAX_NAME_BYTES));
+        }
+    }
+    Ok(wire)
+}
+
 pub(crate) fn roll_back(wire: v1::RollBackRequest) -> Checked<core::RollBack> {
     Ok(core::RollBack {
         xid: xid(wire.xid)?,

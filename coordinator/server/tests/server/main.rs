@@ -3,6 +3,7 @@
 mod bad_input;
 mod clients;
 mod cross_site;
+mod deadlocks;
 mod messages;
 mod modes;
 mod names;

@@ -10,8 +10,9 @@ mod duplicate;
 mod locked;
 mod ordinary;
 mod searches;
+pub(crate) mod waits;
 
-use std::{pin::Pin, time::Duration};
+use std::{pin::Pin, sync::Arc, time::Duration};
 
 use accede_link::context::TransactionContext;
 use accede_proto::Xid;
@@ -111,6 +112,7 @@ pub struct Proxied {
     mode: Mode,
     facts: OnceCell<Facts>,
     locked: locked::Locked,
+    waits: Arc<waits::Waits>,
 }
 
 /// A future that completes with an error when the client cancels its statement.
@@ -175,6 +177,7 @@ impl Proxied {
     #[must_use]
     pub fn new(pool: AtPool, mode: Mode) -> Self {
         Self {
+            waits: waits::Waits::new(pool.clone()),
             pool,
             mode,
             facts: OnceCell::new(),

@@ -91,7 +91,7 @@ impl Echo {
                     xid: commit.xid,
                     status: v1::Status::Committing.into(),
                     decision: v1::Decision::Commit.into(),
-                    reason: None,
+                    ..v1::Outcome::default()
                 })
             }
             Body::Begin(_)
@@ -131,8 +131,7 @@ impl Echo {
                 attempt: 1,
                 epoch: 1,
                 was_done: true,
-                payload: bytes::Bytes::new(),
-                step: None,
+                ..v1::Order::default()
             };
             orders.push(v1::BranchEvent {
                 tag: 0,
@@ -164,6 +163,7 @@ fn branch(request: v1::BranchRequest) -> Option<v1::BranchEvent> {
         | Body::PromisesSeen(_)
         | Body::AskName(_)
         | Body::Finished(_) => branch_event::Body::Accepted(v1::Empty {}),
+        Body::LockWaitsSeen(_) => branch_event::Body::Victims(v1::Victims::default()),
         Body::AskStanding(_) => branch_event::Body::Standing(v1::Standing::default()),
         Body::Publish(_) | Body::PrepareMessage(_) | Body::MessagesSeen(_) | Body::Announce(_) => {
             branch_event::Body::Published(v1::Published::default())

@@ -116,7 +116,9 @@ pub(crate) fn open(context: &Arc<ServerContext>, order: Order) {
                         && !step.status().is_over()
                 });
                 if is_current {
-                    context.orders.open(Order::clone(&order), None, None, 0);
+                    context
+                        .orders
+                        .open(Order::clone(&order), None, None, 0, false);
                 }
             }
             // Never return an outcome from this task: the Seata connection logs the client's

@@ -3,7 +3,7 @@
 use std::{collections::HashMap, sync::Arc};
 
 use accede_core::{Action, Mode, ProcessId, Resource};
-use accede_proto::v1::{BranchEvent, Traced, branch_event::Body};
+use accede_proto::v1::{BranchEvent, Order, Traced, branch_event::Body};
 
 use super::{Agent, Key, Promises, Sending, Sent, Table};
 use crate::{
@@ -139,7 +139,10 @@ impl Table {
                     traceparent: span.to_string(),
                 }));
             }
-            let taken = push(Body::Order(convert::order(order)));
+            let taken = push(Body::Order(Order {
+                is_deadlock: open.is_deadlock,
+                ..convert::order(order)
+            }));
             if taken {
                 agent.open += 1;
                 agent.messages.add(order);

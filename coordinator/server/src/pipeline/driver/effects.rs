@@ -6,7 +6,7 @@ use accede_core::{
 use accede_proto::callback::shown;
 
 use super::Driver;
-use crate::dispatch::route;
+use crate::{dispatch::route, waits::deadlock_of};
 
 impl Driver {
     /// Executes one effect without blocking. The same effect may have been executed before.
@@ -73,6 +73,9 @@ impl Driver {
                     .transaction(xid)
                     .and_then(|transaction| transaction.reason());
                 self.context.metrics.decided(decision, why);
+                if state.transaction(xid).and_then(deadlock_of).is_some() {
+                    self.context.metrics.deadlocks.increment(1);
+                }
                 if let Some(RollBackReason::Requested(_)) = why {
                     tracing::debug!(%xid, "decided to roll back, as requested");
                 } else {

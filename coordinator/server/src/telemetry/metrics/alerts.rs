@@ -133,6 +133,17 @@ pub const ALERTS: &[Alert] = &[
         value: Value::Now(|s| s.orders.promises.impossible as f64),
     },
     Alert {
+        name: "AccedePlainSessionsWait",
+        query: "accede_plain_wait_longest_seconds",
+        above: 5.0,
+        minutes: 1,
+        critical: false,
+        summary: "Requests without an XID are waiting for database locks that global transactions hold.",
+        action: "the console's page of locks names the transactions; then accede tx why XID",
+        page: "/console/locks",
+        value: Value::Now(|s| s.longest_plain_wait_ms as f64 / 1e3),
+    },
+    Alert {
         name: "AccedePromisesWait",
         query: "accede_promises_oldest_seconds",
         above: 60.0,

@@ -38,6 +38,7 @@ pub(super) struct Sample {
     pub(super) late_retries: u64,
     pub(super) registration_failures: u64,
     pub(super) waiting: u64,
+    pub(super) longest_plain_wait_ms: u64,
     pub(super) members_missing: usize,
     pub(super) oldest_message_ms: u64,
     pub(super) oldest_in_outbox_ms: u64,
@@ -76,6 +77,7 @@ impl Sample {
             late_retries: metrics.late_retries.total(),
             registration_failures: metrics.registration_failures.total(),
             waiting: state.counts().waiting,
+            longest_plain_wait_ms: context.lock_waits.counts(now.at).longest_plain_ms,
             members_missing: voters - present,
             oldest_message_ms: ages.max().unwrap_or_default(),
             oldest_in_outbox_ms: outboxes

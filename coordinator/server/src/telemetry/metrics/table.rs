@@ -191,6 +191,25 @@ pub(super) const WAITING: Metric = gauge(
     "requests",
     "Requests waiting for row locks.",
 );
+pub(super) const DATABASE_WAITS: Metric = gauge(
+    "accede_database_waits",
+    "kind",
+    "sessions",
+    "Sessions that wait for a database lock around held sessions, by who waits for whom: \
+     global_for_global, global_for_plain, plain_for_global or plain_for_plain.",
+);
+pub(super) const PLAIN_WAIT_LONGEST: Metric = gauge(
+    "accede_plain_wait_longest_seconds",
+    "",
+    "seconds",
+    "The longest current wait of a plain session for a database lock of a global transaction.",
+);
+pub(super) const DEADLOCKS: Metric = counter(
+    "accede_deadlocks_total",
+    "",
+    "transactions",
+    "Transactions that were rolled back to end a deadlock across databases.",
+);
 pub(super) const PAYLOAD_BYTES: Metric = gauge(
     "accede_payload_bytes",
     "",
@@ -412,6 +431,9 @@ pub const TABLE: &[Metric] = &[
     SEGMENTS,
     ROW_LOCKS,
     WAITING,
+    DATABASE_WAITS,
+    PLAIN_WAIT_LONGEST,
+    DEADLOCKS,
     PAYLOAD_BYTES,
     WORKERS,
     AGENTS,

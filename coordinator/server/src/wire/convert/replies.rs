@@ -5,7 +5,7 @@ use accede_proto::v1::{self, Refusal, roll_back_reason};
 use bytes::Bytes;
 
 use super::saga;
-use crate::wire::refusal;
+use crate::{waits::is_retryable, wire::refusal};
 
 pub(crate) fn lease(lease: &core::Lease, cluster: &Bytes) -> v1::Lease {
     v1::Lease {
@@ -90,6 +90,7 @@ pub(crate) fn decided(
         status: status.into(),
         decision: decision(decided).into(),
         reason: why.map(reason),
+        retryable: why.is_some_and(is_retryable),
     }
 }
 
@@ -110,6 +111,7 @@ pub(crate) fn outcome(state: &core::State, xid: Xid) -> Result<v1::Outcome, Refu
             .map_or(v1::Decision::Unspecified, decision)
             .into(),
         reason: transaction.reason().map(reason),
+        retryable: transaction.reason().is_some_and(is_retryable),
     })
 }
 
@@ -170,6 +172,7 @@ pub(crate) fn order(order: &core::Order) -> v1::Order {
         was_done: order.was_done,
         payload: Bytes::copy_from_slice(&order.payload),
         step: order.step.as_deref().map(saga::step_order),
+        is_deadlock: false,
     }
 }
 

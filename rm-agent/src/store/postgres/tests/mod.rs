@@ -9,6 +9,7 @@ mod connection_cache;
 mod escrow;
 mod executor;
 mod fence;
+mod held_waits;
 mod images;
 mod locking;
 mod merging;

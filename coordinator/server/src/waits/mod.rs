@@ -1,0 +1,206 @@
+//! Who blocks whom in the databases, as proxies with held sessions report it, and the deadlocks
+//! that no single database can see.
+//!
+//! Reports live only in the leader's memory and expire. A victim is rolled back with the same
+//! command as a branch that has failed, so the log and the state machine know nothing of this.
+
+mod graph;
+mod report;
+#[cfg(test)]
+mod tests;
+
+use std::{cmp::Reverse, collections::HashMap, sync::Arc};
+
+use accede_core::{
+    Blocked, Command, ProcessId, Resource, RollBackReason, State, Timestamp, Transaction, Xid,
+};
+use accede_proto::{
+    retryable,
+    v1::{DatabaseSession, DatabaseWait, DatabaseWaits, LockWaitsSeen, Victim, Victims},
+};
+use parking_lot::Mutex;
+
+use self::{graph::Graph, report::Report};
+use crate::limits::{DATABASE_WAITS_KEPT_MS, DATABASE_WAITS_SHOWN, DEADLOCK_REPORT_AGE_MS};
+
+/// The kinds of waits that the metrics count: who waits, and for whom.
+pub(crate) const KINDS: [&str; 4] = [
+    "global_for_global",
+    "global_for_plain",
+    "plain_for_global",
+    "plain_for_plain",
+];
+
+/// The agents' latest reports.
+#[derive(Default)]
+pub(crate) struct LockWaits {
+    table: Mutex<Table>,
+}
+
+#[derive(Default)]
+struct Table {
+    reports: HashMap<(Resource, ProcessId), Report>,
+    /// The transactions that were chosen as victims, and when. Their rollback may not have been
+    /// applied yet.
+    victims: HashMap<Xid, Timestamp>,
+}
+
+/// The waits in all databases, for the metrics.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct WaitCounts {
+    /// The waiting sessions, in the order of [`KINDS`]. One that waits for both kinds counts as
+    /// waiting for a global transaction.
+    pub(crate) sessions: [u64; KINDS.len()],
+    /// The longest wait of a plain session for a global transaction.
+    pub(crate) longest_plain_ms: u64,
+}
+
+impl LockWaits {
+    /// Records a report. Returns the commands that end the deadlocks that it proves, and its
+    /// waiters that have already been rolled back as victims.
+    pub(crate) fn note(
+        &self,
+        state: &State,
+        now: Timestamp,
+        source: (Resource, ProcessId),
+        seen: LockWaitsSeen,
+    ) -> (Vec<Command>, Victims) {
+        let mut table = self.table.lock();
+        let Table { reports, victims } = &mut *table;
+        reports.retain(|_, report| now.since(report.arrived) <= DATABASE_WAITS_KEPT_MS);
+        victims.retain(|_, chosen| now.since(*chosen) <= DEADLOCK_REPORT_AGE_MS);
+        let report = Report::new(Arc::clone(&source.0), seen, now, reports.get(&source));
+        let waiters: Vec<Xid> = report.waiting_transactions().collect();
+        reports.insert(source, report);
+        if waiters.is_empty() {
+            return Default::default();
+        }
+        let latest = latest(reports, now, DEADLOCK_REPORT_AGE_MS);
+        let mut graph = Graph::new(state, &latest, victims.keys().copied());
+        let mut commands = Vec::new();
+        while let Some(doom) = graph.take_victim(&waiters) {
+            victims.insert(doom.xid, now);
+            commands.push(Command::DoomBranch(doom));
+        }
+        // What looks like a plain session may be an AT branch that keeps its local locks while it
+        // waits here for this very transaction.
+        let may_be_mutual = |xid: &&Xid| state.holds_up(**xid) && graph.waits_for_plain(**xid);
+        let blocked = waiters.iter().filter(may_be_mutual);
+        commands.extend(blocked.map(|xid| Command::Blocked(Blocked { xid: *xid })));
+        let victim = |xid: &Xid| {
+            Some(Victim {
+                xid: xid.get(),
+                cycle: deadlock_of(state.transaction(*xid)?)?.to_owned(),
+            })
+        };
+        let victims = waiters.iter().filter_map(victim).collect();
+        (commands, Victims { victims })
+    }
+
+    /// Forgets everything after a leadership change.
+    pub(crate) fn clear(&self) {
+        *self.table.lock() = Table::default();
+    }
+
+    /// A database in which a transaction waits, and the transaction that it waits for there, or 0
+    /// for a plain session.
+    pub(crate) fn first_wait(&self, xid: Xid, now: Timestamp) -> Option<(Resource, u64)> {
+        let table = self.table.lock();
+        let current = latest(&table.reports, now, DATABASE_WAITS_KEPT_MS);
+        current.into_iter().find_map(|report| {
+            let blockers = report.blockers(report.waiter_of(xid)?);
+            let behind = blockers.map(|blocker| blocker.xid).max()?;
+            Some((Arc::clone(&report.resource), behind))
+        })
+    }
+
+    /// The waits of a transaction and of those that it blocks, or all waits.
+    pub(crate) fn list(&self, of: Option<Xid>, now: Timestamp) -> DatabaseWaits {
+        let table = self.table.lock();
+        let mut all = Vec::new();
+        for report in latest(&table.reports, now, DATABASE_WAITS_KEPT_MS) {
+            let ahead = of.map(|xid| report.ahead_of(xid)).unwrap_or_default();
+            for (waiter, blocker) in report.pairs() {
+                let is_ahead = ahead.contains(&waiter.id);
+                if is_ahead || of.is_none_or(|xid| blocker.xid == xid.get()) {
+                    all.push((is_ahead, report, waiter, blocker));
+                }
+            }
+        }
+        all.sort_by_key(|(is_ahead, _, waiter, blocker)| {
+            let longest = Reverse(waiter.waiting_for_ms);
+            (!is_ahead, longest, waiter.id, blocker.id)
+        });
+        let shown = all.iter().take(DATABASE_WAITS_SHOWN);
+        let waits = shown.map(|(_, report, waiter, blocker)| DatabaseWait {
+            resource: report.resource.to_string(),
+            waiter: Some(without_blockers(waiter)),
+            blocker: Some(without_blockers(blocker)),
+        });
+        DatabaseWaits {
+            waits: waits.collect(),
+            more: all.len().saturating_sub(DATABASE_WAITS_SHOWN) as u64,
+        }
+    }
+
+    pub(crate) fn counts(&self, now: Timestamp) -> WaitCounts {
+        let (table, mut counts) = (self.table.lock(), WaitCounts::default());
+        for report in latest(&table.reports, now, DATABASE_WAITS_KEPT_MS) {
+            for waiter in report.sessions() {
+                let Some(behind) = report.blockers(waiter).map(|one| one.xid).max() else {
+                    continue;
+                };
+                counts.sessions[2 * usize::from(waiter.xid == 0) + usize::from(behind == 0)] += 1;
+                if waiter.xid == 0 && behind != 0 {
+                    counts.longest_plain_ms = counts.longest_plain_ms.max(waiter.waiting_for_ms);
+                }
+            }
+        }
+        counts
+    }
+}
+
+/// The most recent report about each database, sorted by name. All of its proxies see the same
+/// waits. One whose own statement waits reports more often, so it also proves the most.
+fn latest(
+    reports: &HashMap<(Resource, ProcessId), Report>,
+    now: Timestamp,
+    max_age_ms: u64,
+) -> Vec<&Report> {
+    let fresh = |report: &&Report| now.since(report.arrived) <= max_age_ms;
+    let mut all: Vec<&Report> = reports.values().filter(fresh).collect();
+    all.sort_by_key(|&report| {
+        let recency = (report.read_after, report.arrived);
+        (&report.resource, Reverse(recency))
+    });
+    all.dedup_by_key(|report| Arc::clone(&report.resource));
+    all
+}
+
+fn without_blockers(session: &DatabaseSession) -> DatabaseSession {
+    DatabaseSession {
+        blocked_by: Vec::new(),
+        ..session.clone()
+    }
+}
+
+/// The text that an agent or the deadlock detection gave for a rollback.
+fn said(reason: &RollBackReason) -> Option<&str> {
+    match reason {
+        // A branch that was prepared just before it was doomed gets the second reason.
+        RollBackReason::BranchFailed(_, said) | RollBackReason::LocalCommitUnknown(_, said) => {
+            Some(said)
+        }
+        _ => None,
+    }
+}
+
+/// Whether a transaction that was rolled back for this reason may succeed if it is run again.
+pub(crate) fn is_retryable(reason: &RollBackReason) -> bool {
+    said(reason).is_some_and(retryable::is_marked)
+}
+
+/// The cycle, if the transaction was rolled back as the victim of a deadlock.
+pub(crate) fn deadlock_of(transaction: &Transaction) -> Option<&str> {
+    retryable::cycle(said(transaction.reason()?)?)
+}

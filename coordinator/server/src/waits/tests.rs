@@ -1,0 +1,312 @@
+//! Tests which reports prove a deadlock, and which transaction it ends.
+
+use accede_core::{
+    Begin, BindResource, Commit, Entry, LeaseWorker, LockMode, Mode, RegisterBranch, Reply,
+    RequestId, RowLock, TakeOffice, WallTime,
+};
+
+use super::*;
+use crate::limits::LOCAL_DEADLOCK_MS;
+
+const PROCESS: ProcessId = ProcessId(1);
+
+/// A waiter or a blocker in a report.
+#[derive(Clone, Copy)]
+enum Who {
+    Held(Xid),
+    Prepared(Xid),
+    Plain(u32),
+}
+use Who::{Held, Plain, Prepared};
+
+impl Who {
+    fn session(self) -> DatabaseSession {
+        let (id, xid, pid) = match self {
+            Held(xid) => (xid.get(), xid.get(), 1),
+            Prepared(xid) => (!xid.get(), xid.get(), 0),
+            Plain(pid) => (pid.into(), 0, pid),
+        };
+        DatabaseSession {
+            id,
+            xid,
+            pid,
+            waiting_for_ms: 7,
+            ..DatabaseSession::default()
+        }
+    }
+}
+
+fn seen(waits: &[(Who, Who)]) -> LockWaitsSeen {
+    let mut sessions = HashMap::new();
+    for (waiter, blocker) in waits.iter().map(|(a, b)| (a.session(), b.session())) {
+        let waiter = sessions.entry(waiter.id).or_insert(waiter);
+        waiter.blocked_by.push(blocker.id);
+        sessions.entry(blocker.id).or_insert(blocker);
+    }
+    LockWaitsSeen {
+        sessions: sessions.into_values().collect(),
+        follows_response: true,
+        ..LockWaitsSeen::default()
+    }
+}
+
+/// A coordinator with the databases "a" and "b". Its log never applies what the reports ask for.
+#[derive(Default)]
+struct World {
+    state: State,
+    waits: LockWaits,
+    now: Timestamp,
+    last_xid: u64,
+}
+
+impl World {
+    fn new() -> Self {
+        let mut world = Self::default();
+        world.apply(Command::TakeOffice(TakeOffice::default()));
+        let Reply::Leased(lease) = world.apply(Command::LeaseWorker(LeaseWorker {
+            process: PROCESS,
+            name: "front".into(),
+            worker: None,
+        })) else {
+            panic!("no lease");
+        };
+        world.last_xid = lease.floor_ms << 22 | u64::from(lease.worker.0);
+        for (name, id) in [("a", 1), ("b", 2)] {
+            world.apply(Command::BindResource(BindResource {
+                resource: name.into(),
+                database: [id; 16],
+            }));
+        }
+        world
+    }
+
+    fn apply(&mut self, command: Command) -> Reply {
+        self.now = self.now.plus(1);
+        let entry = Entry {
+            index: self.now.0,
+            at: self.now,
+            wall: WallTime(WallTime::XID_EPOCH.0 + self.now.0),
+            command,
+        };
+        self.state.apply(entry, &mut Vec::new())
+    }
+
+    /// Begins a transaction with an open branch.
+    fn begin_in(&mut self, parent: Option<Xid>) -> Xid {
+        self.last_xid += 1 << 13;
+        let xid = Xid::new(self.last_xid).expect("not zero");
+        let begun = self.apply(Command::Begin(Begin {
+            process: PROCESS,
+            xid,
+            name: "order".into(),
+            timeout_ms: 60_000,
+            parent,
+        }));
+        assert_eq!(begun, Reply::Ok);
+        self.register(xid, Mode::Xa);
+        xid
+    }
+
+    fn begin<const N: usize>(&mut self) -> [Xid; N] {
+        std::array::from_fn(|_| self.begin_in(None))
+    }
+
+    /// Registers a branch. All AT branches want the same row.
+    fn register(&mut self, xid: Xid, mode: Mode) {
+        let row = RowLock {
+            key: b"row"[..].into(),
+            mode: LockMode::Exclusive,
+        };
+        let reply = self.apply(Command::RegisterBranch(RegisterBranch {
+            xid,
+            request: RequestId {
+                process: PROCESS,
+                sequence: self.now.0,
+            },
+            agent: PROCESS,
+            resource: "b".into(),
+            mode,
+            locks: Vec::from_iter((mode == Mode::At).then_some(row)),
+            payload: Default::default(),
+            wait_limit_ms: 10_000,
+            holds_local_locks: mode == Mode::At,
+            can_keep_open: mode == Mode::Xa,
+        }));
+        assert!(!matches!(reply, Reply::Refused(_)), "{reply:?}");
+    }
+
+    fn note(&mut self, resource: &str, seen: LockWaitsSeen) -> Vec<Command> {
+        self.now = self.now.plus(100);
+        let source = (resource.into(), PROCESS);
+        self.waits.note(&self.state, self.now, source, seen).0
+    }
+
+    /// Has both databases report `rounds` times, 100 ms apart, and returns the victims.
+    fn victims(&mut self, rounds: u64, a: &[(Who, Who)], b: &[(Who, Who)]) -> Vec<Xid> {
+        let reports = (0..rounds).flat_map(|_| [("a", a), ("b", b)]);
+        let commands = reports.flat_map(|(resource, waits)| self.note(resource, seen(waits)));
+        let victim = |command| match command {
+            Command::DoomBranch(doom) => Some(doom.xid),
+            _ => None,
+        };
+        commands.filter_map(victim).collect()
+    }
+}
+
+#[test]
+fn cycle_across_databases_ends_only_its_youngest_transaction_once_it_is_proven() {
+    let mut world = World::new();
+    let [old, young, behind] = world.begin();
+    let a = [(Held(old), Held(young)), (Held(behind), Held(young))];
+    let b = [(Held(young), Held(old))];
+    assert_eq!(world.victims(2, &a, &b), []);
+    assert_eq!(world.victims(5, &a, &b), [young]);
+}
+
+#[test]
+fn waits_that_follow_each_other_are_no_deadlock() {
+    let mut world = World::new();
+    let [one, other] = world.begin();
+    let (a, b) = ([(Held(one), Held(other))], [(Held(other), Held(one))]);
+    assert_eq!(world.victims(3, &a, &[]), []);
+    // The first wait has ended, but its agent is slow to say so.
+    for _ in 0..20 {
+        assert_eq!(world.note("b", seen(&b)), []);
+    }
+}
+
+#[test]
+fn reports_that_may_have_been_read_together_prove_nothing() {
+    let mut world = World::new();
+    let [one, other] = world.begin();
+    for _ in 0..5 {
+        for (resource, wait) in [("a", (one, other)), ("b", (other, one))] {
+            let mut report = seen(&[(Held(wait.0), Held(wait.1))]);
+            report.follows_response = false;
+            assert_eq!(world.note(resource, report), []);
+        }
+    }
+}
+
+#[test]
+fn cycle_through_plain_sessions_and_a_prepared_branch_is_found() {
+    let mut world = World::new();
+    let [old, young] = world.begin();
+    let a = [
+        (Held(young), Plain(7)),
+        (Plain(7), Plain(8)),
+        (Plain(8), Prepared(old)),
+    ];
+    assert_eq!(world.victims(5, &a, &[(Held(old), Held(young))]), [young]);
+}
+
+#[test]
+fn plain_sessions_of_two_databases_are_told_apart() {
+    let mut world = World::new();
+    let [xid] = world.begin();
+    let (a, b) = ([(Held(xid), Plain(7))], [(Plain(7), Held(xid))]);
+    assert_eq!(world.victims(10, &a, &b), []);
+}
+
+#[test]
+fn deadlock_in_one_database_is_left_to_it_at_first() {
+    let mut world = World::new();
+    let [old, young] = world.begin();
+    let a = [(Held(old), Held(young)), (Held(young), Held(old))];
+    assert_eq!(world.victims(LOCAL_DEADLOCK_MS / 200, &a, &[]), []);
+    assert_eq!(world.victims(3, &a, &[]), [young]);
+}
+
+#[test]
+fn delegated_transaction_is_never_the_victim() {
+    let mut world = World::new();
+    let [old, young] = world.begin();
+    world.apply(Command::Commit(Commit { xid: young }));
+    let (a, b) = ([(Held(old), Held(young))], [(Held(young), Held(old))]);
+    assert_eq!(world.victims(5, &a, &b), [old]);
+}
+
+#[test]
+fn cycle_with_a_decided_transaction_needs_no_victim() {
+    let mut world = World::new();
+    let [old, young] = world.begin();
+    let detail = String::new();
+    world.apply(Command::RollBack(accede_core::RollBack {
+        xid: old,
+        detail,
+    }));
+    let (a, b) = ([(Held(old), Held(young))], [(Held(young), Held(old))]);
+    assert_eq!(world.victims(5, &a, &b), []);
+}
+
+#[test]
+fn nested_transaction_that_waits_for_its_parent_is_the_victim() {
+    let mut world = World::new();
+    let [parent] = world.begin();
+    let nested = world.begin_in(Some(parent));
+    assert_eq!(
+        world.victims(5, &[(Held(nested), Held(parent))], &[]),
+        [nested]
+    );
+}
+
+#[test]
+fn cycle_through_a_row_lock_ends_the_transaction_that_waits_in_the_database() {
+    let mut world = World::new();
+    let [holder, waiter] = world.begin();
+    world.register(holder, Mode::At);
+    world.register(waiter, Mode::At);
+    let a = [(Held(holder), Held(waiter))];
+    assert_eq!(world.note("a", seen(&a)), []);
+    assert_eq!(world.victims(5, &a, &[]), [holder]);
+}
+
+#[test]
+fn at_branch_that_may_be_the_plain_blocker_is_made_to_back_off() {
+    let mut world = World::new();
+    let [holder, waiter] = world.begin();
+    world.register(holder, Mode::At);
+    world.register(waiter, Mode::At);
+    let a = [(Held(holder), Plain(7))];
+    world.note("a", seen(&a));
+    let expected = Command::Blocked(Blocked { xid: holder });
+    assert_eq!(world.note("a", seen(&a)), [expected]);
+}
+
+#[test]
+fn each_of_two_separate_deadlocks_gets_a_victim() {
+    let mut world = World::new();
+    let [one, two, three, four] = world.begin();
+    let a = [(Held(one), Held(two)), (Held(three), Held(four))];
+    let b = [(Held(two), Held(one)), (Held(four), Held(three))];
+    assert_eq!(world.victims(5, &a, &b), [two, four]);
+}
+
+#[test]
+fn waits_are_counted_once_for_all_proxies_of_a_database_and_expire() {
+    let mut world = World::new();
+    let [one, other] = world.begin();
+    let a = [
+        (Held(one), Plain(7)),
+        (Plain(7), Held(other)),
+        (Plain(8), Held(other)),
+    ];
+    for agent in [ProcessId(1), ProcessId(2)] {
+        (world.waits).note(&world.state, world.now, ("a".into(), agent), seen(&a));
+    }
+    let counts = world.waits.counts(world.now);
+    assert_eq!(
+        (counts.sessions, counts.longest_plain_ms),
+        ([0, 1, 2, 0], 7)
+    );
+    let listed = |of| world.waits.list(of, world.now).waits.len();
+    assert_eq!([None, Some(one), Some(other)].map(listed), [3, 2, 2]);
+    assert_eq!(
+        world.waits.first_wait(one, world.now),
+        Some(("a".into(), 0))
+    );
+
+    let later = world.now.plus(DATABASE_WAITS_KEPT_MS + 1);
+    assert_eq!(world.waits.counts(later), WaitCounts::default());
+    assert_eq!(world.waits.list(None, later), DatabaseWaits::default());
+}
