@@ -30,6 +30,13 @@ pub use xid::{ParseXidError, XID_HEADER, XID_HEADER_SEATA, Xid, XidParts};
 pub mod v1 {
     include!("generated/accede.v1.rs");
 
+    /// Leaves out the holder's secret.
+    impl std::fmt::Debug for Holder {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.debug_struct("Holder").finish_non_exhaustive()
+        }
+    }
+
     /// The compiled descriptors of all services, for server reflection.
     pub const FILE_DESCRIPTORS: &[u8] = include_bytes!("generated/accede.bin");
 }

@@ -27,7 +27,8 @@ const ACCEDE: [&str; 10] = [
 
 #[test]
 fn generated_code_is_current() -> Result<()> {
-    check("proto", &ACCEDE, configure().bytes("."), Some("accede.bin"))?;
+    let accede = configure().bytes(".").skip_debug([".accede.v1.Holder"]);
+    check("proto", &ACCEDE, accede, Some("accede.bin"))?;
     let dtm = configure().bytes(".").btree_map(".").build_client(false);
     check("proto/dtm", &["dtm.proto", "kept.proto"], dtm, None)?;
     // The shop example's messages also get serde support, because its Java and Go versions accept

@@ -209,6 +209,10 @@ pub const XA_OPEN_PERCENT: usize = 75;
 /// the branch's registration.
 pub const XA_CLAIM_WAIT: Duration = Duration::from_secs(5);
 
+/// For how many held branches of a database the agent remembers how they ended. That answers an
+/// order that is repeated because its response was lost, which takes about as long as a reconnect.
+pub const HELD_ENDS_KEPT: usize = 4096;
+
 /// How long after it was sent a one-phase commit can still take effect in the database. The row
 /// that prevents a branch from committing late is kept for much longer.
 pub const XA_ONE_PHASE_WITHIN: Duration = Duration::from_secs(60);

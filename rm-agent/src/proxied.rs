@@ -12,6 +12,9 @@ pub use crate::store::postgres::proxied::{
 
 /// Branches that the proxy keeps open on sessions of its own until the global commit.
 pub mod held {
+    pub use crate::registrar::held::Order;
+    pub use crate::store::postgres::proxied::HAS_WRITTEN;
+    pub use crate::store::postgres::proxied::held::{HeldBranch, Hold, Vote};
     pub use crate::store::postgres::proxied::waits::{Deadlock, IS_MARK, mark};
 }
 

@@ -214,7 +214,7 @@ mod tests {
                 code: code.into(),
                 detail: "d".into(),
             }),
-            retryable: false,
+            ..Default::default()
         }
     }
 

@@ -51,6 +51,7 @@ impl State {
             Command::ForgetResource(c) => cx.forget_resource(&c),
             Command::RegisterBranch(c) => cx.register_branch(c, None),
             Command::RegisterOwned(c) => cx.register_branch(c.register, Some(c.application)),
+            Command::HoldBranch(c) => cx.hold_branch(c),
             Command::CheckLocks(c) => cx.check_locks(c),
             Command::BranchDone(c) => cx.branch_done(&c),
             Command::WithdrawBranch(c) => cx.withdraw_branch(&c),

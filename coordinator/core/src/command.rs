@@ -6,6 +6,7 @@ use alloc::{boxed::Box, string::String, sync::Arc, vec::Vec};
 
 pub use self::message::*;
 use crate::{
+    held::HoldBranch,
     id::{
         Attempt, BranchId, DatabaseId, Epoch, LockKey, ProcessId, RequestId, Resource, Timestamp,
         WallTime, WorkerId, Xid,
@@ -131,6 +132,8 @@ pub enum Command {
     LimitBranches(u32),
     /// Ends a decided transaction without calling the URLs of its unfinished branches.
     StopKeyed(StopKeyed),
+    /// Registers an XA branch that stays open until the commit is requested.
+    HoldBranch(HoldBranch),
 }
 
 impl Command {
@@ -141,6 +144,7 @@ impl Command {
             Self::Begin(c) => Some(c.xid),
             Self::RegisterBranch(c) => Some(c.xid),
             Self::RegisterOwned(c) => Some(c.register.xid),
+            Self::HoldBranch(c) => Some(c.xid),
             Self::CheckLocks(c) => Some(c.xid),
             Self::BranchDone(c) => Some(c.xid),
             Self::WithdrawBranch(c) => Some(c.xid),
@@ -203,6 +207,7 @@ impl Command {
         match self {
             Self::RegisterBranch(c) => c.payload.len() as u64,
             Self::RegisterOwned(c) => c.register.payload.len() as u64,
+            Self::HoldBranch(c) => c.holder.len() as u64,
             Self::StartSaga(c) => c.steps.iter().map(|step| step.input.len() as u64).sum(),
             _ => 0,
         }

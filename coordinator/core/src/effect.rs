@@ -86,6 +86,8 @@ pub struct Order {
     /// Whether the branch reported the end of phase one, in which case its undo record or fence
     /// must exist. [`Mode`] describes what the agent does otherwise.
     pub was_done: bool,
+    /// Whether this is a held branch. Until it is prepared, only its own agent can end it in time.
+    pub held: bool,
     /// The payload that the branch was registered with, or the input of a saga step.
     pub payload: Payload,
     /// Set only for saga steps.

@@ -28,6 +28,7 @@ mod effect;
 mod exhausted_workers;
 mod handle;
 mod hash;
+mod held;
 mod id;
 mod keyed;
 pub mod limits;
@@ -61,6 +62,7 @@ mod worker;
 
 pub use command::*;
 pub use effect::{Action, Effect, Effects, Order};
+pub use held::{Held, HoldBranch};
 pub use id::*;
 pub use keyed::{AddBranch, AmendKeyed, BeginKeyed, CalledBranch, Keyed, StopKeyed};
 pub use lock_mode::*;

@@ -30,6 +30,9 @@ pub const MAX_SEATA_LOCK_BYTES: usize = 12_582_912;
 /// Largest branch payload, in bytes. Payloads are meant for the arguments of one call, not for
 /// documents.
 pub const MAX_PAYLOAD_BYTES: usize = 65_536;
+/// Largest description of a held branch's holder, in bytes: an address, a certificate's digest and
+/// a secret.
+pub const MAX_HOLDER_BYTES: usize = 1_024;
 /// Maximum total size of the payloads of unfinished branches and the retained saga results, in
 /// bytes. They are kept in memory. At the limit, new payloads are refused, but results are still
 /// accepted because their steps have already run.

@@ -124,11 +124,15 @@ pub enum Bug {
     /// Bug: a new lease gets the lowest free worker id, even if that id's previous XID range still
     /// reaches into the future.
     WorkerReusedAtOnce,
+    /// Bug: a second agent gets its own held branch on a resource that already has one.
+    HeldTwice,
+    /// Bug: the branch that commits last gets the delegation after the first vote, not the last.
+    LastCommitsFirst,
 }
 
 impl Bug {
     /// Every bug.
-    pub const ALL: [Self; 50] = [
+    pub const ALL: [Self; 52] = [
         Self::LockLostInSnapshot,
         Self::DeadlineLostInSnapshot,
         Self::LateOutcomeCounts,
@@ -179,6 +183,8 @@ impl Bug {
         Self::SequenceStartsAnew,
         Self::UndoIgnoresSharedLocks,
         Self::WorkerReusedAtOnce,
+        Self::HeldTwice,
+        Self::LastCommitsFirst,
     ];
 
     /// Returns the bug's display name.
@@ -235,6 +241,8 @@ impl Bug {
             Self::SequenceStartsAnew => "sequence-starts-anew",
             Self::UndoIgnoresSharedLocks => "undo-ignores-shared-locks",
             Self::WorkerReusedAtOnce => "worker-reused-at-once",
+            Self::HeldTwice => "held-twice",
+            Self::LastCommitsFirst => "last-commits-first",
         }
     }
 }

@@ -5,6 +5,7 @@ use alloc::{string::String, sync::Arc, vec::Vec};
 use crate::{
     id::{BranchId, DatabaseId, Epoch, Resource, Timestamp, WorkerId, Xid},
     once::Claim,
+    payload::Payload,
     saga::StepResult,
 };
 
@@ -28,6 +29,18 @@ pub enum Reply {
         /// Keep the local transaction open until an order arrives. No `BranchDone` is expected.
         keep_open: bool,
     },
+    /// To `HoldBranch`: the caller holds the branch, and keeps it open until an order arrives.
+    Held {
+        /// The branch's number.
+        branch: BranchId,
+        /// The time within which the branch can be prepared, in milliseconds from when the agent
+        /// sent the request.
+        give_up_ms: u32,
+        /// The transaction already had a held branch on another resource.
+        holds_elsewhere: bool,
+    },
+    /// To `HoldBranch`: this holder has the transaction's branch on the resource. Nothing changed.
+    HeldElsewhere(Payload),
     /// To `CheckLocks`: no other transaction holds the rows.
     LocksFree,
     /// The reply is deferred, and follows as [`crate::Effect::Answer`] with the same [`Waiter`].
@@ -161,6 +174,11 @@ pub enum Rejection {
     AlreadyDecided(Decision),
     /// A commit was requested, so no branch can join.
     CommitAsked,
+    /// The transaction already has a held branch that commits last, and it can have only one.
+    OtherCommitsLast {
+        /// The resource of that branch.
+        resource: Resource,
+    },
     /// The resource name is unknown: no agent has announced it as a database or as an action.
     ResourceUnknown,
     /// The resource is a named action, so it cannot have a database, row locks, or AT or XA

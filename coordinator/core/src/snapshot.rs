@@ -38,7 +38,7 @@ use crate::{
 /// `WITH_PRE_COMMIT` refers to 3PC's pre-commit phase, and `WITH_SERVICES` to named locks,
 /// idempotency keys and sequences. Version 7 also added traces. Version 11 also added the outages
 /// of subscriptions, and version 12 the wall time.
-const SNAPSHOT_VERSION: u8 = 12;
+const SNAPSHOT_VERSION: u8 = 13;
 /// Each `WITH_*` constant is the first snapshot version that contains the feature.
 const WITH_RETENTION: u8 = 2;
 const WITH_ROW_LOCK_MODES: u8 = 2;
@@ -57,6 +57,7 @@ const WITH_DELIVERY_SETTINGS: u8 = 11;
 const WITH_RELAYS: u8 = 11;
 const WITH_BRANCH_LIMIT: u8 = 11;
 const WITH_SKIPPED_XIDS: u8 = 12;
+const WITH_HELD: u8 = 13;
 /// The oldest version that can still be read.
 const FIRST_VERSION: u8 = 1;
 
@@ -273,6 +274,9 @@ impl State {
                     self.arm(at, Timer::StepAnswer(t.xid, branch))?;
                 }
             }
+        }
+        for held in &t.held {
+            self.payload_bytes += held.holder.len() as u64;
         }
         for branch in &t.branches {
             self.payload_bytes += branch.payload.len() as u64;

@@ -373,11 +373,13 @@ impl State {
 
     /// Returns whether this transaction is decided to commit, has released its row locks, and only
     /// has branches left to finish. Never true for a message with a key, because later messages
-    /// wait for it.
+    /// wait for it, nor for a transaction with held branches, because its caller does.
     #[must_use]
     pub fn only_cleans_up(&self, xid: Xid) -> bool {
         self.transaction(xid).is_some_and(|transaction| {
-            transaction.status() == Status::Committing && transaction.message_key.is_none()
+            transaction.status() == Status::Committing
+                && transaction.message_key.is_none()
+                && transaction.held.is_empty()
         })
     }
 

@@ -20,8 +20,9 @@ pub enum Status {
     RolledBack,
     /// Decided, but at least one branch needs manual repair.
     Stuck(Decision),
-    /// A commit was requested, and the only branch was ordered to commit in one phase. Its
-    /// database's response is the decision, and nothing else can decide the transaction.
+    /// A commit was requested, and the only branch, or the one that commits last, was ordered to
+    /// commit in one phase. Its database's response is the decision, and nothing else can decide
+    /// the transaction.
     Delegated,
 }
 
@@ -31,7 +32,7 @@ pub(crate) enum Event {
     Decide(Decision),
     /// The commit is decided, and 3PC branches must be pre-committed first.
     DecidePreCommit,
-    /// The decision is delegated to the transaction's only branch.
+    /// The decision is delegated to the branch that commits in one phase.
     Delegate,
     /// All 3PC branches have acknowledged the pre-commit, or the wait for them has ended.
     PreCommitIsOver,
@@ -66,7 +67,7 @@ impl Status {
         match (self, event) {
             (Self::Active, Event::Decide(Decision::Commit)) => Some(Self::Committing),
             (Self::Active, Event::Decide(Decision::RollBack)) => Some(Self::RollingBack),
-            (Self::Active, Event::DecidePreCommit) => Some(Self::PreCommitted),
+            (Self::Active | Self::Delegated, Event::DecidePreCommit) => Some(Self::PreCommitted),
             (Self::Active, Event::Delegate) => Some(Self::Delegated),
             (Self::Delegated, Event::Decide(Decision::Commit)) => Some(Self::Committing),
             (Self::Delegated, Event::Decide(Decision::RollBack)) => Some(Self::RollingBack),
@@ -86,8 +87,7 @@ impl Status {
             // operator cannot decide it.
             | (
                 Self::Delegated,
-                Event::DecidePreCommit
-                | Event::Delegate
+                Event::Delegate
                 | Event::PreCommitIsOver
                 | Event::GetStuck
                 | Event::Repaired
@@ -157,8 +157,8 @@ pub enum BranchStatus {
     Registered,
     /// The branch has finished phase one: its local commit is durable.
     Done,
-    /// The branch's local transaction rolled back before the decision, so the branch takes no part
-    /// in the outcome.
+    /// The branch's local transaction rolled back before the decision, or only read, so the branch
+    /// takes no part in the outcome.
     Withdrawn,
     /// Ordered to finish, or waiting for the next attempt.
     Finishing,

@@ -10,6 +10,7 @@ pub(crate) use self::requests::{Answer, Request, Requests};
 use crate::{
     command::RepairVerb,
     effect::Order,
+    held::Held,
     id::{BranchId, Epoch, RequestId, Resource, Timestamp, WallTime, Xid},
     keyed::Keyed,
     mode::Mode,
@@ -57,6 +58,7 @@ pub struct Transaction {
     /// The named lock that this transaction runs under. Cleared when the transaction ends.
     pub(crate) under: Option<Xid>,
     pub(crate) once: Option<Box<Once>>,
+    pub(crate) held: Box<[Held]>,
 }
 
 /// How many of the oldest and of the newest branches are known to have ended, so that scans can
@@ -118,6 +120,7 @@ impl Transaction {
             lock: None,
             under: None,
             once: None,
+            held: Box::default(),
         }
     }
 
@@ -275,6 +278,7 @@ impl Transaction {
             attempt: branch.attempt,
             epoch,
             was_done: branch.was_done,
+            held: self.is_held(branch.id),
             payload: branch.payload.clone(),
             step: self.saga().and_then(|saga| saga.order(branch.id)),
         }

@@ -5,7 +5,10 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
 };
 
-use accede_core::{Blocked, Command, DeliverySettings, Epoch, Order, Reply, State, Whereabouts};
+use accede_core::{
+    Blocked, Command, DeliverySettings, Epoch, HoldBranch, Order, RegisterBranch, Reply, State,
+    Whereabouts,
+};
 use accede_log::{Log, cluster::Member};
 use accede_proto::v1::{MessagesSeen, OutgoingMessage, Refusal, StartSagaRequest};
 use bytes::Bytes;
@@ -67,6 +70,8 @@ pub(crate) struct ServerContext {
     pub(crate) orders: Arc<Orders>,
     pub(crate) callbacks: Callbacks,
     pub(crate) completions: Completions,
+    /// The callers that wait only for a transaction's held branches.
+    pub(crate) held_completions: Completions,
     pub(crate) seata_go: GoClients,
     pub(crate) dtm_services: Services,
     pub(crate) registries: Registries,
@@ -122,6 +127,7 @@ impl ServerContext {
             orders: Orders::new(),
             callbacks,
             completions: Completions::default(),
+            held_completions: Completions::default(),
             seata_go: Default::default(),
             registry: Arc::default(),
             outboxes: Outboxes::default(),
@@ -266,8 +272,9 @@ impl ServerContext {
             Command::BranchDone(done) if !state.is_awaited(done.xid) => Job::Deferred,
             Command::FinishBranch(finish) if state.only_cleans_up(finish.xid) => Job::Deferred,
             Command::Trace(_) => Job::Deferred,
-            Command::RegisterBranch(register)
-                if state.whereabouts(register.xid) == Whereabouts::NotBegun =>
+            Command::RegisterBranch(RegisterBranch { xid, .. })
+            | Command::HoldBranch(HoldBranch { xid, .. })
+                if state.whereabouts(*xid) == Whereabouts::NotBegun =>
             {
                 Job::Ahead
             }

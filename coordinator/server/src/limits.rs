@@ -205,6 +205,12 @@ pub const ORDER_SILENCE: Duration = Duration::from_secs(60);
 /// is longer than reconnecting takes after a restart. The order then goes to another agent, which
 /// rolls the branch back.
 pub const OWN_AGENT_WAIT: Duration = Duration::from_secs(2);
+/// How long the response to a commit or rollback waits for held branches to finish after the
+/// decision. They need milliseconds unless their agent or database is down.
+pub const HELD_WAIT: Duration = Duration::from_secs(5);
+/// How often a response that waits for held branches checks them without being notified, which
+/// matters only after a leader change.
+pub const HELD_POLL: Duration = Duration::from_millis(100);
 /// A name can be reassigned to another database once no agent has served it for this long. A
 /// running agent reconnects sooner than this after a connection or coordinator failure.
 pub const NAME_IDLE: Duration = Duration::from_millis(accede_core::limits::GRACE_MS);

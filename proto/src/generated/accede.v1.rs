@@ -460,7 +460,8 @@ pub enum Status {
     Stuck = 6,
     /// The decision is to commit. 3PC branches are notified first, and then ordered to commit.
     PreCommitted = 7,
-    /// The commit was requested, and the one-phase commit of the only branch decides the outcome.
+    /// The commit was requested, and the one-phase commit of the only branch, or of the branch that
+    /// commits last, decides the outcome.
     Delegated = 8,
 }
 impl Status {
@@ -1108,6 +1109,10 @@ pub struct Outcome {
     /// running all of it again under a new XID may succeed.
     #[prost(bool, tag = "5")]
     pub retryable: bool,
+    /// The decision is to commit, but a held branch has not committed yet, so its rows are not
+    /// visible. Work that depends on them must wait until GetOutcome returns false.
+    #[prost(bool, tag = "6")]
+    pub hidden: bool,
 }
 /// Attaches a saga plan to a transaction and starts it. A transaction can have only one.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1458,7 +1463,8 @@ pub mod transactions_client {
                 .insert(GrpcMethod::new("accede.v1.Transactions", "Begin"));
             self.inner.unary(req, path, codec).await
         }
-        /// Requests a commit and returns the decision.
+        /// Requests a commit and returns the decision. If the transaction has held branches, Commit and
+        /// RollBack first wait up to 5 seconds for those to finish, and return the current status.
         pub async fn commit(
             &mut self,
             request: impl tonic::IntoRequest<super::CommitRequest>,
@@ -1577,7 +1583,8 @@ pub mod transactions_server {
             &self,
             request: tonic::Request<super::BeginRequest>,
         ) -> std::result::Result<tonic::Response<super::BeginResponse>, tonic::Status>;
-        /// Requests a commit and returns the decision.
+        /// Requests a commit and returns the decision. If the transaction has held branches, Commit and
+        /// RollBack first wait up to 5 seconds for those to finish, and return the current status.
         async fn commit(
             &self,
             request: tonic::Request<super::CommitRequest>,
@@ -3079,7 +3086,7 @@ pub struct BranchRequest {
     pub tag: u64,
     #[prost(
         oneof = "branch_request::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20"
     )]
     pub body: ::core::option::Option<branch_request::Body>,
 }
@@ -3126,6 +3133,9 @@ pub mod branch_request {
         /// Sent before these branches are reported as finished. The response is `undo_missing`.
         #[prost(message, tag = "18")]
         UndoMissing(super::UndoMissing),
+        /// The response is `held` or a refusal.
+        #[prost(message, tag = "19")]
+        Hold(super::HoldBranch),
         /// The response is `victims`.
         #[prost(message, tag = "20")]
         LockWaitsSeen(super::LockWaitsSeen),
@@ -3138,7 +3148,7 @@ pub struct BranchEvent {
     pub tag: u64,
     #[prost(
         oneof = "branch_event::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 16"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16"
     )]
     pub body: ::core::option::Option<branch_event::Body>,
 }
@@ -3178,6 +3188,8 @@ pub mod branch_event {
         /// has lost them.
         #[prost(message, tag = "14")]
         UndoMissing(super::UndoMissing),
+        #[prost(message, tag = "15")]
+        Held(super::Held),
         #[prost(message, tag = "16")]
         Victims(super::Victims),
     }
@@ -3278,6 +3290,51 @@ pub struct Registered {
     /// longer, it prepares the transaction and reports `done`.
     #[prost(bool, tag = "3")]
     pub keep_open: bool,
+}
+/// Registers a held branch: an XA branch that joins before its first statement and stays open until
+/// an order arrives. A transaction has at most one for each resource. A coordinator without held
+/// branches refuses the request as INVALID.
+///
+/// Once the commit is requested, the refusal is ALREADY_DECIDED. It carries the decision to commit
+/// only after the transaction's held branch on this resource has committed.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HoldBranch {
+    #[prost(fixed64, tag = "1")]
+    pub xid: u64,
+    #[prost(message, optional, tag = "2")]
+    pub request: ::core::option::Option<RequestId>,
+    #[prost(string, tag = "3")]
+    pub resource: ::prost::alloc::string::String,
+    /// The branch is never ordered to prepare. It commits in one phase once all other branches have
+    /// finished phase one. A transaction can have only one such branch.
+    #[prost(bool, tag = "4")]
+    pub commits_last: bool,
+    #[prost(message, optional, tag = "5")]
+    pub holder: ::core::option::Option<Holder>,
+}
+/// How the other agents of a resource reach the one that holds a branch.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct Holder {
+    /// At most 1 KiB, opaque to the coordinator. It contains a secret, so it is given only to agents
+    /// that try to hold the same branch.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub data: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Held {
+    /// The branch's number within the transaction, or 0 if `holder` is set.
+    #[prost(uint32, tag = "1")]
+    pub branch: u32,
+    /// The branch must be prepared within this time or not at all, as in Registered.
+    #[prost(uint32, tag = "2")]
+    pub give_up_ms: u32,
+    /// The transaction already had a held branch on another resource.
+    #[prost(bool, tag = "3")]
+    pub holds_elsewhere: bool,
+    /// Set if an earlier request holds the branch. This request had no effect.
+    #[prost(message, optional, tag = "4")]
+    pub holder: ::core::option::Option<Holder>,
 }
 /// Waits until no other transaction holds these rows, without locking them.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3670,6 +3727,7 @@ pub enum Action {
     /// Run a saga step, before any decision.
     Run = 5,
     /// XA, before any decision: prepare the open transaction. Respond with `prepared` or `refused`.
+    /// A held branch that only read may end instead, and respond with `finished`.
     Prepare = 7,
     /// XA: commit the open transaction in one phase. Respond with `finished` or `refused`, which
     /// decides the global transaction.

@@ -134,6 +134,21 @@ pub(super) const PROMISE_POLL_MAX: Duration = Duration::from_secs(30);
 /// the time that the query took. It is slow if `accede_fence` holds many finished branches.
 pub(super) const PROMISE_POLL_FACTOR: u32 = 10;
 
+/// The first and the longest delay before a request to hold a branch is repeated, while its
+/// transaction is being committed.
+pub(super) const HOLD_RETRY: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(250)];
+
+/// How long the owner of a held branch waits for the coordinator to log that the branch is doomed.
+/// A client's error is delayed meanwhile.
+pub(super) const DOOM_WAIT: Duration = Duration::from_secs(1);
+
+/// How often the agent asks about held branches that have waited this long for an order. Another
+/// agent may have received the order while this one was disconnected.
+pub(super) const HELD_CHECK_EVERY: Duration = Duration::from_secs(2);
+
+/// How many held branches the agent asks about in one request.
+pub(super) const HELD_CHECK_BATCH: usize = 500;
+
 /// New XA branches wait while their database has this many prepared transactions that are decided
 /// but not finished. Otherwise, applications that prepare transactions faster than the database
 /// finishes them would exhaust `max_prepared_transactions`.

@@ -10,6 +10,7 @@ mod attach;
 mod builder;
 mod clusters;
 mod database;
+mod held;
 mod limits;
 mod messages;
 mod orders;

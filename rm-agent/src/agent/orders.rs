@@ -29,7 +29,10 @@ use super::{
     participant::Participant,
     resource::{Resource, add},
 };
-use crate::store::phase_two::finish::{Ended, Job};
+use crate::{
+    registrar::held,
+    store::phase_two::finish::{Ended, Job},
+};
 
 /// The attempt number and epoch of an order, which its response must echo.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -190,6 +193,11 @@ impl Orders {
             xid,
             branch: order.branch,
         };
+        if order.is_deadlock {
+            // Others are waiting for the victim's locks, so its holder need not wait for a worker.
+            let roll_back = held::Order::RollBack { is_deadlock: true };
+            self.resource.held.pass_on((xid, order.branch), roll_back);
+        }
         let mut in_flight = self.in_flight.lock();
         if let Some(running) = in_flight.branches.get_mut(&branch) {
             if running.job == job {

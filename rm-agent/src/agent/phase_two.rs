@@ -13,13 +13,14 @@ use tracing::Instrument as _;
 use super::{
     AgentLimits,
     database::{BranchKey, Database, PhaseTwoError, UndoPolicy},
+    held,
     orders::{Orders, Task, Work},
     participant::{Finish, Participant, Receive, StepRunner},
-    resource::add,
+    resource::{Resource, add},
     running::Limiters,
 };
-use crate::clock;
 use crate::store::phase_two::finish::{Ended, Job};
+use crate::{clock, registrar::held::Order};
 
 /// Maximum number of orders that are taken from the queue in one batch.
 const RECEIVE_BATCH: usize = 1024;
@@ -115,7 +116,15 @@ pub(super) fn start(
                     }
                     _ => &limiters.finish,
                 };
-                spawner.spawn(task, operation, Arc::clone(limiter));
+                let (resource, limiter) = (orders.resource(), Arc::clone(limiter));
+                let is_xa = task.work.mode == Mode::Xa;
+                match is_xa
+                    .then(|| held::order_for(resource, &task.work))
+                    .flatten()
+                {
+                    Some(order) => spawner.spawn_held(resource, order, task, operation, limiter),
+                    None => spawner.spawn(task, operation, limiter),
+                }
             }
         }
     });
@@ -130,6 +139,32 @@ struct BranchSpawner {
 }
 
 impl BranchSpawner {
+    /// Passes an order to the owner of a held branch, and runs `operation` only if that does not
+    /// settle it. The owner has its own connection, and other orders may be waiting for its locks,
+    /// so it needs no permit.
+    fn spawn_held(
+        &self,
+        resource: &Resource,
+        order: Order,
+        task: Task,
+        operation: BranchOperation,
+        limiter: Arc<Semaphore>,
+    ) {
+        let (spawner, branches) = (self.clone(), Arc::clone(&resource.held));
+        self.tracker.spawn(async move {
+            let key = (task.work.branch.xid, task.work.branch.branch);
+            let end = within(spawner.limit, async {
+                Ok(branches.order(key, order).await)
+            });
+            let end = end.instrument(task.work.span.clone()).await;
+            let response = end.map(|end| held::response(order, end?));
+            match response.transpose() {
+                Some(result) => task.end(result).await,
+                None => spawner.spawn(task, operation, limiter),
+            }
+        });
+    }
+
     fn spawn(&self, task: Task, operation: BranchOperation, limiter: Arc<Semaphore>) {
         let (limit, stop) = (self.limit, self.stop.clone());
         self.tracker.spawn(async move {

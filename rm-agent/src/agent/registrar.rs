@@ -1,6 +1,7 @@
 //! Sends the branches' phase-one requests, such as registrations and lock checks, over the agent's
 //! session with the coordinator.
 
+mod hold;
 mod request;
 
 pub(super) use request::refused;
@@ -28,15 +29,16 @@ use tokio::{
 };
 
 use super::{
-    limits::{MAX_DETAIL_BYTES, REPORT_LOCK_WAITS, XA_BACKLOG_MAX_WAIT, XA_MAX_BACKLOG},
+    limits::{DOOM_WAIT, MAX_DETAIL_BYTES, REPORT_LOCK_WAITS, XA_BACKLOG_MAX_WAIT, XA_MAX_BACKLOG},
     resource::Resource,
 };
 use crate::registrar::{
     EscrowLock, LockKey, RefusalCode, Refused, Registered, Registrar, Registration, RowCheck,
+    held::{Hold, HoldRequest, Holding},
     may_join,
 };
 
-use request::{Branch, deliver};
+use request::{Branch, Withdrawal, deliver};
 
 /// The XID that is sent for a local transaction outside any global transaction.
 const OUTSIDE: u64 = 0;
@@ -137,16 +139,7 @@ impl SessionRegistrar {
         let EventBody::Registered(registered) = answer else {
             return Err(unexpected(&answer));
         };
-        if let Some(branch) = withdrawal.disarm() {
-            let before = self
-                .registered
-                .lock()
-                .insert((xid, registered.branch), branch);
-            if before.is_some() {
-                tracing::error!(%xid, branch = registered.branch,
-                    "the coordinator assigned the same branch number twice");
-            }
-        }
+        self.keep(xid, registered.branch, withdrawal);
         Ok(Registered {
             branch: registered.branch,
             give_up: Duration::from_millis(registered.give_up_ms.into()),
@@ -180,6 +173,19 @@ impl SessionRegistrar {
         Ok(())
     }
 
+    /// Remembers a registered branch until it reports its outcome.
+    fn keep(&self, xid: Xid, branch: u32, withdrawal: Withdrawal) {
+        if let Some(registered) = withdrawal.disarm()
+            && self
+                .registered
+                .lock()
+                .insert((xid, branch), registered)
+                .is_some()
+        {
+            tracing::error!(%xid, branch, "the coordinator assigned the same branch number twice");
+        }
+    }
+
     fn take(&self, xid: Xid, branch: u32) -> Option<Branch> {
         let mut registered = self.registered.lock();
         let taken = registered.remove(&(xid, branch));
@@ -205,6 +211,10 @@ impl Registrar for SessionRegistrar {
         shared: Vec<LockKey>,
     ) -> BoxFuture<'_, Result<Registered, Refused>> {
         Box::pin(self.register_branch(registration, shared))
+    }
+
+    fn hold(&self, request: HoldRequest) -> BoxFuture<'_, Result<Hold<Holding>, Refused>> {
+        Box::pin(self.hold_branch(request))
     }
 
     fn caught_up<'a>(&'a self, resource: &'a str) -> BoxFuture<'a, ()> {
@@ -273,17 +283,33 @@ impl Registrar for SessionRegistrar {
         drop(self.take(xid, branch));
     }
 
-    fn doomed(&self, xid: Xid, branch: u32, mut detail: String) {
-        detail.truncate(detail.floor_char_boundary(MAX_DETAIL_BYTES));
+    fn doomed(&self, xid: Xid, branch: u32, detail: String) {
         if let Some(taken) = self.take(xid, branch) {
-            let body = RequestBody::Doomed(BranchDoomed {
-                xid: xid.as_u64(),
-                branch,
-                detail,
-            });
-            deliver(taken.slot, body, Some(xid));
+            deliver(taken.slot, doomed(xid, branch, detail), Some(xid));
         }
     }
+
+    fn confirm_doom(&self, xid: Xid, branch: u32, detail: String) -> BoxFuture<'_, ()> {
+        let session = self.session.borrow().clone();
+        Box::pin(async move {
+            // A duplicate of the report changes nothing, but has a response to wait for.
+            let body = doomed(xid, branch, detail);
+            if let Some(session) = session
+                && let Err(error) = session.call(body, Call::idempotent(DOOM_WAIT)).await
+            {
+                tracing::debug!(%xid, %error, "the coordinator has not confirmed a doomed branch");
+            }
+        })
+    }
+}
+
+fn doomed(xid: Xid, branch: u32, mut detail: String) -> RequestBody {
+    detail.truncate(detail.floor_char_boundary(MAX_DETAIL_BYTES));
+    RequestBody::Doomed(BranchDoomed {
+        xid: xid.as_u64(),
+        branch,
+        detail,
+    })
 }
 
 fn escrow(lock: &EscrowLock) -> EscrowRowLock {

@@ -14,6 +14,8 @@ use accede_proto::v1::Refusal;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use crate::registrar::held::HeldBranches;
+
 /// The state of a resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -75,6 +77,7 @@ pub(super) struct Resource {
     pub(super) counters: Counters,
     /// The number of decided prepared transactions that this agent has yet to finish.
     pub(super) behind: watch::Sender<usize>,
+    pub(super) held: Arc<HeldBranches>,
     /// Why the last attempt to send the database's messages failed.
     pub(super) relay_problem: Mutex<Option<RelayProblem>>,
     /// The database sends messages, so the coordinator should notice if no agent serves it.
@@ -121,6 +124,7 @@ impl Resource {
             name: name.into(),
             counters: Counters::default(),
             behind: watch::Sender::new(0),
+            held: Arc::default(),
             state: watch::Sender::new(ResourceState::Unavailable { problem: None }),
             relay_problem: Mutex::default(),
             needs_relay: AtomicBool::default(),

@@ -17,6 +17,7 @@ use super::{
     AgentLimits, AgentStatus, ResourceStatus,
     attach::{self, SessionStarter},
     database::{CheckError, Ledger, Meta},
+    held,
     messages::{Coordinator, Messaging},
     orders::Orders,
     participant::Participant,
@@ -160,6 +161,10 @@ impl Prepared {
                 let (resource, database) = (Arc::clone(&resource), Arc::clone(database));
                 let sweeper = Sweeper::new(resource, database, ledger, session.clone(), limits);
                 tracker.spawn(stop.clone().run_until_cancelled_owned(sweeper.run()));
+            }
+            if let Participant::Database(_) = &served.participant {
+                let check = held::end_abandoned(Arc::clone(&resource), session.clone());
+                tracker.spawn(stop.clone().run_until_cancelled_owned(check));
             }
             if let Participant::Action { finish, .. } = &served.participant
                 && finish.mode() == Mode::ThreePhase

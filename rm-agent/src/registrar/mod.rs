@@ -4,6 +4,7 @@
 //! substitute an in-process one to measure the coordinator's cost.
 
 mod error;
+pub(crate) mod held;
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,6 +17,7 @@ use futures_util::future::BoxFuture;
 
 pub use error::{RefusalCode, Refused};
 
+use self::held::{Hold, HoldRequest, Holding};
 use crate::at::lock_key::LockKeys;
 
 /// The bytes of one row lock, typed and length-prefixed so that no two
@@ -166,6 +168,22 @@ pub trait Registrar: Send + Sync + 'static {
     ) -> BoxFuture<'_, Result<Registered, Refused>> {
         drop(shared);
         self.register(registration)
+    }
+
+    /// Registers a held branch for `accede proxy`. It is not part of this crate's stable API.
+    #[doc(hidden)]
+    fn hold(&self, request: HoldRequest) -> BoxFuture<'_, Result<Hold<Holding>, Refused>> {
+        drop(request);
+        let refused = Refused::new(RefusalCode::Invalid, "only an agent can hold branches");
+        Box::pin(std::future::ready(Err(refused)))
+    }
+
+    /// Waits briefly until the coordinator has logged that this branch is
+    /// [doomed](Self::doomed). It is not part of this crate's stable API.
+    #[doc(hidden)]
+    fn confirm_doom(&self, xid: Xid, branch: u32, detail: String) -> BoxFuture<'_, ()> {
+        drop((xid, branch, detail));
+        Box::pin(std::future::ready(()))
     }
 
     /// Applies backpressure to a new branch that will be prepared: waits, for a limited time, while

@@ -25,6 +25,7 @@ use crate::{
         NameAction, Outcome, Problem, RegisterOwned, Repair, RepairVerb, RollBack, TakeNumbers,
         TakeOffice, Trace, WithdrawBranch,
     },
+    held::HoldBranch,
     id::{Attempt, BranchId, Epoch, Xid},
     keyed::{AddBranch, AmendKeyed, BeginKeyed, StopKeyed},
     mode::Mode,
@@ -126,6 +127,10 @@ pub(crate) fn put_command(w: &mut Writer, command: &Command) {
             w.u8(tag::REGISTER_OWNED);
             put_register_branch(w, &owned.register);
             w.str(&owned.application);
+        }
+        Command::HoldBranch(hold) => {
+            w.u8(tag::HOLD_BRANCH);
+            HoldBranch::put(w, hold);
         }
         Command::CheckLocks(check) => put_check_locks(w, check),
         Command::BranchDone(BranchDone { xid, branch }) => {
@@ -337,6 +342,7 @@ pub(crate) fn get_command(r: &mut Reader<'_>) -> Result<Command, DecodeError> {
             register: get_register_branch(r)?,
             application: r.shared_str()?,
         })),
+        tag::HOLD_BRANCH => Command::HoldBranch(HoldBranch::get(r)?),
         tag::CHECK_LOCKS => get_check_locks(r)?,
         tag::BRANCH_DONE => Command::BranchDone(BranchDone {
             xid: get_xid(r)?,

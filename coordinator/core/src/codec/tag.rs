@@ -46,3 +46,4 @@ pub(super) const CONFIGURE_SUBSCRIPTION: u8 = 41;
 pub(super) const EXPECT_RELAY: u8 = 42;
 pub(super) const LIMIT_BRANCHES: u8 = 43;
 pub(super) const STOP_KEYED: u8 = 44;
+pub(super) const HOLD_BRANCH: u8 = 45;

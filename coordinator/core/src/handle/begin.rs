@@ -130,6 +130,7 @@ impl Context<'_> {
                     c.register.request,
                     self.register_branch(c.register, Some(c.application)),
                 ),
+                Command::HoldBranch(c) => (c.request, self.hold_branch(c)),
                 Command::CheckLocks(c) => (c.request, self.check_locks(c)),
                 Command::StartSaga(c) => (c.request, self.start_saga(c)),
                 // Send no reply: the withdrawal was acknowledged on arrival, and its request id

@@ -54,6 +54,7 @@ impl Context<'_> {
         };
         transaction.commit_until = Some(until);
         self.state.deadlines.arm(until, Timer::CommitWait(xid));
+        self.prepare_held(xid);
         Reply::Waiting(Waiter::Commit(xid))
     }
 
@@ -80,7 +81,8 @@ impl Context<'_> {
             && self.state.locks.tickets_of(xid).next().is_none()
     }
 
-    /// Decides or delegates a pending commit if it has nothing left to wait for.
+    /// Decides or delegates a pending commit if it has nothing left to wait for, or has its held
+    /// branches prepared.
     pub(super) fn commit_if_complete(&mut self, xid: Xid) {
         let transaction = self.state.transactions.get(xid);
         let wanted = |t: &Transaction| t.commit_asked() || t.commits_by_itself();
@@ -89,6 +91,8 @@ impl Context<'_> {
             self.decide_commit(xid);
         } else if asked && let Some(branch) = self.one_phase_candidate(xid) {
             self.delegate(xid, branch);
+        } else if asked {
+            self.prepare_held(xid);
         }
     }
 

@@ -17,11 +17,16 @@ use crate::{
 };
 
 impl Context<'_> {
-    /// Decides to commit: frees the row locks and orders every branch to finish.
+    /// Decides to commit, unless the transaction has lost a named lock.
     pub(super) fn decide_commit(&mut self, xid: Xid) -> Reply {
         if let Some(rolled_back) = self.roll_back_without_lock(xid) {
             return rolled_back;
         }
+        self.commit_done_branches(xid)
+    }
+
+    /// Records the commit, frees the row locks, and orders every branch that is done to finish.
+    pub(super) fn commit_done_branches(&mut self, xid: Xid) -> Reply {
         let reply = Reply::Decided(Decision::Commit, None);
         let done =
             |branch: &&Branch| branch.status == BranchStatus::Done && branch.mode != Mode::Lock;
@@ -111,6 +116,7 @@ impl Context<'_> {
         self.effects.push(Effect::Decided { xid, decision });
         self.end_plan(xid, reply);
         self.stop_preparing(xid);
+        self.drop_holders(xid);
         self.end_work_under(xid);
     }
 

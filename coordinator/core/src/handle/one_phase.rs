@@ -3,7 +3,8 @@
 //! A transaction's first XA branch may be kept open in its agent after its last statement. If
 //! another branch joins, the first is ordered to prepare, and only the commit waits for its vote.
 //! Otherwise the commit is delegated: the branch commits in one phase, and its response is the
-//! decision.
+//! decision. A held branch that commits last gets the delegation once all other branches have
+//! finished phase one.
 //!
 //! The delegation is logged before the order is sent. From then on, only the branch can decide the
 //! transaction; deadlines, leases, rollback requests and operators cannot. The agent that receives
@@ -22,7 +23,7 @@ use crate::{
     handle::Context,
     id::{BranchId, Xid},
     mode::Mode,
-    reply::{Decision, Rejection, Reply, RollBackReason, Waiter},
+    reply::{Rejection, Reply, RollBackReason, Waiter},
     status::{BranchEvent, BranchStatus, Event, Status},
     transaction::Branch,
 };
@@ -38,13 +39,13 @@ impl Context<'_> {
     /// Orders the kept-open branch to prepare, because another branch has joined and a one-phase
     /// commit is no longer possible.
     pub(super) fn prepare_kept_open(&mut self, xid: Xid) {
-        // A branch is kept open only if all earlier ones have ended, so check only the first
-        // unfinished branch.
+        // Held branches stay open. Any other is kept open only if all earlier ones have ended, so
+        // check only the first unfinished branch.
         let transaction = self.transaction_mut(xid);
         transaction.skip_finished();
         let first = transaction.unfinished().next();
-        let open = first.filter(|b| b.is_kept_open()).map(|b| b.id);
-        if let Some(id) = open {
+        let open = first.filter(|b| b.is_kept_open() && !transaction.is_held(b.id));
+        if let Some(id) = open.map(|b| b.id) {
             self.order_as(xid, id, Action::Prepare);
             #[cfg(feature = "planted-bugs")]
             if planted::is(Bug::VoteNotAwaited) {
@@ -61,7 +62,19 @@ impl Context<'_> {
         if waits || transaction.status != Status::Active || !transaction.plan_is_done() {
             return None;
         }
-        transaction.only_kept_open()
+        #[cfg(feature = "planted-bugs")]
+        if planted::is(Bug::LastCommitsFirst)
+            && transaction.awaits_vote()
+            && transaction
+                .unfinished()
+                .any(|b| b.status == BranchStatus::Done)
+            && let Some((last, _)) = transaction.unfinished_held().find(|(h, _)| h.commits_last)
+        {
+            return Some(last.branch);
+        }
+        transaction
+            .only_kept_open()
+            .or_else(|| transaction.ready_to_commit_last())
     }
 
     /// Delegates the decision to this branch by ordering it to commit in one phase.
@@ -90,8 +103,9 @@ impl Context<'_> {
         let (xid, id) = (command.xid, command.branch);
         let epoch = self.state.epoch;
         let transaction = self.transaction_mut(xid);
-        let delegated = transaction.status == Status::Delegated;
+        let (status, is_held) = (transaction.status, transaction.is_held(id));
         let branch = transaction.branch_mut(id)?;
+        let delegated = status == Status::Delegated && branch.action == Action::CommitOnePhase;
         let kept_open = branch.status == BranchStatus::KeptOpen;
         if !kept_open && !delegated {
             return late_vote(branch, &command.outcome);
@@ -104,6 +118,7 @@ impl Context<'_> {
         match &command.outcome {
             Outcome::Prepared if kept_open => self.branch_is_prepared(xid, id),
             Outcome::Finished if delegated => self.delegate_committed(xid, id),
+            Outcome::Finished if is_held => self.held_only_read(xid, id),
             // A refusal means that the branch has rolled back irrevocably, so accept it from any
             // attempt, even an old one.
             Outcome::Refused(problem) if kept_open => self.prepare_refused(xid, id, problem),
@@ -175,13 +190,11 @@ impl Context<'_> {
 
     /// Commits the transaction after its delegated branch has committed in one phase.
     fn delegate_committed(&mut self, xid: Xid, id: BranchId) {
-        let reply = Reply::Decided(Decision::Commit, None);
-        let event = Event::Decide(Decision::Commit);
         if let Some(branch) = self.transaction_mut(xid).branch_mut(id) {
             branch.was_done = true;
         }
         self.effects.push(Effect::DropOrder { xid, branch: id });
-        self.decided(xid, event, Decision::Commit, &reply);
+        self.commit_done_branches(xid);
         self.branch_is_finished(xid, id);
     }
 

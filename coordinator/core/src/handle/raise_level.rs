@@ -51,6 +51,11 @@ impl State {
         self.level >= 8
     }
 
+    /// Whether the log's format level has held branches.
+    pub(crate) fn holds_branches(&self) -> bool {
+        self.level >= 10
+    }
+
     pub(crate) fn turn_rules(&self) -> TurnRules {
         TurnRules {
             orders_calls: self.level >= 6,

@@ -482,6 +482,7 @@ impl Context<'_> {
             let request = match command {
                 Command::RegisterBranch(c) => c.request,
                 Command::RegisterOwned(c) => c.register.request,
+                Command::HoldBranch(c) => c.request,
                 Command::CheckLocks(c) => c.request,
                 Command::WithdrawBranch(c) => c.request,
                 Command::StartSaga(c) => c.request,

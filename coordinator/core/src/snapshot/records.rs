@@ -102,6 +102,7 @@ pub(super) fn get_transaction(r: &mut Reader<'_>, version: u8) -> Get<Transactio
         lock: None,
         under: None,
         once: None,
+        held: Box::default(),
         ended_at: r.option(|r| r.varint().map(Timestamp))?,
         branches: r.list(|r| get_branch(r, version))?,
         skipped: Default::default(),
@@ -433,6 +434,7 @@ pub(super) fn get_parked(r: &mut Reader<'_>) -> Get<Parked> {
             c,
             Command::RegisterBranch(_)
                 | Command::RegisterOwned(_)
+                | Command::HoldBranch(_)
                 | Command::CheckLocks(_)
                 | Command::WithdrawBranch(_)
                 | Command::StartSaga(_)

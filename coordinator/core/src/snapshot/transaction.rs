@@ -3,12 +3,13 @@
 use alloc::{boxed::Box, vec::Vec};
 
 use super::{
-    SNAPSHOT_VERSION, WITH_KEYS, WITH_SERVICES, WITH_TIMELINES,
+    SNAPSHOT_VERSION, WITH_HELD, WITH_KEYS, WITH_SERVICES, WITH_TIMELINES, ensure_valid,
     records::{get_transaction, put_transaction},
     services, timeline,
 };
 use crate::{
     codec::{DecodeError, Reader, Writer},
+    held::Held,
     keyed::Keyed,
     transaction::Transaction,
 };
@@ -30,6 +31,7 @@ pub(super) fn put(w: &mut Writer, transaction: &Transaction, timeline: Timeline)
     }
     w.option(transaction.keyed(), Keyed::put);
     services::put(w, transaction);
+    w.list(transaction.held(), Held::put);
 }
 
 pub(super) fn get(r: &mut Reader<'_>, version: u8) -> Result<Transaction, DecodeError> {
@@ -42,6 +44,13 @@ pub(super) fn get(r: &mut Reader<'_>, version: u8) -> Result<Transaction, Decode
     }
     if version >= WITH_SERVICES {
         services::get(r, &mut transaction)?;
+    }
+    if version >= WITH_HELD {
+        transaction.held = r.list(Held::get)?.into();
+        let mut ids = transaction.held.iter().map(Held::branch);
+        let is_sorted = ids.clone().is_sorted_by(|a, b| a < b);
+        let exist = ids.all(|id| transaction.branch(id).is_some());
+        ensure_valid(is_sorted && exist, "held branch")?;
     }
     Ok(transaction)
 }

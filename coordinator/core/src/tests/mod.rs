@@ -6,6 +6,7 @@
 mod blocked;
 mod commit;
 mod half_messages;
+mod held;
 mod ids;
 pub(crate) mod keyed;
 mod locks;
@@ -380,6 +381,11 @@ pub(super) fn check_invariants(state: &State) {
             .once
             .as_ref()
             .map_or(0, |once| once.result.len() as u64);
+        payloads += transaction
+            .held()
+            .iter()
+            .map(|held| held.holder.len() as u64)
+            .sum::<u64>();
         let has_work = state.work_under(transaction.xid()).next().is_some();
         let decided_commit = transaction.decision() == Some(Decision::Commit) && !has_work;
         for branch in transaction.branches() {
@@ -469,21 +475,28 @@ fn check_pre_commit(transaction: &Transaction) {
     );
 }
 
-/// Asserts that at most one branch is kept open, and only before the decision, and that a delegated
-/// transaction has exactly one unfinished branch.
+/// Asserts that branches are open only before the decision: at most one that is not held, and one
+/// held one per resource. A delegated transaction has one branch that decides, and others only if
+/// that one commits last and they are done.
 fn check_kept_open(transaction: &Transaction) {
-    let branches = transaction.branches();
+    let branches = transaction.branches().iter();
     let open: Vec<_> = branches
-        .iter()
         .filter(|b| b.status() == BranchStatus::KeptOpen)
         .collect();
-    assert!(open.len() <= 1 && open.iter().all(|b| b.mode() == Mode::Xa));
-    let live: Vec<_> = branches.iter().filter(|b| !b.status().is_over()).collect();
-    if let [one] = open[..] {
-        assert_eq!(transaction.status(), Status::Active);
-        assert_eq!(live.len() > 1, one.is_preparing() || live.len() > 1);
+    assert!(open.iter().all(|b| b.mode() == Mode::Xa));
+    assert!(open.is_empty() || transaction.status() == Status::Active);
+    assert!(open.iter().filter(|b| !transaction.is_held(b.id)).count() <= 1);
+    let held: Vec<_> = transaction.unfinished_held().collect();
+    let resources: std::collections::BTreeSet<_> = held.iter().map(|(_, b)| &b.resource).collect();
+    assert_eq!(resources.len(), held.len());
+    assert!(held.iter().filter(|(held, _)| held.commits_last).count() <= 1);
+    for (held, branch) in &held {
+        assert!(!branch.is_preparing() || transaction.commit_asked() && !held.commits_last);
     }
     if transaction.status() == Status::Delegated {
+        let (done, live): (Vec<_>, Vec<_>) = transaction
+            .unfinished()
+            .partition(|b| b.status() == BranchStatus::Done);
         let [one] = live[..] else {
             panic!("one branch decides, not {}", live.len());
         };
@@ -491,6 +504,10 @@ fn check_kept_open(transaction: &Transaction) {
             (one.status(), one.action()),
             (BranchStatus::Finishing, Action::CommitOnePhase)
         );
+        let is_last = held
+            .iter()
+            .any(|(held, _)| held.branch == one.id && held.commits_last);
+        assert!(done.is_empty() || is_last);
     }
 }
 

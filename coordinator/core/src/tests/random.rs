@@ -43,6 +43,11 @@ enum Step {
         local: bool,
         known: bool,
     },
+    Hold {
+        of: usize,
+        resource: &'static str,
+        commits_last: bool,
+    },
     Act {
         of: usize,
         mode: Mode,
@@ -116,6 +121,8 @@ fn step() -> impl Strategy<Value = Step> {
         1 => of.clone().prop_map(|of| Step::RenewLock { of }),
         3 => (of.clone(), any::<u8>()).prop_map(|(of, shape)| Step::Claim { of, shape }),
         2 => of.clone().prop_map(|of| Step::AddBranch { of }),
+        6 => (of.clone(), prop::sample::select(vec!["a", "b"]), any::<bool>()).prop_map(
+            |(of, resource, commits_last)| Step::Hold { of, resource, commits_last }),
         8 => (of.clone(), any::<bool>(), (0..16_u8, any::<u8>()), 0..400_u32, any::<bool>(), 0..9_u8).prop_map(
             |(of, resource, (keys, modes), wait, local, known)| Step::Register { of, resource, keys, modes, wait, local, known: known > 0 }),
         5 => (of.clone(), prop::sample::select(&Mode::ALL[..]), prop::sample::select(vec!["freeze", "ship", "a", "never-named"]), 0..9_u8).prop_map(
@@ -179,6 +186,14 @@ impl Run {
                 if shape & 4 != 0 {
                     self.world.commit_with(xid, b"result");
                 }
+            }
+            Step::Hold {
+                of,
+                resource,
+                commits_last,
+            } => {
+                let xid = self.pick(of);
+                self.world.hold(xid, resource, commits_last);
             }
             Step::AddBranch { of } => {
                 let (xid, request, branch) =

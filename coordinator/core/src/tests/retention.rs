@@ -316,12 +316,30 @@ fn a_snapshot_of_version_12_is_read() {
     let mut w = as_in_version_6();
     let wall = WallTime(WallTime::XID_EPOCH.0 + 100_000);
     w.state.skip_lost_xids(wall);
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/snapshot-v12.bin");
+    let old = include_bytes!("../../tests/golden/snapshot-v12.bin");
+    assert_eq!(old[0], 12);
+    assert_eq!(State::from_snapshot(old), Ok(w.state));
+}
+
+#[test]
+fn a_snapshot_of_version_13_is_read() {
+    let mut w = World::at_level_5();
+    w.apply(Command::RaiseLevel(10));
+    let (open, delegated) = (w.begin(), w.begin());
+    for xid in [open, delegated] {
+        w.hold(xid, "a", false);
+        w.hold(xid, "b", true);
+    }
+    w.commit(delegated);
+    w.finish(delegated, BranchId(1), Outcome::Prepared);
+    let parked = w.next_xid();
+    w.hold(parked, "a", false);
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/snapshot-v13.bin");
     if std::env::var_os("BLESS").is_some() {
         std::fs::write(path, w.state.to_snapshot()).expect("it can be written");
     }
     let old = std::fs::read(path).expect("it is there");
-    assert_eq!(old[0], 12);
+    assert_eq!(old[0], 13);
     assert_eq!(State::from_snapshot(&old), Ok(w.state));
 }
 

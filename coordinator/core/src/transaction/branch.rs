@@ -108,6 +108,12 @@ impl Branch {
     pub fn was_done(&self) -> bool {
         self.was_done
     }
+    /// Returns whether this is a held branch that only read, and ended when it was ordered to
+    /// prepare.
+    #[must_use]
+    pub fn only_read(&self) -> bool {
+        self.status == BranchStatus::Withdrawn && self.was_done
+    }
     /// Returns how many row locks the branch holds.
     #[must_use]
     pub fn row_locks(&self) -> usize {

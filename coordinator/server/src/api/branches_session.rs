@@ -220,6 +220,12 @@ impl Reader {
                 let ask = BranchAsk::Join(join.xid, resource);
                 job(Command::RegisterBranch(join), ask)
             }
+            Some(Body::Hold(wire)) => {
+                let resource = self.resource(&wire.resource)?;
+                let hold = convert::hold(wire, self.session.agent, Arc::clone(&resource))?;
+                let ask = BranchAsk::Join(hold.xid, resource);
+                job(Command::HoldBranch(hold), ask)
+            }
             Some(Body::CheckLocks(wire)) => {
                 let resource = self.resource(&wire.resource)?;
                 let check = convert::check_locks(&wire, Arc::clone(&resource))?;

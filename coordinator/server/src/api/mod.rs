@@ -5,6 +5,7 @@ pub(crate) mod branches;
 mod branches_session;
 pub(crate) mod cluster;
 mod half_messages;
+mod held;
 pub(crate) mod http;
 mod insight;
 pub(crate) mod local_worker;

@@ -11,7 +11,7 @@ use accede_proto::v1::{
 };
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{local_worker::LocalWorker, refused, transactions_session};
+use super::{held, local_worker::LocalWorker, refused, transactions_session};
 use crate::{
     access::Caller,
     clock,
@@ -51,7 +51,8 @@ impl TransactionsService {
             .context
             .execute_with(command, (Some(xid), None), take)
             .await;
-        decided.map(Response::new).map_err(refused)
+        let outcome = held::finished(&self.context, xid, decided.map_err(refused)?).await;
+        Ok(Response::new(outcome))
     }
 }
 

@@ -9,7 +9,7 @@ use accede_proto::v1::{
 };
 use tonic::{Status, Streaming};
 
-use super::{Incoming, first, read_chunk, registry::SessionRegistrations, while_valid};
+use super::{Incoming, first, held, read_chunk, registry::SessionRegistrations, while_valid};
 use crate::{
     access::Caller,
     clock,
@@ -125,7 +125,7 @@ fn worker(number: u32) -> Result<WorkerId, Box<accede_proto::v1::Refusal>> {
 }
 
 async fn read(
-    context: &ServerContext,
+    context: &Arc<ServerContext>,
     requests: &mut Streaming<TransactionRequest>,
     session: &Arc<TransactionSession>,
     (worker, mut registrations): (WorkerId, SessionRegistrations),
@@ -178,7 +178,7 @@ async fn close(context: &ServerContext, process: ProcessId, worker: WorkerId) {
 /// Converts a client's request to a job for the driver, the task that writes commands to the log.
 /// Returns `None` if the request was already handled.
 fn job(
-    context: &ServerContext,
+    context: &Arc<ServerContext>,
     session: &Arc<TransactionSession>,
     registrations: &mut SessionRegistrations,
     request: TransactionRequest,
@@ -210,7 +210,7 @@ fn job(
         Some(Body::TakeNumbers(take)) => services::take_numbers(take).map(service),
         Some(Body::CommitWithResult(commit)) => {
             services::commit_with_result(&commit).map(|commit| {
-                let ask = call(TransactionAsk::Decide(commit.xid, Some(clock::now())));
+                let ask = held::reply_to(context, session, tag, commit.xid, Some(clock::now()));
                 Job::Command(Command::CommitWithResult(commit), ask)
             })
         }
@@ -231,11 +231,11 @@ fn job(
             let command = Command::Commit(Commit { xid });
             context.job(
                 command,
-                call(TransactionAsk::Decide(xid, Some(clock::now()))),
+                held::reply_to(context, session, tag, xid, Some(clock::now())),
             )
         }),
         Some(Body::RollBack(roll_back)) => convert::roll_back(roll_back).map(|command| {
-            let ask = call(TransactionAsk::Decide(command.xid, None));
+            let ask = held::reply_to(context, session, tag, command.xid, None);
             Job::Command(Command::RollBack(command), ask)
         }),
         Some(Body::StartSaga(start)) => context.saga(start).map(|command| {

@@ -41,6 +41,9 @@ struct Table {
     by_resource: HashMap<Resource, Vec<ProcessId>>,
     /// When the last agent of each resource detached. Entries are kept for at least `NAME_IDLE`.
     left: HashMap<Resource, Instant>,
+    /// When each agent detached that may still reconnect. Entries are kept for at least
+    /// `OWN_AGENT_WAIT`.
+    detached: HashMap<ProcessId, Instant>,
     /// When this daemon became the leader. Shortly after that, an absent agent may still be
     /// reconnecting.
     since: Instant,
@@ -104,6 +107,7 @@ impl Orders {
                 agents: HashMap::new(),
                 by_resource: HashMap::new(),
                 left: HashMap::new(),
+                detached: HashMap::new(),
                 since: clock::now(),
                 open: HashMap::new(),
                 unsent: HashMap::new(),
@@ -329,6 +333,7 @@ impl Orders {
     pub(crate) fn clear(&self) {
         let mut table = self.table.lock();
         table.since = clock::now();
+        table.detached.clear();
         table.open.clear();
         table.unsent.clear();
         for agent in table.agents.values_mut() {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use accede_core::{Attempt, BranchId, Epoch, ProcessId, Reply, Resource, Xid};
 use accede_proto::v1::{
-    BeginRefused, BegunThrough, BranchEvent, Empty, TransactionEvent, branch_event,
-    transaction_event,
+    BeginRefused, BegunThrough, BranchEvent, Empty, Held, Holder, Outcome, TransactionEvent,
+    branch_event, transaction_event,
 };
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -62,6 +62,16 @@ impl TransactionSession {
         });
     }
 
+    /// Responds to a rollback, or to a commit that arrived at the time `asked`.
+    pub(crate) fn push_decided(&self, tag: u64, outcome: Outcome, asked: Option<Instant>) {
+        if let Some(asked) = asked {
+            self.metrics
+                .times
+                .record(Timed::Commit, clock::now() - asked);
+        }
+        self.push(tag, transaction_event::Body::Outcome(outcome));
+    }
+
     pub(crate) fn refuse(&self, tag: u64, refusal: accede_proto::v1::Refusal) {
         self.metrics.refused(refusal.code());
         self.push(tag, transaction_event::Body::Refusal(refusal));
@@ -84,14 +94,8 @@ impl TransactionCall {
             TransactionAsk::Begin(xid) => begun(&session, xid, answer),
             TransactionAsk::Decide(xid, asked) => match answer {
                 Ok(Reply::Decided(decision, reason)) => {
-                    if let Some(asked) = asked {
-                        session
-                            .metrics
-                            .times
-                            .record(Timed::Commit, clock::now() - asked);
-                    }
                     let outcome = convert::decided(xid, decision, reason.as_ref());
-                    session.push(tag, transaction_event::Body::Outcome(outcome));
+                    session.push_decided(tag, outcome, asked);
                 }
                 other => session.refuse(tag, refusal::of_answer(other, Some(xid), None)),
             },
@@ -233,6 +237,30 @@ impl BranchCall {
             ) => {
                 let registered = convert::registered(branch, give_up_ms, keep_open);
                 session.push(tag, branch_event::Body::Registered(registered));
+            }
+            (
+                BranchAsk::Join(..),
+                Ok(Reply::Held {
+                    branch,
+                    give_up_ms,
+                    holds_elsewhere,
+                }),
+            ) => {
+                let held = Held {
+                    branch: branch.0,
+                    give_up_ms,
+                    holds_elsewhere,
+                    holder: None,
+                };
+                session.push(tag, branch_event::Body::Held(held));
+            }
+            (BranchAsk::Join(..), Ok(Reply::HeldElsewhere(holder))) => {
+                let data = Bytes::copy_from_slice(&holder);
+                let held = Held {
+                    holder: Some(Holder { data }),
+                    ..Held::default()
+                };
+                session.push(tag, branch_event::Body::Held(held));
             }
             (BranchAsk::Join(..), Ok(Reply::LocksFree)) => {
                 session.push(

@@ -255,6 +255,7 @@ fn shed_from(command: &Command) -> Option<usize> {
         Command::AddBranch(_)
         | Command::RegisterBranch(_)
         | Command::RegisterOwned(_)
+        | Command::HoldBranch(_)
         | Command::CheckLocks(_)
         | Command::TakeLock(_)
         | Command::ClaimKey(_)

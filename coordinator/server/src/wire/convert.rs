@@ -212,6 +212,27 @@ pub(crate) fn register(
     })
 }
 
+pub(crate) fn hold(
+    wire: v1::HoldBranch,
+    agent: ProcessId,
+    resource: Resource,
+) -> Checked<core::HoldBranch> {
+    let holder = wire.holder.unwrap_or_default().data;
+    at_most(
+        "the holder (in bytes)",
+        holder.len(),
+        core_limits::MAX_HOLDER_BYTES,
+    )?;
+    Ok(core::HoldBranch {
+        xid: xid(wire.xid)?,
+        request: request_id(wire.request)?,
+        agent,
+        resource,
+        commits_last: wire.commits_last,
+        holder: Payload::from(&holder[..]),
+    })
+}
+
 fn registered_mode(wire: &v1::RegisterBranch) -> Checked<Mode> {
     match wire.mode() {
         v1::Mode::At => Ok(Mode::At),

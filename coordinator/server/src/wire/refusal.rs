@@ -170,6 +170,14 @@ pub(crate) fn of_rejection(
                  local transaction, and finish all calls before committing"
             ),
         ),
+        Rejection::OtherCommitsLast { resource: first } => (
+            Code::Invalid,
+            format!(
+                "{it} cannot use both {first:?} and {resource:?}, because both commit last and \
+                 only one database of a transaction can; run the proxy of one of them without \
+                 --commit-last"
+            ),
+        ),
         Rejection::ResourceUnknown => (
             Code::ResourceUnknown,
             format!("{it}: resource {resource:?} is unknown; first attach an agent that serves it"),

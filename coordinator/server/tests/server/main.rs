@@ -4,6 +4,7 @@ mod bad_input;
 mod clients;
 mod cross_site;
 mod deadlocks;
+mod held;
 mod messages;
 mod modes;
 mod names;

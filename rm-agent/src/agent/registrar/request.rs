@@ -81,6 +81,13 @@ impl SessionRegistrar {
         known.map(AsRef::as_ref)
     }
 
+    pub(super) fn own_resource(&self, name: &str) -> Result<&Resource, Refused> {
+        self.resource(name).ok_or_else(|| {
+            let message = format!("this agent has no resource {name:?}");
+            Refused::new(RefusalCode::ResourceUnknown, message)
+        })
+    }
+
     fn next_request(&self) -> RequestId {
         RequestId {
             client: self.agent,
@@ -91,13 +98,7 @@ impl SessionRegistrar {
     /// Waits until the coordinator has accepted the resource, and reserves a slot in the send queue
     /// for the message that ends phase one.
     async fn admit(&self, resource: &str) -> Result<(Session<BranchFrames>, Slot), Refused> {
-        let found = self.resource(resource).ok_or_else(|| {
-            Refused::new(
-                RefusalCode::ResourceUnknown,
-                format!("this agent has no resource {resource:?}"),
-            )
-        })?;
-        let mut state = found.state();
+        let mut state = self.own_resource(resource)?.state();
         let settled = state.wait_for(|state| {
             matches!(
                 state,
@@ -133,6 +134,19 @@ impl SessionRegistrar {
         wait_limit: Duration,
         body: impl FnOnce(RequestId, u32) -> RequestBody,
     ) -> Result<(EventBody, Withdrawal), Refused> {
+        let sent = self.exchange(xid, resource, wait_limit, body).await?;
+        sent.map_err(|error| refused(&error))
+    }
+
+    /// Like [`send_request`](Self::send_request), but keeps the session's error, which has all
+    /// fields of a refusal.
+    pub(super) async fn exchange(
+        &self,
+        xid: Option<Xid>,
+        resource: &Arc<str>,
+        wait_limit: Duration,
+        body: impl FnOnce(RequestId, u32) -> RequestBody,
+    ) -> Result<Result<(EventBody, Withdrawal), SessionError>, Refused> {
         let total_wait = wait_limit.saturating_add(ANSWER_MARGIN);
         let started = clock::now();
         let (session, slot) = timeout(total_wait, self.admit(resource))
@@ -161,13 +175,13 @@ impl SessionRegistrar {
                  attached again"
                 ),
             )),
-            Ok(answer) => Ok((answer, withdrawal)),
+            Ok(answer) => Ok(Ok((answer, withdrawal))),
             Err(error) => {
                 // A request that was refused or never sent needs no withdrawal.
                 if !matches!(error, SessionError::Unknown { .. }) {
                     withdrawal.disarm();
                 }
-                Err(refused(&error))
+                Ok(Err(error))
             }
         }
     }

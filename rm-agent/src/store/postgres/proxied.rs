@@ -7,6 +7,7 @@
 mod answers;
 mod commit;
 mod duplicate;
+pub(crate) mod held;
 mod locked;
 mod ordinary;
 mod searches;
@@ -163,7 +164,7 @@ SELECT (SELECT relnamespace::regnamespace::text FROM pg_catalog.pg_class WHERE o
 
 /// An SQL condition that the transaction has written or locked rows. It also checks the locks on
 /// foreign tables, because a write to those assigns no transaction id.
-const HAS_WRITTEN: &str = "(pg_current_xact_id_if_assigned() IS NOT NULL OR EXISTS (
+pub const HAS_WRITTEN: &str = "(pg_current_xact_id_if_assigned() IS NOT NULL OR EXISTS (
     SELECT FROM pg_catalog.pg_foreign_table f WHERE EXISTS (
       SELECT FROM pg_catalog.pg_locks l
       WHERE l.relation = f.ftrelid AND l.pid = pg_backend_pid() AND l.mode = 'RowExclusiveLock')))";

@@ -522,6 +522,22 @@ fn golden_of_level_7() -> Vec<(Command, &'static str)> {
     ]
 }
 
+fn golden_of_level_10() -> Vec<(Command, &'static str)> {
+    let hold = crate::HoldBranch {
+        xid: Xid::new(1).expect("not zero"),
+        request: crate::RequestId {
+            process: crate::ProcessId(2),
+            sequence: 3,
+        },
+        agent: crate::ProcessId(4),
+        resource: "a".into(),
+        commits_last: true,
+        holder: b"b"[..].into(),
+    };
+    let bytes = "2d010000000000000002000000000000000304000000000000000161010162";
+    vec![(Command::HoldBranch(hold), bytes)]
+}
+
 fn key(bytes: &[u8]) -> LockKey {
     LockKey::from(bytes)
 }
@@ -539,6 +555,7 @@ fn commands_match_their_golden_bytes() {
         golden_of_services(),
         golden_of_level_6(),
         golden_of_level_7(),
+        golden_of_level_10(),
     ]
     .concat()
     {

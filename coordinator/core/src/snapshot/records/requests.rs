@@ -108,6 +108,7 @@ fn put_rejection(w: &mut Writer, rejection: &Rejection) {
         | Rejection::BranchState(_)
         | Rejection::NotStuck
         | Rejection::OtherSaga
+        | Rejection::OtherCommitsLast { .. }
         | Rejection::ResourceNeeded { .. }
         | Rejection::ActionUnknown { .. }
         | Rejection::NobodyListens { .. }

@@ -19,6 +19,8 @@ pub(super) struct Ledger {
     answered: BTreeSet<(Xid, RequestId)>,
     /// The `StartSaga` requests that are waiting for their saga to end.
     plans: BTreeSet<(Xid, RequestId)>,
+    /// The `HoldBranch` requests that are waiting for their transaction to begin.
+    parked_holds: BTreeSet<(Xid, RequestId)>,
 }
 
 #[derive(Clone, Debug)]
@@ -131,6 +133,10 @@ impl Ledger {
                 }
                 return Ok(());
             }
+            Command::HoldBranch(c) if matches!(reply, Reply::Waiting(_)) => {
+                self.parked_holds.insert((c.xid, c.request));
+                return Ok(());
+            }
             Command::Begin(c) if *reply == Reply::Ok => {
                 let (begun, parked) = self
                     .parked
@@ -190,6 +196,9 @@ impl Ledger {
     fn answer(&mut self, xid: Xid, request: RequestId, reply: &Reply) -> ScenarioResult<()> {
         let name = name_of(request.sequence);
         let known = |w: &LockRequest| w.xid == xid && w.request == request;
+        if self.parked_holds.remove(&(xid, request)) {
+            return Ok(());
+        }
         if self.plans.remove(&(xid, request)) {
             return match reply {
                 Reply::SagaDone(..) | Reply::Decided(Decision::RollBack, _) | Reply::Refused(_) => {
@@ -417,18 +426,21 @@ impl Ledger {
     }
 
     /// Checks an order for a kept-open branch. It must precede the decision, and may be a one-phase
-    /// commit only if no other branch is unfinished.
+    /// commit only if no other branch is unfinished, or if it commits last and all others are done.
     fn check_kept_open_order(&self, state: &State, order: &Order) -> ScenarioResult<()> {
         let (xid, branch) = (order.xid, order.branch.0);
         let transaction = state.transaction(xid);
         let status = transaction.map(Transaction::status);
         let others = transaction.into_iter().flat_map(Transaction::branches);
+        let mut held = transaction.into_iter().flat_map(Transaction::held);
+        let is_last = held.any(|held| held.branch() == order.branch && held.commits_last());
         let alone = others
             .filter(|b| b.id() != order.branch)
-            .all(|b| b.status().is_over());
+            .all(|b| b.status().is_over() || is_last && b.status() == BranchStatus::Done);
         let wanted = match order.action {
             Action::CommitOnePhase if alone => Status::Delegated,
             Action::CommitOnePhase => return Err(format!("{xid} {branch} decides for others")),
+            _ if is_last => return Err(format!("{xid} {branch} commits last, but must prepare")),
             _ => Status::Active,
         };
         match order.mode == Mode::Xa && status == Some(wanted) {

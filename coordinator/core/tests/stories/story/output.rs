@@ -184,6 +184,21 @@ fn reply(reply: &Reply) -> String {
             },
             duration((*give_up_ms).into())
         ),
+        Reply::Held {
+            branch,
+            give_up_ms,
+            holds_elsewhere,
+        } => format!(
+            "held as branch {}, to be prepared within {}{}",
+            branch.0,
+            duration((*give_up_ms).into()),
+            if *holds_elsewhere {
+                ", beside another"
+            } else {
+                ""
+            }
+        ),
+        Reply::HeldElsewhere(holder) => format!("held by {:?}", text(holder)),
         Reply::LocksFree => "the rows are free".into(),
         Reply::Waiting(_) => "wait".into(),
         Reply::Decided(decision, None) => format!("decided to {}", decided(*decision)),
@@ -247,6 +262,7 @@ fn refusal(rejection: &Rejection) -> String {
             format!("deadlock: {} → {}", cycle.join(" → "), cycle[0])
         }
         Rejection::LockWaitTimedOut { holder } => format!("{holder} is in the way for too long"),
+        Rejection::OtherCommitsLast { resource } => format!("{resource} commits last"),
         Rejection::OtherSaga => "it has another plan".into(),
         Rejection::ActionUnknown { action } => format!("{action} is no known action"),
         Rejection::BranchUnknown => "there is no such branch".into(),

@@ -64,6 +64,7 @@ impl World {
             }
             "begin" => self.begin(words),
             "register" => self.register(words),
+            "hold" => self.hold(words),
             "check" => self.check(words),
             "saga" => self.saga(words),
             "done" => {
@@ -179,6 +180,35 @@ impl World {
         }))
     }
 
+    /// Parses a step such as `hold A stock last by "first" as r1`.
+    fn hold(&mut self, words: &mut Line<'_>) -> ScenarioResult<Command> {
+        let xid = self.transaction(words)?;
+        let resource = words.word("a resource")?.into();
+        let commits_last = words.eat("last");
+        let holder = words.eat("by").then(|| words.text()).flatten();
+        let name = words
+            .eat("as")
+            .then(|| words.word("a request"))
+            .transpose()?;
+        Ok(Command::HoldBranch(HoldBranch {
+            xid,
+            request: self.request(name)?,
+            agent: ProcessId(number(AGENT)?),
+            resource,
+            commits_last,
+            holder: holder.unwrap_or("a proxy").as_bytes().into(),
+        }))
+    }
+
+    /// Returns the id of a request. Unnamed requests are numbered `#1`, `#2` and so on.
+    fn request(&mut self, name: Option<&str>) -> ScenarioResult<RequestId> {
+        if let Some(name) = name {
+            return request(name);
+        }
+        self.requests += 1;
+        request(&format!("#{}", self.requests))
+    }
+
     /// Parses a step such as `check locks A stock: apple wait 2s local as r1`.
     fn check(&mut self, words: &mut Line<'_>) -> ScenarioResult<Command> {
         words.expect("locks")?;
@@ -232,8 +262,7 @@ impl World {
         }))
     }
 
-    /// Parses the arguments that registrations and lock checks share. Unnamed requests are numbered
-    /// `#1`, `#2` and so on.
+    /// Parses the arguments that registrations and lock checks share.
     fn lock_request(&mut self, words: &mut Line<'_>) -> ScenarioResult<RegisterBranch> {
         let xid = self.transaction(words)?;
         let resource = words.word("a resource")?.into();
@@ -258,18 +287,14 @@ impl World {
             } else if words.eat("open") {
                 open = true;
             } else if words.eat("as") {
-                name = Some(words.word("a request")?.to_owned());
+                name = Some(words.word("a request")?);
             } else {
                 break;
             }
         }
-        let name = name.unwrap_or_else(|| {
-            self.requests += 1;
-            format!("#{}", self.requests)
-        });
         Ok(RegisterBranch {
             xid,
-            request: request(&name)?,
+            request: self.request(name)?,
             agent: ProcessId(0),
             resource,
             mode,

@@ -131,6 +131,7 @@ mod tests {
             action,
             attempt: Attempt(attempt),
             epoch: Epoch(1),
+            held: false,
             was_done: false,
             payload: Payload::default(),
             step: None,

@@ -4,6 +4,7 @@ use std::{collections::HashMap, sync::Arc};
 
 use accede_core::{Action, Mode, ProcessId, Resource};
 use accede_proto::v1::{BranchEvent, Order, Traced, branch_event::Body};
+use tokio::time::Instant;
 
 use super::{Agent, Key, Promises, Sending, Sent, Table};
 use crate::{
@@ -26,12 +27,14 @@ impl Table {
 
     pub(super) fn remove_agent(&mut self, process: ProcessId) -> Option<Agent> {
         let agent = self.agents.remove(&process)?;
+        let now = clock::now();
+        self.detached.retain(|_, at| now - *at < OWN_AGENT_WAIT);
+        self.detached.insert(process, now);
         for resource in &agent.resources {
             if let Some(agents) = self.by_resource.get_mut(resource) {
                 agents.retain(|other| *other != process);
                 if agents.is_empty() {
                     self.by_resource.remove(resource);
-                    let now = clock::now();
                     self.left.retain(|_, left| now - *left < NAME_IDLE);
                     self.left.insert(Arc::clone(resource), now);
                 }
@@ -118,8 +121,21 @@ impl Table {
         let order = &open.order;
         // An order to prepare or to commit in one phase should go to the agent that keeps the XA
         // branch open. Any other agent can only roll the branch back.
-        let of_open = matches!(order.action, Action::Prepare | Action::CommitOnePhase);
-        let young = clock::now().duration_since(open.since) < OWN_AGENT_WAIT;
+        // So should the rollback of an open held branch, whose locks no other agent can release.
+        let of_open = matches!(order.action, Action::Prepare | Action::CommitOnePhase)
+            || order.held && !order.was_done;
+        let is_within = |since: &Instant, wait| clock::now().duration_since(*since) < wait;
+        let may_return = || match order.held {
+            // A held branch may be old, so count from when its agent was last seen.
+            true => {
+                let detached = self.detached.get(&order.agent);
+                detached.map_or(is_within(&self.since, NAME_IDLE), |at| {
+                    is_within(at, OWN_AGENT_WAIT)
+                })
+            }
+            false => is_within(&open.since, OWN_AGENT_WAIT),
+        };
+        let waits_for_own = of_open && may_return();
         let mut try_agent = |agents: &mut HashMap<ProcessId, Agent>, process: ProcessId| {
             let Some(agent) = agents.get_mut(&process) else {
                 return false;
@@ -161,7 +177,7 @@ impl Table {
         if own && try_agent(&mut self.agents, order.agent) {
             return Sending::Sent;
         }
-        if of_open && (own || young) {
+        if of_open && own || waits_for_own {
             let unsent = self.unsent.entry(Arc::clone(&order.resource));
             unsent.or_default().insert(key);
             return Sending::Waits;

@@ -19,6 +19,7 @@ impl Driver {
             Effect::DropOrder { xid, branch } => {
                 self.context.orders.drop_order(xid, branch);
                 self.context.callbacks.drop_order(xid, branch);
+                self.context.held_completions.notify(xid);
             }
             Effect::Answer { waiter, reply } => self.waiters.answer(waiter, &reply),
             Effect::Decided { xid, decision } => self.decided(xid, decision),
@@ -88,6 +89,7 @@ impl Driver {
     fn stuck(&self, xid: Xid, branch: BranchId) {
         self.context.metrics.stuck.increment(1);
         self.context.completions.notify(xid);
+        self.context.held_completions.notify(xid);
         let state = self.context.state.read();
         let branch_record = state
             .transaction(xid)

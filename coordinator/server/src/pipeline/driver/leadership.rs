@@ -95,6 +95,7 @@ impl Driver {
         self.context.orders.clear();
         self.context.callbacks.clear();
         self.context.completions.clear();
+        self.context.held_completions.clear();
         self.in_flight.clear();
         self.waiters = Waiters::default();
         // Refuse the queued requests, or under this daemon's next leadership they would be logged

@@ -15,6 +15,7 @@ pub(super) fn size(command: &Command) -> usize {
         Command::LeaseWorker(lease) => lease.name.len(),
         Command::RegisterBranch(branch) => branch_size(branch),
         Command::RegisterOwned(owned) => branch_size(&owned.register) + owned.application.len(),
+        Command::HoldBranch(hold) => hold.resource.len() + hold.holder.len(),
         Command::CheckLocks(check) => {
             check.locks.iter().map(|key| key.len() + 4).sum::<usize>() + check.resource.len()
         }

@@ -56,7 +56,7 @@ pub(super) fn verb(command: &Command) -> usize {
         Command::EndLease(_) => 2,
         Command::Begin(_) => 3,
         Command::BindResource(_) => 4,
-        Command::RegisterBranch(_) | Command::RegisterOwned(_) => 5,
+        Command::RegisterBranch(_) | Command::RegisterOwned(_) | Command::HoldBranch(_) => 5,
         Command::CheckLocks(_) => 6,
         Command::BranchDone(_) => 7,
         Command::WithdrawBranch(_) => 8,

@@ -91,6 +91,7 @@ pub(crate) fn decided(
         decision: decision(decided).into(),
         reason: why.map(reason),
         retryable: why.is_some_and(is_retryable),
+        hidden: false,
     }
 }
 
@@ -112,6 +113,7 @@ pub(crate) fn outcome(state: &core::State, xid: Xid) -> Result<v1::Outcome, Refu
             .into(),
         reason: transaction.reason().map(reason),
         retryable: transaction.reason().is_some_and(is_retryable),
+        hidden: transaction.is_hidden(),
     })
 }
 

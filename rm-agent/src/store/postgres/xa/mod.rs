@@ -22,7 +22,9 @@ use crate::{
 /// Cached facts about XA in a pool's database.
 #[derive(Debug, Default)]
 pub(in crate::store) struct XaFacts {
-    /// The qualified name of `accede_fence`, set once XA is known to be usable. It is qualified
+    /// Set once the server is known to allow prepared transactions.
+    can_prepare: OnceCell<()>,
+    /// The qualified name of `accede_fence`, set once it is known to be usable. It is qualified
     /// because the application may change the search path.
     fence: OnceCell<String>,
     /// The prefix of the names of this cluster's prepared transactions.
@@ -42,31 +44,40 @@ impl XaFacts {
     /// supports XA.
     ///
     /// # Errors
-    /// [`Error::PreparedOff`], [`Error::Schema`], [`Error::Configuration`] for missing privileges,
-    /// or [`Error::Database`] if the query fails.
+    /// [`Error::PreparedOff`], or those of [`fence_table`](Self::fence_table).
     pub(super) async fn fence(&self, at: &AtPool) -> Result<&str, Error> {
-        let pool = at.phase_two();
-        let read = async {
-            let row = sqlx::raw_sql(
-                "SELECT current_setting('max_prepared_transactions')::bigint,
-                        (SELECT n.nspname::text FROM pg_catalog.pg_class c
-                         JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
-                         WHERE c.oid = to_regclass('accede_fence'))",
-            )
-            .fetch_one(pool)
-            .await
-            .map_err(Error::database("checking XA support"))?;
-            let failed = || Error::database("checking XA support");
-            let most: i64 = row.try_get(0).map_err(failed())?;
-            if most == 0 {
-                return Err(prepared_off(at.resource()));
+        let check = async {
+            let query = "SELECT current_setting('max_prepared_transactions')::bigint";
+            let row = sqlx::raw_sql(query).fetch_one(at.phase_two()).await;
+            let most = row.and_then(|row| row.try_get::<i64, _>(0));
+            match most.map_err(Error::database("checking XA support"))? {
+                0 => Err(prepared_off(at.resource())),
+                _ => Ok(()),
             }
-            start_check::check_fences(pool).await?;
-            let schema: Option<String> = row.try_get(1).map_err(failed())?;
-            Ok(match schema {
-                Some(schema) => format!("{}.accede_fence", quote(&schema)),
-                None => "accede_fence".to_owned(),
-            })
+        };
+        self.can_prepare.get_or_try_init(|| check).await?;
+        self.fence_table(at).await
+    }
+
+    /// Like [`fence`](Self::fence), for a branch that is never prepared.
+    ///
+    /// # Errors
+    /// [`Error::Schema`], [`Error::Configuration`] for missing privileges, or [`Error::Database`]
+    /// if the query fails.
+    pub(super) async fn fence_table(&self, at: &AtPool) -> Result<&str, Error> {
+        let read = async {
+            start_check::check_fences(at.phase_two()).await?;
+            let query = "SELECT (SELECT n.nspname::text FROM pg_catalog.pg_class c
+                                 JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
+                                 WHERE c.oid = to_regclass('accede_fence'))";
+            let row = sqlx::raw_sql(query).fetch_one(at.phase_two()).await;
+            let schema = row.and_then(|row| row.try_get::<Option<String>, _>(0));
+            Ok::<_, Error>(
+                match schema.map_err(Error::database("checking XA support"))? {
+                    Some(schema) => format!("{}.accede_fence", quote(&schema)),
+                    None => "accede_fence".to_owned(),
+                },
+            )
         };
         let fence = self.fence.get_or_try_init(|| read).await?;
         Ok(fence)
