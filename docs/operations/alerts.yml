@@ -65,6 +65,14 @@ groups:
           summary: "A 3PC participant holds a promise that contradicts the coordinator; a database or the coordinator has reverted to an earlier state."
           action: "search the agent's log for ImpossiblePromise; see docs/operations/troubleshooting.md"
           console: /console/participants
+      - alert: AccedePlainSessionsWait
+        expr: accede_plain_wait_longest_seconds > 5
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Requests without an XID are waiting for database locks that global transactions hold."
+          action: "find the blocking XID under Row locks in the console, then accede tx why XID"
+          console: /console/locks
       - alert: AccedePromisesWait
         expr: accede_promises_oldest_seconds > 60
         for: 1m

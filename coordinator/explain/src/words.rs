@@ -2,7 +2,7 @@
 
 use accede_proto::{
     retryable,
-    v1::{Decision, Mode, RepairVerb, RollBackReason, Status, roll_back_reason},
+    v1::{BranchDetail, Decision, Mode, RepairVerb, RollBackReason, Status, roll_back_reason},
 };
 
 /// The resource whose rows are the named locks.
@@ -46,6 +46,16 @@ pub fn status_word(status: Status) -> &'static str {
         Status::RollingBack => "rolling-back",
         Status::RolledBack => "rolled-back",
         Status::Stuck => "stuck",
+    }
+}
+
+/// Returns a branch's status for people, which unlike the protocol's tells held branches apart.
+pub fn branch_status(branch: &BranchDetail) -> &str {
+    match &*branch.status {
+        _ if branch.only_read => "only read",
+        "kept open" if branch.commits_last => "held, commits last",
+        "kept open" if branch.held => "held",
+        status => status,
     }
 }
 

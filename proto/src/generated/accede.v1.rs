@@ -4748,6 +4748,16 @@ pub struct BranchDetail {
     /// The only Seata application that can finish the branch. Empty if any agent for the resource can.
     #[prost(string, tag = "16")]
     pub application: ::prost::alloc::string::String,
+    /// A proxy holds, or held, the branch open on a session of its own.
+    #[prost(bool, tag = "17")]
+    pub held: bool,
+    /// A held branch that is never prepared. Its commit decides the transaction.
+    #[prost(bool, tag = "18")]
+    pub commits_last: bool,
+    /// A held branch that wrote nothing, and ended when the commit was requested. Its status is
+    /// `withdrawn`.
+    #[prost(bool, tag = "19")]
+    pub only_read: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PhaseTwoProblem {

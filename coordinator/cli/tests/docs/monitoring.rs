@@ -22,7 +22,17 @@ const ROWS: [(&str, &str, &[&str]); 5] = [
             "refusals",
         ],
     ),
-    ("Row locks", "/locks", &["row_locks", "waiting_requests"]),
+    (
+        "Row locks",
+        "/locks",
+        &[
+            "row_locks",
+            "waiting_requests",
+            "database_waits",
+            "plain_wait",
+            "deadlocks",
+        ],
+    ),
     (
         "Phase two",
         "/participants",

@@ -177,7 +177,7 @@ fn result(
             ("stuck", _) => span.st.stuck { "stuck" },
             ("finished", Decision::RollBack) => "undone",
             ("registered", Decision::Unspecified) => "working",
-            (status, _) => (status),
+            _ => (words::branch_status(branch)),
         }
         @if let Some(time) = between(decided, times.over) { " in " (time) }
         @if !times.failed.is_empty() {

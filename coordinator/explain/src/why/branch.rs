@@ -26,6 +26,7 @@ pub(super) fn name(branch: &BranchDetail) -> String {
     };
     let mode = match branch.mode() {
         Mode::At | Mode::Unspecified => String::new(),
+        _ if branch.held => " (held)".to_owned(),
         mode => format!(" ({}{step}{arguments})", words::mode_word(mode)),
     };
     format!("branch {}{mode} on {}", branch.branch, branch.resource)
@@ -102,7 +103,22 @@ impl Why {
         all: &[BranchDetail],
     ) {
         let name = name(branch);
-        if branch.attempt > 0 {
+        if branch.held && branch.attempt > 0 {
+            self.branch(summary, branch, all);
+        } else if branch.held {
+            let holder = match &*branch.agent {
+                "" => "a proxy",
+                agent => agent,
+            };
+            let end = match branch.commits_last {
+                true => "It commits last, once all other branches are prepared.",
+                false => "It is prepared when the commit is requested.",
+            };
+            self.add_sentence(format!(
+                "Its {name} is held open by {holder}: it keeps a database session and its \
+                 locks, and nobody else sees its writes. {end}"
+            ));
+        } else if branch.attempt > 0 {
             self.add_sentence(format!(
                 "It is waiting for the database to prepare {name}, which was kept open until \
                  another branch joined."

@@ -189,10 +189,14 @@ impl Why {
         }
     }
 
-    /// Explains a delegated transaction, which only its branch's one-phase commit can decide.
+    /// Explains a delegated transaction, which only one branch's one-phase commit can decide.
     fn delegated(&mut self, summary: &TransactionSummary, detail: &TransactionDetail) {
+        let which = match detail.branches.iter().any(|branch| branch.commits_last) {
+            true => "the branch that commits last",
+            false => "its only branch",
+        };
         self.add_sentence(format!(
-            "{} is delegated: a commit was requested, and its only branch was ordered to \
+            "{} is delegated: a commit was requested, and {which} was ordered to \
              commit in one phase. The result of that commit decides the transaction. It began \
              {} ago and can no longer be ended by a timeout or a rollback request.",
             named(summary),

@@ -529,3 +529,33 @@ fn deadlock_victim_is_explained_by_its_cycle() {
     let expected = "because it was the victim of a deadlock, in which a waits for b.";
     assert_parts(&why(&detail), &[expected]);
 }
+
+#[test]
+fn held_branches_say_who_holds_them_and_how_they_end() {
+    let held = |number, commits_last| BranchDetail {
+        mode: Mode::Xa.into(),
+        held: true,
+        commits_last,
+        ..branch(number, "stock-db", "kept open")
+    };
+    let mut detail = transaction(Status::Active, vec![held(1, false), held(2, true)]);
+    assert_parts(
+        &why(&detail),
+        &[
+            "Its branch 1 (held) on stock-db is held open by stock@host-3: it keeps",
+            "It is prepared when the commit is requested.",
+            "It commits last",
+            "It is up to the application",
+        ],
+    );
+    (detail.commit_waiting, detail.branches[0].attempt) = (true, 1);
+    assert_parts(
+        &why(&detail),
+        &[
+            "Branch 1 (held) on stock-db is being prepared",
+            "waiting for branch 1 (held) on stock-db to report a successful prepare",
+        ],
+    );
+    let delegated = transaction(Status::Delegated, vec![held(2, true)]);
+    assert_parts(&why(&delegated), &["the branch that commits last"]);
+}

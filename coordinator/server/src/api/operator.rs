@@ -236,12 +236,17 @@ impl OperatorService {
     fn branch(&self, of: &Transaction, branch: &core::Branch, now: Timestamp) -> BranchDetail {
         let xid = of.xid();
         let step = of.saga().and_then(|saga| saga.step_of(branch.id()));
-        let (agent, waits) = self.agent_of(xid, branch);
+        let (mut agent, waits) = self.agent_of(xid, branch);
+        let held = of.held().iter().find(|held| held.branch() == branch.id());
+        let holder = held.map(|_| self.context.orders.name_of(branch.agent()));
         // A kept-open branch needs its agent even before it has an order. Only the leader knows
         // which agents are attached.
         let is_abandoned = branch.status() == core::BranchStatus::KeptOpen
             && self.context.leader_epoch().is_some()
-            && self.context.orders.of_resource(branch.resource()).0 == 0;
+            && (holder == Some(None) || self.context.orders.of_resource(branch.resource()).0 == 0);
+        if agent.is_empty() && branch.status() == core::BranchStatus::KeptOpen {
+            agent = holder.flatten().unwrap_or_default();
+        }
         BranchDetail {
             branch: branch.id().0,
             resource: shown(branch.resource()).to_owned(),
@@ -265,6 +270,9 @@ impl OperatorService {
                 .map_or("", |_| convert::saga::direction(branch))
                 .to_owned(),
             held_back_by: 0,
+            held: held.is_some(),
+            commits_last: held.is_some_and(core::Held::commits_last),
+            only_read: branch.only_read(),
             application: crate::dispatch::route::bound_application(branch)
                 .map(ToString::to_string)
                 .unwrap_or_default(),

@@ -342,6 +342,11 @@ impl Orders {
         }
     }
 
+    /// The name of an agent, if it is attached.
+    pub(crate) fn name_of(&self, agent: ProcessId) -> Option<String> {
+        Some(self.table.lock().agents.get(&agent)?.name.clone())
+    }
+
     pub(crate) fn agents(&self) -> Vec<AgentStatus> {
         let now = clock::now();
         let table = self.table.lock();

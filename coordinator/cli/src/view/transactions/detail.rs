@@ -1,5 +1,6 @@
 //! Formats the output of `accede tx show`.
 
+use accede_explain::words::branch_status;
 use accede_proto::v1::{
     BranchDetail, PhaseTwoProblem, RepairRecord, TransactionDetail, WaitingRequest,
 };
@@ -43,6 +44,11 @@ struct BranchView {
     failures: u32,
     next_attempt_in_ms: u64,
     waiting_for_agent: bool,
+    held: bool,
+    commits_last: bool,
+    only_read: bool,
+    #[serde(skip)]
+    shown_status: String,
     problem: Option<ProblemView>,
 }
 
@@ -76,6 +82,10 @@ impl From<BranchDetail> for BranchView {
     fn from(branch: BranchDetail) -> Self {
         Self {
             mode: mode_word(branch.mode()),
+            shown_status: branch_status(&branch).to_owned(),
+            held: branch.held,
+            commits_last: branch.commits_last,
+            only_read: branch.only_read,
             branch: branch.branch,
             resource: branch.resource,
             status: branch.status,
@@ -209,7 +219,7 @@ impl DetailView {
                 Cell::new(&branch.resource),
                 Cell::new(branch.mode),
                 Cell::new(step(branch)),
-                status_cell(&branch.status),
+                status_cell(&branch.shown_status),
                 Cell::new(branch.row_locks),
                 Cell::new(arguments(branch.payload_bytes)),
                 Cell::new(&branch.agent),

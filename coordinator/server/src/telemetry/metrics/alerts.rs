@@ -139,7 +139,7 @@ pub const ALERTS: &[Alert] = &[
         minutes: 1,
         critical: false,
         summary: "Requests without an XID are waiting for database locks that global transactions hold.",
-        action: "the console's page of locks names the transactions; then accede tx why XID",
+        action: "find the blocking XID under Row locks in the console, then accede tx why XID",
         page: "/console/locks",
         value: Value::Now(|s| s.longest_plain_wait_ms as f64 / 1e3),
     },
