@@ -1,15 +1,16 @@
-//! Lets a cancel request also interrupt a commit that is waiting for the coordinator.
+//! Lets a cancel request also interrupt what the client's own session does not run: a commit that
+//! is waiting for the coordinator, or a statement under an XID in held mode.
 
 use std::{collections::HashMap, sync::Arc};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// The commits in progress, by their connection's cancel key.
+/// The work that can be interrupted, by its connection's cancel key.
 #[derive(Default)]
 pub(crate) struct Cancels(Mutex<HashMap<Vec<u8>, Arc<Notify>>>);
 
-/// A commit that is registered in [`Cancels`] until this guard is dropped.
+/// Work that is registered in [`Cancels`] until this guard is dropped.
 pub(crate) struct Cancelable<'a> {
     cancels: &'a Cancels,
     key: Vec<u8>,

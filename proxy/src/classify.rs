@@ -10,7 +10,7 @@ use accede_proxy_wire::{ErrorResponse, Scope, Search, Statement, codes};
 use accede_rm_agent::proxied::{Mode, Token, scan};
 
 use self::markers::Markers;
-pub(crate) use self::reads::only_reads;
+pub(crate) use self::{markers::REMOTE, reads::only_reads};
 
 /// How many leading tokens of a statement are kept: enough for `ROLLBACK TRANSACTION AND NO CHAIN`
 /// and `SET SESSION accede.xid TO '…'`.
@@ -267,12 +267,12 @@ impl<'a> Start<'a> {
     }
 }
 
-fn is_word(token: Token<'_>, word: &str) -> bool {
+pub(crate) fn is_word(token: Token<'_>, word: &str) -> bool {
     matches!(token, Token::Word(found) if found.eq_ignore_ascii_case(word))
 }
 
 /// Returns an identifier, quoted or not, as the catalog stores it.
-fn name_of(token: Token<'_>) -> Option<String> {
+pub(crate) fn name_of(token: Token<'_>) -> Option<String> {
     match token {
         Token::Word(name) => Some(name.to_ascii_lowercase()),
         Token::Other(text) => {
@@ -355,11 +355,11 @@ fn combine(first: Statement, second: Statement) -> Statement {
     }
 }
 
-fn refusal(message: &str) -> ErrorResponse {
+pub(crate) fn refusal(message: &str) -> ErrorResponse {
     ErrorResponse::new(codes::FEATURE_NOT_SUPPORTED, message)
 }
 
-fn irreversible(what: &str) -> ErrorResponse {
+pub(crate) fn irreversible(what: &str) -> ErrorResponse {
     refusal(&format!(
         "{what} cannot be undone, so it cannot run inside a global transaction; run it outside"
     ))

@@ -1,8 +1,8 @@
 //! The proxy's settings.
 
-use std::{fmt, net::SocketAddr, path::PathBuf, str::FromStr};
+use std::{fmt, net::SocketAddr, path::PathBuf, str::FromStr, time::Duration};
 
-use crate::Mode;
+use crate::{Isolation, Mode};
 
 /// The settings of a proxy.
 #[derive(Clone)]
@@ -22,6 +22,43 @@ pub struct Config {
     pub insecure: bool,
     /// Maximum number of clients. Further clients are refused.
     pub max_connections: usize,
+}
+
+/// The additional settings of a proxy in held mode.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct HeldConfig {
+    /// The database commits last, without preparing.
+    pub commits_last: bool,
+    /// The maximum number of held sessions. Further global transactions wait for one.
+    pub max_sessions: usize,
+    /// How long a session is held at most, even if its global transaction's timeout is longer.
+    pub max_hold: Duration,
+    /// How long a statement waits for a lock, for a session, or for its turn on one.
+    pub lock_wait: Duration,
+    /// The weakest isolation level of a held session.
+    pub isolation: Isolation,
+    /// The settings to copy between sessions, although no statement or function names them.
+    pub copied_settings: Vec<String>,
+    /// Where the proxies of the service's other replicas connect.
+    pub peer_listen: SocketAddr,
+    /// The host and port that they dial, if that is not the bound address.
+    pub peer_address: Option<String>,
+}
+
+impl Default for HeldConfig {
+    fn default() -> Self {
+        Self {
+            commits_last: false,
+            max_sessions: 50,
+            max_hold: Duration::from_secs(60),
+            lock_wait: Duration::from_secs(10),
+            isolation: Isolation::ReadCommitted,
+            copied_settings: Vec::new(),
+            peer_listen: ([127, 0, 0, 1], 0).into(),
+            peer_address: None,
+        }
+    }
 }
 
 /// An address to listen on.

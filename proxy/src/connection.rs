@@ -12,10 +12,10 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{Shared, relay::Relay, stream::Stream};
+use crate::{Shared, held, relay::Relay, stream::Stream};
 
 /// How long a client may take to send its startup packet. The server limits the rest of the login.
-const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A client whose startup packet has been read.
 struct StartupRequest {
@@ -24,7 +24,9 @@ struct StartupRequest {
     packet: Result<Vec<u8>, ErrorResponse>,
 }
 
-pub(crate) async fn serve(client: Stream, shared: Arc<Shared>) {
+/// Serves a connection. `is_peer` means that it is from another replica's proxy, which has proved
+/// that and has set up TLS itself.
+pub(crate) async fn serve(client: Stream, shared: Arc<Shared>, is_peer: bool) {
     let request = timeout(STARTUP_TIMEOUT, Box::pin(read_startup(client, &shared)));
     let request = match shared.stopping.run_until_cancelled(request).await {
         Some(Ok(Ok(request))) => request,
@@ -38,7 +40,7 @@ pub(crate) async fn serve(client: Stream, shared: Arc<Shared>) {
         packet,
     } = request;
     let served = match packet {
-        Ok(packet) => dispatch(&mut client, has_tls, &packet, &shared).await,
+        Ok(packet) => dispatch(&mut client, (has_tls, is_peer), &packet, &shared).await,
         Err(error) => Err(error),
     };
     let close = async {
@@ -106,9 +108,9 @@ async fn read_packet(
 
 async fn dispatch(
     client: &mut Stream,
-    has_tls: bool,
+    (has_tls, is_peer): (bool, bool),
     packet: &[u8],
-    shared: &Shared,
+    shared: &Arc<Shared>,
 ) -> Result<(), ErrorResponse> {
     let database = match startup::read(packet)? {
         Startup::Login(database) => database,
@@ -127,7 +129,7 @@ async fn dispatch(
         }
         Startup::Tls | Startup::Gss => unreachable!("read_startup has answered these requests"),
     };
-    if shared.requires_tls && !has_tls {
+    if shared.requires_tls && !has_tls && !is_peer {
         let message = "this proxy requires TLS; connect with sslmode=require or stricter";
         return Err(ErrorResponse::fatal(codes::INVALID_AUTHORIZATION, message));
     }
@@ -138,11 +140,27 @@ async fn dispatch(
     let mut server = shared.upstream.connect().await?;
     let how = Client {
         has_tls,
-        is_local: shared.is_local,
+        is_local: shared.is_local || is_peer,
     };
-    let relay = Relay::new(shared, (client, &mut server), how, (packet, database));
     shared.metrics.connections.increment(1);
-    relay.run().await;
+    if let Some(holder) = &shared.holder {
+        let streams = (
+            std::mem::replace(client, Box::new(tokio::io::empty())),
+            server,
+        );
+        *client = Box::pin(held::serve(
+            shared,
+            holder,
+            streams,
+            (how, is_peer),
+            (packet, database),
+        ))
+        .await;
+    } else {
+        Relay::new(shared, (client, &mut server), how, (packet, database))
+            .run()
+            .await;
+    }
     shared.metrics.connections.decrement(1);
     Ok(())
 }

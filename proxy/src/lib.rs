@@ -6,11 +6,14 @@
 
 mod cancel;
 mod classify;
+mod clock;
 mod config;
 mod connection;
 mod error;
+mod held;
 mod listener;
 mod monitoring;
+mod pipe;
 mod relay;
 mod sqlstate;
 mod stream;
@@ -19,17 +22,21 @@ mod upstream;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
+pub use accede_proxy_wire::held::Isolation;
 pub use accede_rm_agent::proxied::Mode;
 use accede_rm_agent::{RmAgent, proxied::Proxied};
 pub use classify::classify;
-pub use config::{Address, Config};
+pub use config::{Address, Config, HeldConfig};
 pub use error::Error;
+pub use held::split;
 pub use sqlstate::with_proxy_advice;
 use tokio::{sync::Semaphore, time::timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use self::{cancel::Cancels, listener::Listener, monitoring::Metrics, upstream::Upstream};
+use self::{
+    cancel::Cancels, held::Holder, listener::Listener, monitoring::Metrics, upstream::Upstream,
+};
 
 /// How long open transactions have to end once the proxy is stopping.
 pub const DRAIN: Duration = Duration::from_secs(15);
@@ -54,6 +61,8 @@ struct Shared {
     agent: RmAgent,
     branches: Proxied,
     mode: Mode,
+    /// Present in held mode.
+    holder: Option<Arc<Holder>>,
     upstream: Upstream,
     tls: Option<TlsAcceptor>,
     /// The listener is on loopback or a Unix socket.
@@ -64,6 +73,16 @@ struct Shared {
     cancels: Cancels,
     metrics: Metrics,
     stopping: CancellationToken,
+}
+
+impl Shared {
+    /// Checks that the database is set up for the proxy's mode.
+    async fn check(&self) -> Result<(), accede_rm_agent::Error> {
+        match &self.holder {
+            Some(holder) => holder.check(self).await,
+            None => self.branches.check().await,
+        }
+    }
 }
 
 impl std::fmt::Debug for Shared {
@@ -79,6 +98,28 @@ impl Proxy {
     /// # Errors
     /// If a setting is invalid, an address is in use, or the database is up but not set up.
     pub async fn start(config: &Config, agent: RmAgent, resource: &str) -> Result<Self, Error> {
+        Self::start_in_mode(config, None, agent, resource).await
+    }
+
+    /// Like [`start`](Self::start), in held mode. [`Config::mode`] is ignored.
+    ///
+    /// # Errors
+    /// Those of `start`.
+    pub async fn start_held(
+        config: &Config,
+        held: &HeldConfig,
+        agent: RmAgent,
+        resource: &str,
+    ) -> Result<Self, Error> {
+        Self::start_in_mode(config, Some(held), agent, resource).await
+    }
+
+    async fn start_in_mode(
+        config: &Config,
+        held: Option<&HeldConfig>,
+        agent: RmAgent,
+        resource: &str,
+    ) -> Result<Self, Error> {
         let tls = config.tls.as_ref().map(tls::acceptor).transpose()?;
         let is_local = config.listen.is_local();
         let requires_tls = !is_local && !config.insecure;
@@ -86,32 +127,44 @@ impl Proxy {
             return Err(Error::OffLoopback(config.listen.clone()));
         }
         let upstream = Upstream::new(&config.url)?;
-        let branches = Proxied::new(agent.pool(resource)?, config.mode);
-        match timeout(START_CHECK, branches.check()).await {
-            Ok(Ok(()) | Err(accede_rm_agent::Error::Database { .. })) | Err(_) => {}
-            Ok(Err(error)) => return Err(error.into()),
+        // To the agent and the coordinator, a held session is an XA branch.
+        let mode = held.map_or(config.mode, |_| Mode::Xa);
+        let branches = Proxied::new(agent.pool(resource)?, mode);
+        let (holder, peer_listener) = match held {
+            Some(held) => Some(Holder::new(config, held).await?),
+            None => None,
         }
-        let listener = Listener::bind(&config.listen).await?;
+        .unzip();
         let shared = Arc::new(Shared {
             agent,
             branches,
-            mode: config.mode,
+            mode,
+            holder: holder.map(Arc::new),
             upstream,
             tls,
             is_local,
             requires_tls,
             connection_permits: Semaphore::new(config.max_connections),
             cancels: Cancels::default(),
-            metrics: Metrics::new(),
+            metrics: Metrics::new(held),
             stopping: CancellationToken::new(),
         });
+        match timeout(START_CHECK, shared.check()).await {
+            Ok(Ok(()) | Err(accede_rm_agent::Error::Database { .. })) | Err(_) => {}
+            Ok(Err(error)) => return Err(error.into()),
+        }
+        let listener = Listener::bind(&config.listen).await?;
         let (tasks, stopped) = (TaskTracker::new(), CancellationToken::new());
         let http_address = match config.http_listen {
             Some(address) => Some(monitoring::serve(address, &shared, stopped.clone()).await?),
             None => None,
         };
         let address = listener.address().clone();
-        tasks.spawn(listener.serve(Arc::clone(&shared), tasks.clone()));
+        let serve = |client, shared| connection::serve(client, shared, false);
+        tasks.spawn(listener.serve(Arc::clone(&shared), tasks.clone(), serve));
+        if let Some(listener) = peer_listener {
+            tasks.spawn(listener.serve(Arc::clone(&shared), tasks.clone(), held::serve_peer));
+        }
         Ok(Self {
             shared,
             tasks,
@@ -135,12 +188,22 @@ impl Proxy {
 
     /// Stops accepting clients, and closes each connection when its transaction has ended. Returns
     /// how many connections were still in a transaction after [`DRAIN`]; the database rolls those
-    /// back when the process exits.
+    /// back when the process exits. In held mode, the open global transactions get to finish first.
     pub async fn shutdown(self) -> usize {
+        let drain = async {
+            if let Some(holder) = &self.shared.holder {
+                holder.drain().await;
+            }
+            self.shared.stopping.cancel();
+            self.tasks.close();
+            self.tasks.wait().await;
+        };
+        let _ = timeout(DRAIN, drain).await;
+        let left = match &self.shared.holder {
+            Some(holder) if !self.shared.stopping.is_cancelled() => holder.abort().await,
+            _ => self.tasks.len(),
+        };
         self.shared.stopping.cancel();
-        self.tasks.close();
-        let _ = timeout(DRAIN, self.tasks.wait()).await;
-        let left = self.tasks.len();
         self.shared.agent.shutdown().await;
         self.stopped.cancel();
         left

@@ -6,7 +6,7 @@ use tokio::net::{TcpListener, TcpSocket, UnixListener, UnixStream};
 use tokio_util::task::TaskTracker;
 
 use crate::{
-    Address, Error, Shared, connection,
+    Address, Error, Shared,
     stream::{self, Stream},
 };
 
@@ -69,10 +69,16 @@ impl Listener {
         }
     }
 
-    pub(crate) async fn serve(self, shared: Arc<Shared>, tasks: TaskTracker) {
+    /// Runs `serve` for each connection, until the proxy is stopping.
+    pub(crate) async fn serve<F: Future<Output = ()> + Send + 'static>(
+        self,
+        shared: Arc<Shared>,
+        tasks: TaskTracker,
+        serve: fn(Stream, Arc<Shared>) -> F,
+    ) {
         while let Some(accepted) = shared.stopping.run_until_cancelled(self.accept()).await {
             match accepted {
-                Ok(client) => drop(tasks.spawn(connection::serve(client, Arc::clone(&shared)))),
+                Ok(client) => drop(tasks.spawn(serve(client, Arc::clone(&shared)))),
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a client");
                     tokio::time::sleep(BACKOFF).await;

@@ -9,10 +9,15 @@ use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 use tokio::{net::TcpListener, time::timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::{Address, Error, Shared};
+use crate::{Address, Error, HeldConfig, Shared};
 
 /// How long `/readyz` waits for the database.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+
+const SESSIONS: &str = "accede_proxy_held_sessions";
+const WAITING: &str = "accede_proxy_held_waiting";
+const HELD: &str = "accede_proxy_held_total";
+const RELAYED: &str = "accede_proxy_relayed_total";
 
 pub(crate) struct Metrics {
     recorder: PrometheusRecorder,
@@ -24,7 +29,7 @@ pub(crate) struct Metrics {
 }
 
 impl Metrics {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(held: Option<&HeldConfig>) -> Self {
         const COMMITS: &str = "accede_proxy_commits_total";
         let recorder = PrometheusBuilder::new().build_recorder();
         let (connections, commits) = metrics::with_local_recorder(&recorder, || {
@@ -36,6 +41,9 @@ impl Metrics {
             );
             describe_counter!(COMMITS, "Local commits under an XID, by result.");
             describe_counter!("accede_proxy_orders_total", "Phase-two orders, by result.");
+            if let Some(held) = held {
+                describe_held(held);
+            }
             let results = ["committed", "retryable", "refused", "connection_lost"];
             let commits = results.map(|result| counter!(COMMITS, "result" => result));
             (gauge!("accede_proxy_connections"), commits)
@@ -51,6 +59,18 @@ impl Metrics {
         }
     }
 
+    /// Counts a held session that has ended in this way.
+    pub(crate) fn count_held(&self, result: &'static str) {
+        metrics::with_local_recorder(&self.recorder, || {
+            counter!(HELD, "result" => result).increment(1)
+        });
+    }
+
+    /// Counts a connection to the proxy that holds an XID's session.
+    pub(crate) fn count_relayed(&self) {
+        metrics::with_local_recorder(&self.recorder, || counter!(RELAYED).increment(1));
+    }
+
     pub(crate) fn count_commit(&self, result: &Result<(), ErrorResponse>) {
         let counter = match result {
             Ok(()) => &self.committed,
@@ -60,6 +80,34 @@ impl Metrics {
         };
         counter.increment(1);
     }
+}
+
+fn describe_held(held: &HeldConfig) {
+    const LIMIT: &str = "accede_proxy_held_sessions_limit";
+    describe_gauge!(SESSIONS, "Sessions that are held for a global transaction.");
+    describe_gauge!(LIMIT, "The maximum number of held sessions.");
+    describe_gauge!(WAITING, "Global transactions that wait for a held session.");
+    describe_counter!(HELD, "Held sessions that have ended, by result.");
+    describe_counter!(
+        RELAYED,
+        "Connections to the proxy that holds an XID's session."
+    );
+    gauge!(LIMIT).set(as_gauge(held.max_sessions));
+    counter!(RELAYED).absolute(0);
+    for result in [
+        "prepared",
+        "committed",
+        "read_only",
+        "rolled_back",
+        "refused",
+        "doomed",
+    ] {
+        counter!(HELD, "result" => result).absolute(0);
+    }
+}
+
+fn as_gauge(count: usize) -> u32 {
+    u32::try_from(count).unwrap_or(u32::MAX)
 }
 
 /// Starts the HTTP listener and returns its bound address.
@@ -96,13 +144,18 @@ async fn readyz(State(shared): State<Arc<Shared>>) -> (StatusCode, String) {
 
 /// Returns the reason why a branch could not commit now, if there is one.
 async fn obstacle(shared: &Shared) -> Option<String> {
-    if shared.stopping.is_cancelled() {
+    if shared.stopping.is_cancelled()
+        || shared
+            .holder
+            .as_ref()
+            .is_some_and(|holder| holder.is_draining())
+    {
         return Some("the proxy is stopping".to_owned());
     }
     if let Some(obstacle) = shared.agent.status().obstacle() {
         return Some(obstacle);
     }
-    match timeout(CHECK_TIMEOUT, shared.branches.check()).await {
+    match timeout(CHECK_TIMEOUT, shared.check()).await {
         Ok(checked) => checked.err().map(|error| error.to_string()),
         Err(_) => Some("the database is unreachable".to_owned()),
     }
@@ -113,8 +166,11 @@ async fn render(State(shared): State<Arc<Shared>>) -> String {
     let recorder = &shared.metrics.recorder;
     metrics::with_local_recorder(recorder, || {
         gauge!("accede_proxy_ready").set(u8::from(is_ready));
-        let open = u32::try_from(status.open_branches).unwrap_or(u32::MAX);
-        gauge!("accede_proxy_open_branches").set(open);
+        gauge!("accede_proxy_open_branches").set(as_gauge(status.open_branches));
+        if let Some((held, waiting)) = shared.holder.as_ref().map(|holder| holder.usage()) {
+            gauge!(SESSIONS).set(as_gauge(held));
+            gauge!(WAITING).set(as_gauge(waiting));
+        }
         for resource in &status.resources {
             for (result, count) in [
                 ("committed", resource.committed),

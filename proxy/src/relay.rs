@@ -51,12 +51,7 @@ impl Rules for Sql<'_> {
     fn classify(&self, sql: &[u8]) -> Statement {
         match classify(sql, self.shared.mode) {
             Statement::SetXid(Some(_)) if !self.is_own_database => {
-                let message = format!(
-                    "this proxy runs global transactions only on the database {:?}; start another \
-                     proxy for this one",
-                    self.shared.upstream.database()
-                );
-                Statement::Invalid(ErrorResponse::new(codes::FEATURE_NOT_SUPPORTED, &message))
+                Statement::Invalid(self.shared.upstream.other_database())
             }
             // Without the capture, there are no undoable changes to wait for.
             Statement::Outside { refusal, then } if !self.is_captured() => match *then {

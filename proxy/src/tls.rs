@@ -16,6 +16,7 @@ use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject as _},
     server::ParsedCertificate,
 };
+use sha2::{Digest as _, Sha256};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::Error;
@@ -33,6 +34,16 @@ fn certificates(what: &str, file: &Path) -> Result<Vec<CertificateDer<'static>>,
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(what, file)?).collect();
     let all = all.ok().filter(|all| !all.is_empty());
     all.ok_or_else(|| unusable(what, file, "it contains no certificate in PEM format"))
+}
+
+/// The hash by which other proxies recognize the certificate that clients are shown.
+pub(crate) fn fingerprint(certificate: &[u8]) -> [u8; 32] {
+    Sha256::digest(certificate).into()
+}
+
+/// The [`fingerprint`] of the first certificate in a file.
+pub(crate) fn own_fingerprint(file: &Path) -> Result<[u8; 32], Error> {
+    Ok(fingerprint(&certificates("--tls-certificate", file)?[0]))
 }
 
 /// Builds the TLS acceptor for connections from clients.

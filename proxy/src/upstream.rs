@@ -3,7 +3,10 @@
 use std::{io, path::PathBuf, time::Duration};
 
 use accede_proxy_wire::{ErrorResponse, codes, startup::TLS_REQUEST};
-use accede_rm_agent::sqlx::postgres::{PgConnectOptions, PgSslMode};
+use accede_rm_agent::sqlx::{
+    ConnectOptions as _,
+    postgres::{PgConnectOptions, PgSslMode},
+};
 use rustls::pki_types::ServerName;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -18,7 +21,7 @@ use crate::{
     tls,
 };
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct Upstream {
     options: PgConnectOptions,
@@ -37,6 +40,27 @@ impl Upstream {
     pub(crate) fn database(&self) -> &str {
         let named = self.options.get_database();
         named.unwrap_or_else(|| self.options.get_username())
+    }
+
+    /// The error for an XID on a connection to another database of the server.
+    pub(crate) fn other_database(&self) -> ErrorResponse {
+        let message = format!(
+            "this proxy runs global transactions only on the database {:?}; start another proxy for \
+             this one",
+            self.database()
+        );
+        ErrorResponse::new(codes::FEATURE_NOT_SUPPORTED, &message)
+    }
+
+    /// The role in the proxy's URL.
+    pub(crate) fn user(&self) -> &str {
+        self.options.get_username()
+    }
+
+    /// That role's password, from the URL, the environment or the password file.
+    pub(crate) fn password(&self) -> Vec<u8> {
+        let url = self.options.to_url_lossy();
+        percent_encoding::percent_decode_str(url.password().unwrap_or_default()).collect()
     }
 
     pub(crate) async fn connect(&self) -> Result<Stream, ErrorResponse> {

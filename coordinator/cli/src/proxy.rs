@@ -1,9 +1,9 @@
 //! Implements `accede proxy`.
 
-use accede_proxy::{Config, Error, Proxy, with_proxy_advice};
+use accede_proxy::{Config, Error, HeldConfig, Isolation, Proxy, with_proxy_advice};
 
 use crate::{
-    args,
+    args::{self, HeldIsolation, HeldOptions, ProxyMode},
     failure::Failure,
     output::Output,
     relay::{agent_builder, postgres_pool},
@@ -20,13 +20,17 @@ pub(crate) async fn run(
     output: Output,
 ) -> Result<(), Failure> {
     check_scheme(&given.url)?;
+    let held = held_config(given)?;
     let (agent, name) = agent_builder(&given.agent, &given.url, "proxy", coordinator, output)?;
     let mut signals = Signals::new()?;
     // Each client connection needs two file descriptors.
     accede_server::raise_file_limit();
     let start = async {
         let agent = agent.pool(name, pool(given)).start().await?;
-        Proxy::start(&config(given), agent, name).await
+        match &held {
+            Some(held) => Proxy::start_held(&config(given), held, agent, name).await,
+            None => Proxy::start(&config(given), agent, name).await,
+        }
     };
     let proxy = tokio::select! {
         proxy = start => proxy.map_err(|error| failure(&error))?,
@@ -81,6 +85,37 @@ fn config(given: &args::Proxy) -> Config {
         insecure: given.insecure,
         max_connections: given.max_connections as usize,
     }
+}
+
+/// The settings of held mode, if that is the mode.
+fn held_config(given: &args::Proxy) -> Result<Option<HeldConfig>, Failure> {
+    let flags = &given.held;
+    let misuse = match given.mode {
+        ProxyMode::Held if given.agent.behind_pooler => {
+            "--mode held needs sessions of its own, so it cannot run behind a pooler; point the URL \
+             at the database, and remove --behind-pooler"
+        }
+        ProxyMode::Held => "",
+        _ if *flags == HeldOptions::default() => return Ok(None),
+        _ => "the flags that --help lists under \"Held mode\" need --mode held",
+    };
+    if !misuse.is_empty() {
+        return Err(Failure::usage(misuse));
+    }
+    let mut held = HeldConfig::default();
+    held.commits_last = flags.commit_last;
+    held.max_sessions = flags
+        .max_held_sessions
+        .map_or(held.max_sessions, Into::into);
+    held.max_hold = flags.max_hold.unwrap_or(held.max_hold);
+    held.lock_wait = given.lock_wait;
+    if flags.isolation == Some(HeldIsolation::RepeatableRead) {
+        held.isolation = Isolation::RepeatableRead;
+    }
+    held.copied_settings.clone_from(&flags.copy_setting);
+    held.peer_listen = flags.peer_listen.unwrap_or(held.peer_listen);
+    held.peer_address.clone_from(&flags.peer_address);
+    Ok(Some(held))
 }
 
 fn failure(error: &Error) -> Failure {

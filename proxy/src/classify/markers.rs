@@ -5,7 +5,7 @@ use accede_rm_agent::proxied::{Mode, Token, is_irreversible, scan};
 use super::{is_word, name_of};
 
 /// The dblink functions that run SQL in another database, where it commits immediately.
-const REMOTE: &[&str] = &["dblink", "dblink_exec", "dblink_open", "dblink_send_query"];
+pub(crate) const REMOTE: &[&str] = &["dblink", "dblink_exec", "dblink_open", "dblink_send_query"];
 
 #[derive(Default)]
 pub(super) struct Markers<'a> {

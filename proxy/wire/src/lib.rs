@@ -4,9 +4,12 @@
 //! statement and no row. While the client has set an XID, the session intervenes at two points: it
 //! sends a *join* ahead of a local transaction's first statement, and it hands the commit to its
 //! caller. It holds back the responses that the caller may still have to turn into an error.
+//!
+//! In held mode, a [`held::Connection`] takes the place of the session.
 
 mod doubt;
 mod error;
+pub mod held;
 pub mod limits;
 mod login;
 pub mod message;

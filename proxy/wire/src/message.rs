@@ -1,6 +1,6 @@
 //! Reads and writes the frames of messages.
 
-use bytes::{BufMut as _, BytesMut};
+use bytes::{Buf as _, BufMut as _, BytesMut};
 
 use crate::{ErrorResponse, codes, limits};
 
@@ -86,6 +86,20 @@ impl Header {
         input.get(HEADER_BYTES..HEADER_BYTES + self.length.min(most))
     }
 
+    /// Checks the type and the length of a message from a client that has logged in.
+    pub(crate) fn check_from_client(self) -> Result<(), ErrorResponse> {
+        use frontend::*;
+        match self.tag {
+            QUERY | PARSE | BIND | FUNCTION_CALL | COPY_DATA => {
+                self.check_length(limits::MAX_MESSAGE_BYTES)
+            }
+            CLOSE | DESCRIBE | EXECUTE | FLUSH | SYNC | TERMINATE | COPY_DONE | COPY_FAIL => {
+                self.check_length(limits::HEAD_BYTES)
+            }
+            tag => Err(damaged(&format!("its type is {tag:#04x}"))),
+        }
+    }
+
     pub(crate) fn check_length(self, most: usize) -> Result<(), ErrorResponse> {
         if self.length <= most {
             return Ok(());
@@ -115,6 +129,18 @@ pub fn write(output: &mut BytesMut, tag: u8, parts: &[&[u8]]) {
     }
 }
 
+/// Removes the first message from `input` if all of it has arrived, and returns its type and body.
+///
+/// # Errors
+/// If its length is impossible.
+pub fn take(input: &mut BytesMut) -> Result<Option<(u8, BytesMut)>, ErrorResponse> {
+    let header = Header::read(input)?.filter(|header| header.size() <= input.len());
+    Ok(header.map(|header| {
+        input.advance(HEADER_BYTES);
+        (header.tag, input.split_to(header.length))
+    }))
+}
+
 /// Splits off a NUL-terminated string. Without a NUL, all of `body` is the string.
 #[must_use]
 pub fn string(body: &[u8]) -> (&[u8], &[u8]) {
@@ -125,7 +151,8 @@ pub fn string(body: &[u8]) -> (&[u8], &[u8]) {
 }
 
 /// The columns of a DataRow in text format. NULL is read as an empty string.
-pub(crate) fn columns(body: &[u8]) -> Vec<String> {
+#[must_use]
+pub fn columns(body: &[u8]) -> Vec<String> {
     let mut rest = body.get(2..).unwrap_or_default();
     let next = || {
         let (length, values) = rest.split_first_chunk()?;

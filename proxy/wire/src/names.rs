@@ -25,7 +25,7 @@ pub(crate) struct Names {
     unconfirmed: VecDeque<(Space, Box<[u8]>, Statement)>,
 }
 
-fn significant(name: &[u8]) -> &[u8] {
+pub(crate) fn significant(name: &[u8]) -> &[u8] {
     &name[..name.len().min(NAME_BYTES)]
 }
 

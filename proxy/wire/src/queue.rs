@@ -53,23 +53,23 @@ pub(crate) fn ends_with_ready(tag: u8) -> bool {
     )
 }
 
-impl Sent {
-    /// Whether a server message of this type completes a successful response.
-    pub(crate) fn is_completed_by(&self, answer: u8) -> bool {
-        use backend::*;
-        match self.tag {
-            frontend::PARSE => answer == PARSE_COMPLETE,
-            frontend::BIND => answer == BIND_COMPLETE,
-            frontend::CLOSE => answer == CLOSE_COMPLETE,
-            frontend::DESCRIBE => matches!(answer, ROW_DESCRIPTION | NO_DATA),
-            frontend::EXECUTE => matches!(
-                answer,
-                COMMAND_COMPLETE | EMPTY_QUERY_RESPONSE | PORTAL_SUSPENDED
-            ),
-            _ => answer == READY_FOR_QUERY,
-        }
+/// Whether the server's message `answer` completes a successful response to the message `sent`.
+pub(crate) fn completes(sent: u8, answer: u8) -> bool {
+    use backend::*;
+    match sent {
+        frontend::PARSE => answer == PARSE_COMPLETE,
+        frontend::BIND => answer == BIND_COMPLETE,
+        frontend::CLOSE => answer == CLOSE_COMPLETE,
+        frontend::DESCRIBE => matches!(answer, ROW_DESCRIPTION | NO_DATA),
+        frontend::EXECUTE => matches!(
+            answer,
+            COMMAND_COMPLETE | EMPTY_QUERY_RESPONSE | PORTAL_SUSPENDED
+        ),
+        _ => answer == READY_FOR_QUERY,
     }
+}
 
+impl Sent {
     /// Whether this message may start a COPY FROM STDIN.
     pub(crate) fn may_copy(&self) -> bool {
         matches!(self.effect, Effect::Ran(Statement::Copy))

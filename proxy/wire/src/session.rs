@@ -12,6 +12,7 @@ use accede_proto::Xid;
 use bytes::{Buf as _, BytesMut};
 
 pub use self::commit::Rows;
+pub(crate) use self::{client::large_objects, output::REFUSED};
 use self::{commit::Commit, held::Held};
 use crate::{
     Client, Doubt, ErrorResponse, Rules, Scope, limits, login::Login, names::Names, queue::Sent,

@@ -54,17 +54,45 @@ pub fn read(packet: &[u8]) -> Result<Startup<'_>, ErrorResponse> {
         TLS => Ok(Startup::Tls),
         GSS => Ok(Startup::Gss),
         CANCEL => Ok(Startup::Cancel(body)),
-        version if version >> 16 == 3 => login(body),
+        version if version >> 16 == 3 => login(packet),
         version => Err(damaged(&format!("protocol version {}", version >> 16))),
     }
 }
 
-fn login(mut parameters: &[u8]) -> Result<Startup<'_>, ErrorResponse> {
-    let (mut user, mut database): (&[u8], &[u8]) = (b"", b"");
-    while !parameters.is_empty() {
-        let (name, rest) = string(parameters);
+/// The names and values in the packet of a [`Startup::Login`].
+pub fn parameters(packet: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+    let mut rest = packet.get(8..).unwrap_or_default();
+    std::iter::from_fn(move || {
+        let (name, after) = string(rest);
         let value;
-        (value, parameters) = string(rest);
+        (value, rest) = string(after);
+        (!name.is_empty()).then_some((name, value))
+    })
+}
+
+/// Builds the packet that logs in with these parameters.
+#[must_use]
+pub fn login_packet(parameters: &[(&str, &str)]) -> Vec<u8> {
+    let pairs = parameters
+        .iter()
+        .map(|(name, value)| format!("{name}\0{value}\0"));
+    packet(3 << 16, (pairs.collect::<String>() + "\0").as_bytes())
+}
+
+/// Builds the packet that cancels the statement of the connection with this key.
+#[must_use]
+pub fn cancel_packet(key: &[u8]) -> Vec<u8> {
+    packet(CANCEL, key)
+}
+
+fn packet(code: u32, body: &[u8]) -> Vec<u8> {
+    let size = u32::try_from(8 + body.len()).unwrap_or(u32::MAX);
+    [&size.to_be_bytes(), &code.to_be_bytes(), body].concat()
+}
+
+fn login(packet: &[u8]) -> Result<Startup<'_>, ErrorResponse> {
+    let (mut user, mut database): (&[u8], &[u8]) = (b"", b"");
+    for (name, value) in parameters(packet) {
         match name {
             b"user" => user = value,
             b"database" => database = value,

@@ -16,6 +16,7 @@ global transaction changes. Accede's packages for Python, Node, Go and Java do t
 
 Examples:
   accede schema create postgres://owner@db/orders
+  accede proxy postgres://app@db/orders --mode held
   accede schema capture postgres://owner@db/orders
   accede proxy postgres://agent@db/orders --listen 127.0.0.1:6543 --http-listen 127.0.0.1:6580
   accede proxy postgres://app@db/orders --mode xa --listen /run/accede/.s.PGSQL.6543")]
@@ -55,6 +56,44 @@ pub(crate) struct Proxy {
     /// The number of worker threads.
     #[arg(long, value_name = "N", default_value = "1")]
     pub(crate) threads: NonZeroUsize,
+    #[command(flatten)]
+    pub(crate) held: HeldOptions,
+}
+
+/// The flags of `accede proxy --mode held`.
+#[derive(Debug, Default, PartialEq, Args)]
+#[command(next_help_heading = "Held mode")]
+pub(crate) struct HeldOptions {
+    /// Commit this database last, without preparing. One database per global transaction may.
+    #[arg(long)]
+    pub(crate) commit_last: bool,
+    /// The maximum number of held sessions. Further global transactions wait. [default: 50]
+    #[arg(long, value_name = "N")]
+    pub(crate) max_held_sessions: Option<NonZeroUsize>,
+    /// How long a session is held before its global transaction is rolled back. [default: 60s]
+    #[arg(long, value_name = "DURATION", value_parser = max_hold)]
+    pub(crate) max_hold: Option<Duration>,
+    /// The weakest isolation level of a held session. [default: read-committed]
+    #[arg(long, value_enum, value_name = "LEVEL")]
+    pub(crate) isolation: Option<HeldIsolation>,
+    /// Copy this setting between sessions, although SQL only computes its name. May be repeated.
+    #[arg(long, value_name = "NAME", value_parser = setting_name)]
+    pub(crate) copy_setting: Vec<String>,
+    /// Where the proxies of the service's other replicas connect. [default: 127.0.0.1:0]
+    #[arg(long, value_name = "ADDRESS")]
+    pub(crate) peer_listen: Option<SocketAddr>,
+    /// The address that those proxies dial, if it is not that of --peer-listen.
+    #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port)]
+    pub(crate) peer_address: Option<String>,
+}
+
+/// The values of `accede proxy --isolation`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum HeldIsolation {
+    /// Each local transaction runs at the level that it asks for.
+    ReadCommitted,
+    /// Updating a row that has changed since the global transaction's first statement fails.
+    RepeatableRead,
 }
 
 /// The flags of `schema check` that describe a proxy.
@@ -78,20 +117,52 @@ pub(crate) struct ProxyCheckOptions {
 }
 
 /// The values of `accede proxy --mode`.
-#[derive(Clone, Copy, Debug, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ProxyMode {
     /// The local transaction commits immediately, and a global rollback undoes its rows.
     At,
     /// The local transaction is prepared. For services with one local transaction per request.
     Xa,
+    /// All local transactions run in one open transaction, which the global commit prepares.
+    Held,
 }
 
 impl From<ProxyMode> for Mode {
     fn from(mode: ProxyMode) -> Self {
         match mode {
             ProxyMode::At => Self::At,
-            ProxyMode::Xa => Self::Xa,
+            ProxyMode::Xa | ProxyMode::Held => Self::Xa,
         }
+    }
+}
+
+fn max_hold(text: &str) -> Result<Duration, String> {
+    let hold = crate::text::parse_duration(text)?;
+    match (Duration::from_secs(1)..=accede_rm_agent::limits::COMMIT_WITHIN).contains(&hold) {
+        true => Ok(hold),
+        false => {
+            Err("expected between 1s and 10m; use --mode at for longer transactions".to_owned())
+        }
+    }
+}
+
+fn setting_name(text: &str) -> Result<String, &'static str> {
+    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "_.$".contains(letter);
+    match !text.is_empty() && text.chars().all(is_plain) {
+        true => Ok(text.to_ascii_lowercase()),
+        false => Err("expected the name of one setting, such as app.tenant"),
+    }
+}
+
+fn host_and_port(text: &str) -> Result<String, &'static str> {
+    let is_valid = |(host, port): (&str, &str)| {
+        (1..=255).contains(&host.len())
+            && !host.contains('/')
+            && port.parse().is_ok_and(|port: u16| port > 0)
+    };
+    match text.rsplit_once(':').is_some_and(is_valid) {
+        true => Ok(text.to_owned()),
+        false => Err("expected a host and a port, such as 10.0.0.7:6544"),
     }
 }
 

@@ -63,7 +63,7 @@ impl<R: Rules> Session<R> {
             header.check_length(limits::HEAD_BYTES)?;
             return Ok(Verdict::Pass);
         }
-        check(header)?;
+        header.check_from_client()?;
         if self.is_copying {
             return self.during_copy(tag);
         }
@@ -393,18 +393,6 @@ fn with_text(statement: Statement, text: &[u8]) -> Statement {
     }
 }
 
-fn check(header: Header) -> Result<(), ErrorResponse> {
-    match header.tag {
-        QUERY | PARSE | BIND | FUNCTION_CALL | COPY_DATA => {
-            header.check_length(limits::MAX_MESSAGE_BYTES)
-        }
-        CLOSE | DESCRIBE | EXECUTE | FLUSH | SYNC | TERMINATE | COPY_DONE | COPY_FAIL => {
-            header.check_length(limits::HEAD_BYTES)
-        }
-        tag => Err(damaged(&format!("its type is {tag:#04x}"))),
-    }
-}
-
 fn too_long(length: usize) -> ErrorResponse {
     let message = format!(
         "a statement of {length} bytes is above the limit of {} in a global transaction; split it, \
@@ -414,7 +402,7 @@ fn too_long(length: usize) -> ErrorResponse {
     ErrorResponse::new(codes::PROGRAM_LIMIT_EXCEEDED, &message)
 }
 
-fn large_objects() -> ErrorResponse {
+pub(crate) fn large_objects() -> ErrorResponse {
     ErrorResponse::new(
         codes::FEATURE_NOT_SUPPORTED,
         "large objects and other fast-path calls cannot be used in a global transaction; store the \

@@ -15,7 +15,7 @@ pub(super) const NAME: &[u8] = b"accede\0";
 
 /// Invalid SQL that aborts the transaction, as a refused statement must. It appears in the server's
 /// log.
-const REFUSED: &[u8] = b"accede proxy refused a statement";
+pub(crate) const REFUSED: &[u8] = b"accede proxy refused a statement";
 
 /// The length up to which SQL without parameters counts as a fixed command, such as
 /// `SAVEPOINT accede`, whose prepared statement is reused.

@@ -8,7 +8,7 @@ use crate::{
     error::field,
     limits,
     message::{self, HEADER_BYTES, Header, backend::*, frontend},
-    queue::{Effect, Owner, Sent, ends_with_ready},
+    queue::{Effect, Owner, Sent, completes, ends_with_ready},
 };
 
 /// The command tags of statements that reveal information about rows even without a DataRow.
@@ -235,7 +235,7 @@ impl<R: Rules> Session<R> {
         let Some(sent) = self.unanswered.front_mut() else {
             return;
         };
-        let is_complete = sent.is_completed_by(tag);
+        let is_complete = completes(sent.tag, tag);
         // A Query ends with ReadyForQuery even if it fails, so a command tag marks its success.
         // After a COPY's tag, the same Query may still start another COPY.
         let has_succeeded = match ends_with_ready(sent.tag) {

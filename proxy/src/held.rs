@@ -1,0 +1,179 @@
+//! Held mode's I/O: the pool of sessions, their branches at the coordinator, and the other
+//! replicas' proxies. What happens to a client's messages is in [`accede_proxy_wire::held`].
+
+mod branch;
+mod catalog;
+mod classify;
+mod holding;
+mod host;
+mod link;
+mod peers;
+mod pool;
+
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use accede_proto::Xid;
+use accede_proxy_wire::{
+    Client, ErrorResponse, codes,
+    held::{Connection, Options},
+    startup,
+};
+use accede_rm_agent::{
+    proxied::held::{HAS_WRITTEN, IS_MARK},
+    sqlx,
+};
+use parking_lot::Mutex;
+use tokio::time::{sleep, timeout};
+use tokio_util::task::TaskTracker;
+
+pub use self::classify::split;
+pub(crate) use self::peers::serve as serve_peer;
+use self::{
+    catalog::Catalogs, holding::Holding, host::ClientHost, link::Link, peers::Peers, pool::Pool,
+};
+use crate::{
+    Config, Error, HeldConfig, Shared, listener::Listener, relay::CLOSE_TIMEOUT, stream::Stream,
+};
+
+/// How long a stopping proxy stays after its last vote, so that it can still carry out the
+/// decision. Otherwise the branch would stay prepared until another proxy starts.
+const LAST_ORDER: Duration = Duration::from_millis(500);
+
+/// The state of held mode that all connections share.
+pub(crate) struct Holder {
+    config: HeldConfig,
+    options: Options,
+    pool: Pool,
+    catalogs: Catalogs,
+    peers: Peers,
+    /// The XIDs whose session is held here, or whose holder is being looked up.
+    holdings: Mutex<HashMap<Xid, Arc<Holding>>>,
+    branches: TaskTracker,
+    is_draining: AtomicBool,
+    last_client: AtomicU64,
+}
+
+impl Holder {
+    /// Returns the state, and the listener for the other replicas' proxies.
+    pub(crate) async fn new(config: &Config, held: &HeldConfig) -> Result<(Self, Listener), Error> {
+        let (peers, listener) = Peers::bind(config, held).await?;
+        let holder = Self {
+            config: held.clone(),
+            options: Options {
+                commits_last: held.commits_last,
+                isolation: held.isolation,
+                copied_settings: held.copied_settings.clone(),
+                has_written: HAS_WRITTEN,
+                is_mark: IS_MARK,
+            },
+            pool: Pool::new(held),
+            catalogs: Catalogs::default(),
+            peers,
+            holdings: Mutex::default(),
+            branches: TaskTracker::new(),
+            is_draining: AtomicBool::new(false),
+            last_client: AtomicU64::new(0),
+        };
+        Ok((holder, listener))
+    }
+
+    /// Checks that the database is set up, and that the proxy can log in to hold sessions.
+    pub(crate) async fn check(&self, shared: &Shared) -> Result<(), accede_rm_agent::Error> {
+        shared.branches.check_held(self.config.commits_last).await?;
+        let refreshed = self.catalogs.refresh(&self.pool, &shared.upstream).await;
+        refreshed.map_err(|error| accede_rm_agent::Error::Database {
+            doing: "opening a session to hold",
+            source: sqlx::Error::Io(std::io::Error::other(error)),
+        })
+    }
+
+    /// How many sessions are held, and how many global transactions wait for one.
+    pub(crate) fn usage(&self) -> (usize, usize) {
+        self.pool.usage()
+    }
+
+    pub(crate) fn is_draining(&self) -> bool {
+        self.is_draining.load(Ordering::Relaxed)
+    }
+
+    /// Refuses further global transactions, and waits until the open ones have ended.
+    pub(crate) async fn drain(&self) {
+        self.is_draining.store(true, Ordering::Relaxed);
+        self.branches.close();
+        if !self.branches.is_empty() {
+            self.branches.wait().await;
+            sleep(LAST_ORDER).await;
+        }
+    }
+
+    /// Rolls back the global transactions that are still open, and returns their number.
+    pub(crate) async fn abort(&self) -> usize {
+        let open: Vec<_> = self.holdings.lock().values().cloned().collect();
+        for holding in &open {
+            holding.doom(
+                "the proxy has stopped, so the global transaction rolls back",
+                false,
+            );
+        }
+        let _ = timeout(CLOSE_TIMEOUT, self.branches.wait()).await;
+        open.len()
+    }
+
+    /// Returns the entry for an XID. If there is none, a task begins to register its branch.
+    fn holding(
+        self: &Arc<Self>,
+        shared: &Arc<Shared>,
+        xid: Xid,
+        client: u64,
+    ) -> Result<Arc<Holding>, ErrorResponse> {
+        let mut holdings = self.holdings.lock();
+        if let Some(holding) = holdings.get(&xid) {
+            return Ok(Arc::clone(holding));
+        }
+        if self.is_draining() {
+            let message = "the proxy is stopping, so it joins no more global transactions; retry at another replica";
+            return Err(ErrorResponse::new(codes::TRANSACTION_ROLLBACK, message));
+        }
+        let holding = Arc::new(Holding::new(xid));
+        holdings.insert(xid, Arc::clone(&holding));
+        self.branches.spawn(branch::run(
+            Arc::clone(shared),
+            Arc::clone(self),
+            Arc::clone(&holding),
+            client,
+        ));
+        Ok(holding)
+    }
+}
+
+/// Serves a client until either side disconnects, and returns its stream for closing.
+pub(crate) async fn serve(
+    shared: &Arc<Shared>,
+    holder: &Arc<Holder>,
+    (client, server): (Stream, Stream),
+    (how, is_peer): (Client, bool),
+    (packet, database): (&[u8], &[u8]),
+) -> Stream {
+    let id = holder.last_client.fetch_add(1, Ordering::Relaxed);
+    let user = startup::parameters(packet)
+        .filter(|(name, _)| *name == b"user")
+        .last();
+    let user = user.map(|(_, user)| user).unwrap_or_default();
+    let host = ClientHost::new(shared, holder, (id, is_peer), packet, (user, database));
+    let links = (Link::new(client), Link::new(server));
+    let (mut client, error) = Connection::new(host, &holder.options, id, links, packet)
+        .run(how)
+        .await;
+    if let Some(error) = error.filter(|error| error.code() != codes::ADMIN_SHUTDOWN) {
+        tracing::warn!(%error, "closed a client's connection");
+    }
+    let _ = timeout(CLOSE_TIMEOUT, link::flush(&mut client)).await;
+    client.link.into_stream()
+}

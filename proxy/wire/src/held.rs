@@ -1,0 +1,23 @@
+//! Held mode: all statements of an XID run on one server session, in one open transaction.
+//!
+//! A client's [`Connection`] has up to three servers. Plain traffic runs on its *own* session. Under
+//! an XID, it takes its turn on the XID's *held* session, where each local transaction is a
+//! savepoint. If another replica's proxy holds that session, it talks to that *peer*. Prepared
+//! statements and settings follow the client from one to the other.
+//!
+//! The logic is written as `async` functions, but uses no runtime, socket or clock. It reaches all
+//! of those through its [`Host`].
+
+mod branch;
+mod connection;
+mod host;
+mod locks;
+mod server;
+mod settings;
+mod sql;
+
+pub use branch::{Branch, CLEAN_UP, Catalog, Options};
+pub use connection::Connection;
+pub use host::{Entry, Event, Host, Wait};
+pub use server::{Pipe, Server};
+pub use sql::{Access, Advisory, Argument, Isolation, Kind, Modes, Set, Sql};

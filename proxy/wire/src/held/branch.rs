@@ -1,0 +1,163 @@
+//! The held session of one XID, between and across its local transactions.
+
+use std::{
+    collections::{BTreeSet, HashSet},
+    sync::Weak,
+    time::Instant,
+};
+
+use super::{Isolation, Server, locks};
+use crate::{ErrorResponse, codes};
+
+/// Removes what a client has set. RESET ALL leaves out the two roles.
+pub(super) const RESET: [&str; 3] = ["RESET SESSION AUTHORIZATION", "RESET ROLE", "RESET ALL"];
+
+/// Removes what outlives a transaction, so that the session can serve another XID.
+pub const CLEAN_UP: &str =
+    "SELECT pg_catalog.pg_advisory_unlock_all(); DISCARD TEMP; DISCARD SEQUENCES";
+
+/// How a proxy runs its held sessions.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// The database commits last, without preparing.
+    pub commits_last: bool,
+    /// The weakest isolation level of a held session.
+    pub isolation: Isolation,
+    /// The settings that are copied between sessions, although no statement names them.
+    pub copied_settings: Vec<String>,
+    /// An SQL condition that the transaction has written or locked rows.
+    pub has_written: &'static str,
+    /// An SQL condition on a row of `pg_locks`: it is a lock with which the proxy marks a session.
+    pub is_mark: &'static str,
+}
+
+/// What the database's functions and constraints do, which a client's statements do not show.
+#[derive(Debug, Default)]
+pub struct Catalog {
+    /// The settings that functions change for the session.
+    pub session_settings: BTreeSet<String>,
+    /// The settings that functions change for the transaction.
+    pub local_settings: BTreeSet<String>,
+    /// The functions that take or release advisory locks.
+    pub locking: HashSet<String>,
+    /// The functions that notify.
+    pub notifying: HashSet<String>,
+    /// Some constraint is DEFERRABLE INITIALLY IMMEDIATE.
+    pub has_immediate_constraints: bool,
+}
+
+/// A held session.
+#[derive(Debug)]
+pub struct Branch<L> {
+    /// The session.
+    pub server: Server<L>,
+    /// When the server ends the session, even if the proxy does not.
+    pub(super) deadline: Instant,
+    /// The statement that follows each BEGIN.
+    pub(super) mark: String,
+    /// When the transaction began, and at which level.
+    pub(super) begun: Option<(Instant, Isolation)>,
+    pub(super) is_in_use: bool,
+    /// A local transaction has committed since BEGIN.
+    pub(super) has_committed: bool,
+    /// A local transaction has committed something that a rollback would lose.
+    pub(super) has_work: bool,
+    pub(super) has_advisory_locks: bool,
+    pub(super) has_held_cursors: bool,
+    /// A statement may have created constraints or functions that the catalog lacks.
+    pub(super) has_ddl: bool,
+    /// Alive while a connection holds advisory locks for its session.
+    pub(super) locker: Weak<()>,
+}
+
+impl<L> Branch<L> {
+    /// Takes an idle session. Its transaction begins with the first statement, followed by `mark`.
+    pub fn new(mut server: Server<L>, mark: String, deadline: Instant) -> Self {
+        server.settings = None;
+        Self {
+            server,
+            deadline,
+            mark,
+            begun: None,
+            is_in_use: false,
+            has_committed: false,
+            has_work: false,
+            has_advisory_locks: false,
+            has_held_cursors: false,
+            has_ddl: false,
+            locker: Weak::new(),
+        }
+    }
+
+    /// Whether a local transaction is open. The session must not be used for anything else then.
+    pub fn is_in_use(&self) -> bool {
+        self.is_in_use
+    }
+
+    /// Whether the finished local transactions have left anything that only this session sees.
+    pub fn has_work(&self) -> bool {
+        self.has_work
+    }
+
+    /// When the transaction began, if it has anything to commit or locks to keep until the
+    /// decision. Otherwise it can end with a plain COMMIT, which needs no fsync.
+    pub fn needs_decision(&self) -> Option<Instant> {
+        let (begun, _) = self.begun?;
+        (self.has_work || self.has_advisory_locks).then_some(begun)
+    }
+
+    /// The SQL that goes ahead of the statement that ends the transaction. It restores the proxy's
+    /// role, which must own a prepared transaction, and moves the advisory locks into the
+    /// transaction, where they outlive even this session.
+    pub fn before_end(&self, options: &Options) -> String {
+        let mut sql = RESET.join("; ") + "; CLOSE ALL";
+        if self.has_advisory_locks {
+            let keep = locks::take_again(options, "xact_lock");
+            sql += &format!("; {keep}; SELECT pg_catalog.pg_advisory_unlock_all()");
+        }
+        sql
+    }
+
+    /// Whether the transaction begins again before a local transaction at level `wanted`, which
+    /// then gets that level and a new snapshot.
+    pub(super) fn restarts_for(&self, wanted: Isolation, options: &Options) -> bool {
+        let Some((_, level)) = self.begun else {
+            return false;
+        };
+        // The operator's level protects a write against changes since any earlier read, so its
+        // snapshot must outlast the local transactions.
+        let keeps_snapshot = level == Isolation::ReadCommitted
+            || self.has_committed && options.isolation > Isolation::ReadCommitted;
+        !self.has_work && !self.has_held_cursors && (wanted != level || !keeps_snapshot)
+    }
+
+    pub(super) fn check_level(
+        &self,
+        wanted: Isolation,
+        options: &Options,
+    ) -> Result<(), ErrorResponse> {
+        match self.begun {
+            Some((_, level)) if wanted > level && !self.restarts_for(wanted, options) => {
+                let message = format!(
+                    "this local transaction needs {}, but the global transaction has already \
+                     worked at {} in this database, and the level cannot change; use the stronger \
+                     level from its first local transaction on",
+                    wanted.name(),
+                    level.name()
+                );
+                Err(ErrorResponse::new(codes::FEATURE_NOT_SUPPORTED, &message))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether a local retry after this error would fail again: the earlier local transactions
+    /// keep their locks and their snapshot.
+    pub(super) fn is_doomed_by(&self, error: &ErrorResponse, options: &Options) -> bool {
+        let has_old_snapshot = self.begun.is_some_and(|(_, level)| {
+            level > Isolation::ReadCommitted && !self.restarts_for(level, options)
+        });
+        error.code() == codes::DEADLOCK_DETECTED
+            || error.code() == codes::SERIALIZATION_FAILURE && has_old_snapshot
+    }
+}

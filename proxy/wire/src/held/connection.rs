@@ -1,0 +1,276 @@
+//! One client's connection in held mode.
+
+mod control;
+mod held;
+mod local;
+mod messages;
+mod output;
+mod place;
+mod responses;
+mod work;
+
+use std::{
+    collections::{HashMap, VecDeque},
+    sync::Arc,
+};
+
+use accede_proto::Xid;
+use bytes::BytesMut;
+
+use self::{local::Local, messages::Portal, output::Sent};
+use super::{
+    Branch, Host, Isolation, Options, Pipe, Server,
+    locks::SessionLocks,
+    server::{Name, Parameters, Prepared},
+    settings::{DEFAULT_ISOLATION, Settings},
+};
+use crate::{
+    Client, ErrorResponse, Scope, limits,
+    login::Login,
+    message::{self, Header, backend, frontend},
+};
+
+/// Why the handling of a client's message ends early.
+#[derive(Debug)]
+enum Stop {
+    /// The client has got an error, so its messages are skipped up to its next Sync.
+    Skip,
+    /// The message fails with this error.
+    Refuse(ErrorResponse),
+    /// The connection closes, after this error if there is one.
+    Close(Option<ErrorResponse>),
+}
+
+impl From<ErrorResponse> for Stop {
+    fn from(error: ErrorResponse) -> Self {
+        match error.is_fatal() {
+            true => Self::Close(Some(error)),
+            false => Self::Refuse(error),
+        }
+    }
+}
+
+type Step<T = ()> = Result<T, Stop>;
+
+/// One of a connection's servers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Place {
+    Own,
+    Held(Xid),
+    Peer(Xid),
+}
+
+impl Place {
+    fn xid(self) -> Option<Xid> {
+        match self {
+            Self::Own => None,
+            Self::Held(xid) | Self::Peer(xid) => Some(xid),
+        }
+    }
+}
+
+struct Servers<H: Host> {
+    /// The server that gets the next message. Only this one can owe responses.
+    current: Place,
+    own: Server<H::Link>,
+    /// Present exactly while the local transaction is open on a held session.
+    turn: Option<H::Turn>,
+    peer: Option<(Xid, Box<Server<H::Link>>)>,
+}
+
+impl<H: Host> Servers<H> {
+    fn current(&mut self) -> &mut Server<H::Link> {
+        match (self.current, &mut self.turn, &mut self.peer) {
+            (Place::Own, ..) => &mut self.own,
+            (Place::Held(_), Some(turn), _) => &mut turn.server,
+            (Place::Peer(_), _, Some((_, peer))) => peer,
+            _ => unreachable!("a server stops being the current one before it is given up"),
+        }
+    }
+
+    /// The held session, if it is the current server.
+    fn branch(&mut self) -> Option<&mut Branch<H::Link>> {
+        let is_held = matches!(self.current, Place::Held(_));
+        self.turn.as_deref_mut().filter(|_| is_held)
+    }
+}
+
+/// Serves one client, from the server's first message after the startup packet.
+///
+/// The client's messages up to a Sync, or one Query, form a *batch*. They are pipelined to the
+/// server, together with the proxy's own statements, so that the first error skips all the rest.
+/// The next batch begins when the server has answered this one.
+pub struct Connection<'a, H: Host> {
+    host: H,
+    options: &'a Options,
+    /// Tells the clients of a held session apart.
+    id: u64,
+    client: Pipe<H::Link>,
+    servers: Servers<H>,
+    /// The value of `accede.xid` that the client has set.
+    scope: Scope,
+    /// Writes without an XID are refused.
+    requires_xid: bool,
+    /// The last XID that turned out to be committed.
+    committed: Option<Xid>,
+    local: Local,
+    settings: Settings,
+    /// The values that the client has been told with ParameterStatus.
+    parameters: Parameters,
+    statements: HashMap<Name, Arc<Prepared>>,
+    /// The statements that the client has closed elsewhere, and that its own session still has.
+    closed: Vec<Name>,
+    portals: HashMap<Name, Portal>,
+    locks: SessionLocks,
+    /// The client has created a temporary table on its own session.
+    has_temporary_tables: bool,
+    /// The client's own session may have used a sequence since its last values were discarded.
+    has_own_sequences: bool,
+    /// The client has worked under an XID since it last used its own session.
+    has_been_away: bool,
+    batch: Batch,
+}
+
+/// The state of the client's current batch.
+#[derive(Debug, Default)]
+struct Batch {
+    /// The client waits for responses, so it can be told of an error.
+    is_open: bool,
+    unanswered: VecDeque<Sent>,
+    /// The current server has got messages since its last Sync.
+    is_unsynced: bool,
+    /// The current server may be buffering responses until it gets a Flush.
+    needs_flush: bool,
+    /// The current server expects the data of a COPY.
+    is_copying: bool,
+    /// The batch reads on the client's own session, beside its local transaction.
+    is_aside: bool,
+    /// The first error. From then on, the client's messages are skipped.
+    error: Option<ErrorResponse>,
+    /// The last row of the proxy's own statements.
+    row: Vec<String>,
+    /// A command tag that the client gets only if the proxy's statements behind it succeed.
+    withheld: Option<BytesMut>,
+}
+
+impl<H: Host> std::fmt::Debug for Connection<'_, H> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Connection")
+            .field("id", &self.id)
+            .finish_non_exhaustive()
+    }
+}
+
+impl<'a, H: Host> Connection<'a, H> {
+    /// Starts a connection whose client has sent `startup`. No two may have the same `id`.
+    pub fn new(
+        host: H,
+        options: &'a Options,
+        id: u64,
+        (client, own): (H::Link, H::Link),
+        startup: &[u8],
+    ) -> Self {
+        let mut own = Server::new(own);
+        own.pipe.output.extend_from_slice(startup);
+        own.settings = Some(0);
+        Self {
+            host,
+            options,
+            id,
+            client: Pipe::new(client),
+            servers: Servers {
+                current: Place::Own,
+                own,
+                turn: None,
+                peer: None,
+            },
+            scope: Scope::Plain,
+            requires_xid: false,
+            committed: None,
+            local: Local::default(),
+            settings: Settings::new(startup),
+            parameters: Parameters::new(),
+            statements: HashMap::new(),
+            closed: Vec::new(),
+            portals: HashMap::new(),
+            locks: SessionLocks::default(),
+            has_temporary_tables: false,
+            has_own_sequences: false,
+            has_been_away: false,
+            batch: Batch::default(),
+        }
+    }
+
+    /// Serves the client until either side disconnects, and rolls back its local transaction.
+    /// Returns the client's pipe with its last output, and the error with which the proxy ends it.
+    pub async fn run(mut self, client: Client) -> (Pipe<H::Link>, Option<ErrorResponse>) {
+        let mut step = self.log_in(client).await;
+        while step.is_ok() {
+            step = self.serve_batch().await;
+        }
+        let _ = self.leave_held().await;
+        let error = match step {
+            Err(Stop::Close(error)) => error,
+            Err(Stop::Refuse(error)) => Some(error),
+            Err(Stop::Skip) | Ok(()) => None,
+        };
+        if let Some(error) = &error {
+            error.write(&mut self.client.output);
+        }
+        (self.client, error)
+    }
+
+    async fn log_in(&mut self, client: Client) -> Step {
+        let mut login = Login::new(client);
+        loop {
+            let own = &mut self.servers.own;
+            if let Some((tag, body)) = message::take(&mut own.pipe.input)? {
+                match tag {
+                    backend::READY_FOR_QUERY => return self.read_defaults().await,
+                    backend::BACKEND_KEY_DATA => self.host.set_cancel_key(&body),
+                    backend::PARAMETER_STATUS => own.note_parameter(&body),
+                    _ => {}
+                }
+                login.relay(tag, &body, &mut self.client.output)?;
+                continue;
+            }
+            let header = Header::read(&self.client.input)?;
+            if let Some(header) = header.filter(|header| header.tag == frontend::PASSWORD) {
+                header.check_length(limits::HEAD_BYTES)?;
+                if let Some((tag, body)) = message::take(&mut self.client.input)? {
+                    message::write(&mut own.pipe.output, tag, &[&body]);
+                    continue;
+                }
+            }
+            if own.pipe.is_gone || self.client.is_gone {
+                return Err(Stop::Close(None));
+            }
+            self.exchange(false).await?;
+        }
+    }
+
+    /// Reads the settings that the role or the database may have set, and ends the login.
+    async fn read_defaults(&mut self) -> Step {
+        self.parameters = self.servers.own.parameters.clone();
+        self.batch.is_open = true;
+        // The proxy enforces `required` itself, so it lifts the setting for a capture that may be
+        // installed.
+        self.send_own(format!(
+            "SELECT pg_catalog.current_setting('accede.xid', true), \
+             pg_catalog.current_setting('{DEFAULT_ISOLATION}'), \
+             pg_catalog.set_config('accede.xid', '', false)"
+        ));
+        self.sync().await?;
+        if let [xid, level, _] = &self.batch.row[..] {
+            self.requires_xid = xid == "required";
+            if Isolation::of_setting(level.as_bytes()) != Isolation::ReadCommitted {
+                let settings = &mut self.settings;
+                settings
+                    .initial
+                    .insert(DEFAULT_ISOLATION.to_owned(), level.clone().into());
+                settings.values = settings.initial.clone();
+            }
+        }
+        self.end_batch().await
+    }
+}

@@ -1,0 +1,357 @@
+//! Maps a local transaction to a savepoint on the held session.
+
+use std::{sync::Arc, time::Duration};
+
+use accede_proto::Xid;
+
+use super::{
+    Connection, Place, Step, Stop,
+    local::Status,
+    messages::ignore_skip,
+    output::{Effect, NAME, Owner},
+};
+use crate::{
+    ErrorResponse, codes,
+    held::{
+        Access, Host, Modes,
+        branch::RESET,
+        locks,
+        server::{Name, Parsed},
+        settings,
+    },
+    message::{self, frontend},
+};
+
+const SAVEPOINT: &str = "SAVEPOINT \"accede local transaction\"";
+const RELEASE: &str = "RELEASE \"accede local transaction\"";
+const ROLL_BACK: &str = "ROLLBACK TO \"accede local transaction\"";
+
+const IDLE_TIMEOUT: &str = "idle_in_transaction_session_timeout";
+
+/// How long after its deadline the server ends an idle held session. The proxy normally does so
+/// first, with a better message.
+const SERVER_GRACE: Duration = Duration::from_secs(1);
+
+/// Takes back what `SET CONSTRAINTS ALL DEFERRED` does to constraints that begin as immediate.
+const RESTORE_IMMEDIATE: &str = "DO $$ DECLARE names text; BEGIN
+    SELECT string_agg(DISTINCT format('%s.%I', connamespace::regnamespace, conname), ',') INTO names
+    FROM pg_catalog.pg_constraint WHERE condeferrable AND NOT condeferred
+      AND has_schema_privilege(connamespace, 'USAGE') AND NOT pg_is_other_temp_schema(connamespace);
+    IF names IS NOT NULL THEN EXECUTE 'SET CONSTRAINTS ' || names || ' IMMEDIATE'; END IF; END $$";
+
+impl<H: Host> Connection<'_, H> {
+    /// Opens the local transaction on a held session. Nothing here waits for the server.
+    pub(super) fn open_on_held(&mut self, xid: Xid, mut turn: H::Turn) -> Step {
+        let level = self.isolation().max(self.options.isolation);
+        turn.check_level(level, self.options)?;
+        let (now, restarts) = (self.host.now(), turn.restarts_for(level, self.options));
+        let begins = restarts || turn.begun.is_none();
+        if begins {
+            (turn.begun, turn.has_committed, turn.server.settings) =
+                (Some((now, level)), false, None);
+        }
+        let is_other_client = turn.server.client.replace(self.id) != Some(self.id);
+        // A rollback to the savepoint restores the settings of whoever came before.
+        let has_settings =
+            turn.server.settings.take() == Some(self.settings.version) && !is_other_client;
+        let mark = begins.then(|| turn.mark.clone());
+        turn.is_in_use = true;
+        self.servers.turn = Some(turn);
+        self.servers.current = Place::Held(xid);
+        self.local.place = Some(Place::Held(xid));
+        self.local.began.get_or_insert(now);
+        if restarts {
+            self.send_command("ROLLBACK", Effect::None);
+        }
+        if let Some(mark) = mark {
+            let modes = Modes {
+                isolation: Some(level),
+                is_read_only: Some(false),
+            };
+            self.send_command(&modes.begin(), Effect::None);
+            self.send_own(mark);
+            self.send_idle_timeout();
+        }
+        self.send_command(SAVEPOINT, Effect::None);
+        if begins || is_other_client {
+            self.close_foreign_statements();
+        }
+        if is_other_client && !begins {
+            // Otherwise lastval() would return another connection's value.
+            self.send_command("DISCARD SEQUENCES", Effect::None);
+        }
+        if !has_settings {
+            self.send_settings(begins);
+        }
+        self.restore_modes();
+        self.restore_local();
+        Ok(())
+    }
+
+    /// Closes the prepared statements of other clients, and those that this one has closed.
+    fn close_foreign_statements(&mut self) {
+        let statements = self.servers.current().statements.iter();
+        let is_foreign = |(name, parsed): &(&Name, &Parsed)| match parsed {
+            Parsed::Client(found) => !self
+                .statements
+                .get(*name)
+                .is_some_and(|own| Arc::ptr_eq(own, found)),
+            Parsed::Command => false,
+            Parsed::Unknown => ***name != *NAME,
+        };
+        let foreign: Vec<_> = statements
+            .filter(is_foreign)
+            .map(|(name, _)| name.clone())
+            .collect();
+        for name in foreign {
+            self.send_close(&name, &Owner::Proxy);
+        }
+    }
+
+    /// Replaces the session's settings with the client's. That also ends an earlier SET LOCAL.
+    fn send_settings(&mut self, is_clean: bool) {
+        if !is_clean {
+            for reset in RESET {
+                self.send_command(reset, Effect::None);
+            }
+        }
+        if !self.settings.values.is_empty() {
+            // The values of most clients never change, so the statement is worth preparing.
+            let (sql, recurs) = (
+                settings::apply(&self.settings.values, false),
+                self.settings.names.is_empty(),
+            );
+            self.send_statement(sql.as_bytes(), recurs, Owner::Proxy, Effect::None);
+        }
+        if !is_clean || self.settings.values.contains_key(IDLE_TIMEOUT) {
+            self.send_idle_timeout();
+        }
+    }
+
+    fn restore_modes(&mut self) {
+        if self
+            .local
+            .modes
+            .or(self.settings.default_modes())
+            .is_read_only
+            == Some(true)
+        {
+            self.send_command("SET TRANSACTION READ ONLY", Effect::None);
+        }
+    }
+
+    /// Makes the server end the session at its deadline, if the proxy hangs or its machine is gone.
+    fn send_idle_timeout(&mut self) {
+        let now = self.host.now();
+        if let Some(branch) = self.servers.branch() {
+            let left = branch.deadline.saturating_duration_since(now) + SERVER_GRACE;
+            self.send_own(format!("SET {IDLE_TIMEOUT} = {}", left.as_millis()));
+        }
+    }
+
+    /// Sets `accede.now` to the time at which the local transaction began, on the server's clock.
+    pub(super) fn send_start_time(&mut self) {
+        let begun = self.servers.branch().and_then(|branch| branch.begun);
+        let later = self
+            .local
+            .began
+            .zip(begun)
+            .map(|(began, (begun, _))| began.saturating_duration_since(begun));
+        self.send_own(format!(
+            "SELECT pg_catalog.set_config('accede.now', pg_catalog.to_json(pg_catalog.now() \
+             + interval '{} microseconds') #>> '{{}}', true)",
+            later.unwrap_or_default().as_micros()
+        ));
+    }
+
+    /// Ends a batch whose local transaction is open on a held session.
+    pub(super) async fn end_batch_on_held(&mut self) -> Step {
+        if self.local.status == Status::Idle && self.batch.error.is_none() {
+            return self.commit_on_held().await;
+        }
+        match self.sync().await {
+            Err(Stop::Skip) => self.recover().await,
+            synced => synced.map(|()| self.report_parameters()),
+        }
+    }
+
+    /// Does what a commit does, except that the rows stay invisible and locked.
+    pub(super) async fn commit_on_held(&mut self) -> Step {
+        if self.servers.turn.is_none() {
+            return self.settle().await;
+        }
+        if let Err(stop) = self.send_commit().await {
+            self.local.savepoints.clear();
+            if matches!(stop, Stop::Skip) {
+                ignore_skip(self.sync().await)?;
+                self.recover().await?;
+            }
+            return Err(stop);
+        }
+        self.report_parameters();
+        let changes = std::mem::take(&mut self.local.session_settings);
+        self.settings
+            .update(changes.into_iter().flat_map(|(_, values)| values));
+        if let Some(branch) = self.servers.branch() {
+            branch.has_committed = true;
+            branch.has_work |= self.local.has_work;
+            let is_unchanged =
+                self.local.access <= Access::Read && !self.local.has_changed_settings;
+            branch.server.settings = is_unchanged.then_some(self.settings.version);
+        }
+        self.release_turn();
+        Ok(())
+    }
+
+    async fn send_commit(&mut self) -> Step {
+        let catalog = self.host.catalog();
+        let Some(branch) = self.servers.branch() else {
+            return self.settle().await;
+        };
+        let (has_work, has_held_cursors) = (branch.has_work, branch.has_held_cursors);
+        let has_immediate = branch.has_ddl || catalog.has_immediate_constraints;
+        let only_reads = self.local.access <= Access::Read;
+        if !only_reads {
+            self.send_command("SET CONSTRAINTS ALL IMMEDIATE", Effect::None);
+            self.send_command("SET CONSTRAINTS ALL DEFERRED", Effect::None);
+            if has_immediate {
+                self.send_command(RESTORE_IMMEDIATE, Effect::None);
+            }
+            let mut names = self.function_settings();
+            names.retain(|name| !self.local.local_names.contains(name));
+            if !names.is_empty() {
+                self.send_command(&settings::read(&names), Effect::Settings(names));
+            }
+        }
+        self.close_cursors(has_held_cursors);
+        for table in std::mem::take(&mut self.local.dropped_tables) {
+            self.send_own([b"DROP TABLE IF EXISTS pg_temp.", &*table, b" CASCADE"].concat());
+        }
+        if !has_work {
+            let condition = match only_reads {
+                true => "pg_catalog.pg_current_xact_id_if_assigned() IS NOT NULL".to_owned(),
+                false => format!(
+                    "{} OR EXISTS (SELECT {})",
+                    self.options.has_written,
+                    locks::of_session(self.options)
+                ),
+            };
+            self.send_command(&format!("SELECT {condition}"), Effect::Work);
+        }
+        if self.local.has_changed_settings {
+            self.send_idle_timeout();
+        }
+        self.send_command(RELEASE, Effect::None);
+        self.sync().await
+    }
+
+    fn close_cursors(&mut self, has_held_cursors: bool) {
+        if !has_held_cursors {
+            return self.send_command("CLOSE ALL", Effect::None);
+        }
+        self.send(frontend::CLOSE, &[b"P\0"], Owner::Proxy, Effect::None);
+        let close = format!(
+            "DO $$ DECLARE open text; BEGIN FOREACH open IN ARRAY ARRAY(SELECT name FROM pg_catalog.pg_cursors \
+             WHERE NOT is_holdable AND name <> '{}') LOOP EXECUTE format('CLOSE %I', open); END LOOP; END $$",
+            NAME.escape_ascii()
+        );
+        self.send_command(&close, Effect::None);
+    }
+
+    fn release_turn(&mut self) {
+        if let Some(mut turn) = self.servers.turn.take() {
+            turn.is_in_use = false;
+        }
+        (self.servers.current, self.local.place) = (Place::Own, None);
+    }
+
+    /// After an error, frees the held session at once unless the client could still roll back to a
+    /// savepoint of its own.
+    async fn recover(&mut self) -> Step {
+        let (Some(branch), Some(error)) = (self.servers.branch(), self.batch.error.clone()) else {
+            return Ok(());
+        };
+        if branch.is_doomed_by(&error, self.options) {
+            let message = format!(
+                "the global transaction rolls back, because retrying the local one cannot help \
+                 after this error: {error}; retry the global transaction"
+            );
+            self.lose(
+                &ErrorResponse::new(codes::TRANSACTION_ROLLBACK, &message),
+                true,
+            );
+        } else if self.local.savepoints.is_empty() {
+            self.roll_back_on_held().await?;
+        }
+        Ok(())
+    }
+
+    /// Rolls back the local transaction. If that fails, the state of the session is unknown, so
+    /// the global transaction rolls back.
+    pub(super) async fn roll_back_on_held(&mut self) -> Step {
+        if self.servers.turn.is_none() {
+            return Ok(());
+        }
+        let (is_open, error) = (
+            std::mem::take(&mut self.batch.is_open),
+            self.batch.error.take(),
+        );
+        self.send_command(ROLL_BACK, Effect::None);
+        self.send_command(RELEASE, Effect::None);
+        let synced = ignore_skip(self.sync().await);
+        match self.batch.error.clone() {
+            None if synced.is_ok() => self.release_turn(),
+            why => {
+                let why = why.as_ref().map_or("no response", ErrorResponse::message);
+                let message = format!(
+                    "a local rollback has failed, so the global transaction rolls back: {why}"
+                );
+                self.lose(
+                    &ErrorResponse::new(codes::TRANSACTION_ROLLBACK, &message),
+                    false,
+                );
+            }
+        }
+        (self.batch.is_open, self.batch.error) = (is_open, error);
+        synced
+    }
+
+    /// Rolls back whatever is open on a held session, without telling the client.
+    pub(super) async fn leave_held(&mut self) -> Step {
+        let (Some(_), Some(place)) = (&self.servers.turn, self.local.place) else {
+            return Ok(());
+        };
+        if self.servers.current != place {
+            self.skip(self.batch.unanswered.len());
+            self.servers.current = place;
+        }
+        self.batch.is_open = false;
+        loop {
+            if std::mem::take(&mut self.batch.is_copying) {
+                let output = &mut self.servers.current().pipe.output;
+                message::write(output, frontend::COPY_FAIL, &[b"the client has left\0"]);
+            }
+            self.drain().await?;
+            if !self.batch.is_copying {
+                break;
+            }
+        }
+        ignore_skip(self.sync().await)?;
+        self.roll_back_on_held().await
+    }
+
+    /// Gives up a held session whose global transaction rolls back.
+    pub(super) fn lose(&mut self, error: &ErrorResponse, is_retryable: bool) {
+        if self.servers.turn.is_none() {
+            return;
+        }
+        self.skip(self.batch.unanswered.len());
+        (self.batch.is_unsynced, self.batch.needs_flush) = (false, false);
+        self.report(error);
+        self.local.lost = Some(error.clone());
+        (self.servers.current, self.local.place) = (Place::Own, None);
+        if let Some(turn) = self.servers.turn.take() {
+            self.host.doom(turn, error.message(), is_retryable);
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! A client's local transaction, as the client sees it.
+
+use std::{collections::BTreeSet, sync::Arc, time::Instant};
+
+use bytes::Bytes;
+
+use super::Place;
+use crate::{
+    ErrorResponse,
+    held::{Access, Kind, Modes, Sql, settings::Values},
+};
+
+/// The transaction status, as in ReadyForQuery.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Status {
+    /// Outside a transaction block. The statements of the batch form the local transaction.
+    #[default]
+    Idle,
+    Open,
+    Failed,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Local {
+    pub(super) status: Status,
+    /// The server on which the transaction is open. It is `None` before the first statement, and
+    /// while a transaction that has only read is suspended.
+    pub(super) place: Option<Place>,
+    pub(super) modes: Modes,
+    /// The SAVEPOINT statements that are in force.
+    pub(super) savepoints: Vec<Arc<Sql>>,
+    /// The most that a statement has done.
+    pub(super) access: Access,
+    pub(super) began: Option<Instant>,
+    /// What statements on a held session have set for the session, each with the number of
+    /// savepoints at the time. It becomes permanent at the commit.
+    pub(super) session_settings: Vec<(usize, Values)>,
+    /// The settings that statements have changed for this transaction.
+    pub(super) local_names: BTreeSet<String>,
+    /// The values of those settings, while the transaction is suspended.
+    pub(super) local_settings: Values,
+    pub(super) has_changed_settings: bool,
+    /// The transaction has state that could not be restored after a suspension.
+    pub(super) is_pinned: bool,
+    /// The server has said, since the last statement, that the transaction cannot be suspended.
+    pub(super) has_refused_to_yield: bool,
+    /// The transaction has done something that its commit keeps.
+    pub(super) has_work: bool,
+    /// The client has cleared `accede.xid` for this transaction, so it may write without an XID.
+    pub(super) is_ordinary: bool,
+    /// The temporary tables that its commit drops.
+    pub(super) dropped_tables: Vec<Bytes>,
+    /// Why the transaction was rolled back behind the client's back.
+    pub(super) lost: Option<ErrorResponse>,
+}
+
+impl Local {
+    /// Records a control statement that has succeeded.
+    pub(super) fn apply(&mut self, sql: &Arc<Sql>) {
+        match &sql.kind {
+            Kind::Begin(modes) => (self.status, self.modes) = (Status::Open, modes.or(self.modes)),
+            Kind::SetTransaction(modes) => self.modes = modes.or(self.modes),
+            Kind::End { chains: false, .. } => *self = Self::default(),
+            Kind::End { chains: true, .. } => {
+                *self = Self {
+                    status: Status::Open,
+                    place: self.place,
+                    modes: self.modes,
+                    ..Self::default()
+                };
+            }
+            Kind::Savepoint(_) => self.savepoints.push(Arc::clone(sql)),
+            Kind::Release(name) => {
+                let kept = self.savepoint(name).unwrap_or(self.savepoints.len());
+                self.savepoints.truncate(kept);
+                for (depth, _) in &mut self.session_settings {
+                    *depth = kept.min(*depth);
+                }
+            }
+            Kind::RollbackTo(name) => {
+                let index = self.savepoint(name).unwrap_or(self.savepoints.len());
+                self.savepoints.truncate(index + 1);
+                self.session_settings.retain(|(depth, _)| *depth <= index);
+                self.status = Status::Open;
+            }
+            _ => {}
+        }
+    }
+
+    /// The index of the newest savepoint with this name.
+    pub(super) fn savepoint(&self, name: &str) -> Option<usize> {
+        let is_named = |sql: &Arc<Sql>| matches!(&sql.kind, Kind::Savepoint(own) if own == name);
+        self.savepoints.iter().rposition(is_named)
+    }
+
+    /// Records an error, which aborts a transaction block.
+    pub(super) fn fail(&mut self) {
+        if self.status == Status::Open {
+            self.status = Status::Failed;
+        }
+    }
+}

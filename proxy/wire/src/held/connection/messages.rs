@@ -1,0 +1,356 @@
+//! Handles the client's messages, batch by batch.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::{
+    Batch, Connection, Place, Step, Stop,
+    local::{Local, Status},
+    output::{ALL_ROWS, Effect, NAME, NO_PARAMETERS, Owner},
+    work::Run,
+};
+use crate::{
+    ErrorResponse, codes,
+    doubt::NONE,
+    held::{
+        Access, Host, Kind, Sql,
+        server::{Parsed, Prepared},
+    },
+    limits,
+    message::{backend, frontend::*, string},
+    names::significant,
+    queue::ends_with_ready,
+    session::{REFUSED, large_objects},
+};
+
+/// What a client's portal runs.
+#[derive(Clone, Debug)]
+pub(super) enum Portal {
+    /// A control statement, which no server has seen yet.
+    Control(Arc<Sql>),
+    Work(Run),
+}
+
+impl<H: Host> Connection<'_, H> {
+    pub(super) async fn serve_batch(&mut self) -> Step {
+        loop {
+            let was_asked = self.local.has_refused_to_yield;
+            let Some((tag, body)) = self.poll_client().await? else {
+                if self.local.has_refused_to_yield && !was_asked {
+                    Box::pin(self.yield_turn()).await?;
+                }
+                continue;
+            };
+            match tag {
+                TERMINATE => return Err(Stop::Close(None)),
+                // The client sent these before it learned that its COPY had failed.
+                COPY_DATA | COPY_DONE | COPY_FAIL => continue,
+                _ => {}
+            }
+            if !std::mem::replace(&mut self.batch.is_open, true) {
+                self.batch.error = None;
+            }
+            let is_skipped = self.batch.error.is_some() && tag != SYNC;
+            if is_skipped {
+                continue;
+            }
+            match self.handle(tag, &body).await {
+                Err(Stop::Refuse(error)) => ignore_skip(Box::pin(self.refuse(error)).await)?,
+                handled => ignore_skip(handled)?,
+            }
+            if ends_with_ready(tag) {
+                return self.end_batch().await;
+            }
+        }
+    }
+
+    async fn handle(&mut self, tag: u8, body: &[u8]) -> Step {
+        let (first, rest) = string(body);
+        match (tag, first) {
+            (QUERY, _) => self.query(body).await,
+            (PARSE, name) => self.parse(significant(name), rest).await,
+            (BIND, portal) => self.bind(significant(portal), body).await,
+            (EXECUTE, portal) => self.execute(significant(portal), body).await,
+            (DESCRIBE, [b'S', name @ ..]) => self.describe_statement(significant(name), body).await,
+            (DESCRIBE, [b'P', name @ ..]) => self.describe_portal(significant(name), body).await,
+            (CLOSE, [kind @ (b'S' | b'P'), name @ ..]) => {
+                self.close(*kind, significant(name), body);
+                Ok(())
+            }
+            (FUNCTION_CALL, _) => self.call_function(body).await,
+            (FLUSH, _) => {
+                self.settle().await?;
+                self.release_withheld();
+                Ok(())
+            }
+            (SYNC, _) => Ok(()),
+            _ => Err(crate::message::damaged("it names neither a statement nor a portal").into()),
+        }
+    }
+
+    /// Fails the client's message, and with it the local transaction on its server.
+    async fn refuse(&mut self, error: ErrorResponse) -> Step {
+        self.settle().await?;
+        self.release_withheld();
+        match self.local.place {
+            Some(place) => {
+                self.switch(place).await?;
+                let (owner, effect) = (Owner::Refusal(error), Effect::Names(NAME.into()));
+                self.send_parse((NAME, Parsed::Unknown), (REFUSED, NONE), owner, effect);
+            }
+            None => self.report(&error),
+        }
+        self.settle().await
+    }
+
+    /// Ends a batch, and with it a local transaction outside a block.
+    pub(super) async fn end_batch(&mut self) -> Step {
+        if self.servers.turn.is_some() {
+            ignore_skip(self.end_batch_on_held().await)?;
+        } else {
+            ignore_skip(self.sync().await)?;
+            if self.servers.current().settings == Some(self.settings.version) {
+                self.report_parameters();
+            }
+            if self.local.place.is_none() {
+                ignore_skip(self.leave_peer().await)?;
+            }
+        }
+        let status = match self.local.status {
+            Status::Idle => {
+                self.local = Local::default();
+                self.portals.clear();
+                b"I"
+            }
+            Status::Open => b"T",
+            Status::Failed => b"E",
+        };
+        self.local.has_refused_to_yield = false;
+        self.tell(backend::READY_FOR_QUERY, status);
+        let unanswered = std::mem::take(&mut self.batch.unanswered);
+        self.batch = Batch {
+            unanswered,
+            ..Batch::default()
+        };
+        Ok(())
+    }
+
+    async fn query(&mut self, body: &[u8]) -> Step {
+        let statements: Vec<_> = self
+            .host
+            .split(string(body).0)
+            .into_iter()
+            .map(Arc::new)
+            .collect();
+        if self.batch.is_unsynced {
+            self.settle().await?;
+        }
+        self.statements.remove(&b""[..]);
+        self.portals.remove(&b""[..]);
+        let is_scope = |sql: &Arc<Sql>| matches!(sql.kind, Kind::SetScope(_));
+        if statements.len() > 1 && statements.iter().any(is_scope) {
+            let message =
+                "SET accede.xid cannot share a text with other statements; send it on its own";
+            return Err(ErrorResponse::new(codes::FEATURE_NOT_SUPPORTED, message).into());
+        }
+        if self.is_plain() && statements.iter().all(|sql| self.is_only_relayed(sql)) {
+            self.enter(false).await?;
+            for sql in &statements {
+                self.admit(sql, NO_PARAMETERS)?;
+            }
+            self.servers.own.statements.remove(&b""[..]);
+            self.send(
+                QUERY,
+                &[body],
+                Owner::Client,
+                Effect::Runs(statements.into()),
+            );
+            return self.settle().await;
+        }
+        let count = statements.len();
+        for (number, sql) in (1..).zip(statements) {
+            match sql.kind.is_control() {
+                true => self.control(&sql).await?,
+                false => self.run_as_query(&sql, number == count).await?,
+            }
+            if self.batch.unanswered.len() >= limits::MAX_UNANSWERED {
+                self.settle().await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a statement of plain traffic needs nothing from the proxy.
+    fn is_only_relayed(&self, sql: &Sql) -> bool {
+        let is_guarded =
+            self.guard().is_some() && matches!(sql.access, Access::Call | Access::Write);
+        !is_guarded
+            && !sql.kind.names_statement()
+            && !matches!(sql.kind, Kind::SetScope(_) | Kind::Invalid(_))
+    }
+
+    /// Runs one statement of a Query in the extended protocol. There the server accepts only one
+    /// statement, so no COMMIT can hide in it, however the server reads the text.
+    async fn run_as_query(&mut self, sql: &Arc<Sql>, is_last: bool) -> Step {
+        let run = self.before_bind(sql, NO_PARAMETERS, true).await?;
+        let text = self.text_of(sql);
+        self.send_parse(
+            (b"", Parsed::Unknown),
+            (text, NONE),
+            Owner::Proxy,
+            Effect::None,
+        );
+        self.send(BIND, &[b"\0\0", NO_PARAMETERS], Owner::Proxy, Effect::None);
+        self.send(DESCRIBE, &[b"P\0"], Owner::Columns, Effect::None);
+        // PostgreSQL sends the last tag of a Query only after its commit.
+        self.run_portal(&run, &[b"\0", ALL_ROWS].concat(), is_last)
+            .await
+    }
+
+    async fn parse(&mut self, name: &[u8], rest: &[u8]) -> Step {
+        let (text, types) = string(rest);
+        let sql = match <[Sql; 1]>::try_from(self.host.split(text)) {
+            Ok([sql]) => sql,
+            // The server refuses several statements.
+            Err(_) => Sql {
+                text: Bytes::copy_from_slice(text),
+                ..Sql::default()
+            },
+        };
+        if !name.is_empty() && self.statements.contains_key(name) {
+            let message = format!(
+                "prepared statement {:?} already exists",
+                String::from_utf8_lossy(name)
+            );
+            return Err(ErrorResponse::new(codes::DUPLICATE_STATEMENT, &message).into());
+        }
+        if self.statements.len() >= limits::MAX_NAMES {
+            let message = format!(
+                "this connection has {} prepared statements; close those that it no longer needs",
+                limits::MAX_NAMES
+            );
+            return Err(ErrorResponse::new(codes::PROGRAM_LIMIT_EXCEEDED, &message).into());
+        }
+        let prepared = Arc::new(Prepared {
+            sql: Arc::new(sql),
+            types: Some(Bytes::copy_from_slice(types)),
+        });
+        let is_control = prepared.sql.kind.is_control();
+        if !is_control {
+            self.enter(prepared.sql.access == Access::Read).await?;
+        }
+        let before = self.statements.insert(name.into(), Arc::clone(&prepared));
+        let effect = Effect::Replaces(name.into(), before);
+        if is_control {
+            self.reply(backend::PARSE_COMPLETE, &[], effect);
+        } else {
+            let (text, parsed) = (
+                self.text_of(&prepared.sql),
+                Parsed::Client(Arc::clone(&prepared)),
+            );
+            self.send_parse((name, parsed), (text, types), Owner::Client, effect);
+        }
+        Ok(())
+    }
+
+    /// The text of a prepared statement. The server will refuse a name that it does not know.
+    fn sql_of(&self, name: &[u8]) -> Arc<Sql> {
+        let prepared = self.statements.get(significant(name));
+        prepared
+            .map(|prepared| Arc::clone(&prepared.sql))
+            .unwrap_or_default()
+    }
+
+    async fn bind(&mut self, portal: &[u8], body: &[u8]) -> Step {
+        let (name, parameters) = string(string(body).1);
+        let sql = self.sql_of(name);
+        if sql.kind.is_control() {
+            self.reply(backend::BIND_COMPLETE, &[], Effect::None);
+            self.portals.insert(portal.into(), Portal::Control(sql));
+            return Ok(());
+        }
+        let run = self
+            .before_bind(&sql, parameters, portal.is_empty())
+            .await?;
+        self.ensure_prepared(name);
+        self.send(BIND, &[body], Owner::Client, Effect::None);
+        self.portals.insert(portal.into(), Portal::Work(run));
+        Ok(())
+    }
+
+    /// Goes to the server that has a portal, or that would have a cursor with its name.
+    async fn find_portal(&mut self, name: &[u8]) -> Step<Option<Portal>> {
+        let portal = self.portals.get(name).cloned();
+        match portal {
+            Some(Portal::Control(_)) => {}
+            Some(Portal::Work(_)) if self.batch.is_aside && name.is_empty() => {}
+            _ => self.enter(false).await?,
+        }
+        Ok(portal)
+    }
+
+    async fn execute(&mut self, name: &[u8], body: &[u8]) -> Step {
+        match self.find_portal(name).await? {
+            Some(Portal::Control(sql)) => self.control(&sql).await,
+            Some(Portal::Work(run)) => self.run_portal(&run, body, false).await,
+            None => self.run_portal(&Run::default(), body, false).await,
+        }
+    }
+
+    async fn describe_portal(&mut self, name: &[u8], body: &[u8]) -> Step {
+        match self.find_portal(name).await? {
+            Some(Portal::Control(_)) => self.reply(backend::NO_DATA, &[], Effect::None),
+            _ => self.send(DESCRIBE, &[body], Owner::Client, Effect::None),
+        }
+        Ok(())
+    }
+
+    async fn describe_statement(&mut self, name: &[u8], body: &[u8]) -> Step {
+        let sql = self.sql_of(name);
+        if sql.kind.is_control() {
+            self.reply(backend::PARAMETER_DESCRIPTION, NONE, Effect::None);
+            self.reply(backend::NO_DATA, &[], Effect::None);
+        } else {
+            self.enter(sql.access == Access::Read).await?;
+            self.ensure_prepared(name);
+            self.send(DESCRIBE, &[body], Owner::Client, Effect::None);
+        }
+        Ok(())
+    }
+
+    fn close(&mut self, kind: u8, name: &[u8], body: &[u8]) {
+        if kind == b'S' {
+            let before = self.forget_statement(name);
+            self.send_close(name, &Owner::Proxy);
+            return self.reply(
+                backend::CLOSE_COMPLETE,
+                &[],
+                Effect::Replaces(name.into(), before),
+            );
+        }
+        self.portals.remove(name);
+        self.send(CLOSE, &[body], Owner::Client, Effect::None);
+    }
+
+    /// Relays a fast-path call, with which drivers read and write large objects.
+    async fn call_function(&mut self, body: &[u8]) -> Step {
+        self.settle().await?;
+        if self.scope.is_guarded() {
+            return Err(large_objects().into());
+        }
+        self.enter(false).await?;
+        debug_assert_eq!(self.servers.current, Place::Own);
+        self.local.access = self.local.access.max(Access::Call);
+        self.send(FUNCTION_CALL, &[body], Owner::Client, Effect::None);
+        self.settle().await
+    }
+}
+
+/// Continues after an error that the client has been told of.
+pub(super) fn ignore_skip(step: Step) -> Step {
+    match step {
+        Err(Stop::Skip) => Ok(()),
+        step => step,
+    }
+}

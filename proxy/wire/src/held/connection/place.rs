@@ -1,0 +1,350 @@
+//! Decides on which server a statement runs, and moves the client's state there.
+
+use accede_proto::Xid;
+
+use super::{
+    Connection, Place, Step, Stop,
+    control::aborted,
+    local::{Local, Status},
+    output::{Effect, NAME, Owner, PEER_NAME},
+    work::unknown_setting,
+};
+use crate::{
+    ErrorResponse, codes,
+    held::{Access, Entry, Host, Isolation, Server, settings},
+    message::frontend::SYNC,
+};
+
+impl<H: Host> Connection<'_, H> {
+    /// Whether the client has no XID, and its local transaction is one of its own session.
+    pub(super) fn is_plain(&self) -> bool {
+        let is_new = self.local.place.is_none() && self.local.status == Status::Idle;
+        self.scope.xid().is_none() && (is_new || self.local.place == Some(Place::Own))
+    }
+
+    /// Makes another server the current one.
+    pub(super) async fn switch(&mut self, place: Place) -> Step {
+        if self.servers.current != place {
+            self.sync().await?;
+            self.servers.current = place;
+        }
+        Ok(())
+    }
+
+    /// Opens the local transaction on the server on which the client's next statement must run.
+    /// `only_reads` says that the statement could run on any server that shows the same rows.
+    pub(super) async fn enter(&mut self, only_reads: bool) -> Step {
+        let xid = self.scope.xid().filter(|xid| self.committed != Some(*xid));
+        match self.local.place {
+            Some(place) if place.xid() == xid => Ok(()),
+            None if self.batch.is_aside && only_reads => Ok(()),
+            // This future is large, and most statements do not need it.
+            _ => Box::pin(self.move_to(xid, only_reads)).await,
+        }
+    }
+
+    async fn move_to(&mut self, xid: Option<Xid>, only_reads: bool) -> Step {
+        if self.batch.is_unsynced {
+            self.settle().await?;
+        }
+        if self.local.status == Status::Failed {
+            return Err(aborted().into());
+        }
+        if let Some(error) = &self.local.lost {
+            return Err(error.clone().into());
+        }
+        if self.local.place.is_some_and(|place| place != Place::Own) {
+            self.leave().await?;
+        }
+        if std::mem::take(&mut self.batch.is_aside) {
+            self.sync().await?;
+        }
+        self.leave_peer().await?;
+        let Some(xid) = xid else {
+            return self.open_on(Place::Own).await;
+        };
+        if self.settings.has_unknown {
+            return Err(unknown_setting().into());
+        }
+        let is_usable = |(held, peer): &mut (Xid, Box<Server<_>>)| {
+            *held == xid && self.host.is_alive(&mut peer.pipe)
+        };
+        if !self.servers.peer.as_mut().is_some_and(is_usable) {
+            match self
+                .host
+                .enter(xid, only_reads && self.may_read_aside())
+                .await?
+            {
+                Entry::Held(turn) => {
+                    self.leave_own().await?;
+                    return self.open_on_held(xid, turn);
+                }
+                Entry::Peer(peer) => self.servers.peer = Some((xid, peer)),
+                Entry::Aside => return self.read_aside().await,
+                Entry::Committed => {
+                    self.committed = Some(xid);
+                    return match self.local.place {
+                        Some(_) => Ok(()),
+                        None => self.open_on(Place::Own).await,
+                    };
+                }
+            }
+        }
+        self.leave_own().await?;
+        self.open_on(Place::Peer(xid)).await
+    }
+
+    /// Whether a read outside the local transaction would see what it sees inside.
+    fn may_read_aside(&self) -> bool {
+        self.local.place.is_none()
+            && !self.local.has_changed_settings
+            && self.local.local_settings.is_empty()
+            && self.isolation().max(self.options.isolation) == Isolation::ReadCommitted
+    }
+
+    async fn read_aside(&mut self) -> Step {
+        self.catch_up().await?;
+        self.batch.is_aside = true;
+        // A view can call a function that writes.
+        self.send_own("SELECT pg_catalog.set_config('transaction_read_only', 'on', true)");
+        Ok(())
+    }
+
+    /// The level that the client wants for its local transaction.
+    pub(super) fn isolation(&self) -> Isolation {
+        self.local
+            .modes
+            .or(self.settings.default_modes())
+            .isolation
+            .unwrap_or_default()
+    }
+
+    /// Suspends the local transaction, because its next statement belongs elsewhere.
+    async fn leave(&mut self) -> Step {
+        if self.local.place.is_none() || self.suspend().await? {
+            return Ok(());
+        }
+        let message = "this local transaction has written, locked or taken a snapshot under another \
+                       XID, or none; begin and commit the local transaction inside the global one";
+        Err(ErrorResponse::new(codes::FEATURE_NOT_SUPPORTED, message).into())
+    }
+
+    async fn leave_own(&mut self) -> Step {
+        self.leave().await?;
+        self.sync().await?;
+        self.has_been_away = true;
+        self.read_settings().await
+    }
+
+    /// Returns from a peer to the client's own session, between two local transactions.
+    pub(super) async fn leave_peer(&mut self) -> Step {
+        if !matches!(self.servers.current, Place::Peer(_)) {
+            return Ok(());
+        }
+        // The settings may have changed although a statement has failed.
+        let error = self.batch.error.take();
+        let read = self.read_settings().await;
+        let synced = self.sync().await;
+        self.batch.error = error.or(self.batch.error.take());
+        self.servers.current = Place::Own;
+        read.and(synced)
+    }
+
+    /// The settings that functions may change for the session.
+    pub(super) fn function_settings(&self) -> Vec<String> {
+        let catalog = self.host.catalog();
+        let names = catalog
+            .session_settings
+            .iter()
+            .chain(&self.options.copied_settings);
+        names
+            .filter(|name| settings::is_copied(name))
+            .cloned()
+            .collect()
+    }
+
+    /// Reads the settings that may have changed on the client's own session or at a peer.
+    async fn read_settings(&mut self) -> Step {
+        let mut names = Vec::new();
+        if self.settings.is_stale {
+            names.extend(
+                self.settings
+                    .names
+                    .iter()
+                    .chain(self.settings.values.keys())
+                    .cloned(),
+            );
+        }
+        if self.settings.has_called {
+            names.extend(self.function_settings());
+        }
+        if !names.is_empty() {
+            self.without_xid(&settings::read(&names)).await?;
+            self.settings
+                .update(settings::from_row(names, &self.batch.row));
+            self.servers.current().settings = Some(self.settings.version);
+        }
+        self.settings.is_stale = false;
+        // The catalog may yet learn of a function that the client's own session has called.
+        self.settings.has_called &=
+            self.servers.current == Place::Own && self.function_settings().is_empty();
+        Ok(())
+    }
+
+    /// Runs a statement about the session. A peer runs it even if the global transaction has ended.
+    async fn without_xid(&mut self, sql: &str) -> Step {
+        let xid = self.servers.current.xid();
+        if xid.is_some() {
+            self.send_own("SET accede.xid = 'local'");
+        }
+        self.send_own(sql);
+        if let Some(xid) = xid {
+            self.send_own(format!("SET accede.xid = '{xid}'"));
+        }
+        self.sync().await
+    }
+
+    /// Brings the client's own session or a peer up to date with what the client did elsewhere.
+    async fn catch_up(&mut self) -> Step {
+        let version = Some(self.settings.version);
+        if self.servers.current().settings != version {
+            self.without_xid(&settings::apply(&self.settings.values, false))
+                .await?;
+            self.servers.current().settings = version;
+        }
+        if self.servers.current != Place::Own
+            || !std::mem::take(&mut self.has_been_away)
+            || self.batch.is_unsynced
+        {
+            return Ok(());
+        }
+        for name in std::mem::take(&mut self.closed) {
+            self.send_close(&name, &Owner::Nobody);
+        }
+        // Otherwise lastval() would return a value from before the global transaction.
+        if std::mem::take(&mut self.has_own_sequences) {
+            self.send_statement(b"DISCARD SEQUENCES", false, Owner::Nobody, Effect::None);
+        }
+        if self.batch.is_unsynced {
+            self.send(SYNC, &[], Owner::Nobody, Effect::None);
+        }
+        Ok(())
+    }
+
+    /// Opens the local transaction on a server that runs it as it is.
+    async fn open_on(&mut self, place: Place) -> Step {
+        self.switch(place).await?;
+        self.catch_up().await?;
+        self.local.place = Some(place);
+        if self.local.status == Status::Open {
+            self.send_own(self.local.modes.begin());
+        }
+        self.restore_local();
+        Ok(())
+    }
+
+    /// Restores the settings and savepoints of a local transaction that was suspended.
+    pub(super) fn restore_local(&mut self) {
+        let values = std::mem::take(&mut self.local.local_settings);
+        if !values.is_empty() {
+            self.send_own(settings::apply(&values, true));
+            self.local.local_names.extend(values.into_keys());
+            self.local.has_changed_settings = true;
+        }
+        for savepoint in self.local.savepoints.clone() {
+            self.send_own(&savepoint.text);
+        }
+    }
+
+    /// Gives the turn to another connection, if the local transaction can be suspended.
+    pub(super) async fn yield_turn(&mut self) -> Step {
+        match self.suspend().await {
+            Err(Stop::Skip) => self.leave_held().await?,
+            suspended => drop(suspended?),
+        }
+        super::messages::ignore_skip(self.sync().await)
+    }
+
+    /// Ends the local transaction on its server, such that it can continue on any, and returns
+    /// true. That is possible only while it has nothing but settings and savepoints.
+    pub(super) async fn suspend(&mut self) -> Step<bool> {
+        let has_snapshot =
+            self.local.access > Access::None && self.isolation() > Isolation::ReadCommitted;
+        if self.local.is_pinned || self.local.has_work || has_snapshot {
+            return Ok(false);
+        }
+        let mut names: Vec<_> = self.local.local_names.iter().cloned().collect();
+        if self.local.access > Access::Read {
+            let catalog = self.host.catalog();
+            names.extend(
+                catalog
+                    .local_settings
+                    .iter()
+                    .filter(|name| settings::is_copied(name))
+                    .cloned(),
+            );
+        }
+        if self.local.access > Access::None || !names.is_empty() {
+            self.send_own(format!(
+                "{} {}",
+                settings::read(&names),
+                self.has_state_column(names.is_empty())
+            ));
+            self.settle().await?;
+            if self
+                .batch
+                .row
+                .last()
+                .is_none_or(|has_state| has_state != "f")
+            {
+                return Ok(false);
+            }
+        }
+        let mut values = settings::from_row(names, &self.batch.row);
+        let suspended = Local {
+            status: self.local.status,
+            modes: self.local.modes,
+            savepoints: self.local.savepoints.clone(),
+            access: self.local.access.min(Access::Read),
+            began: self.local.began,
+            ..Local::default()
+        };
+        if self.servers.turn.is_some() {
+            self.commit_on_held().await?;
+        } else {
+            if suspended.status == Status::Open {
+                self.send_own("COMMIT");
+            }
+            self.sync().await?;
+        }
+        values.retain(|name, value| {
+            self.settings.is_stale || self.settings.values.get(name) != Some(value)
+        });
+        self.local = Local {
+            local_settings: values,
+            ..suspended
+        };
+        Ok(true)
+    }
+
+    /// A column that says whether the local transaction has written, holds a lock that excludes
+    /// others, or has a cursor.
+    fn has_state_column(&self, is_first: bool) -> String {
+        // On a held session, the first transaction id is that of the earlier local transactions.
+        let earlier = u8::from(self.servers.current != Place::Own);
+        // On the client's own session, locks that it took for the session are not at stake.
+        let counts_advisory = earlier == 1 || self.locks.own == 0;
+        format!(
+            "{} (SELECT count(*) FILTER (WHERE locktype = 'transactionid') > {earlier} \
+               OR count(*) FILTER (WHERE locktype = 'advisory' AND {counts_advisory} AND NOT ({}) \
+                 OR locktype = 'relation' AND (mode NOT IN ('AccessShareLock', 'RowShareLock', 'RowExclusiveLock') \
+                   OR mode = 'RowExclusiveLock' AND relation IN (SELECT ftrelid FROM pg_catalog.pg_foreign_table))) > 0 \
+               FROM pg_catalog.pg_locks WHERE pid = pg_catalog.pg_backend_pid()) \
+             OR EXISTS (SELECT FROM pg_catalog.pg_cursors WHERE NOT is_holdable AND name NOT IN ('', '{}', '{}'))",
+            if is_first { "" } else { "," },
+            self.options.is_mark,
+            NAME.escape_ascii(),
+            PEER_NAME.escape_ascii(),
+        )
+    }
+}

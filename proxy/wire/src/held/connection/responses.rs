@@ -1,0 +1,427 @@
+//! Waits for the current server, and handles its messages.
+
+use std::sync::Arc;
+
+use bytes::BytesMut;
+
+use super::{
+    Connection, Place, Step, Stop,
+    local::{Local, Status},
+    output::{Effect, Owner, Sent},
+};
+use crate::{
+    ErrorResponse, codes,
+    held::{
+        Event, Host, Kind, Sql, Wait,
+        locks::SessionLocks,
+        server::{Parsed, Prepared},
+        settings,
+    },
+    limits,
+    message::{self, Header, backend::*, frontend},
+    queue::{completes, ends_with_ready},
+};
+
+impl<H: Host> Connection<'_, H> {
+    /// Does I/O until something happens. Returns whether the turn is wanted. `awaits_client` means
+    /// that the connection needs the client's next message, however long that is.
+    pub(super) async fn exchange(&mut self, awaits_client: bool) -> Step<bool> {
+        let is_held = self.servers.branch().is_some();
+        let (local, server) = (&self.local, &mut self.servers.current().pipe);
+        let is_short = |buffer: &BytesMut| buffer.len() < limits::BUFFERED_BYTES;
+        let is_between_batches = awaits_client && !self.batch.is_open;
+        let wait = Wait {
+            // The limit for the client's output is higher, because a client may write all its
+            // requests before it reads.
+            reads_client: is_short(&server.output)
+                && self.client.output.len() < 4 * limits::BUFFERED_BYTES
+                && (awaits_client || is_short(&self.client.input)),
+            reads_server: is_short(&self.client.output),
+            is_held,
+            is_busy: !self.batch.unanswered.is_empty(),
+            may_yield: is_between_batches
+                && is_held
+                && local.status == Status::Open
+                && !local.has_refused_to_yield,
+            is_idle: is_between_batches
+                && local.status == Status::Idle
+                && self.client.input.is_empty(),
+        };
+        match self.host.exchange(&mut self.client, server, wait).await {
+            Event::Io => Ok(false),
+            Event::Wanted => Ok(true),
+            Event::RolledBack(error) => {
+                self.lose(&error, false);
+                Ok(false)
+            }
+            Event::Stopping => {
+                Err(ErrorResponse::fatal(codes::ADMIN_SHUTDOWN, "the proxy is stopping").into())
+            }
+        }
+    }
+
+    /// Handles the messages that the current server has sent.
+    pub(super) fn receive(&mut self) -> Step {
+        loop {
+            let sent = self
+                .batch
+                .unanswered
+                .pop_front_if(|sent| matches!(sent.owner, Owner::Reply(_)));
+            if let Some(Sent {
+                owner: Owner::Reply(bytes),
+                ..
+            }) = sent
+            {
+                self.release_withheld();
+                self.client.output.extend_from_slice(&bytes);
+                continue;
+            }
+            let server = &mut self.servers.current().pipe;
+            match message::take(&mut server.input)? {
+                Some((tag, body)) => self.handle_response(tag, body)?,
+                None if server.is_gone => self.server_is_gone(None)?,
+                None => return Ok(()),
+            }
+        }
+    }
+
+    fn server_is_gone(&mut self, error: Option<ErrorResponse>) -> Step {
+        let why = error
+            .as_ref()
+            .map_or("its connection was closed", ErrorResponse::message);
+        match self.servers.current {
+            Place::Own => Err(Stop::Close(error)),
+            Place::Held(_) => {
+                let message = format!(
+                    "the held session is lost, so the global transaction rolls back: {why}"
+                );
+                self.lose(
+                    &ErrorResponse::new(codes::TRANSACTION_ROLLBACK, &message),
+                    false,
+                );
+                Ok(())
+            }
+            // A local commit may have been under way, so only a lost connection tells the truth.
+            Place::Peer(_) => {
+                let message = format!(
+                    "the proxy that holds this global transaction's session is lost: {why}"
+                );
+                Err(ErrorResponse::fatal(codes::CONNECTION_FAILURE, &message).into())
+            }
+        }
+    }
+
+    /// Waits until the server has answered everything, or expects the data of a COPY.
+    pub(super) async fn drain(&mut self) -> Step {
+        self.send_flush();
+        loop {
+            self.receive()?;
+            if self.batch.unanswered.is_empty() || self.batch.is_copying {
+                return Ok(());
+            }
+            self.exchange(false).await?;
+        }
+    }
+
+    /// Like [`drain`](Self::drain), but relays a COPY to its end, and fails if the batch has.
+    pub(super) async fn settle(&mut self) -> Step {
+        self.drain().await?;
+        while self.batch.is_copying {
+            self.relay_copy().await?;
+            self.drain().await?;
+        }
+        self.batch
+            .error
+            .as_ref()
+            .map_or(Ok(()), |_| Err(Stop::Skip))
+    }
+
+    /// Ends what the current server has got with a Sync, and settles it.
+    pub(super) async fn sync(&mut self) -> Step {
+        if self.batch.is_unsynced {
+            self.send(frontend::SYNC, &[], Owner::Proxy, Effect::None);
+        }
+        self.settle().await
+    }
+
+    /// Returns the client's next message, or `None` if something else has happened first.
+    pub(super) async fn poll_client(&mut self) -> Step<Option<(u8, BytesMut)>> {
+        if let Some(header) = Header::read(&self.client.input)? {
+            header.check_from_client()?;
+        }
+        let is_behind = self.batch.unanswered.len() >= limits::MAX_UNANSWERED;
+        if is_behind {
+            self.send_flush();
+        } else if let Some(message) = message::take(&mut self.client.input)? {
+            return Ok(Some(message));
+        } else if self.client.is_gone {
+            return Err(Stop::Close(None));
+        }
+        if self.exchange(!is_behind).await? {
+            self.local.has_refused_to_yield = true;
+        }
+        self.receive()?;
+        Ok(None)
+    }
+
+    async fn relay_copy(&mut self) -> Step {
+        while self.batch.is_copying {
+            match self.poll_client().await? {
+                // During a COPY the server ignores a Sync, and the client sends another afterwards.
+                None | Some((frontend::SYNC | frontend::FLUSH, _)) => {}
+                Some((
+                    tag @ (frontend::COPY_DATA | frontend::COPY_DONE | frontend::COPY_FAIL),
+                    body,
+                )) => {
+                    message::write(&mut self.servers.current().pipe.output, tag, &[&body]);
+                    self.batch.is_copying = tag == frontend::COPY_DATA;
+                    self.batch.needs_flush = self.batch.is_unsynced;
+                }
+                Some((frontend::TERMINATE, _)) => return Err(Stop::Close(None)),
+                Some(_) => {
+                    return Err(message::damaged(
+                        "the client sent a statement during COPY FROM STDIN",
+                    )
+                    .into());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn handle_response(&mut self, tag: u8, body: BytesMut) -> Step {
+        let sent = self.batch.unanswered.front();
+        let owner = sent.map_or(&Owner::Client, |sent| &sent.owner);
+        let is_complete = sent.is_some_and(|sent| completes(sent.tag, tag));
+        match (owner, tag) {
+            (_, ERROR_RESPONSE) => return self.handle_error(ErrorResponse::read(&body)),
+            (_, PARAMETER_STATUS) => self.servers.current().note_parameter(&body),
+            (Owner::Nobody, READY_FOR_QUERY) => {}
+            (_, READY_FOR_QUERY) => self.handle_ready(&body),
+            (Owner::ClientLater, COMMAND_COMPLETE) => {
+                self.release_withheld();
+                self.handle_result(tag, &body);
+                self.batch.withheld = Some(body);
+            }
+            (Owner::Client | Owner::ClientLater, _)
+            | (Owner::Columns, ROW_DESCRIPTION)
+            | (_, NOTICE_RESPONSE | NOTIFICATION_RESPONSE) => {
+                self.tell(tag, &body);
+                self.handle_result(tag, &body);
+            }
+            (_, DATA_ROW) => self.handle_own_row(&body),
+            _ => {}
+        }
+        if is_complete {
+            self.batch.unanswered.pop_front();
+        }
+        Ok(())
+    }
+
+    fn handle_own_row(&mut self, body: &[u8]) {
+        let row = message::columns(body);
+        match self
+            .batch
+            .unanswered
+            .front_mut()
+            .map(|sent| &mut sent.effect)
+        {
+            Some(Effect::Settings(names)) => {
+                let values = settings::from_row(std::mem::take(names), &row);
+                self.local
+                    .session_settings
+                    .push((self.local.savepoints.len(), values));
+            }
+            Some(Effect::Work) => self.local.has_work |= row != ["f"],
+            _ => self.batch.row = row,
+        }
+    }
+
+    /// Follows the results of the client's statements.
+    fn handle_result(&mut self, tag: u8, body: &[u8]) {
+        self.batch.is_copying |= tag == COPY_IN_RESPONSE;
+        let Some(Sent {
+            effect: Effect::Runs(statements),
+            ..
+        }) = self.batch.unanswered.front_mut()
+        else {
+            return;
+        };
+        if tag == DATA_ROW
+            && let Some(advisory) = statements.front().and_then(|sql| sql.advisory)
+        {
+            self.locks.count(advisory, body, self.servers.current.xid());
+            if let (Some(branch), Some(locks)) = (self.servers.branch(), &self.locks.held) {
+                branch.locker = Arc::downgrade(&locks.token);
+            }
+        } else if tag == COMMAND_COMPLETE
+            && let Some(sql) = statements.pop_front()
+        {
+            self.has_run(&sql);
+        }
+    }
+
+    /// Records what a statement that has succeeded on the current server has changed.
+    fn has_run(&mut self, sql: &Arc<Sql>) {
+        // A COMMIT earlier in the batch may have reset what was noted when this one was sent.
+        let local = &mut self.local;
+        local.access = local.access.max(sql.access);
+        local.is_pinned |= !sql.sets.is_empty() && !local.has_changed_settings;
+        if !self.batch.is_aside && !matches!(sql.kind, Kind::Listen | Kind::DiscardAll) {
+            local.place.get_or_insert(self.servers.current);
+        }
+        local.apply(sql);
+        self.local
+            .dropped_tables
+            .extend(sql.drops_on_commit.clone());
+        match sql.requires_xid {
+            Some(true) => (self.requires_xid, self.local.is_ordinary) = (true, false),
+            Some(false) => self.local.is_ordinary = true,
+            None => {}
+        }
+        match &sql.kind {
+            Kind::Prepare(name, sql) => {
+                let prepared = Arc::new(Prepared {
+                    sql: Arc::clone(sql),
+                    types: None,
+                });
+                self.statements.insert(name.clone(), Arc::clone(&prepared));
+                self.servers
+                    .current()
+                    .statements
+                    .insert(name.clone(), Parsed::Client(prepared));
+            }
+            Kind::Deallocate(Some(name)) => {
+                self.forget_statement(name);
+                self.servers.current().statements.remove(name);
+            }
+            Kind::Deallocate(None) | Kind::DiscardAll => {
+                let names: Vec<_> = self
+                    .statements
+                    .keys()
+                    .filter(|name| !name.is_empty())
+                    .cloned()
+                    .collect();
+                for name in names {
+                    self.forget_statement(&name);
+                }
+                // The statement that did this may be one of the proxy's, whose name is in use again.
+                let statements = &mut self.servers.current().statements;
+                statements
+                    .retain(|name, parsed| name.is_empty() || matches!(parsed, Parsed::Unknown));
+            }
+            _ => {}
+        }
+        if sql.kind == Kind::DiscardAll {
+            self.settings.discard();
+            self.servers.own.settings = Some(self.settings.version);
+            (self.locks, self.has_temporary_tables) = (SessionLocks::default(), false);
+        }
+    }
+
+    /// Takes the transaction status from a server that runs the local transaction as it is.
+    fn handle_ready(&mut self, body: &[u8]) {
+        let (current, local) = (self.servers.current, &mut self.local);
+        let status = match body {
+            b"I" => Status::Idle,
+            b"T" => Status::Open,
+            _ => Status::Failed,
+        };
+        match (current, status) {
+            (Place::Held(_), Status::Idle) => {
+                let message = "the held session's transaction has ended unexpectedly, so the global \
+                               transaction rolls back";
+                self.lose(
+                    &ErrorResponse::new(codes::TRANSACTION_ROLLBACK, message),
+                    false,
+                );
+            }
+            (Place::Held(_), _) => {}
+            (_, Status::Idle) if local.place == Some(current) => *local = Local::default(),
+            (_, Status::Idle) => {}
+            _ => (local.status, local.place) = (status, Some(current)),
+        }
+    }
+
+    fn handle_error(&mut self, error: ErrorResponse) -> Step {
+        if error.is_fatal() {
+            return self.server_is_gone(Some(error));
+        }
+        let failed = self.batch.unanswered.front();
+        let is_query = failed.is_some_and(|sent| ends_with_ready(sent.tag));
+        match failed.map(|sent| sent.owner.clone()) {
+            Some(Owner::Nobody) => {}
+            Some(Owner::Refusal(own)) if error.code() == codes::SYNTAX_ERROR => self.report(&own),
+            _ => self.report(&error),
+        }
+        if !is_query {
+            // After an error in the extended protocol, the server skips everything up to a Sync.
+            let unanswered = &self.batch.unanswered;
+            let is_sync =
+                |sent: &Sent| sent.tag == frontend::SYNC && !matches!(sent.owner, Owner::Reply(_));
+            self.skip(
+                unanswered
+                    .iter()
+                    .position(is_sync)
+                    .unwrap_or(unanswered.len()),
+            );
+        }
+        Ok(())
+    }
+
+    /// Forgets the oldest unanswered messages, and takes back what they would have changed.
+    pub(super) fn skip(&mut self, count: usize) {
+        self.batch.is_copying = false;
+        for sent in self.batch.unanswered.drain(..count).rev() {
+            let name = match sent.effect {
+                Effect::Names(name) => name,
+                Effect::Replaces(name, before) => {
+                    match before {
+                        Some(before) => self.statements.insert(name.clone(), before),
+                        None => self.statements.remove(&name),
+                    };
+                    name
+                }
+                _ => continue,
+            };
+            self.servers
+                .current()
+                .statements
+                .insert(name, Parsed::Unknown);
+        }
+    }
+
+    /// Fails the batch. Only its first error reaches the client.
+    pub(super) fn report(&mut self, error: &ErrorResponse) {
+        self.batch.is_copying = false;
+        if self.batch.error.is_some() {
+            return;
+        }
+        self.batch.error = Some(error.clone());
+        if self.batch.is_open {
+            self.batch.withheld = None;
+            error.write(&mut self.client.output);
+            self.local.fail();
+        } else {
+            self.local.lost = Some(error.clone());
+        }
+    }
+
+    /// Tells the client of the parameters that differ on the current server, which must have the
+    /// client's settings in force.
+    pub(super) fn report_parameters(&mut self) {
+        let reported = &self.servers.current().parameters;
+        if *reported == self.parameters {
+            return;
+        }
+        for (name, value) in reported {
+            if self.parameters.insert(name.clone(), value.clone()).as_ref() != Some(value) {
+                message::write(
+                    &mut self.client.output,
+                    PARAMETER_STATUS,
+                    &[name, b"\0", value, b"\0"],
+                );
+            }
+        }
+    }
+}

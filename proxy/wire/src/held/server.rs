@@ -1,0 +1,103 @@
+//! A connection to a server, and what the proxy has left in its session.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+};
+
+use bytes::{Bytes, BytesMut};
+
+use super::Sql;
+use crate::message::{self, frontend, string};
+
+/// A socket with its buffers.
+#[derive(Debug)]
+pub struct Pipe<L> {
+    /// The socket.
+    pub link: L,
+    /// The I/O loop appends what it reads.
+    pub input: BytesMut,
+    /// The I/O loop removes what it has written.
+    pub output: BytesMut,
+    /// The other side has disconnected, so no more input will arrive.
+    pub is_gone: bool,
+}
+
+impl<L> Pipe<L> {
+    /// Wraps a socket.
+    pub fn new(link: L) -> Self {
+        Self {
+            link,
+            input: BytesMut::new(),
+            output: BytesMut::new(),
+            is_gone: false,
+        }
+    }
+}
+
+/// The name of a prepared statement or a portal.
+pub(super) type Name = Box<[u8]>;
+
+/// A prepared statement of a client. It is parsed again on any server that lacks it.
+#[derive(Debug)]
+pub(super) struct Prepared {
+    pub(super) sql: Arc<Sql>,
+    /// The parameter types from its Parse message, or `None` if it was made by SQL's PREPARE.
+    pub(super) types: Option<Bytes>,
+}
+
+/// What a prepared statement's name stands for on a server.
+#[derive(Debug)]
+pub(super) enum Parsed {
+    Client(Arc<Prepared>),
+    /// One of the proxy's recurring statements, whose name is a hash of its text.
+    Command,
+    /// Anything or nothing, for example because its Parse may have been skipped.
+    Unknown,
+}
+
+/// The values that a server has reported with ParameterStatus.
+pub(super) type Parameters = BTreeMap<Name, Name>;
+
+/// A session on the database, or at another proxy.
+#[derive(Debug)]
+pub struct Server<L> {
+    /// The connection.
+    pub pipe: Pipe<L>,
+    /// The client that has used the session last.
+    pub client: Option<u64>,
+    pub(super) statements: HashMap<Name, Parsed>,
+    pub(super) parameters: Parameters,
+    /// The version of that client's settings that is known to be in force.
+    pub(super) settings: Option<u64>,
+}
+
+impl<L> Server<L> {
+    /// Wraps a new connection.
+    pub fn new(link: L) -> Self {
+        Self {
+            pipe: Pipe::new(link),
+            client: None,
+            statements: HashMap::new(),
+            parameters: Parameters::new(),
+            settings: None,
+        }
+    }
+
+    /// Queues a Query while no client is using the session.
+    pub fn send_query(&mut self, sql: &str) {
+        // A Query destroys the unnamed statement.
+        self.statements.remove(&b""[..]);
+        message::write(
+            &mut self.pipe.output,
+            frontend::QUERY,
+            &[sql.as_bytes(), b"\0"],
+        );
+    }
+
+    /// Records the body of a ParameterStatus message.
+    pub fn note_parameter(&mut self, body: &[u8]) {
+        let (name, value) = string(body);
+        self.parameters.insert(name.into(), string(value).0.into());
+    }
+}

@@ -1,0 +1,206 @@
+//! What a connection needs to know about a statement. Its [`Host`](super::Host) reads the SQL.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::{ErrorResponse, Scope};
+
+/// One statement of a client.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Sql {
+    /// The statement as the client sent it.
+    pub text: Bytes,
+    /// The text for a held session, if the statement asks for the time at which its transaction
+    /// began. It reads that time from the setting `accede.now`.
+    pub held_text: Option<Bytes>,
+    /// What the statement does to the connection or its transaction.
+    pub kind: Kind,
+    /// What the statement does to rows.
+    pub access: Access,
+    /// Why the statement cannot run under an XID.
+    pub refusal: Option<ErrorResponse>,
+    /// The feature in the statement with which PostgreSQL refuses to prepare a transaction.
+    pub unpreparable: Option<&'static str>,
+    /// The settings that the statement changes.
+    pub sets: Vec<Set>,
+    /// The statement sets `accede.xid` on the server: to `required` if true, otherwise to nothing.
+    pub requires_xid: Option<bool>,
+    /// The statement's calls of advisory lock functions.
+    pub advisory: Option<Advisory>,
+    /// The names that stand before a parenthesis, which include those of the called functions.
+    pub calls: Vec<String>,
+    /// The statement declares a cursor WITH HOLD.
+    pub holds_cursor: bool,
+    /// The statement creates a temporary table.
+    pub is_temporary: bool,
+    /// The name of the temporary table that the statement creates with ON COMMIT DROP, as written.
+    pub drops_on_commit: Option<Bytes>,
+}
+
+/// What a statement does to the connection or its transaction.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Kind {
+    /// Nothing.
+    #[default]
+    Work,
+    /// COPY, after which the server may expect data.
+    Copy,
+    /// LOCK TABLE.
+    Lock,
+    /// PREPARE, with the name and the statement that EXECUTE will run.
+    Prepare(Box<[u8]>, Arc<Sql>),
+    /// EXECUTE, with the name of the prepared statement.
+    Execute(Box<[u8]>),
+    /// DEALLOCATE, of one prepared statement or all.
+    Deallocate(Option<Box<[u8]>>),
+    /// BEGIN or START TRANSACTION.
+    Begin(Modes),
+    /// SET TRANSACTION.
+    SetTransaction(Modes),
+    /// COMMIT or ROLLBACK.
+    End {
+        /// It is COMMIT or END.
+        commits: bool,
+        /// It has AND CHAIN.
+        chains: bool,
+    },
+    /// SAVEPOINT, with its name.
+    Savepoint(String),
+    /// RELEASE, with the savepoint's name.
+    Release(String),
+    /// ROLLBACK TO, with the savepoint's name.
+    RollbackTo(String),
+    /// LISTEN or UNLISTEN.
+    Listen,
+    /// DISCARD ALL.
+    DiscardAll,
+    /// `SET accede.xid`.
+    SetScope(Scope),
+    /// A statement that is always refused, with this error.
+    Invalid(ErrorResponse),
+}
+
+impl Kind {
+    /// Whether the statement must never reach a held session without the proxy's consent. Such a
+    /// statement has no parameters and no rows, so the proxy answers its Parse and Bind itself.
+    pub(super) fn is_control(&self) -> bool {
+        !matches!(self, Self::Work | Self::Copy | Self::Lock) && !self.names_statement()
+    }
+
+    pub(super) fn names_statement(&self) -> bool {
+        matches!(
+            self,
+            Self::Prepare(..) | Self::Execute(_) | Self::Deallocate(_)
+        )
+    }
+}
+
+/// What a statement does to rows, as far as its text shows.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Access {
+    /// It touches no row, as SET and SHOW.
+    #[default]
+    None,
+    /// It reads rows, and neither locks them nor calls an unknown function.
+    Read,
+    /// It may do anything through a function.
+    Call,
+    /// It inserts, updates or deletes rows.
+    Write,
+    /// It is DDL or another utility statement.
+    Utility,
+}
+
+/// The modes of a transaction that BEGIN or SET TRANSACTION names.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Modes {
+    /// The isolation level.
+    pub isolation: Option<Isolation>,
+    /// READ ONLY, or READ WRITE.
+    pub is_read_only: Option<bool>,
+}
+
+impl Modes {
+    /// These modes, with `earlier` for those that they do not name.
+    pub(super) fn or(self, earlier: Self) -> Self {
+        Self {
+            isolation: self.isolation.or(earlier.isolation),
+            is_read_only: self.is_read_only.or(earlier.is_read_only),
+        }
+    }
+
+    pub(super) fn begin(self) -> String {
+        let level = self
+            .isolation
+            .map(|level| format!(" ISOLATION LEVEL {}", level.name()));
+        let access = match self.is_read_only {
+            Some(true) => " READ ONLY",
+            Some(false) => " READ WRITE",
+            None => "",
+        };
+        format!("BEGIN{}{access}", level.unwrap_or_default())
+    }
+}
+
+/// An isolation level. PostgreSQL treats READ UNCOMMITTED as READ COMMITTED.
+#[allow(missing_docs, reason = "named as in SQL")]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Isolation {
+    #[default]
+    ReadCommitted,
+    RepeatableRead,
+    Serializable,
+}
+
+impl Isolation {
+    /// Reads the value of a setting.
+    pub(super) fn of_setting(value: &[u8]) -> Self {
+        let is_named = |level: &Self| value.eq_ignore_ascii_case(level.name().as_bytes());
+        let stronger = [Self::RepeatableRead, Self::Serializable];
+        stronger.into_iter().find(is_named).unwrap_or_default()
+    }
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::ReadCommitted => "READ COMMITTED",
+            Self::RepeatableRead => "REPEATABLE READ",
+            Self::Serializable => "SERIALIZABLE",
+        }
+    }
+}
+
+/// A change of a setting by SET, RESET or `set_config`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Set {
+    /// The setting's name. It is `all` for RESET ALL.
+    pub name: Argument,
+    /// Whether the change ends with the transaction, as an SQL boolean.
+    pub is_local: Argument,
+    /// The setting gets the value with which the connection began.
+    pub resets: bool,
+}
+
+/// An argument of a function.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Argument {
+    /// A constant, in lower case.
+    Constant(String),
+    /// The parameter with this number, from 1.
+    Parameter(usize),
+    /// An expression whose value the proxy cannot know.
+    Computed,
+}
+
+/// What a statement does with advisory locks. With several calls, the last variant counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Advisory {
+    /// Takes a lock until the end of the transaction.
+    LockTransaction,
+    /// Takes a lock for the session.
+    LockSession,
+    /// Releases a session's lock.
+    Unlock,
+    /// Releases all of a session's locks.
+    UnlockAll,
+}
