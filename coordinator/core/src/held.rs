@@ -115,6 +115,12 @@ impl Transaction {
         self.decision() == Some(Decision::Commit) && self.unfinished_held().next().is_some()
     }
 
+    /// Returns the holder of a held branch, which is empty once the transaction is decided.
+    pub(crate) fn holder_of(&self, id: BranchId) -> Payload {
+        let held = self.held.iter().find(|held| held.branch == id);
+        held.map(|held| held.holder.clone()).unwrap_or_default()
+    }
+
     /// Returns the held branches that have not ended, oldest first.
     pub(crate) fn unfinished_held(&self) -> impl Iterator<Item = (&Held, &Branch)> {
         let all = self.held.iter();

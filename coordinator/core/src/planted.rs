@@ -126,13 +126,15 @@ pub enum Bug {
     WorkerReusedAtOnce,
     /// Bug: a second agent gets its own held branch on a resource that already has one.
     HeldTwice,
-    /// Bug: the branch that commits last gets the delegation after the first vote, not the last.
+    /// Bug: the branch that commits last gets the delegation before the held ones are prepared.
     LastCommitsFirst,
+    /// A simulated agent that finds no trace of an open branch assumes that it only read.
+    LostSessionOnlyRead,
 }
 
 impl Bug {
     /// Every bug.
-    pub const ALL: [Self; 52] = [
+    pub const ALL: [Self; 53] = [
         Self::LockLostInSnapshot,
         Self::DeadlineLostInSnapshot,
         Self::LateOutcomeCounts,
@@ -185,6 +187,7 @@ impl Bug {
         Self::WorkerReusedAtOnce,
         Self::HeldTwice,
         Self::LastCommitsFirst,
+        Self::LostSessionOnlyRead,
     ];
 
     /// Returns the bug's display name.
@@ -243,6 +246,7 @@ impl Bug {
             Self::WorkerReusedAtOnce => "worker-reused-at-once",
             Self::HeldTwice => "held-twice",
             Self::LastCommitsFirst => "last-commits-first",
+            Self::LostSessionOnlyRead => "lost-session-only-read",
         }
     }
 }

@@ -13,6 +13,7 @@ use crate::{
     accede::{Accede, Planted},
     e3pc::E3pc,
     explorer::{Explored, Model, explore},
+    held::{Bug, Held},
     limits::{self, Faults},
     paxos::Paxos,
     redlock::RedLock,
@@ -157,6 +158,36 @@ fn accede() -> Vec<Check> {
             Some(Finding::Blocked),
             Planted::NoExpiry,
             limits::ACCEDE_ALONE,
+        ),
+    ]
+}
+
+fn held() -> Vec<Check> {
+    let nodes = format!("1 coordinator, {} databases", limits::HELD_BRANCHES);
+    let held = |name, commits_last, planted: Option<Bug>| {
+        let faults = "messages late, duplicated, lost; lost sessions; orders to replicas";
+        let model = Held {
+            commits_last,
+            planted,
+        };
+        check(name, &nodes, faults, planted.map(|_| Finding::Tear), model)
+    };
+    let tears = |name, bug| held(name, true, Some(bug));
+    vec![
+        held("held", false, None),
+        held("held, one commits last", true, None),
+        tears(
+            "held, planted: delegates before the votes",
+            Bug::DelegatesEarly,
+        ),
+        tears(
+            "held, planted: the delegation times out",
+            Bug::DelegationTimesOut,
+        ),
+        tears("held, planted: a replica writes no fence", Bug::NoFence),
+        tears(
+            "held, planted: a lost session only read",
+            Bug::LostMeansReadOnly,
         ),
     ]
 }
@@ -332,6 +363,7 @@ pub fn explore_all() -> Vec<Report> {
         skeen(),
         e3pc(),
         accede(),
+        held(),
         paxos(),
         redlock(),
         registration(),

@@ -1,14 +1,15 @@
 //! Models of atomic commit protocols, small enough to explore exhaustively.
 //!
 //! They cover two-phase commit, textbook three-phase commit, E3PC, Accede's three-phase commit,
-//! Paxos, Paxos Commit, RedLock with fencing tokens, and registrations that are acknowledged before
-//! they are durable. The search must find the known flaws of the first two, and the bugs planted in
-//! the others.
+//! held sessions, Paxos, Paxos Commit, RedLock with fencing tokens, and registrations that are
+//! acknowledged before they are durable. The search must find the known flaws of the first two, and
+//! the bugs planted in the others.
 
 mod accede;
 mod checks;
 mod e3pc;
 mod explorer;
+mod held;
 mod limits;
 mod paxos;
 mod redlock;

@@ -118,3 +118,6 @@ impl Faults {
 /// The number of coordinator crashes in the model of branch registration. The second crash may
 /// interrupt the recovery from the first, in which agents report their undo records.
 pub(crate) const REGISTRATION_CRASHES: u8 = 2;
+
+/// The number of databases with a held session: two that prepare, and one that may commit last.
+pub(crate) const HELD_BRANCHES: usize = 3;

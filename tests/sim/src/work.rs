@@ -23,6 +23,8 @@ pub(crate) struct Work {
     /// If set, this is a 3PC, TCC or XA branch that touches no rows. It only prepares, and is then
     /// committed or rolled back according to the decision.
     pub(crate) promises: Option<Mode>,
+    /// If set, this XA work runs in the transaction's held session in the database.
+    pub(crate) held: Option<HeldWork>,
     /// Whether this is a SELECT … FOR UPDATE, which only checks the row locks.
     pub(crate) only_reads: bool,
     /// Whether the branch registers before it takes local locks. This is not recommended, but the
@@ -32,6 +34,15 @@ pub(crate) struct Work {
     pub(crate) wait_limit_ms: u32,
     /// The delay between the response to the registration and the local commit, in milliseconds.
     pub(crate) pause_ms: u64,
+}
+
+/// A local transaction in a held session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct HeldWork {
+    pub(crate) writes: bool,
+    pub(crate) commits_last: bool,
+    /// Whether another agent has passed the work on to the holder.
+    pub(crate) is_relayed: bool,
 }
 
 impl Work {

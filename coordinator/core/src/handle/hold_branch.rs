@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use super::size;
+use super::{same_request::digest, size};
 #[cfg(feature = "planted-bugs")]
 use crate::planted::{self, Bug};
 use crate::{
@@ -15,7 +15,7 @@ use crate::{
     payload::Payload,
     reply::{Decision, Rejection, Reply, Whereabouts},
     row_lock::LockRequest,
-    transaction::Transaction,
+    transaction::{Answer, Request, Transaction},
 };
 
 impl Context<'_> {
@@ -42,18 +42,16 @@ impl Context<'_> {
         check_decision(transaction, &command)?;
         let is_new = transaction.request(request).is_none();
         if is_new {
-            // These replies are not remembered, because every call that is relayed may ask again.
-            if let Some(holder) = find_holder(transaction, &command)? {
-                return Ok(Reply::HeldElsewhere(holder));
+            if let Some(branch) = find_held(transaction, &command)? {
+                return self.refer_to_holder(&command, branch);
             }
             capacity_check?;
         }
-        let registration = LockRequest::Register(registration(&command), None);
-        let (branch, give_up_ms) = match self.request_locks(registration) {
+        let (branch, give_up_ms) = match self.request_locks(registration(&command)) {
             Reply::Registered {
                 branch, give_up_ms, ..
             } => (branch, give_up_ms),
-            refused => return Ok(refused),
+            other => return Ok(other),
         };
         let held = Held {
             branch,
@@ -76,6 +74,26 @@ impl Context<'_> {
             }),
             None => Err(Rejection::DifferentContent),
         }
+    }
+
+    /// Replies with the holder of an existing branch. The reply is remembered, so that a late
+    /// duplicate does not register a branch that nobody holds.
+    fn refer_to_holder(
+        &mut self,
+        command: &HoldBranch,
+        branch: BranchId,
+    ) -> Result<Reply, Rejection> {
+        let limit = self.state.branch_limit();
+        let transaction = self.transaction_mut(command.xid);
+        if let Some(limit) = limit.requests_reached(transaction) {
+            return Err(Rejection::TooManyBranches { limit });
+        }
+        transaction.requests.push(Request {
+            id: command.request,
+            content: digest(&registration(command)),
+            answer: Answer::HeldElsewhere(branch),
+        });
+        Ok(Reply::HeldElsewhere(transaction.holder_of(branch)))
     }
 
     /// Frees the holders of a decided transaction, which nobody needs to reach anymore.
@@ -102,11 +120,11 @@ fn check_decision(transaction: &Transaction, command: &HoldBranch) -> Result<(),
     }
 }
 
-/// Returns the holder of the transaction's branch on the resource, or `None` if a new one may join.
-fn find_holder(
+/// Returns the transaction's held branch on the resource, or `None` if a new one may join.
+fn find_held(
     transaction: &Transaction,
     command: &HoldBranch,
-) -> Result<Option<Payload>, Rejection> {
+) -> Result<Option<BranchId>, Rejection> {
     if transaction.commit_asked() {
         return Err(Rejection::CommitAsked);
     }
@@ -116,7 +134,7 @@ fn find_holder(
     #[cfg(feature = "planted-bugs")]
     let same = same.filter(|_| !planted::is(Bug::HeldTwice));
     if let Some((held, _)) = same {
-        return Ok(Some(held.holder.clone()));
+        return Ok(Some(held.branch));
     }
     let mut held = transaction.unfinished_held();
     match held.find(|(held, _)| held.commits_last && command.commits_last) {
@@ -136,8 +154,8 @@ fn has_other_resource(transaction: &Transaction, place: usize, id: BranchId) -> 
 }
 
 /// A held branch joins like an XA branch without row locks, so it never waits in a queue.
-fn registration(command: &HoldBranch) -> RegisterBranch {
-    RegisterBranch {
+fn registration(command: &HoldBranch) -> LockRequest {
+    let register = RegisterBranch {
         xid: command.xid,
         request: command.request,
         agent: command.agent,
@@ -148,5 +166,6 @@ fn registration(command: &HoldBranch) -> RegisterBranch {
         wait_limit_ms: 0,
         holds_local_locks: false,
         can_keep_open: false,
-    }
+    };
+    LockRequest::Register(register, None)
 }

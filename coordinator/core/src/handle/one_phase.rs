@@ -64,10 +64,9 @@ impl Context<'_> {
         }
         #[cfg(feature = "planted-bugs")]
         if planted::is(Bug::LastCommitsFirst)
-            && transaction.awaits_vote()
             && transaction
                 .unfinished()
-                .any(|b| b.status == BranchStatus::Done)
+                .all(|b| b.status != BranchStatus::Registered)
             && let Some((last, _)) = transaction.unfinished_held().find(|(h, _)| h.commits_last)
         {
             return Some(last.branch);

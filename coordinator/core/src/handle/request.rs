@@ -135,6 +135,14 @@ impl Context<'_> {
                 give_up_ms: *give_up_ms,
                 keep_open: *keep_open,
             },
+            Answer::HeldElsewhere(branch) => {
+                let transaction = self.state.transactions.get(xid);
+                Reply::HeldElsewhere(
+                    transaction
+                        .map(|t| t.holder_of(*branch))
+                        .unwrap_or_default(),
+                )
+            }
             Answer::LocksFree => Reply::LocksFree,
             Answer::Refused(rejection) => Reply::Refused(rejection.clone()),
             Answer::Withdrawn => Reply::Refused(Rejection::Withdrawn),

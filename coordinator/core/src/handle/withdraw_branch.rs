@@ -40,7 +40,7 @@ impl Context<'_> {
                 Reply::Ok
             }
             Answer::Registered { branch, .. } => self.withdraw_registered(command, branch),
-            Answer::LocksFree | Answer::Refused(_) => {
+            Answer::HeldElsewhere(_) | Answer::LocksFree | Answer::Refused(_) => {
                 record.answer = Answer::Withdrawn;
                 Reply::Ok
             }

@@ -330,6 +330,7 @@ fn a_snapshot_of_version_13_is_read() {
         w.hold(xid, "a", false);
         w.hold(xid, "b", true);
     }
+    w.hold(open, "a", false);
     w.commit(delegated);
     w.finish(delegated, BranchId(1), Outcome::Prepared);
     let parked = w.next_xid();

@@ -31,6 +31,8 @@ pub(crate) enum Answer {
         give_up_ms: u32,
         keep_open: bool,
     },
+    /// The request was to hold a branch, but this one was already held on its resource.
+    HeldElsewhere(BranchId),
     LocksFree,
     Refused(Rejection),
     /// The request was withdrawn, possibly before it arrived, in which case its content is unknown.

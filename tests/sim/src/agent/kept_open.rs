@@ -8,6 +8,7 @@ use accede_core::{
 
 use super::{
     Agent, AgentEvent,
+    held::Held,
     phase_two::{Job, problem},
 };
 use crate::{
@@ -21,8 +22,9 @@ const OPEN_POLL_MS: u64 = 500;
 /// The local transaction of an XA branch that is kept open.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Open {
-    db_index: usize,
-    give_up_at: u64,
+    pub(super) db_index: usize,
+    pub(super) give_up_at: u64,
+    pub(super) held: Option<Held>,
 }
 
 impl Agent {
@@ -43,6 +45,7 @@ impl Agent {
             Open {
                 db_index,
                 give_up_at,
+                held: None,
             },
         );
         let ms = env.random.between(200, 3_000);
@@ -50,7 +53,8 @@ impl Agent {
         self.end(env, number, Ok(()));
     }
 
-    /// Prepares a branch without an order, because it has been kept open for too long.
+    /// Prepares a branch without an order, because it has been kept open for too long. A held
+    /// branch rolls back instead.
     pub(super) fn open_too_long(&mut self, env: &mut Env, key: BranchKey) {
         if !self.kept_open.contains_key(&key) {
             return;
@@ -58,6 +62,9 @@ impl Agent {
         if self.running_orders.contains_key(&key) {
             // Check again later: the running order may fail, or another agent may end the branch.
             return env.agent_later(OPEN_POLL_MS, self.me(), AgentEvent::OpenTooLong(key));
+        }
+        if self.kept_open[&key].held.is_some() {
+            return self.doom_held(env, key, "its deadline has passed");
         }
         let (xid, branch) = key;
         let command = match self.prepare_open(env, key) {
@@ -75,6 +82,7 @@ impl Agent {
         let Open {
             db_index,
             give_up_at,
+            ..
         } = self.kept_open.remove(&key)?;
         let now = env.now;
         let promised = env.databases[db_index].promise(key, Mode::Xa, give_up_at, now);
@@ -109,6 +117,9 @@ impl Agent {
         key: BranchKey,
         job: Job,
     ) -> Outcome {
+        if let Some(outcome) = self.end_if_read_only(env, key) {
+            return outcome;
+        }
         let phase = env.databases[db_index].phase(key);
         match (job, phase) {
             (Job::Prepare, _) if self.kept_open.contains_key(&key) => {
@@ -129,6 +140,12 @@ impl Agent {
                 Outcome::Finished
             }
             (Job::CommitOnePhase, Phase::Committed) => Outcome::Finished,
+            #[cfg(feature = "planted-bugs")]
+            (Job::Prepare, Phase::Working)
+                if accede_core::planted::is(accede_core::planted::Bug::LostSessionOnlyRead) =>
+            {
+                Outcome::Finished
+            }
             (_, Phase::Working) => {
                 let now = env.now;
                 env.databases[db_index].set_phase(key, Mode::Xa, Phase::Aborted, now);

@@ -4,13 +4,14 @@
 //! A crash loses the agent's memory, but its databases keep what was committed.
 
 mod connection;
+mod held;
 mod job;
 mod kept_open;
 mod phase_one;
 mod phase_two;
 mod promises;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use accede_core::{Attempt, BranchId, Command, Epoch, ProcessId, Reply, RequestId};
 
@@ -86,6 +87,8 @@ pub(crate) struct Agent {
     running_orders: BTreeMap<BranchKey, RunningOrder>,
     /// The XA branches that are kept open.
     kept_open: BTreeMap<BranchKey, Open>,
+    /// The held branches that have ended without writing.
+    read_only: BTreeSet<BranchKey>,
     /// The correlation id of the undo log cleanup's latest query to the coordinator, and the
     /// database being cleaned up.
     sweep: Option<(u64, usize)>,
@@ -111,6 +114,7 @@ impl Agent {
             deliveries: BTreeMap::new(),
             running_orders: BTreeMap::new(),
             kept_open: BTreeMap::new(),
+            read_only: BTreeSet::new(),
             sweep: None,
             sweeps: 0,
             asked: None,
@@ -253,6 +257,7 @@ impl Agent {
         self.deliveries.clear();
         self.running_orders.clear();
         self.kept_open.clear();
+        self.read_only.clear();
         self.sweep = None;
         self.asked = None;
         for database in 0..env.databases.len() {

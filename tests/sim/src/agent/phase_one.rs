@@ -45,7 +45,9 @@ impl Agent {
             phase,
         };
         self.jobs.insert(number, job);
-        self.open(env, number);
+        if !self.run_held(env, number) {
+            self.open(env, number);
+        }
     }
 
     /// Starts an attempt at a branch's work. Most branches take their local locks first, but some
@@ -159,9 +161,11 @@ impl Agent {
             .jobs
             .get(&number)
             .filter(|job| job.asking() == Some(request));
-        let Some(Job {
-            xid, work, local, ..
-        }) = job
+        let Some(
+            job @ Job {
+                xid, work, local, ..
+            },
+        ) = job
         else {
             return;
         };
@@ -169,7 +173,9 @@ impl Agent {
             let database = &env.databases[work.database];
             let resource = database.resource.clone();
             let wait_limit_ms = work.wait_limit_ms;
-            let command = if let Some(mode) = work.promises {
+            let command = if let Some(hold) = self.hold_command(env, job, request) {
+                hold
+            } else if let Some(mode) = work.promises {
                 let (resource, payload) = match mode {
                     // In this model, an XA branch registers on the database itself and needs no
                     // payload.
@@ -247,6 +253,10 @@ impl Agent {
                 give_up_ms,
                 keep_open,
             } => self.registered(env, number, (branch, give_up_ms, keep_open)),
+            Reply::Held {
+                branch, give_up_ms, ..
+            } => self.held_here(env, number, branch, give_up_ms),
+            Reply::HeldElsewhere(holder) => self.relay(env, number, &holder),
             Reply::LocksFree => self.locks_free(env, number),
             Reply::Refused(rejection) => {
                 let transient = matches!(

@@ -8,7 +8,7 @@ use super::{saga::SagaScript, services::Service};
 use crate::{
     environment::Env,
     random::Random,
-    work::{Change, Work},
+    work::{Change, HeldWork, Work},
 };
 
 /// The steps of a transaction, and how it ends.
@@ -72,11 +72,21 @@ impl Script {
             true => 0,
             false => *random.pick(&[0, 0, 0, 300, 800]).unwrap_or(&0),
         };
-        for _ in 0..random.between(1, 3) {
+        // A fifth of the transactions use held sessions, mostly beside branches of other modes.
+        let holds = match !crowded && random.chance(200) {
+            true => *random.pick(&[500, 700, 1_000]).unwrap_or(&0),
+            false => 0,
+        };
+        for _ in 0..random.between(1, 3) + u64::from(holds > 0) {
             let parts = if random.chance(250) { 2 } else { 1 };
-            let work = (0..parts).map(|_| match random.chance(promises) {
-                true => draw_promise(random, databases),
-                false => draw_work(random, databases, rows),
+            let work = (0..parts).map(|_| {
+                if random.chance(holds) {
+                    draw_held(random, databases)
+                } else if random.chance(promises) {
+                    draw_promise(random, databases)
+                } else {
+                    draw_work(random, databases, rows)
+                }
             });
             let mut work: Vec<Work> = work.collect();
             // Branches of one transaction are undone in the reverse of the order in which they
@@ -152,11 +162,27 @@ fn draw_promise(random: &mut Random, databases: u64) -> Work {
     Work {
         database,
         promises: random.pick(&modes).copied(),
+        held: None,
         rows: Vec::new(),
         only_reads: false,
         registers_first: false,
         wait_limit_ms: 0,
         pause_ms: 0,
+    }
+}
+
+fn draw_held(random: &mut Random, databases: u64) -> Work {
+    let work = draw_promise(random, databases);
+    let held = HeldWork {
+        writes: random.chance(600),
+        // Now and then, a second database wants to commit last.
+        commits_last: random.chance(if work.database == 0 { 600 } else { 50 }),
+        is_relayed: false,
+    };
+    Work {
+        promises: Some(Mode::Xa),
+        held: Some(held),
+        ..work
     }
 }
 
@@ -197,6 +223,7 @@ fn draw_work(random: &mut Random, databases: u64, rows: u64) -> Work {
     Work {
         database: random.below(databases) as usize,
         promises: None,
+        held: None,
         rows: changes,
         only_reads,
         registers_first: false,

@@ -327,6 +327,7 @@ impl Coordinator {
                     || matches!(
                         command,
                         Command::RegisterBranch(_)
+                            | Command::HoldBranch(_)
                             | Command::CheckLocks(_)
                             | Command::StartSaga(_)
                             | Command::Publish(_)

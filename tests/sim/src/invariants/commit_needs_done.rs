@@ -1,5 +1,5 @@
 //! A commit is decided only after every branch that is registered and not withdrawn has committed
-//! in its database.
+//! in its database, or has only read.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,8 @@ impl Invariant for CommitNeedsDone {
 
     fn check(&mut self, facts: &Facts, observation: &Observation<'_>) -> Result<(), String> {
         match observation {
-            Observation::LocalCommit { xid, branch, .. } => {
+            Observation::LocalCommit { xid, branch, .. }
+            | Observation::ReadOnly { xid, branch } => {
                 self.committed_locally.insert((*xid, *branch));
             }
             Observation::Promise {

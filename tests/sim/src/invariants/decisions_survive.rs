@@ -45,7 +45,7 @@ impl DecisionsSurvive {
             | Response::Outcome(Outcome::Decided(decision)) => {
                 self.decisions.insert(xid, *decision);
             }
-            Response::Reply(Reply::Registered { branch, .. }) => {
+            Response::Reply(Reply::Registered { branch, .. } | Reply::Held { branch, .. }) => {
                 self.branches.insert((xid, *branch));
             }
             // A decided transaction must not be reported as never begun, nor an open one as

@@ -13,6 +13,7 @@ mod decisions_survive;
 mod ends_in_time;
 mod escrow_bounds;
 mod half_messages_end;
+mod held_work_kept;
 mod late_messages;
 mod log_equals_snapshot;
 mod messages_accounted;
@@ -61,6 +62,7 @@ pub(crate) trait Invariant {
 pub(crate) fn all(databases: &[Database]) -> Vec<Box<dyn Invariant>> {
     vec![
         Box::new(one_decision::OneDecision::default()),
+        Box::new(held_work_kept::HeldWorkKept::default()),
         Box::new(commit_needs_done::CommitNeedsDone::default()),
         Box::new(decisions_survive::DecisionsSurvive::default()),
         Box::new(same_ending::SameEnding),

@@ -25,6 +25,8 @@ pub(super) struct PromisesKept {
     ordered: BTreeSet<Xid>,
     /// The outcome of each branch that has ended in its database.
     ended: BTreeMap<(Xid, BranchId), Decision>,
+    /// The held branches that only read. Fencing one off, before or afterward, changes nothing.
+    read_only: BTreeSet<(Xid, BranchId)>,
 }
 
 impl Invariant for PromisesKept {
@@ -34,6 +36,17 @@ impl Invariant for PromisesKept {
 
     fn check(&mut self, facts: &Facts, observation: &Observation<'_>) -> Result<(), String> {
         match observation {
+            Observation::ReadOnly { xid, branch } => {
+                self.read_only.insert((*xid, *branch));
+                self.ended.remove(&(*xid, *branch));
+                Ok(())
+            }
+            Observation::Promise {
+                xid,
+                branch,
+                to: Phase::Aborted,
+                ..
+            } if self.read_only.contains(&(*xid, *branch)) => Ok(()),
             Observation::Promise {
                 xid,
                 branch,
@@ -73,7 +86,9 @@ fn decides_itself(facts: &Facts, xid: Xid, branch: BranchId, to: Phase) -> bool 
         let kept_or_withdrawn = [BranchStatus::KeptOpen, BranchStatus::Withdrawn];
         b.mode() == Mode::Xa && kept_or_withdrawn.contains(&b.status())
     });
-    transaction.status() == Status::Delegated || (fenced_off && to == Phase::Aborted)
+    let is_delegate = of_branch.is_some_and(|b| b.action() == Action::CommitOnePhase);
+    (transaction.status() == Status::Delegated && is_delegate)
+        || (fenced_off && to == Phase::Aborted)
 }
 
 fn check_transition(

@@ -89,6 +89,15 @@ pub(crate) enum Observation<'a> {
         from: Phase,
         to: Phase,
     },
+    /// A local transaction ran in this held branch.
+    HeldWork {
+        xid: Xid,
+        branch: BranchId,
+        database: usize,
+        writes: bool,
+    },
+    /// A held branch that only read has ended, without a trace in its database.
+    ReadOnly { xid: Xid, branch: BranchId },
     /// A participant received a decision that is impossible in its phase, whatever faults occur.
     Contradiction {
         xid: Xid,

@@ -30,6 +30,10 @@ pub(super) fn put_request_record(w: &mut Writer, request: &Request) {
             w.varint(branch.0.into());
             w.varint((*give_up_ms).into());
         }
+        Answer::HeldElsewhere(branch) => {
+            w.u8(7);
+            w.varint(branch.0.into());
+        }
         Answer::LocksFree => w.u8(3),
         Answer::Withdrawn => w.u8(4),
         Answer::Refused(rejection) => {
@@ -50,6 +54,7 @@ pub(super) fn get_request_record(r: &mut Reader<'_>) -> Get<Request> {
                 give_up_ms: r.small("time in milliseconds")?,
                 keep_open: tag == 6,
             },
+            7 => Answer::HeldElsewhere(get_branch_id(r)?),
             3 => Answer::LocksFree,
             4 => Answer::Withdrawn,
             5 => Answer::Refused(get_rejection(r)?),

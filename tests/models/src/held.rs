@@ -1,0 +1,284 @@
+//! Models the commit of held sessions: open transactions in several databases, the last of which
+//! may commit without preparing.
+//!
+//! Each order may reach the agent that holds the session, or a replica, which sees only the
+//! database. Orders and votes stay in the network forever, so they may be late, duplicated or never
+//! delivered. The coordinator's log is durable, so its crashes only repeat orders.
+
+use std::fmt;
+
+use crate::{
+    explorer::{Model, Next},
+    limits::HELD_BRANCHES,
+    rules::{Outcome, Party},
+};
+
+const LAST: usize = HELD_BRANCHES - 1;
+
+#[derive(Clone, Copy)]
+pub(crate) struct Held {
+    pub(crate) commits_last: bool,
+    pub(crate) planted: Option<Bug>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Bug {
+    /// The last branch is ordered to commit while the others are preparing.
+    DelegatesEarly,
+    /// The coordinator rolls back at the deadline although it has delegated the decision.
+    DelegationTimesOut,
+    /// A replica that finds no trace of a branch votes no without writing its fence.
+    NoFence,
+    /// A replica that finds no trace of a branch assumes that it only read.
+    LostMeansReadOnly,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Order {
+    Prepare,
+    CommitOnePhase,
+    Commit,
+    RollBack,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Vote {
+    Prepared,
+    /// The branch has committed in one phase, or only read.
+    Finished,
+    Refused,
+}
+
+/// What a database has stored about its branch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+enum Stored {
+    #[default]
+    Nothing,
+    Prepared,
+    Committed,
+    Fenced,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+struct Branch {
+    is_closed: bool,
+    has_written: bool,
+    stored: Stored,
+    /// Which votes were sent.
+    votes: [bool; 3],
+    /// The coordinator has logged that the branch is prepared, or that it only read.
+    logged: Option<Logged>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Logged {
+    Prepared,
+    ReadOnly,
+}
+
+#[derive(Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct State {
+    branches: [Branch; HELD_BRANCHES],
+    is_requested: bool,
+    is_delegated: bool,
+    decision: Option<Outcome>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Step {
+    Write(usize),
+    Lose(usize),
+    Holder(usize, Order),
+    Replica(usize, Order),
+    Log(usize, Vote),
+    Request,
+    Delegate,
+    Commit,
+    TimeOut,
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Self::Write(b) => write!(f, "session {} writes", b + 1),
+            Self::Lose(b) => write!(f, "session {} is lost or reaches its deadline", b + 1),
+            Self::Holder(b, order) => write!(f, "the holder of {} gets {order:?}", b + 1),
+            Self::Replica(b, order) => write!(f, "a replica of {} gets {order:?}", b + 1),
+            Self::Log(b, vote) => write!(f, "the coordinator logs {vote:?} for {}", b + 1),
+            Self::Request => f.write_str("the commit is requested"),
+            Self::Delegate => f.write_str("the coordinator delegates the decision"),
+            Self::Commit => f.write_str("the coordinator decides to commit"),
+            Self::TimeOut => f.write_str("the coordinator rolls back"),
+        }
+    }
+}
+
+impl Branch {
+    fn vote(&mut self, vote: Vote) {
+        self.votes[vote as usize] = true;
+    }
+
+    /// Ends the open session for an order. Its fence row collides with a replica's.
+    fn end(&mut self, order: Order) {
+        self.is_closed = true;
+        let (stored, vote) = match order {
+            Order::Commit | Order::RollBack => return,
+            _ if !self.has_written => return self.vote(Vote::Finished),
+            _ if self.stored == Stored::Fenced => return self.vote(Vote::Refused),
+            Order::Prepare => (Stored::Prepared, Vote::Prepared),
+            Order::CommitOnePhase => (Stored::Committed, Vote::Finished),
+        };
+        self.stored = stored;
+        self.vote(vote);
+    }
+}
+
+impl Held {
+    fn has(self, bug: Bug) -> bool {
+        self.planted == Some(bug)
+    }
+
+    fn is_last(self, b: usize) -> bool {
+        self.commits_last && b == LAST
+    }
+
+    fn was_sent(self, state: &State, b: usize, order: Order) -> bool {
+        let takes_part = state.branches[b].logged != Some(Logged::ReadOnly);
+        match order {
+            Order::Prepare => state.is_requested && !self.is_last(b),
+            Order::CommitOnePhase => state.is_delegated && self.is_last(b),
+            Order::Commit => takes_part && state.decision == Some(Outcome::Committed),
+            Order::RollBack => takes_part && state.decision == Some(Outcome::Aborted),
+        }
+    }
+
+    /// Carries out an order with nothing but the database.
+    fn look_up(self, branch: &mut Branch, order: Order) {
+        match (order, branch.stored) {
+            (Order::Commit, Stored::Prepared) => branch.stored = Stored::Committed,
+            (Order::RollBack, Stored::Nothing | Stored::Prepared) => branch.stored = Stored::Fenced,
+            (Order::Commit | Order::RollBack, _) | (Order::Prepare, Stored::Committed) => {}
+            (_, Stored::Prepared) => branch.vote(Vote::Prepared),
+            (Order::CommitOnePhase, Stored::Committed) => branch.vote(Vote::Finished),
+            (_, Stored::Nothing) if self.has(Bug::LostMeansReadOnly) => branch.vote(Vote::Finished),
+            (_, Stored::Nothing) if self.has(Bug::NoFence) => branch.vote(Vote::Refused),
+            (_, Stored::Nothing | Stored::Fenced) => {
+                branch.stored = Stored::Fenced;
+                branch.vote(Vote::Refused);
+            }
+        }
+    }
+
+    fn branch_steps(self, state: &State, b: usize, next: &mut Next<Self>) {
+        let branch = state.branches[b];
+        if !branch.is_closed {
+            next.add(state, Step::Write(b), |s| s.branches[b].has_written = true);
+            next.add(state, Step::Lose(b), |s| s.branches[b].is_closed = true);
+        }
+        let orders = [
+            Order::Prepare,
+            Order::CommitOnePhase,
+            Order::Commit,
+            Order::RollBack,
+        ];
+        for order in orders
+            .into_iter()
+            .filter(|order| self.was_sent(state, b, *order))
+        {
+            if !branch.is_closed {
+                next.add(state, Step::Holder(b, order), |s| s.branches[b].end(order));
+            }
+            next.add(state, Step::Replica(b, order), |s| {
+                self.look_up(&mut s.branches[b], order)
+            });
+        }
+        // Only the first vote counts.
+        if state.decision.is_some() || branch.logged.is_some() {
+            return;
+        }
+        let votes = [Vote::Prepared, Vote::Finished, Vote::Refused];
+        for vote in votes
+            .into_iter()
+            .filter(|vote| branch.votes[*vote as usize])
+        {
+            next.add(state, Step::Log(b, vote), |s| match vote {
+                Vote::Refused => s.decision = Some(Outcome::Aborted),
+                Vote::Finished if self.is_last(b) => s.decision = Some(Outcome::Committed),
+                Vote::Finished => s.branches[b].logged = Some(Logged::ReadOnly),
+                Vote::Prepared => s.branches[b].logged = Some(Logged::Prepared),
+            });
+        }
+    }
+}
+
+impl Model for Held {
+    type State = State;
+    type Step = Step;
+
+    fn start(&self) -> State {
+        State::default()
+    }
+
+    fn steps(&self, state: &State, next: &mut Next<Self>) {
+        for b in 0..HELD_BRANCHES {
+            self.branch_steps(state, b, next);
+        }
+        if state.decision.is_some() {
+            return;
+        }
+        next.add(state, Step::Request, |s| s.is_requested = true);
+        if !state.is_delegated || self.has(Bug::DelegationTimesOut) {
+            next.add(state, Step::TimeOut, |s| {
+                s.decision = Some(Outcome::Aborted)
+            });
+        }
+        let has_voted = |b: usize| self.is_last(b) || state.branches[b].logged.is_some();
+        let is_early = state.is_requested && self.has(Bug::DelegatesEarly);
+        if is_early || (0..HELD_BRANCHES).all(has_voted) {
+            match self.commits_last {
+                true => next.add(state, Step::Delegate, |s| s.is_delegated = true),
+                false => next.add(state, Step::Commit, |s| {
+                    s.decision = Some(Outcome::Committed)
+                }),
+            }
+        }
+    }
+
+    /// A session that only read has no outcome.
+    fn parties(&self, state: &State) -> Vec<Party> {
+        let ended = state.branches.iter().map(|branch| match branch.stored {
+            Stored::Committed => Some(Outcome::Committed),
+            Stored::Nothing | Stored::Fenced if branch.is_closed && branch.has_written => {
+                Some(Outcome::Aborted)
+            }
+            Stored::Nothing | Stored::Prepared | Stored::Fenced => None,
+        });
+        let party = |decided| Party {
+            decided,
+            voted_yes: true,
+        };
+        ended.chain([state.decision]).map(party).collect()
+    }
+
+    fn has_ended(&self, state: &State) -> bool {
+        let is_over = |branch: &Branch| branch.is_closed && branch.stored != Stored::Prepared;
+        state.decision.is_some() && state.branches.iter().all(is_over)
+    }
+
+    /// A session's deadline ends it if no order does.
+    fn is_fair_step(&self, state: &State, step: Step) -> bool {
+        match step {
+            Step::Write(_) | Step::Request => false,
+            Step::Lose(_) => state.decision.is_some(),
+            _ => true,
+        }
+    }
+
+    fn describe(&self, state: &State) -> String {
+        let branches = state.branches.map(|b| (b.stored, b.has_written));
+        format!(
+            "decided: {:?}; stored, and whether written: {branches:?}",
+            state.decision
+        )
+    }
+}
