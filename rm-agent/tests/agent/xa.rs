@@ -15,7 +15,10 @@ use tokio::task::JoinHandle;
 
 use super::{RESOURCE, finished, limits, servers::Server, until};
 
-async fn attached<S: Server>(url: &str, limits: AgentLimits) -> (Coordinator, RmAgent, Connection) {
+pub(crate) async fn attached<S: Server>(
+    url: &str,
+    limits: AgentLimits,
+) -> (Coordinator, RmAgent, Connection) {
     let mut coordinator = Coordinator::start().await;
     let agent = RmAgent::builder("stock").coordinator(coordinator.url());
     let agent = S::serve(agent, RESOURCE, url).limits(limits).start().await;
