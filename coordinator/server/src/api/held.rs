@@ -5,25 +5,18 @@ use std::sync::Arc;
 
 use accede_core::{Reply, Xid};
 use accede_proto::v1::Outcome;
-use tokio::{
-    sync::oneshot,
-    time::{Instant, timeout},
-};
+use tokio::{sync::oneshot, time::timeout};
 
 use crate::{
     context::ServerContext,
-    dispatch::sessions::{TransactionAsk, TransactionCall, TransactionSession},
+    dispatch::sessions::TransactionAsk,
     limits::{HELD_POLL, HELD_WAIT},
     pipeline::reply_to::ReplyTo,
     wire::convert,
 };
 
-/// Waits for the held branches of a decided transaction, if it has any, and then updates its
-/// outcome.
-pub(super) async fn finished(context: &ServerContext, xid: Xid, decided: Outcome) -> Outcome {
-    if !context.state.read().has_held(xid) {
-        return decided;
-    }
+/// Waits for the held branches of a decided transaction.
+pub(super) async fn wait(context: &ServerContext, xid: Xid) {
     let (completions, state) = (&context.held_completions, &context.state);
     let wait = async {
         while let Some(token) = completions.subscribe_if(state, xid, |s| s.awaits_held(xid)) {
@@ -33,38 +26,40 @@ pub(super) async fn finished(context: &ServerContext, xid: Xid, decided: Outcome
         }
     };
     let _ = timeout(HELD_WAIT, context.end_sessions.run_until_cancelled(wait)).await;
-    convert::outcome(&state.read(), xid).unwrap_or(decided)
 }
 
-/// The destination of the reply to a session's rollback, or to its commit that arrived at the time
-/// `asked`.
-pub(super) fn reply_to(
-    context: &Arc<ServerContext>,
-    session: &Arc<TransactionSession>,
-    tag: u64,
-    xid: Xid,
-    asked: Option<Instant>,
-) -> ReplyTo {
-    let call = TransactionCall {
-        session: Arc::clone(session),
-        tag,
-        ask: TransactionAsk::Decide(xid, asked),
-    };
+/// Waits for the held branches of a decided transaction, if it has any, and then updates its
+/// outcome.
+pub(super) async fn finished(context: &ServerContext, xid: Xid, decided: Outcome) -> Outcome {
     if !context.state.read().has_held(xid) {
-        return ReplyTo::Transactions(call);
+        return decided;
     }
+    wait(context, xid).await;
+    convert::outcome(&context.state.read(), xid).unwrap_or(decided)
+}
+
+/// Delays the reply to a session's commit, rollback or saga, if its transaction has held branches.
+pub(super) fn delayed(context: &Arc<ServerContext>, xid: Xid, to: ReplyTo) -> ReplyTo {
+    let call = match to {
+        ReplyTo::Transactions(call) if context.state.read().has_held(xid) => call,
+        other => return other,
+    };
     let (once, answer) = oneshot::channel();
     let context = Arc::clone(context);
     tokio::spawn(async move {
-        match answer.await {
-            Ok(Ok(Reply::Decided(decision, reason))) => {
-                let decided = convert::decided(xid, decision, reason.as_ref());
+        // Without an answer, leadership was lost: the session ends, and the client asks again.
+        let Ok(answer) = answer.await else { return };
+        match (call.ask, &answer) {
+            (TransactionAsk::Decide(_, asked), Ok(Reply::Decided(decision, reason))) => {
+                let decided = convert::decided(xid, *decision, reason.as_ref());
                 let outcome = finished(&context, xid, decided).await;
-                call.session.push_decided(tag, outcome, asked);
+                call.session.push_decided(call.tag, outcome, asked);
             }
-            Ok(other) => call.answer(other),
-            // Leadership was lost, so the session ends and the client asks the next leader.
-            Err(_) => {}
+            (_, Ok(Reply::Decided(..) | Reply::SagaDone(_, Some(_)))) => {
+                wait(&context, xid).await;
+                call.answer(answer);
+            }
+            _ => call.answer(answer),
         }
     });
     ReplyTo::Once(once)

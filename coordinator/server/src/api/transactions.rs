@@ -5,8 +5,8 @@ use std::sync::Arc;
 use accede_core::{Command, Commit, Reply, Xid};
 use accede_proto::TRACEPARENT;
 use accede_proto::v1::{
-    BeginRequest, BeginResponse, CommitRequest, GetOutcomeRequest, Outcome, RollBackRequest,
-    SagaOutcome, StartSagaRequest, TransactionEvent, TransactionRequest,
+    BeginRequest, BeginResponse, CommitRequest, Decision, GetOutcomeRequest, Outcome,
+    RollBackRequest, SagaOutcome, StartSagaRequest, TransactionEvent, TransactionRequest,
     transactions_server::Transactions,
 };
 use tonic::{Request, Response, Status, Streaming};
@@ -128,7 +128,11 @@ impl Transactions for TransactionsService {
             .context
             .execute_with(command, (Some(xid), None), take)
             .await;
-        ended.map(Response::new).map_err(refused)
+        let ended = ended.map_err(refused)?;
+        if ended.decision() != Decision::Unspecified {
+            held::wait(&self.context, xid).await;
+        }
+        Ok(Response::new(ended))
     }
 
     async fn get_outcome(

@@ -210,7 +210,11 @@ fn job(
         Some(Body::TakeNumbers(take)) => services::take_numbers(take).map(service),
         Some(Body::CommitWithResult(commit)) => {
             services::commit_with_result(&commit).map(|commit| {
-                let ask = held::reply_to(context, session, tag, commit.xid, Some(clock::now()));
+                let ask = held::delayed(
+                    context,
+                    commit.xid,
+                    call(TransactionAsk::Decide(commit.xid, Some(clock::now()))),
+                );
                 Job::Command(Command::CommitWithResult(commit), ask)
             })
         }
@@ -231,15 +235,27 @@ fn job(
             let command = Command::Commit(Commit { xid });
             context.job(
                 command,
-                held::reply_to(context, session, tag, xid, Some(clock::now())),
+                held::delayed(
+                    context,
+                    xid,
+                    call(TransactionAsk::Decide(xid, Some(clock::now()))),
+                ),
             )
         }),
         Some(Body::RollBack(roll_back)) => convert::roll_back(roll_back).map(|command| {
-            let ask = held::reply_to(context, session, tag, command.xid, None);
+            let ask = held::delayed(
+                context,
+                command.xid,
+                call(TransactionAsk::Decide(command.xid, None)),
+            );
             Job::Command(Command::RollBack(command), ask)
         }),
         Some(Body::StartSaga(start)) => context.saga(start).map(|command| {
-            let ask = call(TransactionAsk::Saga(command.xid));
+            let ask = held::delayed(
+                context,
+                command.xid,
+                call(TransactionAsk::Saga(command.xid)),
+            );
             Job::Command(Command::StartSaga(command), ask)
         }),
         Some(Body::Renew(renew)) => worker(renew.worker).map(|worker| {

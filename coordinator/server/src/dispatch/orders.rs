@@ -6,6 +6,7 @@
 //! machine has recorded its outcome. The orders of a disconnected agent go to other agents, or to
 //! the same agent when it reconnects.
 
+mod abandoned;
 mod promises;
 mod status;
 mod table;
@@ -50,6 +51,8 @@ struct Table {
     open: HashMap<Key, Open>,
     /// The keys of the open orders that are not sent yet, by resource.
     unsent: HashMap<Resource, BTreeSet<Key>>,
+    /// The keys of the open orders for held branches that may still be open. It is pruned lazily.
+    of_open_held: BTreeSet<Key>,
     /// The round-robin position for orders that cannot go to their own agent.
     turn: usize,
     /// The maximum number of messages in flight per agent, for each subscription for which an
@@ -80,6 +83,8 @@ struct Open {
     is_repeat: bool,
     /// Whether the order rolls back the victim of a deadlock.
     is_deadlock: bool,
+    /// The leader is answering the order itself, so it must never be sent.
+    is_given_up: bool,
     /// When the order was opened, or when its agent detached.
     since: Instant,
 }
@@ -111,6 +116,7 @@ impl Orders {
                 since: clock::now(),
                 open: HashMap::new(),
                 unsent: HashMap::new(),
+                of_open_held: BTreeSet::new(),
                 turn: 0,
                 windows: HashMap::new(),
             }),
@@ -214,6 +220,9 @@ impl Orders {
         if order.mode == Mode::Message {
             table.set_window(&order.resource, window);
         }
+        if abandoned::is_of_open_held(&order) {
+            table.of_open_held.insert(key);
+        }
         let since = clock::now();
         let (sent, span) = (None, span.map(Box::new));
         let is_repeat = order.attempt > Attempt(1);
@@ -225,6 +234,7 @@ impl Orders {
                 span,
                 sent,
                 is_repeat,
+                is_given_up: false,
                 is_deadlock,
                 since,
             },

@@ -183,3 +183,77 @@ async fn second_branch_that_commits_last_is_refused_with_both_names_and_the_reme
     }
     daemon.server.shutdown().await.expect("clean shutdown");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn transactions_roll_back_without_any_agent_unless_a_one_phase_commit_was_sent() {
+    let daemon = Daemon::start().await;
+    let mut tm = Tm::connect(&daemon).await;
+    let mut holder = Rm::connect(&daemon, &["stock", "money"]).await;
+    let mut xids = [0; 5];
+    for (xid, resources) in xids.iter_mut().zip([1, 2, 1, 2, 1]) {
+        *xid = tm.begun(60_000).await;
+        for resource in &["stock", "money"][..resources] {
+            hold(&mut holder, *xid, resource).await;
+        }
+    }
+    let [delegated, preparing, sole, two, abandoned] = xids;
+    let client = daemon.transactions().await;
+    let commit = |xid| {
+        let mut client = client.clone();
+        tokio::spawn(async move { client.commit(v1::CommitRequest { xid }).await })
+    };
+    let _sent = [delegated, preparing].map(commit);
+    for _ in 0..3 {
+        holder.order().await;
+    }
+    drop(holder);
+    agents_left(&daemon, 0).await;
+    let [sole, _] = [sole, two].map(commit);
+    let roll_back = v1::RollBackRequest {
+        xid: abandoned,
+        reason: String::new(),
+    };
+    let outcome = soon(client.clone().roll_back(roll_back))
+        .await
+        .expect("decided");
+    assert_eq!(outcome.into_inner().status(), Status::RolledBack);
+    let outcome = soon(sole)
+        .await
+        .expect("ran")
+        .expect("decided")
+        .into_inner();
+    assert_eq!(outcome.status(), Status::RolledBack);
+    assert!(
+        outcome
+            .reason
+            .expect("a reason")
+            .detail
+            .contains("\"stock\" is gone")
+    );
+    for xid in [preparing, two] {
+        tm.reaches(xid, Status::RollingBack).await;
+    }
+    assert_eq!(tm.outcome(delegated).await.status(), Status::Delegated);
+    daemon.server.shutdown().await.expect("clean shutdown");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn json_commit_shows_the_status_after_the_held_branch() {
+    let daemon = Daemon::start().await;
+    let xid = Tm::connect(&daemon).await.begun(60_000).await;
+    let mut rm = Rm::connect(&daemon, &["stock"]).await;
+    hold(&mut rm, xid, "stock").await;
+    let body = format!("{{\"xid\":\"{xid}\"}}");
+    let request = format!(
+        "POST /accede.v1.Transactions/Commit HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\
+         content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    let commit = async {
+        let order = rm.order().await;
+        rm.finished(&order).await;
+    };
+    let (response, ()) = tokio::join!(daemon.answer(request.as_bytes()), commit);
+    assert!(response.contains("STATUS_COMMITTED"), "{response}");
+    daemon.server.shutdown().await.expect("clean shutdown");
+}

@@ -4,8 +4,8 @@
 use std::path::Path;
 
 use accede_core::{
-    Command, Effect, Epoch, LockKey, LockMode, Outcome, Reply, RequestId, RowLock, TakeOffice,
-    Timestamp, Waiter, WallTime, codec,
+    Command, Effect, Epoch, LockKey, LockMode, Outcome, ProcessId, Reply, RequestId, RowLock,
+    TakeOffice, Timestamp, Waiter, WallTime, codec,
 };
 use accede_log::fs::Fs;
 
@@ -254,6 +254,9 @@ impl Coordinator {
                 for effect in outstanding {
                     self.execute_effect(env, *epoch, effect);
                 }
+                if let Some(process) = &mut self.process {
+                    process.orders.inherit();
+                }
             }
             Reply::MoreIsDue => {
                 process.expire_due = true;
@@ -415,6 +418,23 @@ impl Coordinator {
         if let Some(process) = self.process.as_mut().filter(|process| process.is_leader) {
             process.orders.resend_unanswered(env.now);
             send_orders(&mut process.orders, env);
+            for command in process.orders.give_up_on_holders() {
+                let peer = Peer {
+                    address: ME,
+                    incarnation: 0,
+                    process: ProcessId(0),
+                    session: 0,
+                };
+                self.queue(
+                    env,
+                    Caller {
+                        peer,
+                        tag: 0,
+                        command,
+                        attach: None,
+                    },
+                );
+            }
         }
     }
 }

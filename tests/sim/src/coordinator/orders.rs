@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use accede_core::{Attempt, BranchId, Epoch, Order, ProcessId, Resource, Xid};
+use accede_core::{
+    Action, Attempt, BranchId, Command, Epoch, FinishBranch, Order, Outcome, Problem, ProcessId,
+    Resource, Xid,
+};
 
 use crate::message::{Address, Peer};
 
@@ -19,6 +22,10 @@ struct Agent {
 struct Open {
     order: Order,
     sent: Option<(ProcessId, u64)>,
+    /// Whether an agent may have received this order, or an earlier one for the branch.
+    may_have_run: bool,
+    /// The coordinator is answering the order itself, so it must never be sent.
+    is_given_up: bool,
 }
 
 /// The connected agents and the unanswered orders; rebuilt from the state machine after a crash.
@@ -79,8 +86,42 @@ impl Orders {
 
     /// Adds an order, replacing any earlier order for the same branch.
     pub(super) fn put(&mut self, order: Order) {
+        let open = Open {
+            may_have_run: order.attempt > Attempt(1),
+            order,
+            sent: None,
+            is_given_up: false,
+        };
+        self.open.insert((open.order.xid, open.order.branch), open);
+    }
+
+    /// Notes that a former leader may have sent all open orders.
+    pub(super) fn inherit(&mut self) {
         self.open
-            .insert((order.xid, order.branch), Open { order, sent: None });
+            .values_mut()
+            .for_each(|open| open.may_have_run = true);
+    }
+
+    /// Answers the first orders of held branches that no agent was there to receive.
+    pub(super) fn give_up_on_holders(&mut self) -> Vec<Command> {
+        let unsent = self
+            .open
+            .values_mut()
+            .filter(|open| open.order.held && !open.may_have_run && !open.is_given_up);
+        let answer = |open: &mut Open| {
+            open.is_given_up = true;
+            Command::FinishBranch(FinishBranch {
+                xid: open.order.xid,
+                branch: open.order.branch,
+                attempt: open.order.attempt,
+                epoch: open.order.epoch,
+                outcome: match open.order.action {
+                    Action::RollBack => Outcome::Finished,
+                    _ => Outcome::Refused(Problem::default()),
+                },
+            })
+        };
+        unsent.map(answer).collect()
     }
 
     pub(super) fn drop_order(&mut self, xid: Xid, branch: BranchId) {
@@ -123,7 +164,11 @@ impl Orders {
     /// serves the resource. Returns the orders to send.
     pub(super) fn send(&mut self, now: u64) -> Vec<(Peer, Order)> {
         let mut sent = Vec::new();
-        for open in self.open.values_mut().filter(|open| open.sent.is_none()) {
+        for open in self
+            .open
+            .values_mut()
+            .filter(|open| open.sent.is_none() && !open.is_given_up)
+        {
             let serves = |agent: &&Agent| agent.resources.contains(&open.order.resource);
             let own = self.agents.get(&open.order.agent).filter(serves);
             let any = || {
@@ -134,6 +179,7 @@ impl Orders {
             };
             if let Some(agent) = own.or_else(any) {
                 open.sent = Some((agent.peer.process, now));
+                open.may_have_run = true;
                 sent.push((agent.peer, open.order.clone()));
             }
         }

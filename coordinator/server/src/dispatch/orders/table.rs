@@ -4,9 +4,8 @@ use std::{collections::HashMap, sync::Arc};
 
 use accede_core::{Action, Mode, ProcessId, Resource};
 use accede_proto::v1::{BranchEvent, Order, Traced, branch_event::Body};
-use tokio::time::Instant;
 
-use super::{Agent, Key, Promises, Sending, Sent, Table};
+use super::{Agent, Key, Open, Promises, Sending, Sent, Table, abandoned::is_of_open_held};
 use crate::{
     clock,
     limits::{NAME_IDLE, OWN_AGENT_WAIT},
@@ -115,27 +114,21 @@ impl Table {
 
     /// Sends an order to the best agent that has capacity, or leaves it waiting.
     pub(super) fn send(&mut self, key: Key) -> Sending {
-        let Some(open) = self.open.get_mut(&key) else {
+        let may_return = |open: &Open| match open.order.held {
+            true => self.holder_may_return(&open.order),
+            false => clock::now().duration_since(open.since) < OWN_AGENT_WAIT,
+        };
+        let Some(open) = self.open.get(&key).filter(|open| !open.is_given_up) else {
             return Sending::Sent;
         };
-        let order = &open.order;
         // An order to prepare or to commit in one phase should go to the agent that keeps the XA
-        // branch open. Any other agent can only roll the branch back.
-        // So should the rollback of an open held branch, whose locks no other agent can release.
-        let of_open = matches!(order.action, Action::Prepare | Action::CommitOnePhase)
-            || order.held && !order.was_done;
-        let is_within = |since: &Instant, wait| clock::now().duration_since(*since) < wait;
-        let may_return = || match order.held {
-            // A held branch may be old, so count from when its agent was last seen.
-            true => {
-                let detached = self.detached.get(&order.agent);
-                detached.map_or(is_within(&self.since, NAME_IDLE), |at| {
-                    is_within(at, OWN_AGENT_WAIT)
-                })
-            }
-            false => is_within(&open.since, OWN_AGENT_WAIT),
-        };
-        let waits_for_own = of_open && may_return();
+        // branch open, because any other agent can only roll the branch back. So should the
+        // rollback of an open held branch, whose locks no other agent can release.
+        let of_open = matches!(open.order.action, Action::Prepare | Action::CommitOnePhase)
+            || is_of_open_held(&open.order);
+        let waits_for_own = of_open && may_return(open);
+        let open = self.open.get_mut(&key).expect("it was just found");
+        let order = &open.order;
         let mut try_agent = |agents: &mut HashMap<ProcessId, Agent>, process: ProcessId| {
             let Some(agent) = agents.get_mut(&process) else {
                 return false;

@@ -27,7 +27,7 @@ use crate::{
     limits::{BATCH_COMMANDS, ENTRIES_IN_FLIGHT, ORDER_TICK, PART_COMMANDS, SWEEP_TICKS},
     pipeline::{
         machine::Applied,
-        queue::{Drained, Read},
+        queue::{Drained, Job, Read},
         reply_to::ReplyTo,
     },
     telemetry::metrics::Timed,
@@ -184,6 +184,13 @@ impl Driver {
             self.try_lead();
         }
         self.context.orders.tick();
+        // This task also handles leadership changes, so these commands are logged before a later
+        // leadership sends the orders again, or never.
+        for command in self.context.orders.give_up_on_holders() {
+            self.context
+                .queue
+                .submit([Job::Command(command, ReplyTo::Nobody)]);
+        }
         if ticks.is_multiple_of(SWEEP_TICKS) {
             self.context.orders.repeat_silent();
             self.waiters.sweep();
