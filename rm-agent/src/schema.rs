@@ -256,6 +256,60 @@ pub async fn check_proxy(pool: AtPoolBuilder, mode: Mode) -> Result<ProxySupport
     postgres::check_proxy(&adopt::build(pool)?, mode).await
 }
 
+/// The flags of `accede proxy --mode held` that decide what it needs from a database.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct HeldProxy {
+    /// Its sessions commit without being prepared.
+    pub commits_last: bool,
+    /// How many sessions it holds at most.
+    pub max_sessions: u32,
+    /// It was given the names of settings that functions compute.
+    pub copies_settings: bool,
+    /// The tables and names of triggers and rules that no global transaction fires.
+    pub allowed_triggers: Vec<(String, String)>,
+}
+
+/// How much a [`Finding`] matters.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    /// It fails the check.
+    Problem,
+    /// It is a problem if a global transaction reaches it.
+    Warning,
+    /// It works, but differently.
+    Note,
+}
+
+/// Something about a database that matters to held sessions.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
+#[non_exhaustive]
+pub struct Finding {
+    /// How much it matters.
+    pub severity: Severity,
+    /// A stable name for its kind.
+    pub code: &'static str,
+    /// What happens.
+    pub reason: String,
+    /// What to do.
+    pub advice: String,
+    /// The triggers, functions or tables that it is about.
+    pub objects: Vec<String>,
+}
+
+/// Internal to `accede schema check --proxy --mode held`: reports what would fail or differ in the
+/// held sessions of this proxy, the most severe first. Changes nothing.
+///
+/// # Errors
+/// If Accede's tables are not in order, or the database is unreachable or returns an error.
+#[doc(hidden)]
+pub async fn check_held(url: &str, proxy: &HeldProxy) -> Result<Vec<Finding>, Error> {
+    postgres::check_held(url, proxy).await
+}
+
 /// Returns what [`capture`] does as SQL, for use in a migration.
 ///
 /// # Errors

@@ -349,7 +349,8 @@ it in CI after your migrations.
 
 Examples:
   accede schema check postgres://app:secret@localhost:5432/stock
-  accede schema check postgres://agent@db/orders --proxy --allow-trigger orders:notify")]
+  accede schema check postgres://agent@db/orders --proxy --allow-trigger orders:notify
+  accede schema check postgres://app@db/orders --proxy --mode held --commit-last")]
     Check {
         /// The database: postgres://user:password@host:port/database, mysql://… for MariaDB
         /// and MySQL, or sqlite:///path/to/file.db.

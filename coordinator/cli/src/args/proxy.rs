@@ -114,6 +114,15 @@ pub(crate) struct ProxyCheckOptions {
     /// The URL leads to a pooler in transaction mode, such as PgBouncer.
     #[arg(long, requires = "proxy")]
     pub(crate) behind_pooler: bool,
+    /// With --mode held: this database commits last, without being prepared.
+    #[arg(long, requires = "proxy")]
+    pub(crate) commit_last: bool,
+    /// With --mode held: the proxy's limit on held sessions; 50 unless given.
+    #[arg(long, value_name = "N", requires = "proxy", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) max_held_sessions: Option<u32>,
+    /// With --mode held: a setting whose name a function computes. May be repeated.
+    #[arg(long, value_name = "NAME", requires = "proxy")]
+    pub(crate) copy_setting: Vec<String>,
 }
 
 /// The values of `accede proxy --mode`.

@@ -1,46 +1,77 @@
 //! Implements `accede schema check --proxy`.
 
-use accede_proxy::{Mode, with_proxy_advice};
+use accede_proxy::{HeldConfig, Mode, with_proxy_advice};
 use accede_rm_agent::{
     AtPool, AtPoolBuilder,
-    schema::{self, OtherRole, ProxySupport},
+    schema::{self, Finding, HeldProxy, OtherRole, ProxySupport, Severity},
 };
 use serde::Serialize;
 
 use super::sentence;
-use crate::{args::ProxyCheckOptions, failure::Failure, output::Output, view};
+use crate::{
+    args::{ProxyCheckOptions, ProxyMode},
+    failure::Failure,
+    output::Output,
+    view,
+};
 
 /// What `accede schema check --proxy --json` prints.
 #[derive(Serialize)]
-struct Answer<'a> {
+struct Answer {
     done: &'static str,
     /// Whether the check passed, so that the command exits with 0.
     ready: bool,
     #[serde(flatten)]
-    support: &'a ProxySupport,
+    details: Details,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     other_roles: Vec<OtherRole>,
     #[serde(skip_serializing_if = "Option::is_none")]
     other_roles_unknown: Option<String>,
 }
 
+/// What the check found, which depends on the proxy's mode.
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Details {
+    Tables(ProxySupport),
+    Held { findings: Vec<Finding> },
+}
+
+impl Details {
+    fn is_ready(&self) -> bool {
+        match self {
+            Self::Tables(support) => {
+                let mut refusals = support.tables.iter().flat_map(view::refusals).flatten();
+                support.problem.is_none() && refusals.next().is_none()
+            }
+            Self::Held { findings } => findings.iter().all(|f| f.severity != Severity::Problem),
+        }
+    }
+
+    fn text(&self, output: Output) -> String {
+        match self {
+            Self::Tables(support) => view::proxy_support(support, output),
+            Self::Held { findings } => view::findings(findings),
+        }
+    }
+}
+
 /// Runs `accede schema check --proxy`.
 ///
 /// # Errors
 /// The proxy would not start, or would refuse a write to a table that was not left out of the
-/// capture with `--keep`.
+/// capture with `--keep`, or its held sessions would fail.
 pub(super) async fn check(
     url: &str,
     given: &ProxyCheckOptions,
     output: Output,
 ) -> Result<(), Failure> {
     crate::proxy::check_scheme(url)?;
-    let mode = given.mode.map_or(Mode::At, Mode::from);
-    let support = schema::check_proxy(pool(url, given), mode).await;
-    let support = support.map_err(|error| Failure::failed(with_proxy_advice(sentence(&error))))?;
-    let support = with_flags(support);
-    let mut refusals = support.tables.iter().flat_map(view::refusals).flatten();
-    let ready = support.problem.is_none() && refusals.next().is_none();
+    let details = match given.mode.unwrap_or(ProxyMode::At) {
+        ProxyMode::Held => held(url, given).await?,
+        mode => tables(url, given, mode.into()).await?,
+    };
+    let ready = details.is_ready();
     let verdict = match ready {
         true => "The database is prepared for the proxy.",
         false => "The database is not prepared for the proxy.",
@@ -48,23 +79,57 @@ pub(super) async fn check(
     let others = schema::other_roles(url).await.map_err(|e| sentence(&e));
     let text = format!(
         "{verdict}{}{}",
-        view::proxy_support(&support, output),
+        details.text(output),
         view::other_roles(&others)
     );
     let answer = Answer {
         done: "check",
         ready,
-        support: &support,
+        details,
         other_roles_unknown: others.as_ref().err().cloned(),
         other_roles: others.unwrap_or_default(),
     };
     output.write(&answer, &text)?;
-    match ready {
-        true => Ok(()),
-        false => Err(Failure::Shown(
-            "the proxy would refuse writes to this database".to_owned(),
-        )),
+    let problem = match answer.details {
+        _ if ready => return Ok(()),
+        Details::Tables(_) => "the proxy would refuse writes to this database",
+        Details::Held { .. } => "held sessions would fail on this database",
+    };
+    Err(Failure::Shown(problem.to_owned()))
+}
+
+async fn tables(url: &str, given: &ProxyCheckOptions, mode: Mode) -> Result<Details, Failure> {
+    if given.commit_last || given.max_held_sessions.is_some() || !given.copy_setting.is_empty() {
+        return Err(Failure::usage(
+            "--commit-last, --max-held-sessions and --copy-setting need --mode held",
+        ));
     }
+    let support = schema::check_proxy(pool(url, given), mode).await;
+    Ok(Details::Tables(with_flags(
+        support.map_err(|error| failure(&error))?,
+    )))
+}
+
+async fn held(url: &str, given: &ProxyCheckOptions) -> Result<Details, Failure> {
+    if given.behind_pooler {
+        return Err(Failure::usage(
+            "held sessions do not work behind a pooler; give the URL of the database itself",
+        ));
+    }
+    let default = u32::try_from(HeldConfig::default().max_sessions).expect("the default is small");
+    let proxy = HeldProxy {
+        commits_last: given.commit_last,
+        max_sessions: given.max_held_sessions.unwrap_or(default),
+        copies_settings: !given.copy_setting.is_empty(),
+        allowed_triggers: given.allow_trigger.clone(),
+    };
+    let findings = schema::check_held(url, &proxy).await;
+    let findings = findings.map_err(|error| failure(&error))?;
+    Ok(Details::Held { findings })
+}
+
+fn failure(error: &accede_rm_agent::Error) -> Failure {
+    Failure::failed(with_proxy_advice(sentence(error)))
 }
 
 fn pool(url: &str, given: &ProxyCheckOptions) -> AtPoolBuilder {

@@ -1,6 +1,7 @@
 //! Formats the coordinator's responses as JSON and as tables. The field names are the stable part
 //! of `--json`: times have their unit as a suffix, and ids are hex strings.
 
+mod findings;
 mod members;
 mod message;
 mod resources;
@@ -12,6 +13,7 @@ mod tables;
 mod transactions;
 mod waiting;
 
+pub(crate) use findings::findings;
 pub(crate) use members::MembersView;
 pub(crate) use resources::ResourcesView;
 pub(crate) use roles::other_roles;

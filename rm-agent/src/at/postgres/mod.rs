@@ -1,6 +1,7 @@
 //! Parses and rewrites PostgreSQL statements.
 
 pub(crate) mod analysis;
+pub(crate) mod effects;
 pub(crate) mod functions;
 pub(super) mod insert;
 pub(crate) mod lexer;

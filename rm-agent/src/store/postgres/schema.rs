@@ -3,6 +3,7 @@
 mod capture_status;
 mod damage;
 mod definitions;
+mod held;
 mod proxy;
 mod roles;
 
@@ -13,7 +14,7 @@ pub(crate) use super::capture::install::migration as print_capture;
 use super::{capture::install, plan::Planner, pooler::BEGIN_AND_DEALLOCATE, start_check};
 use crate::{
     error::Error,
-    schema::{CaptureStatus, Captured, OtherRole, TableSupport},
+    schema::{CaptureStatus, Captured, Finding, HeldProxy, OtherRole, TableSupport},
     store::{
         planning::{allowed::Allowed, samples::Samples},
         pool::{tls, url},
@@ -77,6 +78,15 @@ pub(crate) async fn check(url: &str) -> Result<(), Error> {
     let checked = check.await;
     pool.close().await;
     checked
+}
+
+/// Checks this library's tables, and then the rest of the database for held sessions.
+pub(crate) async fn check_held(url: &str, proxy: &HeldProxy) -> Result<Vec<Finding>, Error> {
+    check(url).await?;
+    let pool = connect(url).await?;
+    let findings = held::check(&pool, proxy).await;
+    pool.close().await;
+    findings
 }
 
 pub(crate) async fn capture_status(url: &str) -> Result<CaptureStatus, Error> {

@@ -2,6 +2,7 @@
 
 mod check;
 mod dumps;
+mod held;
 mod names;
 
 use std::process::Command;
