@@ -117,6 +117,9 @@ final class Orders {
                 try {
                     for (JsonNode statement : statements) {
                         run(connection, sql.get(statement.get("sql").asInt()), statement.get("values"));
+                        if (statement.get("commits").asBoolean()) {
+                            connection.commit();
+                        }
                     }
                     connection.commit();
                     return true;

@@ -38,7 +38,7 @@ use crate::{
 const EXPLANATION: &str = "\
 A front calls the stock, order and account services over HTTP, one after another. Each has its own
 PostgreSQL server, with autovacuum on, and in Rust its own process. All ways run the same SQL on the tables of the
-example shop, and take turns.
+example shop, and take turns. The CPU time of a proxy counts as that of its service.
 
 Orders arrive at random at a fixed mean rate, and their time counts from when they were due. A way
 sustains a rate if the 99th percentile is under 100 ms, at most 1 % of the orders are refused, and
@@ -51,6 +51,7 @@ Seata listens on all addresses, so a run that includes it uses a network namespa
 
 Examples:
   ./dev bench orders --way plain,at --place loopback,cloud
+  ./dev bench orders --way held,at-proxy --workload order,five-commits --rates 10 --seconds 4 --rounds 5
   ./dev bench orders --workload order,new-order --rows uniform,hot --warm-up 180 --json > orders.json
   ./dev bench chart orders.json > orders.svg";
 
@@ -103,6 +104,11 @@ pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow:
         !options.external.is_used() || options.place == [Place::Loopback],
         "delays cannot be added to your own servers; pass --place loopback"
     );
+    ensure!(
+        !options.workload.contains(&Workload::FiveCommits)
+            || !ways.iter().any(|way| way.prepares_each()),
+        "in XA, the local transactions of five-commits would wait for each other; pass --way without xa, xa-cluster and xa-by-hand"
+    );
     // Build before entering the network namespace, because Maven needs the network.
     let java = Java::build_for(&ways)?;
     if ways.contains(&Way::Seata) {
@@ -116,7 +122,7 @@ pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow:
         let measured = async {
             for &way in &ways {
                 progress(format!("starting {way}"));
-                shops.push(Shop::open(way, &servers, java.as_ref()).await?);
+                shops.push(Shop::open(way, &servers, accede, java.as_ref()).await?);
             }
             measure(options, place, &shops, &servers).await
         };

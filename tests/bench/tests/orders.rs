@@ -40,7 +40,7 @@ fn measure(ways: &str, count: usize) -> String {
 #[test]
 fn variants_in_rust_keep_stock_and_money_consistent_and_are_charted() {
     let file = tempfile::NamedTempFile::new().expect("a file");
-    std::fs::write(&file, measure("xa-by-hand,at-escrow,xa-cluster", 4)).expect("written");
+    std::fs::write(&file, measure("xa-by-hand,at-escrow,xa-cluster,held", 5)).expect("written");
     let svg = bench(&["chart", &file.path().display().to_string()]);
     for part in [
         "<svg",
@@ -49,6 +49,19 @@ fn variants_in_rust_keep_stock_and_money_consistent_and_are_charted() {
         "<polyline",
     ] {
         assert!(svg.contains(part), "{part} is missing");
+    }
+}
+
+#[test]
+fn variants_in_rust_behind_the_proxy_keep_the_books_with_five_commits_per_service() {
+    let arguments =
+        "orders --json --way held,at-proxy --workload five-commits --rates 5 --seconds 1";
+    let json = bench(&arguments.split(' ').collect::<Vec<_>>());
+    let report: Value = serde_json::from_str(&json).expect("JSON");
+    let rows = report["rows"].as_array().expect("rows");
+    assert_eq!(rows.len(), 3, "{report}");
+    for row in rows {
+        assert_eq!(row["points"][0]["refused_percent"], 0.0, "{row}");
     }
 }
 

@@ -17,7 +17,7 @@ use super::{
 };
 
 const PANEL: (u32, u32) = (450, 330);
-const LEGEND_HEIGHT: u32 = 60;
+const LEGEND_HEIGHT: u32 = 82;
 const LEGEND_COLUMNS: i32 = 5;
 /// Higher latencies are drawn at the top edge.
 const HIGHEST_MS: f64 = 500.0;
@@ -84,6 +84,8 @@ fn line(way: Way) -> (ShapeStyle, u32, u32) {
         Way::AtEscrow => (blue, dotted),
         Way::Xa => (green, solid),
         Way::XaCluster => (green, dashed),
+        Way::AtProxy => (RGBColor(86, 180, 233), solid),
+        Way::Held => (RGBColor(230, 159, 0), solid),
         Way::Seata => (RGBColor(213, 94, 0), solid),
         Way::SeataOnAccede => (RGBColor(204, 121, 167), solid),
     };

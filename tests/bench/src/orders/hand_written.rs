@@ -172,6 +172,7 @@ mod tests {
         tokio::spawn(axum::serve(listener, routes(&url).await?).into_future());
         for id in [1, 2] {
             let debit = [Statement {
+                commits: false,
                 sql: 5,
                 values: vec![100, id],
             }];

@@ -18,7 +18,7 @@ use super::{
 use crate::{child::Running, coordinator::Coordinator, report::progress};
 
 const SETTINGS: [&str; 4] = [
-    "max_connections=600",
+    "max_connections=800",
     "max_prepared_transactions=1100",
     "shared_buffers=512MB",
     "max_wal_size=4GB",
@@ -31,7 +31,7 @@ pub(super) struct ExternalServers {
     /// creates and drops databases named accede_bench_* on them. XA needs max_prepared_transactions.
     #[arg(long, value_delimiter = ',', value_name = "URL,URL,URL,URL")]
     postgres: Vec<Url>,
-    /// Use this coordinator for the ways at, at-escrow and xa. It keeps the names of their
+    /// Use this coordinator for the ways that need one node. It keeps the names of their
     /// resources, so do not use one that is in production.
     #[arg(long, value_name = "URL")]
     coordinator: Option<String>,

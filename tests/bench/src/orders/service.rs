@@ -1,24 +1,29 @@
-//! One process of the shop in Rust. A service runs the statements of a call in one local transaction.
+//! One process of the shop in Rust. A service runs the statements that each call lists.
 
 use std::{sync::LazyLock, time::Duration};
 
 use accede_rm_agent::{RmAgent, postgres::AtPool, propagate::IncomingXidLayer};
+use accede_tm_client::current_xid;
 use anyhow::Context as _;
 use axum::{Json, Router, routing::post, serve::ListenerExt as _};
 use clap::Args;
-use sqlx::{PgExecutor, PgPool, postgres::PgPoolOptions};
+use sqlx::{
+    AssertSqlSafe, Connection as _, PgConnection, PgExecutor, PgPool, postgres::PgPoolOptions,
+};
 use tokio::net::TcpListener;
 
 use super::{
     front::{self, Failure, INVALID, refused},
     hand_written,
     way::Way,
-    workload::{STATEMENTS, Statement},
+    workload::{STATEMENTS, Statement, transactions},
 };
 
 const CONNECTIONS: u32 = 32;
 /// How long a branch waits for a row, as in the example shop.
 pub(super) const LOCK_WAIT: Duration = Duration::from_secs(3);
+/// How often a local transaction through the proxy is tried after a conflict, as in the library.
+const ATTEMPTS: u32 = 8;
 /// Escrow bounds so wide that no order has to wait because of them.
 const BOUNDS: std::ops::RangeInclusive<i64> = 0..=1_000_000_000_000;
 
@@ -57,7 +62,9 @@ pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
     } = options;
     let (routes, _agent) = match way {
         _ if name == "front" => (front::routes(*way, decider, reaches).await?, None),
-        Way::Plain => (plain(pool().connect(reaches).await?), None),
+        Way::Plain | Way::AtProxy | Way::Held => {
+            (without_agent(pool().connect(reaches).await?), None)
+        }
         Way::XaByHand => (hand_written::routes(reaches).await?, None),
         _ => {
             let (routes, agent) = with_agent(options).await?;
@@ -82,7 +89,7 @@ pub(super) async fn execute<T>(tx: &mut T, statements: &[Statement]) -> sqlx::Re
 where
     for<'t> &'t mut T: PgExecutor<'t>,
 {
-    for Statement { sql, values } in statements {
+    for Statement { sql, values, .. } in statements {
         let query = sqlx::query(LazyLock::force(&SQL)[*sql].as_str());
         let query = values.iter().fold(query, |query, value| query.bind(*value));
         if query.execute(&mut *tx).await?.rows_affected() == 0 {
@@ -99,27 +106,53 @@ pub(super) fn failure(error: sqlx::Error) -> Failure {
     }
 }
 
-fn plain(pool: PgPool) -> Router {
+/// Serves calls on an ordinary pool. A call with an XID passes it on to the proxy, as a package does.
+fn without_agent(pool: PgPool) -> Router {
     let call = move |Json(statements): Json<Vec<Statement>>| async move {
-        let mut tx = pool.begin().await.map_err(failure)?;
-        execute::<sqlx::PgConnection>(&mut tx, &statements)
-            .await
-            .map_err(failure)?;
-        tx.commit().await.map_err(failure)
+        let mut connection = pool.acquire().await.map_err(failure)?;
+        if let Some(xid) = current_xid() {
+            let join = sqlx::raw_sql(AssertSqlSafe(format!("SET accede.xid = '{xid}'")));
+            join.execute(&mut *connection).await.map_err(failure)?;
+        }
+        for statements in transactions(&statements) {
+            commit(&mut connection, statements).await.map_err(failure)?;
+        }
+        Ok::<_, Failure>(())
     };
-    Router::new().route("/", post(call))
+    Router::new().route("/", post(call)).layer(IncomingXidLayer)
 }
 
-/// A handler that runs each call as a branch on this AT or XA pool.
+/// Runs one local transaction, and repeats it after a serialization failure.
+async fn commit(connection: &mut PgConnection, statements: &[Statement]) -> sqlx::Result<()> {
+    let mut attempts = 0;
+    loop {
+        attempts += 1;
+        let mut tx = connection.begin().await?;
+        let ended = match execute::<PgConnection>(&mut tx, statements).await {
+            Ok(()) => tx.commit().await,
+            Err(error) => tx.rollback().await.and(Err(error)),
+        };
+        match ended {
+            Err(sqlx::Error::Database(error))
+                if error.code().as_deref() == Some("40001") && attempts < ATTEMPTS => {}
+            ended => return ended,
+        }
+    }
+}
+
+/// A handler that runs each local transaction as a branch on this AT or XA pool.
 macro_rules! branch_on {
     ($pool:expr) => {{
         let pool = $pool;
         post(move |Json(statements): Json<Vec<Statement>>| async move {
-            let branch = pool.run(|tx| {
-                let statements = statements.clone();
-                Box::pin(async move { execute(tx, &statements).await })
-            });
-            branch.await.map_err(failure)
+            for statements in transactions(&statements) {
+                let branch = pool.run(|tx| {
+                    let statements = statements.to_vec();
+                    Box::pin(async move { execute(tx, &statements).await })
+                });
+                branch.await.map_err(failure)?;
+            }
+            Ok::<_, Failure>(())
         })
     }};
 }

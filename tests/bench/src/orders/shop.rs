@@ -1,15 +1,21 @@
 //! The processes and the three databases of one variant.
 
-use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
+use std::{
+    path::Path,
+    sync::atomic::{AtomicI64, Ordering::Relaxed},
+};
 
 use accede_test_servers::free_port;
+use anyhow::anyhow;
 use futures_util::future::try_join_all;
+use reqwest::Url;
 use tempfile::TempDir;
 
 use super::{
     START_TIMEOUT, books,
     java::{self, Java},
     servers::{Database, Servers},
+    service::LOCK_WAIT,
     way::{Decider, Way},
     workload::SERVICES,
 };
@@ -29,6 +35,7 @@ impl Shop {
     pub(super) async fn open(
         way: Way,
         servers: &Servers,
+        accede: &Path,
         java: Option<&Java>,
     ) -> anyhow::Result<Self> {
         let mut databases = Vec::new();
@@ -39,6 +46,9 @@ impl Shop {
             let database = server.create(tables).await?;
             if way.has_agent() {
                 accede_rm_agent::schema::create(database.direct.as_str()).await?;
+            }
+            if way == Way::AtProxy {
+                accede_rm_agent::schema::capture(database.direct.as_str(), &[]).await?;
             }
             sqlx::raw_sql("VACUUM ANALYZE")
                 .execute(&database.pool)
@@ -79,9 +89,14 @@ impl Shop {
                 ];
                 start(name, port, argv.map(str::to_owned).into())
             };
-            let services = (0..SERVICES.len())
-                .map(|at| in_rust(SERVICES[at], ports[at], databases[at].routed.as_str()));
-            let mut processes = try_join_all(services).await?;
+            let mut processes = Vec::new();
+            for ((name, port), database) in SERVICES.into_iter().zip(ports).zip(&databases) {
+                let mut url = database.routed.clone();
+                if let Some(mode) = way.proxy_mode() {
+                    processes.push(start_proxy(accede, mode, &decider, &mut url).await?);
+                }
+                processes.push(in_rust(name, port, url.as_str()).await?);
+            }
             processes.push(in_rust("front", front, &urls).await?);
             processes
         };
@@ -103,6 +118,28 @@ impl Shop {
         try_join_all(self.databases.into_iter().map(Database::remove)).await?;
         Ok(())
     }
+}
+
+/// Starts a proxy for the database at `url`, and points `url` at it. It runs beside its service, so
+/// only its own connections are delayed.
+async fn start_proxy(
+    accede: &Path,
+    mode: &str,
+    coordinator: &str,
+    url: &mut Url,
+) -> anyhow::Result<Running> {
+    let port = free_port();
+    let flags = format!(
+        "proxy {url} --mode {mode} --coordinator {coordinator} --listen 127.0.0.1:{port} --lock-wait {}s",
+        LOCK_WAIT.as_secs()
+    );
+    let mut argv = vec![accede.display().to_string()];
+    argv.extend(flags.split(' ').map(str::to_owned));
+    url.set_host(Some("127.0.0.1"))?;
+    url.set_port(Some(port))
+        .map_err(|()| anyhow!("the database's URL takes no port"))?;
+    url.set_query(None);
+    start("the proxy", port, argv).await
 }
 
 async fn start(name: &'static str, port: u16, argv: Vec<String>) -> anyhow::Result<Running> {

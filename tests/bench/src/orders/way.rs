@@ -23,6 +23,10 @@ pub(super) enum Way {
     Xa,
     /// Accede's XA on three nodes.
     XaCluster,
+    /// Accede's AT through a proxy beside each service, on one node.
+    AtProxy,
+    /// Held sessions in a proxy beside each service, on one node.
+    Held,
     /// Three local transactions in Java, not atomic.
     JavaPlain,
     /// Seata's AT with its Java client 2.6.0, on its server 2.0.0 with a PostgreSQL store.
@@ -82,13 +86,32 @@ impl Way {
         match self {
             Self::Plain | Self::JavaPlain => Decider::Uncoordinated,
             Self::XaByHand => Decider::Database,
-            Self::At | Self::AtEscrow | Self::Xa | Self::SeataOnAccede => Decider::Node,
+            Self::At
+            | Self::AtEscrow
+            | Self::Xa
+            | Self::AtProxy
+            | Self::Held
+            | Self::SeataOnAccede => Decider::Node,
             Self::AtCluster | Self::XaCluster => Decider::Cluster,
             Self::Seata => Decider::Seata,
         }
     }
 
-    /// Whether the services use Accede's Rust libraries.
+    /// The `--mode` of the services' proxies, if they have any.
+    pub(super) fn proxy_mode(self) -> Option<&'static str> {
+        match self {
+            Self::AtProxy => Some("at"),
+            Self::Held => Some("held"),
+            _ => None,
+        }
+    }
+
+    /// Whether each local transaction is prepared, so that the next one cannot see its rows.
+    pub(super) fn prepares_each(self) -> bool {
+        matches!(self, Self::XaByHand | Self::Xa | Self::XaCluster)
+    }
+
+    /// Whether the services use Accede's agent, as a library or in a proxy.
     pub(super) fn has_agent(self) -> bool {
         !self.is_java() && matches!(self.decider(), Decider::Node | Decider::Cluster)
     }

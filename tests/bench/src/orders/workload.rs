@@ -44,6 +44,8 @@ pub(super) enum Workload {
     Order,
     /// Shaped like TPC-C's new-order: 5 to 15 lines and a district's counter, and 1 % roll back.
     NewOrder,
+    /// An order of five products, with a local transaction for each of them in each service.
+    FiveCommits,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
@@ -51,7 +53,7 @@ pub(super) enum Workload {
 pub(super) enum Rows {
     /// 100,000 products and 1,000 districts.
     Uniform,
-    /// 10 products for order, and 10 districts for new-order.
+    /// 10 products for order and five-commits, and 10 districts for new-order.
     Hot,
 }
 
@@ -65,7 +67,7 @@ pub(super) struct Order {
     pub(super) is_invalid: bool,
 }
 
-/// A call to one service, which runs the statements in one local transaction.
+/// A call to one service.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Call {
     pub(super) service: usize,
@@ -78,16 +80,35 @@ pub(super) struct Statement {
     /// The index of a line in [`STATEMENTS`].
     pub(super) sql: usize,
     pub(super) values: Vec<i64>,
+    /// The local transaction commits after this statement, and the call goes on in a new one.
+    pub(super) commits: bool,
+}
+
+/// Splits the statements of a call into its local transactions.
+pub(super) fn transactions(statements: &[Statement]) -> impl Iterator<Item = &[Statement]> {
+    statements.split_inclusive(|statement| statement.commits)
 }
 
 fn call(service: Service, statements: impl IntoIterator<Item = (Sql, Vec<i64>)>) -> Call {
     let statement = |(sql, values)| Statement {
         sql: sql as usize,
         values,
+        commits: false,
     };
     Call {
         service: service as usize,
         statements: statements.into_iter().map(statement).collect(),
+    }
+}
+
+impl Call {
+    /// Gives each of the last `count` statements its own local transaction. Earlier statements share
+    /// the first one.
+    fn split_into(mut self, count: usize) -> Self {
+        for statement in self.statements.iter_mut().rev().take(count).skip(1) {
+            statement.commits = true;
+        }
+        self
     }
 }
 
@@ -103,6 +124,7 @@ impl Order {
         let hot_or = |all| if rows == Rows::Hot { HOT_ROWS } else { all };
         let (lines, products) = match workload {
             Workload::Order => (1, hot_or(ROWS)),
+            Workload::FiveCommits => (5, hot_or(ROWS)),
             Workload::NewOrder => (random.random_range(5..=15), ROWS),
         };
         // Sorted by product, so that two orders cannot deadlock.
@@ -136,6 +158,17 @@ impl Order {
                 call(Service::Order, saved),
                 debit,
             ],
+            Workload::FiveCommits => {
+                let debits = counts
+                    .values()
+                    .map(|count| (Sql::Debit, vec![PRICE * count, user]));
+                let calls = [
+                    call(Service::Stock, counts.iter().map(deduct)),
+                    call(Service::Order, saved),
+                    call(Service::Account, debits),
+                ];
+                calls.map(|call| call.split_into(lines)).into()
+            }
             Workload::NewOrder => {
                 let count = (Sql::Count, vec![random.random_range(1..=hot_or(DISTRICTS))]);
                 let priced = counts
@@ -183,5 +216,26 @@ impl Load {
             )
         };
         times.into_iter().enumerate().map(order).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_five_commits_has_several_local_transactions_per_service() {
+        for (workload, expected) in [
+            (Workload::Order, 1),
+            (Workload::NewOrder, 1),
+            (Workload::FiveCommits, 5),
+        ] {
+            let order = Order::new(1, 0, workload, Rows::Hot, &mut StdRng::seed_from_u64(1));
+            let counts = order
+                .calls
+                .iter()
+                .map(|call| transactions(&call.statements).count());
+            assert_eq!(counts.collect::<Vec<_>>(), [expected; 3]);
+        }
     }
 }
