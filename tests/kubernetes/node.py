@@ -27,6 +27,11 @@ UNVERIFIED.verify_mode = ssl.CERT_NONE
 signal.signal(signal.SIGTERM, lambda *_: os._exit(143))
 
 
+def expand(text: str, variables: dict[str, str]) -> str:
+    """Replaces each $(NAME), as the kubelet does in variables and arguments."""
+    return re.sub(r"\$\((\w+)\)", lambda name: variables[name[1]], text)
+
+
 class Node:
     def __init__(self, secrets):
         """`secrets` maps the name of each Secret to its data."""
@@ -97,10 +102,12 @@ class Pod:
             match variable:
                 case {"valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}:
                     value = self.name
+                case {"valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}}:
+                    value = self.address
                 case {"valueFrom": {"secretKeyRef": {"name": secret, "key": key}}}:
                     value = base64.b64decode(self.node.secrets[secret][key]).decode()
                 case _:
-                    value = re.sub(r"\$\((\w+)\)", lambda name: found[name[1]], variable["value"])
+                    value = expand(variable["value"], found)
             found[variable["name"]] = value
         return dict(pair.split("=") for pair in IMAGE["ENV"].split()) | found
 
@@ -182,7 +189,9 @@ class Pod:
                     self.set_ready("readinessProbe" not in probes)
 
     def supervise(self):
-        command = json.loads(IMAGE["ENTRYPOINT"]) + self.container["args"]
+        variables = self.environment(self.container)
+        command = json.loads(IMAGE["ENTRYPOINT"])
+        command += [expand(argument, variables) for argument in self.container["args"]]
         command = ["sh", self.exec, *command]
         if self.container.get("stdin"):
             # In place of kubectl attach, a client writes to this pipe.

@@ -182,6 +182,7 @@ class Recipes(unittest.TestCase):
         with Path("postgres/data/pg_hba.conf").open("a") as rules:
             rules.write("host all app 10.77.0.0/24 scram-sha-256\n")
         listen = ["-c", "listen_addresses=127.0.0.1,10.77.0.100"]
+        listen += ["-c", "max_prepared_transactions=100"]
         with Path("postgres.log").open("w") as log:
             database = subprocess.Popen(
                 [*server, "run", "/run/postgres", "5432", *listen], stderr=log
@@ -197,19 +198,19 @@ class Recipes(unittest.TestCase):
                 -c 'CREATE DATABASE orders OWNER app'
             psql "$DATABASE_URL" -c 'CREATE TABLE orders (id int PRIMARY KEY)'
             accede schema create "$DATABASE_URL"
-            accede schema capture "$DATABASE_URL"
         """)
         recipe("The proxy as a sidecar")
-        pod = next(pod for name, pod in self.node.pods.items() if name.startswith("orders"))
-        url = pod.environment(pod.spec["containers"][0])["DATABASE_URL"]
+        pods = [pod for name, pod in self.node.pods.items() if name.startswith("orders")]
         for row, method in enumerate(["Commit", "RollBack"]):
             begun = self.load.call("Begin", {"name": "order", "timeoutMs": 60000})
-            script = (
-                f"SET accede.xid = '{int(begun['xid']):016x}';\nINSERT INTO orders VALUES ({row});"
-            )
-            run("ip", "netns", "exec", pod.network, "psql", "-vON_ERROR_STOP=1", url, input=script)
+            # The second replica finds the row only by way of the first one's proxy.
+            writes = [f"INSERT INTO orders VALUES ({row})", "UPDATE orders SET id = id + 10"]
+            for pod, write in zip(pods, writes, strict=True):
+                url = pod.environment(pod.spec["containers"][0])["DATABASE_URL"]
+                psql = ["ip", "netns", "exec", pod.network, "psql", "-vON_ERROR_STOP=1", url]
+                run(*psql, input=f"SET accede.xid = '{int(begun['xid']):016x}';\n{write};")
             self.load.call(method, begun)
-        until("the undo", lambda: shell('psql "$DATABASE_URL" -Atc "TABLE orders"') == "0\n")
+        self.assertEqual(shell('psql "$DATABASE_URL" -Atc "TABLE orders"'), "10\n")
         run("kubectl", "delete", "deployment", "orders")
 
     def grow_a_single_node(self):

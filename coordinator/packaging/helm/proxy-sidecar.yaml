@@ -1,5 +1,5 @@
 # A service with `accede proxy` as its sidecar, for a release named accede in the namespace shop. Fill in
-# both images. docs/operations/kubernetes.md shows how to create the two Secrets.
+# both images. docs/operations/kubernetes.md shows how to create the three Secrets.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -26,11 +26,24 @@ spec:
           restartPolicy: Always
           image: REGISTRY/accede:0.2.0
           # The kubelet probes the pod's address. The database port stays on loopback.
-          args: [proxy, --listen=127.0.0.1:6543, --http-listen=0.0.0.0:6580]
-          # For a PodMonitor. The alerts for the proxy need its /metrics.
+          args:
+            - proxy
+            - --listen=127.0.0.1:6543
+            - --http-listen=0.0.0.0:6580
+            # For AT, leave out the rest. With IPv6, write [$(POD_IP)]:6544.
+            - --mode=held
+            - --peer-listen=$(POD_IP):6544
+            - --tls-certificate=/etc/accede-proxy/tls.crt
+            - --tls-key=/etc/accede-proxy/tls.key
           ports:
+            # For a PodMonitor. The alerts for the proxy need its /metrics.
             - { name: proxy-metrics, containerPort: 6580 }
+            # The proxies of the other replicas connect here.
+            - { name: proxy-peers, containerPort: 6544 }
           env:
+            - name: POD_IP
+              valueFrom:
+                fieldRef: { fieldPath: status.podIP }
             - name: PROXY_DATABASE_URL
               valueFrom:
                 secretKeyRef: { name: orders-database, key: direct-url }
@@ -47,6 +60,7 @@ spec:
             timeoutSeconds: 5
           volumeMounts:
             - { name: accede, mountPath: /etc/accede, readOnly: true }
+            - { name: proxy-tls, mountPath: /etc/accede-proxy, readOnly: true }
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -69,3 +83,5 @@ spec:
       volumes:
         - name: accede
           secret: { secretName: orders-accede, defaultMode: 288 } # 0440
+        - name: proxy-tls
+          secret: { secretName: orders-proxy-tls, defaultMode: 288 }
