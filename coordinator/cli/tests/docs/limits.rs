@@ -44,6 +44,7 @@ const LISTED: &[(&str, &str, &str)] = &[
         CORE,
         "MAX_LOCKS_PER_BRANCH MAX_LOCK_BYTES_PER_BRANCH MAX_SEATA_LOCKS MAX_SEATA_LOCK_BYTES MAX_LOCK_WAIT_MS MAX_ESCROW_COLUMNS",
     ),
+    ("AT and XA", SERVER, "HELD_WAIT"),
     (
         "Agents",
         AGENT,
