@@ -163,6 +163,7 @@ fn branch(request: v1::BranchRequest) -> Option<v1::BranchEvent> {
         | Body::PromisesSeen(_)
         | Body::AskName(_)
         | Body::Finished(_) => branch_event::Body::Accepted(v1::Empty {}),
+        Body::Hold(_) => branch_event::Body::Held(v1::Held::default()),
         Body::LockWaitsSeen(_) => branch_event::Body::Victims(v1::Victims::default()),
         Body::AskStanding(_) => branch_event::Body::Standing(v1::Standing::default()),
         Body::Publish(_) | Body::PrepareMessage(_) | Body::MessagesSeen(_) | Body::Announce(_) => {
