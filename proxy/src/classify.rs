@@ -359,7 +359,7 @@ pub(crate) fn refusal(message: &str) -> ErrorResponse {
     ErrorResponse::new(codes::FEATURE_NOT_SUPPORTED, message)
 }
 
-pub(crate) fn irreversible(what: &str) -> ErrorResponse {
+fn irreversible(what: &str) -> ErrorResponse {
     refusal(&format!(
         "{what} cannot be undone, so it cannot run inside a global transaction; run it outside"
     ))

@@ -140,27 +140,27 @@ async fn dispatch(
     let mut server = shared.upstream.connect().await?;
     let how = Client {
         has_tls,
-        is_local: shared.is_local || is_peer,
+        is_local: shared.is_local,
     };
     shared.metrics.connections.increment(1);
-    if let Some(holder) = &shared.holder {
-        let streams = (
-            std::mem::replace(client, Box::new(tokio::io::empty())),
-            server,
-        );
-        *client = Box::pin(held::serve(
-            shared,
-            holder,
-            streams,
-            (how, is_peer),
-            (packet, database),
-        ))
-        .await;
-    } else {
-        Relay::new(shared, (client, &mut server), how, (packet, database))
-            .run()
-            .await;
-    }
+    let served = match &shared.holder {
+        Some(holder) => {
+            Box::pin(held::serve(
+                shared,
+                holder,
+                (client, server),
+                (how, is_peer),
+                (packet, database),
+            ))
+            .await
+        }
+        None => {
+            Relay::new(shared, (client, &mut server), how, (packet, database))
+                .run()
+                .await;
+            Ok(())
+        }
+    };
     shared.metrics.connections.decrement(1);
-    Ok(())
+    served
 }

@@ -86,7 +86,15 @@ impl Holder {
 
     /// Checks that the database is set up, and that the proxy can log in to hold sessions.
     pub(crate) async fn check(&self, shared: &Shared) -> Result<(), accede_rm_agent::Error> {
-        shared.branches.check_held(self.config.commits_last).await?;
+        let checked = shared.branches.check_held(self.config.commits_last).await;
+        checked.map_err(|error| match error {
+            accede_rm_agent::Error::PreparedOff { .. } => {
+                accede_rm_agent::Error::Configuration(format!(
+                    "{error}. Or pass --commit-last, which one database of a global transaction may"
+                ))
+            }
+            error => error,
+        })?;
         let refreshed = self.catalogs.refresh(&self.pool, &shared.upstream).await;
         refreshed.map_err(|error| accede_rm_agent::Error::Database {
             doing: "opening a session to hold",
@@ -153,19 +161,33 @@ impl Holder {
     }
 }
 
-/// Serves a client until either side disconnects, and returns its stream for closing.
+/// Serves a client until either side disconnects.
+///
+/// # Errors
+/// If the client is refused before its login.
 pub(crate) async fn serve(
     shared: &Arc<Shared>,
     holder: &Arc<Holder>,
-    (client, server): (Stream, Stream),
-    (how, is_peer): (Client, bool),
+    (stream, server): (&mut Stream, Stream),
+    (mut how, is_peer): (Client, bool),
     (packet, database): (&[u8], &[u8]),
-) -> Stream {
+) -> Result<(), ErrorResponse> {
     let id = holder.last_client.fetch_add(1, Ordering::Relaxed);
     let user = startup::parameters(packet)
         .filter(|(name, _)| *name == b"user")
         .last();
     let user = user.map(|(_, user)| user).unwrap_or_default();
+    if is_peer {
+        how.is_local = holder.peers.is_trusted;
+        if user != shared.upstream.user().as_bytes()
+            || database != shared.upstream.database().as_bytes()
+        {
+            let message =
+                "the proxies of one database must have the same role and database in their URLs";
+            return Err(ErrorResponse::fatal(codes::INVALID_AUTHORIZATION, message));
+        }
+    }
+    let client = std::mem::replace(stream, Box::new(tokio::io::empty()));
     let host = ClientHost::new(shared, holder, (id, is_peer), packet, (user, database));
     let links = (Link::new(client), Link::new(server));
     let (mut client, error) = Connection::new(host, &holder.options, id, links, packet)
@@ -175,5 +197,6 @@ pub(crate) async fn serve(
         tracing::warn!(%error, "closed a client's connection");
     }
     let _ = timeout(CLOSE_TIMEOUT, link::flush(&mut client)).await;
-    client.link.into_stream()
+    *stream = client.link.into_stream();
+    Ok(())
 }

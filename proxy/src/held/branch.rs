@@ -23,6 +23,10 @@ use crate::{Shared, clock, sqlstate};
 /// How long the global commit waits for a local transaction that is still open.
 const COMMIT_WAIT: Duration = Duration::from_secs(2);
 
+/// How long after a transaction's timeout the proxy ends its session. A running coordinator does so
+/// first, and records the timeout as the reason.
+const TIMEOUT_GRACE: Duration = Duration::from_millis(300);
+
 /// How long the database has to end a transaction. After that, the agent looks up the outcome.
 const END_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -116,7 +120,7 @@ impl Task<'_> {
             std::future::pending::<()>().await;
         };
         let expire = async {
-            sleep_until(deadline.min(own_limit).into()).await;
+            sleep_until((deadline + TIMEOUT_GRACE).min(own_limit).into()).await;
             let limit = match deadline <= own_limit {
                 true => "its timeout".to_owned(),
                 false => format!("the proxy's --max-hold of {max_hold:?}"),

@@ -1,13 +1,14 @@
 //! Reads what the database's functions and constraints do, and keeps that up to date.
 
 use std::{
+    collections::HashMap,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use accede_proxy_wire::{
     ErrorResponse, Rows,
-    held::{Argument, Catalog, Server},
+    held::{Argument, Catalog, Effects, Server},
 };
 use parking_lot::Mutex;
 use tokio::time::timeout;
@@ -26,18 +27,29 @@ use crate::{
 /// How long a function that was replaced, or a constraint that was altered, can go unnoticed.
 const MAX_AGE: Duration = Duration::from_secs(5);
 
-/// Prepares a query whose result changes when a function or a constraint is created.
-const PREPARE_NEWEST: &str = "SET client_encoding = UTF8; PREPARE newest AS
+/// Prepares a query whose result changes when a function or a constraint is created. The lock
+/// timeout is for `pg_get_functiondef`, which locks the tables in a function's parsed body.
+const PREPARE_NEWEST: &str = "SET client_encoding = UTF8; SET lock_timeout = 50; PREPARE newest AS
     SELECT (SELECT max(oid) FROM pg_catalog.pg_proc), (SELECT max(oid) FROM pg_catalog.pg_constraint)";
 
-/// A first row about the constraints, and then the name and body of each function of interest.
-const READ: &str = r"
-    SELECT EXISTS (SELECT FROM pg_catalog.pg_constraint WHERE condeferrable AND NOT condeferred);
-    SELECT proname, body FROM (
-      SELECT proname, CASE WHEN prosrc = '' THEN pg_catalog.pg_get_functiondef(oid) ELSE prosrc END AS body
-      FROM pg_catalog.pg_proc WHERE oid >= 16384 AND prokind IN ('f', 'p')
-        AND pronamespace IS DISTINCT FROM pg_catalog.to_regnamespace('accede_capture')) f
-    WHERE body ~* 'set_config|advisory_|notify|\m(re)?set\s'";
+/// Whether a constraint is deferrable but begins as immediate, and a number that changes with any
+/// function.
+const SUMMARY: &str = "
+    SELECT EXISTS (SELECT FROM pg_catalog.pg_constraint WHERE condeferrable AND NOT condeferred),
+           (SELECT sum(xmin::text::int8) FROM pg_catalog.pg_proc WHERE oid >= 16384)";
+
+/// The name, kind and body of each function. Of a parsed body, the names that it calls are enough,
+/// unless it calls `set_config` and `$1` is true.
+const FUNCTIONS: &str = r"
+    SELECT proname, prorettype = 'trigger'::regtype, CASE
+             WHEN $1 AND calls ~ '\mset_config\M' THEN pg_catalog.pg_get_functiondef(p.oid)
+             ELSE concat(prosrc, calls) END
+    FROM pg_catalog.pg_proc p, LATERAL (
+      SELECT string_agg(quote_ident(called.proname) || '()', ' ') AS calls
+      FROM regexp_matches(CASE WHEN p.prosrc = '' THEN to_jsonb(p) ->> 'prosqlbody' END, ':funcid (\d+)', 'g') id
+      JOIN pg_catalog.pg_proc called ON called.oid = id[1]::oid) parsed
+    WHERE p.oid >= 16384 AND prolang NOT IN (12, 13)
+      AND pronamespace IS DISTINCT FROM pg_catalog.to_regnamespace('accede_capture')";
 
 #[derive(Default)]
 pub(super) struct Catalogs {
@@ -48,6 +60,7 @@ pub(super) struct Catalogs {
 struct Reader {
     server: Server<Link>,
     newest: Rows,
+    summary: Rows,
     read: Instant,
     /// When the last check was sent.
     checked: Instant,
@@ -83,6 +96,7 @@ impl Catalogs {
             let mut reader = Reader {
                 server,
                 newest: Rows::new(),
+                summary: Rows::new(),
                 read: asked,
                 checked: asked,
             };
@@ -99,8 +113,25 @@ impl Catalogs {
         let now = clock::now();
         let newest = link::ask(&mut reader.server, "EXECUTE newest").await?;
         if newest != reader.newest || now - reader.read > MAX_AGE {
-            let rows = link::ask(&mut reader.server, READ).await?;
-            *self.current.lock() = Arc::new(from_rows(&rows));
+            let summary = link::ask(&mut reader.server, SUMMARY).await?;
+            if summary != reader.summary {
+                let read = |is_whole: bool| FUNCTIONS.replace("$1", &is_whole.to_string());
+                let whole = link::ask(&mut reader.server, &read(true)).await;
+                // After a lock timeout, the next check tries again.
+                reader.summary = if whole.is_ok() {
+                    summary.clone()
+                } else {
+                    Rows::new()
+                };
+                let functions = match whole {
+                    Ok(functions) => functions,
+                    Err(_) => link::ask(&mut reader.server, &read(false)).await?,
+                };
+                let mut catalog = from_functions(&functions);
+                catalog.has_immediate_constraints =
+                    summary.concat().first().is_some_and(|has| has == "t");
+                *self.current.lock() = Arc::new(catalog);
+            }
             (reader.newest, reader.read) = (newest, now);
         }
         reader.checked = now;
@@ -108,28 +139,84 @@ impl Catalogs {
     }
 }
 
-fn from_rows(rows: &Rows) -> Catalog {
+fn from_functions(rows: &Rows) -> Catalog {
     let mut catalog = Catalog::default();
+    let (mut callers, mut triggers) = (HashMap::<String, Vec<&String>>::new(), Vec::new());
     for row in rows {
-        let [name, body] = &row[..] else {
-            catalog.has_immediate_constraints = *row != ["f"];
+        let [name, is_trigger, body] = &row[..] else {
             continue;
         };
-        let markers = Markers::of_body(body);
-        if markers.advisory.is_some() {
-            catalog.locking.insert(name.clone());
-        }
-        if markers.notifies {
-            catalog.notifying.insert(name.clone());
-        }
-        for set in markers.sets {
-            let is_local = matches!(&set.is_local, Argument::Constant(value) if ["true", "t", "on"].contains(&&**value));
-            match (set.name, is_local) {
-                (Argument::Constant(name), true) => catalog.local_settings.insert(name),
-                (Argument::Constant(name), false) => catalog.session_settings.insert(name),
+        let Markers {
+            sets,
+            mut effects,
+            calls,
+            ..
+        } = Markers::of_body(body);
+        for set in sets {
+            let is_for_session = matches!(&set.is_local, Argument::Constant(value) if ["false", "f", "off"].contains(&&**value));
+            match (set.name, is_for_session) {
+                (Argument::Constant(name), true) => effects.session_settings.insert(name),
+                (Argument::Constant(name), false) => effects.local_settings.insert(name),
                 _ => false,
             };
         }
+        for called in calls {
+            callers.entry(called).or_default().push(name);
+        }
+        triggers.extend((is_trigger == "t").then_some(name));
+        catalog.all.add(&effects);
+        if effects != Effects::default() {
+            catalog
+                .functions
+                .entry(name.clone())
+                .or_default()
+                .add(&effects);
+        }
+    }
+    // Passes effects on to the callers until nothing changes.
+    let mut changed: Vec<_> = catalog.functions.keys().cloned().collect();
+    while let Some(called) = changed.pop() {
+        let effects = catalog.functions[&called].clone();
+        for &caller in callers.get(&called).into_iter().flatten() {
+            let own = catalog.functions.entry(caller.clone()).or_default();
+            let before = own.clone();
+            own.add(&effects);
+            changed.extend((*own != before).then(|| caller.clone()));
+        }
+    }
+    for effects in triggers
+        .into_iter()
+        .filter_map(|name| catalog.functions.get(name))
+    {
+        catalog.triggers.add(effects);
     }
     catalog
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn effects_pass_to_indirect_callers_and_triggers_even_in_a_cycle() {
+        let rows = [
+            [
+                "inner",
+                "f",
+                "BEGIN NOTIFY jobs; PERFORM outer(), set_config('a.b', x, is_local); END",
+            ],
+            [
+                "outer",
+                "f",
+                "SELECT s.inner(), set_config('a.c', '', false)",
+            ],
+            ["audit", "t", "BEGIN PERFORM outer(); END"],
+            ["other", "f", "UPDATE t SET n = 1"],
+        ];
+        let catalog = from_functions(&rows.map(|row| row.map(String::from).to_vec()).to_vec());
+        assert!(catalog.triggers.notifies && !catalog.functions.contains_key("other"));
+        assert_eq!(catalog.functions["inner"], catalog.triggers);
+        assert_eq!(Vec::from_iter(catalog.triggers.local_settings), ["a.b"]);
+        assert_eq!(Vec::from_iter(catalog.triggers.session_settings), ["a.c"]);
+    }
 }

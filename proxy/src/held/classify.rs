@@ -10,13 +10,14 @@ use std::{borrow::Cow, ops::Range, sync::Arc};
 
 use accede_proxy_wire::{
     ErrorResponse, Scope, Statement, codes,
-    held::{Access, Kind, Sql},
+    held::{Access, Cursor, Kind, Sql},
+    limits,
 };
 use accede_rm_agent::proxied::{Mode, Token, scan};
 use bytes::Bytes;
 
 pub(super) use self::markers::Markers;
-use crate::classify::{irreversible, is_word, name_of, only_reads, refusal};
+use crate::classify::{is_word, name_of, only_reads, refusal};
 
 /// The first keywords of statements whose expressions are evaluated when they run.
 const QUERIES: &str =
@@ -104,6 +105,14 @@ impl Source<'_> {
 /// mode. A text without any gives one statement that does nothing.
 #[must_use]
 pub fn split(bytes: &[u8]) -> Vec<Sql> {
+    if bytes.len() > limits::MAX_STATEMENT_BYTES {
+        return vec![Sql {
+            text: Bytes::copy_from_slice(bytes),
+            access: Access::Call,
+            refusal: Some(limits::too_long(bytes.len())),
+            ..Sql::default()
+        }];
+    }
     // In other encodings too, any byte beyond ASCII is part of a word, a string or a comment.
     let text = std::str::from_utf8(bytes).map_or_else(
         |_| {
@@ -181,24 +190,22 @@ fn classify(source: Source<'_>, span: Range<usize>, tokens: Tokens<'_>) -> Sql {
         };
     }
     let is_query = tokens.is(0, QUERIES) || tokens.is_symbol(0, "(");
-    let is_temporary = tokens.is(0, "create")
-        && tokens
-            .from(1)
-            .skip("or")
-            .skip("replace")
-            .skip("local global")
-            .is(0, "temp temporary")
-        || tokens.is(0, "select")
-            && (tokens.find("into temp").or(tokens.find("into temporary")))
-                .is_some_and(|at| !tokens.is(at + 2, "from"));
+    let selects_into = tokens.find("into temp").or(tokens.find("into temporary"));
+    let is_temporary = creates_temporary(tokens)
+        || tokens.is(0, "select") && selects_into.is_some_and(|at| !tokens.is(at + 2, "from"));
     // The expressions in other statements, such as a column's default, run later.
     let runs_now = is_query || is_temporary || tokens.is(0, "do copy set reset notify");
-    let markers = if runs_now {
+    let mut markers = if runs_now {
         Markers::of_statement(tokens)
     } else {
         Markers::default()
     };
+    if is_temporary && selects_into.is_some() {
+        markers.temporary_table(tokens);
+    }
     sql.access = match () {
+        // It runs deferred triggers, and the local commit must take it back.
+        () if tokens.is(0, "set") && tokens.is(1, "constraints") => Access::Call,
         () if tokens.0.is_empty() || tokens.is(0, NEUTRAL) => Access::None,
         () if tokens.is(0, "truncate") || markers.writes => Access::Write,
         () if tokens.is(0, "copy")
@@ -217,17 +224,15 @@ fn classify(source: Source<'_>, span: Range<usize>, tokens: Tokens<'_>) -> Sql {
     if markers.sets_xid {
         follow_xid(&mut sql);
     }
-    sql.refusal = sql.refusal.or(markers
-        .remote
-        .map(|name| irreversible(&format!("the function {name}"))));
     sql.unpreparable = is_temporary
         .then_some("a temporary table")
-        .or(markers.notifies.then_some("NOTIFY"));
-    sql.holds_cursor = tokens.is(0, "declare") && tokens.find("with hold").is_some();
-    (sql.sets, sql.advisory, sql.calls, sql.is_temporary) =
-        (markers.sets, markers.advisory, markers.calls, is_temporary);
-    if is_temporary {
-        on_commit(&mut sql, source, tokens);
+        .or(markers.effects.notifies.then_some("NOTIFY"));
+    sql.cursor = cursor(tokens);
+    (sql.sets, sql.effects, sql.calls) = (markers.sets, markers.effects, markers.calls);
+    if !sql.effects.emptied_tables.is_empty() {
+        let message =
+            "ON COMMIT DELETE ROWS would keep its rows until the global commit; use ON COMMIT DROP";
+        sql.refusal = Some(refusal(message));
     }
     with_kind(sql, tokens)
 }
@@ -248,20 +253,28 @@ fn follow_xid(sql: &mut Sql) {
     }
 }
 
-/// Reads what a local commit must do to a temporary table.
-fn on_commit(sql: &mut Sql, source: Source<'_>, tokens: Tokens<'_>) {
-    if tokens.find("on commit delete").is_some() {
-        sql.refusal = Some(refusal(
-            "ON COMMIT DELETE ROWS would keep its rows until the global commit; use ON COMMIT DROP",
-        ));
-    } else if let (Some(table), Some(_)) = (tokens.find("table"), tokens.find("on commit drop")) {
-        let mut name = tokens.from(table + 1);
-        if name.is(0, "if") && name.is(1, "not") {
-            name = name.from(3);
-        }
-        let name = name.at(if name.is_symbol(1, ".") { 2 } else { 0 });
-        sql.drops_on_commit = Some(Bytes::copy_from_slice(&source.bytes[source.span(&[name])]));
+fn cursor(tokens: Tokens<'_>) -> Option<Cursor> {
+    if tokens.is(0, "declare") {
+        tokens
+            .find("with hold")
+            .and(tokens.name(1))
+            .map(Cursor::Hold)
+    } else if tokens.is(0, "fetch move") {
+        tokens.name(tokens.0.len() - 1).map(Cursor::Fetch)
+    } else {
+        tokens
+            .is(0, "close")
+            .then(|| Cursor::Close(tokens.name(1).filter(|_| !tokens.is(1, "all"))))
     }
+}
+
+fn creates_temporary(tokens: Tokens<'_>) -> bool {
+    let kind = tokens
+        .from(1)
+        .skip("or")
+        .skip("replace")
+        .skip("local global");
+    tokens.is(0, "create") && kind.is(0, "temp temporary")
 }
 
 fn with_kind(sql: Sql, tokens: Tokens<'_>) -> Sql {
@@ -282,6 +295,10 @@ fn with_kind(sql: Sql, tokens: Tokens<'_>) -> Sql {
         Kind::Copy
     } else if tokens.is(0, "lock") {
         Kind::Lock
+    } else if tokens.is(0, "call do") {
+        Kind::Procedure
+    } else if tokens.is(0, "drop") {
+        Kind::Drop
     } else if tokens.is(0, "deallocate") {
         let rest = tokens.from(tokens.0.len() - 1);
         Kind::Deallocate(name(rest).filter(|_| !rest.is(0, "all")))

@@ -70,6 +70,10 @@ pub(super) struct Peers {
     own: Peer,
     /// Accepts any certificate, whose hash is then compared with the holder's.
     connector: TlsConnector,
+    /// Peers beyond loopback may be dialed without TLS.
+    is_insecure: bool,
+    /// Only this machine can reach the listener, or the operator has vouched for the network.
+    pub(super) is_trusted: bool,
 }
 
 impl Peers {
@@ -100,7 +104,15 @@ impl Peers {
                 .unwrap_or_else(|| listener.address().to_string()),
         };
         let connector = tls::connector(PgSslMode::Require, None)?;
-        Ok((Self { own, connector }, listener))
+        Ok((
+            Self {
+                own,
+                connector,
+                is_insecure: config.insecure,
+                is_trusted: wanted.is_local() || config.insecure,
+            },
+            listener,
+        ))
     }
 
     /// What this proxy leaves with the coordinator.
@@ -156,7 +168,14 @@ impl Peers {
 
     /// Opens a connection on which the peer expects a startup packet.
     pub(super) async fn connect(&self, peer: &Peer) -> io::Result<Stream> {
-        let mut stream = stream::tcp(TcpStream::connect(&peer.address).await?)?;
+        let socket = TcpStream::connect(&peer.address).await?;
+        let is_local = Address::Tcp(socket.peer_addr()?).is_local();
+        if peer.fingerprint == NO_TLS && !is_local && !self.is_insecure {
+            return Err(io::Error::other(
+                "it has no --tls-certificate, and this proxy has no --insecure",
+            ));
+        }
+        let mut stream = stream::tcp(socket)?;
         if peer.fingerprint != NO_TLS {
             let name = ServerName::try_from("accede").map_err(io::Error::other)?;
             let encrypted = self.connector.connect(name, stream).await?;

@@ -9,6 +9,7 @@
 //! of those through its [`Host`].
 
 mod branch;
+mod catalog;
 mod connection;
 mod host;
 mod locks;
@@ -16,8 +17,9 @@ mod server;
 mod settings;
 mod sql;
 
-pub use branch::{Branch, CLEAN_UP, Catalog, Options};
+pub use branch::{Branch, CLEAN_UP, Options};
+pub use catalog::{Catalog, Effects};
 pub use connection::Connection;
 pub use host::{Entry, Event, Host, Wait};
 pub use server::{Pipe, Server};
-pub use sql::{Access, Advisory, Argument, Isolation, Kind, Modes, Set, Sql};
+pub use sql::{Access, Advisory, Argument, Cursor, Isolation, Kind, Modes, Set, Sql};

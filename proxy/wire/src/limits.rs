@@ -1,5 +1,7 @@
 //! Limits on the memory that one connection can use in the proxy.
 
+use crate::{ErrorResponse, codes};
+
 /// The longest message that PostgreSQL itself accepts.
 pub const MAX_MESSAGE_BYTES: usize = 1 << 30;
 
@@ -25,3 +27,14 @@ pub const MAX_UNANSWERED: usize = 2_048;
 /// How many prepared statements and portals of a connection the proxy remembers. Beyond that, it
 /// refuses those that are not queries or writes.
 pub const MAX_NAMES: usize = 65_536;
+
+/// The error for a statement above [`MAX_STATEMENT_BYTES`].
+#[must_use]
+pub fn too_long(length: usize) -> ErrorResponse {
+    let message = format!(
+        "a statement of {length} bytes is above the limit of {} in a global transaction; split it, \
+         or pass its values as parameters",
+        MAX_STATEMENT_BYTES
+    );
+    ErrorResponse::new(codes::PROGRAM_LIMIT_EXCEEDED, &message)
+}

@@ -1,9 +1,9 @@
 //! Finds what a statement, or the body of a function, does beyond reading and writing rows.
 
-use accede_proxy_wire::held::{Advisory, Argument, Set};
+use accede_proxy_wire::held::{Advisory, Argument, Effects, Set};
 use accede_rm_agent::proxied::{Token, scan};
 
-use super::{Tokens, text_of};
+use super::{Tokens, creates_temporary, text_of};
 use crate::classify::{REMOTE, name_of};
 
 /// How deep strings within a body are searched, as in `EXECUTE 'SET …'`.
@@ -12,18 +12,18 @@ const MAX_NESTING: usize = 2;
 /// How many names of possible functions are kept for one statement.
 const MAX_CALLS: usize = 256;
 
+/// How far the arguments of `set_config` are read. Later ones count as computed.
+const MAX_ARGUMENT_TOKENS: usize = 1_024;
+
 #[derive(Debug, Default)]
 pub(in crate::held) struct Markers {
     pub(in crate::held) sets: Vec<Set>,
-    pub(in crate::held) advisory: Option<Advisory>,
-    pub(in crate::held) notifies: bool,
+    pub(in crate::held) effects: Effects,
     /// It may set `accede.xid`.
     pub(super) sets_xid: bool,
     /// It has an INSERT, UPDATE, DELETE or MERGE that runs for certain.
     pub(super) writes: bool,
-    /// A function that runs SQL in another database.
-    pub(super) remote: Option<String>,
-    pub(super) calls: Vec<String>,
+    pub(in crate::held) calls: Vec<String>,
 }
 
 impl Markers {
@@ -80,10 +80,40 @@ impl Markers {
 
     /// Looks at the start of a statement.
     fn statement(&mut self, tokens: Tokens<'_>) {
-        self.notifies |= tokens.is(0, "notify");
-        if !tokens.is(0, "set reset") {
-            return;
+        self.effects.notifies |= tokens.is(0, "notify");
+        if creates_temporary(tokens) {
+            let end = tokens.0.iter().position(|token| *token == Token::End);
+            self.temporary_table(Tokens(&tokens.0[..end.unwrap_or(tokens.0.len())]));
+        } else if tokens.is(0, "set reset") {
+            self.setting(tokens);
         }
+    }
+
+    /// Reads the statement that creates a temporary table or view.
+    pub(super) fn temporary_table(&mut self, tokens: Tokens<'_>) {
+        let Some(keyword) = (0..tokens.0.len()).find(|index| tokens.is(*index, "temp temporary"))
+        else {
+            return;
+        };
+        let mut name = tokens
+            .from(keyword + 1)
+            .skip("recursive")
+            .skip("table view sequence");
+        if name.is(0, "if") && name.is(1, "not") {
+            name = name.from(3);
+        }
+        let name = name.name(if name.is_symbol(1, ".") { 2 } else { 0 });
+        let action = tokens.from(tokens.find("on commit").map_or(tokens.0.len(), |at| at + 2));
+        if action.is(0, "drop") {
+            return self.effects.dropped_tables.extend(name);
+        } else if action.is(0, "delete") {
+            self.effects.emptied_tables.extend(name.clone());
+        }
+        self.effects.kept_tables.extend(name);
+    }
+
+    /// Reads SET or RESET.
+    fn setting(&mut self, tokens: Tokens<'_>) {
         let is_local = tokens.is(1, "local");
         let mut rest = tokens.from(1).skip("local");
         if !rest.is(1, "authorization characteristics") {
@@ -119,9 +149,11 @@ impl Markers {
         }));
     }
 
-    /// Looks at each name before a parenthesis.
+    /// Looks for locking clauses, and at each name before a parenthesis.
     fn calls(&mut self, tokens: Tokens<'_>) {
         for index in 1..tokens.0.len() {
+            self.effects.locks_rows |=
+                tokens.is(index - 1, "for") && tokens.is(index, "update share no key");
             let is_table = index >= 2 && tokens.is(index - 2, "into copy");
             let name =
                 (tokens.is_symbol(index, "(") && !is_table).then(|| name_of(tokens.at(index - 1)));
@@ -131,20 +163,22 @@ impl Markers {
             let advisory = name
                 .strip_prefix("pg_advisory_")
                 .or(name.strip_prefix("pg_try_advisory_"));
-            self.advisory = self.advisory.max(
-                match advisory.map(|call| call.trim_end_matches("_shared")) {
-                    Some("xact_lock") => Some(Advisory::LockTransaction),
-                    Some("lock") => Some(Advisory::LockSession),
-                    Some("unlock") => Some(Advisory::Unlock),
-                    Some("unlock_all") => Some(Advisory::UnlockAll),
-                    _ => None,
-                },
-            );
-            self.notifies |= name == "pg_notify";
+            let effects = &mut self.effects;
+            let (kind, call) = match advisory.map(|call| call.trim_end_matches("_shared")) {
+                Some("xact_lock") => (&mut effects.takes, Some(Advisory::LockTransaction)),
+                Some("lock") => (&mut effects.takes, Some(Advisory::LockSession)),
+                Some("unlock") => (&mut effects.releases, Some(Advisory::Unlock)),
+                Some("unlock_all") => (&mut effects.releases, Some(Advisory::UnlockAll)),
+                _ => (&mut effects.takes, None),
+            };
+            *kind = call.max(*kind);
+            self.effects.notifies |= name == "pg_notify";
             if name == "set_config" {
-                self.set_config(tokens.from(index + 1));
+                self.set_config(Tokens(
+                    &tokens.0[index + 1..tokens.0.len().min(index + MAX_ARGUMENT_TOKENS)],
+                ));
             } else if REMOTE.contains(&&*name) {
-                self.remote = Some(name);
+                self.effects.remote = Some(name);
             } else if self.calls.len() < MAX_CALLS && !self.calls.contains(&name) {
                 self.calls.push(name);
             }
@@ -171,13 +205,12 @@ impl Markers {
             .take(3)
             .map(Tokens)
             .collect();
-        if let [name, value, is_local] = arguments[..] {
-            self.sets.push(Set {
-                name: argument(name),
-                is_local: argument(is_local),
-                resets: value.is(0, "null"),
-            });
-        }
+        let at = |index: usize| arguments.get(index).copied().unwrap_or(Tokens(&[]));
+        self.sets.push(Set {
+            name: argument(at(0)),
+            is_local: argument(at(2)),
+            resets: at(1).is(0, "null"),
+        });
     }
 }
 

@@ -70,8 +70,6 @@ fn whatever_could_end_the_held_transaction_unseen_is_refused() {
         "COMMIT PREPARED 'x'",
         "COMMIT twice",
         "ROLLBACK TO U&\"a\"",
-        "SELECT dblink_exec('other', 'DELETE FROM t')",
-        "DO $$ BEGIN PERFORM dblink('other', 'x'); END $$",
         "CREATE TEMP TABLE t (id int) ON COMMIT DELETE ROWS",
         "SET LOCAL accede.xid = ''",
     ] {
@@ -130,7 +128,9 @@ fn settings_locks_and_notifications_are_found_in_statements_and_bodies() {
         assert_eq!(describe(one(text).sets), sets, "{text}");
     }
     assert_eq!(
-        one("SELECT pg_catalog.pg_try_advisory_lock_shared(1)").advisory,
+        one("SELECT pg_catalog.pg_try_advisory_lock_shared(1)")
+            .effects
+            .takes,
         Some(Advisory::LockSession)
     );
     assert_eq!(
@@ -141,9 +141,14 @@ fn settings_locks_and_notifications_are_found_in_statements_and_bodies() {
         one("CREATE RULE r AS ON INSERT TO t DO SELECT pg_notify('a', '')").unpreparable,
         None
     );
-    let table =
-        one("CREATE TEMP TABLE IF NOT EXISTS \"W\" (id int) ON COMMIT DROP").drops_on_commit;
-    assert_eq!(table.as_deref(), Some(&b"\"W\""[..]));
+    let table = one("CREATE TEMP TABLE IF NOT EXISTS \"W\" (id int) ON COMMIT DROP")
+        .effects
+        .dropped_tables;
+    assert_eq!(Vec::from_iter(table), ["W"]);
+    let remote = one("DO $$ BEGIN PERFORM dblink('other', 'x'); END $$")
+        .effects
+        .remote;
+    assert_eq!(remote.as_deref(), Some("dblink"));
 }
 
 #[test]

@@ -41,7 +41,10 @@ pub(super) fn rewrite(source: Source<'_>, span: Range<usize>, tokens: Tokens<'_>
         let (before, after) = (call.start.wrapping_sub(1), tokens.from(call.end));
         let ends_column = after.at(0) == Token::End
             || [",", ")", ":"].contains(&text_of(after.at(0)))
-            || after.is(0, "from union where");
+            || after.is(
+                0,
+                "from union except intersect where group order limit for into",
+            );
         let is_column = lists.last() == Some(&true)
             && ends_column
             && (tokens.is(before, "select returning distinct") || tokens.is_symbol(before, ","));

@@ -1,10 +1,6 @@
 //! The held session of one XID, between and across its local transactions.
 
-use std::{
-    collections::{BTreeSet, HashSet},
-    sync::Weak,
-    time::Instant,
-};
+use std::{collections::BTreeMap, sync::Weak, time::Instant};
 
 use super::{Isolation, Server, locks};
 use crate::{ErrorResponse, codes};
@@ -14,7 +10,7 @@ pub(super) const RESET: [&str; 3] = ["RESET SESSION AUTHORIZATION", "RESET ROLE"
 
 /// Removes what outlives a transaction, so that the session can serve another XID.
 pub const CLEAN_UP: &str =
-    "SELECT pg_catalog.pg_advisory_unlock_all(); DISCARD TEMP; DISCARD SEQUENCES";
+    "SELECT pg_catalog.pg_advisory_unlock_all(); DISCARD TEMP; DISCARD SEQUENCES; UNLISTEN *";
 
 /// How a proxy runs its held sessions.
 #[derive(Clone, Debug)]
@@ -29,21 +25,6 @@ pub struct Options {
     pub has_written: &'static str,
     /// An SQL condition on a row of `pg_locks`: it is a lock with which the proxy marks a session.
     pub is_mark: &'static str,
-}
-
-/// What the database's functions and constraints do, which a client's statements do not show.
-#[derive(Debug, Default)]
-pub struct Catalog {
-    /// The settings that functions change for the session.
-    pub session_settings: BTreeSet<String>,
-    /// The settings that functions change for the transaction.
-    pub local_settings: BTreeSet<String>,
-    /// The functions that take or release advisory locks.
-    pub locking: HashSet<String>,
-    /// The functions that notify.
-    pub notifying: HashSet<String>,
-    /// Some constraint is DEFERRABLE INITIALLY IMMEDIATE.
-    pub has_immediate_constraints: bool,
 }
 
 /// A held session.
@@ -63,9 +44,12 @@ pub struct Branch<L> {
     /// A local transaction has committed something that a rollback would lose.
     pub(super) has_work: bool,
     pub(super) has_advisory_locks: bool,
-    pub(super) has_held_cursors: bool,
+    /// The cursors WITH HOLD, and the clients that declared them.
+    pub(super) held_cursors: BTreeMap<String, u64>,
     /// A statement may have created constraints or functions that the catalog lacks.
     pub(super) has_ddl: bool,
+    /// The temporary tables that outlive their local transaction, and the clients that made them.
+    pub(super) temporary_tables: BTreeMap<String, u64>,
     /// Alive while a connection holds advisory locks for its session.
     pub(super) locker: Weak<()>,
 }
@@ -83,8 +67,9 @@ impl<L> Branch<L> {
             has_committed: false,
             has_work: false,
             has_advisory_locks: false,
-            has_held_cursors: false,
+            held_cursors: BTreeMap::new(),
             has_ddl: false,
+            temporary_tables: BTreeMap::new(),
             locker: Weak::new(),
         }
     }
@@ -128,27 +113,30 @@ impl<L> Branch<L> {
         // snapshot must outlast the local transactions.
         let keeps_snapshot = level == Isolation::ReadCommitted
             || self.has_committed && options.isolation > Isolation::ReadCommitted;
-        !self.has_work && !self.has_held_cursors && (wanted != level || !keeps_snapshot)
+        !self.has_work && self.held_cursors.is_empty() && (wanted != level || !keeps_snapshot)
     }
 
+    /// Refuses a local transaction that needs a stronger level than the session has, or READ
+    /// COMMITTED on a session whose snapshot stands still.
     pub(super) fn check_level(
         &self,
         wanted: Isolation,
         options: &Options,
     ) -> Result<(), ErrorResponse> {
-        match self.begun {
-            Some((_, level)) if wanted > level && !self.restarts_for(wanted, options) => {
-                let message = format!(
-                    "this local transaction needs {}, but the global transaction has already \
-                     worked at {} in this database, and the level cannot change; use the stronger \
-                     level from its first local transaction on",
-                    wanted.name(),
-                    level.name()
-                );
-                Err(ErrorResponse::new(codes::FEATURE_NOT_SUPPORTED, &message))
-            }
-            _ => Ok(()),
+        let Some((_, level)) = self.begun.filter(|_| !self.restarts_for(wanted, options)) else {
+            return Ok(());
+        };
+        if wanted == level || Isolation::ReadCommitted < wanted && wanted < level {
+            return Ok(());
         }
+        let message = format!(
+            "this local transaction needs {}, but the global transaction has already worked at {} in \
+             this database, and the level cannot change; use the stronger level for all its local \
+             transactions, for example with the proxy's --isolation repeatable-read",
+            wanted.name(),
+            level.name()
+        );
+        Err(ErrorResponse::new(codes::FEATURE_NOT_SUPPORTED, &message))
     }
 
     /// Whether a local retry after this error would fail again: the earlier local transactions

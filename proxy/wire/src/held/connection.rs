@@ -1,5 +1,6 @@
 //! One client's connection in held mode.
 
+mod checks;
 mod control;
 mod held;
 mod local;
@@ -7,6 +8,7 @@ mod messages;
 mod output;
 mod place;
 mod responses;
+mod suspend;
 mod work;
 
 use std::{
@@ -19,10 +21,10 @@ use bytes::BytesMut;
 
 use self::{local::Local, messages::Portal, output::Sent};
 use super::{
-    Branch, Host, Isolation, Options, Pipe, Server,
+    Branch, Host, Options, Pipe, Server,
     locks::SessionLocks,
     server::{Name, Parameters, Prepared},
-    settings::{DEFAULT_ISOLATION, Settings},
+    settings::{DEFAULT_ISOLATION, DEFAULT_READ_ONLY, Settings},
 };
 use crate::{
     Client, ErrorResponse, Scope, limits,
@@ -137,6 +139,8 @@ struct Batch {
     /// The client waits for responses, so it can be told of an error.
     is_open: bool,
     unanswered: VecDeque<Sent>,
+    /// The connection is waiting for the next message of the batch.
+    awaits_client: bool,
     /// The current server has got messages since its last Sync.
     is_unsynced: bool,
     /// The current server may be buffering responses until it gets a Flush.
@@ -258,18 +262,24 @@ impl<'a, H: Host> Connection<'a, H> {
         self.send_own(format!(
             "SELECT pg_catalog.current_setting('accede.xid', true), \
              pg_catalog.current_setting('{DEFAULT_ISOLATION}'), \
+             pg_catalog.current_setting('{DEFAULT_READ_ONLY}'), \
              pg_catalog.set_config('accede.xid', '', false)"
         ));
         self.sync().await?;
-        if let [xid, level, _] = &self.batch.row[..] {
+        if let [xid, level, read_only, _] = &self.batch.row[..] {
             self.requires_xid = xid == "required";
-            if Isolation::of_setting(level.as_bytes()) != Isolation::ReadCommitted {
-                let settings = &mut self.settings;
-                settings
-                    .initial
-                    .insert(DEFAULT_ISOLATION.to_owned(), level.clone().into());
-                settings.values = settings.initial.clone();
+            let settings = &mut self.settings;
+            for (name, value, usual) in [
+                (DEFAULT_ISOLATION, level, "read committed"),
+                (DEFAULT_READ_ONLY, read_only, "off"),
+            ] {
+                if value != usual {
+                    settings
+                        .initial
+                        .insert(name.to_owned(), value.clone().into());
+                }
             }
+            settings.values = settings.initial.clone();
         }
         self.end_batch().await
     }

@@ -71,6 +71,7 @@ impl SessionLocks {
                 locks.count += 1;
             }
             (Advisory::Unlock, None) if !has_failed => self.own = self.own.saturating_sub(1),
+            (Advisory::Unlock, Some(_)) if has_failed => {}
             // On its own session, the client may be unlocking what it took under an XID.
             (Advisory::Unlock, _) => {
                 self.held.take_if(|locks| {

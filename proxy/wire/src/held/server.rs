@@ -2,12 +2,12 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 
 use bytes::{Bytes, BytesMut};
 
-use super::Sql;
+use super::{Kind, Sql};
 use crate::message::{self, frontend, string};
 
 /// A socket with its buffers.
@@ -44,6 +44,35 @@ pub(super) struct Prepared {
     pub(super) sql: Arc<Sql>,
     /// The parameter types from its Parse message, or `None` if it was made by SQL's PREPARE.
     pub(super) types: Option<Bytes>,
+    /// The types of its result columns, once the client has been told.
+    pub(super) columns: OnceLock<Vec<u32>>,
+}
+
+impl Prepared {
+    pub(super) fn new(sql: Arc<Sql>, types: Option<Bytes>) -> Arc<Self> {
+        Arc::new(Self {
+            sql,
+            types,
+            columns: OnceLock::new(),
+        })
+    }
+
+    /// Records the body of a RowDescription. Returns false if an earlier one had other types.
+    pub(super) fn is_described_by(&self, description: &[u8]) -> bool {
+        if self.sql.cursor.is_some() || self.sql.kind != Kind::Work {
+            // The columns of FETCH or EXECUTE depend on what a name stands for at the time.
+            return true;
+        }
+        let mut rest = description.get(2..).unwrap_or_default();
+        // Each column has a name, and then 18 bytes with its type at offset 6.
+        let next = || {
+            let field: &[u8; 18];
+            (field, rest) = string(rest).1.split_first_chunk()?;
+            field[6..].first_chunk().copied().map(u32::from_be_bytes)
+        };
+        let types: Vec<_> = std::iter::from_fn(next).collect();
+        *self.columns.get_or_init(|| types.clone()) == types
+    }
 }
 
 /// What a prepared statement's name stands for on a server.

@@ -12,9 +12,10 @@ use super::{Argument, Isolation, Modes, Set};
 use crate::{message::string, startup};
 
 pub(super) const DEFAULT_ISOLATION: &str = "default_transaction_isolation";
+pub(super) const DEFAULT_READ_ONLY: &str = "default_transaction_read_only";
 
 /// The name that stands for every setting in RESET ALL.
-pub(super) const ALL: &str = "all";
+const ALL: &str = "all";
 
 /// The settings that RESET ALL leaves alone, in the order in which they are applied. They come
 /// last, because they can take away the right to change the others.
@@ -93,6 +94,17 @@ impl Settings {
         }
     }
 
+    /// Notes the name of a setting that has changed for the session.
+    pub(super) fn note(&mut self, change: &Change) {
+        if let Some(name) = change
+            .name
+            .as_ref()
+            .filter(|name| !change.is_local && is_copied(name))
+        {
+            self.names.extend(self.affected_by(name));
+        }
+    }
+
     /// Returns to the state after the login, as DISCARD ALL does.
     pub(super) fn discard(&mut self) {
         let initial = std::mem::take(&mut self.initial);
@@ -123,7 +135,7 @@ impl Settings {
     /// The modes of a transaction that names none.
     pub(super) fn default_modes(&self) -> Modes {
         let level = self.values.get(DEFAULT_ISOLATION);
-        let read_only = self.values.get("default_transaction_read_only");
+        let read_only = self.values.get(DEFAULT_READ_ONLY);
         Modes {
             isolation: level.map(|level| Isolation::of_setting(level)),
             is_read_only: read_only.and_then(|value| boolean(value)),
@@ -257,8 +269,9 @@ pub(super) fn apply(values: &Values, is_local: bool) -> String {
     )
 }
 
-fn literal(value: &[u8]) -> String {
-    let is_plain = |byte: &u8| matches!(byte, b' '..=b'~') && !b"'\\".contains(byte);
+/// An SQL expression for a text in UTF-8, which is valid under any settings.
+pub(super) fn literal(value: &[u8]) -> String {
+    let is_plain = |byte: &u8| matches!(byte, b' '..=b'~') && !b"'\\$".contains(byte);
     if value.iter().all(is_plain) {
         return format!("'{}'", String::from_utf8_lossy(value));
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::Effects;
 use crate::{ErrorResponse, Scope};
 
 /// One statement of a client.
@@ -26,16 +27,12 @@ pub struct Sql {
     pub sets: Vec<Set>,
     /// The statement sets `accede.xid` on the server: to `required` if true, otherwise to nothing.
     pub requires_xid: Option<bool>,
-    /// The statement's calls of advisory lock functions.
-    pub advisory: Option<Advisory>,
+    /// What else the statement does.
+    pub effects: Effects,
     /// The names that stand before a parenthesis, which include those of the called functions.
     pub calls: Vec<String>,
-    /// The statement declares a cursor WITH HOLD.
-    pub holds_cursor: bool,
-    /// The statement creates a temporary table.
-    pub is_temporary: bool,
-    /// The name of the temporary table that the statement creates with ON COMMIT DROP, as written.
-    pub drops_on_commit: Option<Bytes>,
+    /// What the statement does with a cursor.
+    pub cursor: Option<Cursor>,
 }
 
 /// What a statement does to the connection or its transaction.
@@ -48,6 +45,10 @@ pub enum Kind {
     Copy,
     /// LOCK TABLE.
     Lock,
+    /// CALL or DO, which can commit if no transaction block is open.
+    Procedure,
+    /// DROP.
+    Drop,
     /// PREPARE, with the name and the statement that EXECUTE will run.
     Prepare(Box<[u8]>, Arc<Sql>),
     /// EXECUTE, with the name of the prepared statement.
@@ -85,7 +86,10 @@ impl Kind {
     /// Whether the statement must never reach a held session without the proxy's consent. Such a
     /// statement has no parameters and no rows, so the proxy answers its Parse and Bind itself.
     pub(super) fn is_control(&self) -> bool {
-        !matches!(self, Self::Work | Self::Copy | Self::Lock) && !self.names_statement()
+        !matches!(
+            self,
+            Self::Work | Self::Copy | Self::Lock | Self::Procedure | Self::Drop
+        ) && !self.names_statement()
     }
 
     pub(super) fn names_statement(&self) -> bool {
@@ -94,6 +98,17 @@ impl Kind {
             Self::Prepare(..) | Self::Execute(_) | Self::Deallocate(_)
         )
     }
+}
+
+/// The use of a cursor, with its name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Cursor {
+    /// DECLARE … WITH HOLD.
+    Hold(String),
+    /// FETCH or MOVE.
+    Fetch(String),
+    /// CLOSE, of one cursor or all.
+    Close(Option<String>),
 }
 
 /// What a statement does to rows, as far as its text shows.
@@ -192,7 +207,7 @@ pub enum Argument {
     Computed,
 }
 
-/// What a statement does with advisory locks. With several calls, the last variant counts.
+/// A call of an advisory lock function. Among several, the last variant counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Advisory {
     /// Takes a lock until the end of the transaction.

@@ -255,7 +255,7 @@ impl<R: Rules> Session<R> {
         let (first, rest) = string(body);
         // `text` is the rest of the message, from the start of the statement.
         let classify = |text: &[u8]| match is_too_long {
-            true => Statement::HiddenEnd(too_long(header.length)),
+            true => Statement::HiddenEnd(limits::too_long(header.length)),
             false => self.classify(text),
         };
         let named = |space, name, statement: Statement| {
@@ -391,15 +391,6 @@ fn with_text(statement: Statement, text: &[u8]) -> Statement {
         },
         other => other,
     }
-}
-
-fn too_long(length: usize) -> ErrorResponse {
-    let message = format!(
-        "a statement of {length} bytes is above the limit of {} in a global transaction; split it, \
-         or pass its values as parameters",
-        limits::MAX_STATEMENT_BYTES
-    );
-    ErrorResponse::new(codes::PROGRAM_LIMIT_EXCEEDED, &message)
 }
 
 pub(crate) fn large_objects() -> ErrorResponse {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::{
     Connection, Place, Step,
+    checks::unsupported,
     local::{Local, Status},
     output::{Effect, Owner},
 };
@@ -134,6 +135,14 @@ impl<H: Host> Connection<'_, H> {
             let message = "DISCARD ALL cannot run inside a transaction block";
             return Err(ErrorResponse::new(codes::ACTIVE_TRANSACTION, message).into());
         }
+        let is_implicit = self.local.status == Status::Idle && self.local.access >= Access::Write;
+        if is_implicit && matches!(self.local.place, Some(Place::Peer(_))) {
+            // Leaving the peer would commit the write, although a later statement may fail.
+            return Err(unsupported(
+                "send LISTEN and UNLISTEN apart from writes, or inside BEGIN and COMMIT",
+            )
+            .into());
+        }
         self.switch(Place::Own).await?;
         self.forward(sql);
         let ran = self.sync().await;
@@ -159,6 +168,9 @@ impl<H: Host> Connection<'_, H> {
             (Some(error), true) => return Err(error.into()),
             (None, true) => self.commit_on_held().await?,
             (_, false) => self.roll_back_on_held().await?,
+        }
+        if commits {
+            self.keep_settings();
         }
         self.local = Local {
             modes,
@@ -190,14 +202,12 @@ impl<H: Host> Connection<'_, H> {
     }
 
     /// Handles SAVEPOINT, RELEASE and ROLLBACK TO. Before the local transaction has a server, it
-    /// has done nothing to roll back, so only the list changes.
+    /// has done nothing to roll back, so only the list changes. That also holds after the global
+    /// transaction has failed, so that an ORM's clean-up does not hide the first error.
     fn savepoint(&mut self, sql: &Arc<Sql>) -> Step {
         if self.local.status == Status::Idle {
             let message = "savepoints can only be used in transaction blocks";
             return Err(ErrorResponse::new(codes::NO_ACTIVE_TRANSACTION, message).into());
-        }
-        if let Some(error) = &self.local.lost {
-            return Err(error.clone().into());
         }
         match &sql.kind {
             Kind::Release(name) | Kind::RollbackTo(name)

@@ -1,19 +1,19 @@
 //! Maps a local transaction to a savepoint on the held session.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use accede_proto::Xid;
 
 use super::{
     Connection, Place, Step, Stop,
-    local::Status,
+    local::{StartTime, Status},
     messages::ignore_skip,
     output::{Effect, NAME, Owner},
 };
 use crate::{
     ErrorResponse, codes,
     held::{
-        Access, Host, Modes,
+        Access, Advisory, Catalog, Host, Isolation, Modes,
         branch::RESET,
         locks,
         server::{Name, Parsed},
@@ -55,12 +55,16 @@ impl<H: Host> Connection<'_, H> {
         let has_settings =
             turn.server.settings.take() == Some(self.settings.version) && !is_other_client;
         let mark = begins.then(|| turn.mark.clone());
+        let has_advisory_locks = turn.has_advisory_locks;
         turn.is_in_use = true;
         self.servers.turn = Some(turn);
         self.servers.current = Place::Held(xid);
         self.local.place = Some(Place::Held(xid));
         self.local.began.get_or_insert(now);
         if restarts {
+            if has_advisory_locks {
+                self.send_command(&locks::take_again(self.options, "lock"), Effect::None);
+            }
             self.send_command("ROLLBACK", Effect::None);
         }
         if let Some(mark) = mark {
@@ -76,7 +80,7 @@ impl<H: Host> Connection<'_, H> {
         if begins || is_other_client {
             self.close_foreign_statements();
         }
-        if is_other_client && !begins {
+        if is_other_client && (restarts || !begins) {
             // Otherwise lastval() would return another connection's value.
             self.send_command("DISCARD SEQUENCES", Effect::None);
         }
@@ -152,16 +156,29 @@ impl<H: Host> Connection<'_, H> {
     /// Sets `accede.now` to the time at which the local transaction began, on the server's clock.
     pub(super) fn send_start_time(&mut self) {
         let begun = self.servers.branch().and_then(|branch| branch.begun);
-        let later = self
+        let is_first = begun.is_some_and(|(begun, _)| self.local.began <= Some(begun));
+        let age = self
             .local
             .began
-            .zip(begun)
-            .map(|(began, (begun, _))| began.saturating_duration_since(begun));
-        self.send_own(format!(
-            "SELECT pg_catalog.set_config('accede.now', pg_catalog.to_json(pg_catalog.now() \
-             + interval '{} microseconds') #>> '{{}}', true)",
-            later.unwrap_or_default().as_micros()
-        ));
+            .map(|began| self.host.now().saturating_duration_since(began));
+        let value = match &self.local.start_time {
+            StartTime::Asked => return,
+            // A rollback to a savepoint may have taken the setting back.
+            StartTime::Known(time) => settings::literal(time.as_bytes()),
+            // This one agrees with the defaults and triggers that call now().
+            StartTime::Unknown if is_first => {
+                "pg_catalog.to_json(pg_catalog.now()) #>> '{}'".to_owned()
+            }
+            StartTime::Unknown => format!(
+                "pg_catalog.to_json(pg_catalog.clock_timestamp() - interval '{} microseconds') #>> '{{}}'",
+                age.unwrap_or_default().as_micros()
+            ),
+        };
+        if matches!(self.local.start_time, StartTime::Unknown) {
+            self.local.start_time = StartTime::Asked;
+        }
+        let sql = format!("SELECT pg_catalog.set_config('accede.now', {value}, true)");
+        self.send_statement(sql.as_bytes(), false, Owner::Proxy, Effect::StartTime);
     }
 
     /// Ends a batch whose local transaction is open on a held session.
@@ -171,7 +188,7 @@ impl<H: Host> Connection<'_, H> {
         }
         match self.sync().await {
             Err(Stop::Skip) => self.recover().await,
-            synced => synced.map(|()| self.report_parameters()),
+            synced => synced,
         }
     }
 
@@ -188,12 +205,10 @@ impl<H: Host> Connection<'_, H> {
             }
             return Err(stop);
         }
-        self.report_parameters();
-        let changes = std::mem::take(&mut self.local.session_settings);
-        self.settings
-            .update(changes.into_iter().flat_map(|(_, values)| values));
+        self.keep_settings();
         if let Some(branch) = self.servers.branch() {
-            branch.has_committed = true;
+            // After a lock, the next local transaction needs a new snapshot.
+            branch.has_committed = self.local.effects.takes != Some(Advisory::LockSession);
             branch.has_work |= self.local.has_work;
             let is_unchanged =
                 self.local.access <= Access::Read && !self.local.has_changed_settings;
@@ -203,12 +218,50 @@ impl<H: Host> Connection<'_, H> {
         Ok(())
     }
 
+    /// Makes permanent what a local transaction has set for the session.
+    pub(super) fn keep_settings(&mut self) {
+        let changes = std::mem::take(&mut self.local.session_settings);
+        self.settings
+            .update(changes.into_iter().flat_map(|(_, values)| values));
+    }
+
+    /// The settings that the local transaction's functions may have changed for the session. The
+    /// server does not show whether a value is only for the transaction, so a setting that they may
+    /// have changed in both ways is left out: losing it is safer than keeping another tenant's.
+    fn settings_of_functions(&self, catalog: &Catalog) -> Vec<String> {
+        let (called, triggers, all) = (&self.local.effects, &catalog.triggers, &catalog.all);
+        let is_local = |name: &&String| {
+            called.local_settings.contains(*name) || triggers.local_settings.contains(*name)
+        };
+        let of_calls = called
+            .session_settings
+            .iter()
+            .chain(&triggers.session_settings);
+        // Views, defaults and dynamic SQL call functions unseen.
+        let custom = all
+            .session_settings
+            .difference(&all.local_settings)
+            .filter(|name| name.contains('.'));
+        let names = of_calls
+            .filter(|name| !is_local(name))
+            .chain(custom)
+            .chain(&self.options.copied_settings);
+        let is_wanted =
+            |name: &&String| settings::is_copied(name) && !self.local.local_names.contains(*name);
+        names
+            .filter(is_wanted)
+            .cloned()
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .collect()
+    }
+
     async fn send_commit(&mut self) -> Step {
         let catalog = self.host.catalog();
         let Some(branch) = self.servers.branch() else {
             return self.settle().await;
         };
-        let (has_work, has_held_cursors) = (branch.has_work, branch.has_held_cursors);
+        let (has_work, has_held_cursors) = (branch.has_work, !branch.held_cursors.is_empty());
         let has_immediate = branch.has_ddl || catalog.has_immediate_constraints;
         let only_reads = self.local.access <= Access::Read;
         if !only_reads {
@@ -217,21 +270,20 @@ impl<H: Host> Connection<'_, H> {
             if has_immediate {
                 self.send_command(RESTORE_IMMEDIATE, Effect::None);
             }
-            let mut names = self.function_settings();
-            names.retain(|name| !self.local.local_names.contains(name));
+            let names = self.settings_of_functions(&catalog);
             if !names.is_empty() {
                 self.send_command(&settings::read(&names), Effect::Settings(names));
             }
         }
         self.close_cursors(has_held_cursors);
-        for table in std::mem::take(&mut self.local.dropped_tables) {
-            self.send_own([b"DROP TABLE IF EXISTS pg_temp.", &*table, b" CASCADE"].concat());
+        if !only_reads {
+            self.end_temporary_tables(&catalog);
         }
         if !has_work {
             let condition = match only_reads {
                 true => "pg_catalog.pg_current_xact_id_if_assigned() IS NOT NULL".to_owned(),
                 false => format!(
-                    "{} OR EXISTS (SELECT {})",
+                    "{}, EXISTS (SELECT {})",
                     self.options.has_written,
                     locks::of_session(self.options)
                 ),
@@ -243,6 +295,36 @@ impl<H: Host> Connection<'_, H> {
         }
         self.send_command(RELEASE, Effect::None);
         self.sync().await
+    }
+
+    /// Carries out the ON COMMIT clauses of temporary tables.
+    fn end_temporary_tables(&mut self, catalog: &Catalog) {
+        let dropped = self
+            .local
+            .effects
+            .dropped_tables
+            .iter()
+            .chain(&catalog.all.dropped_tables);
+        let dropped = dropped.map(|name| ("DROP TABLE %s CASCADE", name));
+        let emptied = catalog
+            .all
+            .emptied_tables
+            .iter()
+            .map(|name| ("DELETE FROM %s", name));
+        let row = |(action, name): (_, &String)| {
+            format!("('{action}', {})", settings::literal(name.as_bytes()))
+        };
+        let rows: BTreeSet<_> = dropped.chain(emptied).map(row).collect();
+        if !rows.is_empty() {
+            let sql = format!(
+                "DO $$ DECLARE command text; BEGIN FOR command IN \
+                 SELECT format(action, c.oid::regclass) FROM pg_catalog.pg_class c \
+                 JOIN (VALUES {}) t (action, name) ON relname = name::name AND relnamespace = pg_my_temp_schema() \
+                 ORDER BY action LOOP EXECUTE command; END LOOP; END $$",
+                Vec::from_iter(rows).join(", ")
+            );
+            self.send_command(&sql, Effect::None);
+        }
     }
 
     fn close_cursors(&mut self, has_held_cursors: bool) {
@@ -268,10 +350,20 @@ impl<H: Host> Connection<'_, H> {
     /// After an error, frees the held session at once unless the client could still roll back to a
     /// savepoint of its own.
     async fn recover(&mut self) -> Step {
-        let (Some(branch), Some(error)) = (self.servers.branch(), self.batch.error.clone()) else {
-            return Ok(());
-        };
-        if branch.is_doomed_by(&error, self.options) {
+        match self.local.savepoints.is_empty() {
+            true => self.roll_back_on_held().await,
+            false => Ok(()),
+        }
+    }
+
+    /// Dooms the global transaction if the server's error calls for that. Returns whether it did.
+    pub(super) fn doom_after(&mut self, error: &ErrorResponse) -> bool {
+        let options = self.options;
+        let is_doomed = self
+            .servers
+            .branch()
+            .is_some_and(|branch| branch.is_doomed_by(error, options));
+        if is_doomed {
             let message = format!(
                 "the global transaction rolls back, because retrying the local one cannot help \
                  after this error: {error}; retry the global transaction"
@@ -280,10 +372,8 @@ impl<H: Host> Connection<'_, H> {
                 &ErrorResponse::new(codes::TRANSACTION_ROLLBACK, &message),
                 true,
             );
-        } else if self.local.savepoints.is_empty() {
-            self.roll_back_on_held().await?;
         }
-        Ok(())
+        is_doomed
     }
 
     /// Rolls back the local transaction. If that fails, the state of the session is unknown, so
@@ -325,7 +415,13 @@ impl<H: Host> Connection<'_, H> {
             self.skip(self.batch.unanswered.len());
             self.servers.current = place;
         }
-        self.batch.is_open = false;
+        (self.batch.is_open, self.batch.withheld) = (false, None);
+        self.batch
+            .unanswered
+            .retain(|sent| !matches!(sent.owner, Owner::Reply(_)));
+        for sent in &mut self.batch.unanswered {
+            sent.owner = Owner::Proxy;
+        }
         loop {
             if std::mem::take(&mut self.batch.is_copying) {
                 let output = &mut self.servers.current().pipe.output;
@@ -345,10 +441,21 @@ impl<H: Host> Connection<'_, H> {
         if self.servers.turn.is_none() {
             return;
         }
+        // A client that has all its responses expects no error until its next message.
+        let is_expected = !self.batch.awaits_client || !self.batch.unanswered.is_empty();
         self.skip(self.batch.unanswered.len());
         (self.batch.is_unsynced, self.batch.needs_flush) = (false, false);
-        self.report(error);
-        self.local.lost = Some(error.clone());
+        // A block that has only read loses nothing, and may continue under another XID or none.
+        let local = &self.local;
+        let is_intact = !is_expected
+            && local.status == Status::Open
+            && local.access <= Access::Read
+            && !local.has_changed_settings
+            && self.isolation() == Isolation::ReadCommitted;
+        if is_expected {
+            self.report(error);
+        }
+        self.local.lost = (!is_intact).then(|| error.clone());
         (self.servers.current, self.local.place) = (Place::Own, None);
         if let Some(turn) = self.servers.turn.take() {
             self.host.doom(turn, error.message(), is_retryable);

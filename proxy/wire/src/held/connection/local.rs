@@ -2,12 +2,10 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
-use bytes::Bytes;
-
 use super::Place;
 use crate::{
     ErrorResponse,
-    held::{Access, Kind, Modes, Sql, settings::Values},
+    held::{Access, Effects, Kind, Modes, Sql, settings::Values},
 };
 
 /// The transaction status, as in ReadyForQuery.
@@ -18,6 +16,16 @@ pub(super) enum Status {
     Idle,
     Open,
     Failed,
+}
+
+/// The value of `now()` in a local transaction on a held session.
+#[derive(Clone, Debug, Default)]
+pub(super) enum StartTime {
+    #[default]
+    Unknown,
+    /// The server has been told to set and return it.
+    Asked,
+    Known(String),
 }
 
 #[derive(Debug, Default)]
@@ -37,7 +45,11 @@ pub(super) struct Local {
     pub(super) session_settings: Vec<(usize, Values)>,
     /// The settings that statements have changed for this transaction.
     pub(super) local_names: BTreeSet<String>,
-    /// The values of those settings, while the transaction is suspended.
+    /// The settings that statements have changed for the session.
+    pub(super) session_names: BTreeSet<String>,
+    /// What the statements may have done, also through functions.
+    pub(super) effects: Effects,
+    /// The values of the settings for this transaction, while the transaction is suspended.
     pub(super) local_settings: Values,
     pub(super) has_changed_settings: bool,
     /// The transaction has state that could not be restored after a suspension.
@@ -48,8 +60,9 @@ pub(super) struct Local {
     pub(super) has_work: bool,
     /// The client has cleared `accede.xid` for this transaction, so it may write without an XID.
     pub(super) is_ordinary: bool,
-    /// The temporary tables that its commit drops.
-    pub(super) dropped_tables: Vec<Bytes>,
+    /// The proxy has opened a transaction block for the batch, and ends it.
+    pub(super) is_wrapped: bool,
+    pub(super) start_time: StartTime,
     /// Why the transaction was rolled back behind the client's back.
     pub(super) lost: Option<ErrorResponse>,
 }
@@ -58,7 +71,10 @@ impl Local {
     /// Records a control statement that has succeeded.
     pub(super) fn apply(&mut self, sql: &Arc<Sql>) {
         match &sql.kind {
-            Kind::Begin(modes) => (self.status, self.modes) = (Status::Open, modes.or(self.modes)),
+            Kind::Begin(modes) => {
+                (self.status, self.modes) = (Status::Open, modes.or(self.modes));
+                self.is_wrapped = false;
+            }
             Kind::SetTransaction(modes) => self.modes = modes.or(self.modes),
             Kind::End { chains: false, .. } => *self = Self::default(),
             Kind::End { chains: true, .. } => {
@@ -95,6 +111,9 @@ impl Local {
 
     /// Records an error, which aborts a transaction block.
     pub(super) fn fail(&mut self) {
+        if matches!(self.start_time, StartTime::Asked) {
+            self.start_time = StartTime::Unknown;
+        }
         if self.status == Status::Open {
             self.status = Status::Failed;
         }

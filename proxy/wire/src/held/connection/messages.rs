@@ -29,7 +29,8 @@ use crate::{
 pub(super) enum Portal {
     /// A control statement, which no server has seen yet.
     Control(Arc<Sql>),
-    Work(Run),
+    /// Another statement, and the prepared statement that it was bound from.
+    Work(Run, Option<Arc<Prepared>>),
 }
 
 impl<H: Host> Connection<'_, H> {
@@ -50,6 +51,10 @@ impl<H: Host> Connection<'_, H> {
             }
             if !std::mem::replace(&mut self.batch.is_open, true) {
                 self.batch.error = None;
+            }
+            // After an error in the extended protocol, the server skips even a Query.
+            if matches!(tag, QUERY | FUNCTION_CALL) && self.batch.is_unsynced {
+                ignore_skip(self.settle().await)?;
             }
             let is_skipped = self.batch.error.is_some() && tag != SYNC;
             if is_skipped {
@@ -109,13 +114,23 @@ impl<H: Host> Connection<'_, H> {
         if self.servers.turn.is_some() {
             ignore_skip(self.end_batch_on_held().await)?;
         } else {
-            ignore_skip(self.sync().await)?;
-            if self.servers.current().settings == Some(self.settings.version) {
-                self.report_parameters();
+            if let Some(error) = self
+                .local
+                .lost
+                .clone()
+                .filter(|_| self.local.status == Status::Idle)
+            {
+                self.report(&error);
             }
+            self.end_wrapped().await?;
+            ignore_skip(self.sync().await)?;
             if self.local.place.is_none() {
                 ignore_skip(self.leave_peer().await)?;
             }
+        }
+        // After an error, a held session may show the settings of the client before.
+        if self.local.status != Status::Failed {
+            self.report_parameters();
         }
         let status = match self.local.status {
             Status::Idle => {
@@ -136,6 +151,17 @@ impl<H: Host> Connection<'_, H> {
         Ok(())
     }
 
+    /// Ends the block that the proxy has opened for a batch. After an error, COMMIT rolls back.
+    async fn end_wrapped(&mut self) -> Step {
+        if self.local.is_wrapped {
+            ignore_skip(self.sync().await)?;
+        }
+        if std::mem::take(&mut self.local.is_wrapped) {
+            self.send_own("COMMIT");
+        }
+        Ok(())
+    }
+
     async fn query(&mut self, body: &[u8]) -> Step {
         let statements: Vec<_> = self
             .host
@@ -143,9 +169,6 @@ impl<H: Host> Connection<'_, H> {
             .into_iter()
             .map(Arc::new)
             .collect();
-        if self.batch.is_unsynced {
-            self.settle().await?;
-        }
         self.statements.remove(&b""[..]);
         self.portals.remove(&b""[..]);
         let is_scope = |sql: &Arc<Sql>| matches!(sql.kind, Kind::SetScope(_));
@@ -156,8 +179,9 @@ impl<H: Host> Connection<'_, H> {
         }
         if self.is_plain() && statements.iter().all(|sql| self.is_only_relayed(sql)) {
             self.enter(false).await?;
+            let statements: Vec<_> = statements.iter().map(|sql| self.with_calls(sql)).collect();
             for sql in &statements {
-                self.admit(sql, NO_PARAMETERS)?;
+                self.admit(Arc::clone(sql), NO_PARAMETERS)?;
             }
             self.servers.own.statements.remove(&b""[..]);
             self.send(
@@ -232,10 +256,7 @@ impl<H: Host> Connection<'_, H> {
             );
             return Err(ErrorResponse::new(codes::PROGRAM_LIMIT_EXCEEDED, &message).into());
         }
-        let prepared = Arc::new(Prepared {
-            sql: Arc::new(sql),
-            types: Some(Bytes::copy_from_slice(types)),
-        });
+        let prepared = Prepared::new(Arc::new(sql), Some(Bytes::copy_from_slice(types)));
         let is_control = prepared.sql.kind.is_control();
         if !is_control {
             self.enter(prepared.sql.access == Access::Read).await?;
@@ -275,7 +296,10 @@ impl<H: Host> Connection<'_, H> {
             .await?;
         self.ensure_prepared(name);
         self.send(BIND, &[body], Owner::Client, Effect::None);
-        self.portals.insert(portal.into(), Portal::Work(run));
+        self.portals.insert(
+            portal.into(),
+            Portal::Work(run, self.statements.get(significant(name)).cloned()),
+        );
         Ok(())
     }
 
@@ -284,7 +308,7 @@ impl<H: Host> Connection<'_, H> {
         let portal = self.portals.get(name).cloned();
         match portal {
             Some(Portal::Control(_)) => {}
-            Some(Portal::Work(_)) if self.batch.is_aside && name.is_empty() => {}
+            Some(Portal::Work(..)) if self.batch.is_aside && name.is_empty() => {}
             _ => self.enter(false).await?,
         }
         Ok(portal)
@@ -293,7 +317,7 @@ impl<H: Host> Connection<'_, H> {
     async fn execute(&mut self, name: &[u8], body: &[u8]) -> Step {
         match self.find_portal(name).await? {
             Some(Portal::Control(sql)) => self.control(&sql).await,
-            Some(Portal::Work(run)) => self.run_portal(&run, body, false).await,
+            Some(Portal::Work(run, _)) => self.run_portal(&run, body, false).await,
             None => self.run_portal(&Run::default(), body, false).await,
         }
     }
@@ -301,6 +325,12 @@ impl<H: Host> Connection<'_, H> {
     async fn describe_portal(&mut self, name: &[u8], body: &[u8]) -> Step {
         match self.find_portal(name).await? {
             Some(Portal::Control(_)) => self.reply(backend::NO_DATA, &[], Effect::None),
+            Some(Portal::Work(_, Some(prepared))) => self.send(
+                DESCRIBE,
+                &[body],
+                Owner::Client,
+                Effect::Describes(prepared),
+            ),
             _ => self.send(DESCRIBE, &[body], Owner::Client, Effect::None),
         }
         Ok(())
@@ -314,7 +344,12 @@ impl<H: Host> Connection<'_, H> {
         } else {
             self.enter(sql.access == Access::Read).await?;
             self.ensure_prepared(name);
-            self.send(DESCRIBE, &[body], Owner::Client, Effect::None);
+            let effect = self
+                .statements
+                .get(name)
+                .cloned()
+                .map_or(Effect::None, Effect::Describes);
+            self.send(DESCRIBE, &[body], Owner::Client, effect);
         }
         Ok(())
     }
@@ -335,7 +370,6 @@ impl<H: Host> Connection<'_, H> {
 
     /// Relays a fast-path call, with which drivers read and write large objects.
     async fn call_function(&mut self, body: &[u8]) -> Step {
-        self.settle().await?;
         if self.scope.is_guarded() {
             return Err(large_objects().into());
         }

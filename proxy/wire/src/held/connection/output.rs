@@ -73,12 +73,16 @@ pub(super) enum Effect {
     Names(Name),
     /// The client's message changes its prepared statement, which was this one before.
     Replaces(Name, Option<Arc<Prepared>>),
+    /// The message describes this prepared statement.
+    Describes(Arc<Prepared>),
     /// The message runs these statements, one for each command tag.
     Runs(VecDeque<Arc<Sql>>),
     /// The row has the values of these settings, which a held session has set for the session.
     Settings(Vec<String>),
-    /// The row says whether the transaction has anything to commit.
+    /// The row says whether the transaction has written, and whether it holds advisory locks.
     Work,
+    /// The row has the value of `now()` for the local transaction.
+    StartTime,
 }
 
 impl<H: Host> Connection<'_, H> {
@@ -243,6 +247,10 @@ impl<H: Host> Connection<'_, H> {
         let text = self.text_of(&wanted.sql);
         if let Some(types) = &wanted.types {
             self.send_parse((name, parsed), (text, types), Owner::Proxy, effect);
+            if wanted.columns.get().is_some() {
+                let effect = Effect::Describes(Arc::clone(&wanted));
+                self.send(DESCRIBE, &[b"S", name, b"\0"], Owner::Proxy, effect);
+            }
         } else {
             self.send_close(name, &Owner::Proxy);
             self.send_statement(text, false, Owner::Proxy, effect);

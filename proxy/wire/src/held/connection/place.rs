@@ -4,14 +4,14 @@ use accede_proto::Xid;
 
 use super::{
     Connection, Place, Step, Stop,
+    checks::unknown_setting,
     control::aborted,
-    local::{Local, Status},
-    output::{Effect, NAME, Owner, PEER_NAME},
-    work::unknown_setting,
+    local::Status,
+    output::{Effect, Owner},
 };
 use crate::{
     ErrorResponse, codes,
-    held::{Access, Entry, Host, Isolation, Server, settings},
+    held::{Entry, Host, Isolation, Server, settings},
     message::frontend::SYNC,
 };
 
@@ -97,7 +97,8 @@ impl<H: Host> Connection<'_, H> {
     /// Whether a read outside the local transaction would see what it sees inside.
     fn may_read_aside(&self) -> bool {
         self.local.place.is_none()
-            && !self.local.has_changed_settings
+            && !self.settings.is_stale
+            && self.local.session_settings.is_empty()
             && self.local.local_settings.is_empty()
             && self.isolation().max(self.options.isolation) == Isolation::ReadCommitted
     }
@@ -133,7 +134,34 @@ impl<H: Host> Connection<'_, H> {
         self.leave().await?;
         self.sync().await?;
         self.has_been_away = true;
+        self.check_temporary_tables().await?;
         self.read_settings().await
+    }
+
+    /// Refuses to leave the client's own session while a temporary table there hides another
+    /// table. Elsewhere, its name would silently mean that one.
+    async fn check_temporary_tables(&mut self) -> Step {
+        if !self.has_temporary_tables {
+            return Ok(());
+        }
+        self.send_own(
+            "SELECT count(*), min(t.relname) FILTER (WHERE EXISTS (SELECT FROM pg_catalog.pg_class c \
+               WHERE c.relname = t.relname AND c.relpersistence <> 't')) \
+             FROM pg_catalog.pg_class t \
+             WHERE t.relnamespace = pg_catalog.pg_my_temp_schema() AND t.relkind IN ('r', 'p', 'v')",
+        );
+        self.sync().await?;
+        if let [count, name] = &self.batch.row[..] {
+            self.has_temporary_tables = count != "0";
+            if !name.is_empty() {
+                let message = format!(
+                    "this connection's temporary table {name:?} hides a permanent one, and a held \
+                     session does not have it; drop it before the global transaction, or rename it"
+                );
+                return Err(ErrorResponse::new(codes::FEATURE_NOT_SUPPORTED, &message).into());
+            }
+        }
+        Ok(())
     }
 
     /// Returns from a peer to the client's own session, between two local transactions.
@@ -151,9 +179,10 @@ impl<H: Host> Connection<'_, H> {
     }
 
     /// The settings that functions may change for the session.
-    pub(super) fn function_settings(&self) -> Vec<String> {
+    fn function_settings(&self) -> Vec<String> {
         let catalog = self.host.catalog();
         let names = catalog
+            .all
             .session_settings
             .iter()
             .chain(&self.options.copied_settings);
@@ -193,15 +222,21 @@ impl<H: Host> Connection<'_, H> {
 
     /// Runs a statement about the session. A peer runs it even if the global transaction has ended.
     async fn without_xid(&mut self, sql: &str) -> Step {
-        let xid = self.servers.current.xid();
-        if xid.is_some() {
-            self.send_own("SET accede.xid = 'local'");
-        }
+        let Some(xid) = self.servers.current.xid() else {
+            self.send_own(sql);
+            return self.sync().await;
+        };
+        self.send_own("SET accede.xid = 'closed'");
         self.send_own(sql);
-        if let Some(xid) = xid {
-            self.send_own(format!("SET accede.xid = '{xid}'"));
-        }
-        self.sync().await
+        self.send_own(format!("SET accede.xid = '{xid}'"));
+        // After an error, the peer is left without the XID.
+        self.sync().await.map_err(|stop| match stop {
+            Stop::Skip => {
+                let message = "cannot copy this connection's settings to or from the proxy that holds its session";
+                ErrorResponse::fatal(codes::CONNECTION_FAILURE, message).into()
+            }
+            stop => stop,
+        })
     }
 
     /// Brings the client's own session or a peer up to date with what the client did elsewhere.
@@ -241,110 +276,5 @@ impl<H: Host> Connection<'_, H> {
         }
         self.restore_local();
         Ok(())
-    }
-
-    /// Restores the settings and savepoints of a local transaction that was suspended.
-    pub(super) fn restore_local(&mut self) {
-        let values = std::mem::take(&mut self.local.local_settings);
-        if !values.is_empty() {
-            self.send_own(settings::apply(&values, true));
-            self.local.local_names.extend(values.into_keys());
-            self.local.has_changed_settings = true;
-        }
-        for savepoint in self.local.savepoints.clone() {
-            self.send_own(&savepoint.text);
-        }
-    }
-
-    /// Gives the turn to another connection, if the local transaction can be suspended.
-    pub(super) async fn yield_turn(&mut self) -> Step {
-        match self.suspend().await {
-            Err(Stop::Skip) => self.leave_held().await?,
-            suspended => drop(suspended?),
-        }
-        super::messages::ignore_skip(self.sync().await)
-    }
-
-    /// Ends the local transaction on its server, such that it can continue on any, and returns
-    /// true. That is possible only while it has nothing but settings and savepoints.
-    pub(super) async fn suspend(&mut self) -> Step<bool> {
-        let has_snapshot =
-            self.local.access > Access::None && self.isolation() > Isolation::ReadCommitted;
-        if self.local.is_pinned || self.local.has_work || has_snapshot {
-            return Ok(false);
-        }
-        let mut names: Vec<_> = self.local.local_names.iter().cloned().collect();
-        if self.local.access > Access::Read {
-            let catalog = self.host.catalog();
-            names.extend(
-                catalog
-                    .local_settings
-                    .iter()
-                    .filter(|name| settings::is_copied(name))
-                    .cloned(),
-            );
-        }
-        if self.local.access > Access::None || !names.is_empty() {
-            self.send_own(format!(
-                "{} {}",
-                settings::read(&names),
-                self.has_state_column(names.is_empty())
-            ));
-            self.settle().await?;
-            if self
-                .batch
-                .row
-                .last()
-                .is_none_or(|has_state| has_state != "f")
-            {
-                return Ok(false);
-            }
-        }
-        let mut values = settings::from_row(names, &self.batch.row);
-        let suspended = Local {
-            status: self.local.status,
-            modes: self.local.modes,
-            savepoints: self.local.savepoints.clone(),
-            access: self.local.access.min(Access::Read),
-            began: self.local.began,
-            ..Local::default()
-        };
-        if self.servers.turn.is_some() {
-            self.commit_on_held().await?;
-        } else {
-            if suspended.status == Status::Open {
-                self.send_own("COMMIT");
-            }
-            self.sync().await?;
-        }
-        values.retain(|name, value| {
-            self.settings.is_stale || self.settings.values.get(name) != Some(value)
-        });
-        self.local = Local {
-            local_settings: values,
-            ..suspended
-        };
-        Ok(true)
-    }
-
-    /// A column that says whether the local transaction has written, holds a lock that excludes
-    /// others, or has a cursor.
-    fn has_state_column(&self, is_first: bool) -> String {
-        // On a held session, the first transaction id is that of the earlier local transactions.
-        let earlier = u8::from(self.servers.current != Place::Own);
-        // On the client's own session, locks that it took for the session are not at stake.
-        let counts_advisory = earlier == 1 || self.locks.own == 0;
-        format!(
-            "{} (SELECT count(*) FILTER (WHERE locktype = 'transactionid') > {earlier} \
-               OR count(*) FILTER (WHERE locktype = 'advisory' AND {counts_advisory} AND NOT ({}) \
-                 OR locktype = 'relation' AND (mode NOT IN ('AccessShareLock', 'RowShareLock', 'RowExclusiveLock') \
-                   OR mode = 'RowExclusiveLock' AND relation IN (SELECT ftrelid FROM pg_catalog.pg_foreign_table))) > 0 \
-               FROM pg_catalog.pg_locks WHERE pid = pg_catalog.pg_backend_pid()) \
-             OR EXISTS (SELECT FROM pg_catalog.pg_cursors WHERE NOT is_holdable AND name NOT IN ('', '{}', '{}'))",
-            if is_first { "" } else { "," },
-            self.options.is_mark,
-            NAME.escape_ascii(),
-            PEER_NAME.escape_ascii(),
-        )
     }
 }

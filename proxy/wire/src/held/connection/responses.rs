@@ -6,16 +6,17 @@ use bytes::BytesMut;
 
 use super::{
     Connection, Place, Step, Stop,
-    local::{Local, Status},
+    checks::mentions,
+    local::{Local, StartTime, Status},
     output::{Effect, Owner, Sent},
 };
 use crate::{
     ErrorResponse, codes,
     held::{
-        Event, Host, Kind, Sql, Wait,
+        Cursor, Event, Host, Kind, Sql, Wait,
         locks::SessionLocks,
         server::{Parsed, Prepared},
-        settings,
+        settings::{self, Change},
     },
     limits,
     message::{self, Header, backend::*, frontend},
@@ -157,10 +158,12 @@ impl<H: Host> Connection<'_, H> {
         } else if self.client.is_gone {
             return Err(Stop::Close(None));
         }
-        if self.exchange(!is_behind).await? {
-            self.local.has_refused_to_yield = true;
-        }
-        self.receive()?;
+        self.batch.awaits_client = true;
+        let is_wanted = self.exchange(!is_behind).await;
+        let received = self.receive();
+        self.batch.awaits_client = false;
+        self.local.has_refused_to_yield |= is_wanted?;
+        received?;
         Ok(None)
     }
 
@@ -193,6 +196,16 @@ impl<H: Host> Connection<'_, H> {
         let sent = self.batch.unanswered.front();
         let owner = sent.map_or(&Owner::Client, |sent| &sent.owner);
         let is_complete = sent.is_some_and(|sent| completes(sent.tag, tag));
+        if let (Some(Effect::Describes(prepared)), ROW_DESCRIPTION) =
+            (sent.map(|sent| &sent.effect), tag)
+            && !prepared.is_described_by(&body)
+        {
+            // The client would decode the rows wrongly. The statement is already running, so only a
+            // lost connection tells the truth about it.
+            let message =
+                "cached plan must not change result type; connect and prepare the statement again";
+            return Err(ErrorResponse::fatal(codes::FEATURE_NOT_SUPPORTED, message).into());
+        }
         match (owner, tag) {
             (_, ERROR_RESPONSE) => return self.handle_error(ErrorResponse::read(&body)),
             (_, PARAMETER_STATUS) => self.servers.current().note_parameter(&body),
@@ -210,6 +223,7 @@ impl<H: Host> Connection<'_, H> {
                 self.handle_result(tag, &body);
             }
             (_, DATA_ROW) => self.handle_own_row(&body),
+            (_, COPY_IN_RESPONSE) => self.batch.is_copying = true,
             _ => {}
         }
         if is_complete {
@@ -232,7 +246,15 @@ impl<H: Host> Connection<'_, H> {
                     .session_settings
                     .push((self.local.savepoints.len(), values));
             }
-            Some(Effect::Work) => self.local.has_work |= row != ["f"],
+            Some(Effect::Work) => {
+                self.local.has_work |= row.first().is_none_or(|has_written| has_written != "f");
+                if let (Some(branch), Some("t")) =
+                    (self.servers.branch(), row.get(1).map(String::as_str))
+                {
+                    branch.has_advisory_locks = true;
+                }
+            }
+            Some(Effect::StartTime) => self.local.start_time = StartTime::Known(row.concat()),
             _ => self.batch.row = row,
         }
     }
@@ -248,7 +270,7 @@ impl<H: Host> Connection<'_, H> {
             return;
         };
         if tag == DATA_ROW
-            && let Some(advisory) = statements.front().and_then(|sql| sql.advisory)
+            && let Some(advisory) = statements.front().and_then(|sql| sql.effects.advisory())
         {
             self.locks.count(advisory, body, self.servers.current.xid());
             if let (Some(branch), Some(locks)) = (self.servers.branch(), &self.locks.held) {
@@ -267,13 +289,29 @@ impl<H: Host> Connection<'_, H> {
         let local = &mut self.local;
         local.access = local.access.max(sql.access);
         local.is_pinned |= !sql.sets.is_empty() && !local.has_changed_settings;
+        local.is_pinned |= sql.kind == Kind::Listen && local.place == Some(Place::Own);
         if !self.batch.is_aside && !matches!(sql.kind, Kind::Listen | Kind::DiscardAll) {
             local.place.get_or_insert(self.servers.current);
         }
         local.apply(sql);
-        self.local
-            .dropped_tables
-            .extend(sql.drops_on_commit.clone());
+        for set in &sql.sets {
+            self.settings.note(&Change::new(set, &[]));
+        }
+        if let Some(branch) = self.servers.branch() {
+            let tables = &mut branch.temporary_tables;
+            tables.retain(|name, _| sql.kind != Kind::Drop || !mentions(&sql.text, name));
+            tables.extend(
+                sql.effects
+                    .kept_tables
+                    .iter()
+                    .map(|name| (name.clone(), self.id)),
+            );
+            if let Some(Cursor::Close(closed)) = &sql.cursor {
+                branch
+                    .held_cursors
+                    .retain(|name, _| closed.as_ref().is_some_and(|closed| closed != name));
+            }
+        }
         match sql.requires_xid {
             Some(true) => (self.requires_xid, self.local.is_ordinary) = (true, false),
             Some(false) => self.local.is_ordinary = true,
@@ -281,10 +319,7 @@ impl<H: Host> Connection<'_, H> {
         }
         match &sql.kind {
             Kind::Prepare(name, sql) => {
-                let prepared = Arc::new(Prepared {
-                    sql: Arc::clone(sql),
-                    types: None,
-                });
+                let prepared = Prepared::new(Arc::clone(sql), None);
                 self.statements.insert(name.clone(), Arc::clone(&prepared));
                 self.servers
                     .current()
@@ -314,6 +349,7 @@ impl<H: Host> Connection<'_, H> {
         }
         if sql.kind == Kind::DiscardAll {
             self.settings.discard();
+            self.servers.peer = None;
             self.servers.own.settings = Some(self.settings.version);
             (self.locks, self.has_temporary_tables) = (SessionLocks::default(), false);
         }
@@ -354,7 +390,7 @@ impl<H: Host> Connection<'_, H> {
             Some(Owner::Refusal(own)) if error.code() == codes::SYNTAX_ERROR => self.report(&own),
             _ => self.report(&error),
         }
-        if !is_query {
+        if !self.doom_after(&error) && !is_query {
             // After an error in the extended protocol, the server skips everything up to a Sync.
             let unanswered = &self.batch.unanswered;
             let is_sync =
@@ -407,15 +443,27 @@ impl<H: Host> Connection<'_, H> {
         }
     }
 
-    /// Tells the client of the parameters that differ on the current server, which must have the
-    /// client's settings in force.
+    /// Tells the client of the parameters that have changed.
     pub(super) fn report_parameters(&mut self) {
-        let reported = &self.servers.current().parameters;
-        if *reported == self.parameters {
+        let (settings, server) = (&self.settings, self.servers.current());
+        // Between local transactions, the client's own session may not have caught up yet.
+        let is_behind = self.local.place.is_none() && server.settings != Some(settings.version);
+        if !is_behind && server.parameters == self.parameters {
             return;
         }
-        for (name, value) in reported {
-            if self.parameters.insert(name.clone(), value.clone()).as_ref() != Some(value) {
+        for (name, reported) in &server.parameters {
+            let key = String::from_utf8_lossy(name).to_ascii_lowercase();
+            let newer = settings
+                .values
+                .get(&key)
+                .filter(|value| is_behind && settings.initial.get(&key) != Some(value));
+            let value: &[u8] = newer.map_or(reported, |value| value);
+            if self
+                .parameters
+                .insert(name.clone(), value.into())
+                .as_deref()
+                != Some(value)
+            {
                 message::write(
                     &mut self.client.output,
                     PARAMETER_STATUS,

@@ -1,0 +1,216 @@
+//! Refuses the statements that would behave differently than without a global transaction.
+
+use std::sync::Arc;
+
+use super::{Connection, Place, Step, local::Status};
+use crate::{
+    ErrorResponse, Scope, codes,
+    held::{Access, Advisory, Cursor, Host, Isolation, Kind, Server, Sql},
+};
+
+pub(super) fn unsupported(message: &str) -> ErrorResponse {
+    ErrorResponse::new(codes::FEATURE_NOT_SUPPORTED, message)
+}
+
+/// The error for a setting whose name is computed.
+pub(super) fn unknown_setting() -> ErrorResponse {
+    unsupported(
+        "this connection calls set_config for its session with a computed name, so the proxy cannot \
+         copy the setting between the connection and a held session; use a constant or a \
+         parameter, or list the names with the proxy's --copy-setting",
+    )
+}
+
+/// Whether a name stands in a text as a whole word, in any case.
+pub(super) fn mentions(text: &[u8], name: &str) -> bool {
+    let is_letter = |at: usize| {
+        text.get(at)
+            .is_some_and(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')
+    };
+    let is_at = |(at, word): (usize, &[u8])| {
+        word.eq_ignore_ascii_case(name.as_bytes())
+            && !is_letter(at.wrapping_sub(1))
+            && !is_letter(at + name.len())
+    };
+    text.windows(name.len().max(1)).enumerate().any(is_at)
+}
+
+impl<H: Host> Connection<'_, H> {
+    /// The error for a write on the client's own session, if it must not write there.
+    pub(super) fn guard(&self) -> Option<ErrorResponse> {
+        match self.scope {
+            Scope::Plain if self.requires_xid && !self.local.is_ordinary => Some(unsupported(
+                "this connection requires an XID to write, and has none; pass the XID on to this \
+                 code, or mark the write as ordinary with SET accede.xid = 'local'",
+            )),
+            Scope::Plain | Scope::Local => None,
+            Scope::Closed => Some(ErrorResponse::new(
+                codes::READ_ONLY_TRANSACTION,
+                "the request has responded, so its global transaction accepts no more writes; \
+                 write before the response, or mark the write as ordinary",
+            )),
+            Scope::Global(xid) => Some(ErrorResponse::new(
+                codes::TRANSACTION_ROLLBACK,
+                &format!(
+                    "the global transaction {xid} has committed, so it accepts no more writes; \
+                     finish the work before the commit, or run it in a new transaction"
+                ),
+            )),
+        }
+    }
+
+    /// Checks that a statement may run on the current server.
+    pub(super) fn check(&mut self, sql: &Sql) -> Step {
+        if let Some(name) = sql
+            .effects
+            .remote
+            .as_ref()
+            .filter(|_| self.scope.is_guarded())
+        {
+            return Err(unsupported(&format!(
+                "the function {name} commits in another database at once, so it cannot run inside \
+                 a global transaction; run it outside"
+            ))
+            .into());
+        }
+        self.check_session_locks(sql)?;
+        match self.servers.current {
+            Place::Own => self.check_on_own(sql),
+            Place::Held(_) => self
+                .check_on_held(sql)
+                .and_then(|()| self.check_snapshot(sql)),
+            Place::Peer(_) => Ok(()),
+        }
+    }
+
+    fn check_session_locks(&mut self, sql: &Sql) -> Step {
+        let unlocks = sql.effects.advisory() >= Some(Advisory::Unlock);
+        if unlocks
+            && self.servers.current != Place::Own
+            && self.locks.own > 0
+            && self.locks.held.is_none()
+        {
+            return Err(unsupported(
+                "this connection took its advisory lock outside the global transaction, and cannot \
+                 release it while that is undecided; unlock after the global transaction, or lock \
+                 inside it",
+            )
+            .into());
+        }
+        let Some(xid) = self.locks.held.as_ref().map(|locks| locks.xid) else {
+            return Ok(());
+        };
+        let is_at_peer = |(held, peer): &mut (_, Box<Server<_>>)| {
+            *held == xid && self.committed != Some(xid) && self.host.is_alive(&mut peer.pipe)
+        };
+        let is_open = self.servers.current.xid() == Some(xid)
+            || self.host.holds(xid)
+            || self.servers.peer.as_mut().is_some_and(is_at_peer);
+        if is_open || unlocks || sql.access == Access::None {
+            return Ok(());
+        }
+        self.locks.held = None;
+        let message = format!(
+            "the advisory lock that this connection took in the global transaction {xid} ended \
+             with it; unlock inside the global transaction, or lock before it begins"
+        );
+        Err(ErrorResponse::new(codes::NOT_IN_PREREQUISITE_STATE, &message).into())
+    }
+
+    fn check_on_own(&self, sql: &Sql) -> Step {
+        let writes = match sql.access {
+            // The check after the statement can tell temporary tables from others.
+            Access::Write => !self.has_temporary_tables,
+            Access::Utility => self.scope.is_guarded(),
+            Access::None | Access::Read | Access::Call => {
+                self.scope.is_guarded() && sql.unpreparable.is_some()
+            }
+        };
+        match writes.then(|| self.guard()).flatten() {
+            Some(error) => Err(error.into()),
+            None => Ok(()),
+        }
+    }
+
+    fn check_on_held(&mut self, sql: &Sql) -> Step {
+        if let Some(what) = sql.unpreparable.filter(|_| !self.options.commits_last) {
+            return Err(unsupported(&format!(
+                "PostgreSQL cannot prepare a transaction with {what}; start this database's proxy \
+                 with --commit-last, or do it outside the global transaction"
+            ))
+            .into());
+        }
+        let Some(branch) = self.servers.branch() else {
+            return Ok(());
+        };
+        let is_used =
+            |name: &String| sql.effects.kept_tables.contains(name) || mentions(&sql.text, name);
+        let mut tables = branch.temporary_tables.iter();
+        if let Some((name, _)) = tables.find(|(name, owner)| **owner != self.id && is_used(name)) {
+            return Err(unsupported(&format!(
+                "another connection of this global transaction has a temporary table {name:?}, and \
+                 the two share one session; use ON COMMIT DROP, or another name"
+            ))
+            .into());
+        }
+        if let Some(Cursor::Hold(name) | Cursor::Fetch(name) | Cursor::Close(Some(name))) =
+            &sql.cursor
+            && branch
+                .held_cursors
+                .get(name)
+                .is_some_and(|owner| *owner != self.id)
+        {
+            return Err(unsupported(&format!(
+                "the cursor {name:?} belongs to another connection of this global transaction, and \
+                 the two share one session; use another name"
+            ))
+            .into());
+        }
+        if sql.effects.takes == Some(Advisory::LockSession) && sql.effects.releases.is_some() {
+            return Err(unsupported(
+                "this statement or its function takes and releases an advisory lock, which would be \
+                 free before the global commit; use pg_advisory_xact_lock",
+            )
+            .into());
+        }
+        let own = self.locks.held.as_ref().map(|own| &own.token);
+        let is_foreign = |token: Arc<()>| !own.is_some_and(|own| Arc::ptr_eq(own, &token));
+        if sql.effects.takes.is_some() && branch.locker.upgrade().is_some_and(is_foreign) {
+            let message = "another connection of this global transaction holds an advisory lock, and \
+                           the two share one session, so they would not exclude each other; use \
+                           pg_advisory_xact_lock, or take all locks on one connection";
+            return Err(ErrorResponse::new(codes::LOCK_NOT_AVAILABLE, message).into());
+        }
+        Ok(())
+    }
+
+    /// Refuses a lock if the statements after it would miss what its last holder has committed.
+    /// Above READ COMMITTED, the held session's snapshot is older than the lock.
+    fn check_snapshot(&mut self, sql: &Sql) -> Step {
+        let (wanted, is_alone) = (self.isolation(), self.local.status == Status::Idle);
+        let Some(branch) = self.servers.branch() else {
+            return Ok(());
+        };
+        let level = branch.begun.map(|(_, level)| level).unwrap_or_default();
+        let is_safe = match sql.effects.takes {
+            _ if level == Isolation::ReadCommitted => true,
+            // The next local transaction gets a new snapshot.
+            Some(Advisory::LockSession) if is_alone => {
+                !branch.has_work && branch.held_cursors.is_empty()
+            }
+            // Without a global transaction, the snapshot would be older than the lock as well.
+            Some(_) => wanted == level,
+            None => sql.kind != Kind::Lock,
+        };
+        if is_safe {
+            return Ok(());
+        }
+        Err(unsupported(&format!(
+            "the global transaction runs at {} in this database, so the statements after this lock \
+             would not see what its last holder has committed; take a session-level advisory lock \
+             before the first write, or use READ COMMITTED throughout",
+            level.name()
+        ))
+        .into())
+    }
+}
