@@ -42,11 +42,12 @@ def play(world: World, only: str) -> int:
 def main() -> None:
     parser = argparse.ArgumentParser(prog="play")
     parser.add_argument("--only", default="", help="play the scenarios with this in their name")
+    parser.add_argument("--mode", choices=["at", "held"], default="at", help="the proxy's mode")
     parser.add_argument("command", nargs=argparse.REMAINDER, help="starts the service")
     arguments = parser.parse_args()
     with ExitStack() as exits:
         home = Path(exits.enter_context(tempfile.TemporaryDirectory(prefix="accede-scenarios-")))
-        servers, peer = Servers(home, exits), web.Peer()
+        servers, peer = Servers(home, exits, arguments.mode), web.Peer()
         try:
             servers.start(peer.url, arguments.command)
         except Exception:

@@ -41,8 +41,8 @@ def psql(url: str, *arguments: str) -> str:
 class Servers:
     """Everything stops when `exits` closes, or when this process dies."""
 
-    def __init__(self, home: Path, exits: ExitStack) -> None:
-        self.home, self._exits = home, exits
+    def __init__(self, home: Path, exits: ExitStack, mode: str) -> None:
+        self.home, self._exits, self.mode = home, exits, mode
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
         self._daemon = os.environ["ACCEDE_TEST_DAEMON"]
         self.secret = os.urandom(32)
@@ -56,7 +56,7 @@ class Servers:
         until("a leader", self._leader)
         port, http = self._port(), self._port()
         listen = ["--listen", f"127.0.0.1:{port}", "--http-listen", f"127.0.0.1:{http}"]
-        self._start("proxy", [self._daemon, "proxy", owner, *listen])
+        self._start("proxy", [self._daemon, "proxy", owner, "--mode", self.mode, *listen])
         until("the proxy", lambda: web.get(f"http://127.0.0.1:{http}/readyz") == 200)
         own = self._port()
         self.service = f"http://127.0.0.1:{own}"
@@ -117,7 +117,8 @@ class Servers:
         owner = direct._replace(netloc=f"app:secret@127.0.0.1:{direct.port}").geturl()
         psql(owner, "--file", str(Path(__file__).with_name("schema.sql")))
         self.accede("schema", "create", owner)
-        self.accede("schema", "capture", owner)
+        if self.mode == "at":
+            self.accede("schema", "capture", owner)
         return owner
 
     def _port(self) -> int:

@@ -216,7 +216,7 @@ def a_called_service_runs_its_hooks_after_the_decision(world: World) -> None:
         same(world.post(f"/hook?id={name}", xid).status, 200)
         hooks = ["after_commit", f"{name}-yes"], ["after_rollback", f"{name}-no"]
         same(world.call(xid, *hooks).status, 200)
-    same(world.entries_now(), {"undone", "committed"})
+    same(world.entries_now(), set() if world.is_held else {"undone", "committed"})
     world.roll_back(undone)
     world.await_entry("undone-no")
     world.commit(committed)
@@ -294,7 +294,8 @@ def _top_up_beside_a_rollback(world: World, step: Step) -> list[str]:
 
 @scenario
 def an_ordinary_write_does_not_make_a_rollback_stuck(world: World) -> None:
-    same(_top_up_beside_a_rollback(world, ["add", "ann", 50]), ["40001", "100"])
+    expected = ["150"] if world.is_held else ["40001", "100"]
+    same(_top_up_beside_a_rollback(world, ["add", "ann", 50]), expected)
 
 
 @scenario

@@ -19,6 +19,7 @@ Step = list[Any]
 class World:
     def __init__(self, servers: Servers, peer: web.Peer) -> None:
         self.servers, self.peer = servers, peer
+        self.is_held = servers.mode == "held"
         self.own_url = f"{servers.service}/run"
         self.messages: list[str] = []
         url = peer.route(self._deliver)
@@ -69,8 +70,12 @@ class World:
 
     def entries(self) -> set[str]:
         """The entries that remain once no branch is undecided."""
-        undecided = "SELECT NOT EXISTS (SELECT FROM undo_log WHERE log_status = 0)"
-        until("phase two", lambda: self.servers.sql(undecided) == "t")
+        undecided = (
+            "pg_prepared_xacts WHERE database = current_database()"
+            if self.is_held
+            else "undo_log WHERE log_status = 0"
+        )
+        until("phase two", lambda: not self.servers.sql(f"SELECT 1 FROM {undecided}"))
         return self.entries_now()
 
     def entries_now(self) -> set[str]:
@@ -80,7 +85,14 @@ class World:
         until(f"the entry {id_}", lambda: id_ in self.entries_now())
 
     def await_lock_wait(self) -> None:
-        """Returns once a local transaction waits for a row at the coordinator."""
+        """Returns once a local transaction waits for a row, which AT does at the coordinator."""
+        if self.is_held:
+            waiting = (
+                "SELECT 1 FROM pg_stat_activity"
+                " WHERE datname = current_database() AND wait_event_type = 'Lock'"
+            )
+            until("a lock wait", lambda: self.servers.sql(waiting))
+            return
         until(
             "a lock wait", lambda: "waiting_for_ms" in self.servers.accede("lock", "list", "--json")
         )
