@@ -64,12 +64,14 @@ func (c *Client) Close() {
 
 // reply has the fields of all responses that this package reads.
 type reply struct {
-	XID      uint64 `json:"xid,string"`
-	Status   string
-	Decision string
-	Reason   struct{ Code, Detail string }
-	Refusal  string
-	Message  string
+	XID       uint64 `json:"xid,string"`
+	Status    string
+	Decision  string
+	Reason    struct{ Code, Detail string }
+	Retryable bool
+	Hidden    bool // it has committed, but the rows of a held session are not visible yet
+	Refusal   string
+	Message   string
 }
 
 // refusedError is a response that a retry would not change.

@@ -36,7 +36,7 @@ func (c *Client) commit(ctx context.Context, xid XID) (reply, error) {
 		return answer, &OutcomeUnknownError{xid, err}
 	}
 	if answer.outcome() == RolledBack {
-		return answer, &RolledBackError{xid, answer.Reason.Code, answer.Reason.Detail}
+		return answer, &RolledBackError{xid, answer.Reason.Code, answer.Reason.Detail, answer.Retryable}
 	}
 	return answer, nil
 }

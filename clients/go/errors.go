@@ -11,7 +11,7 @@ var ErrNoTransaction = errors.New("the context belongs to no global transaction"
 var errShadowed = errors.New("the context is that of a request which is running a transaction; " +
 	"pass the context that Transaction gave to its function, or one from Local")
 
-// BeginError means that no transaction was begun, and the function was not called.
+// BeginError means that no transaction was begun, and the function was not called in it.
 type BeginError struct {
 	Name string // the name of the transaction
 	Err  error  // the cause
@@ -28,6 +28,8 @@ type RolledBackError struct {
 	XID    XID
 	Reason string // the same as Code
 	Detail string // may be empty
+	// Whether the cause was a deadlock or a serialization failure; see [WithRetries].
+	Retryable bool
 }
 
 // Code returns why it was rolled back, as a code of the protocol such as "TIMED_OUT" or "REQUESTED".

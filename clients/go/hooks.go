@@ -15,7 +15,8 @@ import (
 //
 // Hooks run in the order of their registration, under [Local], with the values of ctx but without its
 // cancellation. Their errors and panics are logged. [Transaction] runs its hooks before it returns.
-// In a called service they run in the background, which asks the coordinator for the outcome.
+// In a called service they run in the background, which asks the coordinator for the outcome. So they
+// do if the outcome is unknown, or a held session's rows are not visible yet when the commit returns.
 //
 // It fails if 10,000 hooks are already waiting, and then makes the transaction rollback-only. Under
 // [Middleware.LocalByDefault], it also fails with the request's own context while that runs a transaction.
@@ -73,11 +74,15 @@ func askDecision(client *Client, xid XID) (_ hooks.Decision, err error) {
 	if errors.As(err, &refused) && (refused.refusal == "NOT_BEGUN" || refused.refusal == "FORGOTTEN") {
 		return hooks.Forgotten, nil
 	}
-	return answer.outcome().decision(), err
+	return answer.forHooks(), err
 }
 
-func (o Outcome) decision() hooks.Decision {
-	switch o {
+// forHooks withholds a commit until a hook can read its rows.
+func (r reply) forHooks() hooks.Decision {
+	if r.Hidden {
+		return hooks.Undecided
+	}
+	switch r.outcome() {
 	case Committed:
 		return hooks.Commit
 	case RolledBack:

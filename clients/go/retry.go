@@ -40,6 +40,9 @@ func Retry(ctx context.Context, work func(context.Context) error) error {
 		case previous != nil && session.SQLState(err) == inFailedTransaction:
 			// The statement had no context, or the connection has no hook, so this shows only now.
 			return enclosed(previous)
+		case previous != nil && session.SQLState(err) == session.GloballyRolledBack:
+			// In held mode, the conflict itself has rolled the transaction back.
+			return fmt.Errorf("%w (after: %v)", err, previous)
 		case !isRetryable(err):
 			return err
 		case attempt.Enclosed.Load():

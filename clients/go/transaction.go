@@ -22,7 +22,10 @@ const (
 // Option changes how a transaction begins or ends.
 type Option func(*options)
 
-type options struct{ timeout, undoWait time.Duration }
+type options struct {
+	timeout, undoWait time.Duration
+	retries           int
+}
 
 func (o options) with(opts []Option) options {
 	for _, apply := range opts {
@@ -86,6 +89,11 @@ func (c *Client) Transaction(ctx context.Context, name string, work func(context
 		return join(ctx, outer, name, work)
 	}
 	chosen := options{timeout: defaultTimeout, undoWait: defaultUndoWait}.with(opts)
+	return rerun(ctx, chosen.retries, func(end *ending) error { return c.run(ctx, name, work, chosen, end) })
+}
+
+// run begins and ends one transaction, and fills in end.
+func (c *Client) run(ctx context.Context, name string, work func(context.Context) error, chosen options, end *ending) (err error) {
 	s, err := c.begin(ctx, name, chosen.timeout)
 	if err != nil {
 		return &BeginError{name, err}
@@ -94,16 +102,23 @@ func (c *Client) Transaction(ctx context.Context, name string, work func(context
 	defer owned.Delete(s.XID)
 
 	// Without recover, so that a panic keeps its stack and runtime.Goexit is covered too.
-	reason, commits, answer := panicked, false, reply{}
+	reason, commits := panicked, false
+	var objection *RolledBackError
 	defer func() {
 		s.Finish()
 		if !commits {
-			answer = c.abandon(ctx, XID(s.XID), reason)
+			end.answer = c.abandon(ctx, XID(s.XID), reason)
 		}
-		if answer.outcome() == RolledBack && !s.MayHoldLocks() {
-			c.awaitUndo(ctx, answer, chosen.undoWait)
+		if objection != nil {
+			objection.Retryable = end.answer.Retryable
 		}
-		s.Hooks.Decide(answer.outcome().decision())
+		if end.answer.outcome() == RolledBack {
+			if end.mayHoldLocks = s.MayHoldLocks(); !end.mayHoldLocks {
+				c.awaitUndo(ctx, end.answer, chosen.undoWait)
+			}
+		}
+		s.End()
+		s.Hooks.Decide(end.answer.forHooks())
 	}()
 	if err = runIn(ctx, s, work); err == nil {
 		err = ctx.Err()
@@ -112,14 +127,15 @@ func (c *Client) Transaction(ctx context.Context, name string, work func(context
 		reason = fmt.Sprint(err)
 		return err
 	}
-	// The coordinator learns of a branch at its local commit. It would commit without a pending one.
+	// In AT mode, the coordinator learns of a branch at its local commit. It would commit without a pending one.
 	s.Finish()
 	if reason = s.Objection(false); reason != "" {
-		return &RolledBackError{XID(s.XID), "REQUESTED", reason}
+		objection = &RolledBackError{XID: XID(s.XID), Reason: "REQUESTED", Detail: reason}
+		return objection
 	}
 	commits = true
 	// The decision must reach the coordinator even if the caller has gone away.
-	answer, err = c.commit(context.WithoutCancel(ctx), XID(s.XID))
+	end.answer, err = c.commit(context.WithoutCancel(ctx), XID(s.XID))
 	return err
 }
 

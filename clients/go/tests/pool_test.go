@@ -138,7 +138,8 @@ func TestGuardsAddNoRoundTripToACommittedTransaction(t *testing.T) {
 	}
 	db := accedepgx.OpenDB(openPool(t, config))
 	defer db.Close()
-	check(t, db.Ping())
+	// A connection's first XID makes it ask whether it bypasses the proxy.
+	check(t, accede.Transaction(t.Context(), "first", db.PingContext))
 	for _, query := range []string{"SELECT 1", "INSERT INTO note DEFAULT VALUES"} {
 		sends.Store(0)
 		succeeds(t, func(w http.ResponseWriter, r *http.Request) {

@@ -52,6 +52,7 @@ type Scope struct {
 
 	mu       sync.Mutex
 	finished bool
+	ended    bool
 	reason   string // why it is rollback-only
 	work     map[Work]struct{}
 	promised Tick
@@ -182,6 +183,20 @@ func (s *Scope) Finish() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.finished = true
+}
+
+// End records that the owner of a finished scope has no more questions for its work.
+func (s *Scope) End() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.ended = true
+}
+
+// HasEnded reports whether the scope's work no longer matters to it. The transaction may be decided.
+func (s *Scope) HasEnded() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.ended || (s.Kind == Request && s.finished && !s.IsServing.Load())
 }
 
 // Objection says why a finished scope must not report success, or returns "".

@@ -10,9 +10,13 @@ import (
 
 const (
 	// Both conditions, because FOR UPDATE also assigns a transaction id, and preparing a write also
-	// takes the lock.
+	// takes the lock. In a held session, the first id is that of the global transaction as a whole.
 	hasWrittenQuery = "SELECT 1 FROM pg_catalog.pg_locks WHERE pid = pg_backend_pid() " +
-		"AND mode = 'RowExclusiveLock' AND pg_current_xact_id_if_assigned() IS NOT NULL"
+		"HAVING bool_or(mode = 'RowExclusiveLock') AND count(*) FILTER (WHERE locktype = 'transactionid') > " +
+		"CASE current_setting('accede.held', true) WHEN 'on' THEN 1 ELSE 0 END"
+	// GloballyRolledBack is the proxy's SQLSTATE once a global transaction has rolled back.
+	GloballyRolledBack = "40000"
+
 	patience = 10 * time.Second
 
 	inFlight   = "a statement was still running; wait for each goroutine, and close the rows of each query"
@@ -107,7 +111,7 @@ func (s *Session) mayHaveWritten() bool {
 		return true
 	}
 	written, err := s.hasWritten()
-	return written || err != nil
+	return written || (err != nil && (s.tx != nil || SQLState(err) != GloballyRolledBack))
 }
 
 func (s *Session) hasWritten() (bool, error) {

@@ -48,6 +48,8 @@ type Session struct {
 	tx      *transaction
 	running []*Statement
 	entered []*scope.Scope // have the XID that was told, or writes in the open local transaction
+
+	isVerified, bypasses bool // see requireProxy
 }
 
 // Differs from every setting, because the proxy may have either value after a failed SET.
@@ -189,9 +191,16 @@ func (s *Session) enter(ctx context.Context, target *scope.Scope) error {
 }
 
 func (s *Session) tell(ctx context.Context, setting string) error {
+	if setting != "" && setting != scope.SettingLocal {
+		if err := s.requireProxy(ctx); err != nil {
+			return err
+		}
+	}
 	if s.told == setting && !s.isStale {
 		return nil
 	}
+	// In held mode, the question below would fail the local transaction after a global rollback.
+	s.leaveIf((*scope.Scope).HasEnded)
 	isLeft := func(earlier *scope.Scope) bool { return earlier.Hex() != setting }
 	// The proxy takes the new value even after a write, and only refuses a later statement.
 	mayLeave := slices.ContainsFunc(s.entered, isLeft) && !s.mayHaveWritten()
@@ -200,14 +209,20 @@ func (s *Session) tell(ctx context.Context, setting string) error {
 		return &TellError{err}
 	}
 	s.told = setting
+	if mayLeave {
+		s.leaveIf(isLeft)
+	}
+	return nil
+}
+
+func (s *Session) leaveIf(isLeft func(*scope.Scope) bool) {
 	s.entered = slices.DeleteFunc(s.entered, func(earlier *scope.Scope) bool {
-		if !mayLeave || !isLeft(earlier) {
+		if !isLeft(earlier) {
 			return false
 		}
 		earlier.Leave(s)
 		return true
 	})
-	return nil
 }
 
 func (s *Session) leaveAll() {

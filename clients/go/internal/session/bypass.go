@@ -1,0 +1,51 @@
+package session
+
+import (
+	"context"
+
+	"accede/internal/scope"
+)
+
+// Without the capture, the proxy keeps accede.xid from the server, so a server that knows the value
+// got it directly. The capture refuses such a connection's writes by itself.
+const bypassQuery = "SELECT 1 WHERE current_setting('accede.xid', true) = '" + scope.SettingLocal + "' " +
+	"AND to_regnamespace('accede_capture') IS NULL " +
+	"AND NOT pg_is_in_recovery() AND current_setting('default_transaction_read_only') = 'off'"
+
+type bypassError struct{}
+
+func (bypassError) Error() string {
+	return "this connection bypasses accede proxy, so its writes would survive a global rollback; " +
+		"connect to the proxy, or set default_transaction_read_only if the connection only reads"
+}
+
+func (bypassError) SQLState() string { return "0A000" }
+
+// requireProxy fails if nothing would keep the connection's writes in a global transaction. It asks
+// once, and without an XID, under which the question could wait for another connection.
+func (s *Session) requireProxy(ctx context.Context) error {
+	if !s.isVerified && s.canBeAsked() {
+		if err := s.tell(ctx, scope.SettingLocal); err != nil {
+			return err
+		}
+		bypasses, err := s.conn.FindsRow(ctx, bypassQuery)
+		if err != nil {
+			return &TellError{err}
+		}
+		s.isVerified, s.bypasses = true, bypasses
+	}
+	if s.bypasses {
+		return bypassError{}
+	}
+	return nil
+}
+
+// canBeAsked is false in a local transaction that has failed, and in one that no hook has seen, which
+// may have written under an XID.
+func (s *Session) canBeAsked() bool {
+	if s.tx != nil {
+		return s.status != Failed
+	}
+	status := s.conn.Status()
+	return status == Idle || status == Unknown
+}
