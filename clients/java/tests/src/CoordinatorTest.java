@@ -23,6 +23,7 @@ import java.net.http.HttpResponse;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.sql.SQLException;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
@@ -144,6 +145,39 @@ class CoordinatorTest {
     private void commitWith(String fields) throws IOException {
         String address = responding(200, ("{'xid': '7', " + fields + "}").replace('\'', '"'));
         Accede.builder().coordinator(address).commitTimeout(Duration.ofSeconds(2)).build().commit(new Xid(7));
+    }
+
+    @Test
+    void commitHooksWaitWhileTheRowsAreHidden() throws Exception {
+        var polls = new AtomicInteger();
+        var accede = Accede.builder().coordinator(serve(exchange -> {
+            boolean isPoll = exchange.getRequestURI().getPath().endsWith("GetOutcome");
+            boolean isHidden = !isPoll || polls.incrementAndGet() < 3;
+            respond(exchange, 200, "{\"xid\": \"7\", \"decision\": \"DECISION_COMMIT\", \"hidden\": " + isHidden + "}");
+        })).build();
+        var pollsAtHook = new AtomicInteger();
+        accede.transaction("hidden", () -> XidContext.afterCommit(() -> pollsAtHook.set(polls.get())));
+        assertTrue(Accede.awaitHooks(Duration.ofMinutes(1)));
+        assertEquals(3, pollsAtHook.get());
+    }
+
+    @Test
+    void retriesNeedAConfirmedRollback() throws IOException {
+        var runs = new AtomicInteger();
+        String answer = "{\"xid\":\"7\",\"decision\":\"DECISION_ROLL_BACK\",\"retryable\":true}";
+        var confirmed = Accede.builder().coordinator(responding(200, answer)).undoWait(Duration.ZERO).build();
+        assertTrue(assertThrows(RolledBackException.class,
+                () -> confirmed.withRetries(2).transaction("victim", runs::incrementAndGet)).isRetryable());
+        assertEquals(3, runs.getAndSet(0));
+
+        var unconfirmed = Accede.builder().coordinator(serve(exchange -> respond(exchange,
+                exchange.getRequestURI().getPath().endsWith("Begin") ? 200 : 403, answer))).build().withRetries(2);
+        assertThrows(OutcomeUnknownException.class, () -> unconfirmed.transaction("unknown", runs::incrementAndGet));
+        assertThrows(SQLException.class, () -> unconfirmed.transaction("fails", () -> {
+            runs.incrementAndGet();
+            throw new SQLException("deadlock detected", "40P01");
+        }));
+        assertEquals(2, runs.get());
     }
 
     @Test

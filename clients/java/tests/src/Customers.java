@@ -20,15 +20,30 @@ final class Customers implements AutoCloseable {
     final HikariDataSource pool = new HikariDataSource();
     final XidDataSource source = new XidDataSource(pool);
     private final String prefix = UUID.randomUUID().toString();
+    private final String directUrl;
 
     Customers(int connections, boolean autoCommit) {
-        pool.setDataSource(proxy());
+        this(connections, autoCommit, "ACCEDE_TEST_PROXY_URL", "ACCEDE_TEST_DIRECT_URL");
+    }
+
+    /** Takes the names of the variables that have the URLs. */
+    Customers(int connections, boolean autoCommit, String url, String directUrl) {
+        this.directUrl = directUrl;
+        pool.setDataSource(required(url));
         pool.setMaximumPoolSize(connections);
         pool.setAutoCommit(autoCommit);
     }
 
+    static Customers held(int connections, boolean autoCommit) {
+        return new Customers(connections, autoCommit, "ACCEDE_TEST_HELD_URL", "ACCEDE_TEST_HELD_DIRECT_URL");
+    }
+
     static PGSimpleDataSource proxy() {
-        var proxy = driver("ACCEDE_TEST_PROXY_URL");
+        return required("ACCEDE_TEST_PROXY_URL");
+    }
+
+    static PGSimpleDataSource required(String variable) {
+        var proxy = driver(variable);
         proxy.setOptions("-c accede.xid=required");
         return proxy;
     }
@@ -72,7 +87,7 @@ final class Customers implements AutoCloseable {
     void expect(String... names) throws Exception {
         Set<String> expected = new TreeSet<>(Arrays.asList(names));
         Set<String> found = new TreeSet<>();
-        try (var direct = driver("ACCEDE_TEST_DIRECT_URL").getConnection();
+        try (var direct = driver(directUrl).getConnection();
                 var select = direct.prepareStatement("SELECT email FROM customer WHERE starts_with(email, ?)")) {
             select.setString(1, prefix);
             Support.await("the rows are undone", () -> {

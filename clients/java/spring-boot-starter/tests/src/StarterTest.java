@@ -27,7 +27,6 @@ import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.MethodSource;
-import org.springframework.boot.builder.SpringApplicationBuilder;
 import org.springframework.boot.restclient.RestTemplateBuilder;
 import org.springframework.cloud.client.circuitbreaker.CircuitBreakerFactory;
 import org.springframework.context.ConfigurableApplicationContext;
@@ -46,7 +45,6 @@ import reactor.core.scheduler.Schedulers;
 import shop.Customer;
 import shop.Orders;
 import shop.Shipping;
-import shop.Shop;
 import shop.Stock;
 import shop.Wallet;
 
@@ -63,21 +61,7 @@ class StarterTest {
 
     @BeforeAll
     static void start() {
-        var proxy = Customers.proxy();
-        app = new SpringApplicationBuilder(Shop.class).properties(
-                "server.address=127.0.0.1", "server.port=0", "spring.main.banner-mode=off", "logging.level.root=error",
-                "spring.datasource.url=" + proxy.getUrl(),
-                "spring.datasource.username=" + proxy.getUser(), "spring.datasource.password=" + proxy.getPassword(),
-                "spring.jpa.hibernate.ddl-auto=update", "spring.flyway.baseline-on-migrate=true",
-                "prefix=" + SEEDS.email(""), "peer=" + PEER.url(""),
-                "spring.flyway.placeholders.prefix=${prefix}", "spring.liquibase.parameters.prefix=${prefix}",
-                "spring.cloud.openfeign.circuitbreaker.enabled=true",
-                "resilience4j.timelimiter.configs.default.timeout-duration=30s",
-                "resilience4j.ratelimiter.instances.once.limit-for-period=1",
-                "resilience4j.ratelimiter.instances.once.limit-refresh-period=1h",
-                "resilience4j.ratelimiter.instances.once.timeout-duration=0",
-                "spring.http.serviceclient.default.base-url=${peer}",
-                "accede.allowed-statuses=404").run();
+        app = Shops.start(Customers.proxy(), SEEDS, PEER);
         orders = app.getBean(Orders.class);
     }
 

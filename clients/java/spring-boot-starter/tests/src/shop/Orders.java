@@ -27,6 +27,13 @@ public class Orders {
         action.run();
     }
 
+    /** Like {@link #place}, and once more after a deadlock. */
+    @Transactional
+    @GlobalTransaction(retries = 1)
+    public void insist(Action<Exception> action) throws Exception {
+        action.run();
+    }
+
     /** Returns the future from a global transaction. */
     @GlobalTransaction
     public CompletableFuture<?> promise(CompletableFuture<?> future) {

@@ -28,11 +28,13 @@ public final class Accede {
     private final Coordinator coordinator;
     private final Duration commitTimeout;
     private final Duration undoWait;
+    private final int retries;
 
-    private Accede(Coordinator coordinator, Duration commitTimeout, Duration undoWait) {
+    private Accede(Coordinator coordinator, Duration commitTimeout, Duration undoWait, int retries) {
         this.coordinator = coordinator;
         this.commitTimeout = commitTimeout;
         this.undoWait = undoWait;
+        this.retries = retries;
     }
 
     static synchronized Accede orDefault(Accede client) {
@@ -50,6 +52,23 @@ public final class Accede {
     /** Returns a builder that starts with the settings in the environment. */
     public static Builder builder() {
         return new Builder();
+    }
+
+    /**
+     * Returns a client that shares this one's connections, and runs a transaction's work up to this many more times
+     * after a deadlock or a serialization failure has rolled it back. Each run is a new transaction with its own
+     * timeout. Whatever the work does outside the transaction is repeated too.
+     *
+     * <p>It does not apply to a joined transaction, after an unconfirmed rollback or commit, or while a local
+     * transaction that the work has used is still open.
+     *
+     * @throws IllegalArgumentException if the number is negative
+     */
+    public Accede withRetries(int count) {
+        if (count < 0) {
+            throw new IllegalArgumentException("the number of retries is " + count + "; use 0 for none");
+        }
+        return new Accede(coordinator, commitTimeout, undoWait, count);
     }
 
     /** Runs the action in a transaction with a timeout of one minute. */
@@ -81,10 +100,20 @@ public final class Accede {
      * @throws CancellationException if the thread is interrupted when the work returns, which rolls back
      */
     public <T, E extends Exception> T transaction(String name, Duration timeout, Work<T, E> work) throws E {
-        return TransactionObservers.around(() -> beginOrJoin(name, timeout, work));
+        var rerun = new Rerun(retries);
+        while (true) {
+            try {
+                return TransactionObservers.around(() -> beginOrJoin(name, timeout, work, rerun));
+            } catch (Exception failure) {
+                if (!rerun.awaitAfter(failure)) {
+                    throw failure;
+                }
+            }
+        }
     }
 
-    private <T, E extends Exception> T beginOrJoin(String name, Duration timeout, Work<T, E> work) throws E {
+    private <T, E extends Exception> T beginOrJoin(String name, Duration timeout, Work<T, E> work, Rerun rerun)
+            throws E {
         Scope outer = XidContext.scope();
         // Otherwise the outer transaction could commit the first half of the work that another thread does here.
         Thread thread = Thread.currentThread();
@@ -94,7 +123,8 @@ public final class Accede {
         if (!outer.track(running) && !outer.isServingTransaction()) {
             long start = System.nanoTime();
             Xid xid = begin(name, timeout);
-            return new Transaction(Scope.of(xid, timeout.minusNanos(System.nanoTime() - start), this)).run(work);
+            var scope = Scope.of(xid, timeout.minusNanos(System.nanoTime() - start), this);
+            return rerun.follow(new Transaction(scope)).run(work);
         }
         try {
             return work.run();
@@ -325,7 +355,7 @@ public final class Accede {
                 var members = Addresses.parse(addresses, text != null || file != null);
                 var tls = Credentials.tls(ca, certificate, key);
                 var coordinator = new Coordinator(members, () -> Credentials.token(text, file), tls);
-                return new Accede(coordinator, commitTimeout, undoWait);
+                return new Accede(coordinator, commitTimeout, undoWait, 0);
             } catch (IOException | GeneralSecurityException error) {
                 throw new IllegalArgumentException(error.getMessage(), error);
             }

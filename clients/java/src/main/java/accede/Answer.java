@@ -20,7 +20,17 @@ record Answer(Map<String, String> fields) {
         return "STATUS_STUCK".equals(fields.get("status"));
     }
 
+    /** Whether it has committed, but the rows of a held session are not visible yet. */
+    boolean isHidden() {
+        return "true".equals(fields.get("hidden"));
+    }
+
+    boolean isRetryable() {
+        return "true".equals(fields.get("retryable"));
+    }
+
     RolledBackException asException(Xid xid) {
-        return new RolledBackException(xid, fields.getOrDefault("code", ""), fields.getOrDefault("detail", ""));
+        return new RolledBackException(xid, fields.getOrDefault("code", ""), fields.getOrDefault("detail", ""),
+                isRetryable());
     }
 }

@@ -5,7 +5,7 @@ import java.util.HexFormat;
 import java.util.Map;
 import java.util.StringJoiner;
 
-/** As much JSON as the coordinator's calls and a message's headers need: string fields with unique names. */
+/** As much JSON as the coordinator's calls and a message's headers need: strings and flags, with unique names. */
 final class Json {
     private static final String ESCAPES = "bfnrt";
     private static final String ESCAPED = "\b\f\n\r\t";
@@ -27,7 +27,10 @@ final class Json {
         return quoted.append('"').toString();
     }
 
-    /** Returns the string fields at any depth, or none if the text ends inside a string or has a broken escape. */
+    /**
+     * Returns the fields at any depth that are strings or true, or none if the text ends inside a string or has a
+     * broken escape.
+     */
     static Map<String, String> read(String json) {
         var fields = new HashMap<String, String>();
         var last = new StringBuilder();
@@ -41,6 +44,8 @@ final class Json {
                     if (name != null) {
                         fields.putIfAbsent(name, last.toString());
                     }
+                } else if (name != null && json.startsWith("true", at)) {
+                    fields.putIfAbsent(name, "true");
                 }
                 if (!Character.isWhitespace(c)) {
                     name = c == ':' ? last.toString() : null;

@@ -104,7 +104,7 @@ final class OutcomePoller {
             Accede accede = Accede.orDefault(client);
             Answer answer = accede.ask(xid, PATIENCE);
             hasWarned = false;
-            if (answer.outcome() != Outcome.ACTIVE) {
+            if (answer.outcome() != Outcome.ACTIVE && !answer.isHidden()) {
                 List<Hook> taken = take();
                 RUNNERS.execute(() -> run(accede, taken, answer));
                 return;

@@ -27,9 +27,23 @@ final class ProxySession {
      */
     private static final int FLAGS = QueryExecutor.QUERY_SUPPRESS_BEGIN | QueryExecutor.QUERY_EXECUTE_AS_SIMPLE;
 
-    /** {@code FOR UPDATE} also assigns a transaction id, and preparing a write also takes the lock. */
+    /**
+     * {@code FOR UPDATE} also assigns a transaction id, and preparing a write also takes the lock. In a held session,
+     * the first id is that of the global transaction as a whole.
+     */
     private static final String HAS_WRITTEN = "SELECT FROM pg_catalog.pg_locks WHERE pid = pg_backend_pid()"
-            + " AND mode = 'RowExclusiveLock' AND pg_current_xact_id_if_assigned() IS NOT NULL";
+            + " HAVING bool_or(mode = 'RowExclusiveLock') AND count(*) FILTER (WHERE locktype = 'transactionid')"
+            + " > CASE current_setting('accede.held', true) WHEN 'on' THEN 1 ELSE 0 END";
+
+    /**
+     * Without the capture, the proxy keeps {@code accede.xid} from the server, so a server that knows the value got it
+     * directly. The capture refuses such a connection's writes by itself.
+     */
+    private static final String IS_BYPASSING = "SELECT WHERE current_setting('accede.xid', true) = '" + LOCAL + "'"
+            + " AND to_regnamespace('accede_capture') IS NULL"
+            + " AND NOT pg_is_in_recovery() AND current_setting('default_transaction_read_only') = 'off'";
+    /** The answer to that, by physical connection. */
+    private static final Map<BaseConnection, Boolean> BYPASSES = Collections.synchronizedMap(new WeakHashMap<>());
 
     private final BaseConnection physical;
 
@@ -39,10 +53,27 @@ final class ProxySession {
 
     /** Sets {@code accede.xid}, unless the proxy already has that value. */
     void tell(String value) throws SQLException {
+        if (!value.equals(NO_XID) && !value.equals(LOCAL)) {
+            requireProxy();
+        }
         if (!hasBeenTold(value)) {
             TOLD.put(physical, UNKNOWN);
             send("SET accede.xid = '" + value + "'");
             TOLD.put(physical, value);
+        }
+    }
+
+    /** Asks once, and without an XID, under which the question could wait for another connection. */
+    private void requireProxy() throws SQLException {
+        // A local transaction that has failed can neither be asked nor write.
+        if (!BYPASSES.containsKey(physical) && !hasFailed()) {
+            tell(LOCAL);
+            BYPASSES.put(physical, send(IS_BYPASSING));
+        }
+        if (BYPASSES.getOrDefault(physical, false)) {
+            throw new SQLException("this connection bypasses accede proxy, so its writes would survive a global"
+                    + " rollback; connect to the proxy, or set default_transaction_read_only if the connection only"
+                    + " reads", "0A000");
         }
     }
 

@@ -12,11 +12,13 @@ import java.util.Set;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
 import java.util.function.BooleanSupplier;
+import java.util.function.Predicate;
 
 /** One attempt of {@link XidContext#retry}, and the connections that it has used. */
 final class Retry {
     private static final System.Logger LOG = System.getLogger(Retry.class.getName());
     private static final ThreadLocal<Retry> CURRENT = new ThreadLocal<>();
+    private static final String ROLLED_BACK = "40000";
     private static final Duration PATIENCE_WITHOUT_DEADLINE = Duration.ofSeconds(10);
     private static final long FIRST_PAUSE_NS = TimeUnit.MILLISECONDS.toNanos(5);
     private static final long LONGEST_PAUSE_NS = TimeUnit.MILLISECONDS.toNanos(250);
@@ -44,14 +46,21 @@ final class Retry {
 
     static <T, E extends Exception> T run(Scope scope, Work<T, E> work) throws E {
         long end = System.nanoTime() + scope.timeLeft().orElse(PATIENCE_WITHOUT_DEADLINE).toNanos();
+        Exception previous = null;
         for (long longest = FIRST_PAUSE_NS;; longest = Math.min(2 * longest, LONGEST_PAUSE_NS)) {
             var attempt = new Retry();
             CURRENT.set(attempt);
             try {
                 return work.run();
             } catch (Exception error) {
+                // In held mode, the previous conflict itself has rolled the transaction back.
+                if (previous != null && hasState(error, ROLLED_BACK)) {
+                    error.addSuppressed(previous);
+                    throw error;
+                }
+                previous = error;
                 long pause = ThreadLocalRandom.current().nextLong(longest);
-                boolean isWorthIt = isConflict(error, Collections.newSetFromMap(new IdentityHashMap<>()))
+                boolean isWorthIt = isConflict(error)
                         && scope.rollBackReason() == null && !scope.isClosed() && end - System.nanoTime() > pause;
                 if (!isWorthIt || !attempt.canRestart() || !sleep(pause)) {
                     throw error;
@@ -64,13 +73,24 @@ final class Retry {
         }
     }
 
-    private static boolean isConflict(Throwable error, Set<Throwable> seen) {
+    static boolean isConflict(Throwable error) {
+        return hasState(error, "40001") || hasState(error, "40P01");
+    }
+
+    private static boolean hasState(Throwable error, String state) {
+        return hasCause(error, cause -> cause instanceof SQLException sql && state.equals(sql.getSQLState()));
+    }
+
+    static boolean hasCause(Throwable error, Predicate<Throwable> isWanted) {
+        return hasCause(error, isWanted, Collections.newSetFromMap(new IdentityHashMap<>()));
+    }
+
+    private static boolean hasCause(Throwable error, Predicate<Throwable> isWanted, Set<Throwable> seen) {
         if (error == null || !seen.add(error)) {
             return false;
         }
-        return error instanceof SQLException sql && ("40001".equals(sql.getSQLState())
-                || "40P01".equals(sql.getSQLState()) || isConflict(sql.getNextException(), seen))
-                || isConflict(error.getCause(), seen);
+        return isWanted.test(error) || hasCause(error.getCause(), isWanted, seen)
+                || error instanceof SQLException sql && hasCause(sql.getNextException(), isWanted, seen);
     }
 
     private boolean canRestart() {
@@ -82,7 +102,8 @@ final class Retry {
         return true;
     }
 
-    private static boolean sleep(long nanoseconds) {
+    /** Returns false if the thread is interrupted. */
+    static boolean sleep(long nanoseconds) {
         try {
             Thread.sleep(nanoseconds / 1_000_000, (int) (nanoseconds % 1_000_000));
             return true;

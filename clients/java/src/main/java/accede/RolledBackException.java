@@ -7,17 +7,19 @@ public final class RolledBackException extends AccedeException {
     private final Xid xid;
     private final String reason;
     private final String detail;
+    private final boolean isRetryable;
 
-    RolledBackException(Xid xid, String reason, String detail) {
+    RolledBackException(Xid xid, String reason, String detail, boolean isRetryable) {
         super("transaction " + xid + " was rolled back: " + describe(reason)
                 + (detail.isEmpty() ? "" : " (" + detail + ")"), null);
         this.xid = xid;
         this.reason = reason;
         this.detail = detail;
+        this.isRetryable = isRetryable;
     }
 
-    static RolledBackException requested(Xid xid, String detail) {
-        return new RolledBackException(xid, "REQUESTED", detail);
+    static RolledBackException requested(Xid xid, String detail, boolean isRetryable) {
+        return new RolledBackException(xid, "REQUESTED", detail, isRetryable);
     }
 
     private static String describe(String reason) {
@@ -53,5 +55,10 @@ public final class RolledBackException extends AccedeException {
     /** Returns the explanation, which may be empty. */
     public String detail() {
         return detail;
+    }
+
+    /** Returns whether the cause was a deadlock or a serialization failure; see {@link Accede#withRetries}. */
+    public boolean isRetryable() {
+        return isRetryable;
     }
 }

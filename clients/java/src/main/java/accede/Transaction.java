@@ -14,6 +14,9 @@ final class Transaction {
     private final Scope scope;
     private final Xid xid;
     private final Accede accede;
+    /** Null unless the coordinator has confirmed a rollback. */
+    private Answer rollback;
+    private boolean mayHoldLocks;
 
     Transaction(Scope scope) {
         this.scope = scope;
@@ -30,6 +33,10 @@ final class Transaction {
         return failure.getMessage() != null ? failure.getMessage() : failure.getClass().getName();
     }
 
+    private static boolean isCancellation(Throwable failure) {
+        return failure instanceof CancellationException || failure instanceof InterruptedException;
+    }
+
     <T, E extends Exception> T run(Work<T, E> work) throws E {
         T value;
         Optional<String> objection;
@@ -43,15 +50,14 @@ final class Transaction {
             objection = scope.finish();
         } catch (Throwable failure) {
             scope.finishUnchecked();
-            rollBack(describe(failure),
-                    failure instanceof CancellationException || failure instanceof InterruptedException);
+            rollBack(describe(failure), isCancellation(failure));
             throw failure;
         } finally {
             RUNNING.remove(xid);
         }
         if (objection.isPresent()) {
             rollBack(objection.get(), false);
-            throw RolledBackException.requested(xid, objection.get());
+            throw RolledBackException.requested(xid, objection.get(), rollback != null && rollback.isRetryable());
         }
         commit();
         return value;
@@ -85,11 +91,26 @@ final class Transaction {
     }
 
     private void settle(Answer answer, boolean isCancelled) {
+        if (answer.isHidden()) {
+            OutcomePoller.watch(scope);
+            return;
+        }
         List<Hook> hooks = scope.takeHooks();
-        if (answer.outcome() == Outcome.ROLLED_BACK && !isCancelled
-                && scope.work().stream().noneMatch(PendingWork::mayBlockUndo)) {
-            accede.awaitUndo(xid, answer);
+        if (answer.outcome() == Outcome.ROLLED_BACK) {
+            rollback = answer;
+            mayHoldLocks = scope.work().stream().anyMatch(PendingWork::mayBlockUndo);
+            if (!isCancelled && !mayHoldLocks) {
+                accede.awaitUndo(xid, answer);
+            }
         }
         Hook.settle(xid, hooks, answer.outcome());
+    }
+
+    /** Whether the work may succeed in a new transaction, after {@link #run} has thrown this. */
+    boolean invitesRerun(Exception failure) {
+        // An unknown outcome here is that of another transaction, which the work has run.
+        boolean isCertain = rollback != null && !Retry.hasCause(failure, OutcomeUnknownException.class::isInstance);
+        return isCertain && !isCancellation(failure) && !mayHoldLocks
+                && (rollback.isRetryable() || Retry.isConflict(failure));
     }
 }

@@ -49,7 +49,7 @@ public final class XidContext {
         }
         if (scope.rollBackReason() != null) {
             Accede.orDefault(scope.client).tryRollBack(xid, scope.rollBackReason());
-            throw RolledBackException.requested(xid, scope.rollBackReason());
+            throw RolledBackException.requested(xid, scope.rollBackReason(), false);
         }
         return value;
     }

@@ -11,6 +11,7 @@ import java.util.function.Supplier;
 import java.util.stream.Stream;
 import org.aopalliance.intercept.MethodInterceptor;
 import org.aopalliance.intercept.MethodInvocation;
+import org.springframework.aop.ProxyMethodInvocation;
 import org.springframework.aop.support.AopUtils;
 import org.springframework.aop.support.ComposablePointcut;
 import org.springframework.aop.support.DefaultPointcutAdvisor;
@@ -57,7 +58,10 @@ final class GlobalTransactionAdvisor implements MethodInterceptor {
         }
         String name = found.name().isEmpty() ? type.getSimpleName() + "." + method.getName() : found.name();
         Duration timeout = DurationStyle.detectAndParse(environment.resolveRequiredPlaceholders(found.timeout()));
-        return accede.get().transaction(name, timeout, () -> proceed(name, invocation));
+        Accede client = found.retries() == 0 ? accede.get() : accede.get().withRetries(found.retries());
+        // An invocation that proceeds twice would skip the inner advice, such as @Transactional.
+        return client.transaction(name, timeout,
+                () -> proceed(name, ((ProxyMethodInvocation) invocation).invocableClone()));
     }
 
     private static Object proceed(String name, MethodInvocation invocation) {
