@@ -7,6 +7,8 @@ use diesel::{
     r2d2::{Builder, ConnectionManager, Pool, PoolError, PooledConnection},
 };
 
+use crate::bypass::{CHECK, Checked};
+
 type Manager = ConnectionManager<PgConnection>;
 
 /// The pool could not provide a connection. None of the caller's statements ran.
@@ -17,7 +19,7 @@ pub enum Error {
     #[error("cannot get a database connection: {0}")]
     Pool(#[from] PoolError),
     /// The connection was lost while the XID was sent to the proxy. A retry gets another
-    /// connection.
+    /// connection. Or the pool bypasses the proxy, and its database has no capture to notice that.
     #[error("cannot send the XID to accede proxy: {0}")]
     Join(#[from] diesel::result::Error),
     /// The Tokio runtime shut down before the work started.
@@ -30,7 +32,10 @@ pub enum Error {
 /// It does not expose the r2d2 pool, whose `get` would return a connection that still has its
 /// previous user's XID. Clones share their connections.
 #[derive(Clone)]
-pub struct XidPool(Pool<Manager>);
+pub struct XidPool {
+    pool: Pool<Manager>,
+    checked: Checked,
+}
 
 impl XidPool {
     /// Opens a pool with the builder's settings. `url` names the proxy. Blocks until the pool has
@@ -39,7 +44,10 @@ impl XidPool {
     /// # Errors
     /// If they cannot be opened within the builder's timeout.
     pub fn new(builder: Builder<Manager>, url: &str) -> Result<Self, Error> {
-        Ok(Self(builder.build(Manager::new(url))?))
+        Ok(Self {
+            pool: builder.build(Manager::new(url))?,
+            checked: Checked::default(),
+        })
     }
 
     /// Runs `work` on a blocking thread, with a connection in the current task's transaction. Use
@@ -74,7 +82,13 @@ impl XidPool {
     /// # Errors
     /// If there is no connection.
     pub fn get(&self) -> Result<PooledConnection<Manager>, Error> {
-        let mut connection = self.0.get()?;
+        let mut connection = self.pool.get()?;
+        if self.checked.is_due() {
+            for statement in CHECK {
+                connection.batch_execute(statement)?;
+            }
+            self.checked.pass();
+        }
         connection.batch_execute(&crate::set_xid_statement())?;
         Ok(connection)
     }
@@ -83,6 +97,6 @@ impl XidPool {
 // Implemented by hand, because `PgConnection` is not `Debug`.
 impl std::fmt::Debug for XidPool {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("XidPool").field(&self.0.state()).finish()
+        f.debug_tuple("XidPool").field(&self.pool.state()).finish()
     }
 }

@@ -4,6 +4,8 @@
 //! send the current task's XID, or that it has none, whenever a connection leaves its pool. Each
 //! module needs the feature of the same name.
 
+#[cfg(any(feature = "diesel", feature = "tokio-postgres"))]
+mod bypass;
 #[cfg(feature = "deadpool-postgres")]
 pub mod deadpool_postgres;
 #[cfg(feature = "diesel")]

@@ -13,3 +13,17 @@ use tokio_postgres::{Client, Error};
 pub async fn join(client: &mut Client) -> Result<(), Error> {
     client.batch_execute(&crate::set_xid_statement()).await
 }
+
+/// Checks that the client is connected to the proxy. Call it once, outside a local transaction, and
+/// then call [`join`].
+///
+/// # Errors
+/// With SQLSTATE 0A000 if the client bypasses the proxy, and could write unnoticed because its
+/// database has no capture. Also if the connection is lost.
+pub async fn require_proxy(client: &mut Client) -> Result<(), Error> {
+    for statement in crate::bypass::CHECK {
+        client.batch_execute(statement).await?;
+    }
+    // Otherwise a write that has lost its XID would pass `accede.xid=required`.
+    client.batch_execute("SET accede.xid = ''").await
+}

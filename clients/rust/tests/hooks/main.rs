@@ -1,6 +1,7 @@
 //! Tests the pool hooks that send the XID, against a real coordinator, proxy and PostgreSQL.
 
 mod drivers;
+mod held;
 mod rig;
 
 use accede_link::context::{self, TransactionContext};
@@ -48,7 +49,9 @@ async fn write(driver: &impl Driver, customer: usize, is_plain: bool) -> Result<
 fn refused_without_xid(result: Result<()>) -> Result<()> {
     let error = result.err().context("a write without an XID succeeded")?;
     let text = format!("{error:#}");
-    ensure!(text.contains("outside a global transaction"), "{text}");
+    // The capture's words, and those of a proxy in held mode.
+    let reasons = ["outside a global transaction", "requires an XID"];
+    ensure!(reasons.iter().any(|it| text.contains(it)), "{text}");
     Ok(())
 }
 
@@ -68,8 +71,7 @@ async fn write_globally(
     Ok(())
 }
 
-async fn many_transactions_share_two_connections<D: Driver>() -> Result<()> {
-    let rig = Rig::start().await?;
+async fn many_transactions_share_two_connections<D: Driver>(rig: Rig) -> Result<()> {
     let (driver, written) = (D::connect(rig.url()).await?, Barrier::new(CUSTOMERS));
     let serve = async |customer: usize| {
         if !customer.is_multiple_of(3) {
@@ -92,8 +94,7 @@ async fn many_transactions_share_two_connections<D: Driver>() -> Result<()> {
     Ok(())
 }
 
-async fn only_the_innermost_context_counts<D: Driver>() -> Result<()> {
-    let mut rig = Rig::start().await?;
+async fn only_the_innermost_context_counts<D: Driver>(mut rig: Rig) -> Result<()> {
     let driver = D::connect(rig.url()).await?;
     let add = |customer| driver.run(vec![insert(customer, 30)]);
     let outer = rig.transactions.begin(Options::new("outer")).await?;
@@ -126,22 +127,22 @@ async fn only_the_innermost_context_counts<D: Driver>() -> Result<()> {
 
 #[tokio::test]
 async fn diesel_tasks_that_share_connections_write_under_their_own_xids() -> Result<()> {
-    many_transactions_share_two_connections::<XidPool>().await
+    many_transactions_share_two_connections::<XidPool>(Rig::start().await?).await
 }
 
 #[tokio::test]
 async fn tokio_postgres_tasks_that_share_connections_write_under_their_own_xids() -> Result<()> {
-    many_transactions_share_two_connections::<deadpool_postgres::Pool>().await
+    many_transactions_share_two_connections::<deadpool_postgres::Pool>(Rig::start().await?).await
 }
 
 #[tokio::test]
 async fn diesel_uses_the_innermost_transaction_context() -> Result<()> {
-    only_the_innermost_context_counts::<XidPool>().await
+    only_the_innermost_context_counts::<XidPool>(Rig::start().await?).await
 }
 
 #[tokio::test]
 async fn tokio_postgres_uses_the_innermost_transaction_context() -> Result<()> {
-    only_the_innermost_context_counts::<deadpool_postgres::Pool>().await
+    only_the_innermost_context_counts::<deadpool_postgres::Pool>(Rig::start().await?).await
 }
 
 #[tokio::test]

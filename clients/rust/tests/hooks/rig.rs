@@ -14,6 +14,7 @@ pub(crate) struct Rig {
     direct: PgPool,
     database: String,
     listen: String,
+    mode: &'static str,
     proxy: Option<Daemon>,
     coordinator: Daemon,
     home: TempDir,
@@ -21,11 +22,19 @@ pub(crate) struct Rig {
 
 impl Rig {
     pub(crate) async fn start() -> Result<Self> {
+        Self::in_mode("at", &["create", "capture"]).await
+    }
+
+    pub(crate) async fn held() -> Result<Self> {
+        Self::in_mode("held", &["create"]).await
+    }
+
+    pub(crate) async fn in_mode(mode: &'static str, schema_verbs: &[&str]) -> Result<Self> {
         let (home, database) = (TempDir::new()?, postgres::database().await);
         let direct = PgPool::connect(&database).await?;
         let tables = sqlx::raw_sql(include_str!("../../../testing/schema.sql"));
         tables.execute(&direct).await?;
-        for verb in ["create", "capture"] {
+        for verb in schema_verbs {
             let mut schema = tokio::process::Command::new(binary());
             let output = schema.args(["schema", verb, &database]).output().await?;
             ensure!(output.status.success(), "{output:?}");
@@ -36,6 +45,7 @@ impl Rig {
             direct,
             database,
             listen: format!("127.0.0.1:{}", free_port()),
+            mode,
             proxy: None,
             coordinator,
             home,
@@ -51,6 +61,7 @@ impl Rig {
         let mut command = Command::new(binary());
         command
             .args(["proxy", &self.database, "--listen", &self.listen])
+            .args(["--mode", self.mode])
             .args(["--http-listen", &http.to_string()])
             .args(["--coordinator", &self.coordinator.url()]);
         let proxy = Daemon::run(command, http, self.home.path().join("proxy.log"))?;
@@ -71,6 +82,11 @@ impl Rig {
         let name = self.database.rsplit('/').next().unwrap_or_default();
         let options = "options=-c%20accede.xid%3Drequired";
         format!("postgres://postgres@{}/{name}?{options}", self.listen)
+    }
+
+    /// Returns a connection string that bypasses the proxy.
+    pub(crate) fn direct_url(&self) -> String {
+        self.database.clone()
     }
 
     /// Waits until phase two has finished, and returns the query's only column.
