@@ -101,6 +101,11 @@ area_packages() {
     demo_run --polyglot
     for language in java go node python; do client_run "$language/test"; done
     suite clients/rust:hooks
+    if $long; then
+        demo_run --polyglot --mode held
+    else
+        demo_run --polyglot --mode held --scenario={committed-order,crossing-orders,proxy-killed}
+    fi
 }
 
 # All scenarios except the one that waits for an order's timeout, which does not depend on the database.

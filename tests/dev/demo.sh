@@ -47,9 +47,9 @@ demo() {
 }
 
 # Runs the demo, and checks that its JSON says that all scenarios ran and passed. Lints the polyglot
-# shop too, because its linters are installed by its build.
+# shop too, in its default mode, because its linters are installed by its build.
 demo_passes() {
-    local database mode scenarios result
+    local database mode scenarios result lock
     database=$(option database "$@") mode=$(option mode "$@")
     case " $* " in
         *--scenario=*) scenarios=$(grep -o -- --scenario= <<<"$*" | wc -l) ;;
@@ -59,8 +59,10 @@ demo_passes() {
         *'--clients dtm'*) scenarios=7 mode=tcc ;;
         *) scenarios=7 ;;
     esac
+    # Two runs must not rebuild the services under each other.
+    if is_polyglot "$@"; then exec {lock}>"$target/polyglot-shop.lock" && flock "$lock"; fi
     build_other_shop "$@" || return
-    if is_polyglot "$@"; then examples/shop/polyglot/lint "$target/debug/polyglot-shop" || return; fi
+    if is_polyglot "$@" && [ -z "$mode" ]; then examples/shop/polyglot/lint "$target/debug/polyglot-shop" || return; fi
     result=$(env -u ORDER_DATABASE_URL -u STOCK_DATABASE_URL -u ACCOUNT_DATABASE_URL \
         "$target/debug/shop-demo" --json "$@" | tail -n 1) || { echo "$result"; return 1; }
     echo "$result"

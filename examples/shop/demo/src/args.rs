@@ -15,6 +15,9 @@ use crate::{
     scenarios::{self, Layout},
 };
 
+/// The mode of the proxies in which they hold sessions. The services have no such mode.
+const HELD: &str = "held";
+
 /// Runs the example shop and shows that its orders are atomic, even if a process is killed.
 ///
 /// Starts a temporary PostgreSQL, MariaDB or MySQL server (SQLite needs none), the coordinator
@@ -27,14 +30,14 @@ pub(crate) struct Args {
     /// otherwise to PostgreSQL.
     #[arg(long, value_name = "KIND", value_parser = kind_names())]
     database: Option<DatabaseKind>,
-    /// Transaction mode of the services.
+    /// Transaction mode of the services. With --polyglot it is at or held, and held needs --polyglot.
     #[arg(long, value_name = "MODE", default_value = "at", value_parser = mode_names())]
-    mode: ShopMode,
+    mode: String,
     /// Run services written for another coordinator, on PostgreSQL.
     #[arg(long, value_name = "KIND", conflicts_with_all = ["database", "mode", "cluster", "stop", "order_database_url", "stock_database_url", "account_database_url"])]
     clients: Option<Clients>,
     /// Run services in Python, Node and Go, each behind its own `accede proxy`, on PostgreSQL.
-    #[arg(long, conflicts_with_all = ["clients", "database", "mode", "cluster", "gateway", "stop", "order_database_url", "stock_database_url", "account_database_url"])]
+    #[arg(long, conflicts_with_all = ["clients", "database", "cluster", "gateway", "stop", "order_database_url", "stock_database_url", "account_database_url"])]
     polyglot: bool,
     /// Run three coordinators, and make the leader fail while customers place orders.
     #[arg(long, conflicts_with_all = ["keep", "stop"])]
@@ -89,6 +92,15 @@ pub(crate) struct Chosen {
     pub(crate) own: Option<DatabaseUrls>,
 }
 
+impl Chosen {
+    pub(crate) fn mode_name(&self) -> &'static str {
+        match self.clients {
+            Some(Clients::Held) => HELD,
+            _ => self.mode.name(),
+        }
+    }
+}
+
 fn kind_names() -> impl TypedValueParser<Value = DatabaseKind> {
     PossibleValuesParser::new(DatabaseKind::ALL.map(DatabaseKind::name)).map(|name| {
         DatabaseKind::ALL
@@ -98,9 +110,8 @@ fn kind_names() -> impl TypedValueParser<Value = DatabaseKind> {
     })
 }
 
-fn mode_names() -> impl TypedValueParser<Value = ShopMode> {
-    PossibleValuesParser::new(ShopMode::ALL.map(ShopMode::name))
-        .map(|name| ShopMode::of(&name).expect("the parser accepts only these names"))
+fn mode_names() -> PossibleValuesParser {
+    PossibleValuesParser::new(ShopMode::ALL.map(ShopMode::name).into_iter().chain([HELD]))
 }
 
 fn scenario_names() -> PossibleValuesParser {
@@ -146,17 +157,43 @@ fn place(
 }
 
 impl Args {
+    /// Held sessions behave like XA in what the scenarios share.
+    fn mode(&self) -> ShopMode {
+        ShopMode::of(&self.mode).unwrap_or(Clients::Held.mode())
+    }
+
+    fn clients(&self) -> Option<Clients> {
+        match self.layout() {
+            Layout::Proxies => Some(Clients::Polyglot),
+            Layout::HeldProxies => Some(Clients::Held),
+            _ => self.clients,
+        }
+    }
+
     pub(crate) fn layout(&self) -> Layout {
         match self {
             Self { cluster: true, .. } => Layout::Cluster,
             Self { gateway: true, .. } => Layout::Gateway,
+            Self { polyglot: true, .. } if self.mode == HELD => Layout::HeldProxies,
             Self { polyglot: true, .. } => Layout::Proxies,
             _ => Layout::Plain,
         }
     }
 
+    fn check_mode(&self) -> Result<(), clap::Error> {
+        match (self.polyglot, self.mode.as_str()) {
+            (false, HELD) => Err(usage_error(
+                "mode held is a mode of accede proxy; add --polyglot".to_owned(),
+            )),
+            (true, "at" | HELD) | (false, _) => Ok(()),
+            (true, mode) => Err(usage_error(format!(
+                "--polyglot has no mode {mode}; expected at or held"
+            ))),
+        }
+    }
+
     fn check_scenarios(&self) -> Result<(), clap::Error> {
-        let known: Vec<&str> = scenarios::of(self.mode, self.layout())
+        let known: Vec<&str> = scenarios::of(self.mode(), self.layout())
             .iter()
             .map(|one| one.name)
             .collect();
@@ -168,7 +205,7 @@ impl Args {
             None => Ok(()),
             Some(name) => Err(usage_error(format!(
                 "mode {} has no scenario {name}; expected one of {}",
-                self.mode.name(),
+                self.mode,
                 known.join(", ")
             ))),
         }
@@ -177,6 +214,7 @@ impl Args {
     /// Validates the arguments. If the user gives database URLs, there must be three different ones
     /// of the same kind.
     pub(crate) fn chosen(&self) -> Result<Chosen, clap::Error> {
+        self.check_mode()?;
         self.check_scenarios()?;
         let given = [
             ("ORDER_DATABASE_URL", &self.order_database_url),
@@ -207,11 +245,11 @@ impl Args {
                 ));
             }
             let kind = self.database.unwrap_or(DatabaseKind::ALL[0]);
-            self.mode.check(kind).map_err(usage_error)?;
+            self.mode().check(kind).map_err(usage_error)?;
             return Ok(Chosen {
                 kind,
-                mode: self.clients.map_or(self.mode, Clients::mode),
-                clients: self.clients.or(self.polyglot.then_some(Clients::Polyglot)),
+                mode: self.clients.map_or(self.mode(), Clients::mode),
+                clients: self.clients(),
                 cluster: self.cluster,
                 gateway: self.gateway,
                 own: None,
@@ -241,7 +279,7 @@ impl Args {
                 kind.name()
             )));
         }
-        self.mode.check(kind).map_err(usage_error)?;
+        self.mode().check(kind).map_err(usage_error)?;
         let own = Some(DatabaseUrls {
             order,
             stock,
@@ -249,7 +287,7 @@ impl Args {
         });
         Ok(Chosen {
             kind,
-            mode: self.mode,
+            mode: self.mode(),
             clients: None,
             cluster: self.cluster,
             gateway: self.gateway,
@@ -285,7 +323,9 @@ mod tests {
         };
         let three = own("postgres://h/a", "postgres://h/b", "postgres://h/c");
         let mismatch = [&["--database", "mariadb"][..], &three].concat();
-        let cases: [(&[&str], &str); 18] = [
+        let cases: [(&[&str], &str); 20] = [
+            (&["--mode", "held"], "add --polyglot"),
+            (&["--polyglot", "--mode", "xa"], "expected at or held"),
             (
                 &["--polyglot", "--database", "mysql"],
                 "cannot be used with",

@@ -17,6 +17,9 @@ pub(crate) enum Clients {
     /// Services in Python, Node and Go, with AT through `accede proxy`.
     #[value(skip)]
     Polyglot,
+    /// The same services, with held sessions in the proxies.
+    #[value(skip)]
+    Held,
 }
 
 impl Clients {
@@ -24,6 +27,7 @@ impl Clients {
         match self {
             Self::Seata | Self::Polyglot => ShopMode::At,
             Self::Dtm => ShopMode::Tcc,
+            Self::Held => ShopMode::Xa,
         }
     }
 
@@ -33,7 +37,7 @@ impl Clients {
         match self {
             Self::Seata => Some("--seata-listen"),
             Self::Dtm => Some("--dtm-listen"),
-            Self::Polyglot => None,
+            Self::Polyglot | Self::Held => None,
         }
     }
 
@@ -43,7 +47,7 @@ impl Clients {
         match self {
             Self::Seata => [include_str!("../../java/undo_log.sql"); 3],
             Self::Dtm => [include_str!("../../go/barrier.sql"); 3],
-            Self::Polyglot => [
+            Self::Polyglot | Self::Held => [
                 include_str!("../../polyglot/schema/order.sql"),
                 include_str!("../../polyglot/schema/stock.sql"),
                 include_str!("../../polyglot/schema/account.sql"),
@@ -57,7 +61,7 @@ impl Clients {
         match self {
             Self::Seata => "seata-shop",
             Self::Dtm => "dtm-shop",
-            Self::Polyglot => "polyglot-shop",
+            Self::Polyglot | Self::Held => "polyglot-shop",
         }
     }
 
@@ -78,12 +82,14 @@ impl Clients {
                 command = Command::new(folder.join("shop"));
                 command.arg(part.name());
             }
-            (Self::Polyglot, Part::Stock) => {
+            (Self::Polyglot | Self::Held, Part::Stock) => {
                 command = Command::new("node");
                 command.arg(folder.join("stock/main.js"));
             }
-            (Self::Polyglot, Part::Account) => command = Command::new(folder.join("account")),
-            (Self::Polyglot, _) => {
+            (Self::Polyglot | Self::Held, Part::Account) => {
+                command = Command::new(folder.join("account"))
+            }
+            (Self::Polyglot | Self::Held, _) => {
                 command = Command::new(folder.join("order/bin/python"));
                 command.args(["-m", "shop", part.name()]);
             }

@@ -67,7 +67,7 @@ async fn run(args: &Args, on: Chosen) -> Result<bool> {
         .into_iter()
         .filter(|one| args.scenario.is_empty() || args.scenario.iter().any(|name| name == one.name))
         .collect();
-    let mut report = Report::new(on.kind, on.mode, chosen.len());
+    let mut report = Report::new(on.kind, on.mode_name(), chosen.len());
     let progress = Progress::new();
     let began = clock::now();
     let choices = Choices {

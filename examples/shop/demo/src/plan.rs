@@ -54,7 +54,7 @@ impl Plan {
     }
 
     pub(crate) fn has_proxies(&self) -> bool {
-        self.clients == Some(Clients::Polyglot)
+        matches!(self.clients, Some(Clients::Polyglot | Clients::Held))
     }
 
     fn coordinators(&self) -> String {
@@ -139,6 +139,9 @@ impl Plan {
             .args(["proxy", url, "--listen", &listen])
             .args(["--http-listen", &self.listen(part)])
             .args(["--coordinator", &self.coordinators()]);
+        if self.clients == Some(Clients::Held) {
+            command.args(["--mode", "held"]);
+        }
         command
     }
 

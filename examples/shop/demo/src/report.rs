@@ -8,7 +8,7 @@ use std::{
 use comfy_table::{Cell, Color, ContentArrangement, Table, presets::UTF8_FULL_CONDENSED};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
-use shop_api::{database::DatabaseKind, mode::ShopMode};
+use shop_api::database::DatabaseKind;
 
 /// The width of the table, in characters, when the output is not a terminal.
 const WIDTH: u16 = 120;
@@ -38,10 +38,10 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    pub(crate) fn new(kind: DatabaseKind, mode: ShopMode, scenarios: usize) -> Self {
+    pub(crate) fn new(kind: DatabaseKind, mode: &'static str, scenarios: usize) -> Self {
         Self {
             database: kind.name(),
-            mode: mode.name(),
+            mode,
             scenarios,
             passed: 0,
             // This stays false until the invariants have been checked.
@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     fn json_report_has_the_documented_fields() {
-        let mut report = Report::new(DatabaseKind::Postgres, ShopMode::At, 2);
+        let mut report = Report::new(DatabaseKind::Postgres, "at", 2);
         report.invariants_hold = true;
         report.add(Detail {
             name: "one".into(),

@@ -217,7 +217,7 @@ impl Shop {
                 .await?;
         }
         let verbs: &[&str] = match self.clients {
-            None => &["create"],
+            None | Some(Clients::Held) => &["create"],
             Some(Clients::Polyglot) => &["create", "capture"],
             Some(Clients::Seata | Clients::Dtm) => &[],
         };
@@ -238,6 +238,11 @@ impl Shop {
             self.ready(part).await?;
         }
         self.databases.fill().await
+    }
+
+    /// Whether the proxies hold a session for each order.
+    pub(crate) fn is_held(&self) -> bool {
+        self.clients == Some(Clients::Held)
     }
 
     /// The processes that run phase two in the databases.

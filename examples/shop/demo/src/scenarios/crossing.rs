@@ -75,7 +75,9 @@ pub(super) async fn run(shop: &mut Shop) -> Result<String> {
         // other there too. In XA they wait for each other's rows in the database, which cannot see
         // that the prepared transactions are waiting as well.
         (Err(one), Err(other))
-            if shop.kind == DatabaseKind::Sqlite || shop.mode == ShopMode::Xa || asks_again =>
+            if shop.kind == DatabaseKind::Sqlite
+                || (shop.mode == ShopMode::Xa && !shop.is_held())
+                || asks_again =>
         {
             ensure_retryable(&other)?;
             rolled_back(shop, &second_xid).await?;

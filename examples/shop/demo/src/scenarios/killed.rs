@@ -18,6 +18,14 @@ use crate::{
 /// expire before the kill.
 const ORDER_TIMEOUT_MS: u32 = 6_000;
 
+/// Waits until the coordinator knows of this many local commits. A held session reports none.
+async fn until_reported(shop: &Shop, xid: &str, steps: u32) -> Result<()> {
+    match shop.is_held() {
+        true => Ok(()),
+        false => shop.operator.until_done(xid, steps).await,
+    }
+}
+
 /// Kills the stock service after its local commit, in an order that then fails for lack of money.
 /// The stock branch can be undone only once the service is back, unless its agent is a proxy.
 pub(super) async fn service(shop: &mut Shop) -> Result<String> {
@@ -27,7 +35,7 @@ pub(super) async fn service(shop: &mut Shop) -> Result<String> {
     let done = save_step(&items);
     let paused = pending_order.watch.reach(done).await?;
     let xid = paused.step.xid.clone();
-    shop.operator.until_done(&xid, done).await?;
+    until_reported(shop, &xid, done).await?;
     shop.kill(Part::Stock)?;
     drop(paused);
     pending_order
@@ -181,7 +189,7 @@ pub(super) async fn front(shop: &mut Shop) -> Result<String> {
     let mut pending_order = PendingOrder::start_within(shop, "front-killed", 3, &items, timeout_ms);
     let paused = pending_order.watch.reach(done).await?;
     let xid = paused.step.xid.clone();
-    shop.operator.until_done(&xid, done).await?;
+    until_reported(shop, &xid, done).await?;
     if shop.side_effects.is_some() {
         // Check that the cascades and triggers in all three databases have made their changes, so
         // that the rollback has to undo them.

@@ -3,6 +3,7 @@
 mod cluster;
 mod crossing;
 mod gateway;
+mod held;
 mod hot_product;
 mod killed;
 mod message;
@@ -47,10 +48,17 @@ pub(crate) enum Layout {
     Cluster,
     Gateway,
     Proxies,
+    HeldProxies,
 }
 
 impl Layout {
-    pub(crate) const ALL: [Self; 4] = [Self::Plain, Self::Cluster, Self::Gateway, Self::Proxies];
+    pub(crate) const ALL: [Self; 5] = [
+        Self::Plain,
+        Self::Cluster,
+        Self::Gateway,
+        Self::Proxies,
+        Self::HeldProxies,
+    ];
 }
 
 /// Returns the scenarios for a mode and layout, in the order in which they run.
@@ -58,6 +66,7 @@ pub(crate) fn of(mode: ShopMode, layout: Layout) -> Vec<&'static Scenario> {
     let common: &[Scenario] = match (layout, mode) {
         (Layout::Cluster, _) => &cluster::ALL,
         (Layout::Gateway, _) => &gateway::ALL,
+        (Layout::HeldProxies, _) => &held::ALL,
         (_, ShopMode::Message) => &message::ALL,
         _ => &ALL,
     };
@@ -77,34 +86,42 @@ const SHORT_OF_MONEY: Scenario = Scenario {
     run: |shop| Box::pin(plain::short_of_money(shop)),
 };
 
+const SERVICE_KILLED: Scenario = Scenario {
+    name: "service-killed",
+    about: "a service is killed after its local commit, before the decision",
+    run: |shop| Box::pin(killed::service(shop)),
+};
+
+const FRONT_KILLED: Scenario = Scenario {
+    name: "front-killed",
+    about: "the front is killed in the middle of an order",
+    run: |shop| Box::pin(killed::front(shop)),
+};
+
+const HOT_PRODUCT: Scenario = Scenario {
+    name: "hot-product",
+    about: "64 customers compete for the last 48 tickets",
+    run: |shop| Box::pin(hot_product::run(shop)),
+};
+
+const CROSSING_ORDERS: Scenario = Scenario {
+    name: "crossing-orders",
+    about: "two orders take the same products in opposite order: one wins",
+    run: |shop| Box::pin(crossing::run(shop)),
+};
+
 const ALL: [Scenario; 7] = [
     COMMITTED,
     SHORT_OF_MONEY,
-    Scenario {
-        name: "service-killed",
-        about: "a service is killed after its local commit, before the decision",
-        run: |shop| Box::pin(killed::service(shop)),
-    },
+    SERVICE_KILLED,
     Scenario {
         name: "coordinator-killed",
         about: "the coordinator is killed between the decision and phase two",
         run: |shop| Box::pin(killed::coordinator(shop)),
     },
-    Scenario {
-        name: "front-killed",
-        about: "the front is killed in the middle of an order",
-        run: |shop| Box::pin(killed::front(shop)),
-    },
-    Scenario {
-        name: "hot-product",
-        about: "64 customers compete for the last 48 tickets",
-        run: |shop| Box::pin(hot_product::run(shop)),
-    },
-    Scenario {
-        name: "crossing-orders",
-        about: "two orders take the same products in opposite order: one wins",
-        run: |shop| Box::pin(crossing::run(shop)),
-    },
+    FRONT_KILLED,
+    HOT_PRODUCT,
+    CROSSING_ORDERS,
 ];
 
 fn order(reference: &str, user: i64, items: &[Item]) -> PlaceOrderRequest {
