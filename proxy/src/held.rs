@@ -172,7 +172,6 @@ pub(crate) async fn serve(
     (mut how, is_peer): (Client, bool),
     (packet, database): (&[u8], &[u8]),
 ) -> Result<(), ErrorResponse> {
-    let id = holder.last_client.fetch_add(1, Ordering::Relaxed);
     let user = startup::parameters(packet)
         .filter(|(name, _)| *name == b"user")
         .last();
@@ -188,9 +187,9 @@ pub(crate) async fn serve(
         }
     }
     let client = std::mem::replace(stream, Box::new(tokio::io::empty()));
-    let host = ClientHost::new(shared, holder, (id, is_peer), packet, (user, database));
+    let host = ClientHost::new(shared, holder, is_peer, packet, (user, database));
     let links = (Link::new(client), Link::new(server));
-    let (mut client, error) = Connection::new(host, &holder.options, id, links, packet)
+    let (mut client, error) = Connection::new(host, &holder.options, links, packet)
         .run(how)
         .await;
     if let Some(error) = error.filter(|error| error.code() != codes::ADMIN_SHUTDOWN) {

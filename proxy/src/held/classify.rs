@@ -194,7 +194,11 @@ fn classify(source: Source<'_>, span: Range<usize>, tokens: Tokens<'_>) -> Sql {
     let is_temporary = creates_temporary(tokens)
         || tokens.is(0, "select") && selects_into.is_some_and(|at| !tokens.is(at + 2, "from"));
     // The expressions in other statements, such as a column's default, run later.
-    let runs_now = is_query || is_temporary || tokens.is(0, "do copy set reset notify");
+    let is_filled = tokens.is(0, "create")
+        && tokens.from(1).skip("unlogged").is(0, "table")
+        && tokens.find("as with").is_some();
+    let runs_now =
+        is_query || is_temporary || is_filled || tokens.is(0, "do copy set reset notify");
     let mut markers = if runs_now {
         Markers::of_statement(tokens)
     } else {
@@ -274,7 +278,13 @@ fn creates_temporary(tokens: Tokens<'_>) -> bool {
         .skip("or")
         .skip("replace")
         .skip("local global");
-    tokens.is(0, "create") && kind.is(0, "temp temporary")
+    tokens.is(0, "create")
+        && (kind.is(0, "temp temporary")
+            || kind
+                .0
+                .iter()
+                .take(5)
+                .any(|token| is_word(*token, "pg_temp")))
 }
 
 fn with_kind(sql: Sql, tokens: Tokens<'_>) -> Sql {

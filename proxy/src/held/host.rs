@@ -3,7 +3,7 @@
 use std::{
     future::{pending, poll_fn},
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     task::Poll,
     time::{Duration, Instant},
 };
@@ -53,14 +53,14 @@ impl<'a> ClientHost<'a> {
     pub(super) fn new(
         shared: &'a Arc<Shared>,
         holder: &'a Arc<Holder>,
-        (id, is_peer): (u64, bool),
+        is_peer: bool,
         startup: &'a [u8],
         (user, database): (&'a [u8], &[u8]),
     ) -> Self {
         Self {
             shared,
             holder,
-            id,
+            id: 0,
             is_peer,
             startup,
             user,
@@ -190,6 +190,11 @@ impl Host for ClientHost<'_> {
             }
         }
         statements
+    }
+
+    fn new_id(&mut self) -> u64 {
+        self.id = self.holder.last_client.fetch_add(1, Ordering::Relaxed);
+        self.id
     }
 
     fn now(&self) -> Instant {

@@ -36,7 +36,8 @@ impl Markers {
                 index == 0 || tokens.is_symbol(index - 1, "(") || tokens.is_symbol(index - 1, ")");
             is_first && tokens.is(index, "insert update delete merge")
         };
-        markers.writes = is_write(0) || tokens.is(0, "with") && (0..tokens.0.len()).any(is_write);
+        markers.writes =
+            is_write(0) || tokens.is(0, "with create") && (0..tokens.0.len()).any(is_write);
         for body in tokens
             .0
             .iter()
@@ -91,12 +92,13 @@ impl Markers {
 
     /// Reads the statement that creates a temporary table or view.
     pub(super) fn temporary_table(&mut self, tokens: Tokens<'_>) {
-        let Some(keyword) = (0..tokens.0.len()).find(|index| tokens.is(*index, "temp temporary"))
-        else {
+        let is_keyword = |index: &usize| tokens.is(*index, "temp temporary table view sequence");
+        let Some(keyword) = (0..tokens.0.len()).find(is_keyword) else {
             return;
         };
         let mut name = tokens
-            .from(keyword + 1)
+            .from(keyword)
+            .skip("temp temporary")
             .skip("recursive")
             .skip("table view sequence");
         if name.is(0, "if") && name.is(1, "not") {

@@ -166,11 +166,10 @@ impl<H: Host> std::fmt::Debug for Connection<'_, H> {
 }
 
 impl<'a, H: Host> Connection<'a, H> {
-    /// Starts a connection whose client has sent `startup`. No two may have the same `id`.
+    /// Starts a connection whose client has sent `startup`.
     pub fn new(
-        host: H,
+        mut host: H,
         options: &'a Options,
-        id: u64,
         (client, own): (H::Link, H::Link),
         startup: &[u8],
     ) -> Self {
@@ -178,9 +177,9 @@ impl<'a, H: Host> Connection<'a, H> {
         own.pipe.output.extend_from_slice(startup);
         own.settings = Some(0);
         Self {
+            id: host.new_id(),
             host,
             options,
-            id,
             client: Pipe::new(client),
             servers: Servers {
                 current: Place::Own,

@@ -18,6 +18,9 @@ pub trait Host: Send {
     /// Splits a text into its statements. A text without any gives one that does nothing.
     fn split(&self, text: &[u8]) -> Vec<Sql>;
 
+    /// Gives the client a number that no other has had, by which held sessions tell clients apart.
+    fn new_id(&mut self) -> u64;
+
     /// The current time.
     fn now(&self) -> Instant;
 

@@ -200,6 +200,7 @@ impl<H: Host> Connection<'_, H> {
             (sent.map(|sent| &sent.effect), tag)
             && !prepared.is_described_by(&body)
         {
+            self.batch.unanswered.pop_front();
             // The client would decode the rows wrongly. The statement is already running, so only a
             // lost connection tells the truth about it.
             let message =
@@ -350,6 +351,8 @@ impl<H: Host> Connection<'_, H> {
         if sql.kind == Kind::DiscardAll {
             self.settings.discard();
             self.servers.peer = None;
+            // What the client has left on a held session now counts as another client's.
+            self.id = self.host.new_id();
             self.servers.own.settings = Some(self.settings.version);
             (self.locks, self.has_temporary_tables) = (SessionLocks::default(), false);
         }
