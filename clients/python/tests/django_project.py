@@ -11,7 +11,15 @@ from django.db import connections, models, transaction
 from django.http import HttpResponse, StreamingHttpResponse
 from django.test import override_settings
 from django.urls import path
-from support import DIRECT_URL, MARIADB_URL, PLAIN_WRITE, PROXY_URL, REQUIRED, django_database
+from support import (
+    DIRECT_URL,
+    HELD_URL,
+    MARIADB_URL,
+    PLAIN_WRITE,
+    PROXY_URL,
+    REQUIRED,
+    django_database,
+)
 
 import accede
 
@@ -27,6 +35,9 @@ settings.configure(
             PROXY_URL, options=REQUIRED, pool={"min_size": 2, "max_size": 2}
         ),
         "second": django_database(PROXY_URL, options=REQUIRED, server_side_binding=True),
+        "held": django_database(
+            HELD_URL, options=REQUIRED, server_side_binding=True, prepare_threshold=0
+        ),
         "direct": django_database(DIRECT_URL),
         "mariadb": {
             "ENGINE": "django.db.backends.mysql",

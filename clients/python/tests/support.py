@@ -22,6 +22,10 @@ import accede.psycopg
 COORDINATOR = os.environ["ACCEDE_COORDINATOR"]
 PROXY_URL = os.environ["ACCEDE_TEST_PROXY_URL"]
 DIRECT_URL = os.environ["ACCEDE_TEST_DIRECT_URL"]
+HELD_URL = os.environ["ACCEDE_TEST_HELD_URL"]
+HELD_DIRECT_URL = os.environ["ACCEDE_TEST_HELD_DIRECT_URL"]
+OTHER_URL = os.environ["ACCEDE_TEST_OTHER_URL"]
+OTHER_DIRECT_URL = os.environ["ACCEDE_TEST_OTHER_DIRECT_URL"]
 MARIADB_URL = os.environ["ACCEDE_TEST_MARIADB_URL"]
 REQUIRED = "-c accede.xid=required"
 SETTINGS = {"accede.xid": "required"}
@@ -38,17 +42,17 @@ def unique():
     return uuid.uuid4().hex
 
 
-def direct(statement, *parameters):
-    with psycopg.connect(DIRECT_URL, autocommit=True) as connection:
+def direct(statement, *parameters, url=DIRECT_URL):
+    with psycopg.connect(url, autocommit=True) as connection:
         return connection.execute(statement, parameters or None).fetchall()
 
 
-def connect(**options):
-    return accede.psycopg.install(psycopg.connect(PROXY_URL, options=REQUIRED, **options))
+def connect(url=PROXY_URL, **options):
+    return accede.psycopg.install(psycopg.connect(url, options=REQUIRED, **options))
 
 
-async def connect_asyncpg():
-    return accede.asyncpg.install(await asyncpg.connect(PROXY_URL, server_settings=SETTINGS))
+async def connect_asyncpg(url=PROXY_URL):
+    return accede.asyncpg.install(await asyncpg.connect(url, server_settings=SETTINGS))
 
 
 def insert(email):
@@ -75,8 +79,8 @@ def django_database(url, **options):
     return {**given, "ENGINE": engine, "NAME": given["DBNAME"], "OPTIONS": options}
 
 
-def emails(prefix):
-    rows = direct("SELECT email FROM customer WHERE starts_with(email, %s)", prefix)
+def emails(prefix, url=DIRECT_URL):
+    rows = direct("SELECT email FROM customer WHERE starts_with(email, %s)", prefix, url=url)
     return {email.removeprefix(prefix) for (email,) in rows}
 
 
@@ -125,8 +129,8 @@ class Crowd:
 
     JOBS = range(36)
 
-    def __init__(self):
-        self.prefix, self.xids = unique(), []
+    def __init__(self, direct_url=DIRECT_URL):
+        self.prefix, self.xids, self._direct_url = unique(), [], direct_url
 
     def run(self, write):
         def job(n):
@@ -163,7 +167,8 @@ class Crowd:
     def _compare(self):
         statuses = sorted(ended(xid)[0] for xid in self.xids if xid)
         assert statuses == ["COMMITTED"] * 12 + ["ROLLED_BACK"] * 12
-        assert emails(self.prefix) == {f"{n}{s}" for n in self.JOBS if n % 3 != 2 for s in "ab"}
+        kept = {f"{n}{s}" for n in self.JOBS if n % 3 != 2 for s in "ab"}
+        assert emails(self.prefix, self._direct_url) == kept
 
 
 @contextmanager

@@ -61,6 +61,39 @@ def test_hooks_wait_out_an_unknown_outcome(impatient):
         assert ran.wait(60)
 
 
+@pytest.mark.parametrize("is_called", [False, True])
+def test_commit_hooks_wait_until_the_rows_are_visible(is_called, monkeypatch):
+    ran, hiding = [], [{"status": "STATUS_COMMITTING", "hidden": True}] * 3
+
+    def interfere(method, forward):
+        status, headers, response = forward()
+        if response.get("decision") == "DECISION_COMMIT" and hiding:
+            response |= hiding.pop()
+        return status, headers, response
+
+    with relay(interfere) as coordinator:
+        monkeypatch.setattr(_poller, "default_coordinator", lambda: coordinator)
+        if is_called:
+            with accede.use_xid(xid := coordinator.begin("elsewhere")):
+                accede.after_commit(lambda: ran.append(len(hiding)))
+            coordinator.commit(xid)
+        else:
+            with accede.transaction("test", coordinator=coordinator):
+                accede.after_commit(lambda: ran.append(len(hiding)))
+        assert wait_for(lambda: ran) == [0]
+
+
+def test_commit_hooks_do_not_wait_for_phase_two_of_visible_rows():
+    def interfere(method, forward):
+        status, headers, response = forward()
+        return status, headers, response | {"status": "STATUS_COMMITTING"}
+
+    ran = []
+    with relay(interfere) as coordinator, accede.transaction("test", coordinator=coordinator):
+        accede.after_commit(lambda: ran.append(1))
+    assert ran
+
+
 def test_a_rollback_hook_runs_after_a_cancellation():
     @accede.transaction("test")
     async def work():

@@ -4,21 +4,17 @@ from contextlib import closing, suppress
 import psycopg2.extras
 import psycopg_pool
 import pytest
+from engines import ASYNC, SYNC, Customer, make_engine, on_every_driver
 from sqlalchemy import (
-    Column,
-    Integer,
     NullPool,
-    Text,
     create_engine,
     insert,
-    make_url,
     select,
     text,
 )
 from sqlalchemy.exc import DBAPIError, IntegrityError
-from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
-from sqlalchemy.orm import Session, declarative_base
-from sqlalchemy.util import greenlet_spawn
+from sqlalchemy.ext.asyncio import AsyncSession
+from sqlalchemy.orm import Session
 from support import (
     CONFLICT,
     PLAIN_WRITE,
@@ -35,29 +31,6 @@ from support import (
 )
 
 import accede.sqlalchemy
-
-SYNC, ASYNC = ["psycopg", "psycopg2", "pg8000"], ["psycopg_async", "asyncpg"]
-
-
-class Customer(declarative_base()):
-    __tablename__ = "customer"
-    id, email = Column(Integer, primary_key=True), Column(Text)
-
-
-def make_engine(driver, size=2):
-    required = {"options": REQUIRED}
-    if driver == "asyncpg":
-        required = {"server_settings": {"accede.xid": "required"}}
-    if driver == "pg8000":
-        required = {"startup_params": {"accede.xid": "required"}}
-    engine = (create_engine if driver in SYNC else create_async_engine)(
-        make_url(PROXY_URL).set(drivername=f"postgresql+{driver}"),
-        connect_args=required,
-        pool_size=size,
-        max_overflow=0,
-        pool_pre_ping=True,
-    )
-    return accede.sqlalchemy.install(engine)
 
 
 def create(session, email):
@@ -102,24 +75,6 @@ def test_a_pool_underneath_sqlalchemy():
         engine = create_engine("postgresql+psycopg://", poolclass=NullPool, creator=pool.getconn)
         accede.sqlalchemy.install(engine)
         Crowd().run(lambda email: create_with(engine, email))
-
-
-def on_every_driver(test):
-    """Runs `test(engine, prefix)` on one connection. Async engines run it as their own API does."""
-
-    @pytest.mark.parametrize("driver", SYNC + ASYNC)
-    def run(driver):
-        def with_engine():
-            engine = make_engine(driver, size=1)
-            engine = getattr(engine, "sync_engine", engine)
-            try:
-                test(engine, unique())
-            finally:
-                engine.dispose()
-
-        with_engine() if driver in SYNC else asyncio.run(greenlet_spawn(with_engine))
-
-    return run
 
 
 def add(connection, email):

@@ -58,6 +58,8 @@ class OwnHooks:
     def __init__(self, xid: str, deadline: float, coordinator: Coordinator) -> None:
         self.xid, self._deadline, self._coordinator = xid, deadline, coordinator
         self.outcome: Outcome | None = None
+        self.is_hidden = False
+        """The rows of the commit are not visible yet, so the poller must run the hooks."""
         self.is_ending = False
         self._hooks: deque[Hook] = deque()
         self._is_over = False
@@ -86,7 +88,7 @@ class OwnHooks:
             await hook.run_async()
 
     def hand_over(self) -> None:
-        """Leaves to the poller what remains after an unknown outcome or a cancellation."""
+        """Leaves to the poller what could not run yet, as after an unknown outcome."""
         with self._lock:
             self._is_over, hooks = True, list(self._hooks)
             self._hooks.clear()
@@ -94,7 +96,7 @@ class OwnHooks:
             _poller.poller.add(self.xid, self._deadline, self._coordinator, hooks)
 
     def _due(self) -> Iterator[Hook]:
-        while self.outcome in (Outcome.COMMITTED, Outcome.ROLLED_BACK):
+        while self.outcome in (Outcome.COMMITTED, Outcome.ROLLED_BACK) and not self.is_hidden:
             with self._lock:
                 if not self._hooks:
                     return

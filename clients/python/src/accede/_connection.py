@@ -11,16 +11,19 @@ from enum import Enum, IntEnum, auto
 from typing import Any
 from weakref import WeakKeyDictionary
 
+from . import _bypass
 from ._context import Scope, current_scope
 from ._waiting import in_thread
 from ._work import Work, attempts
 
 # Its number of rows is a `Found`. Neither half proves a write on its own: FOR UPDATE also assigns
-# a transaction id, and preparing a write also takes the lock.
+# a transaction id, and preparing a write also takes the lock. In a held session, the first id is
+# that of the whole global transaction, and the local one is a savepoint with an id of its own.
 PROBE = (
-    "SELECT 1 WHERE pg_current_xact_id_if_assigned() IS NOT NULL UNION ALL "
-    "(SELECT 1 FROM pg_catalog.pg_locks WHERE pg_current_xact_id_if_assigned() IS NOT NULL "
-    "AND pid = pg_backend_pid() AND mode = 'RowExclusiveLock' LIMIT 1)"
+    "SELECT generate_series(0, bool_or(mode = 'RowExclusiveLock')::int) FROM pg_catalog.pg_locks "
+    "WHERE pg_current_xact_id_if_assigned() IS NOT NULL AND pid = pg_backend_pid() "
+    "HAVING count(*) FILTER (WHERE locktype = 'transactionid') "
+    "> CASE current_setting('accede.held', true) WHEN 'on' THEN 1 ELSE 0 END"
 )
 
 # These need no XID, and some drivers refuse a SET in the failed transaction that they end.
@@ -72,6 +75,7 @@ class Link:
         self.told: str | None = None
         """The value that the proxy holds, if known. A connection may have been used before."""
         self.local: LocalTransaction | None = None
+        self._may_bypass_proxy = True
 
     def state(self) -> State:
         raise NotImplementedError
@@ -94,7 +98,7 @@ class Link:
             yield Query(f"SET accede.xid = '{setting}'")
             self.told = setting
 
-    def start(self) -> Iterator[Query]:
+    def start(self, statement: object) -> Iterator[Query]:
         scope, state, local = current_scope(), self.state(), self.local
         if local is None or (state is State.IDLE and not local.is_running):
             self._end(committed=False)
@@ -114,6 +118,9 @@ class Link:
             yield from local.look_before_leaving(can_ask=state is State.OPEN)
         local.found = None
         yield from self.tell(setting)
+        if self._may_bypass_proxy and setting == scope.xid and _bypass.is_write(statement):
+            yield Query(_bypass.check(setting))
+            self._may_bypass_proxy = False
 
     def start_ending(self, commits: bool) -> None:
         if local := self.local:

@@ -6,6 +6,7 @@ import functools
 import os
 import time
 from collections.abc import Sequence
+from dataclasses import dataclass
 from enum import Enum
 from typing import Any
 
@@ -26,6 +27,18 @@ class Outcome(str, Enum):
 
     def __str__(self) -> str:
         return self.value
+
+
+@dataclass(frozen=True)
+class Verdict:
+    """The coordinator's response about a transaction."""
+
+    outcome: Outcome
+    is_hidden: bool
+    """It has committed, but a held session's rows are not visible yet."""
+    is_retryable: bool
+    code: str
+    detail: str
 
 
 # Seconds for which each call is retried. A commit outlasts a restart or a change of leader, whereas
@@ -98,11 +111,9 @@ class Coordinator:
 
         If the decision is to roll back, it first waits up to `undo_wait` seconds for the undo.
         """
-        response = self._ask("Commit", xid)
-        if _outcome(response) is Outcome.ROLLED_BACK:
-            self._wait_for_undo(xid, response, undo_wait)
-            reason = response.get("reason") or {}
-            raise rolled_back(xid, reason.get("code", "CODE_UNSPECIFIED"), reason.get("detail", ""))
+        verdict = self._commit(xid, undo_wait)
+        if verdict.outcome is Outcome.ROLLED_BACK:
+            raise rolled_back(xid, verdict.code, verdict.detail, verdict.is_retryable)
 
     def roll_back(self, xid: str, reason: str, *, undo_wait: float = 0) -> Outcome | None:
         """Requests a rollback, and waits up to `undo_wait` seconds until the writes are undone.
@@ -110,6 +121,20 @@ class Coordinator:
         Returns the outcome, or None if it is unknown. A failure is only logged, so that it hides
         no other error.
         """
+        verdict = self._roll_back(xid, reason, undo_wait)
+        return verdict.outcome if verdict else None
+
+    def outcome(self, xid: str) -> Outcome:
+        """Returns the transaction's state, or raises OutcomeUnknownError."""
+        return _outcome(self._ask("GetOutcome", xid))
+
+    def _commit(self, xid: str, undo_wait: float) -> Verdict:
+        response = self._ask("Commit", xid)
+        if _outcome(response) is Outcome.ROLLED_BACK:
+            self._wait_for_undo(xid, response, undo_wait)
+        return _verdict(response)
+
+    def _roll_back(self, xid: str, reason: str, undo_wait: float) -> Verdict | None:
         line = " ".join("".join(c if c.isprintable() else " " for c in reason[:4096]).split())
         short = line.encode()[:_MAX_REASON_BYTES].decode(errors="ignore")
         try:
@@ -117,20 +142,15 @@ class Coordinator:
         except OutcomeUnknownError as error:
             log.warning("transaction %s will roll back at its timeout: %s", xid, error.reason)
             return None
-        outcome = _outcome(response)
-        if outcome is Outcome.COMMITTED:
+        if _outcome(response) is Outcome.COMMITTED:
             log.error("cannot roll back transaction %s: another client has committed it", xid)
         else:
             self._wait_for_undo(xid, response, undo_wait)
-        return outcome
+        return _verdict(response)
 
-    def outcome(self, xid: str) -> Outcome:
-        """Returns the transaction's state, or raises OutcomeUnknownError."""
-        return _outcome(self._ask("GetOutcome", xid))
-
-    def _poll(self, xid: str, patience: float) -> Outcome:
+    def _poll(self, xid: str, patience: float) -> Verdict:
         """Like `outcome`, for a caller that asks again later. Raises CallError."""
-        return _outcome(self._call("GetOutcome", _about(xid), patience))
+        return _verdict(self._call("GetOutcome", _about(xid), patience))
 
     def _wait_for_undo(self, xid: str, response: dict[str, Any], seconds: float) -> None:
         if seconds <= 0:
@@ -195,9 +215,9 @@ def outcome(xid: str) -> Outcome:
     return default_coordinator().outcome(xid)
 
 
-def rolled_back(xid: str, code: str, detail: str) -> RolledBackError:
+def rolled_back(xid: str, code: str, detail: str, retryable: bool = False) -> RolledBackError:
     text = _CAUSES.get(code, code) + (f" ({detail})" if detail else "")
-    return RolledBackError(xid, code, text, detail)
+    return RolledBackError(xid, code, text, detail, retryable)
 
 
 def _about(xid: str) -> dict[str, str]:
@@ -206,6 +226,17 @@ def _about(xid: str) -> dict[str, str]:
 
 def _outcome(response: dict[str, Any]) -> Outcome:
     return _OUTCOMES.get(response.get("decision"), Outcome.ACTIVE)
+
+
+def _verdict(response: dict[str, Any]) -> Verdict:
+    reason = response.get("reason") or {}
+    return Verdict(
+        _outcome(response),
+        is_hidden=bool(response.get("hidden")),
+        is_retryable=bool(response.get("retryable")),
+        code=reason.get("code", "CODE_UNSPECIFIED"),
+        detail=reason.get("detail", ""),
+    )
 
 
 def _variable(name: str) -> str | None:

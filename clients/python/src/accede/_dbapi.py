@@ -66,12 +66,14 @@ class DbApiLink(Link):
 
     def run(self, statement: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         with self.stopping():
-            text = next((it for it in args if isinstance(it, str)), "")
-            if ending := ENDING.fullmatch(text):
+            text = next((it for it in args if isinstance(it, (str, bytes))), "")
+            ending = ENDING.fullmatch(text) if isinstance(text, str) else None
+            if ending:
                 super().start_ending(commits=ending[1].upper() == "COMMIT")
             else:
-                self._send(self.start())
-            self._has_begun = not getattr(self._driver(), "autocommit", False)
+                self._send(self.start(text))
+            stays_open = not ending or ending[2] is not None
+            self._has_begun = stays_open and not getattr(self._driver(), "autocommit", False)
             return statement(*args, **kwargs)
 
     def tell_now(self) -> None:

@@ -29,8 +29,10 @@ CannotBeginError = BeginError
 class RolledBackError(AccedeError):
     """The code succeeded, but the transaction rolled back. None of its changes persist."""
 
-    def __init__(self, xid: str, cause: str, reason: str, detail: str = "") -> None:
-        super().__init__(xid, cause, reason, detail)
+    def __init__(
+        self, xid: str, cause: str, reason: str, detail: str = "", retryable: bool = False
+    ) -> None:
+        super().__init__(xid, cause, reason, detail, retryable)
         self.xid = xid
         self.code = self.cause = cause
         """The coordinator's code, such as `TIMED_OUT`."""
@@ -38,6 +40,8 @@ class RolledBackError(AccedeError):
         """What the code leaves open, such as the reason that `roll_back_only` was given."""
         self.reason = reason
         """The code in words, with the detail."""
+        self.retryable = retryable
+        """The cause was a deadlock or a serialization failure, so a new transaction may succeed."""
 
     def __str__(self) -> str:
         return f"transaction {self.xid} was rolled back: {self.reason}"

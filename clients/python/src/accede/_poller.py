@@ -102,9 +102,14 @@ class Poller:
 
     def _ask(self, waiting: _Waiting) -> str | None:
         """Updates the outcome. Returns a reason if asking again is pointless."""
+        hopeless = "its outcome is still unknown"
         try:
             coordinator = waiting.coordinator or default_coordinator()
-            waiting.outcome = coordinator._poll(waiting.xid, _SECONDS_PER_CALL)
+            verdict = coordinator._poll(waiting.xid, _SECONDS_PER_CALL)
+            if verdict.is_hidden:
+                hopeless = "it has committed, but its rows are still not visible"
+            else:
+                waiting.outcome = verdict.outcome
         except Exception as error:
             if isinstance(error, CallError) and error.is_unknown_xid:
                 return str(error)
@@ -115,7 +120,7 @@ class Poller:
                     waiting.xid,
                     error,
                 )
-        return "its outcome is still unknown" if time.monotonic() > waiting.give_up else None
+        return hopeless if time.monotonic() > waiting.give_up else None
 
     def _start_running(self, decided: _Waiting) -> None:
         self._decided.append(decided)

@@ -32,20 +32,24 @@ def retry(work: Callable[[], Any]) -> Any:
     deadline, or after 10 seconds without one. If `work` is asynchronous, await the result.
     The `after_commit` hooks of a failed attempt are dropped.
     """
-    retries = _Retries()
+    retries = _LocalRetries()
+    result = repeat(work, retries)
+    return repeat_async(work, retries, result) if inspect.isawaitable(result) else result
+
+
+def repeat(work: Callable[[], Any], retries: Retries) -> Any:
     while True:
         try:
             with retries.attempt():
-                result = work()
+                return work()
         except Exception as error:
             if (pause := retries.pause_after(error)) is None:
                 raise
             time.sleep(pause)
-        else:
-            return _retry_async(work, result, retries) if inspect.isawaitable(result) else result
 
 
-async def _retry_async(work: Callable[[], Any], first: Any, retries: _Retries) -> Any:
+async def repeat_async(work: Callable[[], Any], retries: Retries, first: Any = None) -> Any:
+    """`first` is the awaitable of an attempt that has begun already."""
     while True:
         try:
             with retries.attempt(resumes=first is not None):
@@ -57,11 +61,11 @@ async def _retry_async(work: Callable[[], Any], first: Any, retries: _Retries) -
             await asyncio.sleep(pause)
 
 
-class _Retries:
+class Retries:
+    """The attempts of one call. A subclass decides whether there is another."""
+
     def __init__(self) -> None:
         self._scope = current_scope()
-        self._give_up = self._scope.deadline or time.monotonic() + _SECONDS_WITHOUT_DEADLINE
-        self._pauses = pauses(0.005, 0.25)
         # Inside an `except` block, this is the context of every error, and the cause of none.
         self._earlier_error = sys.exc_info()[1]
 
@@ -84,18 +88,9 @@ class _Retries:
 
     def pause_after(self, error: Exception) -> float | None:
         """Returns the seconds until the next attempt, or None if there must be none."""
-        if self._scope.rollback_reason is not None or not self._is_conflict(error):
-            return None
-        if not self._attempt.can_repeat():
-            log.warning(
-                "accede.retry cannot repeat a local transaction that is still open or had written "
-                "before; begin and end it inside the function that retry runs"
-            )
-            return None
-        pause = random.uniform(0, next(self._pauses))
-        return pause if time.monotonic() + pause < self._give_up else None
+        raise NotImplementedError
 
-    def _is_conflict(self, error: BaseException) -> bool:
+    def is_conflict(self, error: BaseException) -> bool:
         seen = {id(self._earlier_error)}
         causes: list[object] = [error]
         while causes:
@@ -109,6 +104,25 @@ class _Retries:
             if not cause.__suppress_context__:
                 causes.append(cause.__context__)
         return False
+
+
+class _LocalRetries(Retries):
+    def __init__(self) -> None:
+        super().__init__()
+        self._give_up = self._scope.deadline or time.monotonic() + _SECONDS_WITHOUT_DEADLINE
+        self._pauses = pauses(0.005, 0.25)
+
+    def pause_after(self, error: Exception) -> float | None:
+        if self._scope.rollback_reason is not None or not self.is_conflict(error):
+            return None
+        if not self._attempt.can_repeat():
+            log.warning(
+                "accede.retry cannot repeat a local transaction that is still open or had written "
+                "before; begin and end it inside the function that retry runs"
+            )
+            return None
+        pause = random.uniform(0, next(self._pauses))
+        return pause if time.monotonic() + pause < self._give_up else None
 
 
 def _sqlstate(error: BaseException) -> object:

@@ -13,8 +13,9 @@ from datetime import timedelta
 from ._blocks import decorate
 from ._commit_hooks import OwnHooks
 from ._context import Function, Scope, current_scope, entered
-from ._coordinator import Coordinator, Outcome, default_coordinator, rolled_back
-from ._errors import RolledBackError, describe
+from ._coordinator import Coordinator, Outcome, Verdict, default_coordinator, rolled_back
+from ._errors import UsageError, describe
+from ._rerun import rerunning
 from ._waiting import in_thread
 from ._work import ask, ask_async, could_block_undo, obstacle
 
@@ -27,6 +28,7 @@ def transaction(
     timeout: float | timedelta = 60,
     coordinator: Coordinator | None = None,
     undo_wait: float | timedelta = 5,
+    retries: int = 0,
 ) -> Transaction:
     """A global transaction, for `with`, `async with`, or as a decorator of either kind of function.
 
@@ -38,13 +40,17 @@ def transaction(
     is undecided after `timeout` seconds. After a rollback, this waits up to `undo_wait` seconds
     until the writes are undone.
 
+    After a deadlock or a serialization failure, a decorated function runs again in a new
+    transaction, up to `retries` times. It does not if it has joined another transaction.
+
     Raises BeginError, RolledBackError or OutcomeUnknownError.
     """
     if not isinstance(name, str):
         raise TypeError('a transaction needs a name, as in @accede.transaction("place-order")')
-    return Transaction(
-        name, _seconds("timeout", timeout, 0.001), coordinator, _seconds("undo_wait", undo_wait, 0)
-    )
+    if not isinstance(retries, int) or retries < 0:
+        raise ValueError(f"the transaction's retries must be an integer from 0, not {retries!r}")
+    timeout, undo_wait = _seconds("timeout", timeout, 0.001), _seconds("undo_wait", undo_wait, 0)
+    return Transaction(name, timeout, coordinator, undo_wait, retries)
 
 
 def _seconds(what: str, span: float | timedelta, least: float) -> float:
@@ -61,20 +67,29 @@ class Transaction:
     """Created by `transaction`. Entering it gives the XID."""
 
     def __init__(
-        self, name: str, timeout: float, coordinator: Coordinator | None, undo_wait: float = 5
+        self,
+        name: str,
+        timeout: float,
+        coordinator: Coordinator | None,
+        undo_wait: float = 5,
+        retries: int = 0,
     ) -> None:
         self._name, self._timeout, self._given_coordinator = name, timeout, coordinator
-        self._undo_wait = undo_wait
+        self._undo_wait, self._retries = undo_wait, retries
         self._unused = threading.Lock()
         self._scope = Scope()
         self._hooks: OwnHooks | None = None
         """None if this has joined another transaction."""
+        self._verdict: Verdict | None = None
         self._exits = ExitStack()
         self._undecided: set[OwnHooks] = set()
 
     def __call__(self, function: Function) -> Function:
         settings = self._name, self._timeout, self._given_coordinator, self._undo_wait
-        return decorate(function, functools.partial(Transaction, *settings), "accede.transaction")
+        new = functools.partial(Transaction, *settings)
+        if self._retries:
+            return rerunning(function, new, self._retries)
+        return decorate(function, new, "accede.transaction")
 
     def __enter__(self) -> str:
         return self._join() or self._enter(self._begin(), synchronously=True)
@@ -130,6 +145,11 @@ class Transaction:
         return self._given_coordinator or default_coordinator()
 
     def _join(self) -> str | None:
+        if self._retries:
+            raise UsageError(
+                f"transaction {self._name!r} has retries, but a `with` block cannot be repeated; "
+                "move the block into a function, and decorate that"
+            )
         if not self._unused.acquire(blocking=False):
             raise RuntimeError(
                 f"transaction {self._name!r} was entered twice; call accede.transaction in each "
@@ -172,19 +192,24 @@ class Transaction:
         undo_wait = self._undo_wait if waits else 0
 
         def end() -> None:
-            if reason is not None:
-                hooks.outcome = coordinator.roll_back(xid, reason, undo_wait=undo_wait)
-                if error is None:
-                    raise rolled_back(xid, "REQUESTED", reason)
+            if reason is None:
+                verdict = coordinator._commit(xid, undo_wait)
+                self._note(hooks, verdict)
+                if verdict.outcome is Outcome.ROLLED_BACK:
+                    raise rolled_back(xid, verdict.code, verdict.detail, verdict.is_retryable)
                 return
-            try:
-                coordinator.commit(xid, undo_wait=undo_wait)
-            except RolledBackError:
-                hooks.outcome = Outcome.ROLLED_BACK
-                raise
-            hooks.outcome = Outcome.COMMITTED
+            if confirmed := coordinator._roll_back(xid, reason, undo_wait):
+                self._note(hooks, confirmed)
+            if error is None:
+                is_retryable = confirmed is not None and confirmed.is_retryable
+                raise rolled_back(xid, "REQUESTED", reason, is_retryable)
 
         return end
+
+    def _note(self, hooks: OwnHooks, verdict: Verdict) -> None:
+        # In this order, because another thread may be looking for hooks that are due.
+        hooks.is_hidden = verdict.is_hidden
+        self._verdict, hooks.outcome = verdict, verdict.outcome
 
 
 def _is_interruption(error: BaseException | None) -> bool:

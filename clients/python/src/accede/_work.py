@@ -60,7 +60,7 @@ class Work:
 
 
 class Attempt:
-    """One run of the function that `retry` was given."""
+    """One run of the function that `retry` or `transaction(retries=…)` repeats."""
 
     def __init__(self, xid: str | None) -> None:
         self.xid, self.began = xid, next(_clock)

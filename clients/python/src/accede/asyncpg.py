@@ -111,8 +111,8 @@ class _Protocol:
         self._link.note_closing()
         self._protocol.abort()
 
-    async def prepare(self, *args: Any, **kwargs: Any) -> Any:
-        return await self._send(self._protocol.prepare, *args, **kwargs)
+    async def prepare(self, name: str, query: str, *args: Any, **kwargs: Any) -> Any:
+        return await self._send(query, self._protocol.prepare, name, query, *args, **kwargs)
 
     async def query(self, query: str, timeout: Any) -> Any:
         if not ENDING.fullmatch(query):
@@ -128,17 +128,19 @@ class _Protocol:
 
     async def _run(self, operation: Any, /, *args: Any, **kwargs: Any) -> Any:
         was_idle = self._link.state() is State.IDLE
-        result = await self._send(operation, *args, **kwargs)
+        statement = args[0] if args else kwargs.get("state")
+        text = getattr(statement, "query", statement)
+        result = await self._send(text, operation, *args, **kwargs)
         if was_idle and self._link.local:
             # That was a BEGIN.
             self._link.local.found = Found.NOTHING
         await self._ask_ahead()
         return result
 
-    async def _send(self, operation: Any, /, *args: Any, **kwargs: Any) -> Any:
+    async def _send(self, text: object, operation: Any, /, *args: Any, **kwargs: Any) -> Any:
         await self._take_turn()
         with self._link.stopping():
-            for query in self._link.start():
+            for query in self._link.start(text):
                 query.rows = await self._link.count(query.text)
             return await operation(*args, **kwargs)
 

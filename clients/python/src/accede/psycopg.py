@@ -8,7 +8,7 @@ import weakref
 from collections.abc import Callable, Generator
 from typing import Any, TypeVar
 
-from psycopg import AsyncConnection, Connection
+from psycopg import AsyncConnection, AsyncCursor, Connection, Cursor
 
 from ._connection import LIBPQ_STATES, PROBE, Found, Link, State, links
 
@@ -46,9 +46,28 @@ def _hook_pool(pool: Any) -> None:
 
 def _hook_connection(connection: Any) -> None:
     if not hasattr(connection, "_accede"):
+        _watch_cursors()
         connection._accede = _Link(connection)
         connection.__class__ = _hooked(connection.__class__)
     links[connection] = connection._accede
+
+
+@functools.cache
+def _watch_cursors() -> None:
+    """A cursor tells its connection that a statement starts, but not which."""
+
+    def watch(cursor_class: Any) -> None:
+        start_query = cursor_class._start_query
+
+        def _start_query(cursor: Any, query: object = None) -> Any:
+            if link := getattr(cursor.connection, "_accede", None):
+                link.next_statement = query
+            return start_query(cursor, query)
+
+        cursor_class._start_query = _start_query
+
+    watch(Cursor)
+    watch(AsyncCursor)
 
 
 @functools.cache
@@ -58,7 +77,8 @@ def _hooked(base: Any) -> type:
     class Hooked(base):  # type: ignore[misc]
         def _start_query(self) -> _Steps:
             """Every kind of cursor calls this before each statement."""
-            for query in self._accede.start():
+            statement, self._accede.next_statement = self._accede.next_statement, None
+            for query in self._accede.start(statement):
                 result = yield from self._exec_command(query.text)
                 if self._pipeline:
                     # An earlier error would make the server skip the statement.
@@ -96,6 +116,7 @@ class _Link(Link):
         super().__init__()
         self._connection: Callable[[], Any] = weakref.ref(connection)
         self._awaits_sync = False
+        self.next_statement: object = None
 
     def await_sync(self, pipeline: Any) -> None:
         """A pipeline's statements commit at its next Sync, but look idle once they have results."""
