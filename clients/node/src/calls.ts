@@ -27,6 +27,10 @@ export interface State {
   readonly outcome: Outcome;
   /** Goes on changing after the decision, while the branches finish. */
   readonly status: unknown;
+  /** It has committed, but a held session's rows are not visible yet. */
+  readonly isHidden: boolean;
+  /** It was rolled back for a deadlock or a serialization failure. */
+  readonly isRetryable: boolean;
   readonly reason: { readonly code?: string; readonly detail?: string };
 }
 
@@ -120,8 +124,9 @@ export function defaultCalls(): Calls {
   return (fromEnvironment ??= new Calls({}));
 }
 
-export function rolledBackError({ xid, reason }: State): RolledBackError {
-  return new RolledBackError(xid, reason.code ?? "CODE_UNSPECIFIED", reason.detail ?? "");
+export function rolledBackError({ xid, reason, isRetryable }: State): RolledBackError {
+  const { code = "CODE_UNSPECIFIED", detail = "" } = reason;
+  return new RolledBackError(xid, code, detail, isRetryable);
 }
 
 export function checkDuration(option: string, ms: number, least = 1): void {
@@ -143,10 +148,11 @@ const OUTCOMES = new Map<unknown, Outcome>([
   ["DECISION_UNSPECIFIED", Outcome.ACTIVE],
 ]);
 
-function stateOf(xid: string, { decision, status, reason }: Json): State {
+function stateOf(xid: string, { decision, status, reason, hidden, retryable }: Json): State {
   const outcome = OUTCOMES.get(decision);
   if (!outcome) throw new Error("the response is not an outcome");
-  return { xid, outcome, status, reason: reason ?? {} };
+  const [isHidden, isRetryable] = [hidden === true, retryable === true];
+  return { xid, outcome, status, isHidden, isRetryable, reason: reason ?? {} };
 }
 
 /** One line of valid UTF-8 within the limit, or the coordinator would refuse the rollback. */

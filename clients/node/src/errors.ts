@@ -29,6 +29,8 @@ export class RolledBackError extends AccedeError {
     /** The coordinator's code, such as `TIMED_OUT`. */
     readonly code: string,
     readonly detail: string,
+    /** The cause was a deadlock or a serialization failure, so a new transaction may succeed. */
+    readonly retryable = false,
   ) {
     const why = (EXPLANATIONS[code] ?? code) + (detail ? ` (${detail})` : "");
     super(`transaction ${xid} was rolled back: ${why}`);

@@ -112,7 +112,7 @@ function hookClient(target: Client): void {
 function newSession(client: Wired, query: (sql: string) => unknown): Session {
   const run = async (sql: string): Promise<number> =>
     ((await query(sql)) as { rows: unknown[] }).rows.length;
-  const session = new Session(run, "", openers.get(client));
+  const session = new Session(run, { isChecked: false }, "", openers.get(client));
   sessions.set(client, session);
   session.setStatus((client.getTransactionStatus?.() ?? "I") !== "I");
   // Before the client's own listeners, which call the application.

@@ -33,7 +33,10 @@ export class Poller {
   #keepAliveUntil = 0;
   #hasWarned = false;
 
-  /** Rejects if the coordinator does not know the XID, or long after the deadline. */
+  /**
+   * Waits also until a commit's rows are visible. Rejects if the coordinator does not know the XID,
+   * or long after the deadline.
+   */
   decision(xid: string, deadline: number | undefined, calls: Calls): Promise<State> {
     const now = performance.now();
     const giveUpAt =
@@ -76,7 +79,7 @@ export class Poller {
     try {
       const state = await question.calls.state(question.xid, CALL_MS);
       this.#hasWarned = false;
-      if (state.outcome !== Outcome.ACTIVE) {
+      if (state.outcome !== Outcome.ACTIVE && !state.isHidden) {
         question.resolve(state);
         return;
       }
@@ -88,7 +91,7 @@ export class Poller {
       this.#warnOnce(question.xid, error);
     }
     if (performance.now() > question.giveUpAt) {
-      question.reject(new Error("no decision was learned, long after its deadline"));
+      question.reject(new Error("it was not seen to end, long after its deadline"));
       return;
     }
     question.pause = Math.min(2 * question.pause, LONGEST_PAUSE_MS);

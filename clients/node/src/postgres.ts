@@ -1,5 +1,6 @@
 import { readFile } from "node:fs/promises";
 
+import type { Route } from "./bypass.js";
 import { currentWork, runIn } from "./context.js";
 import { messageOf } from "./errors.js";
 import { once, wrap } from "./hook.js";
@@ -33,15 +34,16 @@ export function instrumentPostgres<T extends { reserve(): unknown; unsafe: unkno
   const pool = sql as unknown as Pool;
   once(pool, () => {
     const leaser = leaserOf(pool);
+    const route = { isChecked: false };
     divertAll(pool, (query) => {
-      runAlone(pool, leaser, query);
+      runAlone(pool, leaser, route, query);
     });
     wrap(pool, "reserve", (_, __, reserve) =>
       tracked(CONNECTION_WAIT, () =>
-        runIn(undefined, reserve as Pool["reserve"]).then(hookReserved),
+        runIn(undefined, reserve as Pool["reserve"]).then((sql) => hookReserved(sql, route)),
       ),
     );
-    wrap(pool, "begin", (_, args, begin) => runTransaction(args, begin));
+    wrap(pool, "begin", (_, args, begin) => runTransaction(args, begin, route));
   });
   return sql;
 }
@@ -64,8 +66,8 @@ function divertAll(sql: Sql, route: Handler): void {
 }
 
 /** The pool does not say which connection it hands out, so each use of one starts with a SET. */
-function sessionOn(sql: Sql): Session {
-  return new Session(async (text) => (await undiverted(sql.unsafe(text))).length);
+function sessionOn(sql: Sql, route: Route): Session {
+  return new Session(async (text) => (await undiverted(sql.unsafe(text))).length, route);
 }
 
 function endSession(session: Session): void {
@@ -86,7 +88,7 @@ function send(session: Session, query: Query, handler: Handler): void {
 }
 
 /** Runs a query of the pool on a connection of its own. */
-function runAlone(pool: Pool, leaser: Leaser, query: Query): void {
+function runAlone(pool: Pool, leaser: Leaser, route: Route, query: Query): void {
   const endWait = currentWork()?.start(CONNECTION_WAIT);
   const isSettled = onEnd(query, (error) => endWait?.(error));
   const setting = currentSetting();
@@ -105,15 +107,15 @@ function runAlone(pool: Pool, leaser: Leaser, query: Query): void {
         new Error("an instrumented pool cannot run BEGIN; use sql.begin or sql.reserve"),
       );
     });
-    const session = new Session(async (text) => (await runOn(lease, pool, text)).length, setting);
-    send(session, query, lease.send);
+    const count = async (text: string): Promise<number> => (await runOn(lease, pool, text)).length;
+    send(new Session(count, route, setting), query, lease.send);
     endWait?.();
   };
   leaser(settingStatement(setting)).then(run).catch(query.reject);
 }
 
-function hookReserved(reserved: Reserved): Reserved {
-  const session = sessionOn(reserved);
+function hookReserved(reserved: Reserved, route: Route): Reserved {
+  const session = sessionOn(reserved, route);
   session.setStatusUnknown();
   hookConnection(reserved, session);
   wrap(reserved, "release", (_, args, release) => {
@@ -140,7 +142,7 @@ function hookConnection(sql: Sql, session: Session): void {
       wrap(sql, name, (_, args, nest) => {
         const hooked = (callback: Callback) => (inner: Sql) => {
           hookConnection(inner, session);
-          return callback(inner);
+          return runCallback(callback, inner, session);
         };
         const isTemplate = Array.isArray(args[0]);
         const template: Callback = (inner) => Reflect.apply(inner as never, undefined, args);
@@ -160,18 +162,31 @@ function hookConnection(sql: Sql, session: Session): void {
   });
 }
 
-function runTransaction(args: unknown[], begin: (...args: unknown[]) => unknown): unknown {
+/** The COMMIT or ROLLBACK of version 4 would overtake an unawaited statement that is delayed. */
+async function runCallback(callback: Callback, sql: Sql, session: Session): Promise<unknown> {
+  try {
+    const result = callback(sql);
+    return await (Array.isArray(result) ? Promise.all(result) : result);
+  } finally {
+    await session.drained();
+  }
+}
+
+function runTransaction(
+  args: unknown[],
+  begin: (...args: unknown[]) => unknown,
+  route: Route,
+): unknown {
   const endWait = currentWork()?.start(CONNECTION_WAIT);
   let session: Session | undefined;
   const callback = async (sql: Sql): Promise<unknown> => {
-    session = sessionOn(sql);
+    session = sessionOn(sql, route);
     session.setStatus(true);
     hookConnection(sql, session);
     // At once, or the COMMIT could overtake a statement that waits for the SET.
     await session.prepare();
     endWait?.();
-    const result = (args.at(-1) as Callback)(sql);
-    return Array.isArray(result) ? Promise.all(result) : result;
+    return runCallback(args.at(-1) as Callback, sql, session);
   };
   const begun = begin(...args.with(-1, callback));
   const ended = (begun as Promise<unknown>)

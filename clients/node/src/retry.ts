@@ -38,22 +38,29 @@ export async function retry<T>(work: () => T): Promise<Awaited<T>> {
     } catch (error) {
       if (attempt) attempt.hasFailed = true;
       const pause = Math.random() * longest;
-      if (!isRepeatable(error, startedAt) || performance.now() + pause >= deadline) throw error;
+      const isRepeatable = isConflict(error) && !failedInEnclosing(error, startedAt);
+      if (!isRepeatable || performance.now() + pause >= deadline) throw error;
       await tracked("a retry", () => sleep(pause));
       if (scope && (scope.isFinished || scope.rollbackReason !== undefined)) throw error;
     }
   }
 }
 
-function isRepeatable(error: unknown, startedAt: number): boolean {
+export function isConflict(error: unknown): boolean {
+  return chainOf(error).some((link) => CODES.some((name) => CONFLICTS.has(link[name])));
+}
+
+/** Whether repeating would leave out what a local transaction did before `startedAt`. */
+export function failedInEnclosing(error: unknown, startedAt: number): boolean {
+  return chainOf(error).some((link) => (beginnings.get(link) ?? Infinity) < startedAt);
+}
+
+function chainOf(error: unknown): Failure[] {
   const chain = new Set([error].filter(isObject));
   for (const link of chain) {
     for (const cause of CAUSES.flatMap((name) => link[name]).filter(isObject)) chain.add(cause);
   }
-  const links = [...chain];
-  // Repeating would leave out what an enclosing local transaction did before.
-  if (links.some((link) => (beginnings.get(link) ?? Infinity) < startedAt)) return false;
-  return links.some((link) => CODES.some((name) => CONFLICTS.has(link[name])));
+  return [...chain];
 }
 
 function isObject(value: unknown): value is Failure {

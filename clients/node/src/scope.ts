@@ -1,4 +1,4 @@
-import type { Calls } from "./calls.js";
+import type { Calls, State } from "./calls.js";
 import { currentScope } from "./context.js";
 import { warn } from "./errors.js";
 import type { Hook } from "./outcome-hooks.js";
@@ -13,6 +13,8 @@ export class Scope {
   hooks: Hook[] | undefined;
   /** The coordinator that began the transaction. Unset where it was begun elsewhere. */
   calls: Calls | undefined;
+  /** The coordinator's response to the commit or rollback. Unset where it was begun elsewhere. */
+  decision: State | undefined;
   /** Whether a handler has yet to end its response. A stream's scope finishes before that. */
   isResponding = false;
   onRollbackOnly: (() => void) | undefined;

@@ -1,15 +1,22 @@
 import { setTimeout as sleep } from "node:timers/promises";
 
+import { checkStatement, isWrite, type Route } from "./bypass.js";
 import { currentPlace, currentScope, currentWork } from "./context.js";
 import { messageOf } from "./errors.js";
 import type { OpenTransaction, PendingWork } from "./pending-work.js";
 import { noteFailure } from "./retry.js";
 import type { Scope } from "./scope.js";
 
-/** `FOR UPDATE` also assigns a transaction id, and preparing a write also takes the lock. */
+/**
+ * `FOR UPDATE` also assigns a transaction id, and preparing a write also takes the lock. In a held
+ * session, the first id is that of the whole global transaction, and the local one is a savepoint
+ * with an id of its own.
+ */
 const HAS_WRITTEN =
   "SELECT FROM pg_catalog.pg_locks WHERE pid = pg_backend_pid() " +
-  "AND mode = 'RowExclusiveLock' AND pg_current_xact_id_if_assigned() IS NOT NULL";
+  "AND pg_current_xact_id_if_assigned() IS NOT NULL HAVING bool_or(mode = 'RowExclusiveLock') " +
+  "AND count(*) FILTER (WHERE locktype = 'transactionid') " +
+  "> CASE current_setting('accede.held', true) WHEN 'on' THEN 1 ELSE 0 END";
 /** Behind an open cursor, the answer would never come. */
 const ANSWER_MS = 5000;
 /** Only says when to ask the database. A rollback that this misses is taken to have lost writes. */
@@ -21,6 +28,8 @@ export interface Statement {
   readonly setting: string;
   /** Whether to ask the database for earlier writes first, because afterwards it is too late. */
   readonly asksFirst: boolean;
+  /** Whether it writes under an XID, on a connection that may bypass the proxy. */
+  readonly checksRoute: boolean;
   hadWritten?: boolean;
   /** Call this before the application gets the result. `command` is the server's tag. */
   readonly end: (error: unknown, command?: string) => void;
@@ -42,8 +51,10 @@ export class Session implements OpenTransaction {
   /** Undefined if unknown, as after a failed SET, which may or may not have arrived. */
   #told: string | undefined;
   readonly #waiting: [Statement, Delivery][] = [];
+  #drained = Promise.resolve();
   /** Resolves to the number of rows. */
   readonly #run: (sql: string) => Promise<number>;
+  readonly #route: Route;
   /** When the open local transaction began. */
   #beganAt: number | undefined;
   readonly #users = new Set<PendingWork>();
@@ -53,10 +64,20 @@ export class Session implements OpenTransaction {
   #cursor: Statement | undefined;
   #nextStatus: { arrived: Promise<void>; resolve: () => void } | undefined;
 
-  constructor(run: (sql: string) => Promise<number>, told?: string, opener?: WeakRef<Scope>) {
+  constructor(
+    run: (sql: string) => Promise<number>,
+    route: Route,
+    told?: string,
+    opener?: WeakRef<Scope>,
+  ) {
+    this.#route = route;
     this.#opener = opener;
     this.#run = run;
     this.#told = told;
+  }
+
+  get beganAt(): number | undefined {
+    return this.#beganAt;
   }
 
   /** Takes the driver's word on whether a local transaction is open. */
@@ -112,8 +133,10 @@ export class Session implements OpenTransaction {
     const endTask = work?.start("a statement", kind);
     const isLateRollback =
       involved.some((user) => user.isSealed) && typeof text === "string" && ROLLBACK.test(text);
+    const setting = currentSetting();
     const statement: Statement = {
-      setting: currentSetting(),
+      setting,
+      checksRoute: !this.#route.isChecked && setting === scope?.xid && isWrite(text),
       asksFirst: isLateRollback || (isCursor && this.#users.size > 0),
       end: (error, command) => {
         if (this.#cursor === statement) this.#cursor = undefined;
@@ -131,12 +154,17 @@ export class Session implements OpenTransaction {
   }
 
   /** Whether the statement can be sent right now. Otherwise, pass it to `enqueue`. */
-  isReadyFor({ setting, asksFirst }: Statement): boolean {
-    return this.#waiting.length === 0 && this.#told === setting && !asksFirst;
+  isReadyFor({ setting, asksFirst, checksRoute }: Statement): boolean {
+    return this.#waiting.length === 0 && this.#told === setting && !asksFirst && !checksRoute;
   }
 
   enqueue(statement: Statement, delivery: Delivery): void {
-    if (this.#waiting.push([statement, delivery]) === 1) void this.#drain();
+    if (this.#waiting.push([statement, delivery]) === 1) this.#drained = this.#drain();
+  }
+
+  /** Resolves once no statement waits to be sent. */
+  drained(): Promise<void> {
+    return this.#drained;
   }
 
   /** Tells the proxy the running task's setting, ahead of its first statement. */
@@ -172,6 +200,10 @@ export class Session implements OpenTransaction {
           this.#told = undefined;
           await this.#run(settingStatement(statement.setting));
           this.#told = statement.setting;
+        }
+        if (statement.checksRoute && !this.#route.isChecked) {
+          await this.#run(checkStatement(statement.setting));
+          this.#route.isChecked = true;
         }
         delivery.send();
       } catch (error) {

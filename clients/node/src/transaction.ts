@@ -1,26 +1,35 @@
+import { setTimeout as sleep } from "node:timers/promises";
+
 import {
   type Calls,
   checkDuration,
   defaultCalls,
   Outcome,
   rolledBackError,
-  type State,
   UNDO_WAIT_MS,
 } from "./calls.js";
 import { awaitIn, type Context, currentContext, currentScope } from "./context.js";
-import { messageOf, RolledBackError } from "./errors.js";
+import { messageOf, OutcomeUnknownError, RolledBackError, warn } from "./errors.js";
 import { runHooks, runHooksLater } from "./outcome-hooks.js";
+import { failedInEnclosing, isConflict } from "./retry.js";
 import { Scope } from "./scope.js";
 import { parseXid } from "./xid.js";
 
 const DEFAULT_TIMEOUT_MS = 60_000;
 const MAX_NAME_BYTES = 128;
+const FIRST_PAUSE_MS = 20;
+const LONGEST_PAUSE_MS = 1000;
 
 export interface TransactionOptions {
   /** How long the transaction may stay undecided before it is rolled back. Defaults to 60 s. */
   timeoutMs?: number;
   /** How long a rollback waits for its rows to be restored. Defaults to 5 s; 0 does not wait. */
   undoWaitMs?: number;
+  /**
+   * How many times the work may run again, in a new transaction, after a deadlock or a
+   * serialization failure. Defaults to 0. It has no effect inside another transaction.
+   */
+  retries?: number;
   /** Rolls back at once, unless the work has already finished. */
   signal?: AbortSignal;
 }
@@ -29,14 +38,19 @@ export async function runTransaction<T>(
   calls: Calls,
   name: string,
   work: (xid: string) => T,
-  { timeoutMs = DEFAULT_TIMEOUT_MS, undoWaitMs = UNDO_WAIT_MS, signal }: TransactionOptions = {},
+  options: TransactionOptions = {},
 ): Promise<Awaited<T>> {
+  const { timeoutMs = DEFAULT_TIMEOUT_MS, undoWaitMs = UNDO_WAIT_MS, retries = 0 } = options;
+  const { signal } = options;
   if (typeof work !== "function") {
     throw new TypeError("the work must be a function: transaction(name, async () => …, options)");
   }
   checkName(name);
   checkDuration("timeoutMs", timeoutMs);
   checkDuration("undoWaitMs", undoWaitMs, 0);
+  if (!Number.isInteger(retries) || retries < 0) {
+    throw new RangeError(`retries is ${String(retries)}; use an integer from 0`);
+  }
   signal?.throwIfAborted();
   const run = (scope: Scope, context: Context = scope): Promise<Awaited<T>> =>
     unlessAborted(signal, () => awaitIn(context, () => work(scope.xid)));
@@ -44,31 +58,63 @@ export async function runTransaction<T>(
   const [outer, context] = [currentScope(), currentContext()];
   if (outer && !outer.isOver) return await runJoined(outer, name, () => run(outer, context));
 
-  const deadline = performance.now() + timeoutMs;
-  const scope = new Scope(await calls.begin(name, timeoutMs), deadline);
+  for (let retried = 0; ; retried++) {
+    const startedAt = performance.now();
+    const scope = new Scope(await calls.begin(name, timeoutMs), startedAt + timeoutMs);
+    try {
+      return await runAndDecide(calls, scope, run, undoWaitMs, signal);
+    } catch (error) {
+      if (retried === retries || !mayRepeat(scope, error, startedAt)) throw error;
+      const longest = Math.min(FIRST_PAUSE_MS * 2 ** retried, LONGEST_PAUSE_MS);
+      await unlessAborted(signal, () => sleep(Math.random() * longest));
+    }
+  }
+}
+
+async function runAndDecide<T>(
+  calls: Calls,
+  scope: Scope,
+  run: (scope: Scope) => Promise<T>,
+  undoWaitMs: number,
+  signal: AbortSignal | undefined,
+): Promise<T> {
   scope.hooks = [];
   scope.calls = calls;
-  let state: State | undefined;
   try {
     const result = await runToEnd(scope, run).catch(async (error: unknown) => {
       scope.work.close();
       scope.markRollbackOnly(messageOf(error));
       const isOwn = error instanceof RolledBackError && error.xid === scope.xid;
-      state = await calls.tryRollBack(scope.xid, isOwn ? error.detail : error);
-      throw error;
+      scope.decision = await calls.tryRollBack(scope.xid, isOwn ? error.detail : error);
+      if (!isOwn || !scope.decision?.isRetryable) throw error;
+      throw new RolledBackError(error.xid, error.code, error.detail, true);
     });
-    state = await calls.commit(scope.xid);
-    if (state.outcome !== Outcome.COMMITTED) throw rolledBackError(state);
+    scope.decision = await calls.commit(scope.xid);
+    if (scope.decision.outcome !== Outcome.COMMITTED) throw rolledBackError(scope.decision);
     return result;
   } finally {
+    const { decision } = scope;
     // The undo would wait for the locks of a local transaction that ends only after this function.
-    if (state && !scope.work.mayHoldLocks && !signal?.aborted)
-      await calls.awaitUndo(state, undoWaitMs);
+    if (decision && !scope.work.mayHoldLocks && !signal?.aborted)
+      await calls.awaitUndo(decision, undoWaitMs);
     const { hooks } = scope;
     scope.hooks = undefined;
-    if (state) await runHooks(hooks, state);
+    if (decision && !decision.isHidden) await runHooks(hooks, decision);
     else runHooksLater(hooks, scope, calls);
   }
+}
+
+function mayRepeat({ decision, work }: Scope, error: unknown, startedAt: number): boolean {
+  // The second is the error of another transaction, which the work began inside `local`.
+  if (decision?.outcome !== Outcome.ROLLED_BACK || error instanceof OutcomeUnknownError)
+    return false;
+  if (!decision.isRetryable && !isConflict(error)) return false;
+  if (!work.hasTransactionOlderThan(startedAt) && !failedInEnclosing(error, startedAt)) return true;
+  warn(
+    `transaction ${decision.xid} is not retried, because it used a local transaction that began ` +
+      "before it; begin that inside the work",
+  );
+  return false;
 }
 
 /** The work is pending also between its statements, or its first half could commit alone. */

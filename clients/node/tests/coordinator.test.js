@@ -2,7 +2,6 @@ import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { once } from "node:events";
 import { writeFileSync } from "node:fs";
-import { text } from "node:stream/consumers";
 import { test } from "node:test";
 import { inspect, promisify } from "node:util";
 
@@ -16,27 +15,13 @@ import {
   withXid,
 } from "accede";
 
-import { gate, serve, warning } from "./support.js";
+import { gate, relay, serve, warning } from "./support.js";
 
 const { env } = process;
 const secure = { addresses: env.ACCEDE_TEST_SECURE_COORDINATOR, caFile: env.ACCEDE_TEST_CA_FILE };
 const token = env.ACCEDE_TEST_TOKEN;
 const tokenFile = `${env.ACCEDE_TEST_WORK}/token`;
 const commit = (options) => new Coordinator(options).transaction("test", (xid) => xid);
-
-/** Stands before the real coordinator. `fault` can replace its response to a method. */
-function relay(t, fault) {
-  return serve(t, async (request, response) => {
-    const passed = await fetch(env.ACCEDE_COORDINATOR + request.url, {
-      method: "POST",
-      headers: { "content-type": "application/json" },
-      body: await text(request),
-    });
-    const body = await passed.text();
-    if (!fault(request.url.split("/").at(-1), response))
-      response.writeHead(passed.status).end(body);
-  });
-}
 
 test("addresses that drop, refuse or serve something else are passed over, once", async (t) => {
   let failures = 0;
@@ -78,6 +63,20 @@ test("a commit that is never confirmed has an unknown outcome, and is not rolled
   assert.ok(error instanceof OutcomeUnknownError, error);
   assert.deepEqual([...methods], ["Begin", "Commit"]);
   assert.equal(await outcome(error.xid), "committed");
+});
+
+test("a commit hook waits for hidden rows, and not for the phase two of others", async (t) => {
+  for (const hidden of [true, false]) {
+    let left = 3;
+    const addresses = await relay(t, (method, response, body) => {
+      const committing = { ...JSON.parse(body), status: "STATUS_COMMITTING", hidden };
+      return method !== "Begin" && left-- > 0 && response.end(JSON.stringify(committing));
+    });
+    const ran = gate();
+    const work = () => afterCommit(() => ran.open(left));
+    await new Coordinator({ addresses }).transaction("test", work);
+    assert.equal(await ran, hidden ? -1 : 2);
+  }
 });
 
 test("a commit hook runs after an unknown outcome", async (t) => {

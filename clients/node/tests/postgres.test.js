@@ -6,7 +6,14 @@ import { test } from "node:test";
 import { currentXid, local, transaction } from "accede";
 
 import { newPostgres, POSTGRES_JS } from "./libraries.js";
-import { checkXidsStayApart, direct, eventually, rolledBack, STILL_OPEN } from "./support.js";
+import {
+  checkXidsStayApart,
+  direct,
+  emails,
+  eventually,
+  rolledBack,
+  STILL_OPEN,
+} from "./support.js";
 
 const file = `${process.env.ACCEDE_TEST_WORK}/insert.sql`;
 writeFileSync(file, "INSERT INTO customer (email) VALUES ($1)");
@@ -74,6 +81,17 @@ for (const version of Object.keys(POSTGRES_JS)) {
     await assert.rejects(sql.file(`${file}.missing`), { code: "ENOENT" });
     await assert.rejects(sql`SELECT ${undefined}`, { code: "UNDEFINED_VALUE" });
     await sql`SELECT 1`;
+  });
+
+  test(`postgres.js ${version} sends a pool's first write before the COMMIT`, async (t) => {
+    const email = `unawaited ${version}`;
+    const work = async (tx) => {
+      // `execute` passes the query to its connection in the next microtask.
+      add(tx, email).execute();
+      await Promise.resolve();
+    };
+    await transaction("test", () => newPostgres(t, version).begin(work));
+    assert.deepEqual(await emails(email), [email]);
   });
 
   test(`postgres.js ${version} allows BEGIN only on a reserved connection`, async (t) => {

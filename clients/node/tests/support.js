@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { on, once } from "node:events";
 import { createServer } from "node:http";
+import { text } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
 import { inspect } from "node:util";
 
@@ -13,12 +14,12 @@ export const OTHER_XID = "01c4095368400001";
 export const STILL_OPEN = { name: "RolledBackError", code: "REQUESTED", message: /still open/ };
 export const STILL_RUNNING = { ...STILL_OPEN, message: /still running/ };
 export const INSERT = "INSERT INTO customer (email) VALUES ($1)";
-export const connectionString = `${process.env.ACCEDE_TEST_PROXY_URL}?options=-c%20accede.xid%3Drequired`;
+export const CONFLICT = "DO $$ BEGIN RAISE serialization_failure; END $$";
+export const required = (url) => `${url}?options=-c%20accede.xid%3Drequired`;
+export const connectionString = required(process.env.ACCEDE_TEST_PROXY_URL);
 
-export const direct = new pg.Pool({
-  connectionString: process.env.ACCEDE_TEST_DIRECT_URL,
-  allowExitOnIdle: true,
-});
+export const directPool = (url) => new pg.Pool({ connectionString: url, allowExitOnIdle: true });
+export const direct = directPool(process.env.ACCEDE_TEST_DIRECT_URL);
 
 export function newPool(t, options) {
   const pool = instrumentPg(new pg.Pool({ connectionString, max: 2, ...options }));
@@ -58,9 +59,9 @@ export async function installCommitFaults() {
 }
 
 /** The customers whose address starts with `prefix`. */
-export async function emails(prefix) {
+export async function emails(prefix, database = direct) {
   const sql = "SELECT email FROM customer WHERE starts_with(email, $1)";
-  return (await direct.query(sql, [prefix])).rows.map((row) => row.email).sort();
+  return (await database.query(sql, [prefix])).rows.map((row) => row.email).sort();
 }
 
 /** Repeats an assertion until it holds: rows are restored after the decision. */
@@ -76,8 +77,9 @@ export async function eventually(assertion) {
   }
 }
 
-export function awaitEmails(prefix, expected) {
-  return eventually(async () => assert.deepEqual(await emails(prefix), expected.toSorted()));
+export function awaitEmails(prefix, expected, database = direct) {
+  const sorted = expected.toSorted();
+  return eventually(async () => assert.deepEqual(await emails(prefix, database), sorted));
 }
 
 /** Runs the work in a transaction and rolls that back. */
@@ -118,6 +120,23 @@ export async function serve(t, listener) {
   return `http://127.0.0.1:${server.address().port}`;
 }
 
+/**
+ * Stands before the real coordinator. `fault(method, response, body)` can replace its response, and
+ * then returns something true.
+ */
+export function relay(t, fault) {
+  return serve(t, async (request, response) => {
+    const passed = await fetch(process.env.ACCEDE_COORDINATOR + request.url, {
+      method: "POST",
+      headers: { "content-type": "application/json" },
+      body: await text(request),
+    });
+    const body = await passed.text();
+    if (!fault(request.url.split("/").at(-1), response, body))
+      response.writeHead(passed.status).end(body);
+  });
+}
+
 /** Sends the XID, and lets the transaction commit even after a response that forbids it. */
 export function heedlessFetch(url, options) {
   return fetch(url, { ...options, headers: { ...xidHeaders(), ...options?.headers } });
@@ -149,7 +168,7 @@ export async function warning(pattern) {
  * context, all at once. Each uses every one of `ways` to add a customer with a given address. Only
  * the committed and the local ones may stay.
  */
-export async function checkXidsStayApart(ways, { withLocal = true } = {}) {
+export async function checkXidsStayApart(ways, { withLocal = true, database = direct } = {}) {
   const prefix = randomUUID();
   const tasks = 12;
   const steps = ways.map(() => barrier(tasks));
@@ -166,7 +185,7 @@ export async function checkXidsStayApart(ways, { withLocal = true } = {}) {
     await finish();
     return written;
   };
-  const isRefusal = (error) => /outside a global transaction/.test(inspect(error));
+  const isRefusal = (error) => /outside a global transaction|requires an XID/.test(inspect(error));
   const refused = (write) => assert.rejects(Promise.resolve(write), isRefusal);
   const kinds = [
     (task) => transaction("test", () => run(task)),
@@ -177,5 +196,5 @@ export async function checkXidsStayApart(ways, { withLocal = true } = {}) {
   const start = (_, task) => kinds[task % (withLocal ? 4 : 3)](task);
   const kept = await Promise.all(Array.from({ length: tasks }, start));
   assert.ifError(problems[0]);
-  await awaitEmails(prefix, kept.flat());
+  await awaitEmails(prefix, kept.flat(), database);
 }

@@ -20,6 +20,7 @@ export const client: pg.Client = accede.instrumentPg(new pg.Client());
 export const source: DataSource = accede.instrumentTypeOrm(new DataSource({ type: "postgres" }));
 const prisma = accede.instrumentPrisma(new PrismaClient({ adapter: new PrismaPg({}) }));
 export const count: number = await accede.transaction("count", () => prisma.customer.count());
+await accede.transaction("retried", () => pool.query("SELECT 1"), { retries: 3 });
 
 await accede.publish(await pool.connect(), "t", { order: 17 }, { key: 17 });
 await accede.publish(source.createQueryRunner(), "t", "");
