@@ -9,6 +9,8 @@ ASYNCPG = {
 
 DJANGO = {}
 
+DJANGO_HELD = {}
+
 
 def name_of(test):
     """A subtest goes by the name of its test."""

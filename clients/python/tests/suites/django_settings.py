@@ -1,13 +1,19 @@
-"""The settings for Django's own tests. Their tables go into the database that the proxy serves."""
+"""The settings for Django's own tests. Their tables go into a database of the harness."""
 
-from support import PROXY_URL, django_database
+import os
 
-default = django_database(PROXY_URL)
+from support import HELD_URL, OTHER_DIRECT_URL, PROXY_URL, django_database
+
+url, TEST_RUNNER = {
+    "at": (PROXY_URL, "django_suite.Runner"),
+    "plain": (OTHER_DIRECT_URL, "django_held_suite.PlainRunner"),
+    "held": (HELD_URL, "django_held_suite.Runner"),
+}[os.environ["SUITE_MODE"]]
+default = django_database(url)
 DATABASES = {
     "default": {**default, "TEST": {"NAME": default["NAME"]}},
     "other": {"ENGINE": "django.db.backends.sqlite3"},
 }
 DEFAULT_AUTO_FIELD = "django.db.models.AutoField"
 SECRET_KEY = "tests"
-TEST_RUNNER = "django_suite.Runner"
 USE_TZ = False

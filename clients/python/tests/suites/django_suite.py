@@ -23,12 +23,14 @@ import accede
 MIN_UNDONE_BRANCHES = 250
 
 
-class Undo:
-    def __init__(self):
+class GlobalTransactions:
+    """One for each test. Its rollback must leave the tables that `tables_query` names unchanged."""
+
+    def __init__(self, direct_url, tables_query):
         self.counts = Counter()
-        self._database = psycopg.connect(DIRECT_URL, autocommit=True)
+        self.database = psycopg.connect(direct_url, autocommit=True)
         self._coordinator, self._scope, self._xid = accede.Coordinator(), ExitStack(), None
-        tables = self._database.execute("SELECT name::text FROM accede_capture.tables")
+        tables = self.database.execute(tables_query)
         self._all_rows = " UNION ALL ".join(
             f"SELECT tableoid::regclass::text, record_send(t.*) FROM {name} t" for (name,) in tables
         )
@@ -44,27 +46,52 @@ class Undo:
             return
         self._scope.close()
         xid, self._xid = self._xid, None
-        records = self._database.execute("SELECT FROM undo_log WHERE log_status = 0").rowcount
-        changed = self._rows() != self._before
-        self._coordinator.roll_back(xid, "the test has ended")
+        try:
+            self.before_rollback()
+        finally:
+            self._coordinator.roll_back(xid, "the test has ended")
         assert ended(xid)[0] == "ROLLED_BACK"
-        after = self._rows()
-        differing = {table for table, _ in (after - self._before) + (self._before - after)}
-        assert not differing, f"the rollback did not restore {sorted(differing)}"
-        self.counts.update(exact_rollbacks=1, with_changed_rows=int(changed), branches=records)
+        self.expect_old_rows("after the rollback")
+        self.counts.update(exact_rollbacks=1)
+
+    def before_rollback(self):
+        raise NotImplementedError
+
+    def changed_tables(self):
+        now = self._rows()
+        return sorted({table for table, _ in (now - self._before) + (self._before - now)})
+
+    def expect_old_rows(self, when):
+        assert not (changed := self.changed_tables()), f"{changed} had other rows {when}"
 
     def _rows(self):
-        return Counter(self._database.execute(self._all_rows))
+        return Counter(self.database.execute(self._all_rows))
 
 
-def replace_clean_up(undo):
+class Undo(GlobalTransactions):
+    def __init__(self):
+        super().__init__(DIRECT_URL, "SELECT name::text FROM accede_capture.tables")
+
+    def before_rollback(self):
+        records = self.database.execute("SELECT FROM undo_log WHERE log_status = 0").rowcount
+        self.counts.update(with_changed_rows=int(bool(self.changed_tables())), branches=records)
+
+
+def run_tests_in(transactions):
+    # Django's script chooses the installed apps itself.
+    AppConfig.create("accede.django").ready()
+    replace_clean_up(transactions)
+    carry_into_threads()
+
+
+def replace_clean_up(transactions):
     def after_begin(owner, name):
         original = getattr(owner, name).__func__
-        setattr(owner, name, classmethod(lambda case: undo.begin(case) or original(case)))
+        setattr(owner, name, classmethod(lambda case: transactions.begin(case) or original(case)))
 
     def clean_up(case, atomics=None):
         with ExitStack() as steps:
-            steps.callback(undo.roll_back)
+            steps.callback(transactions.roll_back)
             for alias, atomic in (atomics or {}).items():
                 transaction.set_rollback(alias != "default" or connection.needs_rollback, alias)
                 steps.push(atomic)
@@ -91,11 +118,8 @@ class Runner(DiscoverRunner):
         databases = super().setup_databases(**options)
         capture = [os.environ["ACCEDE_TEST_DAEMON"], "schema", "capture", DIRECT_URL]
         subprocess.run(capture, check=True, stdout=subprocess.DEVNULL)
-        # Django's script chooses the installed apps itself.
-        AppConfig.create("accede.django").ready()
         self._undo = Undo()
-        replace_clean_up(self._undo)
-        carry_into_threads()
+        run_tests_in(self._undo)
         return databases
 
     def suite_result(self, suite, result, **options):
