@@ -68,7 +68,11 @@ area_agent() {
 
 area_system() {
     RUST_TEST_THREADS=3 suite tests/system:system --skip bouncer::
-    suite tests/system:proxy --skip bouncer::
+    suite tests/system:proxy --skip bouncer:: --skip held::
+    # The held sessions' tests mostly wait, for timeouts and for processes to restart.
+    version=held RUST_TEST_THREADS=4 suite tests/system:proxy held:: --skip held::bank::
+    version='held, with kills' RUST_TEST_THREADS=3 suite tests/system:proxy held::bank::
+    if $long; then version=memory alone suite tests/system:proxy held::memory:: --ignored --nocapture; fi
     suite tests/system:compat --skip on_java:: --skip on_go:: --skip on_python:: --skip on_etcd:: --skip on_rnacos:: --skip in_minutes_
 }
 

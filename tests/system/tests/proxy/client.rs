@@ -1,5 +1,7 @@
 //! A client that sends any sequence of messages, which drivers would not let a test do.
 
+use std::{collections::BTreeMap, time::Duration};
+
 use accede_proto::Xid;
 use accede_proxy_wire::message::{self, Header, backend, frontend, string};
 use anyhow::{Context as _, Result, ensure};
@@ -19,18 +21,40 @@ pub(crate) struct Client {
     key: Vec<u8>,
     /// The message of the last error.
     pub(crate) error: String,
+    /// The hint of the last error.
+    pub(crate) hint: String,
+    /// The type of each message in the last answer, with the contents that its summary omits.
+    pub(crate) messages: String,
+    /// The settings that the server has reported.
+    pub(crate) parameters: BTreeMap<String, String>,
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(string(bytes).0).into_owned()
 }
 
 impl Client {
     pub(crate) async fn connect(port: u16, database: &str, options: &str) -> Result<Self> {
+        Self::connect_as("postgres", port, database, options).await
+    }
+
+    pub(crate) async fn connect_as(
+        role: &str,
+        port: u16,
+        database: &str,
+        options: &str,
+    ) -> Result<Self> {
         let mut client = Self {
             stream: TcpStream::connect(("127.0.0.1", port)).await?,
             input: BytesMut::new(),
             output: BytesMut::new(),
             key: Vec::new(),
             error: String::new(),
+            hint: String::new(),
+            messages: String::new(),
+            parameters: BTreeMap::new(),
         };
-        let mut startup = format!("\0\x03\0\0user\0postgres\0database\0{database}\0");
+        let mut startup = format!("\0\x03\0\0user\0{role}\0database\0{database}\0");
         if !options.is_empty() {
             startup += &format!("options\0{options}\0");
         }
@@ -62,6 +86,30 @@ impl Client {
     pub(crate) fn execute(&mut self, name: &str) -> &mut Self {
         self.message(frontend::BIND, &format!("\0{name}\0\0\0\0\0\0\0"));
         self.message(frontend::EXECUTE, "\0\0\0\0\0")
+    }
+
+    /// Queues a Bind of a named portal, with parameters in text format.
+    pub(crate) fn bind(&mut self, portal: &str, name: &str, values: &[&str]) -> &mut Self {
+        let count = u16::try_from(values.len()).expect("few values");
+        let mut body = format!("{portal}\0{name}\0\0\0").into_bytes();
+        body.extend(count.to_be_bytes());
+        for value in values {
+            let length = u32::try_from(value.len()).expect("a short value");
+            body.extend(length.to_be_bytes().iter().chain(value.as_bytes()));
+        }
+        message::write(&mut self.output, frontend::BIND, &[&body, b"\0\0"]);
+        self
+    }
+
+    /// Queues an Execute that returns at most this many rows, or all if it is 0.
+    pub(crate) fn fetch(&mut self, portal: &str, rows: u32) -> &mut Self {
+        let parts = [portal.as_bytes(), b"\0", &rows.to_be_bytes()];
+        message::write(&mut self.output, frontend::EXECUTE, &parts);
+        self
+    }
+
+    pub(crate) fn sync(&mut self) -> &mut Self {
+        self.message(frontend::SYNC, "")
     }
 
     /// Queues statements in the extended protocol, followed by one Sync.
@@ -96,7 +144,14 @@ impl Client {
 
     /// Sends the queued messages and summarizes the response, such as `row 1, SELECT 1, idle`.
     pub(crate) async fn answer(&mut self) -> Result<String> {
+        self.answer_up_to(&[backend::READY_FOR_QUERY, backend::COPY_IN_RESPONSE])
+            .await
+    }
+
+    /// Like [`Self::answer`], but ends at the first message of one of these types.
+    pub(crate) async fn answer_up_to(&mut self, last: &[u8]) -> Result<String> {
         self.send().await?;
+        self.messages.clear();
         let mut parts = Vec::new();
         loop {
             let next = timeout(SOON, self.next()).await;
@@ -105,15 +160,33 @@ impl Client {
                 parts.push("closed".to_owned());
                 return Ok(parts.join(", "));
             };
+            self.record(tag, &body);
             parts.extend(self.describe(tag, &body));
-            if matches!(tag, backend::READY_FOR_QUERY | backend::COPY_IN_RESPONSE) {
+            if last.contains(&tag) {
                 return Ok(parts.join(", "));
             }
         }
     }
 
+    /// Whether nothing arrives for this long. It consumes nothing.
+    pub(crate) async fn is_silent_for(&mut self, time: Duration) -> bool {
+        self.input.is_empty() && timeout(time, self.stream.peek(&mut [0])).await.is_err()
+    }
+
+    fn record(&mut self, tag: u8, body: &[u8]) {
+        match tag {
+            backend::PARAMETER_STATUS => {
+                let (name, value) = string(body);
+                self.parameters.insert(text(name), text(value));
+            }
+            backend::ROW_DESCRIPTION | backend::PARAMETER_DESCRIPTION | frontend::COPY_DATA => {
+                self.messages += &format!("{}({})", char::from(tag), body.escape_ascii());
+            }
+            _ => self.messages.push(tag.into()),
+        }
+    }
+
     fn describe(&mut self, tag: u8, body: &[u8]) -> Option<String> {
-        let text = |bytes: &[u8]| String::from_utf8_lossy(string(bytes).0).into_owned();
         let field = |tag| {
             body.split(|&byte| byte == 0)
                 .find_map(|field| field.strip_prefix(&[tag]))
@@ -129,6 +202,7 @@ impl Client {
             (backend::NOTICE_RESPONSE, _) => format!("notice {}", text(field(b'C')?)),
             (backend::ERROR_RESPONSE, _) => {
                 self.error = text(field(b'M')?);
+                self.hint = text(field(b'H').unwrap_or_default());
                 format!("error {}", text(field(b'C')?))
             }
             (backend::BACKEND_KEY_DATA, _) => {

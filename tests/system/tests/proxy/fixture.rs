@@ -5,14 +5,16 @@ use std::{net::SocketAddr, process::Command, time::Duration};
 use accede_proto::{
     Xid,
     v1::{
-        BeginRequest, CommitRequest, GetOutcomeRequest, ListRowLocksRequest, RollBackRequest,
-        Status, operator_client::OperatorClient, transactions_client::TransactionsClient,
+        BeginRequest, CommitRequest, GetOutcomeRequest, ListRowLocksRequest, Outcome,
+        RollBackRequest, Status, operator_client::OperatorClient,
+        transactions_client::TransactionsClient,
     },
 };
 use accede_rm_agent::schema;
 use accede_test_servers::{free_port, postgres, until};
 use accede_tests::daemon::{Daemon, binary};
 use anyhow::{Context as _, Result, ensure};
+use rustix::process::{Pid, Signal, kill_process};
 use sqlx::{AssertSqlSafe, PgPool, Row as _};
 use tempfile::TempDir;
 use tonic::transport::Channel;
@@ -54,7 +56,7 @@ pub(crate) struct Fixture {
 pub(crate) struct Proxy {
     pub(crate) process: Daemon,
     pub(crate) port: u16,
-    database: String,
+    pub(crate) database: String,
 }
 
 /// The port and the database of a URL.
@@ -72,14 +74,20 @@ impl Fixture {
     }
 
     pub(crate) async fn on(url: String) -> Result<Self> {
+        let f = Self::bare(url).await?;
+        sqlx::raw_sql(AssertSqlSafe(format!("{SHOP}{MORE}")))
+            .execute(&f.direct)
+            .await?;
+        schema::create(&f.url).await?;
+        schema::capture(&f.url, &["visits".to_owned()]).await?;
+        Ok(f)
+    }
+
+    /// Starts the coordinator, and installs nothing in the database.
+    pub(crate) async fn bare(url: String) -> Result<Self> {
         let home = TempDir::new()?;
         let coordinator = Daemon::start(&home.path().join("data"), free_port()).await?;
         let direct = PgPool::connect(&url).await?;
-        sqlx::raw_sql(AssertSqlSafe(format!("{SHOP}{MORE}")))
-            .execute(&direct)
-            .await?;
-        schema::create(&url).await?;
-        schema::capture(&url, &["visits".to_owned()]).await?;
         Ok(Self {
             home,
             coordinator_url: coordinator.url(),
@@ -120,7 +128,7 @@ impl Fixture {
         Ok(Proxy {
             process: Daemon::run(command, http, log)?,
             port,
-            database: port_and_database(&self.url)?.1,
+            database: port_and_database(url)?.1,
         })
     }
 
@@ -145,17 +153,22 @@ impl Fixture {
     }
 
     /// Asks for a commit or a rollback, and does not wait for phase two.
-    pub(crate) async fn decide(&self, xid: Xid, commits: bool) -> Result<()> {
+    pub(crate) fn decide(
+        &self,
+        xid: Xid,
+        commits: bool,
+    ) -> impl Future<Output = Result<Outcome>> + use<> {
         let (mut transactions, xid) = (self.transactions.clone(), xid.as_u64());
-        if commits {
-            transactions.commit(CommitRequest { xid }).await?;
-        } else {
-            let reason = "the test says so".into();
-            transactions
-                .roll_back(RollBackRequest { xid, reason })
-                .await?;
+        async move {
+            let response = if commits {
+                transactions.commit(CommitRequest { xid }).await
+            } else {
+                let reason = "the test says so".into();
+                let request = RollBackRequest { xid, reason };
+                transactions.roll_back(request).await
+            };
+            Ok(response?.into_inner())
         }
-        Ok(())
     }
 
     /// Asks for a commit, and returns how the transaction has ended.
@@ -171,16 +184,15 @@ impl Fixture {
         Ok(())
     }
 
+    pub(crate) async fn outcome(&self, xid: Xid) -> Result<Outcome> {
+        let request = GetOutcomeRequest { xid: xid.as_u64() };
+        let response = self.transactions.clone().get_outcome(request).await?;
+        Ok(response.into_inner())
+    }
+
     pub(crate) async fn ended(&self, xid: Xid) -> Result<Status> {
         until(async || {
-            let request = GetOutcomeRequest { xid: xid.as_u64() };
-            let status = self
-                .transactions
-                .clone()
-                .get_outcome(request)
-                .await?
-                .get_ref()
-                .status();
+            let status = self.outcome(xid).await?.status();
             let has_ended = matches!(
                 status,
                 Status::Committed | Status::RolledBack | Status::Stuck
@@ -274,6 +286,11 @@ impl Proxy {
             response.status().as_u16(),
             response.text().await?
         ))
+    }
+
+    pub(crate) fn signal(&self, signal: Signal) -> Result<()> {
+        let pid = Pid::from_raw(self.process.pid().try_into()?).context("a process id")?;
+        Ok(kill_process(pid, signal)?)
     }
 
     /// Waits until the proxy has exited with an error, and returns its output.

@@ -34,7 +34,7 @@ fn psql(host: &str, port: u16, settings: &str) -> Result<String> {
 }
 
 /// Returns the files of the CA, of a certificate for localhost and of its key.
-fn certificates(folder: &Path) -> Result<[String; 3]> {
+pub(crate) fn certificates(folder: &Path) -> Result<[String; 3]> {
     let mut create = Command::new(binary());
     create
         .args(["tls", "create", "--members", "localhost"])

@@ -6,6 +6,7 @@ mod branches;
 mod client;
 mod commit_responses;
 mod fixture;
+mod held;
 mod isolation;
 mod login;
 mod messages;

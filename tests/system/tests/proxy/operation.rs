@@ -7,7 +7,7 @@ use accede_rm_agent::schema;
 use accede_test_servers::until;
 use accede_tests::daemon::binary;
 use anyhow::{Context as _, Result, ensure};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
 use crate::fixture::{Fixture, SOON, TAKE};
 
@@ -17,8 +17,7 @@ async fn graceful_stop_lets_open_transactions_finish() -> Result<()> {
     let (mut proxy, xid) = (f.proxy(&[]).await?, f.begin().await?);
     let (mut idle, mut busy) = (proxy.client().await?, proxy.client_in(xid).await?);
     busy.ok(&["BEGIN", TAKE]).await?;
-    let pid = Pid::from_raw(proxy.process.pid().try_into()?).context("a process id")?;
-    kill_process(pid, Signal::TERM)?;
+    proxy.signal(Signal::TERM)?;
     assert_eq!(idle.answer().await?, "error 57P01, closed");
     assert_eq!(
         proxy.get("readyz").await?,

@@ -1,9 +1,6 @@
 //! A relay between the proxy and the database that stops a branch's commit at a chosen point.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering::SeqCst},
-};
+use std::sync::{Arc, Mutex};
 
 use anyhow::Result;
 use tokio::{
@@ -15,17 +12,20 @@ use tokio::{
 
 use crate::fixture::{SOON, port_and_database};
 
-/// The statements that end phase one, in AT and in XA.
-const LAST_STATEMENTS: [&[u8]; 2] = [b"accede_capture.release()", b"PREPARE TRANSACTION"];
+/// A part of a statement, and a part of its response.
+pub(crate) type Exchange = (&'static str, &'static str);
 
-/// The command tags of the responses to `LAST_STATEMENTS`.
-const LAST_ANSWERS: [&[u8]; 2] = [b"COMMIT\0", b"PREPARE TRANSACTION\0"];
+/// The statements that end phase one, in AT and in XA.
+const LAST_STATEMENTS: &[Exchange] = &[
+    ("accede_capture.release()", "COMMIT\0"),
+    ("PREPARE TRANSACTION", "PREPARE TRANSACTION\0"),
+];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Point {
-    /// The branch is registered, and the database has not seen its commit.
+    /// The branch is registered, and the database has not seen the statement.
     Registered,
-    /// The database has committed, and the proxy has not seen the response.
+    /// The database has run the statement, and the proxy has not seen the response.
     Committed,
 }
 
@@ -37,8 +37,8 @@ pub(crate) struct Tripwire {
 }
 
 struct State {
-    point: Point,
-    is_armed: AtomicBool,
+    /// Where to pause next.
+    armed: Mutex<Option<(Point, Vec<Exchange>)>>,
     reached: Notify,
     /// Whether to resume (`true`) or to drop the connection (`false`).
     verdict: watch::Sender<Option<bool>>,
@@ -47,12 +47,18 @@ struct State {
 impl Tripwire {
     /// Starts a relay that pauses only the first commit.
     pub(crate) async fn new(url: &str, point: Point) -> Result<Self> {
-        let (port, database) = port_and_database(url)?;
+        let tripwire = Self::unarmed(url).await?;
+        tripwire.arm(point, LAST_STATEMENTS);
+        Ok(tripwire)
+    }
+
+    pub(crate) async fn unarmed(url: &str) -> Result<Self> {
+        let port = port_and_database(url)?.0;
         let listener = TcpListener::bind("127.0.0.1:0").await?;
-        let url = format!("postgres://postgres@{}/{database}", listener.local_addr()?);
+        let own_port = listener.local_addr()?.port();
+        let url = url.replace(&format!(":{port}/"), &format!(":{own_port}/"));
         let state = Arc::new(State {
-            point,
-            is_armed: AtomicBool::new(true),
+            armed: Mutex::new(None),
             reached: Notify::new(),
             verdict: watch::Sender::new(None),
         });
@@ -70,6 +76,12 @@ impl Tripwire {
         })
     }
 
+    /// Pauses once, at the next of these statements.
+    pub(crate) fn arm(&self, point: Point, statements: &[Exchange]) {
+        self.state.verdict.send_replace(None);
+        *self.state.armed.lock().expect("no relay panics") = Some((point, statements.into()));
+    }
+
     pub(crate) async fn reached(&self) -> Result<()> {
         Ok(tokio::time::timeout(SOON, self.state.reached.notified()).await?)
     }
@@ -83,28 +95,41 @@ impl Tripwire {
     }
 }
 
-fn has_any(bytes: &[u8], parts: [&[u8]; 2]) -> bool {
-    parts
-        .iter()
-        .any(|part| bytes.windows(part.len()).any(|window| window == *part))
+fn has(bytes: &[u8], part: &str) -> bool {
+    bytes
+        .windows(part.len())
+        .any(|window| window == part.as_bytes())
+}
+
+impl State {
+    /// Whether to pause before passing these bytes on. `awaited` is the response that this
+    /// connection expects to one of the statements.
+    fn trips(&self, request: &[u8], answer: &[u8], awaited: &mut Option<&'static str>) -> bool {
+        let mut armed = self.armed.lock().expect("no relay panics");
+        let Some((point, statements)) = &*armed else {
+            *awaited = None;
+            return false;
+        };
+        let sent = statements.iter().find(|(sql, _)| has(request, sql));
+        *awaited = sent.map(|&(_, response)| response).or(*awaited);
+        let is_there = |response| *point == Point::Registered || has(answer, response);
+        awaited.take_if(|response| is_there(response)).is_some() && armed.take().is_some()
+    }
 }
 
 async fn relay(mut proxy: TcpStream, port: u16, state: Arc<State>) -> Result<()> {
     let mut server = TcpStream::connect(("127.0.0.1", port)).await?;
     proxy.set_nodelay(true)?;
     server.set_nodelay(true)?;
-    let mut is_committing = false;
+    let mut awaited = None;
     loop {
         let (mut request, mut answer) = (Vec::with_capacity(1 << 16), Vec::with_capacity(1 << 16));
         let read = tokio::select! {
             read = proxy.read_buf(&mut request) => read?,
             read = server.read_buf(&mut answer) => read?,
         };
-        is_committing |= has_any(&request, LAST_STATEMENTS);
-        let is_there =
-            is_committing && (state.point == Point::Registered || has_any(&answer, LAST_ANSWERS));
         let mut goes_on = read > 0;
-        if is_there && state.is_armed.swap(false, SeqCst) {
+        if state.trips(&request, &answer, &mut awaited) {
             state.reached.notify_one();
             goes_on = *state.verdict.subscribe().wait_for(Option::is_some).await? == Some(true);
         }

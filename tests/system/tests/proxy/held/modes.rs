@@ -1,0 +1,165 @@
+//! Plays each row of the table of modes in docs/guides/existing-service.md, held and in AT.
+
+use accede_test_servers::assert_generated;
+use anyhow::{Context as _, Result};
+
+use super::{
+    script::{Protocol, Stage, matches},
+    service::{Database, Service},
+};
+
+struct Row {
+    text: &'static str,
+    script: &'static str,
+    /// The answers that the script's last step may get, and how the table puts each.
+    words: &'static [(&'static str, &'static str)],
+}
+
+const WORKS: &[(&str, &str)] = &[("idle", "works"), ("error 0A000", "**is refused**")];
+
+const ROWS: &[Row] = &[
+    Row {
+        text: "The request reads its own write on another connection",
+        script: "a: INSERT INTO t VALUES (1)
+                 b: SELECT count(*) FROM t",
+        words: &[("row 1", "sees it")],
+    },
+    Row {
+        text: "A worker or a plain request reads its new row",
+        script: "a: INSERT INTO t VALUES (1)
+                 plain: SELECT count(*) FROM t",
+        words: &[("row 0", "does not see it"), ("row 1", "**sees it**")],
+    },
+    Row {
+        text: "A lock from `SELECT … FOR UPDATE`",
+        script: "direct: INSERT INTO t VALUES (1)
+                 a: BEGIN
+                 a: SELECT FROM t FOR UPDATE
+                 a: INSERT INTO t VALUES (2)
+                 a: COMMIT
+                 y: SELECT id FROM t WHERE id = 1 FOR UPDATE NOWAIT => ?",
+        words: &[("error 55P03", "lasts until the decision"), ("row 1", "**ends at the local commit**")],
+    },
+    Row {
+        text: "An advisory lock",
+        script: "a: SELECT pg_advisory_lock(1)
+                 a: INSERT INTO t VALUES (1)
+                 a: SELECT pg_advisory_unlock(1)
+                 y: SELECT pg_try_advisory_xact_lock(1)",
+        words: &[("row f", "lasts until the decision"), ("row t", "**ends at the unlock**")],
+    },
+    Row {
+        text: "DDL",
+        script: "a: CREATE TABLE made (id int) => ?",
+        words: WORKS,
+    },
+    Row {
+        text: "A write to a table without a key",
+        script: "a: INSERT INTO keyless VALUES (1) => ?",
+        words: WORKS,
+    },
+    Row {
+        text: "A plain request writes its row",
+        script: "direct: INSERT INTO t VALUES (1)
+                 a: UPDATE t SET n = 1
+                 plain: SET lock_timeout = '50ms'
+                 plain: UPDATE t SET n = 1 => ?",
+        words: &[("error 55P03", "**waits**"), ("UPDATE 1", "goes on")],
+    },
+    Row {
+        text: "Two requests increment a counter under a lock outside the database",
+        script: "direct: INSERT INTO t VALUES (1)
+                 a: UPDATE t SET n = 1
+                 y: SELECT set_config('my.read', n::text, false) FROM t
+                 commit X => committed
+                 y: UPDATE t SET n = setting('my.read')::int + 1
+                 commit Y => committed
+                 direct: SELECT n FROM t",
+        words: &[("row 1", "**an update is lost**"), ("row 2", "both count")],
+    },
+    Row {
+        text: "A second connection writes while the first has uncommitted writes (`REQUIRES_NEW`)",
+        script: "a: BEGIN
+                 a: INSERT INTO t VALUES (1)
+                 b: INSERT INTO t VALUES (2) => ?",
+        words: &[("error 55P03", "**waits, then fails**"), ("INSERT 0 1", "works")],
+    },
+    Row {
+        text: "A stronger isolation level after a write",
+        script: "a: INSERT INTO t VALUES (1)
+                 a: BEGIN ISOLATION LEVEL SERIALIZABLE => ?
+                 a: INSERT INTO t VALUES (2) => ?
+                 a: COMMIT",
+        words: &[("COMMIT", "works"), ("ROLLBACK", "**is refused**")],
+    },
+    Row {
+        text: "A temporary table",
+        script: "a: CREATE TEMP TABLE work (id int) => ?",
+        words: &[("idle", "works"), ("error 0A000", "**needs `--commit-last`**")],
+    },
+    Row {
+        text: "`DEFAULT now()` in a later local transaction",
+        script: "a: INSERT INTO stamped VALUES (1)
+                 a: INSERT INTO stamped VALUES (2)
+                 a: SELECT count(DISTINCT at) FROM stamped",
+        words: &[("row 1", "**stands still**"), ("row 2", "advances")],
+    },
+    Row {
+        text: "Database sessions that it occupies between requests",
+        script: "a: INSERT INTO t VALUES (1)
+                 direct: SELECT count(DISTINCT pid) FROM pg_locks JOIN pg_database d ON d.oid = database WHERE datname = current_database() AND relation = 't'::regclass",
+        words: &[("row 1", "**one**"), ("row 0", "none")],
+    },
+    Row {
+        text: "The proxy is killed after the local commit",
+        script: "a: INSERT INTO t VALUES (1)
+                 restart proxy
+                 commit X",
+        words: &[("rolled back", "**it rolls back**"), ("committed", "it can commit")],
+    },
+    // This is the last row, because a stuck transaction keeps its locks.
+    Row {
+        text: "It rolls back after a plain request has written its row",
+        script: "direct: INSERT INTO t VALUES (1)
+                 a: UPDATE t SET n = 1
+                 plain: SET lock_timeout = '50ms'
+                 plain: UPDATE t SET n = 2 => ?
+                 roll back X",
+        words: &[("rolled back", "is undone"), ("stuck", "**is stuck**")],
+    },
+];
+
+async fn column(mode: &str) -> Result<Vec<&'static str>> {
+    let (mut database, flags) = (
+        Database::new().await?,
+        ["--mode", mode, "--lock-wait", "1s"],
+    );
+    if mode == "at" {
+        database.capture().await?;
+    }
+    let service = Service::on(database, &flags).await?;
+    let (mut stage, mut cells) = (Stage::new(service, &flags, Protocol::Simple), Vec::new());
+    for row in ROWS {
+        stage.reset().await?;
+        let place = || format!("{}, {mode}", row.text);
+        let answer = stage.play(row.script).await.with_context(place)?;
+        let words = row
+            .words
+            .iter()
+            .find(|(expected, _)| matches(&answer, expected));
+        cells.push(words.context(answer).with_context(place)?.1);
+    }
+    Ok(cells)
+}
+
+#[tokio::test]
+async fn guide_table_of_modes_matches_held_and_at() -> Result<()> {
+    let (held, at) = tokio::try_join!(column("held"), column("at"))?;
+    let mut table = "| While a transaction is undecided | Held | AT |\n|---|---|---|\n".to_owned();
+    for ((row, held), at) in ROWS.iter().zip(held).zip(at) {
+        table += &format!("| {} | {held} | {at} |\n", row.text);
+    }
+    let test = "-p accede-tests --test proxy held::modes";
+    assert_generated("docs/guides/existing-service.md", "modes", &table, test);
+    Ok(())
+}
