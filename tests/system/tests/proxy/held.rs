@@ -14,3 +14,4 @@ mod protocol;
 mod replicas;
 mod script;
 mod service;
+mod waits;
