@@ -190,6 +190,22 @@ groups:
           summary: "A proxy refuses more than 5% of the commits under an XID, with errors that a retry does not cure."
           action: "the service's database errors name the reason; see docs/operations/troubleshooting.md"
           console: /console/tx?status=rolled-back&order=newest
+      - alert: AccedeProxyHeldSessionsFull
+        expr: accede_proxy_held_sessions / accede_proxy_held_sessions_limit > 0.8
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A proxy uses more than 80% of its held sessions. At the limit, new global transactions wait and then fail."
+          action: "find slow transactions with accede tx list --status active, or raise --max-held-sessions"
+          console: /console/tx?status=open&order=oldest
+      - alert: AccedeProxyHeldSessionsFail
+        expr: sum without (result) (rate(accede_proxy_held_total{result=~"refused|doomed"}[5m])) / sum without (result) (rate(accede_proxy_held_total[5m])) > 0.05
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "More than 5% of a proxy's held sessions fail, and roll their global transactions back."
+          action: "the proxy's log names the reason; see docs/operations/troubleshooting.md"
+          console: /console/tx?status=rolled-back&order=newest
       - alert: AccedeProxyStuckOrders
         expr: increase(accede_proxy_orders_total{result="stuck"}[10m]) > 0
         for: 0m

@@ -17,13 +17,15 @@ const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 #[tokio::test(flavor = "multi_thread")]
 async fn every_alert_and_dashboard_query_returns_data() -> Result<()> {
     let (shop, port) = (Shop::open(&[]).await?, free_port().to_string());
-    let mut proxy = Proxy::start(&shop).await?;
+    let mut proxy = Proxy::start(&shop, &[]).await?;
+    let mut held = Proxy::start(&shop, &["--mode=held", "--max-held-sessions=1"]).await?;
     let config = json!({
         "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
         "rule_files": [format!("{ROOT}/docs/operations/alerts.yml")],
         "scrape_configs": [
             {"job_name": "accede", "static_configs": [{"targets": [shop.url.strip_prefix("http://")]}]},
             {"job_name": "proxy", "static_configs": [{"targets": [proxy.http.to_string()]}]},
+            {"job_name": "held", "static_configs": [{"targets": [held.http.to_string()]}]},
         ],
     });
     let data = tempfile::tempdir()?;
@@ -64,6 +66,11 @@ async fn every_alert_and_dashboard_query_returns_data() -> Result<()> {
     proxy.fail_an_undo_and_a_commit(&shop).await?;
     finds(r#"ALERTS{alertname="AccedeProxyStuckOrders", alertstate="firing"}"#).await?;
     finds(r#"ALERTS{alertname="AccedeProxyRefusesCommits"}"#).await?;
+    finds(r#"accede_proxy_ready{job="held"} == 1 unless on () ALERTS{job="held"}"#).await?;
+    held.write(&shop).await?;
+    finds(r#"ALERTS{alertname="AccedeProxyHeldSessionsFull"}"#).await?;
+    held.lose_the_held_session().await?;
+    finds(r#"ALERTS{alertname="AccedeProxyHeldSessionsFail"}"#).await?;
 
     let dashboard: Value =
         serde_json::from_slice(&fs::read(format!("{ROOT}/docs/operations/grafana.json"))?)?;
@@ -101,7 +108,7 @@ async fn every_alert_and_dashboard_query_returns_data() -> Result<()> {
     }
     drop(shop);
     finds(r#"ALERTS{alertname="AccedeDown"}"#).await?;
-    let not_ready = r#"ALERTS{alertname="AccedeProxyNotReady"}"#;
+    let not_ready = r#"ALERTS{alertname="AccedeProxyNotReady", job!="held"}"#;
     finds(&format!(
         r#"{not_ready} and on (job) up{{job="proxy"}} == 1"#
     ))

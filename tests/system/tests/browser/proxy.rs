@@ -23,8 +23,8 @@ pub(crate) struct Proxy {
 }
 
 impl Proxy {
-    /// Starts a proxy for the shop's coordinator, and waits until it is ready.
-    pub(crate) async fn start(shop: &Shop) -> Result<Self> {
+    /// Starts a proxy with these flags for the shop's coordinator, and waits until it is ready.
+    pub(crate) async fn start(shop: &Shop, flags: &[&str]) -> Result<Self> {
         let url = postgres::database().await;
         let mut direct = PgConnection::connect(&url).await?;
         let table = "CREATE TABLE stock (product int PRIMARY KEY, count int); INSERT INTO stock VALUES (1, 9)";
@@ -35,9 +35,11 @@ impl Proxy {
         let mut command = Command::new(binary());
         command
             .args(["proxy", &url, "--coordinator", &shop.url])
+            .args(flags)
             .args(["--listen", &format!("127.0.0.1:{port}")])
             .args(["--http-listen", &http.to_string()]);
-        let process = Daemon::run(command, http, shop.folder.path().join("proxy.log"))?;
+        let log = shop.folder.path().join(format!("proxy-{port}.log"));
+        let process = Daemon::run(command, http, log)?;
         until(async || {
             let response = reqwest::get(format!("http://{http}/readyz")).await?;
             ensure!(response.status().is_success(), "{}", process.output());
@@ -53,8 +55,8 @@ impl Proxy {
         })
     }
 
-    /// Makes a rollback stuck, and then tries another commit under its XID.
-    pub(crate) async fn fail_an_undo_and_a_commit(&mut self, shop: &Shop) -> Result<()> {
+    /// Begins a transaction, and writes in it.
+    pub(crate) async fn write(&mut self, shop: &Shop) -> Result<u64> {
         let mut transactions = TransactionsClient::connect(shop.url.clone()).await?;
         let begin = BeginRequest {
             name: "order".into(),
@@ -65,7 +67,21 @@ impl Proxy {
         let join = AssertSqlSafe(format!("SET accede.xid = '{xid:016x}'"));
         raw_sql(join).execute(&mut self.proxied).await?;
         raw_sql(TAKE).execute(&mut self.proxied).await?;
+        Ok(xid)
+    }
+
+    /// Ends the held session of the last `write`, which dooms its transaction.
+    pub(crate) async fn lose_the_held_session(&mut self) -> Result<()> {
+        let end = raw_sql("SELECT pg_terminate_backend(pg_backend_pid())");
+        ensure!(end.execute(&mut self.proxied).await.is_err());
+        Ok(())
+    }
+
+    /// Makes a rollback stuck, and then tries another commit under its XID.
+    pub(crate) async fn fail_an_undo_and_a_commit(&mut self, shop: &Shop) -> Result<()> {
+        let xid = self.write(shop).await?;
         raw_sql(TAKE).execute(&mut self.direct).await?;
+        let mut transactions = TransactionsClient::connect(shop.url.clone()).await?;
         let reason = "the test says so".into();
         transactions
             .roll_back(RollBackRequest { xid, reason })
