@@ -51,7 +51,7 @@ Seata listens on all addresses, so a run that includes it uses a network namespa
 
 Examples:
   ./dev bench orders --way plain,at --place loopback,cloud
-  ./dev bench orders --way held,at-proxy --workload order,five-commits --rates 10 --seconds 4 --rounds 5
+  ./dev bench orders --way held,at-proxy --workload order,five-commits --rates 10 --seconds 3 --rounds 5
   ./dev bench orders --workload order,new-order --rows uniform,hot --warm-up 180 --json > orders.json
   ./dev bench chart orders.json > orders.svg";
 
