@@ -129,7 +129,7 @@ Examples:
     #[command(subcommand)]
     Message(Message),
     /// Let services in any language use AT or XA, by relaying their PostgreSQL connections.
-    Proxy(Proxy),
+    Proxy(Box<Proxy>),
     /// Send the outbox messages of a database whose services have no agent.
     Relay(Relay),
     /// Prepare a database for AT mode, or move it to another coordinator.

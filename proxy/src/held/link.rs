@@ -29,6 +29,9 @@ const SASL: u32 = 10;
 const SASL_CONTINUE: u32 = 11;
 const SASL_FINAL: u32 = 12;
 
+/// The capacity from which an empty buffer is freed.
+const KEPT_BYTES: usize = 16 << 10;
+
 pub(super) struct Link {
     socket: pipe::Pipe<Stream>,
     /// The key that cancels a statement, if the proxy itself has logged in.
@@ -61,6 +64,7 @@ impl Link {
 pub(super) fn read(pipe: &mut Pipe<Link>, context: &mut Context<'_>) -> bool {
     let has_read = pipe.link.socket.read(context, &mut pipe.input);
     pipe.is_gone = pipe.link.socket.is_gone;
+    release(&mut pipe.input);
     has_read
 }
 
@@ -68,7 +72,15 @@ pub(super) fn read(pipe: &mut Pipe<Link>, context: &mut Context<'_>) -> bool {
 pub(super) fn write(pipe: &mut Pipe<Link>, context: &mut Context<'_>) -> bool {
     let before = pipe.output.len();
     let _ = pipe.link.socket.poll_write(context, &mut pipe.output);
+    release(&mut pipe.output);
     pipe.output.len() < before
+}
+
+/// Frees an empty buffer that a large message has grown. Each open transaction has six buffers.
+pub(super) fn release(buffer: &mut BytesMut) {
+    if buffer.is_empty() && buffer.try_reclaim(KEPT_BYTES) {
+        *buffer = BytesMut::new();
+    }
 }
 
 pub(super) async fn flush(pipe: &mut Pipe<Link>) {

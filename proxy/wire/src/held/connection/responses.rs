@@ -286,10 +286,12 @@ impl<H: Host> Connection<'_, H> {
 
     /// Records what a statement that has succeeded on the current server has changed.
     fn has_run(&mut self, sql: &Arc<Sql>) {
-        // A COMMIT earlier in the batch may have reset what was noted when this one was sent.
+        // A COMMIT or SAVEPOINT earlier in the batch may have outdated what was noted when this
+        // statement was sent.
         let local = &mut self.local;
         local.access = local.access.max(sql.access);
-        local.is_pinned |= !sql.sets.is_empty() && !local.has_changed_settings;
+        local.is_pinned |=
+            !sql.sets.is_empty() && (!local.has_changed_settings || !local.savepoints.is_empty());
         local.is_pinned |= sql.kind == Kind::Listen && local.place == Some(Place::Own);
         if !self.batch.is_aside && !matches!(sql.kind, Kind::Listen | Kind::DiscardAll) {
             local.place.get_or_insert(self.servers.current);

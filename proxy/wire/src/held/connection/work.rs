@@ -160,7 +160,6 @@ impl<H: Host> Connection<'_, H> {
         let (local, settings, current) =
             (&mut self.local, &mut self.settings, self.servers.current);
         local.has_changed_settings = true;
-        local.is_pinned |= !local.savepoints.is_empty();
         match (change.name.as_deref(), change.is_local) {
             (Some("accede.xid"), _) if sql.requires_xid.is_none() => {
                 let message = "the proxy does not follow an XID that is set in this way; send \
