@@ -71,18 +71,20 @@ func (c *Client) abandon(ctx context.Context, xid XID, reason string) reply {
 	return answer
 }
 
-// awaitUndo waits until a rollback has restored its rows, the time is up, or ctx ends.
-func (c *Client) awaitUndo(ctx context.Context, answer reply, wait time.Duration) {
+// awaitUndo waits until a rollback has restored its rows, the time is up, or ctx ends. It
+// reports whether they are restored.
+func (c *Client) awaitUndo(ctx context.Context, answer reply, wait time.Duration) bool {
+	const undone = "STATUS_ROLLED_BACK"
 	if wait <= 0 {
-		return
+		return answer.Status == undone
 	}
 	xid := XID(answer.XID)
 	limited, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
-	for pause := firstUndoPause; answer.Status != "STATUS_ROLLED_BACK"; pause = min(2*pause, longestUndoPause) {
+	for pause := firstUndoPause; answer.Status != undone; pause = min(2*pause, longestUndoPause) {
 		if answer.Status == "STATUS_STUCK" {
 			slog.WarnContext(ctx, "accede: the rollback is stuck; run `accede tx why`", "xid", xid)
-			return
+			return false
 		}
 		err := sleep(limited, pause)
 		if err == nil {
@@ -92,9 +94,10 @@ func (c *Client) awaitUndo(ctx context.Context, answer reply, wait time.Duration
 			if ctx.Err() == nil {
 				slog.WarnContext(ctx, "accede: stopped waiting for the undo, which goes on", "xid", xid, "error", err)
 			}
-			return
+			return false
 		}
 	}
+	return true
 }
 
 // oneLine makes a rollback reason that the coordinator accepts.

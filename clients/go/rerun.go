@@ -16,16 +16,16 @@ const (
 // transaction with its own timeout, after a deadlock or a serialization failure has rolled one back.
 // The default is zero. Whatever the function does outside the transaction is repeated too.
 //
-// It does not apply to a joined transaction, after an unconfirmed rollback or commit, or while a local
-// transaction that the function has used is still open.
+// It does not apply to a joined transaction, after an unconfirmed rollback or commit, while a local
+// transaction that the function has used is still open, or unless the undo ends within [WithUndoWait].
 func WithRetries(retries int) Option {
 	return func(o *options) { o.retries = retries }
 }
 
 // ending is what became of one run of a transaction's function.
 type ending struct {
-	answer       reply // zero if the coordinator did not confirm a decision
-	mayHoldLocks bool
+	answer   reply // zero if the coordinator did not confirm a decision
+	isUndone bool  // it has rolled back, and has left neither rows nor an open local transaction
 }
 
 // rerun calls run until it ends in a way that another run would not improve.
@@ -42,6 +42,6 @@ func rerun(ctx context.Context, retries int, run func(*ending) error) error {
 
 func (e ending) invitesRerun(err error) bool {
 	// An unknown outcome here is that of another transaction, which the function has run.
-	isCertain := e.answer.outcome() == RolledBack && !errors.As(err, new(*OutcomeUnknownError))
-	return isCertain && !e.mayHoldLocks && (e.answer.Retryable || isRetryable(err))
+	isCertain := e.isUndone && !errors.As(err, new(*OutcomeUnknownError))
+	return isCertain && (e.answer.Retryable || isRetryable(err))
 }

@@ -112,10 +112,8 @@ func (c *Client) run(ctx context.Context, name string, work func(context.Context
 		if objection != nil {
 			objection.Retryable = end.answer.Retryable
 		}
-		if end.answer.outcome() == RolledBack {
-			if end.mayHoldLocks = s.MayHoldLocks(); !end.mayHoldLocks {
-				c.awaitUndo(ctx, end.answer, chosen.undoWait)
-			}
+		if end.answer.outcome() == RolledBack && !s.MayHoldLocks() {
+			end.isUndone = c.awaitUndo(ctx, end.answer, chosen.undoWait)
 		}
 		s.End()
 		s.Hooks.Decide(end.answer.forHooks())

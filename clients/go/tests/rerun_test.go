@@ -127,3 +127,14 @@ func TestRetriesStop(t *testing.T) {
 	equal(t, as[*accede.RolledBackError](t, err).Retryable, true)
 	equal(t, count, 3)
 }
+
+func TestRetriesStopUnlessTheUndoHasEnded(t *testing.T) {
+	for _, status := range []string{"STATUS_STUCK", "STATUS_ROLLING_BACK"} {
+		for _, wait := range []time.Duration{0, 50 * time.Millisecond} {
+			client, runs := adding(t, func(string) map[string]any { return map[string]any{"status": status} }), 0
+			work := func(context.Context) error { runs++; return errDeadlock }
+			equal[error](t, client.Transaction(t.Context(), "stops", work, accede.WithRetries(2), accede.WithUndoWait(wait)), errDeadlock)
+			equal(t, runs, 1)
+		}
+	}
+}

@@ -1,7 +1,9 @@
 // Notices a connection to the database itself, where writes under an XID would be permanent.
 
 const COMMENTS = /^(\s|--[^\n]*\n|\/\*([^*]|\*(?!\/))*\*\/)*/;
-const WRITE = /^(insert|update|delete|merge|with\b.*\b(insert\s+into|delete\s+from|set))\b/is;
+const CHANGE = /insert|update|delete|merge|with\b.*\b(insert\s+into|delete\s+from|set)/.source;
+const OTHER_WRITE = /truncate|call|do|copy\b(?!.*\bto\s+stdout\b)/.source;
+const WRITE = new RegExp(String.raw`^((copy\s*\(\s*)?(${CHANGE})|${OTHER_WRITE})\b`, "is");
 
 /** The way to the database, which connections share if their pool does not tell them apart. */
 export interface Route {

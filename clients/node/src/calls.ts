@@ -98,9 +98,9 @@ export class Calls {
     return this.#transport.call("GetOutcome", request, forMs, (response) => stateOf(xid, response));
   }
 
-  /** After a rollback, waits until its rows are restored. Warns instead of throwing. */
-  async awaitUndo({ xid, outcome, status }: State, forMs: number): Promise<void> {
-    if (outcome !== Outcome.ROLLED_BACK || forMs === 0) return;
+  /** After a rollback, waits until its rows are restored. Warns and resolves to false if not. */
+  async awaitUndo({ xid, outcome, status }: State, forMs: number): Promise<boolean> {
+    if (outcome !== Outcome.ROLLED_BACK || forMs === 0) return status === "STATUS_ROLLED_BACK";
     const deadline = performance.now() + forMs;
     let pause = FIRST_POLL_MS;
     while (status !== "STATUS_ROLLED_BACK") {
@@ -108,12 +108,13 @@ export class Calls {
       if (status === "STATUS_STUCK" || left <= 0) {
         const how = status === "STATUS_STUCK" ? "is stuck" : "has not finished yet";
         warn(`the undo of transaction ${xid} ${how}; run \`accede tx why ${xid}\``);
-        return;
+        return false;
       }
       await sleep(pause);
       pause = Math.min(2 * pause, LONGEST_POLL_MS);
       status = (await this.state(xid, left).catch(() => undefined))?.status;
     }
+    return true;
   }
 }
 

@@ -27,8 +27,6 @@ interface Task {
 }
 
 export interface OpenTransaction {
-  /** On the clock of `performance.now()`. */
-  readonly beganAt: number | undefined;
   /** Also true if it has failed, or cannot be asked. */
   hasWritten(): Promise<boolean>;
 }
@@ -64,10 +62,6 @@ export class PendingWork {
   /** Whether a local transaction is open, and may keep its locks for as long as it likes. */
   get mayHoldLocks(): boolean {
     return this.#transactions.size > 0 || [...this.#tasks].some(({ kind }) => kind === "cursor");
-  }
-
-  hasTransactionOlderThan(time: number): boolean {
-    return [...this.#transactions].some(({ beganAt = Infinity }) => beganAt < time);
   }
 
   /** Returns the function that ends the task, with its error if it has failed. */

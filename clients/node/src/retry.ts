@@ -55,7 +55,8 @@ export function failedInEnclosing(error: unknown, startedAt: number): boolean {
   return chainOf(error).some((link) => (beginnings.get(link) ?? Infinity) < startedAt);
 }
 
-function chainOf(error: unknown): Failure[] {
+/** The error and all that it wraps. */
+export function chainOf(error: unknown): Failure[] {
   const chain = new Set([error].filter(isObject));
   for (const link of chain) {
     for (const cause of CAUSES.flatMap((name) => link[name]).filter(isObject)) chain.add(cause);

@@ -15,6 +15,8 @@ export class Scope {
   calls: Calls | undefined;
   /** The coordinator's response to the commit or rollback. Unset where it was begun elsewhere. */
   decision: State | undefined;
+  /** Whether it has rolled back, and its rows were seen to be restored. */
+  isUndone = false;
   /** Whether a handler has yet to end its response. A stream's scope finishes before that. */
   isResponding = false;
   onRollbackOnly: (() => void) | undefined;

@@ -11,7 +11,7 @@ import {
 import { awaitIn, type Context, currentContext, currentScope } from "./context.js";
 import { messageOf, OutcomeUnknownError, RolledBackError, warn } from "./errors.js";
 import { runHooks, runHooksLater } from "./outcome-hooks.js";
-import { failedInEnclosing, isConflict } from "./retry.js";
+import { chainOf, failedInEnclosing, isConflict } from "./retry.js";
 import { Scope } from "./scope.js";
 import { parseXid } from "./xid.js";
 
@@ -27,7 +27,8 @@ export interface TransactionOptions {
   undoWaitMs?: number;
   /**
    * How many times the work may run again, in a new transaction, after a deadlock or a
-   * serialization failure. Defaults to 0. It has no effect inside another transaction.
+   * serialization failure. Defaults to 0. It has no effect inside another transaction, while a
+   * local transaction is still open, or unless the undo ends within `undoWaitMs`.
    */
   retries?: number;
   /** Rolls back at once, unless the work has already finished. */
@@ -96,7 +97,7 @@ async function runAndDecide<T>(
     const { decision } = scope;
     // The undo would wait for the locks of a local transaction that ends only after this function.
     if (decision && !scope.work.mayHoldLocks && !signal?.aborted)
-      await calls.awaitUndo(decision, undoWaitMs);
+      scope.isUndone = await calls.awaitUndo(decision, undoWaitMs);
     const { hooks } = scope;
     scope.hooks = undefined;
     if (decision && !decision.isHidden) await runHooks(hooks, decision);
@@ -104,15 +105,16 @@ async function runAndDecide<T>(
   }
 }
 
-function mayRepeat({ decision, work }: Scope, error: unknown, startedAt: number): boolean {
-  // The second is the error of another transaction, which the work began inside `local`.
-  if (decision?.outcome !== Outcome.ROLLED_BACK || error instanceof OutcomeUnknownError)
-    return false;
+function mayRepeat(scope: Scope, error: unknown, startedAt: number): boolean {
+  const { decision, work } = scope;
+  if (decision?.outcome !== Outcome.ROLLED_BACK) return false;
+  // That is the error of another transaction, which the work began inside `local`.
+  if (chainOf(error).some((link) => link instanceof OutcomeUnknownError)) return false;
   if (!decision.isRetryable && !isConflict(error)) return false;
-  if (!work.hasTransactionOlderThan(startedAt) && !failedInEnclosing(error, startedAt)) return true;
+  if (!work.mayHoldLocks && !failedInEnclosing(error, startedAt)) return scope.isUndone;
   warn(
-    `transaction ${decision.xid} is not retried, because it used a local transaction that began ` +
-      "before it; begin that inside the work",
+    `transaction ${decision.xid} is not retried, because a local transaction is still open, or ` +
+      "began before it; begin and end that inside the work",
   );
   return false;
 }

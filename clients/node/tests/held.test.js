@@ -85,6 +85,21 @@ for (const [name, open] of Object.entries(LIBRARIES)) {
   });
 }
 
+test("the check for a bypass covers the other statements that write", async (t) => {
+  const pool = newPool(t, { connectionString: env.ACCEDE_TEST_HELD_DIRECT_URL });
+  const run = (text) => transaction("test", () => pool.query(text));
+  await run("COPY (SELECT 1 FROM note WHERE false) TO STDOUT");
+  for (const text of [
+    "COPY missing FROM STDIN",
+    "COPY (DELETE FROM missing RETURNING 1) TO STDOUT",
+    "TRUNCATE missing",
+    "CALL missing()",
+    "DO $$ BEGIN END $$",
+  ]) {
+    await assert.rejects(run(text), /connect to accede proxy/);
+  }
+});
+
 const onPostgres = (version) => (t) => {
   const sql = newPostgres(t, version, 2, HELD_URL);
   const add = (db, email) => db`INSERT INTO customer (email) VALUES (${email})`;

@@ -4,7 +4,14 @@ import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { test } from "node:test";
 
-import { afterCommit, afterRollback, Coordinator, rollBackOnly, transaction } from "accede";
+import {
+  afterCommit,
+  afterRollback,
+  Coordinator,
+  OutcomeUnknownError,
+  rollBackOnly,
+  transaction,
+} from "accede";
 
 import { CONFLICT, emails, INSERT, locally, newPool, relay, warning } from "./support.js";
 
@@ -76,4 +83,32 @@ test("an enclosing local transaction prevents a retry, and so does a signal", as
   const aborting = () => (afterRollback(() => controller.abort()), Promise.reject(deadlock));
   const [runs, error] = await failing(aborting, { retries: 2, signal: controller.signal });
   assert.deepEqual([runs, error.name], [1, "AbortError"]);
+});
+
+test("nothing is retried unless its undo has ended", async (t) => {
+  for (const status of ["STATUS_STUCK", "STATUS_ROLLING_BACK"]) {
+    const addresses = await relay(t, (_, response, body) =>
+      response.end(JSON.stringify({ ...JSON.parse(body), status })),
+    );
+    for (const undoWaitMs of [0, 50]) {
+      const [options, coordinator] = [{ retries: 2, undoWaitMs }, new Coordinator({ addresses })];
+      const result = await failing(() => Promise.reject(deadlock), options, coordinator);
+      assert.deepEqual(result, [1, deadlock]);
+    }
+  }
+});
+
+test("the attempt's own open local transaction prevents a retry", async (t) => {
+  const client = await newPool(t).connect();
+  const work = () => client.query("BEGIN").then(() => Promise.reject(deadlock));
+  const result = await failing(work, { retries: 2 });
+  await client.query("ROLLBACK");
+  client.release();
+  assert.deepEqual(result, [1, deadlock]);
+});
+
+test("an unknown outcome among the causes prevents a retry", async () => {
+  const cause = new AggregateError([deadlock, new OutcomeUnknownError("7", new Error("lost"))]);
+  const error = new Error("the order failed", { cause });
+  assert.deepEqual(await failing(() => Promise.reject(error), { retries: 2 }), [1, error]);
 });

@@ -1,6 +1,7 @@
 """The package behind `accede proxy --mode held`, on a database without the capture."""
 
 import asyncio
+import io
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
@@ -9,6 +10,8 @@ from functools import partial
 import django_project
 import httpx
 import psycopg
+import psycopg.sql
+import psycopg2.sql
 import pytest
 from django.db import DatabaseError, connections
 from django.db.transaction import atomic, on_commit
@@ -129,6 +132,47 @@ def test_a_connection_that_bypasses_the_proxy_reads_but_does_not_write(engine, p
         with accede.local():
             save(engine, f"{prefix}local")
     assert visible(prefix) == {"local"}
+
+
+@partial(on_every_driver, url=HELD_DIRECT_URL)
+def test_the_check_for_a_bypass_covers_the_other_statements_that_write(engine, prefix):
+    for statement in ("TRUNCATE missing", "CALL missing()", "DO $$ BEGIN END $$"):
+        with (
+            pytest.raises(DBAPIError, match="connect to accede proxy"),
+            accede.transaction("test"),
+            engine.begin() as connection,
+        ):
+            connection.execute(text(statement))
+
+
+@pytest.mark.parametrize("driver", [psycopg, psycopg2], ids=["psycopg", "psycopg2"])
+def test_the_check_for_a_bypass_covers_copy_and_composed_sql(driver):
+    def copy(cursor, statement):
+        if driver is psycopg2:
+            return cursor.copy_expert(statement, io.StringIO())
+        with cursor.copy(statement) as rows:
+            return list(rows)
+
+    def run(work):
+        with accede.transaction("test"), engine.begin() as connection:
+            work(connection.connection.cursor())
+
+    def composed(statement):
+        return driver.sql.SQL(statement).format(driver.sql.Identifier("missing"))
+
+    engine = make_engine(driver.__name__, url=HELD_DIRECT_URL)
+    writes = [
+        lambda cursor: cursor.execute(composed("DELETE FROM {}")),
+        lambda cursor: copy(cursor, composed("COPY {} FROM STDIN")),
+        lambda cursor: copy(cursor, "COPY (DELETE FROM missing RETURNING 1) TO STDOUT"),
+    ]
+    if driver is psycopg2:
+        writes.append(lambda cursor: cursor.copy_from(io.StringIO(), "missing"))
+    run(lambda cursor: copy(cursor, "COPY (SELECT 1 FROM note WHERE false) TO STDOUT"))
+    for write in writes:
+        with pytest.raises(driver.NotSupportedError, match="connect to accede proxy"):
+            run(write)
+    engine.dispose()
 
 
 def test_the_check_for_a_bypass_covers_a_pipeline_and_runs_once(monkeypatch):

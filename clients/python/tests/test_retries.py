@@ -106,6 +106,33 @@ def test_nothing_is_retried_without_a_certain_rollback_of_its_own(doubt, impatie
     assert runs == [1]
 
 
+@pytest.mark.parametrize("status", ["STATUS_STUCK", "STATUS_ROLLING_BACK"])
+@pytest.mark.parametrize("undo_wait", [0, 0.05])
+def test_nothing_is_retried_unless_its_undo_has_ended(status, undo_wait):
+    def interfere(method, forward):
+        code, headers, response = forward()
+        return code, headers, response | {"status": status}
+
+    runs = []
+    with relay(interfere) as coordinator:
+        retrying = accede.transaction("t", coordinator=coordinator, undo_wait=undo_wait, retries=2)
+        with pytest.raises(psycopg.errors.DeadlockDetected):
+            retrying(lambda: runs.append(1) or conflict())()
+    assert runs == [1]
+
+
+def test_an_unknown_outcome_among_the_causes_prevents_a_retry():
+    @accede.transaction("test", retries=2)
+    def work():
+        runs.append(1)
+        raise psycopg.errors.DeadlockDetected from accede.OutcomeUnknownError("7", "lost")
+
+    runs = []
+    with pytest.raises(psycopg.errors.DeadlockDetected):
+        work()
+    assert runs == [1]
+
+
 def test_a_session_with_earlier_changes_or_open_writes_prevents_a_retry(caplog):
     @accede.transaction("test", retries=2)
     def loses_earlier_changes():

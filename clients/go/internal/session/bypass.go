@@ -40,12 +40,9 @@ func (s *Session) requireProxy(ctx context.Context) error {
 	return nil
 }
 
-// canBeAsked is false in a local transaction that has failed, and in one that no hook has seen, which
-// may have written under an XID.
+// canBeAsked is false wherever a local transaction may be open. The question would take its snapshot,
+// and the proxy refuses another value of accede.xid once it has written.
 func (s *Session) canBeAsked() bool {
-	if s.tx != nil {
-		return s.status != Failed
-	}
 	status := s.conn.Status()
-	return status == Idle || status == Unknown
+	return s.tx == nil && (status == Idle || (status == Unknown && !s.mayHaveBegun))
 }

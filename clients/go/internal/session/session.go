@@ -50,6 +50,7 @@ type Session struct {
 	entered []*scope.Scope // have the XID that was told, or writes in the open local transaction
 
 	isVerified, bypasses bool // see requireProxy
+	mayHaveBegun         bool // whether a statement may have begun a local transaction that Status does not show
 }
 
 // Differs from every setting, because the proxy may have either value after a failed SET.
@@ -115,7 +116,7 @@ func (s *Session) Expose(acquirer *scope.Scope) error {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
 	err := s.enter(ctx, target)
-	s.isStale = true
+	s.isStale, s.mayHaveBegun = true, true
 	return err
 }
 
@@ -127,6 +128,7 @@ func (s *Session) Release() {
 		s.discard(s.tx.joined, s.tx.began, s.tx.attempt)
 	}
 	s.bound, s.status, s.tx, s.running = nil, Idle, nil, nil
+	s.mayHaveBegun = false
 	s.leaveAll()
 }
 

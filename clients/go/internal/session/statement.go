@@ -67,6 +67,9 @@ func (s *Session) Start(ctx context.Context, kind Kind) (context.Context, *State
 	if s.tx != nil {
 		st.began, st.attempt = s.tx.began, cmp.Or(st.attempt, s.tx.attempt)
 	}
+	if kind == Begin {
+		s.mayHaveBegun = false
+	}
 	if s.tx != nil && (kind == Commit || kind == RollBack) {
 		// A local transaction ends under the XID that it has, whichever context ends it.
 		st.scope = s.tx.joined
@@ -134,6 +137,9 @@ func (st *Statement) End(err error) {
 		st.attempt.Enclosed.Store(true)
 	}
 
+	if st.kind != Prepare {
+		s.mayHaveBegun = st.kind != Commit && st.kind != RollBack
+	}
 	s.status = s.conn.Status()
 	if s.status == Open || s.status == Failed {
 		st.endInTransaction(err)

@@ -142,6 +142,21 @@ class CoordinatorTest {
                 () -> commitWith("'status': 'STATUS_DELEGATED', 'decision': 'DECISION_UNSPECIFIED'"));
     }
 
+    @Test
+    void transactionIsNotRetriedUnlessItsUndoHasEnded() throws IOException {
+        for (var expected : Map.of("ROLLED_BACK", 3, "STUCK", 1, "ROLLING_BACK", 1).entrySet()) {
+            String address = responding(200, "{\"xid\": \"7\", \"decision\": \"DECISION_ROLL_BACK\","
+                    + " \"status\": \"STATUS_" + expected.getKey() + "\"}");
+            var accede = Accede.builder().coordinator(address).undoWait(Duration.ofMillis(50)).build().withRetries(2);
+            var runs = new AtomicInteger();
+            assertThrows(SQLException.class, () -> accede.transaction("stops", () -> {
+                runs.incrementAndGet();
+                throw new SQLException("deadlock detected", "40P01");
+            }));
+            assertEquals(expected.getValue(), runs.get());
+        }
+    }
+
     private void commitWith(String fields) throws IOException {
         String address = responding(200, ("{'xid': '7', " + fields + "}").replace('\'', '"'));
         Accede.builder().coordinator(address).commitTimeout(Duration.ofSeconds(2)).build().commit(new Xid(7));
@@ -164,7 +179,8 @@ class CoordinatorTest {
     @Test
     void retriesNeedAConfirmedRollback() throws IOException {
         var runs = new AtomicInteger();
-        String answer = "{\"xid\":\"7\",\"decision\":\"DECISION_ROLL_BACK\",\"retryable\":true}";
+        String answer = "{\"xid\":\"7\",\"decision\":\"DECISION_ROLL_BACK\",\"retryable\":true,"
+                + "\"status\":\"STATUS_ROLLED_BACK\"}";
         var confirmed = Accede.builder().coordinator(responding(200, answer)).undoWait(Duration.ZERO).build();
         assertTrue(assertThrows(RolledBackException.class,
                 () -> confirmed.withRetries(2).transaction("victim", runs::incrementAndGet)).isRetryable());

@@ -212,6 +212,21 @@ class HeldModeTest {
         }
     }
 
+    @ParameterizedTest
+    @ValueSource(booleans = {true, false})
+    void checkForABypassTakesNoSnapshotInALocalTransaction(boolean isHeld) throws Exception {
+        try (var rows = isHeld ? Customers.held(1, true) : new Customers(1, true);
+                var connection = rows.source.getConnection(); var statement = connection.createStatement()) {
+            statement.execute("BEGIN");
+            commit(() -> {
+                statement.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ");
+                rows.insert(connection, "kept");
+                statement.execute("COMMIT");
+            });
+            rows.expect("kept");
+        }
+    }
+
     @Test
     void directConnectionMayReadIfItCannotWriteUnnoticed() throws Exception {
         var reader = Customers.driver("ACCEDE_TEST_HELD_DIRECT_URL");

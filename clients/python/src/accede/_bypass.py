@@ -3,20 +3,33 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
+from typing import Any
 
 # Other statements are not checked. The check takes a snapshot, which must not come before SET
 # TRANSACTION, and a direct connection that only reads does no harm.
 _WRITE = re.compile(
     r"(\s|--[^\n]*\n|/\*([^*]|\*(?!/))*\*/)*"
-    r"(INSERT|UPDATE|DELETE|MERGE|WITH\b.*\b(INSERT\s+INTO|DELETE\s+FROM|SET))\b",
+    r"((COPY\s*\(\s*)?(INSERT|UPDATE|DELETE|MERGE|WITH\b.*\b(INSERT\s+INTO|DELETE\s+FROM|SET))"
+    r"|TRUNCATE|CALL|DO|COPY\b(?!.*\bTO\s+STDOUT\b))\b",
     re.IGNORECASE | re.DOTALL,
 )
 
 
 def is_write(statement: object) -> bool:
+    return _WRITE.match(_outline(statement)) is not None
+
+
+def _outline(statement: Any) -> str:
+    """The text, without the names and values in psycopg's composed SQL, which need a connection."""
+    if isinstance(statement, str):
+        return statement
     if isinstance(statement, bytes):
-        statement = statement.decode("latin-1")
-    return isinstance(statement, str) and _WRITE.match(statement) is not None
+        return statement.decode("latin-1")
+    if isinstance(statement, Iterable):
+        return "".join(map(_outline, statement))
+    # By name, because psycopg and psycopg2 each have such a class, and both are optional.
+    return str(statement.as_string(None)) if type(statement).__name__ == "SQL" else "?"
 
 
 def check(xid: str) -> str:

@@ -6,7 +6,7 @@ import functools
 import os
 import time
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum
 from typing import Any
 
@@ -39,6 +39,8 @@ class Verdict:
     is_retryable: bool
     code: str
     detail: str
+    is_undone: bool = False
+    """It has rolled back, and its rows were seen to be restored."""
 
 
 # Seconds for which each call is retried. A commit outlasts a restart or a change of leader, whereas
@@ -130,9 +132,7 @@ class Coordinator:
 
     def _commit(self, xid: str, undo_wait: float) -> Verdict:
         response = self._ask("Commit", xid)
-        if _outcome(response) is Outcome.ROLLED_BACK:
-            self._wait_for_undo(xid, response, undo_wait)
-        return _verdict(response)
+        return self._settle(xid, response, undo_wait)
 
     def _roll_back(self, xid: str, reason: str, undo_wait: float) -> Verdict | None:
         line = " ".join("".join(c if c.isprintable() else " " for c in reason[:4096]).split())
@@ -144,32 +144,38 @@ class Coordinator:
             return None
         if _outcome(response) is Outcome.COMMITTED:
             log.error("cannot roll back transaction %s: another client has committed it", xid)
-        else:
-            self._wait_for_undo(xid, response, undo_wait)
-        return _verdict(response)
+        return self._settle(xid, response, undo_wait)
+
+    def _settle(self, xid: str, response: dict[str, Any], undo_wait: float) -> Verdict:
+        verdict = _verdict(response)
+        if verdict.outcome is not Outcome.ROLLED_BACK:
+            return verdict
+        return replace(verdict, is_undone=self._wait_for_undo(xid, response, undo_wait))
 
     def _poll(self, xid: str, patience: float) -> Verdict:
         """Like `outcome`, for a caller that asks again later. Raises CallError."""
         return _verdict(self._call("GetOutcome", _about(xid), patience))
 
-    def _wait_for_undo(self, xid: str, response: dict[str, Any], seconds: float) -> None:
+    def _wait_for_undo(self, xid: str, response: dict[str, Any], seconds: float) -> bool:
         if seconds <= 0:
-            return
+            return response.get("status") == "STATUS_ROLLED_BACK"
         give_up, waits = time.monotonic() + seconds, pauses(0.002, 0.2)
         while response.get("status") not in ("STATUS_ROLLED_BACK", "STATUS_STUCK"):
             pause = next(waits)
             left = give_up - time.monotonic() - pause
             if left <= 0:
                 log.warning("transaction %s is rolled back, but not undone yet", xid)
-                return
+                return False
             time.sleep(pause)
             try:
                 response = self._call("GetOutcome", _about(xid), left)
             except CallError as error:
                 log.warning("transaction %s is rolled back, but may not be undone: %s", xid, error)
-                return
+                return False
         if response["status"] == "STATUS_STUCK":
             log.warning("the undo of transaction %s is stuck; run `accede tx why %s`", xid, xid)
+            return False
+        return True
 
     def _ask(self, method: str, xid: str, **fields: str) -> dict[str, Any]:
         try:

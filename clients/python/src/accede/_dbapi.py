@@ -66,7 +66,7 @@ class DbApiLink(Link):
 
     def run(self, statement: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         with self.stopping():
-            text = next((it for it in args if isinstance(it, (str, bytes))), "")
+            text = _text_of(statement, args)
             ending = ENDING.fullmatch(text) if isinstance(text, str) else None
             if ending:
                 super().start_ending(commits=ending[1].upper() == "COMMIT")
@@ -109,6 +109,12 @@ class _Psycopg2Link(DbApiLink):
 
     def _plain_cursor(self) -> Any:
         return self._driver().cursor(cursor_factory=_unhooked_cursor())
+
+
+def _text_of(statement: Callable[..., Any], args: Iterable[object]) -> object:
+    if getattr(statement, "__name__", None) == "copy_from":
+        return "COPY"
+    return next((it for it in args if isinstance(it, (str, bytes)) or hasattr(it, "as_string")), "")
 
 
 def _psycopg2() -> Any:

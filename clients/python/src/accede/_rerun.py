@@ -14,7 +14,7 @@ from ._coordinator import Outcome
 from ._errors import OutcomeUnknownError
 from ._retry import Retries, repeat, repeat_async
 from ._waiting import pauses
-from ._work import pending
+from ._work import could_block_undo, pending
 
 if TYPE_CHECKING:
     from ._transaction import Transaction
@@ -59,16 +59,20 @@ class _Reruns(Retries):
         if not self._left or verdict is None or verdict.outcome is not Outcome.ROLLED_BACK:
             return None
         # That is the error of another transaction, which the function began in `local`.
-        if isinstance(error, OutcomeUnknownError):
+        if any(isinstance(cause, OutcomeUnknownError) for cause in self.chain_of(error)):
             return None
         if not (verdict.is_retryable or self.is_conflict(error)):
             return None
-        if pending(self._last._scope) or not self._attempt.can_repeat():
+        scope = self._last._scope
+        if pending(scope) or could_block_undo(scope) or not self._attempt.can_repeat():
             log.warning(
                 "transaction %s is not retried, because a local transaction or session is still "
                 "open, or had changes from before; begin and end it inside the decorated function",
-                self._last._scope.xid,
+                scope.xid,
             )
+            return None
+        # The next attempt would find this one's rows.
+        if not verdict.is_undone:
             return None
         self._left -= 1
         return random.uniform(0, next(self._pauses))

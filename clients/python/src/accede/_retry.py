@@ -91,6 +91,10 @@ class Retries:
         raise NotImplementedError
 
     def is_conflict(self, error: BaseException) -> bool:
+        return any(_sqlstate(cause) in _CONFLICTS for cause in self.chain_of(error))
+
+    def chain_of(self, error: BaseException) -> Iterator[BaseException]:
+        """The error and all that it wraps."""
         seen = {id(self._earlier_error)}
         causes: list[object] = [error]
         while causes:
@@ -98,12 +102,10 @@ class Retries:
             if not isinstance(cause, BaseException) or id(cause) in seen:
                 continue
             seen.add(id(cause))
-            if _sqlstate(cause) in _CONFLICTS:
-                return True
+            yield cause
             causes += [cause.__cause__, getattr(cause, "orig", None)]
             if not cause.__suppress_context__:
                 causes.append(cause.__context__)
-        return False
 
 
 class _LocalRetries(Retries):

@@ -41,7 +41,8 @@ def transaction(
     until the writes are undone.
 
     After a deadlock or a serialization failure, a decorated function runs again in a new
-    transaction, up to `retries` times. It does not if it has joined another transaction.
+    transaction, up to `retries` times. It does not if it has joined another transaction, while a
+    local transaction is still open, or unless the undo ends within `undo_wait`.
 
     Raises BeginError, RolledBackError or OutcomeUnknownError.
     """

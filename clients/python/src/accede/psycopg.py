@@ -56,18 +56,20 @@ def _hook_connection(connection: Any) -> None:
 def _watch_cursors() -> None:
     """A cursor tells its connection that a statement starts, but not which."""
 
-    def watch(cursor_class: Any) -> None:
-        start_query = cursor_class._start_query
+    def watch(cursor_class: Any, name: str) -> None:
+        start = getattr(cursor_class, name)
 
-        def _start_query(cursor: Any, query: object = None) -> Any:
-            if link := getattr(cursor.connection, "_accede", None):
+        def watched(cursor: Any, query: object = None, *args: Any, **kwargs: Any) -> Any:
+            # A COPY goes through both methods, and the second does not get its text.
+            if query is not None and (link := getattr(cursor.connection, "_accede", None)):
                 link.next_statement = query
-            return start_query(cursor, query)
+            return start(cursor, query, *args, **kwargs)
 
-        cursor_class._start_query = _start_query
+        setattr(cursor_class, name, watched)
 
-    watch(Cursor)
-    watch(AsyncCursor)
+    for cursor_class in (Cursor, AsyncCursor):
+        watch(cursor_class, "_start_query")
+        watch(cursor_class, "_start_copy_gen")
 
 
 @functools.cache

@@ -59,8 +59,8 @@ public final class Accede {
      * after a deadlock or a serialization failure has rolled it back. Each run is a new transaction with its own
      * timeout. Whatever the work does outside the transaction is repeated too.
      *
-     * <p>It does not apply to a joined transaction, after an unconfirmed rollback or commit, or while a local
-     * transaction that the work has used is still open.
+     * <p>It does not apply to a joined transaction, after an unconfirmed rollback or commit, while a local
+     * transaction that the work has used is still open, or unless the undo ends within {@link Builder#undoWait}.
      *
      * @throws IllegalArgumentException if the number is negative
      */
@@ -232,13 +232,14 @@ public final class Accede {
         }
     }
 
-    void awaitUndo(Xid xid, Answer known) {
-        awaitUndo(xid, known, undoWait);
+    /** Returns whether the undo was seen to end. */
+    boolean awaitUndo(Xid xid, Answer known) {
+        return awaitUndo(xid, known, undoWait);
     }
 
-    private void awaitUndo(Xid xid, Answer known, Duration wait) {
+    private boolean awaitUndo(Xid xid, Answer known, Duration wait) {
         if (known.outcome() != Outcome.ROLLED_BACK || wait.isZero()) {
-            return;
+            return known.isUndone();
         }
         long end = System.nanoTime() + wait.toNanos();
         Answer answer = known;
@@ -247,7 +248,7 @@ public final class Accede {
                     pause = Math.min(2 * pause, LONGEST_UNDO_PAUSE_MS)) {
                 Duration left = Duration.ofNanos(end - System.nanoTime()).minusMillis(pause);
                 if (Thread.currentThread().isInterrupted()) {
-                    return;
+                    return false;
                 }
                 if (left.toMillis() <= 0) {
                     break;
@@ -262,6 +263,7 @@ public final class Accede {
             LOG.log(Level.WARNING, "transaction {0} has rolled back, but its undo {1}; run `accede tx why {0}`",
                     xid, answer.isStuck() ? "is stuck" : "has not ended yet");
         }
+        return answer.isUndone();
     }
 
     /**

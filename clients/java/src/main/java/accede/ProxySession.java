@@ -65,8 +65,8 @@ final class ProxySession {
 
     /** Asks once, and without an XID, under which the question could wait for another connection. */
     private void requireProxy() throws SQLException {
-        // A local transaction that has failed can neither be asked nor write.
-        if (!BYPASSES.containsKey(physical) && !hasFailed()) {
+        // In a local transaction, the question would take the snapshot, and be refused after a write.
+        if (!BYPASSES.containsKey(physical) && !isInTransaction()) {
             tell(LOCAL);
             BYPASSES.put(physical, send(IS_BYPASSING));
         }

@@ -16,7 +16,8 @@ final class Transaction {
     private final Accede accede;
     /** Null unless the coordinator has confirmed a rollback. */
     private Answer rollback;
-    private boolean mayHoldLocks;
+    /** Whether it has rolled back, and has left neither rows nor an open local transaction. */
+    private boolean isUndone;
 
     Transaction(Scope scope) {
         this.scope = scope;
@@ -98,10 +99,8 @@ final class Transaction {
         List<Hook> hooks = scope.takeHooks();
         if (answer.outcome() == Outcome.ROLLED_BACK) {
             rollback = answer;
-            mayHoldLocks = scope.work().stream().anyMatch(PendingWork::mayBlockUndo);
-            if (!isCancelled && !mayHoldLocks) {
-                accede.awaitUndo(xid, answer);
-            }
+            boolean mayHoldLocks = scope.work().stream().anyMatch(PendingWork::mayBlockUndo);
+            isUndone = !isCancelled && !mayHoldLocks && accede.awaitUndo(xid, answer);
         }
         Hook.settle(xid, hooks, answer.outcome());
     }
@@ -109,8 +108,7 @@ final class Transaction {
     /** Whether the work may succeed in a new transaction, after {@link #run} has thrown this. */
     boolean invitesRerun(Exception failure) {
         // An unknown outcome here is that of another transaction, which the work has run.
-        boolean isCertain = rollback != null && !Retry.hasCause(failure, OutcomeUnknownException.class::isInstance);
-        return isCertain && !isCancellation(failure) && !mayHoldLocks
-                && (rollback.isRetryable() || Retry.isConflict(failure));
+        boolean isCertain = isUndone && !Retry.hasCause(failure, OutcomeUnknownException.class::isInstance);
+        return isCertain && !isCancellation(failure) && (rollback.isRetryable() || Retry.isConflict(failure));
     }
 }
