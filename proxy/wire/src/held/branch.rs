@@ -1,6 +1,10 @@
 //! The held session of one XID, between and across its local transactions.
 
-use std::{collections::BTreeMap, sync::Weak, time::Instant};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Weak,
+    time::Instant,
+};
 
 use super::{Isolation, Server, locks};
 use crate::{ErrorResponse, codes};
@@ -50,6 +54,8 @@ pub struct Branch<L> {
     pub(super) has_ddl: bool,
     /// The temporary tables that outlive their local transaction, and the clients that made them.
     pub(super) temporary_tables: BTreeMap<String, u64>,
+    /// Those of them that each local commit empties.
+    pub(super) emptied_tables: BTreeSet<String>,
     /// Alive while a connection holds advisory locks for its session.
     pub(super) locker: Weak<()>,
 }
@@ -70,6 +76,7 @@ impl<L> Branch<L> {
             held_cursors: BTreeMap::new(),
             has_ddl: false,
             temporary_tables: BTreeMap::new(),
+            emptied_tables: BTreeSet::new(),
             locker: Weak::new(),
         }
     }

@@ -299,15 +299,17 @@ impl<H: Host> Connection<'_, H> {
 
     /// Carries out the ON COMMIT clauses of temporary tables.
     fn end_temporary_tables(&mut self, catalog: &Catalog) {
-        let dropped = self
-            .local
-            .effects
+        let Some(branch) = self.servers.branch() else {
+            return;
+        };
+        let mut created = self.local.effects.clone();
+        created.add(&catalog.triggers);
+        branch.emptied_tables.extend(created.emptied_tables);
+        let dropped = created
             .dropped_tables
             .iter()
-            .chain(&catalog.all.dropped_tables);
-        let dropped = dropped.map(|name| ("DROP TABLE %s CASCADE", name));
-        let emptied = catalog
-            .all
+            .map(|name| ("DROP TABLE %s CASCADE", name));
+        let emptied = branch
             .emptied_tables
             .iter()
             .map(|name| ("DELETE FROM %s", name));

@@ -111,7 +111,7 @@ impl<H: Host> Connection<'_, H> {
         match (self.servers.turn.is_some(), has_set) {
             (true, true) => return self.roll_back_on_held().await,
             (true, false) => return self.commit_on_held().await,
-            _ if self.local.status == Status::Open => {
+            _ if self.local.status == Status::Open || self.local.is_wrapped => {
                 self.send_own(if has_set { "ROLLBACK" } else { "COMMIT" })
             }
             _ => {}
