@@ -15,6 +15,9 @@ use crate::stream::Socket;
 const SMALL_READ: usize = 4 << 10;
 const LARGE_READ: usize = 64 << 10;
 
+/// The capacity from which an empty buffer is freed.
+const LARGE_BUFFER: usize = 2 * limits::BUFFERED_BYTES;
+
 pub(crate) struct Pipe<S> {
     pub(crate) stream: S,
     read_size: usize,
@@ -39,7 +42,7 @@ impl<S: Socket> Pipe<S> {
         if self.is_gone {
             return false;
         }
-        release_if_large(input);
+        release_if_large(input, LARGE_BUFFER);
         input.reserve(self.read_size);
         let Poll::Ready(read) = poll_read_buf(Pin::new(&mut self.stream), context, input) else {
             return false;
@@ -67,7 +70,7 @@ impl<S: Socket> Pipe<S> {
         if self.needs_flush {
             let _ = ready!(Pin::new(&mut self.stream).poll_flush(context));
             self.needs_flush = false;
-            release_if_large(output);
+            release_if_large(output, LARGE_BUFFER);
         }
         Poll::Ready(())
     }
@@ -75,8 +78,8 @@ impl<S: Socket> Pipe<S> {
 
 /// Frees a large empty buffer, so that one large message does not permanently increase an idle
 /// connection's memory.
-fn release_if_large(buffer: &mut BytesMut) {
-    if buffer.is_empty() && buffer.try_reclaim(2 * limits::BUFFERED_BYTES) {
+pub(crate) fn release_if_large(buffer: &mut BytesMut, large: usize) {
+    if buffer.is_empty() && buffer.try_reclaim(large) {
         *buffer = BytesMut::new();
     }
 }

@@ -11,7 +11,8 @@ use accede_proxy_wire::{ErrorResponse, codes, held::Branch};
 use bytes::Bytes;
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 
-use super::link::{self, Link};
+use super::link::{KEPT_BYTES, Link};
+use crate::pipe::release_if_large;
 
 pub(super) struct Holding {
     pub(super) xid: Xid,
@@ -172,7 +173,7 @@ impl DerefMut for Turn {
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        link::release(&mut self.server.pipe.input);
+        release_if_large(&mut self.server.pipe.input, KEPT_BYTES);
         if self.is_in_use() {
             let why = "a connection ended in the middle of its local transaction, so the global transaction rolls back";
             self.holding.doom(why, false);

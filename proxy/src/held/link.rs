@@ -19,7 +19,12 @@ use postgres_protocol::authentication::{
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::peers::Peer;
-use crate::{pipe, sqlstate::server_lost, stream::Stream, upstream::Upstream};
+use crate::{
+    pipe::{self, release_if_large},
+    sqlstate::server_lost,
+    stream::Stream,
+    upstream::Upstream,
+};
 
 /// The codes of a server's Authentication messages.
 const OK: u32 = 0;
@@ -29,8 +34,9 @@ const SASL: u32 = 10;
 const SASL_CONTINUE: u32 = 11;
 const SASL_FINAL: u32 = 12;
 
-/// The capacity from which an empty buffer is freed.
-const KEPT_BYTES: usize = 16 << 10;
+/// The capacity from which an empty buffer is freed. It is low, because each open transaction has
+/// six buffers.
+pub(super) const KEPT_BYTES: usize = 16 << 10;
 
 pub(super) struct Link {
     socket: pipe::Pipe<Stream>,
@@ -64,7 +70,7 @@ impl Link {
 pub(super) fn read(pipe: &mut Pipe<Link>, context: &mut Context<'_>) -> bool {
     let has_read = pipe.link.socket.read(context, &mut pipe.input);
     pipe.is_gone = pipe.link.socket.is_gone;
-    release(&mut pipe.input);
+    release_if_large(&mut pipe.input, KEPT_BYTES);
     has_read
 }
 
@@ -72,15 +78,8 @@ pub(super) fn read(pipe: &mut Pipe<Link>, context: &mut Context<'_>) -> bool {
 pub(super) fn write(pipe: &mut Pipe<Link>, context: &mut Context<'_>) -> bool {
     let before = pipe.output.len();
     let _ = pipe.link.socket.poll_write(context, &mut pipe.output);
-    release(&mut pipe.output);
+    release_if_large(&mut pipe.output, KEPT_BYTES);
     pipe.output.len() < before
-}
-
-/// Frees an empty buffer that a large message has grown. Each open transaction has six buffers.
-pub(super) fn release(buffer: &mut BytesMut) {
-    if buffer.is_empty() && buffer.try_reclaim(KEPT_BYTES) {
-        *buffer = BytesMut::new();
-    }
 }
 
 pub(super) async fn flush(pipe: &mut Pipe<Link>) {

@@ -50,7 +50,7 @@ pub(super) fn rewrite(source: Source<'_>, span: Range<usize>, tokens: Tokens<'_>
             && (tokens.is(before, "select returning distinct") || tokens.is_symbol(before, ","));
         let name = text_of(tokens.at(index)).to_ascii_lowercase();
         // Only a subquery keeps the column's name, but the planner cannot see its value. The CAST is
-        // also valid where the call stands in FROM.
+        // also valid where the call is in FROM.
         let replacement = match is_column {
             true => format!("(SELECT CAST({START} AS {kind}) AS \"{name}\")"),
             false => format!("CAST({START} AS {kind})"),

@@ -163,7 +163,7 @@ impl Change {
     }
 }
 
-/// Whether a name can stand in the proxy's statements without quoting.
+/// Whether a name can be used in the proxy's statements without quoting.
 fn is_valid(name: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_.$".contains(&byte);
     !name.is_empty() && name.bytes().all(is_plain)

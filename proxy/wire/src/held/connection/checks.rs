@@ -21,7 +21,7 @@ pub(super) fn unknown_setting() -> ErrorResponse {
     )
 }
 
-/// Whether a name stands in a text as a whole word, in any case.
+/// Whether a name occurs in a text as a whole word, in any case.
 pub(super) fn mentions(text: &[u8], name: &str) -> bool {
     let is_letter = |at: usize| {
         text.get(at)
