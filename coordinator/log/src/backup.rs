@@ -19,7 +19,7 @@ use crate::{ClusterId, LogConfig, OpenError, StateMachine};
 
 /// After a restore or recovery, the log skips this many indexes, so that the index of a lost entry
 /// is never reused.
-const INDEX_GAP: u64 = 1 << 40;
+pub(crate) const INDEX_GAP: u64 = 1 << 40;
 
 /// A validated backup.
 #[derive(Debug)]
@@ -27,7 +27,7 @@ pub struct Backup {
     /// The cluster that the backup was taken from.
     pub cluster: ClusterId,
     last: Mark,
-    content: Vec<u8>,
+    pub(crate) content: Vec<u8>,
 }
 
 impl Backup {
@@ -54,6 +54,19 @@ impl Backup {
     pub fn index(&self) -> u64 {
         self.last.index
     }
+}
+
+/// Builds a backup of a state that does not come from a snapshot file.
+pub(crate) fn encode(cluster: ClusterId, index: u64, content: &[u8]) -> Vec<u8> {
+    let coverage = Coverage {
+        last: Some(Mark { term: 1, index }),
+        ..Coverage::default()
+    };
+    [
+        &snapshot::encode_header(cluster, &coverage, content),
+        content,
+    ]
+    .concat()
 }
 
 /// Restores a backup into an empty directory. `adjust` may modify the state before it is written.

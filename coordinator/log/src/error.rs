@@ -161,6 +161,17 @@ pub enum OpenError {
         /// The cause and the remedy.
         what: String,
     },
+    /// The database that `store` names cannot hold the log, or cannot be used for this operation.
+    /// For example, a server setting is unsafe, a right is missing, or a newer version wrote it.
+    ///
+    /// Remedy: Follow the instructions in the message.
+    #[error("cannot use the store {store}: {what}")]
+    Store {
+        /// The database, without its password.
+        store: String,
+        /// The cause and the remedy.
+        what: String,
+    },
     /// The log's configuration is invalid, for example because a value is out of range.
     ///
     /// Remedy: Correct the setting that the message names, and restart.

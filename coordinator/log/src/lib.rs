@@ -3,6 +3,7 @@
 //!
 //! Single nodes and clusters share one code path. A cluster with one voter needs only a data
 //! directory; [`cluster`] connects several nodes. `FORMAT.md` describes the on-disk format.
+//! [`rows`] keeps the same log in a SQL database instead.
 //!
 //! ```no_run
 //! # use accede_log::{Log, LogConfig, StateMachine};
@@ -44,6 +45,7 @@ mod log;
 pub mod planted;
 mod raft;
 pub mod raw;
+pub mod rows;
 pub mod sim;
 mod snapshot;
 mod start;
@@ -79,4 +81,11 @@ pub trait StateMachine: Send + 'static {
     /// # Errors
     /// The snapshot's version or format is unreadable. The log then refuses to start.
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), String>;
+
+    /// Tells the state machine that entries up to `wall_ms`, in milliseconds since 1970, may have
+    /// been lost here. Only a log in a store calls it. As with an entry, every replica must reach
+    /// the same state.
+    fn skip_lost(&mut self, wall_ms: u64) {
+        let _ = wall_ms;
+    }
 }

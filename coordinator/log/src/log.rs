@@ -4,60 +4,52 @@ use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use openraft::ReadPolicy;
-use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::{ClientWriteError, LinearizableReadError, RaftError};
-use openraft::raft::ClientWriteResult;
-use parking_lot::Mutex;
-use tokio::sync::{oneshot, watch};
-use tokio::task::JoinHandle;
+use tokio::sync::watch;
 
-use crate::StateMachine;
 use crate::cluster::Member;
 use crate::config::{ClusterId, LogConfig};
 use crate::error::{LogFailure, OpenError, ProposeError};
-#[cfg(feature = "planted-bugs")]
-use crate::planted::{self, Bug};
-use crate::raft::core::{self, Core, manage_snapshots, watch_leadership};
-use crate::raft::machine::{LogShared, run_blocking};
-use crate::raft::types::{Command, InFlight, Types, Waiter};
-use crate::start;
-use crate::stats::LogStats;
+use crate::raft::types::InFlight;
+use crate::rows::Instance;
+use crate::stats::{Counters, LogStats};
 use crate::wal::Failure;
-use crate::wal::queue::Wal;
-use crate::wal::recover::RunMode;
-use crate::wal::tail::Copies;
+use crate::{StateMachine, raft, rows};
 
 /// Whether this replica is currently the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Leadership {
     /// This replica is the leader. The caller should now propose the first entry of its leadership.
     Leader {
-        /// The Raft term, which is higher than that of any other earlier leader.
+        /// The term, which is higher than that of any other earlier leader.
         term: u64,
     },
     /// Another replica is the leader, or there is none. Redirect callers to the leader. A leader
-    /// that has lost contact with its quorum counts as none, but may resume in the same term.
+    /// that has lost contact with its quorum or its database counts as none, but may resume in the same term.
     Follower {
         /// The leader's node id, if known.
         leader: Option<u64>,
     },
 }
 
+enum Engine<S: StateMachine> {
+    Raft(raft::engine::Engine<S>),
+    Rows(rows::engine::Engine<S>),
+}
+
 struct Inner<S: StateMachine> {
-    raft: Core<S>,
-    wal: Arc<Wal>,
-    shared: LogShared,
+    engine: Engine<S>,
     cluster: ClusterId,
-    member: Option<Member>,
-    in_flight: Arc<InFlight>,
     config: LogConfig,
+    max_entry_bytes: usize,
+    in_flight: Arc<InFlight>,
     leadership: watch::Receiver<Leadership>,
-    tasks: Mutex<Vec<JoinHandle<()>>>,
+    counters: Arc<Counters>,
+    failure: Failure,
+    stopping: Arc<AtomicBool>,
 }
 
 /// A handle to the log. Clones are cheap and refer to the same log.
@@ -79,7 +71,7 @@ impl<S: StateMachine> Clone for Log<S> {
 impl<S: StateMachine> std::fmt::Debug for Log<S> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Log")
-            .field("data_dir", &self.inner.config.data_dir)
+            .field("cluster", &self.inner.cluster)
             .finish_non_exhaustive()
     }
 }
@@ -88,26 +80,35 @@ impl<S: StateMachine> std::fmt::Debug for Log<S> {
 /// Dropping it does not cancel the entry.
 #[derive(Debug)]
 pub struct Proposal<R: Send + Sync + 'static> {
-    answer: oneshot::Receiver<ClientWriteResult<Types<R>>>,
+    answer: Answer<R>,
     failure: Failure,
+}
+
+#[derive(Debug)]
+enum Answer<R: Send + Sync + 'static> {
+    Raft(raft::engine::Answer<R>),
+    Rows(rows::engine::Answer<R>),
 }
 
 impl<R: Send + Sync + 'static> Future for Proposal<R> {
     type Output = Result<R, ProposeError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let answer = ready!(Pin::new(&mut self.answer).poll(cx));
-        let unknown = |reason: String| ProposeError::Unknown { reason };
-        Poll::Ready(match answer {
-            Ok(Ok(written)) => written
-                .data
-                .ok_or_else(|| unknown("the entry was applied without a response".to_owned())),
-            Ok(Err(ClientWriteError::ForwardToLeader(to))) => Err(ProposeError::NotLeader {
-                leader: to.leader_id,
-            }),
-            Ok(Err(other)) => Err(unknown(other.to_string())),
-            Err(_) => Err(unknown(stop_reason(&self.failure))),
+        let unknown = |reason: String| Err(ProposeError::Unknown { reason });
+        Poll::Ready(match &mut self.answer {
+            Answer::Raft(answer) => match ready!(Pin::new(answer).poll(cx)) {
+                Ok(answer) => raft::engine::response(answer),
+                Err(_) => unknown(stop_reason(&self.failure)),
+            },
+            Answer::Rows(answer) => ready!(Pin::new(answer).poll(cx))
+                .unwrap_or_else(|_| unknown("this instance is no longer the leader".to_owned())),
         })
+    }
+}
+
+pub(crate) fn stopped(failure: &Failure) -> ProposeError {
+    ProposeError::Stopped {
+        reason: stop_reason(failure),
     }
 }
 
@@ -140,51 +141,42 @@ impl<S: StateMachine> Log<S> {
         opened.await.inspect_err(|_| member.stop())
     }
 
-    async fn run(config: LogConfig, machine: S, member: Option<Member>) -> Result<Self, OpenError> {
-        let run_mode = if config.writes_inline {
-            RunMode::Inline
-        } else {
-            RunMode::Threads
-        };
-        let for_recovery = config.clone();
-        let recovered = tokio::task::spawn_blocking(move || {
-            start::recover(&for_recovery, machine, run_mode, Copies::None)
-        });
-        let recovered = recovered
-            .await
-            .map_err(|panic| core::not_started(&config, &panic))??;
-        let (wal, shared) = (Arc::clone(&recovered.wal), recovered.shared.clone());
-        let cluster = recovered.identity.cluster;
-        let raft = match core::start(&config, recovered, member.as_ref()).await {
-            Ok(raft) => raft,
-            Err(error) => {
-                // Release the directory before the caller sees the error.
-                run_blocking(move || wal.end()).await;
-                return Err(error);
-            }
-        };
-        let (leadership_tx, leadership) = watch::channel(Leadership::Follower { leader: None });
-        let watcher = tokio::spawn(watch_leadership(
-            raft.clone(),
-            member.clone(),
-            leadership_tx,
-            shared.clone(),
-        ));
-        let keeper = tokio::spawn(manage_snapshots(raft.clone(), shared.clone()));
-        let inner = Inner {
-            raft,
-            wal,
-            shared,
-            cluster,
-            member,
+    /// Opens the log in an instance's store, and creates it if the store has none. Waits while the
+    /// database is unavailable; [`Instance::trouble`] says why.
+    ///
+    /// # Errors
+    /// [`OpenError::Store`] names the cause and the remedy. The instance is stopped on error.
+    pub async fn open_on(instance: &Instance, machine: S) -> Result<Self, OpenError> {
+        let opened = rows::engine::Engine::open(instance, machine).await;
+        let engine = opened.inspect_err(|_| instance.stop())?;
+        let inner = Arc::new(Inner {
+            cluster: engine.cluster,
+            config: engine.config().clone(),
+            max_entry_bytes: rows::limits::ENTRY_BYTES,
             in_flight: Arc::default(),
+            leadership: engine.leadership(),
+            counters: Arc::clone(engine.counters()),
+            failure: engine.failure.clone(),
+            stopping: Arc::default(),
+            engine: Engine::Rows(engine),
+        });
+        Ok(Self { inner })
+    }
+
+    async fn run(config: LogConfig, machine: S, member: Option<Member>) -> Result<Self, OpenError> {
+        let engine = raft::engine::Engine::open(&config, machine, member).await?;
+        let inner = Arc::new(Inner {
+            cluster: engine.cluster,
+            max_entry_bytes: config.max_entry_bytes(),
             config,
-            leadership,
-            tasks: Mutex::new(vec![watcher, keeper]),
-        };
-        Ok(Self {
-            inner: Arc::new(inner),
-        })
+            in_flight: Arc::default(),
+            leadership: engine.leadership.clone(),
+            counters: Arc::clone(&engine.shared.counters),
+            failure: engine.shared.failure.clone(),
+            stopping: Arc::clone(&engine.shared.stopping),
+            engine: Engine::Raft(engine),
+        });
+        Ok(Self { inner })
     }
 
     /// The cluster this log belongs to.
@@ -194,7 +186,7 @@ impl<S: StateMachine> Log<S> {
 
     /// Returns the size of the largest entry that [`Log::propose`] accepts, in bytes.
     pub fn max_entry_bytes(&self) -> usize {
-        self.inner.config.max_entry_bytes()
+        self.inner.max_entry_bytes
     }
 
     /// Proposes an entry and returns once it is queued. Await the [`Proposal`] for the response.
@@ -206,36 +198,24 @@ impl<S: StateMachine> Log<S> {
     /// [`ProposeError::TooLarge`], [`ProposeError::Overloaded`] and [`ProposeError::Stopped`]: the entry was not queued.
     pub async fn propose(&self, entry: Bytes) -> Result<Proposal<S::Response>, ProposeError> {
         let inner = &*self.inner;
-        let (bytes, limit) = (entry.len(), inner.config.max_entry_bytes());
+        let (bytes, limit) = (entry.len(), inner.max_entry_bytes);
         if bytes > limit {
             return Err(ProposeError::TooLarge { bytes, limit });
         }
-        let failure = &inner.shared.failure;
-        if inner.shared.stopping.load(Relaxed) || failure.get().is_some() {
-            return Err(ProposeError::Stopped {
-                reason: stop_reason(failure),
-            });
+        if inner.stopping.load(Relaxed) || inner.failure.get().is_some() {
+            return Err(stopped(&inner.failure));
         }
         let (most, most_bytes) = (inner.config.max_in_flight, inner.config.max_in_flight_bytes);
         let permit = inner
             .in_flight
             .admit(bytes, most, most_bytes)
             .map_err(|entries| ProposeError::Overloaded { entries })?;
-        let (tx, answer) = oneshot::channel();
-        let waiter = Waiter { answer: tx, permit };
-        match inner
-            .raft
-            .client_write_ff(Command(entry), Some(waiter))
-            .await
-        {
-            Ok(()) => Ok(Proposal {
-                answer,
-                failure: failure.clone(),
-            }),
-            Err(_) => Err(ProposeError::Stopped {
-                reason: stop_reason(failure),
-            }),
-        }
+        let answer = match &inner.engine {
+            Engine::Raft(engine) => Answer::Raft(engine.propose(entry, permit).await?),
+            Engine::Rows(engine) => Answer::Rows(engine.propose(entry, permit)),
+        };
+        let failure = inner.failure.clone();
+        Ok(Proposal { answer, failure })
     }
 
     /// Returns a receiver that tracks whether this replica is the leader.
@@ -251,74 +231,38 @@ impl<S: StateMachine> Log<S> {
     /// - [`ProposeError::Unknown`]: the leader cannot reach a quorum; retry.
     /// - [`ProposeError::Stopped`]: the log has stopped.
     pub async fn read_barrier(&self) -> Result<(), ProposeError> {
-        #[cfg(feature = "planted-bugs")]
-        if planted::is(Bug::ReadsWithoutMajority) {
-            return Ok(());
-        }
-        match self
-            .inner
-            .raft
-            .ensure_linearizable(ReadPolicy::ReadIndex)
-            .await
-        {
-            Ok(_) => Ok(()),
-            Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to))) => {
-                Err(ProposeError::NotLeader {
-                    leader: to.leader_id,
-                })
-            }
-            Err(RaftError::APIError(other)) => Err(ProposeError::Unknown {
-                reason: other.to_string(),
-            }),
-            Err(RaftError::Fatal(_)) => Err(ProposeError::Stopped {
-                reason: stop_reason(&self.inner.shared.failure),
-            }),
+        match &self.inner.engine {
+            Engine::Raft(engine) => engine.read_barrier().await,
+            Engine::Rows(engine) => engine.read_barrier().await,
         }
     }
 
     /// Returns the log's statistics. This is cheap.
     pub fn stats(&self) -> LogStats {
-        self.inner.shared.counters.read()
+        self.inner.counters.read()
     }
 
     /// Waits until the log fails, which may be never. The caller should print the failure and exit.
     /// No proposal succeeds after a failure.
     pub async fn failed(&self) -> LogFailure {
-        self.inner.shared.failure.wait().await
+        self.inner.failure.wait().await
     }
 
     /// Returns the failure that stopped the log, if any.
     pub fn failure(&self) -> Option<LogFailure> {
-        self.inner.shared.failure.get()
+        self.inner.failure.get()
     }
 
     /// Takes a snapshot of the applied state and waits until it is on disk. Returns immediately if
-    /// the newest snapshot is up to date.
+    /// the newest snapshot is up to date, and in a store, where only the leader's schedule takes
+    /// snapshots.
     ///
     /// # Errors
     /// [`ProposeError::Stopped`] if the log stops first.
     pub async fn snapshot_now(&self) -> Result<(), ProposeError> {
-        let inner = &*self.inner;
-        let stopped = || ProposeError::Stopped {
-            reason: stop_reason(&inner.shared.failure),
-        };
-        let target = inner.shared.counters.applied_index.load(Relaxed);
-        let mut metrics = inner.raft.data_metrics();
-        loop {
-            let done = metrics
-                .borrow_and_update()
-                .snapshot
-                .is_some_and(|id| id.index >= target);
-            if done {
-                return Ok(());
-            }
-            inner
-                .raft
-                .trigger()
-                .snapshot()
-                .await
-                .map_err(|_| stopped())?;
-            metrics.changed().await.map_err(|_| stopped())?;
+        match &self.inner.engine {
+            Engine::Raft(engine) => engine.snapshot_now().await,
+            Engine::Rows(_) => Ok(()),
         }
     }
 
@@ -327,10 +271,10 @@ impl<S: StateMachine> Log<S> {
     /// # Errors
     /// The log has stopped, or its snapshot cannot be read.
     pub async fn backup(&self) -> io::Result<Vec<u8>> {
-        self.snapshot_now().await.map_err(io::Error::other)?;
-        let latest = self.inner.shared.snapshots.latest();
-        let (_, file) = latest.ok_or(io::ErrorKind::NotFound)?;
-        run_blocking(move || file.bytes()).await
+        match &self.inner.engine {
+            Engine::Raft(engine) => engine.backup().await,
+            Engine::Rows(engine) => Ok(engine.backup().await),
+        }
     }
 
     /// Flushes pending writes, stops all tasks and threads, and releases the directory so that it
@@ -339,23 +283,14 @@ impl<S: StateMachine> Log<S> {
     /// # Errors
     /// Returns the failure that had already stopped the log, if any.
     pub async fn shutdown(&self) -> Result<(), LogFailure> {
-        let inner = &*self.inner;
-        inner.shared.stopping.store(true, Relaxed);
-        if let Some(member) = &inner.member {
-            member.stop();
-        }
-        let tasks = std::mem::take(&mut *inner.tasks.lock());
-        for task in &tasks {
-            task.abort();
-        }
-        let joined = inner.raft.shutdown().await.map_err(|e| e.to_string());
-        let wal = Arc::clone(&inner.wal);
-        let closed = tokio::task::spawn_blocking(move || wal.close()).await;
-        if let Some(failure) = inner.shared.failure.get() {
-            return Err(failure);
-        }
-        joined
-            .and_then(|()| closed.map_err(|e: tokio::task::JoinError| e.to_string()))
-            .map_err(|what| LogFailure::Core { what })
+        self.inner.stopping.store(true, Relaxed);
+        let closed = match &self.inner.engine {
+            Engine::Raft(engine) => engine.shutdown().await,
+            Engine::Rows(engine) => {
+                engine.shutdown().await;
+                Ok(())
+            }
+        };
+        self.failure().map_or(closed, Err)
     }
 }

@@ -202,7 +202,7 @@ impl SnapshotFile {
     }
 }
 
-fn encode_header(cluster: ClusterId, coverage: &Coverage, content: &[u8]) -> Vec<u8> {
+pub(crate) fn encode_header(cluster: ClusterId, coverage: &Coverage, content: &[u8]) -> Vec<u8> {
     let mut header = Vec::with_capacity(HEADER + coverage.members.len());
     header.extend_from_slice(MAGIC);
     header.extend_from_slice(&u32::from(VERSION).to_le_bytes());

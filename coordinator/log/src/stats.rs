@@ -39,7 +39,8 @@ pub struct LogStats {
     /// Index of the last applied entry.
     pub applied_index: u64,
     /// Failures to prepare the next segment, for example on a full disk. The log keeps running only
-    /// until the current segment is full, so alert on this.
+    /// until the current segment is full, so alert on this. In a store, failures to write a
+    /// snapshot or to trim, which let the tables grow.
     pub prepare_failures: u64,
 }
 

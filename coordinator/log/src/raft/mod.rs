@@ -1,6 +1,7 @@
 //! The replication core: the log's integration with openraft.
 
 pub(crate) mod core;
+pub(crate) mod engine;
 pub(crate) mod machine;
 pub(crate) mod members;
 pub(crate) mod network;
