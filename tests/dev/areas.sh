@@ -9,6 +9,7 @@
 #   packaging_run                     the tests in tests/packaging
 #   alone …                           run with no other test in parallel, because its elections depend on timing
 #   slow …                            --all leaves it out, for CI's sake; it runs with its area and with --long
+#   fewer VARIABLE=NUMBER… …          --all runs it with this many generated cases, instead of the test's default
 #
 # Slow tests come first, so that no core is idle at the end.
 
@@ -56,10 +57,12 @@ area_client() {
     suite tm-client:client
 }
 
+agent_suite() { fewer ACCEDE_TEST_STATEMENTS=200 ACCEDE_TEST_PAIRS=150 suite rm-agent:lib "$@"; }
+
 area_agent() {
     # In two steps, so that each stays well within the time limit.
-    version='on postgres' RUST_TEST_THREADS=3 suite rm-agent:lib postgres:: --skip bouncer::
-    RUST_TEST_THREADS=3 suite rm-agent:lib --skip postgres:: --skip galera:: --skip bouncer::
+    version='on postgres' RUST_TEST_THREADS=3 agent_suite postgres:: --skip bouncer::
+    RUST_TEST_THREADS=3 agent_suite --skip postgres:: --skip galera:: --skip bouncer::
     suite rm-agent:agent
     suite rm-agent:sqlite_statements
     suite rm-agent/testkit:lib
@@ -69,7 +72,7 @@ area_agent() {
 }
 
 area_system() {
-    RUST_TEST_THREADS=3 suite tests/system:system --skip bouncer::
+    RUST_TEST_THREADS=3 fewer ACCEDE_TEST_{KILLS=15,POWER_LOSSES=15,OPEN=20000} suite tests/system:system --skip bouncer::
     suite tests/system:proxy --skip bouncer:: --skip held::
     # The held sessions' tests mostly wait, for timeouts and for processes to restart.
     version=held RUST_TEST_THREADS=4 suite tests/system:proxy held:: --skip held::bank::
@@ -95,23 +98,25 @@ area_demo() {
 }
 
 area_compat() {
-    suite tests/system:compat on_java:: on_go:: on_python:: on_etcd::
+    suite tests/system:compat on_java:: on_go:: on_python:: on_etcd:: --skip seata::on_java::on_mariadb
+    version='with the oldest Seata' slow suite tests/system:compat seata::on_java::on_mariadb
     if $long; then suite tests/system:compat on_rnacos:: in_minutes_; fi
-    demo_run --clients seata
-    demo_run --clients dtm
+    slow demo_run --clients seata
+    slow demo_run --clients dtm
 }
 
 area_packages() {
     local language mode
     if $long; then client_run python/suites; fi
-    demo_run --polyglot
+    slow demo_run --polyglot
     for language in java go node python; do client_run "$language/test"; done
     suite clients/rust:hooks
     if $long; then
         demo_run --polyglot --mode held
         for mode in at held; do checkout_run --mode "$mode" --all-kills; done
     else
-        checkout_run
+        # The other two take longer to build and to restart. The packages' tests still compile them.
+        if is_ci; then checkout_run --language={python,go}; else checkout_run; fi
         demo_run --polyglot --mode held --scenario={committed-order,crossing-orders,proxy-killed}
     fi
 }
@@ -129,8 +134,12 @@ on_oldest_mysql() {
 area_databases() {
     local mode scenarios
     read -ra scenarios <<<"$(short_scenarios)"
-    ACCEDE_TEST_SERVER=mysql suite rm-agent:lib mariadb:: --skip galera::
-    suite rm-agent:lib galera:: bouncer::
+    # The tests of the dialect, and then those that all databases share.
+    ACCEDE_TEST_SERVER=mysql agent_suite mariadb:: --skip galera:: --skip store::tests::
+    version=shared ACCEDE_TEST_SERVER=mysql slow agent_suite store::tests::mariadb::
+    # Each test of Galera starts two servers.
+    suite rm-agent:lib galera::rollback_waits bouncer::
+    version='on Galera' slow suite rm-agent:lib galera:: --skip galera::rollback_waits
     ACCEDE_TEST_SERVER=mysql suite rm-agent/sea-orm:entities on_mariadb
     suite tests/system:proxy bouncer::
     suite tests/system:system bouncer::
@@ -138,8 +147,8 @@ area_databases() {
         on_oldest_mysql suite rm-agent:lib mariadb:: --skip galera::
         ACCEDE_TEST_SERVER=mysql suite tests/system:compat seata::on_java::on_mariadb
     fi
-    for mode in at xa; do demo_run --database mysql --mode "$mode" "${scenarios[@]}"; done
-    for mode in tcc saga; do slow demo_run --database mysql --mode "$mode" "${scenarios[@]}"; done
+    demo_run --database mysql --mode at "${scenarios[@]}"
+    for mode in xa tcc saga; do slow demo_run --database mysql --mode "$mode" "${scenarios[@]}"; done
 }
 
 area_adapters() {
@@ -149,9 +158,10 @@ area_adapters() {
 }
 
 area_brokers() {
-    suite rm-agent/brokers:brokers
+    suite rm-agent/brokers:brokers --skip over_tls::kafka --skip over_tls::rabbitmq
+    version='over TLS' slow suite rm-agent/brokers:brokers over_tls::{kafka,rabbitmq}
     suite rm-agent/brokers:lib
-    suite examples/locks:story
+    slow suite examples/locks:story
 }
 
 area_browser() { suite tests/system:browser; }
@@ -162,29 +172,31 @@ area_guide() {
     slow suite rm-agent/macros:compile_fail
     slow suite tm-client/macros:compile_fail
     suite tm-client/macros:lib
-    version='without a build' suite tests/system:guide --skip getting_started:: --skip builds_and_runs
+    version='without a build' suite tests/system:guide --skip getting_started:: --skip builds_and_runs --skip works_in_node
+    version='in Node.js' slow suite tests/system:guide works_in_node
     packaging_run
 }
 
 area_matrix() {
     local mode scenarios
     read -ra scenarios <<<"$(short_scenarios)"
-    suite coordinator/core:stories small_worlds::
+    slow suite coordinator/core:stories small_worlds::
     suite tests/models:models
     suite tests/models:lib
     suite tests/fuzz:replay
     suite tests/fuzz:corpus
     suite tests/fuzz:lib
     suite tests/bench:accede-bench
-    suite tests/bench:orders in_rust
-    slow suite tests/bench:orders in_java
-    for mode in xa tcc saga 3pc message; do demo_run --mode "$mode"; done
+    slow suite tests/bench:orders in_rust
+    version='in Java' slow suite tests/bench:orders in_java
+    for mode in xa tcc saga 3pc; do demo_run --mode "$mode"; done
+    # CI runs this mode on SQLite.
+    slow demo_run --mode message
     demo_run --gateway
-    # MySQL runs the first two in CI.
-    for mode in at xa; do slow demo_run --database mariadb --mode "$mode" "${scenarios[@]}"; done
-    for mode in tcc saga; do demo_run --database mariadb --mode "$mode" "${scenarios[@]}"; done
+    for mode in at xa saga; do slow demo_run --database mariadb --mode "$mode" "${scenarios[@]}"; done
+    demo_run --database mariadb --mode tcc "${scenarios[@]}"
     demo_run --database sqlite "${scenarios[@]}"
-    demo_run --cluster
+    slow demo_run --cluster
     alone suite tests/system:cluster hosts::
 }
 

@@ -82,13 +82,15 @@ at_least() {
     return 1
 }
 
-# need NAME…: installs Debian packages on the system, and everything else below target/. Silent when
-# nothing is missing.
-need() {
+need_packages() {
     local name packages
     has cargo || { say 'error: cargo was not found; install Rust from https://rustup.rs'; return 1; }
     mapfile -t packages < <(for name in cc "$@"; do missing_packages "$name"; done | tr ' ' '\n' | sort -u)
-    [ ${#packages[@]} = 0 ] || install_packages "${packages[@]}" || return
+    [ ${#packages[@]} = 0 ] || install_packages "${packages[@]}"
+}
+
+need_downloads() {
+    local name
     for name in "$@"; do
         case $name in
             mysql) tests/servers/scripts/mysql-server install "$ACCEDE_MYSQL" >&2 ;;
@@ -107,7 +109,10 @@ need() {
             api-server) from_conda_forge kubernetes kubernetes-{server,client}=1.34.3 etcd=3.4.16 ;;
         esac || return
     done
-    # Last, so that everything else is installed even if one of these is too old.
+}
+
+need_versions() {
+    local name
     for name in "$@"; do
         case $name in
             node) at_least Node.js 20.19 "$(node -p process.versions.node)" https://nodejs.org ;;
@@ -115,3 +120,7 @@ need() {
         esac || return
     done
 }
+
+# need NAME…: installs Debian packages on the system, and everything else below target/. Silent when
+# nothing is missing. Versions come last, so that everything else is installed even if one is too old.
+need() { need_packages "$@" && need_downloads "$@" && need_versions "$@"; }

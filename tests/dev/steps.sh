@@ -40,7 +40,7 @@ show_failure() {
 time_limit() {
     if $long; then
         echo $((3 * 3600))
-    elif [[ $1 =~ ^(build|doctests|lints)$|^guide ]]; then
+    elif [[ $1 =~ ^(build|downloads|doctests|lints)$|^guide ]]; then
         # These compile, which takes long on a small machine.
         echo 3600
     else

@@ -165,7 +165,18 @@ packaging_run() {
 
 alone() { start=step_alone "$@"; }
 
-slow() { if $planning || $long || ! $all; then "$@"; fi; }
+# Whether this is --all without --long, which has to fit in CI's time.
+is_ci() { $all && ! $long; }
+
+slow() { if $planning || ! is_ci; then "$@"; fi; }
+
+fewer() {
+    while [[ $1 = *=* ]]; do
+        if is_ci && ! printenv "${1%%=*}" >/dev/null; then local -x "${1?}"; fi
+        shift
+    done
+    "$@"
+}
 
 # What only --long runs.
 long_steps() {
@@ -231,15 +242,15 @@ show_proof() {
     if $long && $json; then cat "$logs"/proof/*.json; fi
 }
 
-need_areas() {
-    local area wanted=''
-    for area in "$@"; do wanted+=" ${needs[$area]}"; done
-    # shellcheck disable=SC2086 # Several words.
-    need $wanted
+# Adds the dependencies of these areas to the array `wanted`.
+want_areas() {
+    local area
+    # shellcheck disable=SC2206 # Several words.
+    for area in "$@"; do wanted+=(${needs[$area]}); done
 }
 
 run_tests() {
-    local all=false words=() argument area areas selection=("${core[@]}") ran_any=false passed=0
+    local all=false words=() wanted=() argument area areas selection=("${core[@]}") ran_any=false passed=0
     for argument in "$@"; do
         case $argument in
             --json) json=true ;;
@@ -263,19 +274,28 @@ run_tests() {
     if $long; then look_harder; fi
     if [[ " ${core_areas[*]} " != *" ${areas[0]} "* ]]; then
         selection=("${everything[@]}")
-        need librdkafka
+        wanted+=(librdkafka)
     fi
-    need_areas "${areas[@]}"
-    if $long && [[ " ${areas[*]} " = *' databases '* ]]; then need oldest-mysql; fi
-    if $long && [[ " ${areas[*]} " = *' compat '* ]]; then need rnacos; fi
-    if $long && [[ " ${areas[*]} " = *' guide '* ]]; then need recent-go java; fi
-    if [ "${ACCEDE_TEST_LONG:-}" = 1 ] && [[ " ${areas[*]} " = *' kubernetes '* ]]; then need postgres api-server; fi
-    if $all; then need linters shellcheck; fi
+    want_areas "${areas[@]}"
+    if $long && [[ " ${areas[*]} " = *' databases '* ]]; then wanted+=(oldest-mysql); fi
+    if $long && [[ " ${areas[*]} " = *' compat '* ]]; then wanted+=(rnacos); fi
+    if $long && [[ " ${areas[*]} " = *' guide '* ]]; then wanted+=(recent-go java); fi
+    if [ "${ACCEDE_TEST_LONG:-}" = 1 ] && [[ " ${areas[*]} " = *' kubernetes '* ]]; then wanted+=(postgres api-server); fi
+    if $all; then
+        wanted+=(linters shellcheck)
+        need_packages "${wanted[@]}"
+        need_versions "${wanted[@]}"
+    else
+        need "${wanted[@]}"
+    fi
 
     begin_steps
     for area in "${areas[@]}"; do "area_$area"; done
     planning=false
-    step_alone build build
+    # The build needs none of them, and they take minutes on a new machine.
+    if $all; then step downloads need_downloads "${wanted[@]}"; fi
+    step build build
+    wait_for_steps
     all_passed || { finish; return; }
     find_executables
     export ACCEDE_TEST_DAEMON=$target/debug/accede ACCEDE_TEST_PROOF=$logs/proof
@@ -283,7 +303,7 @@ run_tests() {
     LD_LIBRARY_PATH=$(rustc --print target-libdir)${LD_LIBRARY_PATH:+:$LD_LIBRARY_PATH}
     export LD_LIBRARY_PATH
     # Before the lints, which lock the target directory.
-    if [ ${#areas[@]} -gt 1 ]; then step_alone doctests cargo test "${selection[@]}" --doc --no-fail-fast; fi
+    if [ ${#areas[@]} -gt 1 ]; then step doctests cargo test "${selection[@]}" --doc --no-fail-fast; fi
     if $all; then
         step 'every executable has an area' every_executable_has_an_area
         step_in_background lints nicely 19 lint
