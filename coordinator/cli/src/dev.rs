@@ -122,6 +122,12 @@ fn settings(given: &Dev) -> Result<(Settings, TempDir, Arc<Home>), Failure> {
         ));
     }
     let mut settings = check_config::load(&given.settings)?;
+    if settings.server.store.is_some() {
+        return Err(Failure::usage(format!(
+            "{}: accede dev keeps no data, so it takes no store; use accede serve --store",
+            settings.place_of("store")
+        )));
+    }
     // With a real cluster's id, it would take that cluster's open branches for abandoned ones.
     for key in ["cluster_id", "members", "tls_certificate", "clients_file"] {
         let place = settings.place_of(key);

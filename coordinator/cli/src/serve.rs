@@ -73,8 +73,11 @@ pub(crate) async fn until_stopped(
 ) -> Result<Left, Failure> {
     log_to_stderr(&settings.log_filter, settings.log_format)?;
     let mut signals = Signals::new()?;
-    let data_dir = settings.server.data_dir.display().to_string();
-    tracing::info!(data_dir, version = env!("ACCEDE_VERSION"), "starting");
+    let (place, version) = (settings.server.log_location(), env!("ACCEDE_VERSION"));
+    match settings.server.store {
+        Some(_) => tracing::info!(store = place, version, "starting"),
+        None => tracing::info!(data_dir = place, version, "starting"),
+    }
     let has_tls = settings.server.tls_certificate.is_some();
     let pages = |routes| console::inside(routes, has_tls);
     let server = tokio::select! {

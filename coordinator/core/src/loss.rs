@@ -11,6 +11,9 @@
 //! 4. Before level 8, each new lease moved the lowest free worker id another range ahead, without
 //!    a limit. No floor is safe for those ids, so they are retired.
 //!
+//! A log in a database records the skip as a row, which every instance replays. As for a command,
+//! these rules and their constants must therefore not change without a new format level.
+//!
 //! [`PAUSE_AFTER_LOSS_MS`]: crate::limits::PAUSE_AFTER_LOSS_MS
 
 use alloc::vec::Vec;

@@ -10,7 +10,7 @@ use std::{
     str::FromStr as _,
 };
 
-use accede_log::ClusterId;
+use accede_log::{ClusterId, rows::AfterFailover};
 use accede_proto::{secret::redact, v1::EffectiveSetting};
 use config::{File, FileFormat, Source as _, Value, ValueKind};
 use tracing_subscriber::EnvFilter;
@@ -70,7 +70,7 @@ impl fmt::Display for Place {
 }
 
 /// The sources of settings, before validation: a file, environment variables and flags.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub struct Inputs {
     /// The configuration file, if any.
     pub file: Option<PathBuf>,
@@ -78,6 +78,17 @@ pub struct Inputs {
     pub variables: Vec<(String, String)>,
     /// Flags by name, without the dashes.
     pub flags: Vec<(String, String)>,
+}
+
+/// Omits the values, which may be secrets.
+impl fmt::Debug for Inputs {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names = self.variables.iter().chain(&self.flags);
+        f.debug_struct("Inputs")
+            .field("file", &self.file)
+            .field("names", &Vec::from_iter(names.map(|(name, _)| name)))
+            .finish_non_exhaustive()
+    }
 }
 
 /// The settings in effect.
@@ -225,8 +236,15 @@ pub fn load(inputs: &Inputs) -> Result<Settings, ConfigError> {
         .dtm_listen
         .or(settings.server.dtm_grpc_listen)
         .is_some();
-    if serves_dtm && settings.place_of("retention") == Place::Default {
-        settings.take(&Place::Default, "retention", &Raw::Text("30d".to_owned()))?;
+    if serves_dtm {
+        settings.default_to("retention", &Raw::Text("30d".to_owned()))?;
+    }
+    if settings.server.store.is_some() {
+        settings.default_to(
+            "snapshot_entries",
+            &Raw::Number(limits::STORE_SNAPSHOT_ENTRIES),
+        )?;
+        settings.default_to("snapshot_bytes", &Raw::Number(limits::STORE_SNAPSHOT_BYTES))?;
     }
     settings
         .server
@@ -344,7 +362,7 @@ impl Settings {
         let value = value.map_err(|reason| ConfigError::Value {
             place: place.clone(),
             key: setting.key,
-            value: redact(&raw.to_string()),
+            value: setting.kind.quote(raw),
             reason,
             allowed: setting.allowed,
         })?;
@@ -358,6 +376,14 @@ impl Settings {
         Ok(())
     }
 
+    /// Replaces the default of a setting, unless a source has set it.
+    fn default_to(&mut self, key: &str, raw: &Raw) -> Result<(), ConfigError> {
+        match self.place_of(key) {
+            Place::Default => self.take(&Place::Default, key, raw),
+            _ => Ok(()),
+        }
+    }
+
     fn assign(&mut self, key: &str, value: &str) -> Result<(), String> {
         let number = || value.parse::<u64>().map_err(|e| e.to_string());
         let duration = || accede_explain::text::parse_duration(value);
@@ -367,7 +393,11 @@ impl Settings {
         let server = &mut self.server;
         match key {
             "listen" => server.listen = address(value)?,
-            "peer_listen" => server.peer_listen = given.map(address).transpose()?,
+            "peer_listen" => {
+                server.is_isolated = value.eq_ignore_ascii_case("off");
+                let given = given.filter(|_| !server.is_isolated);
+                server.peer_listen = given.map(address).transpose()?;
+            }
             "dtm_listen" => server.dtm_listen = given.map(address).transpose()?,
             "dtm_grpc_listen" => server.dtm_grpc_listen = given.map(address).transpose()?,
             "seata_listen" => server.seata_listen = given.map(address).transpose()?,
@@ -394,6 +424,17 @@ impl Settings {
             "insecure_compat_ports" => server.insecure_compat_ports = value == "true",
             "data_dir" if value.is_empty() => return Err("is empty".to_owned()),
             "data_dir" => server.data_dir = value.into(),
+            "store" => {
+                let store = given.map(str::parse).transpose();
+                server.store = store.map_err(|why| format!("cannot be used ({why})"))?;
+            }
+            "store_failover" => {
+                server.store_failover = match value {
+                    "wait" => AfterFailover::Wait,
+                    "continue" => AfterFailover::Continue,
+                    _ => return Err("is not recognized".to_owned()),
+                }
+            }
             "name" => server.name = value.to_owned(),
             "cluster_id" if value.is_empty() => server.cluster_id = None,
             "cluster_id" => {
@@ -507,6 +548,7 @@ fn default_of(key: &str, server: &ServerConfig) -> String {
         "dtm_timeout_to_fail" => value::show_duration(server.dtm.timeout_to_fail),
         "dtm_retry_interval" => value::show_duration(server.dtm.retry_interval),
         "console" | "seata_plain_xids" => "auto".to_owned(),
+        "store_failover" => "wait".to_owned(),
         "log_format" => "text".to_owned(),
         "log_filter" => DEFAULT_LOG_FILTER.to_owned(),
         _ => String::new(),

@@ -9,7 +9,7 @@ use accede_core::{
     Blocked, Command, DeliverySettings, Epoch, HoldBranch, Order, RegisterBranch, Reply, State,
     Whereabouts,
 };
-use accede_log::{Log, cluster::Member};
+use accede_log::Log;
 use accede_proto::v1::{MessagesSeen, OutgoingMessage, Refusal, StartSagaRequest};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -23,7 +23,7 @@ use crate::{
     Error, ServerConfig,
     access::Access,
     clock::{self, Clock},
-    cluster,
+    cluster::Peers,
     compat::{dtm::services::Services, registries::Registries, seata::GoClients},
     dispatch::{callbacks::Callbacks, orders::Orders},
     pipeline::{
@@ -61,8 +61,8 @@ pub(crate) struct ServerContext {
     pub(crate) config: ServerConfig,
     pub(crate) cluster: Bytes,
     pub(crate) log: Log<Machine>,
-    /// This daemon's cluster membership; `None` on a single node.
-    pub(crate) member: Option<Member>,
+    /// The other members or instances; `None` on a single node.
+    pub(crate) peers: Option<Peers>,
     pub(crate) access: Arc<Access>,
     pub(crate) state: SharedState,
     pub(crate) clock: Clock,
@@ -101,7 +101,7 @@ impl ServerContext {
         config: ServerConfig,
         log: Log<Machine>,
         state: SharedState,
-        member: Option<Member>,
+        peers: Option<Peers>,
         access: Arc<Access>,
     ) -> Result<Self, Error> {
         let metrics = Arc::new(Metrics::new());
@@ -119,7 +119,7 @@ impl ServerContext {
             config,
             cluster: Bytes::copy_from_slice(&log.cluster_id().0.to_be_bytes()),
             log,
-            member,
+            peers,
             access,
             state,
             clock: Clock::new(),
@@ -329,7 +329,7 @@ impl ServerContext {
             log: self.log.stats(),
             access: self.access.health(),
             queued: self.queue.len(),
-            voters: self.member.as_ref().map_or((1, 1), cluster::voters),
+            voters: self.peers.as_ref().map_or((1, 1), Peers::voters),
             leader: self.leader_epoch().is_some(),
             uptime_seconds: (clock::now() - self.started).as_secs_f64(),
         })

@@ -274,6 +274,14 @@ pub const STOOD_STILL: Duration = Duration::from_millis(1500);
 /// How long a member holds a request during a leader election. Clients wait slightly longer for the
 /// response to an opening frame.
 pub const AWAIT_LEADER: Duration = Duration::from_secs(4);
+/// With `peer_listen = "off"`, how long an instance that does not lead accepts requests on a new
+/// connection. That is enough for a probe, and then the client reconnects through its load balancer.
+pub const STANDBY_CONNECTION: Duration = Duration::from_secs(1);
+/// The default of `snapshot_entries` on a store. Instances start more often than members, and each
+/// start reads the entries after the last snapshot.
+pub const STORE_SNAPSHOT_ENTRIES: u64 = 100_000;
+/// The default of `snapshot_bytes` on a store.
+pub const STORE_SNAPSHOT_BYTES: u64 = 32 * 1024 * 1024;
 /// How often a member that holds a request checks for a new leader.
 pub const LEADER_LOOK: Duration = Duration::from_millis(20);
 /// How long a leader that shuts down waits for its requests in progress before it transfers

@@ -1,6 +1,7 @@
 //! Starts and stops the daemon's components in order.
 
 use std::{
+    future::pending,
     net::SocketAddr,
     sync::{Arc, OnceLock, atomic::Ordering::Relaxed},
 };
@@ -21,7 +22,7 @@ use crate::{
     Error, ServerConfig,
     access::Access,
     api::{http, local_worker::LocalWorker},
-    cluster,
+    cluster::{self, Peers, route},
     compat::{port::Port, registries::Registration},
     context::ServerContext,
     limits::{BEFORE_HANDOVER, DRAIN, LEADER_LOOK, TAKE_OFFICE},
@@ -82,7 +83,8 @@ impl Server {
     /// Binds the address, opens the log and starts serving.
     ///
     /// Returns once requests are being handled. A cluster member does not wait for a leader, but a
-    /// member without data waits until it has found its cluster.
+    /// member without data waits until it has found its cluster, and an instance until its database
+    /// is available.
     ///
     /// # Errors
     /// Every [`Error`] names a remedy. Nothing keeps running after an error.
@@ -113,28 +115,34 @@ impl Server {
         let (listener, addr) = listen::bind(config.listen).await?;
         let ports = Port::bind_all(&config).await?;
         let calls = cluster::Calls::default();
-        let member = cluster::start(&config, &access, addr, &calls).await?;
-        // A cluster member closes its Seata and DTM ports again until it has caught up, so that
-        // those clients are refused and try the other members.
-        let ports = member.is_none().then_some(ports);
+        let peers = match (&config.store, config.member_name()?) {
+            (Some(database), _) => {
+                Some(cluster::start_instance(&config, database, (&access, &calls), addr).await?)
+            }
+            (None, Some(name)) => {
+                Some(cluster::start_member(&config, &name, (&access, &calls), addr).await?)
+            }
+            (None, None) => None,
+        };
+        // A daemon with peers closes its Seata and DTM ports again until it has caught up, so that
+        // those clients are refused and try the others.
+        let ports = peers.is_none().then_some(ports);
         let state = Arc::new(RwLock::new(State::new()));
         let broken = Arc::new(OnceLock::new());
         let mut machine = Machine::new(Arc::clone(&state), Arc::clone(&broken));
         machine.makes_spans = config.trace_endpoint.is_some();
-        let log = match &member {
-            Some(member) => {
-                let (routes, signals) = (
-                    http::startup_routes(member, addr.ip()),
-                    ShutdownSignals::default(),
-                );
+        let log = match &peers {
+            Some(peers) => {
+                let routes = http::startup_routes(peers, addr.ip());
+                let (listener, access) = (Arc::clone(&listener), Arc::clone(&access));
+                let signals = ShutdownSignals::default();
                 let _until_open = signals.graceful.clone().drop_guard();
-                tokio::spawn(listen::accept(
-                    Arc::clone(&listener),
-                    routes,
-                    Arc::clone(&access),
-                    signals,
-                ));
-                Log::open_as(member, machine).await
+                tokio::spawn(listen::accept(listener, routes, access, signals, pending));
+                let log = match peers {
+                    Peers::Raft(member) => Log::open_as(member, machine).await,
+                    Peers::Store(instance) => Log::open_on(instance, machine).await,
+                };
+                log.inspect_err(|_| peers.stop())
             }
             None => Log::open(config.log(), machine).await,
         };
@@ -147,7 +155,7 @@ impl Server {
             config,
             log,
             state,
-            member,
+            peers,
             Arc::clone(&access),
         )?);
         let driver = Driver::new(Arc::clone(&context));
@@ -164,12 +172,20 @@ impl Server {
         let driver_ended = CancellationToken::new();
         let ended_guard = driver_ended.clone().drop_guard();
         let stop = stop_driver.clone();
+        let served = Arc::clone(&context);
+        let leave = move || route::until_useless(Arc::clone(&served));
         let server = Self {
             driver: tokio::spawn(async move {
                 let _ended_guard = ended_guard;
                 driver.run(stop).await;
             }),
-            acceptor: tokio::spawn(listen::accept(listener, routes, access, signals.clone())),
+            acceptor: tokio::spawn(listen::accept(
+                listener,
+                routes,
+                access,
+                signals.clone(),
+                leave,
+            )),
             registration: context.registries.register(&context.metrics),
             context,
             addr,
@@ -185,7 +201,7 @@ impl Server {
 
     async fn await_leadership(self) -> Result<Self, Error> {
         let mut leadership = self.context.leadership_changes();
-        let may_follow = self.context.member.is_some();
+        let may_follow = self.context.peers.is_some();
         let serves = leadership.wait_for(|leadership| may_follow || leadership.is_some());
         let problem = tokio::select! {
             failed = self.failed() => Some(failed),
@@ -242,7 +258,7 @@ impl Server {
     /// Transfers leadership to another member, so that clients need not wait for an election.
     async fn hand_over(&mut self) {
         let leads = self.context.leader_epoch().is_some() && self.context.log.failure().is_none();
-        let Some(member) = self.context.member.as_ref().filter(|_| leads) else {
+        let Some(peers) = self.context.peers.as_ref().filter(|_| leads) else {
             return;
         };
         // A call that is in the log when the leader changes has an unknown outcome. So new calls
@@ -250,11 +266,17 @@ impl Server {
         self.context.is_resigning.store(true, Relaxed);
         sleep(LEADER_LOOK).await;
         let _ = timeout(BEFORE_HANDOVER, self.idle.wait_for(|idle| *idle)).await;
-        match member.hand_over(None).await {
+        match peers.hand_over(None).await {
             Ok(leader) => tracing::info!(leader, "transferred leadership to another member"),
             Err(reason) => {
                 self.context.is_resigning.store(false, Relaxed);
-                tracing::warn!(reason, "could not transfer leadership to another member");
+                match peers {
+                    Peers::Raft(_) => {
+                        tracing::warn!(reason, "could not transfer leadership to another member")
+                    }
+                    // Running a single instance is normal.
+                    Peers::Store(_) => tracing::info!(reason, "no other instance has taken over"),
+                }
             }
         }
     }
@@ -268,6 +290,9 @@ impl Server {
     /// The failure that had already stopped the daemon, if any.
     pub async fn shutdown(mut self) -> Result<Left, Error> {
         tracing::info!("shutting down");
+        if let Some(peers) = &self.context.peers {
+            peers.leave();
+        }
         http::set_serving(&self.health, false).await;
         self.registration.end().await;
         self.hand_over().await;

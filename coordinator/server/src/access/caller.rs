@@ -3,7 +3,6 @@
 use std::{net::SocketAddr, sync::Arc};
 
 use accede_core::{BranchId, Xid};
-use accede_log::cluster::Member;
 use accede_proto::v1::{Refusal, refusal::Code::ResourceMismatch};
 use axum::{
     extract::{Request, State},
@@ -19,6 +18,7 @@ use super::{
     clients::{Client, Clients, Right},
 };
 use crate::{
+    cluster::Peers,
     context::ServerContext,
     net::{guard::is_grpc, json, method},
     wire::{convert::Checked, refusal},
@@ -128,7 +128,7 @@ fn admit(context: &ServerContext, request: &Request) -> Result<Caller, Status> {
         return Ok(Caller(None));
     };
     let client =
-        identify(clients, context.member.as_ref(), request).map_err(Status::unauthenticated)?;
+        identify(clients, context.peers.as_ref(), request).map_err(Status::unauthenticated)?;
     if !client.may(right) {
         return Err(Status::permission_denied(format!(
             "client {} needs the role {} for this request; add it in the coordinator's clients file",
@@ -141,7 +141,7 @@ fn admit(context: &ServerContext, request: &Request) -> Result<Caller, Status> {
 
 fn identify<'a>(
     clients: &'a Clients,
-    member: Option<&Member>,
+    peers: Option<&Peers>,
     request: &Request,
 ) -> Result<&'a Arc<Client>, &'static str> {
     let header = |name: &str| request.headers().get(name)?.to_str().ok();
@@ -159,12 +159,7 @@ fn identify<'a>(
         .get::<PeerCertificate>()
         .cloned()
         .unwrap_or_default();
-    let is_member = || {
-        member
-            .into_iter()
-            .flat_map(Member::names)
-            .any(|name| peer_certificate.is_valid_for(&name))
-    };
+    let is_member = || peers.is_some_and(|peers| peers.includes(&peer_certificate));
     let client = match header(FORWARDED_FOR) {
         Some(name) if is_member() => clients.named(name),
         _ => clients.with_certificate(&peer_certificate),

@@ -16,7 +16,7 @@ use tower::BoxError;
 
 use super::validity;
 use crate::{
-    Error, MemberName, ServerConfig,
+    DEFAULT_PORT, Error, MemberName, ServerConfig,
     config::{read_text, settings::setting},
 };
 
@@ -53,7 +53,7 @@ impl Tls {
             (None, None, None) => return Ok(None),
             (None, ..) => return missing("tls_certificate", "tls_key and tls_ca require it"),
             (_, None, _) => return missing("tls_key", "tls_certificate requires it"),
-            (.., None) if !config.members.is_empty() => {
+            (.., None) if config.has_peers() => {
                 return missing("tls_ca", "members use it to verify each other");
             }
             (Some(certificate), Some(key), _) => (certificate, key),
@@ -61,8 +61,9 @@ impl Tls {
         let bad_certificate = |why| setting("tls_certificate", &certificate.display(), why);
         let bad_key = |why| setting("tls_key", &key.display(), why);
         let chain = certificates(certificate).map_err(bad_certificate)?;
-        if let Some(name) = config.member_name()?
-            && !PeerCertificate(Some(Arc::new(chain[0].clone()))).is_valid_for(&config.name)
+        if let Some(name) = config.certified_name()?
+            && !PeerCertificate(Some(Arc::new(chain[0].clone())))
+                .is_valid_for(&name.with_port(DEFAULT_PORT))
         {
             return Err(bad_certificate(format!(
                 "it is not valid for {}; add that host as a subject alternative name",
@@ -99,7 +100,7 @@ impl Tls {
                 "it or its authority expired at {}; renew it",
                 validity::date(expiry)
             )),
-            None if config.members.is_empty() => None,
+            None if !config.has_peers() => None,
             None => validity::check_member(&chain, &roots, &*verifier).err(),
         };
         let (acceptor, connector) =

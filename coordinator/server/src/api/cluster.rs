@@ -14,6 +14,7 @@ use tonic::{Request, Response, Status};
 use crate::{
     MemberName,
     clock::millis,
+    cluster::Peers,
     context::ServerContext,
     wire::{refusal, submit_error::SubmitError},
 };
@@ -22,20 +23,26 @@ use crate::{
 pub(crate) struct ClusterService(pub(crate) Arc<ServerContext>);
 
 impl ClusterService {
-    fn member(&self) -> Result<&Member, Status> {
+    fn peers(&self) -> Result<&Peers, Status> {
         let alone = || {
             Status::failed_precondition(
                 "this coordinator is a single node: the members setting is empty",
             )
         };
-        self.0.member.as_ref().ok_or_else(alone)
+        self.0.peers.as_ref().ok_or_else(alone)
     }
 
     /// Returns this daemon's cluster handle, for a membership change that removes the member
     /// `name`. A leader that would remove itself transfers leadership instead, because its process
     /// would exit before the operator got the response.
     async fn leader_without(&self, name: &str) -> Result<&Member, Status> {
-        let member = self.member()?;
+        let member = self.peers()?.member().ok_or_else(|| {
+            Status::failed_precondition(
+                "this coordinator keeps its log in a database, so it has no members to remove or \
+                 replace: start and stop instances as needed. One that has stopped leaves the \
+                 status within a minute",
+            )
+        })?;
         if member.name() != name {
             return Ok(member);
         }
@@ -78,14 +85,13 @@ fn on_wire(member: MemberStatus) -> ClusterMember {
 
 /// The members as this daemon sees them.
 pub(super) fn members(context: &ServerContext) -> ClusterMembers {
-    let member = context.member.as_ref();
-    let all = member.into_iter().flat_map(Member::status);
+    let peers = context.peers.as_ref();
+    let member = peers.and_then(Peers::member);
+    let all = peers.into_iter().flat_map(Peers::status);
     ClusterMembers {
         requests_sent: member.map_or(0, Member::requests_sent),
         needs_recovery: member.is_some_and(Member::needs_recovery),
-        seen_by: member
-            .map_or(&*context.config.name, Member::name)
-            .to_owned(),
+        seen_by: peers.map_or(&*context.config.name, Peers::name).to_owned(),
         members: all.map(on_wire).collect(),
     }
 }
@@ -105,7 +111,7 @@ impl Cluster for ClusterService {
         let to = Some(request.get_ref().name.as_str()).filter(|to| !to.is_empty());
         let to = to.map(name).transpose()?;
         tracing::info!(to, "an operator requested a leadership transfer");
-        let leader = self.member()?.hand_over(to.as_deref()).await;
+        let leader = self.peers()?.hand_over(to.as_deref()).await;
         Ok(Response::new(v1::MemberName {
             name: leader.map_err(Status::failed_precondition)?,
         }))

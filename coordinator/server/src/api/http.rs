@@ -4,7 +4,6 @@
 use std::{net::IpAddr, sync::Arc};
 
 use accede_explain::members::Majority;
-use accede_log::cluster::Member;
 use accede_proto::v1::{
     FILE_DESCRIPTORS, actions_server::ActionsServer, branches_server::BranchesServer,
     cluster_server::ClusterServer, half_messages_server::HalfMessagesServer,
@@ -30,7 +29,7 @@ use crate::{
         half_messages::HalfMessagesService, local_worker::LocalWorker, locks::LocksService,
         operator::OperatorService, registry::RegistryService, transactions::TransactionsService,
     },
-    cluster::route,
+    cluster::{Peers, route},
     context::ServerContext,
     limits::{MESSAGE_BYTES, READY_BEHIND},
     net::{guard, json},
@@ -110,13 +109,14 @@ pub(crate) async fn routes(
 }
 
 /// The routes that are served until the log is open. A member without data may wait a long time for
-/// the others, so it passes liveness probes meanwhile and reports what it is waiting for.
-pub(crate) fn startup_routes(member: &Member, listen: IpAddr) -> Router {
-    let refuse = async |State(member): State<Member>, headers: HeaderMap| {
-        let reason = member
+/// the others, and an instance for its database. Meanwhile, it passes liveness probes and reports
+/// what it is waiting for.
+pub(crate) fn startup_routes(peers: &Peers, listen: IpAddr) -> Router {
+    let refuse = async |State(peers): State<Peers>, headers: HeaderMap| {
+        let reason = peers
             .waits_for()
             .unwrap_or("it is opening its log".to_owned());
-        let text = format!("{} is starting: {reason}", member.name());
+        let text = format!("{} is starting: {reason}", peers.name());
         match guard::is_grpc(&headers) {
             true => refusal::status(&refusal::new(Code::NotLeader, text)).into_http(),
             false => (StatusCode::SERVICE_UNAVAILABLE, text + "\n").into_response(),
@@ -125,7 +125,7 @@ pub(crate) fn startup_routes(member: &Member, listen: IpAddr) -> Router {
     let routes = Router::new()
         .route("/healthz", get(|| async { "ok\n" }))
         .fallback(refuse)
-        .with_state(member.clone());
+        .with_state(peers.clone());
     guard::guarded(routes, listen)
 }
 
@@ -148,34 +148,34 @@ pub(crate) async fn set_serving(health: &HealthReporter, serving: bool) {
     }
 }
 
+const FOLLOWS: &str = "this coordinator is not the leader";
+
 /// Handles the readiness probe. Ready means that a rolling restart may stop the next member, so a
 /// follower is ready too, once it is a voter and has caught up.
 async fn ready(State(context): State<Arc<ServerContext>>) -> (StatusCode, String) {
-    let Some(member) = &context.member else {
+    let Some(peers) = &context.peers else {
         return leader_probe(State(context)).await;
     };
-    let is_current = member.behind().is_some_and(|behind| behind < READY_BEHIND);
+    let is_current = peers.behind().is_some_and(|behind| behind < READY_BEHIND);
     let obstacle = match context.leader_epoch() {
         Some(_) => None,
-        None if member.leader().is_none() => Some("it has no leader"),
+        None if context.config.is_isolated => Some(FOLLOWS),
+        None if peers.leader().is_none() => Some("it has no leader"),
         None => (!is_current).then_some("it is catching up"),
     };
-    let Some(why) = member.lacks_vote().or(obstacle) else {
+    let Some(why) = peers.obstacle().or(obstacle.map(str::to_owned)) else {
         return probe(&context, None);
     };
     let majority = Majority::of(&super::cluster::members(&context));
     match majority.is_blocked() {
         true => probe(&context, Some(&format!("{why}. {}", majority.verdict()))),
-        false => probe(&context, Some(why)),
+        false => probe(&context, Some(&why)),
     }
 }
 
 async fn leader_probe(State(context): State<Arc<ServerContext>>) -> (StatusCode, String) {
     let follows = context.leader_epoch().is_none();
-    probe(
-        &context,
-        follows.then_some("this coordinator is not the leader"),
-    )
+    probe(&context, follows.then_some(FOLLOWS))
 }
 
 fn probe(context: &ServerContext, obstacle: Option<&str>) -> (StatusCode, String) {

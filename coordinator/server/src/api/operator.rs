@@ -63,7 +63,7 @@ impl OperatorService {
         CoordinatorStatus {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             cluster_id: context.cluster.clone(),
-            data_dir: context.config.data_dir.display().to_string(),
+            data_dir: context.config.log_location(),
             leader: context.leader_epoch().is_some(),
             epoch: epoch.0,
             uptime_ms: millis(clock::now() - context.started),

@@ -15,14 +15,15 @@ use parking_lot::Mutex;
 use tonic::transport::{Channel, Endpoint};
 use tower::{BoxError, ServiceExt as _, service_fn};
 
+use super::Peers;
 use crate::{
-    MemberName,
     access::{Access, Caller, FORWARDED_FOR},
     net::descriptors::FORWARDED,
     wire::{refusal, submit_error::SubmitError},
 };
 
 pub(super) struct Forwarder {
+    pub(super) peers: Peers,
     access: Arc<Access>,
     timeouts: LogConfig,
     /// The leader that was last used, and the connection to it.
@@ -30,8 +31,9 @@ pub(super) struct Forwarder {
 }
 
 impl Forwarder {
-    pub(super) fn new(access: Arc<Access>, timeouts: LogConfig) -> Self {
+    pub(super) fn new(peers: Peers, access: Arc<Access>, timeouts: LogConfig) -> Self {
         Self {
+            peers,
             access,
             timeouts,
             last: Mutex::default(),
@@ -100,11 +102,7 @@ impl Forwarder {
     }
 
     fn channel(&self, leader: &Leader) -> Result<Channel, BoxError> {
-        let place = match leader.takes_calls {
-            true => &leader.name,
-            false => leader.address.split_once("://").unwrap_or_default().1,
-        };
-        let (name, access): (MemberName, _) = (place.parse()?, Arc::clone(&self.access));
+        let (name, access) = (self.peers.endpoint(leader)?, Arc::clone(&self.access));
         // The connector adds TLS itself, so that it uses the current certificates.
         let connector = service_fn(move |_| {
             let (name, access) = (name.clone(), Arc::clone(&access));

@@ -1,11 +1,12 @@
 //! Decides whether this member or the leader handles a request.
 
 use std::{
+    future::pending,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
-use accede_log::cluster::{self, Member};
+use accede_log::cluster;
 use accede_proto::{header, v1::refusal::Code};
 use axum::{
     extract::{Request, State},
@@ -15,12 +16,12 @@ use axum::{
 use tokio::time::sleep;
 use tonic::Status;
 
-use super::{forward::Forwarder, voters, votes};
+use super::{Peers, forward::Forwarder};
 use crate::{
     access::FORWARDED_FOR,
     clock,
     context::ServerContext,
-    limits::{AWAIT_LEADER, LEADER_LOOK},
+    limits::{AWAIT_LEADER, LEADER_LOOK, STANDBY_CONNECTION},
     net::method::{self, Kind},
     wire::refusal,
 };
@@ -28,17 +29,19 @@ use crate::{
 #[derive(Clone)]
 pub(crate) struct Router {
     context: Arc<ServerContext>,
-    forwarder: Arc<Forwarder>,
+    /// `None` on a single node.
+    forwarder: Option<Arc<Forwarder>>,
 }
 
 impl Router {
     pub(crate) fn new(context: &Arc<ServerContext>) -> Self {
+        let forwarder = context.peers.clone().map(|peers| {
+            let access = Arc::clone(&context.access);
+            Arc::new(Forwarder::new(peers, access, context.config.log()))
+        });
         Self {
             context: Arc::clone(context),
-            forwarder: Arc::new(Forwarder::new(
-                Arc::clone(&context.access),
-                context.config.log(),
-            )),
+            forwarder,
         }
     }
 }
@@ -70,9 +73,9 @@ pub(crate) async fn route(
     {
         Some(how) if how == header::LOCAL => {
             let age = context
-                .member
+                .peers
                 .as_ref()
-                .map_or(Some(Duration::ZERO), Member::behind);
+                .map_or(Some(Duration::ZERO), Peers::behind);
             let age = age.map(|age| age.as_millis().to_string());
             return with(next.run(request).await, header::AGE_MS, age);
         }
@@ -82,10 +85,11 @@ pub(crate) async fn route(
         }
         _ => {}
     }
-    let Some(member) = context.member.as_ref().filter(|_| kind != Kind::Own) else {
+    let Some(forwarder) = forwarder.filter(|_| kind != Kind::Own) else {
         return next.run(request).await;
     };
-    let leader = await_leader(&context, member).await;
+    let peers = &forwarder.peers;
+    let leader = await_leader(&context, peers).await;
     // Forward only once, because two members may each take the other for the leader. A member that
     // is shutting down cannot lead again, so it may forward a second time.
     let can_forward =
@@ -94,7 +98,7 @@ pub(crate) async fn route(
         // The leader advertises the same address as this member, as behind a shared load balancer.
         // A redirect could lead back here, so forward the session instead.
         (Kind::Session, Leader::At(leader))
-            if can_forward && leader.takes_calls && leader.address == member.address() =>
+            if can_forward && leader.takes_calls && leader.address == peers.address() =>
         {
             forwarder.forward_session(request, &leader).await
         }
@@ -106,10 +110,7 @@ pub(crate) async fn route(
             Some(leader.address),
         ),
         (Kind::Session, Leader::Here) => {
-            let present = member
-                .status()
-                .into_iter()
-                .filter(|one| one.is_present && votes(one));
+            let present = peers.candidates().filter(|one| one.is_present);
             let mut addresses: Vec<_> = present.map(|one| one.address).collect();
             addresses.dedup();
             with(
@@ -120,7 +121,7 @@ pub(crate) async fn route(
         }
         (Kind::Read, Leader::Here) => match context.read(|_| ()).await {
             Ok(()) => next.run(request).await,
-            Err(_) => no_leader(member),
+            Err(_) => no_leader(&context, peers),
         },
         (_, Leader::Here) => next.run(request).await,
         (_, Leader::At(leader)) if can_forward => with(
@@ -128,37 +129,64 @@ pub(crate) async fn route(
             header::LEADER,
             Some(leader.address),
         ),
-        _ => no_leader(member),
+        _ => no_leader(&context, peers),
     }
 }
 
 /// Waits for an election to end, so that clients do not have to retry.
-pub(crate) async fn await_leader(context: &ServerContext, member: &Member) -> Leader {
+pub(crate) async fn await_leader(context: &ServerContext, peers: &Peers) -> Leader {
     let until = clock::now() + AWAIT_LEADER;
     loop {
         if context.leader_epoch().is_some() && !context.is_resigning.load(Relaxed) {
             return Leader::Here;
         }
-        if let Some(leader) = member.leader() {
+        if let Some(leader) = peers.leader() {
             return Leader::At(leader);
         }
-        if clock::now() >= until || !member.sees_majority() || context.end_sessions.is_cancelled() {
+        if clock::now() >= until || !peers.expects_leader() || context.end_sessions.is_cancelled() {
             return Leader::Nobody;
         }
         sleep(LEADER_LOOK).await;
     }
 }
 
-fn no_leader(member: &Member) -> Response {
-    let (all, present) = voters(member);
-    let missing = member.status().into_iter().filter(|one| !one.is_present);
+/// Completes when a client's connection should be closed. An instance without a peer port can only
+/// serve while it leads, so otherwise the client must let the load balancer choose again.
+pub(crate) async fn until_useless(context: Arc<ServerContext>) {
+    if !context.config.is_isolated {
+        return pending().await;
+    }
+    if context.leader_epoch().is_none() {
+        sleep(STANDBY_CONNECTION).await;
+    }
+    context.leadership_ended().await;
+}
+
+/// Why this daemon can neither handle a request nor pass it on.
+pub(crate) fn why_no_leader(context: &ServerContext, peers: &Peers) -> String {
+    let name = peers.name();
+    if let Some(trouble) = peers.trouble() {
+        return format!("{name} cannot serve: {trouble}");
+    }
+    if context.config.is_isolated {
+        return format!("{name} is not the leader, and forwards nothing with peer_listen = off");
+    }
+    if peers.member().is_none() {
+        return format!("{name} has no leader that it can reach");
+    }
+    let (all, present) = peers.voters();
+    let missing = peers.status().into_iter().filter(|one| !one.is_present);
     let missing: String = missing
         .map(|one| format!(", {} does not", one.name))
         .collect();
+    format!("{name} has no leader: {present} of {all} members respond{missing}")
+}
+
+fn no_leader(context: &ServerContext, peers: &Peers) -> Response {
     let text = format!(
-        "{} has no leader: {present} of {all} members respond{missing}. Nothing was done; \
-         retry here or on another member, and see `accede cluster status`",
-        member.name()
+        "{}. Nothing was done; retry here or on another {}, and see `accede cluster status`",
+        why_no_leader(context, peers),
+        peers.member().map_or("instance", |_| "member")
     );
     refusal::status(&refusal::new(Code::NotLeader, text)).into_http()
 }

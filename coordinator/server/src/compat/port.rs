@@ -3,7 +3,7 @@
 
 use std::{convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
 
-use accede_log::cluster::{Member, limits::CONNECT};
+use accede_log::cluster::limits::CONNECT;
 use futures_util::FutureExt as _;
 use hyper::service::service_fn;
 use tokio::{
@@ -18,7 +18,10 @@ use super::{dtm::Requests, seata};
 use crate::api::local_worker::LocalWorker;
 use crate::{
     Error, MemberName, ServerConfig, clock,
-    cluster::route::{Leader, await_leader},
+    cluster::{
+        Peers,
+        route::{Leader, await_leader, why_no_leader},
+    },
     compat::side_thread,
     config::settings::setting,
     context::ServerContext,
@@ -208,7 +211,7 @@ async fn find_route(context: &ServerContext, client: &TcpStream) -> Result<Route
     if !matches!(timeout(FIRST_BYTES, client.peek(&mut [0])).await, Ok(Ok(1))) {
         return Ok(Route::Close);
     }
-    let Some(member) = &context.member else {
+    let Some(peers) = &context.peers else {
         timeout(
             FIRST_BYTES,
             context.leadership_changes().wait_for(Option::is_some),
@@ -216,9 +219,12 @@ async fn find_route(context: &ServerContext, client: &TcpStream) -> Result<Route
         .await??;
         return Ok(Route::Here);
     };
-    match await_leader(context, member).await {
+    match await_leader(context, peers).await {
         Leader::Here => Ok(Route::Here),
-        Leader::Nobody => Err("the cluster has no leader; see `accede cluster status`".into()),
+        Leader::Nobody => {
+            let why = why_no_leader(context, peers);
+            Err(format!("{why}; see `accede cluster status`").into())
+        }
         Leader::At(leader) => {
             let Some(permit) = FORWARDED.admit(client.peer_addr()?) else {
                 return Ok(Route::Close);
@@ -255,7 +261,7 @@ async fn relay(
     signals: &ShutdownSignals,
     copy: impl Future,
 ) {
-    let current = || context.member.as_ref().and_then(Member::leader);
+    let current = || context.peers.as_ref().and_then(Peers::leader);
     let deposed = async {
         while current().is_some_and(|now| now.name == leader) {
             sleep(PASSED_ON_LOOK).await;

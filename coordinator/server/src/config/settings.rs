@@ -9,8 +9,9 @@ use std::{
 
 use accede_core::{Retention, limits as core_limits};
 
-use accede_log::{ClusterId, LogConfig, SnapshotEvery, fs::Fs};
+use accede_log::{ClusterId, LogConfig, SnapshotEvery, fs::Fs, rows::AfterFailover};
 use accede_proto::{secret::redact, v1::EffectiveSettings};
+use accede_store::Database;
 
 use crate::{
     Error,
@@ -24,6 +25,9 @@ use crate::{
 /// The default client port.
 pub const DEFAULT_PORT: u16 = 7700;
 
+/// The default name. An instance on a store replaces it with its address.
+pub(crate) const DEFAULT_NAME: &str = "accede";
+
 /// The placeholder for the trace id in the `trace_url` setting.
 pub(crate) const TRACE_ID: &str = "{trace_id}";
 
@@ -36,6 +40,10 @@ const TRIALS: ClusterId = ClusterId(0xacce_deac_cede_acce_deac_cede_acce_deac);
 pub struct ServerConfig {
     /// The directory that holds the log; created if absent.
     pub data_dir: PathBuf,
+    /// The database that holds the log instead of `data_dir`. It excludes `members`.
+    pub store: Option<Database>,
+    /// What to do if the database has failed over and the last leader does not return.
+    pub store_failover: AfterFailover,
     /// The address to listen on; port 0 picks a free port.
     pub listen: SocketAddr,
     /// Whether the daemon may listen on a non-loopback address without TLS or a clients file.
@@ -48,6 +56,8 @@ pub struct ServerConfig {
     pub members: Vec<String>,
     /// The address on which this member listens for other members.
     pub peer_listen: Option<SocketAddr>,
+    /// Whether an instance on a store has no peer port, which is `peer_listen = "off"`.
+    pub is_isolated: bool,
     /// The address to which clients are redirected when this member is the leader.
     pub advertise: Option<String>,
     /// How long the leader may be silent before the members elect another.
@@ -144,12 +154,15 @@ impl ServerConfig {
         let log = LogConfig::new("");
         Self {
             data_dir: data_dir.into(),
+            store: None,
+            store_failover: AfterFailover::Wait,
             listen: SocketAddr::from((Ipv4Addr::LOCALHOST, DEFAULT_PORT)),
             insecure: false,
             insecure_compat_ports: false,
-            name: "accede".to_owned(),
+            name: DEFAULT_NAME.to_owned(),
             members: Vec::new(),
             peer_listen: None,
+            is_isolated: false,
             advertise: None,
             election_timeout: log.election_timeout,
             tls_certificate: None,
@@ -261,6 +274,7 @@ impl ServerConfig {
             return Err(setting("archive_bytes", &self.archive_bytes, reason));
         }
         if let Some(archive) = &self.archive
+            && self.store.is_none()
             && archive.starts_with(&self.data_dir)
         {
             let reason = "it must be a separate directory, outside data_dir".to_owned();
@@ -315,7 +329,7 @@ impl ServerConfig {
     /// Whether Seata XIDs omit the address. A client that knows several coordinator addresses logs
     /// an error for each XID that contains a different one.
     pub(crate) fn has_plain_seata_xids(&self) -> bool {
-        self.seata_plain_xids.unwrap_or(!self.members.is_empty())
+        self.seata_plain_xids.unwrap_or(self.has_peers())
     }
 
     fn is_protected(&self) -> bool {
@@ -385,6 +399,15 @@ impl ServerConfig {
         Retention {
             ms: u64::try_from(self.retention.as_millis()).unwrap_or(u64::MAX),
             transactions: self.retention_transactions,
+        }
+    }
+
+    /// Where the log is: the data directory, or the store's URL without its password.
+    #[must_use]
+    pub fn log_location(&self) -> String {
+        match &self.store {
+            Some(database) => database.to_string(),
+            None => self.data_dir.display().to_string(),
         }
     }
 

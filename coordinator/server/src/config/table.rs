@@ -39,7 +39,7 @@ impl Setting {
 }
 
 /// All settings.
-pub static SETTINGS: [Setting; 43] = [
+pub static SETTINGS: [Setting; 45] = [
     Setting {
         key: "listen",
         flag: "listen",
@@ -67,15 +67,31 @@ pub static SETTINGS: [Setting; 43] = [
         key: "data_dir",
         flag: "data-dir",
         allowed: "a dedicated directory; created if absent",
-        about: "The directory for the log and its snapshots.",
+        about: "The directory for the log and its snapshots, unless store is set.",
         kind: Kind::Path,
+    },
+    Setting {
+        key: "store",
+        flag: "store",
+        allowed: "a postgres://, mysql:// or mariadb:// URL; empty: the log is in data_dir",
+        about: "The database for the log, which any number of instances can share. It excludes \
+         members.",
+        kind: Kind::Database,
+    },
+    Setting {
+        key: "store_failover",
+        flag: "store-failover",
+        allowed: "wait or continue",
+        about: "What to do if the store has failed over and the last leader is gone: wait for \
+         `accede cluster recover`, or continue, which loses nothing only with a synchronous replica.",
+        kind: Kind::Word,
     },
     Setting {
         key: "name",
         flag: "name",
         allowed: "1 to 128 bytes of text",
         about: "The coordinator's name in logs and command output. In a cluster, it must be listed \
-         in members.",
+         in members. With a store, it is the peer address, and defaults to this machine's.",
         kind: Kind::Text,
     },
     Setting {
@@ -88,7 +104,8 @@ pub static SETTINGS: [Setting; 43] = [
     Setting {
         key: "peer_listen",
         flag: "peer-listen",
-        allowed: "IP address and port; empty: the address from listen with the port from name",
+        allowed: "IP address and port; empty: the address from listen with the port from name; \
+                  off: a single instance on a store",
         about: "The address on which this member listens for other members.",
         kind: Kind::Text,
     },
@@ -160,7 +177,8 @@ pub static SETTINGS: [Setting; 43] = [
         key: "snapshot_entries",
         flag: "snapshot-entries",
         allowed: "a whole number, at least 1",
-        about: "Take a snapshot after this many log entries, unless snapshot_bytes is reached first.",
+        about: "Take a snapshot after this many log entries, unless snapshot_bytes is reached first. \
+         With a store, the default is 100000.",
         kind: Kind::Number {
             min: 1,
             max: i64::MAX as u64,
@@ -171,7 +189,7 @@ pub static SETTINGS: [Setting; 43] = [
         flag: "snapshot-bytes",
         allowed: "at least 1, as a number of bytes or with KiB, MiB, GiB",
         about: "Take a snapshot after this many bytes of log entries, unless snapshot_entries is \
-         reached first.",
+         reached first. With a store, the default is 32MiB.",
         kind: Kind::Bytes {
             min: 1,
             max: i64::MAX as u64,

@@ -4,6 +4,7 @@ use std::{path::Path, time::Duration};
 
 use accede_explain::text::parse_duration;
 use accede_proto::secret::redact;
+use accede_store::Database;
 
 use super::Raw;
 
@@ -12,6 +13,8 @@ use super::Raw;
 pub(super) enum Kind {
     Text,
     Path,
+    /// The URL of a database, which may contain a password.
+    Database,
     /// One of a few keywords, in any case.
     Word,
     Switch,
@@ -59,13 +62,24 @@ impl Kind {
             Self::List if key.ends_with("_registry") => value.to_owned(),
             Self::List => value.split(' ').map(redact).collect::<Vec<_>>().join(" "),
             Self::Text if !matches!(key, "name" | "log_filter") => redact(value),
+            Self::Database => (value.parse::<Database>().ok())
+                .map_or_else(String::new, |database| database.to_string()),
             _ => value.to_owned(),
+        }
+    }
+
+    /// Formats an invalid value for its error.
+    pub(super) fn quote(&self, raw: &Raw) -> String {
+        match self {
+            // In a malformed URL, any part may be the password.
+            Self::Database => "…".to_owned(),
+            _ => redact(&raw.to_string()),
         }
     }
 
     fn read_text(&self, text: &str) -> Result<String, String> {
         match self {
-            Self::Text | Self::Path => Ok(text.to_owned()),
+            Self::Text | Self::Path | Self::Database => Ok(text.to_owned()),
             Self::Word => Ok(text.to_ascii_lowercase()),
             Self::Switch => match text.to_ascii_lowercase() {
                 word if matches!(word.as_str(), "true" | "false") => Ok(word),

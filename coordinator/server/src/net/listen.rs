@@ -1,7 +1,7 @@
 //! The accept loop: spawns a task per connection, and detects HTTP/1 or HTTP/2 from the first
 //! bytes.
 
-use std::{convert::Infallible, future::pending, net::SocketAddr, sync::Arc};
+use std::{convert::Infallible, net::SocketAddr, sync::Arc};
 
 use axum::{Extension, Router, extract::Request, response::Response};
 use hyper::service::{Service, service_fn};
@@ -51,12 +51,14 @@ pub(crate) async fn bind(address: SocketAddr) -> Result<(Arc<TcpListener>, Socke
     Ok((Arc::new(listener), bound))
 }
 
-/// Serves clients until a graceful shutdown begins.
-pub(crate) async fn accept(
+/// Serves clients until a graceful shutdown begins. `leave` is called for each connection, which is
+/// closed gracefully when the result completes.
+pub(crate) async fn accept<F: Future<Output = ()> + Send + 'static>(
     listener: Arc<TcpListener>,
     routes: Router,
     access: Arc<Access>,
     signals: ShutdownSignals,
+    leave: impl Fn() -> F + Sync,
 ) {
     let serve = |stream, peer| {
         let served = serve(
@@ -65,6 +67,7 @@ pub(crate) async fn accept(
             stream,
             peer,
             signals.clone(),
+            leave(),
         );
         signals.connections.track_future(served)
     };
@@ -139,12 +142,13 @@ async fn serve(
     stream: TcpStream,
     peer: SocketAddr,
     signals: ShutdownSignals,
+    leave: impl Future<Output = ()>,
 ) {
     let accepted = signals
         .graceful
         .run_until_cancelled(access.accept(stream, peer));
     if let Some(accepted) = accepted.await.flatten() {
-        serve_routes(routes, accepted, peer, &signals).await;
+        serve_routes(routes, accepted, peer, &signals, leave).await;
     }
 }
 
@@ -153,10 +157,11 @@ pub(crate) async fn serve_routes(
     (stream, peer_certificate): (Prefaced, PeerCertificate),
     peer: SocketAddr,
     signals: &ShutdownSignals,
+    leave: impl Future<Output = ()>,
 ) {
     let service =
         TowerToHyperService::new(Extension(peer_certificate).layer(Extension(peer).layer(routes)));
-    serve_http(service, stream, peer, signals, pending()).await;
+    serve_http(service, stream, peer, signals, leave).await;
 }
 
 /// Serves the requests of one connection. Accepts no new requests once `leave` completes.

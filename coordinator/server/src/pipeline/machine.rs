@@ -5,7 +5,9 @@ use std::{
     time::Duration,
 };
 
-use accede_core::{Effects, Entry, Happening, Reply, State, Timestamp, Transaction, codec};
+use accede_core::{
+    Effects, Entry, Happening, Reply, State, Timestamp, Transaction, WallTime, codec,
+};
 use accede_log::StateMachine;
 use parking_lot::RwLock;
 
@@ -115,12 +117,16 @@ impl StateMachine for Machine {
         drop(former);
         Ok(())
     }
+
+    fn skip_lost(&mut self, wall_ms: u64) {
+        self.state.write().skip_lost_xids(WallTime(wall_ms));
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use accede_core::{Command, TakeOffice, WallTime};
+    use accede_core::{Command, TakeOffice};
 
     fn machine() -> Machine {
         Machine::new(Arc::new(RwLock::new(State::new())), Arc::default())

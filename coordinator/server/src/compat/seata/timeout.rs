@@ -63,7 +63,7 @@ impl AcceptInfo {
         let at = clock::now();
         let epoch = context.leadership_changes().borrow().clone();
         let is_new = epoch.is_none_or(|epoch| at - epoch.began < RECONNECT);
-        let held = match context.member {
+        let held = match context.peers {
             Some(_) => AWAIT_LEADER,
             None => at - listening_since,
         };

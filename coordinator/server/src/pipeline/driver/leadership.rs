@@ -10,7 +10,8 @@ use accede_log::Leadership;
 
 use super::{Driver, InFlight, Kind, parts::Weight, refuse, waiters::Waiters};
 use crate::{
-    clock::millis, limits::STOOD_STILL, pipeline::queue::Drained, wire::submit_error::SubmitError,
+    clock::millis, cluster::Peers, limits::STOOD_STILL, pipeline::queue::Drained,
+    wire::submit_error::SubmitError,
 };
 
 impl Driver {
@@ -20,18 +21,14 @@ impl Driver {
         self.try_lead();
     }
 
-    /// Starts taking over as the leader if Raft has elected this daemon. Called repeatedly while
+    /// Starts taking over as the leader if the log has made this daemon the leader. Called repeatedly while
     /// the daemon is not serving as the leader.
     pub(super) fn try_lead(&mut self) {
         self.sync_clock_to_log();
         // A new cluster must not acknowledge anything while only its first member's disk would
         // store it.
         let is_bootstrapping = self.context.state.read().epoch() == Epoch::default()
-            && self
-                .context
-                .member
-                .as_ref()
-                .is_some_and(|member| !member.has_grown());
+            && self.context.peers.as_ref().is_some_and(Peers::is_sole_copy);
         let leads = matches!(*self.leadership.borrow(), Leadership::Leader { .. });
         if leads && !is_bootstrapping && self.context.log.failure().is_none() {
             self.in_flight.push_back(InFlight {

@@ -19,7 +19,7 @@ use super::{
 use crate::{
     access::Health,
     clock::{self, millis},
-    cluster,
+    cluster::Peers,
     context::ServerContext,
     dispatch::orders::OrderCounts,
     limits::{HISTORY_STEP, HISTORY_STEPS},
@@ -53,7 +53,7 @@ pub(super) struct Sample {
 
 impl Sample {
     fn take(context: &ServerContext) -> Self {
-        let (voters, present) = context.member.as_ref().map_or((1, 1), cluster::voters);
+        let (voters, present) = context.peers.as_ref().map_or((1, 1), Peers::voters);
         let (metrics, orders, now) = (
             &context.metrics,
             context.orders.counts(),
