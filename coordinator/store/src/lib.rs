@@ -1,38 +1,25 @@
 //! The SQL that keeps the coordinator's log in PostgreSQL, MySQL or MariaDB.
+//!
+//! [`Database`] implements the statements that [`accede_log::rows`] needs. Each is sent as one text
+//! message that commits by itself, and whose values are numbers, hex or base64. So it needs no
+//! prepared statement and no session of its own behind PgBouncer, and a paused instance holds no
+//! row lock. `coordinator/log/STORE.md` describes the tables and the protocol.
 
-use std::{fmt, str::FromStr};
+mod check;
+mod connection;
+mod database;
+mod dialect;
+mod error;
+mod limits;
+mod mysql;
+mod options;
+mod postgres;
+mod statements;
+mod warnings;
 
-use accede_log::rows::{Store, StoreError, Tables};
+pub use self::database::Database;
 
-/// A database, given by its URL. It is displayed and debug-printed without its password.
-#[derive(Clone, Debug)]
-pub struct Database(url::Url);
-
-impl Database {
-    /// The host and port that it connects to, or `None` for a Unix socket.
-    #[must_use]
-    pub fn host(&self) -> Option<(String, u16)> {
-        Some((self.0.host_str()?.to_owned(), self.0.port()?))
-    }
-}
-
-impl FromStr for Database {
-    type Err = String;
-
-    fn from_str(url: &str) -> Result<Self, String> {
-        url.parse().map(Self).map_err(|_| "not a URL".to_owned())
-    }
-}
-
-impl fmt::Display for Database {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.0.scheme())
-    }
-}
-
-#[async_trait::async_trait]
-impl Store for Database {
-    async fn connect(&self) -> Result<Box<dyn Tables>, StoreError> {
-        Err(StoreError::refusal("no statements yet"))
-    }
-}
+/// The statements that create the tables on PostgreSQL.
+pub const POSTGRES_SCHEMA: &str = include_str!("../schema/postgres.sql");
+/// The statements that create the tables on MySQL and MariaDB.
+pub const MYSQL_SCHEMA: &str = include_str!("../schema/mysql.sql");

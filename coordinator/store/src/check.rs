@@ -1,0 +1,139 @@
+//! Creates the tables, and verifies existing ones.
+
+use accede_log::rows::StoreError;
+
+use crate::error::Cause;
+use crate::statements::Session;
+use crate::{MYSQL_SCHEMA, POSTGRES_SCHEMA, mysql, postgres};
+
+struct Table {
+    name: &'static str,
+    key: &'static str,
+    /// The columns outside the key.
+    rest: &'static str,
+}
+
+const TABLES: [Table; 3] = [
+    Table {
+        name: "accede_log",
+        key: "idx",
+        rest: "span, kind, chain, server, body",
+    },
+    Table {
+        name: "accede_log_snapshot",
+        key: "idx, digest, part",
+        rest: "body",
+    },
+    Table {
+        name: "accede_log_instance",
+        key: "id",
+        rest: "beat, status",
+    },
+];
+
+impl Session {
+    /// Runs the schema if a table is missing. Even `IF NOT EXISTS` needs the right to create.
+    pub(crate) async fn create_tables(&mut self) -> Result<(), StoreError> {
+        for Table { name, .. } in TABLES {
+            match self.select(&format!("SELECT 1 FROM {name} LIMIT 0")).await {
+                Err(failure) if failure.cause == Cause::NoTable => return self.run_schema().await,
+                other => other?,
+            };
+        }
+        Ok(())
+    }
+
+    async fn run_schema(&mut self) -> Result<(), StoreError> {
+        let created = match self.is_postgres() {
+            true => {
+                self.write(&[postgres::ONE_CREATOR, POSTGRES_SCHEMA].concat())
+                    .await
+            }
+            false => self.write(MYSQL_SCHEMA.trim_end()).await,
+        };
+        match created {
+            Err(failure) if matches!(failure.cause, Cause::NoRight | Cause::NoSchema) => {
+                let user = self.user().await?;
+                let (grant, file) = match self.is_postgres() {
+                    true => (format!("CREATE SCHEMA AUTHORIZATION {user}"), "postgres"),
+                    false => (format!("GRANT CREATE ON * TO {user}"), "mysql"),
+                };
+                Err(StoreError::refusal(format!(
+                    "cannot create the log's tables: {}; run `{grant}` in this database, or create \
+                     them with coordinator/store/schema/{file}.sql",
+                    failure.message
+                )))
+            }
+            other => Ok(other.map(drop)?),
+        }
+    }
+
+    pub(crate) async fn check_tables(&mut self) -> Result<(), StoreError> {
+        for table in &TABLES {
+            self.check_rights(table).await?;
+            self.check_definition(table).await?;
+        }
+        Ok(())
+    }
+
+    /// Tries each kind of statement on no rows, which also covers roles and a read-only server.
+    /// PostgreSQL requires UPDATE to lock a row.
+    async fn check_rights(&mut self, Table { name, key, rest }: &Table) -> Result<(), StoreError> {
+        let select = format!("SELECT {key}, {rest} FROM {name}");
+        let column = rest.rsplit(' ').next().unwrap_or(rest);
+        for (right, statement) in [
+            ("SELECT", select.clone()),
+            (
+                "INSERT",
+                format!("INSERT INTO {name} ({key}, {rest}) {select}"),
+            ),
+            ("UPDATE", format!("UPDATE {name} SET {column} = {column}")),
+            ("DELETE", format!("DELETE FROM {name}")),
+        ] {
+            match self.write(&format!("{statement} WHERE 1 = 0")).await {
+                Err(failure) if failure.cause == Cause::NoRight => {
+                    let user = self.user().await?;
+                    return Err(StoreError::refusal(format!(
+                        "the user lacks the right {right} on {name}; run `GRANT SELECT, INSERT, \
+                         UPDATE, DELETE ON {name} TO {user}`"
+                    )));
+                }
+                other => other?,
+            };
+        }
+        Ok(())
+    }
+
+    async fn check_definition(
+        &mut self,
+        Table { name, key, .. }: &Table,
+    ) -> Result<(), StoreError> {
+        let query = match self.is_postgres() {
+            true => postgres::describe(name),
+            false => mysql::describe(name),
+        };
+        let (found_key, problem): (String, String) = match self.select(&query).await?.pop() {
+            Some(table) => (table.get(0)?, table.get(1)?),
+            None => Default::default(),
+        };
+        if !problem.is_empty() {
+            return Err(StoreError::refusal(format!("the table {name} {problem}")));
+        }
+        if found_key != *key {
+            return Err(StoreError::refusal(format!(
+                "the table {name} lacks the primary key ({key}), so it could take a row twice; if \
+                 a dump is being loaded, wait until it is complete, and otherwise add that key"
+            )));
+        }
+        Ok(())
+    }
+
+    async fn user(&mut self) -> Result<String, StoreError> {
+        let query = match self.is_postgres() {
+            true => postgres::USER,
+            false => mysql::USER,
+        };
+        let user = self.select(query).await?.pop();
+        user.map_or(Ok(String::new()), |user| user.get(0))
+    }
+}
