@@ -30,6 +30,9 @@ pub(crate) type Answer<R> = oneshot::Receiver<Result<R, ProposeError>>;
 
 const NOT_LEADER: ProposeError = ProposeError::NotLeader { leader: None };
 
+/// How often a starting instance looks again at tables that seem unusable.
+const DOUBTS: u32 = 3;
+
 pub(super) struct Proposed<R> {
     pub(super) entry: Bytes,
     answer: oneshot::Sender<Result<R, ProposeError>>,
@@ -238,8 +241,12 @@ async fn start<S: StateMachine>(
     instance: &Instance,
     machine: &Machine<S>,
 ) -> Result<(Replica<S>, ClusterId), OpenError> {
-    let wait = async |trouble: Trouble| {
-        if trouble.is_refusal() {
+    let mut doubts = 0;
+    let mut wait = async |trouble: Trouble| {
+        // Reads that go to different replicas can make sound tables look damaged or empty.
+        if matches!(trouble, Trouble::Unusable(_)) && doubts < DOUBTS {
+            doubts += 1;
+        } else if trouble.is_refusal() {
             return Err(instance.refuse(&trouble.cause()));
         }
         instance.set_trouble(Some(trouble));

@@ -57,6 +57,9 @@ pub struct InstanceConfig {
     pub remembered_bytes: usize,
     /// Size of the parts of a snapshot, in bytes.
     pub part_bytes: usize,
+    /// Replaces the instance's random id, so that a simulation can be repeated. No two starts may
+    /// have the same.
+    pub id: Option<u64>,
 }
 
 impl InstanceConfig {
@@ -74,6 +77,7 @@ impl InstanceConfig {
             wall_ms,
             remembered_bytes: REMEMBERED_BYTES,
             part_bytes: PART_BYTES,
+            id: None,
         }
     }
 }
@@ -142,7 +146,7 @@ impl Instance {
         log.check()?;
         Ok(Self(Arc::new(Shared {
             own: Lead {
-                id: identity::random_id()?,
+                id: config.id.map_or_else(identity::random_id, Ok)?,
                 name: config.name.clone(),
                 address: config.address.clone(),
                 level: config.level,
@@ -206,8 +210,8 @@ impl Instance {
         matches!(*self.0.leadership.borrow(), Leadership::Leader { .. })
     }
 
-    /// Returns what keeps this instance from serving. Failed statements count only after
-    /// `election_timeout`, because replacing a connection is routine.
+    /// Returns what keeps this instance from serving. What a replaced connection or an outdated
+    /// read can cause counts only after `election_timeout`.
     #[must_use]
     pub fn trouble(&self) -> Option<Trouble> {
         self.lasting_trouble(&self.0.state.lock()).cloned()
@@ -215,9 +219,8 @@ impl Instance {
 
     fn lasting_trouble<'a>(&self, state: &'a State) -> Option<&'a Trouble> {
         let (trouble, since) = state.trouble.as_ref()?;
-        let may_pass = matches!(trouble, Trouble::Unavailable(_) | Trouble::Refilling);
         let has_lasted = since.elapsed() >= self.0.log.election_timeout;
-        (!may_pass || has_lasted || !state.is_open).then_some(trouble)
+        (!trouble.may_pass() || has_lasted || !state.is_open).then_some(trouble)
     }
 
     /// Sets a notice about this instance that every instance shows in the status.

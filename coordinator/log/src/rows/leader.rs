@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 use super::engine::{Batch, Queue};
 use super::format::Row;
 use super::instance::State;
-use super::limits::POLL;
+use super::limits::{AWAIT_OTHERS, POLL};
 use super::maintenance::Maintenance;
 #[cfg(feature = "planted-bugs")]
 use super::planted::{self, Bug};
@@ -122,12 +122,14 @@ impl<S: StateMachine> Replica<S> {
         *counters.flushing.lock() = Some(began);
         // A standby may have seen any row that was sent, so none is ever replaced by another.
         let (mut sent, mut found) = (vec![row], 0_usize);
+        let mut refused = None;
         let result = loop {
-            match self.append_next(&sent, found).await {
+            let since = refused.take();
+            match self.append_next(&sent, found, since).await {
                 Ok(Progress::Inserted) if found + 1 == sent.len() => break Ok(()),
                 Ok(Progress::Inserted) => found += 1,
                 Ok(Progress::Found(rows)) if rows < sent.len() => {
-                    found = rows;
+                    (found, refused) = (rows, since.or_else(|| Some(Stopwatch::start())));
                     sleep(POLL).await;
                 }
                 Ok(Progress::Found(_)) if !must_be_durable => break Ok(()),
@@ -163,23 +165,40 @@ impl<S: StateMachine> Replica<S> {
 
     /// Appends the first row of `sent` that was not `found` in the log. If that inserts nothing,
     /// looks for the reason.
-    async fn append_next(&mut self, sent: &[Row], found: usize) -> Result<Progress, Trouble> {
-        let after = sent[..found].last().unwrap_or(self.tail.last()).link();
-        let how = Append::OnAnyServer;
+    ///
+    /// A row goes to a new database server only once it has been `refused` for a while:
+    /// 1. This leader may have been replaced without knowing it, and the failover may have lost the
+    ///    takeover. The other instances get time to refill the log, which then deposes this one.
+    /// 2. A statement that was delayed across a failover must not mark a shortened log as complete.
+    async fn append_next(
+        &mut self,
+        sent: &[Row],
+        found: usize,
+        refused: Option<Stopwatch>,
+    ) -> Result<Progress, Trouble> {
+        let (last, row) = (self.tail.last().link(), &sent[found]);
+        let after = sent[..found].last().map_or(last, Row::link);
+        let patience = self.instance.0.log.scaled(AWAIT_OTHERS);
+        let mut how = Append::OnSameServer;
+        if refused.is_some_and(|since| since.elapsed() >= patience) {
+            self.instance.nobody_is_ahead(row.last_index())?;
+            how = Append::OnAnyServer;
+        }
         let append = self
             .database
-            .with(&sent[found], |db, row| db.append(after, row, how));
+            .with(row, |db, row| db.append(after, row, how));
         if append.await? {
             return Ok(Progress::Inserted);
         }
-        match self.tail.next(&mut self.database).await? {
-            Next::Rows(rows, _) if sent.starts_with(&rows) => Ok(Progress::Found(rows.len())),
+        let end = self.database.run(|db| db.last()).await?;
+        let is_end = |row: &Row| end.as_ref().is_some_and(|end| end.link() == row.link());
+        if let Some(at) = sent.iter().position(is_end) {
+            return Ok(Progress::Found(at + 1));
+        }
+        match self.tail.compare(end)? {
+            Next::Missing(end) if end == last => Ok(Progress::Found(0)),
+            Next::Missing(end) => Err(self.refill(end).await),
             Next::Rows(..) | Next::Trimmed => Ok(Progress::Overtaken),
-            Next::Missing(end) => {
-                self.instance.set_trouble(Some(Trouble::Refilling));
-                self.tail.refill(&mut self.database, end).await?;
-                Ok(Progress::Found(0))
-            }
         }
     }
 }

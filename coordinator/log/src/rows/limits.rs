@@ -25,6 +25,9 @@ pub const REMEMBERED_BYTES: usize = 64 * 1024 * 1024;
 /// With `store_failover = "continue"`, how long the standbys wait for the last leader to refill
 /// the database before they continue without it.
 pub const AWAIT_REFILL: Duration = Duration::from_secs(10);
+/// After a failover of the database, how long the leader waits for other instances to refill rows
+/// that it does not know.
+pub const AWAIT_OTHERS: Duration = Duration::from_millis(500);
 /// How often each instance writes its status to the database and reads that of the others.
 pub const BEAT: Duration = Duration::from_millis(500);
 /// An instance whose status has not changed for this long is shown as absent.

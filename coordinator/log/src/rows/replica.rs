@@ -7,7 +7,7 @@ use prost::Message;
 use tokio::sync::Mutex;
 
 use super::connection::Connection;
-use super::format::{self, Entries, Header, Kind, Lead, Recovered, Row};
+use super::format::{self, Entries, Header, Kind, Lead, Link, Recovered, Row};
 use super::instance::Instance;
 use super::snapshots::{self, Base};
 use super::tables::StoreError;
@@ -156,13 +156,17 @@ impl<S: StateMachine> Replica<S> {
                     }
                 }
                 Next::Trimmed => self.reload().await?,
-                Next::Missing(end) => {
-                    self.instance.set_trouble(Some(Trouble::Refilling));
-                    self.tail.refill(&mut self.database, end).await?;
-                    return Err(Trouble::Refilling);
-                }
+                Next::Missing(end) => return Err(self.refill(end).await),
             }
         }
+    }
+
+    /// Appends the remembered rows after `end` again. Returns the trouble to report until the next
+    /// look at the log.
+    pub(super) async fn refill(&mut self, end: Link) -> Trouble {
+        self.instance.set_trouble(Some(Trouble::Refilling));
+        let refilled = self.tail.refill(&mut self.database, end).await;
+        refilled.err().unwrap_or(Trouble::Refilling)
     }
 
     async fn reload(&mut self) -> Result<(), Trouble> {

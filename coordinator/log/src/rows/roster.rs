@@ -100,7 +100,7 @@ impl Instance {
             behind_ms: behind.map(|behind| behind.as_millis() as u64),
             can_lead: is_current && trouble.is_none() && !state.is_leaving,
             wants_to_lead: self.0.own.is_isolated && !state.has_led,
-            is_ahead: trouble == Some(Trouble::Ahead),
+            is_ahead: matches!(state.trouble, Some((Trouble::Ahead, _))),
             problem: trouble.map(|trouble| trouble.to_string()).or(state.notice),
         }
     }

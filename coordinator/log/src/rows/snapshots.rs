@@ -94,11 +94,6 @@ pub(super) async fn write(
     (digest, content): (Digest, &[u8]),
 ) -> Result<(), StoreError> {
     let (lead, part_bytes) = (instance.0.own.clone(), instance.0.config.part_bytes);
-    for old in list(database).await? {
-        if old.id.idx < at.idx && complete(&old).is_none() {
-            database.run(|db| db.remove_snapshot(old.id, None)).await?;
-        }
-    }
     let head = format::encode(&SnapshotHead {
         chain: at.chain.to_string(),
         parts: content.len().div_ceil(part_bytes) as u32,
@@ -124,7 +119,8 @@ pub(super) async fn write(
     }
 }
 
-/// Deletes the rows and snapshots before the oldest snapshot that is kept.
+/// Deletes the rows and snapshots before the oldest snapshot that is kept. A later one stays even
+/// if it looks incomplete, because the list may be out of date.
 ///
 /// The rows must always be a suffix of the log, because a deposed leader could append into a gap.
 /// Each statement therefore checks that the last row of the one before, `trimmed`, is still gone.

@@ -4,7 +4,7 @@ use tokio::time::sleep;
 
 use super::format::{Kind, Recovered, Resign, Row};
 use super::instance::AfterFailover;
-use super::limits::{AWAIT_REFILL, POLL};
+use super::limits::{AWAIT_REFILL, BEAT, POLL};
 #[cfg(feature = "planted-bugs")]
 use super::planted::{self, Bug};
 use super::replica::{Replica, body};
@@ -45,8 +45,10 @@ impl<S: StateMachine> Replica<S> {
                 }
                 _ => {}
             }
+            // With these, each look reads the same rows or the same snapshot again.
+            let is_stuck = matches!(trouble, Some(Trouble::NeedsUpgrade | Trouble::Unusable(_)));
             self.instance.set_trouble(trouble);
-            sleep(POLL).await;
+            sleep(if is_stuck { BEAT } else { POLL }).await;
         }
     }
 

@@ -8,6 +8,9 @@ use super::limits::READ_ROWS;
 use super::tables::Append;
 use super::trouble::Trouble;
 
+/// More rows than a log ever has.
+const ALL_ROWS: usize = i32::MAX as usize;
+
 /// What the database has after an instance's last row.
 pub(super) enum Next {
     /// The verified successors, and whether they reach the end of the log.
@@ -82,26 +85,33 @@ impl Tail {
             return Ok(Next::Rows(rows, is_end));
         }
         if rows.is_empty() {
-            return self.find_end(database).await;
+            return self.compare(database.run(|db| db.last()).await?);
         }
-        // Once the rows that show the difference are trimmed, a divergence looks like a trim.
-        let first = database.run(|db| db.read(0, 1)).await?;
-        self.has_diverged |= first.first().is_some_and(|row| row.idx <= last.idx);
+        // Once the row that shows the difference is trimmed, a divergence looks like a trim.
+        if self.has_diverged {
+            return Err(Trouble::Diverged);
+        }
+        let before = database.run(|db| db.batch_end(None, last.idx + 1, ALL_ROWS));
+        let Some(idx) = before.await? else {
+            return Ok(Next::Trimmed);
+        };
+        // Two reads may show different times, so the proof is a single row in place of the last one.
+        let found = database.run(|db| db.read(idx, 1)).await?.pop();
+        self.has_diverged = found.is_some_and(|row| {
+            (row.idx..=row.last_index()).contains(&last.idx) && row.link() != last.link()
+        });
         match self.has_diverged {
             true => Err(Trouble::Diverged),
-            false => Ok(Next::Trimmed),
+            false => Ok(Next::Rows(Vec::new(), false)),
         }
     }
 
-    /// Compares a database that ended before the last row with the remembered rows.
-    async fn find_end(&self, database: &mut Connection) -> Result<Next, Trouble> {
-        let Some(end) = database.run(|db| db.last()).await? else {
-            return Err(Trouble::Ahead);
-        };
+    /// Compares the database's last row with the remembered rows.
+    pub(super) fn compare(&self, end: Option<Row>) -> Result<Next, Trouble> {
+        let end = end.ok_or(Trouble::Ahead)?;
         if self.position(end.link()).is_some() {
             Ok(Next::Missing(end.link()))
         } else if end.idx > self.last().idx {
-            // Another instance has refilled the log meanwhile.
             Ok(Next::Rows(Vec::new(), false))
         } else if end.last_index() < self.rows[0].idx {
             Err(Trouble::Ahead)

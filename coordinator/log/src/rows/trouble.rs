@@ -69,6 +69,14 @@ impl Trouble {
         }
     }
 
+    /// Whether a replaced connection or an outdated read can cause this for a moment.
+    pub(super) fn may_pass(&self) -> bool {
+        matches!(
+            self,
+            Self::Unavailable(_) | Self::Refilling | Self::NeedsRecovery | Self::Ahead
+        )
+    }
+
     /// The text for a message that already names the store.
     pub(super) fn cause(&self) -> String {
         match self {
