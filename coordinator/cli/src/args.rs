@@ -1,6 +1,7 @@
 //! Defines the command-line arguments and their help texts.
 
 mod access;
+mod backup;
 mod cluster;
 mod dev;
 mod example;
@@ -21,7 +22,8 @@ use clap_complete::Shell;
 
 pub(crate) use self::{
     access::{NewCertificates, NewToken, Tls, Token},
-    cluster::{Cluster, DataDir, Recover, Restore},
+    backup::{Backup, LogPlace, Recover, Restore},
+    cluster::Cluster,
     dev::Dev,
     example::{Example, ExampleDatabase, Language},
     lock::{Lock, RowLocks, Run, Service},
@@ -137,17 +139,9 @@ Examples:
     /// Inspect and change the members of a cluster.
     #[command(subcommand)]
     Cluster(Cluster),
-    /// Back up a running coordinator to a file, or to stdout.
-    #[command(after_help = "\
-Examples:
-  accede backup /backups/accede.snap
-  kubectl exec accede-0 -- /accede backup - >accede.snap")]
-    Backup {
-        /// The backup file. An existing file is replaced once the new one is complete. With `-`, the
-        /// backup goes to stdout, and the result to stderr.
-        file: PathBuf,
-    },
-    /// Restore a backup into an empty data directory, after all copies of the data are lost.
+    /// Back up a coordinator to a file or to stdout, or move it with --final.
+    Backup(Backup),
+    /// Restore a backup into an empty data directory or store, after a loss or to finish a move.
     Restore(Restore),
     /// Create TLS certificates for coordinators and their clients.
     #[command(subcommand)]

@@ -9,10 +9,10 @@ use tonic::{Response, Status};
 
 use crate::{
     args::Cluster,
-    backup,
     client::{Coordinator, Target},
     failure::Failure,
     output::{Output, write_line},
+    restore,
     view::MembersView,
 };
 
@@ -27,7 +27,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 pub(crate) async fn run(args: Cluster, target: &Target, output: Output) -> Result<(), Failure> {
     let update = "Update the members setting on all members.";
     match args {
-        Cluster::Recover(given) => backup::recover(&given, output).await,
+        Cluster::Recover(given) => restore::recover(&given, output).await,
         Cluster::Status => {
             let mut client = Coordinator::connect(target).await?;
             let answer = client.cluster.list_members(Empty {}).await;

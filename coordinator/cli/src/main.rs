@@ -15,6 +15,7 @@ mod failure;
 mod file;
 mod lock;
 mod lock_run;
+mod log_place;
 mod log_text;
 mod manual;
 mod message;
@@ -23,6 +24,7 @@ mod probe;
 mod proxy;
 mod relay;
 mod resource;
+mod restore;
 mod schema;
 mod serve;
 mod service;
@@ -76,7 +78,7 @@ fn main() -> ExitCode {
     };
     let output = Output::new(cli.json);
     let has_data_on_stdout =
-        matches!(&cli.command, Verb::Backup { file } if stdio::is_stdout(file));
+        matches!(&cli.command, Verb::Backup(given) if stdio::is_stdout(&given.file));
     match run(cli, output) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
@@ -133,8 +135,8 @@ fn run(cli: Cli, output: Output) -> Result<(), Failure> {
             Verb::Relay(given) => relay::run(&given, &cli.coordinator.addresses, output).await,
             Verb::Schema(args) => schema::run(&args, &cli.coordinator, output).await,
             Verb::Cluster(args) => cluster::run(args, &cli.coordinator, output).await,
-            Verb::Backup { file } => backup::take(&file, &cli.coordinator, output).await,
-            Verb::Restore(given) => backup::restore(&given, output).await,
+            Verb::Backup(given) => backup::take(&given, &cli.coordinator, output).await,
+            Verb::Restore(given) => restore::run(&given, output).await,
             Verb::Tls(Tls::Create(given)) => access::create_certificates(&given, output),
             Verb::Token(Token::Create(given)) => access::create_token(&given, output),
             Verb::Completions { shell } => manual::completions(shell, output),

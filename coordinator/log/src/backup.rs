@@ -1,7 +1,8 @@
 //! Disaster recovery from a backup, or from one member after the quorum is permanently lost.
 //!
 //! Both produce a single node with the same cluster id and a new lineage. Other members then join
-//! it with empty data directories. All functions in this module block.
+//! it with empty data directories. A log moves in the same way, through a final backup. All
+//! functions in this module block.
 
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;
@@ -21,12 +22,17 @@ use crate::{ClusterId, LogConfig, OpenError, StateMachine};
 /// is never reused.
 pub(crate) const INDEX_GAP: u64 = 1 << 40;
 
+/// Takes the place of the membership in a final backup. No release reads a backup's membership, so
+/// all of them accept this, and no encoded membership is so short.
+const FINAL: &[u8] = b"final";
+
 /// A validated backup.
 #[derive(Debug)]
 pub struct Backup {
     /// The cluster that the backup was taken from.
     pub cluster: ClusterId,
     last: Mark,
+    is_final: bool,
     pub(crate) content: Vec<u8>,
 }
 
@@ -45,6 +51,7 @@ impl Backup {
         Ok(Self {
             cluster,
             last,
+            is_final: coverage.members == FINAL,
             content,
         })
     }
@@ -54,12 +61,28 @@ impl Backup {
     pub fn index(&self) -> u64 {
         self.last.index
     }
+
+    /// Returns whether the log was retired, so that the backup has everything that it acknowledged.
+    #[must_use]
+    pub fn is_final(&self) -> bool {
+        self.is_final
+    }
 }
 
 /// Builds a backup of a state that does not come from a snapshot file.
 pub(crate) fn encode(cluster: ClusterId, index: u64, content: &[u8]) -> Vec<u8> {
+    encode_with(cluster, index, &[], content)
+}
+
+/// Like [`encode`], for a retired log.
+pub(crate) fn encode_final(cluster: ClusterId, index: u64, content: &[u8]) -> Vec<u8> {
+    encode_with(cluster, index, FINAL, content)
+}
+
+fn encode_with(cluster: ClusterId, index: u64, members: &[u8], content: &[u8]) -> Vec<u8> {
     let coverage = Coverage {
         last: Some(Mark { term: 1, index }),
+        members: members.to_vec(),
         ..Coverage::default()
     };
     [
@@ -97,7 +120,8 @@ pub fn restore<S: StateMachine>(
         node: identity::random_id()?,
         lineage: identity::random_id()?,
     });
-    continue_as_single_node(&config, open(&config, machine)?, backup.last, adjust)
+    let opened = open(&config, machine, Copies::NoneNeeded)?;
+    continue_as_single_node(&config, opened, backup.last, adjust)
 }
 
 /// Converts a stopped member's directory into that of a single node, and returns its last entry.
@@ -110,6 +134,52 @@ pub fn recover<S: StateMachine>(
     machine: S,
     adjust: impl FnOnce(&mut S),
 ) -> Result<u64, OpenError> {
+    let (opened, last) = apply_all(config, machine, Copies::NoneNeeded)?;
+    continue_as_single_node(config, opened, last, adjust).map(|()| last.index)
+}
+
+/// Retires a stopped node's directory, so that it never serves again, and returns its final backup.
+/// A repeated call returns the backup again.
+///
+/// Only a sole voter's directory is accepted. Any other may lack committed entries, and the other
+/// members could continue without it.
+///
+/// # Errors
+/// The directory is in use, contains no log, has a damaged last write, belongs to a cluster with
+/// other voters, or cannot be written.
+pub fn retire<S: StateMachine>(config: &LogConfig, machine: S) -> Result<Vec<u8>, OpenError> {
+    let mut config = config.clone();
+    config.opens_retired = true;
+    let (mut opened, last) = apply_all(&config, machine, Copies::None)?;
+    let own = opened.identity.node_identity(&config);
+    let members = opened.machine.members().membership().clone();
+    if !members.voter_ids().eq([own.node]) {
+        return Err(OpenError::unfit(
+            &config.data_dir,
+            "it belongs to one of several members, so it may lack committed entries, and the \
+             others could continue without it. It was not retired. Start the cluster, remove all \
+             members but one with `accede cluster remove`, stop that one, and take the final \
+             backup of its directory. If the quorum is lost for good, use `accede cluster recover` \
+             instead of removing them",
+        ));
+    }
+    let content = opened.machine.state_machine().snapshot();
+    let retired = Identity {
+        node_identity: Some(own),
+        is_retired: true,
+        ..opened.identity
+    };
+    identity::write(config.fs.as_ref(), &config.data_dir, retired)?;
+    Ok(encode_final(retired.cluster, last.index, &content))
+}
+
+/// Opens an existing directory and applies all of its entries, committed or not. Also returns the
+/// last one.
+fn apply_all<S: StateMachine>(
+    config: &LogConfig,
+    machine: S,
+    if_alone: Copies,
+) -> Result<(Recovered<S>, Mark), OpenError> {
     let dir = &config.data_dir;
     let empty = || {
         OpenError::unfit(
@@ -121,7 +191,7 @@ pub fn recover<S: StateMachine>(
         refuse_parent(config)?;
         return Err(empty());
     }
-    let mut opened = open(config, machine)?;
+    let mut opened = open(config, machine, if_alone)?;
     let from = opened.machine.applied().map_or(0, |id| id.index + 1);
     let unreadable = || OpenError::io("read the log in", dir);
     for entry in opened.wal.read(from..u64::MAX).map_err(unreadable())? {
@@ -130,7 +200,7 @@ pub fn recover<S: StateMachine>(
             .apply_entry(types::from_log(entry).map_err(unreadable())?);
     }
     let last = types::mark(&opened.machine.applied().ok_or_else(empty)?);
-    continue_as_single_node(config, opened, last, adjust).map(|()| last.index)
+    Ok((opened, last))
 }
 
 /// Fails if the given directory contains a data directory instead of being one. Giving the parent
@@ -151,8 +221,12 @@ fn refuse_parent(config: &LogConfig) -> Result<(), OpenError> {
     }
 }
 
-fn open<S: StateMachine>(config: &LogConfig, machine: S) -> Result<Recovered<S>, OpenError> {
-    let opened = start::recover(config, machine, RunMode::Inline, Copies::NoneNeeded)?;
+fn open<S: StateMachine>(
+    config: &LogConfig,
+    machine: S,
+    if_alone: Copies,
+) -> Result<Recovered<S>, OpenError> {
+    let opened = start::recover(config, machine, RunMode::Inline, if_alone)?;
     opened.shared.stopping.store(true, Relaxed);
     Ok(opened)
 }

@@ -100,6 +100,8 @@ pub struct LogConfig {
     pub writes_inline: bool,
     /// The identity to give an empty directory. `None` makes it the first node of a new cluster.
     pub(crate) node_identity: Option<NodeIdentity>,
+    /// Whether a retired directory may be opened, to repeat its final backup.
+    pub(crate) opens_retired: bool,
 }
 
 impl LogConfig {
@@ -121,6 +123,7 @@ impl LogConfig {
             fs: Arc::new(RealFs),
             writes_inline: false,
             node_identity: None,
+            opens_retired: false,
         }
     }
 

@@ -19,6 +19,14 @@ const BYTES: usize = 32;
 /// Version 2 adds a [`NodeIdentity`].
 const VERSION_WITH_NODE: u32 = 2;
 const BYTES_WITH_NODE: usize = 48;
+/// Version 3 has the layout of version 2, and marks a retired directory. The mark is a version so
+/// that releases which do not know it refuse the directory too.
+const VERSION_RETIRED: u32 = 3;
+
+/// Why a retired directory is refused.
+pub(crate) const RETIRED: &str = "it was retired by `accede backup --final`; use the store or data \
+    directory into which that backup was restored. To go back, restore the newest final backup \
+    into an empty directory. Repeating that command gives this directory's backup again";
 
 /// The contents of the `IDENTITY` file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,6 +34,8 @@ pub(crate) struct Identity {
     pub(crate) cluster: ClusterId,
     /// `None` if this node bootstrapped the cluster.
     pub(crate) node_identity: Option<NodeIdentity>,
+    /// Whether a final backup was taken. A retired directory always has a `node_identity`.
+    pub(crate) is_retired: bool,
 }
 
 /// A node's id, and the id of its log's history (lineage). Both are stored on the same disk as the
@@ -64,18 +74,15 @@ pub(crate) fn read(fs: &dyn Fs, dir: &Path) -> Result<Option<Identity>, OpenErro
         return Err(damaged("this is not an identity file"));
     }
     let version = u32_at(&content, 8);
-    if version > VERSION_WITH_NODE {
+    if version > VERSION_RETIRED {
         return Err(OpenError::NewerVersion {
             file: path,
             found: version,
-            supported: VERSION_WITH_NODE,
+            supported: VERSION_RETIRED,
         });
     }
-    let end = if version == VERSION_WITH_NODE {
-        BYTES_WITH_NODE
-    } else {
-        BYTES
-    };
+    let has_node = version >= VERSION_WITH_NODE;
+    let end = if has_node { BYTES_WITH_NODE } else { BYTES };
     if content.get(16..end).map(crc32fast::hash) != Some(u32_at(&content, 12)) {
         return Err(damaged("the checksum does not match"));
     }
@@ -83,10 +90,11 @@ pub(crate) fn read(fs: &dyn Fs, dir: &Path) -> Result<Option<Identity>, OpenErro
     id.copy_from_slice(&content[16..BYTES]);
     Ok(Some(Identity {
         cluster: ClusterId(u128::from_le_bytes(id)),
-        node_identity: (version == VERSION_WITH_NODE).then(|| NodeIdentity {
+        node_identity: has_node.then(|| NodeIdentity {
             node: u64_at(&content, 32),
             lineage: u64_at(&content, 40),
         }),
+        is_retired: version == VERSION_RETIRED,
     }))
 }
 
@@ -102,7 +110,12 @@ pub(crate) fn write(fs: &dyn Fs, dir: &Path, identity: Identity) -> Result<(), O
         ids.extend_from_slice(&node_identity.node.to_le_bytes());
         ids.extend_from_slice(&node_identity.lineage.to_le_bytes());
     }
-    let version = identity.node_identity.map_or(1, |_| VERSION_WITH_NODE);
+    let version = match (identity.node_identity, identity.is_retired) {
+        (None, false) => 1,
+        (Some(_), false) => VERSION_WITH_NODE,
+        (Some(_), true) => VERSION_RETIRED,
+        (None, true) => unreachable!("a retired directory has a node identity"),
+    };
     let mut content = MAGIC.to_vec();
     content.extend_from_slice(&version.to_le_bytes());
     content.extend_from_slice(&crc32fast::hash(&ids).to_le_bytes());
@@ -143,16 +156,15 @@ mod tests {
     use crate::fs::RealFs;
 
     #[test]
-    fn identity_versions_1_and_2_match_golden_files() {
-        for (folder, node_identity) in [
-            ("v1", None),
-            (
-                "identity-v2",
-                Some(NodeIdentity {
-                    node: 7,
-                    lineage: 9,
-                }),
-            ),
+    fn every_identity_version_matches_its_golden_file() {
+        let node = NodeIdentity {
+            node: 7,
+            lineage: 9,
+        };
+        for (folder, node_identity, is_retired) in [
+            ("v1", None, false),
+            ("identity-v2", Some(node), false),
+            ("identity-v3", Some(node), true),
         ] {
             let golden = Path::new(env!("CARGO_MANIFEST_DIR"))
                 .join("tests/golden")
@@ -161,6 +173,7 @@ mod tests {
             let identity = Identity {
                 cluster,
                 node_identity,
+                is_retired,
             };
             assert_eq!(read(&RealFs, &golden).unwrap(), Some(identity));
             let dir = tempfile::tempdir().unwrap();

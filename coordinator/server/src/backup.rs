@@ -1,5 +1,9 @@
-//! Restores or recovers a data directory after a loss. No daemon may be using the directory, and
-//! all functions block.
+//! Backs up, restores or recovers a log without a daemon.
+//!
+//! The functions for a data directory block, and no daemon may be using the directory. Those for a
+//! store are in [`store`].
+
+pub mod store;
 
 use std::{sync::Arc, time::Duration};
 
@@ -36,6 +40,16 @@ pub fn recover(config: &ServerConfig) -> Result<u64, Error> {
         empty(),
         after_loss,
     )?)
+}
+
+/// Retires a single node's data directory, so that it never serves again, and returns its final
+/// backup. A repeated call returns the backup again.
+///
+/// # Errors
+/// The directory is in use, contains no log, belongs to one of several members, or cannot be
+/// written.
+pub fn retire(config: &ServerConfig) -> Result<Vec<u8>, Error> {
+    Ok(accede_log::backup::retire(&config.log(), empty())?)
 }
 
 fn empty() -> Machine {

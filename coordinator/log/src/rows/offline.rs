@@ -45,7 +45,10 @@ pub async fn backup<S: StateMachine>(
             retire(&mut replica).await?;
         }
         let content = machine.lock().await.snapshot();
-        Ok(backup::encode(cluster, instance.applied(), &content))
+        Ok(match is_final || is_retired {
+            true => backup::encode_final(cluster, instance.applied(), &content),
+            false => backup::encode(cluster, instance.applied(), &content),
+        })
     };
     work.await
         .map_err(|trouble| instance.refuse(&trouble.cause()))

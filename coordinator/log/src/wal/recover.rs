@@ -78,10 +78,14 @@ pub(crate) fn read(config: &LogConfig, run_mode: RunMode) -> Result<(Opened, Tai
         identity::same(&dir.join(identity::NAME), expected, found.cluster)?;
     }
     let identity = match on_disk {
+        Some(identity) if identity.is_retired && !config.opens_retired => {
+            return Err(OpenError::unfit(dir, identity::RETIRED));
+        }
         Some(identity) => identity,
         None => Identity {
             cluster: config.cluster_id.map_or_else(identity::new_cluster, Ok)?,
             node_identity: config.node_identity,
+            is_retired: false,
         },
     };
     let cluster = identity.cluster;
