@@ -173,6 +173,15 @@ pub fn retire<S: StateMachine>(config: &LogConfig, machine: S) -> Result<Vec<u8>
     Ok(encode_final(retired.cluster, last.index, &content))
 }
 
+/// Returns whether the data directory has a log that is not retired. An unreadable one counts.
+#[must_use]
+pub fn holds_log(config: &LogConfig) -> bool {
+    let (fs, dir) = (config.fs.as_ref(), &config.data_dir);
+    let names = fs.list(dir).unwrap_or_default();
+    names.iter().any(|name| name == identity::NAME)
+        && !matches!(identity::read(fs, dir), Ok(Some(found)) if found.is_retired)
+}
+
 /// Opens an existing directory and applies all of its entries, committed or not. Also returns the
 /// last one.
 fn apply_all<S: StateMachine>(

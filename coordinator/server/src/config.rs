@@ -18,6 +18,7 @@ use tracing_subscriber::EnvFilter;
 use crate::{Error, config::settings::ServerConfig, limits};
 
 mod names;
+mod secrets;
 pub(crate) mod settings;
 mod table;
 #[cfg(test)]
@@ -229,6 +230,7 @@ pub fn load(inputs: &Inputs) -> Result<Settings, ConfigError> {
     for (place, name, raw) in collect(inputs)? {
         settings.take(&place, &name, &raw)?;
     }
+    settings.take_secrets(&inputs.variables)?;
     // DTM clients choose their own gids and may resend one much later, so retain transactions
     // longer.
     let serves_dtm = settings
@@ -349,7 +351,10 @@ impl Settings {
         if raw.to_string().contains("-----BEGIN") {
             // Refuse PEM content in place of a file path first, because every other error message
             // would quote the value, which may be a private key.
-            let reason = format!("{} takes a file path, not the file's content", setting.key);
+            let mut reason = format!("{} takes a file path, not the file's content", setting.key);
+            if let Some(variable) = secrets::variable_for(setting.key) {
+                reason += &format!("; put the content in the variable {variable}");
+            }
             return Err(ConfigError::Refused {
                 place: place.clone(),
                 reason,

@@ -11,10 +11,7 @@ use sha2::{Digest as _, Sha256};
 use tokio_util::sync::CancellationToken;
 
 use super::PeerCertificate;
-use crate::{
-    Error, MemberName, ServerConfig,
-    config::{read_text, settings::setting},
-};
+use crate::{Error, MemberName, ServerConfig, config::settings::setting};
 
 /// A right that a role in the clients file grants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,7 +120,7 @@ impl Clients {
         let Some(file) = &config.clients_file else {
             return Ok(None);
         };
-        let clients = read_text(file).and_then(|text| Self::parse(&text));
+        let clients = config.read_secret(file).and_then(|text| Self::parse(&text));
         clients
             .map(Some)
             .map_err(|why| setting("clients_file", &file.display(), why))

@@ -60,7 +60,7 @@ impl Tls {
         };
         let bad_certificate = |why| setting("tls_certificate", &certificate.display(), why);
         let bad_key = |why| setting("tls_key", &key.display(), why);
-        let chain = certificates(certificate).map_err(bad_certificate)?;
+        let chain = certificates(config.read_secret(certificate)).map_err(bad_certificate)?;
         if let Some(name) = config.certified_name()?
             && !PeerCertificate(Some(Arc::new(chain[0].clone())))
                 .is_valid_for(&name.with_port(DEFAULT_PORT))
@@ -72,7 +72,7 @@ impl Tls {
         }
         // The parser's error is dropped because it may quote the key.
         let no_key = |_| bad_key("it contains no unencrypted private key in PEM format".to_owned());
-        let text = read_text(key).map_err(bad_key)?;
+        let text = config.read_secret(key).map_err(bad_key)?;
         let secret = PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(no_key)?;
         let (mut roots, mut expiries) = (
             RootCertStore::empty(),
@@ -80,16 +80,11 @@ impl Tls {
         );
         if let Some(file) = &config.tls_ca {
             let bad_ca = |why| setting("tls_ca", &file.display(), why);
-            add_authorities(&mut roots, file).map_err(bad_ca)?;
+            let authorities = certificates(config.read_secret(file)).map_err(bad_ca)?;
             // Of the certificate authorities, only the one that expires last counts, because the
             // old one may expire during a rotation.
-            expiries.push(
-                certificates(file)
-                    .map_err(bad_ca)?
-                    .iter()
-                    .filter_map(validity::expiry)
-                    .max(),
-            );
+            expiries.push(authorities.iter().filter_map(validity::expiry).max());
+            trust(&mut roots, authorities).map_err(bad_ca)?;
         }
         let expiry = expiries.into_iter().flatten().min();
         let mismatch = |error| bad_key(format!("it does not match tls_certificate: {error}"));
@@ -191,9 +186,9 @@ fn client_verifier(roots: &Arc<RootCertStore>) -> Result<Arc<dyn ClientCertVerif
     Ok(builder.allow_unauthenticated().build()?)
 }
 
-/// Reads the certificates in a PEM file, and fails if there are none.
-fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let text = read_text(file).map_err(|why| format!("it cannot be read as PEM: {why}"))?;
+/// Parses the certificates in a PEM file that was read, and fails if there are none.
+fn certificates(read: Result<String, String>) -> Result<Vec<CertificateDer<'static>>, String> {
+    let text = read.map_err(|why| format!("it cannot be read as PEM: {why}"))?;
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
     // The parser's error is dropped because it could quote a key in the same file.
     let all = all.map_err(|_| "it cannot be read as PEM".to_owned())?;
@@ -205,7 +200,11 @@ fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
 
 /// Adds the certificate authorities in a file to the trusted roots.
 pub(crate) fn add_authorities(roots: &mut RootCertStore, file: &Path) -> Result<(), String> {
-    for (number, certificate) in (1..).zip(certificates(file)?) {
+    trust(roots, certificates(read_text(file))?)
+}
+
+fn trust(roots: &mut RootCertStore, authorities: Vec<CertificateDer<'_>>) -> Result<(), String> {
+    for (number, certificate) in (1..).zip(authorities) {
         let unusable = |error| format!("certificate {number} in it cannot be used: {error}");
         roots.add(certificate).map_err(unusable)?;
     }

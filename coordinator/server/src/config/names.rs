@@ -1,6 +1,6 @@
 //! Maps between the key, flag and variable names of settings, and handles unknown names.
 
-use super::{Place, SETTINGS, Setting, VARIABLE_PREFIX};
+use super::{Place, SETTINGS, Setting, VARIABLE_PREFIX, secrets};
 
 /// Environment variables that start with `ACCEDE_` but belong to CLI commands instead of the
 /// daemon.
@@ -37,6 +37,7 @@ pub(super) fn in_place(setting: &Setting, place: &Place) -> String {
 pub(super) fn may_be_setting(name: &str, value: &str) -> bool {
     name.starts_with(VARIABLE_PREFIX)
         && !OF_COMMANDS.contains(&name)
+        && !secrets::is_variable(name)
         && !name.starts_with("ACCEDE_CLIENT_")
         // The packages' test helpers read these.
         && !matches!(name, "ACCEDE_BIN" | "ACCEDE_TEST_DATABASE_URL")

@@ -1,6 +1,7 @@
 //! The daemon's configuration and its validation.
 
 use std::{
+    collections::BTreeMap,
     net::{Ipv4Addr, SocketAddr},
     path::PathBuf,
     sync::Arc,
@@ -130,6 +131,8 @@ pub struct ServerConfig {
     /// Environment variables that start with `ACCEDE_` but are not settings. They are reported at
     /// startup.
     pub(crate) ignored: Vec<String>,
+    /// The contents of the variables that replace files, by the placeholder in the file's setting.
+    pub(crate) secrets: BTreeMap<PathBuf, String>,
     /// The secrets that sign calls to loopback URLs. If there are any, all such URLs are allowed.
     pub(crate) loopback_secrets: Vec<String>,
     /// The effective settings, for the console.
@@ -197,6 +200,7 @@ impl ServerConfig {
             effective: EffectiveSettings::default(),
             fs: log.fs,
             ignored: Vec::new(),
+            secrets: BTreeMap::new(),
             loopback_secrets: Vec::new(),
         }
     }

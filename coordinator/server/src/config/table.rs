@@ -131,28 +131,31 @@ pub static SETTINGS: [Setting; 45] = [
     Setting {
         key: "tls_certificate",
         flag: "tls-certificate",
-        allowed: "a PEM file with a certificate and its chain; empty: no TLS",
+        allowed: "a PEM file with a certificate and its chain, unless ACCEDE_TLS_CERTIFICATE_PEM has \
+                  its content; empty: no TLS",
         about: "The TLS certificate that the coordinator presents to clients and other members.",
         kind: Kind::Path,
     },
     Setting {
         key: "tls_key",
         flag: "tls-key",
-        allowed: "a PEM file with an unencrypted private key",
+        allowed: "a PEM file with an unencrypted private key, unless ACCEDE_TLS_KEY_PEM has its \
+                  content",
         about: "The private key for tls_certificate.",
         kind: Kind::Path,
     },
     Setting {
         key: "tls_ca",
         flag: "tls-ca",
-        allowed: "a PEM file with certificates; empty: none",
+        allowed: "a PEM file with certificates, unless ACCEDE_TLS_CA_PEM has its content; empty: none",
         about: "The certificate authorities that sign member and client certificates.",
         kind: Kind::Path,
     },
     Setting {
         key: "clients_file",
         flag: "clients-file",
-        allowed: "a file with a name and roles on each line; empty: every client has full access",
+        allowed: "a file with a name and roles on each line, unless ACCEDE_CLIENTS_TEXT has its \
+                  content; empty: every client has full access",
         about: "The file that lists clients and their roles.",
         kind: Kind::Path,
     },

@@ -155,7 +155,7 @@ pub(super) fn without_login(url: &str) -> String {
 
 /// Strips what shells, environment files and Windows leave around a value: one pair of quotes,
 /// spaces and line endings.
-fn bare(text: &str) -> &str {
+pub(super) fn bare(text: &str) -> &str {
     let text = text.trim();
     let inner = ['"', '\'']
         .iter()
