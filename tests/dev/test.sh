@@ -198,12 +198,14 @@ simulated_clusters() {
 }
 
 # Builds the daemon of a released commit, puts load on it, upgrades it and grows it to a cluster.
+# Also moves its data directory into a store.
 upgrade_from() {
     local old=$target/released/$1
     mkdir -p "$old"
     git archive "$1" | tar -x -C "$old"
     cargo build --locked --manifest-path "$old/Cargo.toml" --target-dir "$old/target" -p accede-cli
-    ACCEDE_TEST_OLD_DAEMON=$old/target/debug/accede run_suite tests/system:cluster node_is_upgraded "${@:2}"
+    ACCEDE_TEST_OLD_DAEMON=$old/target/debug/accede run_suite tests/system:cluster node_is_upgraded \
+        released_node_moves "${@:2}" --include-ignored
 }
 
 # Reruns the tracing tests against a real OpenTelemetry Collector.

@@ -3,8 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use accede_log::ClusterId;
+use accede_log::backup::{self, Backup};
 
-use crate::recorder::{config, open, put};
+use crate::recorder::{Recorder, config, open, put};
 
 const CLUSTER: ClusterId = ClusterId(0x0011_2233_4455_6677_8899_aabb_ccdd_eeff);
 
@@ -27,13 +28,35 @@ fn settings(dir: &Path) -> accede_log::LogConfig {
     config
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn format_version_1_directory_opens() {
+fn copy_of_golden() -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     for file in std::fs::read_dir(golden()).unwrap() {
         let file = file.unwrap();
         std::fs::copy(file.path(), dir.path().join(file.file_name())).unwrap();
     }
+    dir
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn final_backup_of_a_version_1_directory_matches_its_golden_file_and_has_all_entries() {
+    let (old, new) = (copy_of_golden(), tempfile::tempdir().unwrap());
+    let retire = || backup::retire(&settings(old.path()), Recorder::default()).unwrap();
+    let expected = std::fs::read(golden().with_file_name("final-backup-v1.snap")).unwrap();
+    assert!(backup::holds_log(&settings(old.path())));
+    assert!(retire() == expected && retire() == expected);
+    assert!(!backup::holds_log(&settings(old.path())));
+
+    let read = Backup::read(expected).unwrap();
+    assert!(read.is_final());
+    backup::restore(&settings(new.path()), &read, Recorder::default(), |_| ()).unwrap();
+    let (log, recorder) = open(settings(new.path())).await;
+    assert_eq!(recorder.entries(), entries());
+    log.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn format_version_1_directory_opens() {
+    let dir = copy_of_golden();
     let (log, recorder) = open(settings(dir.path())).await;
     assert_eq!(recorder.entries(), entries());
     assert_eq!(log.stats().snapshot_index, 21);

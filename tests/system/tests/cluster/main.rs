@@ -9,6 +9,7 @@ mod leaders;
 mod lists;
 mod locks;
 mod members;
+mod moving;
 mod routine;
 mod slow;
 mod torn;

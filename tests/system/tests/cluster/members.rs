@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use crate::{lists::Lists, world::World};
 
 /// The binary of an earlier version to upgrade from, which `ACCEDE_TEST_OLD_DAEMON` names.
-fn old_daemon() -> Command {
+pub(crate) fn old_daemon() -> Command {
     Command::new(std::env::var_os("ACCEDE_TEST_OLD_DAEMON").unwrap_or_else(|| binary().into()))
 }
 
