@@ -6,7 +6,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use accede_server::{backup::store::Database, config::Place};
+use accede_server::{
+    backup::{self, store::Database},
+    config::Place,
+};
 
 use crate::{args, check_config, failure::Failure, file::cannot};
 
@@ -33,13 +36,20 @@ impl LogPlace {
             file: given.config.clone().or_else(variable),
             flags: Vec::new(),
         })?;
-        match settings.place_of("data_dir") {
-            Place::Default => Err(Failure::usage(
+        let (server, data_dir_from) = (&settings.server, settings.place_of("data_dir"));
+        match (&server.store, data_dir_from) {
+            (Some(database), _) if backup::holds_log(server) => Err(Failure::usage(format!(
+                "the settings name the store {database}, but the data directory {} contains a \
+                 log; pass --data-dir or --store to choose one",
+                server.data_dir.display()
+            ))),
+            (Some(database), _) => Ok(Self::Store(database.clone())),
+            (None, Place::Default) => Err(Failure::usage(
                 "no data directory is specified, and no store; pass --data-dir or --store, or \
                  --config with a file that sets one of them. The packaged service uses \
                  /var/lib/accede/data",
             )),
-            _ => Ok(Self::Directory(settings.server.data_dir)),
+            (None, _) => Ok(Self::Directory(server.data_dir.clone())),
         }
     }
 }

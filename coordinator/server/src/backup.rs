@@ -52,6 +52,12 @@ pub fn retire(config: &ServerConfig) -> Result<Vec<u8>, Error> {
     Ok(accede_log::backup::retire(&config.log(), empty())?)
 }
 
+/// Returns whether the data directory has a log that is not retired.
+#[must_use]
+pub fn holds_log(config: &ServerConfig) -> bool {
+    accede_log::backup::holds_log(&config.log())
+}
+
 fn empty() -> Machine {
     Machine::new(Arc::default(), Arc::default())
 }

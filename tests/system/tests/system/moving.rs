@@ -68,6 +68,13 @@ async fn final_backup_retires_a_directory_only_if_it_can_succeed_and_can_be_repe
         .says(2, "backup a --data-dir data", "only a final")
         .await?;
     shell.says(2, "backup a --final", "pass --data-dir").await?;
+    fs::write(
+        shell.path("both.toml"),
+        "data_dir = 'data'\nstore = 'postgres://127.0.0.1:1/a'",
+    )?;
+    shell
+        .says(2, "backup a --final --config both.toml", "choose one")
+        .await?;
     for unwritable in ["nowhere/a", "data", "nowhere/", "/dev/null"] {
         shell
             .says(1, &last(unwritable), "Nothing was changed")

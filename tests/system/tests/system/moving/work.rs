@@ -71,7 +71,7 @@ impl Work {
         let client = TransactionClient::connect(shell.url()).await?;
         let options = Options::new("open").timeout(Duration::from_secs(3600));
         let transaction = client.begin(options).await?;
-        add_branch(shell, transaction.xid().into()).await?;
+        add_branch(shell, transaction.xid().as_u64()).await?;
         let lock = TakeLockRequest {
             name: "month-end".to_owned(),
             term_ms: 600_000,
