@@ -31,11 +31,7 @@ pub(crate) async fn run(args: Cluster, target: &Target, output: Output) -> Resul
         Cluster::Status => {
             let mut client = Coordinator::connect(target).await?;
             let answer = client.cluster.list_members(Empty {}).await;
-            let view = MembersView::from(
-                answer
-                    .map_err(|status| client.failure(&status))?
-                    .into_inner(),
-            );
+            let view = MembersView::from(answer.map_err(|status| client.failure(&status))?);
             output.write(&view, &view.to_text(output))?;
             match view.failure() {
                 Some(why) => Err(Failure::Shown(why.to_owned())),

@@ -3,6 +3,7 @@
 
 pub mod bulk;
 pub mod escape;
+pub mod instances;
 pub mod members;
 pub mod text;
 pub mod waits;

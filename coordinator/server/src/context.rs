@@ -36,7 +36,7 @@ use crate::{
     telemetry::{
         archive::Archive,
         backlog::Outboxes,
-        metrics::{History, MessageReading, Metrics, Reading},
+        metrics::{History, MessageReading, Metrics, Reading, StoreReading},
         traces::Exporter,
     },
     waits::LockWaits,
@@ -321,12 +321,14 @@ impl ServerContext {
             let messages = MessageReading::new(&state, &outboxes, self.clock.moment());
             (state.counts(), messages)
         };
+        let mut log = self.log.stats();
         self.metrics.render(&Reading {
             counts,
             messages,
             orders: self.orders.counts(),
             lock_waits: self.lock_waits.counts(self.clock.at()),
-            log: self.log.stats(),
+            store: StoreReading::take(self.peers.as_ref(), &mut log),
+            log,
             access: self.access.health(),
             queued: self.queue.len(),
             voters: self.peers.as_ref().map_or((1, 1), Peers::voters),

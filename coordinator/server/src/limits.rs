@@ -274,6 +274,8 @@ pub const STOOD_STILL: Duration = Duration::from_millis(1500);
 /// How long a member holds a request during a leader election. Clients wait slightly longer for the
 /// response to an opening frame.
 pub const AWAIT_LEADER: Duration = Duration::from_secs(4);
+/// How often an instance on a store updates the status for gRPC health checks.
+pub const HEALTH_LOOK: Duration = Duration::from_millis(100);
 /// With `peer_listen = "off"`, how long an instance that does not lead accepts requests on a new
 /// connection. That is enough for a probe, and then the client reconnects through its load balancer.
 pub const STANDBY_CONNECTION: Duration = Duration::from_secs(1);

@@ -11,17 +11,21 @@ use accede_log::{Log, OpenError};
 use axum::Router;
 use parking_lot::RwLock;
 use tokio::{
+    net::TcpListener,
     sync::watch,
     task::JoinHandle,
     time::{sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
-use tonic_health::server::HealthReporter;
 
 use crate::{
     Error, ServerConfig,
     access::Access,
-    api::{http, local_worker::LocalWorker},
+    api::{
+        http,
+        local_worker::LocalWorker,
+        probes::{self, Health},
+    },
     cluster::{self, Peers, route},
     compat::{port::Port, registries::Registration},
     context::ServerContext,
@@ -39,7 +43,7 @@ pub struct Server {
     context: Arc<ServerContext>,
     addr: SocketAddr,
     broken: Arc<OnceLock<String>>,
-    health: HealthReporter,
+    health: Health,
     signals: ShutdownSignals,
     stop_driver: CancellationToken,
     driver_ended: CancellationToken,
@@ -100,7 +104,7 @@ impl Server {
     /// # Errors
     /// The same as [`Server::start`].
     pub async fn start_with_console(
-        config: ServerConfig,
+        mut config: ServerConfig,
         console: impl FnOnce(Router) -> Router,
     ) -> Result<Self, Error> {
         config.check()?;
@@ -115,15 +119,7 @@ impl Server {
         let (listener, addr) = listen::bind(config.listen).await?;
         let ports = Port::bind_all(&config).await?;
         let calls = cluster::Calls::default();
-        let peers = match (&config.store, config.member_name()?) {
-            (Some(database), _) => {
-                Some(cluster::start_instance(&config, database, (&access, &calls), addr).await?)
-            }
-            (None, Some(name)) => {
-                Some(cluster::start_member(&config, &name, (&access, &calls), addr).await?)
-            }
-            (None, None) => None,
-        };
+        let peers = join(&mut config, (&access, &calls), addr).await?;
         // A daemon with peers closes its Seata and DTM ports again until it has caught up, so that
         // those clients are refused and try the others.
         let ports = peers.is_none().then_some(ports);
@@ -132,18 +128,7 @@ impl Server {
         let mut machine = Machine::new(Arc::clone(&state), Arc::clone(&broken));
         machine.makes_spans = config.trace_endpoint.is_some();
         let log = match &peers {
-            Some(peers) => {
-                let routes = http::startup_routes(peers, addr.ip());
-                let (listener, access) = (Arc::clone(&listener), Arc::clone(&access));
-                let signals = ShutdownSignals::default();
-                let _until_open = signals.graceful.clone().drop_guard();
-                tokio::spawn(listen::accept(listener, routes, access, signals, pending));
-                let log = match peers {
-                    Peers::Raft(member) => Log::open_as(member, machine).await,
-                    Peers::Store(instance) => Log::open_on(instance, machine).await,
-                };
-                log.inspect_err(|_| peers.stop())
-            }
+            Some(peers) => open_shared(peers, machine, (&listener, addr), &access).await,
             None => Log::open(config.log(), machine).await,
         };
         let log = log.map_err(|error| open_error(error, &broken))?;
@@ -199,7 +184,7 @@ impl Server {
         server.await_leadership().await
     }
 
-    async fn await_leadership(self) -> Result<Self, Error> {
+    async fn await_leadership(mut self) -> Result<Self, Error> {
         let mut leadership = self.context.leadership_changes();
         let may_follow = self.context.peers.is_some();
         let serves = leadership.wait_for(|leadership| may_follow || leadership.is_some());
@@ -215,8 +200,8 @@ impl Server {
             let _ = self.shutdown().await;
             return Err(problem);
         }
-        http::set_serving(&self.health, true).await;
-        tracing::info!(addr = %self.addr, "serving");
+        self.health.start(&self.context).await;
+        tracing::info!(addr = %self.addr, name = self.context.config.name, "serving");
         Ok(self)
     }
 
@@ -293,7 +278,7 @@ impl Server {
         if let Some(peers) = &self.context.peers {
             peers.leave();
         }
-        http::set_serving(&self.health, false).await;
+        self.health.stop().await;
         self.registration.end().await;
         self.hand_over().await;
         self.context.queue.restrict(Gate::Finishing);
@@ -346,6 +331,42 @@ impl Server {
         );
         Ok(left)
     }
+}
+
+/// Takes this daemon's place in a cluster or on a store. Returns `None` on a single node.
+async fn join(
+    config: &mut ServerConfig,
+    port: (&Arc<Access>, &cluster::Calls),
+    clients: SocketAddr,
+) -> Result<Option<Peers>, Error> {
+    Ok(match (&config.store, config.member_name()?) {
+        (Some(database), _) => {
+            let peers = cluster::start_instance(config, database, port, clients).await?;
+            peers.name().clone_into(&mut config.name);
+            Some(peers)
+        }
+        (None, Some(name)) => Some(cluster::start_member(config, &name, port, clients).await?),
+        (None, None) => None,
+    })
+}
+
+/// Opens the log of a member or an instance, and answers probes while that takes.
+async fn open_shared(
+    peers: &Peers,
+    machine: Machine,
+    (listener, addr): (&Arc<TcpListener>, SocketAddr),
+    access: &Arc<Access>,
+) -> Result<Log<Machine>, OpenError> {
+    let routes = probes::startup_routes(peers, addr.ip());
+    let (listener, access) = (Arc::clone(listener), Arc::clone(access));
+    let signals = ShutdownSignals::default();
+    let _until_open = signals.graceful.clone().drop_guard();
+    tokio::spawn(listen::accept(listener, routes, access, signals, pending));
+    let log = match peers {
+        Peers::Raft(member) => Log::open_as(member, machine).await,
+        Peers::Store(instance) => Log::open_on(instance, machine).await,
+    };
+    log.inspect_err(|_| peers.stop())
 }
 
 /// Converts an error from opening the log. If the cause was an entry that could not be decoded,

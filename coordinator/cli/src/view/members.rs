@@ -1,8 +1,9 @@
 //! Formats the output of `accede cluster status`.
 
-use accede_explain::{escape, members::Majority};
+use accede_explain::{escape, instances::Instances, members::Majority};
 use accede_proto::v1::{ClusterMember, ClusterMembers};
 use serde::Serialize;
+use tonic::Response;
 
 use crate::{
     output::{Output, trimmed},
@@ -13,6 +14,10 @@ use crate::{
 pub(crate) struct MembersView {
     #[serde(flatten)]
     majority: Majority,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    store: Option<String>,
+    #[serde(skip)]
+    instances: Option<Instances>,
     members: Vec<MemberView>,
 }
 
@@ -28,9 +33,13 @@ struct MemberView {
     problem: Option<String>,
 }
 
-impl From<ClusterMembers> for MembersView {
-    fn from(all: ClusterMembers) -> Self {
+impl From<Response<ClusterMembers>> for MembersView {
+    fn from(response: Response<ClusterMembers>) -> Self {
+        let instances = Instances::of(&response);
+        let all = response.into_inner();
         Self {
+            store: instances.as_ref().map(|all| all.store().to_owned()),
+            instances,
             majority: Majority::of(&all),
             members: all.members.into_iter().map(MemberView::from).collect(),
         }
@@ -55,6 +64,9 @@ impl From<ClusterMember> for MemberView {
 impl MembersView {
     /// Returns why the cluster cannot decide anything until an operator acts, or `None` if it can.
     pub(crate) fn failure(&self) -> Option<&'static str> {
+        if let Some(instances) = &self.instances {
+            return instances.is_blocked().then_some("no instance can serve");
+        }
         let is_blocked = !self.members.is_empty() && self.majority.is_blocked();
         is_blocked.then(|| match self.majority.has_quorum() {
             true => "the cluster cannot elect a leader",
@@ -66,8 +78,11 @@ impl MembersView {
         if self.members.is_empty() {
             return "This coordinator is a single node: the members setting is empty.".to_owned();
         }
-        let mut table =
-            output.table(&["MEMBER", "ROLE", "VERSION", "APPLIED", "BEHIND", "CLIENTS"]);
+        let (kind, absent, verdict) = match &self.instances {
+            Some(instances) => ("INSTANCE", "stopped", instances.verdict()),
+            None => ("MEMBER", "missing", self.majority.verdict()),
+        };
+        let mut table = output.table(&[kind, "ROLE", "VERSION", "APPLIED", "BEHIND", "CLIENTS"]);
         let mut problems = String::new();
         for member in &self.members {
             let name = &member.name;
@@ -82,7 +97,7 @@ impl MembersView {
                     &behind,
                     &member.address,
                 ]),
-                false => table.add_row([name, "missing"]),
+                false => table.add_row([name, absent]),
             };
             problems.extend(
                 member
@@ -91,10 +106,6 @@ impl MembersView {
                     .map(|why| format!("\n{}", escape::line(&format!("{name}: {why}")))),
             );
         }
-        format!(
-            "{}\n\n{}{problems}",
-            trimmed(&table),
-            self.majority.verdict()
-        )
+        format!("{}\n\n{verdict}{problems}", trimmed(&table))
     }
 }

@@ -14,7 +14,10 @@ use crate::{output::Output, output::trimmed, text};
 pub(crate) struct StatusView {
     version: String,
     cluster_id: String,
+    /// The data directory, or the store's URL.
     data_dir: String,
+    #[serde(skip)]
+    is_on_store: bool,
     leader: bool,
     epoch: u64,
     uptime_ms: u64,
@@ -56,6 +59,7 @@ struct ResourceView {
 impl From<CoordinatorStatus> for StatusView {
     fn from(status: CoordinatorStatus) -> Self {
         Self {
+            is_on_store: accede_explain::instances::is_on_store(&status),
             version: status.version,
             cluster_id: hex(&status.cluster_id),
             data_dir: status.data_dir,
@@ -138,11 +142,15 @@ impl StatusView {
                 .collect::<Vec<_>>()
                 .join(", "),
         };
+        let (place, write) = match self.is_on_store {
+            true => ("store", "commit"),
+            false => ("data directory", "fsync"),
+        };
         let mut table = output.table(&[]);
         let rows = [
             ("version", self.version.clone()),
             ("cluster", self.cluster_id.clone()),
-            ("data directory", self.data_dir.clone()),
+            (place, self.data_dir.clone()),
             ("role", format!("{role}, epoch {}", self.epoch)),
             ("uptime", text::duration(self.uptime_ms)),
             (
@@ -153,7 +161,7 @@ impl StatusView {
                     self.applied_index,
                     self.snapshot_index,
                     text::bytes(self.log_bytes),
-                    text::count(self.forced_writes, "fsync"),
+                    text::count(self.forced_writes, write),
                 ),
             ),
             ("transactions", transactions),

@@ -95,6 +95,11 @@ const LISTED: &[(&str, &str, &str)] = &[
         "coordinator/log/src/cluster/limits.rs",
         "HEARTBEAT ELECTION_MOST BEFORE_ELECTION SLOW_QUORUM DISK_HANGS",
     ),
+    (
+        "Server and cluster",
+        "coordinator/log/src/rows/limits.rs",
+        "STATEMENT REMEMBERED_BYTES AWAIT_REFILL FORGOTTEN",
+    ),
 ];
 
 /// Generates one Markdown table per section.

@@ -50,24 +50,15 @@ impl Daemon {
     /// Starts a daemon on a free port, and waits until it logs that it is serving.
     pub(crate) fn start(data_dir: &Path) -> Self {
         let data_dir = data_dir.to_str().expect("a UTF-8 path");
-        let mut child = accede(&[
-            "--json",
-            "serve",
-            "--listen",
-            "127.0.0.1:0",
-            "--log-format",
-            "json",
-        ])
-        .args(["--segment-bytes", "8MiB", "--data-dir", data_dir])
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .expect("the program starts");
-        let mut stderr = BufReader::new(child.stderr.take().expect("piped"));
-        let mut seen = String::new();
-        let addr = loop {
-            let mut line = String::new();
-            let read = stderr.read_line(&mut line).expect("stderr is text");
+        Self::start_with(&["--segment-bytes", "8MiB", "--data-dir", data_dir])
+    }
+
+    /// Like [`Self::start`], with these flags instead of a data directory.
+    pub(crate) fn start_with(flags: &[&str]) -> Self {
+        let mut daemon = Self::spawn("127.0.0.1:0", flags);
+        daemon.addr = loop {
+            let (mut line, seen) = (String::new(), &mut daemon.start_log);
+            let read = daemon.stderr.read_line(&mut line).expect("stderr is text");
             assert_ne!(read, 0, "it ended before it served:\n{seen}");
             let event: Value = serde_json::from_str(&line).unwrap_or_else(|_| panic!("{line}"));
             if event["fields"]["message"] == "serving" {
@@ -78,11 +69,29 @@ impl Daemon {
             }
             seen.push_str(&line);
         };
+        daemon
+    }
+
+    /// Starts a daemon without waiting for it.
+    pub(crate) fn spawn(listen: &str, flags: &[&str]) -> Self {
+        let mut child = accede(&[
+            "--json",
+            "serve",
+            "--listen",
+            listen,
+            "--log-format",
+            "json",
+        ])
+        .args(flags)
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .expect("the program starts");
         Self {
+            stderr: BufReader::new(child.stderr.take().expect("piped")),
             child,
-            stderr,
-            addr,
-            start_log: seen,
+            addr: listen.to_owned(),
+            start_log: String::new(),
         }
     }
 

@@ -10,6 +10,7 @@ mod fixture;
 mod probe;
 mod repair;
 mod sagas;
+mod store;
 mod subscription;
 mod untrusted_text;
 

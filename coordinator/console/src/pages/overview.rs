@@ -1,6 +1,6 @@
 //! The overview page: problems that need an operator first, then current activity.
 
-use accede_explain::{text, words};
+use accede_explain::{instances::is_on_store, text, words};
 use accede_proto::v1::{Alarm, CoordinatorStatus, Empty, Figures, Search, Situation, Status};
 use maud::{Markup, html};
 
@@ -59,12 +59,17 @@ pub(super) async fn page(visit: &Visit) -> PageResult {
         tokio::try_join!(overview, visit.status(), oldest(true), oldest(false))?;
     let overview = overview.into_inner();
     participants::sort_problems_first(&mut status.resources);
+    let mut charts = CHARTS;
+    if is_on_store(&status) {
+        let [.., writes] = &mut charts;
+        writes.title = "Store latency";
+    }
     let body = html! {
         h1 #title { "Overview" }
         @if !stuck.transactions.is_empty() { (stuck_section(&stuck.transactions, &status)) }
         @else if overview.alarms.is_empty() { p #calm.st.committed { "Nothing needs attention." } }
         @for one in &overview.alarms { (alarm(one)) }
-        @for chart in &CHARTS { (chart.draw(&overview.history)) }
+        @for chart in &charts { (chart.draw(&overview.history)) }
         section #open.most {
             h2 { "Open transactions, oldest first" }
             p.counts {

@@ -2,7 +2,11 @@
 
 use std::sync::Arc;
 
-use accede_log::cluster::{Member, MemberStatus, Role, limits::PIECE_BYTES};
+use accede_explain::instances::STORE_HEADER;
+use accede_log::{
+    cluster::{Member, MemberStatus, Role, limits::PIECE_BYTES},
+    rows::Trouble,
+};
 use accede_proto::v1::{
     self, BackupPiece, ClusterMember, ClusterMembers, Empty, ReplaceMemberRequest, cluster_member,
     cluster_server::Cluster,
@@ -90,7 +94,8 @@ pub(super) fn members(context: &ServerContext) -> ClusterMembers {
     let all = peers.into_iter().flat_map(Peers::status);
     ClusterMembers {
         requests_sent: member.map_or(0, Member::requests_sent),
-        needs_recovery: member.is_some_and(Member::needs_recovery),
+        needs_recovery: member.is_some_and(Member::needs_recovery)
+            || peers.and_then(Peers::trouble) == Some(Trouble::NeedsRecovery),
         seen_by: peers.map_or(&*context.config.name, Peers::name).to_owned(),
         members: all.map(on_wire).collect(),
     }
@@ -101,7 +106,13 @@ impl Cluster for ClusterService {
     type BackupStream = BoxStream<'static, Result<BackupPiece, Status>>;
 
     async fn list_members(&self, _: Request<Empty>) -> Result<Response<ClusterMembers>, Status> {
-        Ok(Response::new(members(&self.0)))
+        let mut response = Response::new(members(&self.0));
+        if let Some(store) = &self.0.config.store {
+            let store = store.to_string().escape_default().to_string();
+            let store = store.parse().expect("escaping leaves only printable ASCII");
+            response.metadata_mut().insert(STORE_HEADER, store);
+        }
+        Ok(response)
     }
 
     async fn transfer(

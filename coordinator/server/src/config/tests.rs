@@ -1,5 +1,7 @@
 use super::*;
 
+mod store;
+
 /// Loads the settings from a file with this content, these variables and these flags.
 fn loaded(
     file: Option<&str>,

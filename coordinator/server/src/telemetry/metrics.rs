@@ -19,6 +19,7 @@ mod histograms;
 mod history;
 mod labels;
 mod messages;
+mod store;
 mod table;
 
 pub use alerts::{ALERTS, Alert};
@@ -26,6 +27,7 @@ pub use histograms::{HISTOGRAMS, Histogram};
 pub(crate) use histograms::{Histograms, Timed};
 pub(crate) use history::History;
 pub(crate) use messages::MessageReading;
+pub(crate) use store::StoreReading;
 use table::{
     AGENTS, ARCHIVE_DROPPED, ARCHIVE_REMOVED, ARCHIVED, BEGUN, CERTIFICATE_EXPIRY, COMMANDS,
     DATABASE_WAITS, DEADLOCKS, DECIDED, ENTRIES, FLUSH, FLUSH_MAX, FLUSH_PENDING, FLUSH_SUM,
@@ -33,7 +35,7 @@ use table::{
     PAYLOAD_BYTES, PLAIN_WAIT_LONGEST, PREPARE_FAILURES, PROMISES, PROMISES_ALONE,
     PROMISES_IMPOSSIBLE, PROMISES_OLDEST, QUEUE, REFUSALS, REFUSED_LOGINS, REGISTRATION_FAILURES,
     RELOAD_FAILED, ROLLED_BACK, ROW_LOCKS, SEGMENTS, SESSIONS, SNAPSHOT_INDEX, SPANS, STEPS_OVER,
-    STUCK, TRANSACTIONS, UNATTACHED, UNDO_MISSING, UPTIME, WAITING, WORKERS,
+    STORE_FAILURES, STUCK, TRANSACTIONS, UNATTACHED, UNDO_MISSING, UPTIME, WAITING, WORKERS,
 };
 pub use table::{Kind, Metric, TABLE};
 
@@ -94,6 +96,7 @@ pub(crate) struct Reading {
     pub(crate) orders: OrderCounts,
     pub(crate) lock_waits: WaitCounts,
     pub(crate) log: LogStats,
+    pub(crate) store: StoreReading,
     pub(crate) access: crate::access::Health,
     pub(crate) queued: usize,
     pub(crate) leader: bool,
@@ -229,12 +232,14 @@ impl Metrics {
         for (kind, count) in KINDS.iter().zip(reading.lock_waits.sessions) {
             self.gauge(&DATABASE_WAITS, kind, count as f64);
         }
+        self.set_store(&reading.store);
         let log = &reading.log;
         for (metric, value) in [
             (&ENTRIES, log.entries),
             (&FSYNCS, log.forced_writes),
             (&LOG_BYTES, log.bytes),
             (&PREPARE_FAILURES, log.prepare_failures),
+            (&STORE_FAILURES, reading.store.maintenance_failures),
             (&REFUSED_LOGINS, reading.access.refused_logins),
         ] {
             let counter = self.recorder.register_counter(&key(metric, ""), &METADATA);
@@ -334,6 +339,7 @@ mod tests {
             orders: OrderCounts::default(),
             lock_waits: WaitCounts::default(),
             log,
+            store: StoreReading::default(),
             access: crate::access::Health::default(),
             queued: 7,
             leader: true,

@@ -13,7 +13,7 @@ use accede_proto::v1::{Alarm, Figures, Overview};
 use tokio::time::sleep;
 
 use super::{
-    Timed,
+    StoreReading, Timed,
     alerts::{ALERTS, Value},
 };
 use crate::{
@@ -48,6 +48,7 @@ pub(super) struct Sample {
     pub(super) backlog_ratio: f64,
     pub(super) orders: OrderCounts,
     pub(super) log: LogStats,
+    pub(super) store: StoreReading,
     pub(super) access: Health,
 }
 
@@ -59,6 +60,8 @@ impl Sample {
             context.orders.counts(),
             context.clock.moment(),
         );
+        let mut log = context.log.stats();
+        let store = StoreReading::take(context.peers.as_ref(), &mut log);
         let outboxes = context.outbox_reports();
         let state = context.state.read();
         let ages = state
@@ -94,7 +97,8 @@ impl Sample {
                 .map(|(_, _, one)| one.backlog_ratio())
                 .fold(0.0, f64::max),
             orders,
-            log: context.log.stats(),
+            log,
+            store,
             access: context.access.health(),
         }
     }
@@ -209,5 +213,24 @@ mod tests {
             assert_eq!(alarms, expected, "after {second} s");
         }
         assert_eq!(history.overview().history.len(), HISTORY_STEPS);
+    }
+
+    #[test]
+    fn slow_writes_raise_the_alert_for_the_kind_of_log() {
+        for (is_store, expected) in [(false, "AccedeSlowDisk"), (true, "AccedeStoreSlow")] {
+            let mut history = History::default();
+            for step in 0..1_000 {
+                let mut sample = Sample {
+                    uptime: HISTORY_STEP * step,
+                    ..Sample::default()
+                };
+                sample.store.is_used = is_store;
+                sample.log.forced_writes = step.into();
+                sample.log.flush_time = Duration::from_millis(200) * step;
+                history.add(sample);
+            }
+            let alarms = history.overview().alarms.into_iter();
+            assert_eq!(Vec::from_iter(alarms.map(|alarm| alarm.name)), [expected]);
+        }
     }
 }

@@ -132,13 +132,13 @@ pub(super) const FSYNCS: Metric = counter(
     "accede_log_forced_writes_total",
     "",
     "writes",
-    "Log fsyncs (fdatasync) that requests wait for.",
+    "Log fsyncs (fdatasync), or commits in the store, that requests wait for.",
 );
 pub(super) const LOG_BYTES: Metric = counter(
     "accede_log_bytes_total",
     "",
     "bytes",
-    "Bytes written to log segments.",
+    "Bytes written to the log.",
 );
 pub(super) const FLUSH: Metric = counter(
     "accede_log_flush_seconds_total",
@@ -162,13 +162,31 @@ pub(super) const FLUSH_PENDING: Metric = gauge(
     "accede_log_flush_pending_seconds",
     "",
     "seconds",
-    "How long the log write in progress has taken so far; 0 if there is none.",
+    "How long the log write in progress has taken so far; 0 if there is none, and on a store.",
 );
 pub(super) const PREPARE_FAILURES: Metric = counter(
     "accede_log_prepare_failures_total",
     "",
     "times",
     "Failures to prepare the next log segment, usually because the disk is nearly full.",
+);
+pub(super) const STORE: Metric = gauge(
+    "accede_store",
+    "",
+    "0 or 1",
+    "1 if the log is in a database, otherwise 0.",
+);
+pub(super) const STORE_TROUBLE: Metric = gauge(
+    "accede_store_trouble",
+    "cause",
+    "0 or 1",
+    "1 while this instance cannot serve: unavailable, needs_recovery, cannot_refill or other.",
+);
+pub(super) const STORE_FAILURES: Metric = counter(
+    "accede_store_maintenance_failures_total",
+    "",
+    "times",
+    "Failures to write a snapshot to the store, or to trim the log there.",
 );
 pub(super) const LOG_INDEX: Metric = gauge(
     "accede_log_applied_index",
@@ -364,7 +382,7 @@ pub(super) const MEMBERS: Metric = gauge(
     "accede_members",
     "",
     "members",
-    "Voting members of the cluster.",
+    "Voting members of the cluster, or running instances on a store.",
 );
 pub(super) const MEMBERS_PRESENT: Metric = gauge(
     "accede_members_present",
@@ -426,6 +444,9 @@ pub const TABLE: &[Metric] = &[
     FLUSH_MAX,
     FLUSH_PENDING,
     PREPARE_FAILURES,
+    STORE,
+    STORE_TROUBLE,
+    STORE_FAILURES,
     LOG_INDEX,
     SNAPSHOT_INDEX,
     SEGMENTS,

@@ -1,0 +1,143 @@
+//! What an operator sees of instances on a store. The system tests cover what they guarantee.
+
+use std::{
+    io::{Read as _, Write as _},
+    net::TcpStream,
+};
+
+use accede_server::limits::FIRST_BYTES;
+use accede_test_servers::{free_port, postgres::Postgres, until};
+use anyhow::ensure;
+use rustix::process::Signal;
+
+use crate::daemon::{Daemon, accede, run};
+
+const PASSWORD: &str = "hunter2";
+
+/// Waits until a page has this status and contains `text`, and returns it.
+async fn await_page(daemon: &Daemon, path: &str, status: &str, text: &str) -> String {
+    let page = until(async || {
+        TcpStream::connect(&daemon.addr)?;
+        let (line, body) = daemon.get(path);
+        ensure!(
+            line.contains(status) && body.contains(text),
+            "{path}: {line} {body}"
+        );
+        Ok(body)
+    });
+    page.await.expect("the page")
+}
+
+/// Runs a command, and returns its exit code and all that it prints.
+fn command(daemon: &Daemon, args: &[&str]) -> (Option<i32>, String) {
+    let (code, stdout, stderr) = run(&[&["--coordinator", &daemon.url()], args].concat());
+    (code, stdout + &stderr)
+}
+
+async fn await_output(daemon: &Daemon, args: &[&str], expected_code: i32, text: &str) -> String {
+    let output = until(async || {
+        let (code, output) = command(daemon, args);
+        ensure!(
+            code == Some(expected_code) && output.contains(text),
+            "{code:?} {output}"
+        );
+        Ok(output)
+    });
+    let output = output.await.expect("the output");
+    for word in ["quorum", "voter", "fsync", "data directory", PASSWORD] {
+        assert!(!output.contains(word), "{word} in {output}");
+    }
+    output
+}
+
+fn with_password(server: &Postgres) -> String {
+    server
+        .url("postgres")
+        .replace('@', &format!(":{PASSWORD}@"))
+}
+
+#[tokio::test]
+async fn instance_without_its_database_is_alive_names_the_cause_and_stops_on_sigterm() {
+    let store = format!("postgres://a:{PASSWORD}@127.0.0.1:{}/a", free_port());
+    let listen = format!("127.0.0.1:{}", free_port());
+    let daemon = Daemon::spawn(&listen, &["--store", &store, "--log-filter", "trace"]);
+    let mut shown = await_page(&daemon, "/readyz", "503", "database is unavailable").await;
+    shown += &await_page(&daemon, "/healthz", "200", "ok").await;
+    shown += &await_page(&daemon, "/metrics", "200", "{cause=\"unavailable\"} 1").await;
+    shown += &await_output(
+        &daemon,
+        &["cluster", "status"],
+        3,
+        "database is unavailable",
+    )
+    .await;
+    for args in [&["check-config"][..], &["serve", "--help"], &["dev"]] {
+        let output = accede(args).env("ACCEDE_STORE", &store).output();
+        shown += &format!("{:?}", output.expect("the program runs"));
+    }
+    let (_, _, log) = daemon.stop(Signal::TERM);
+    assert!(log.contains("\"store\":\"postgres://"), "{log}");
+    assert!(!(shown + &log).contains(PASSWORD), "{log}");
+}
+
+#[tokio::test]
+async fn status_of_instances_tells_a_stopped_one_from_an_outage() {
+    let server = Postgres::start();
+    let store = with_password(&server);
+    let flags = ["--store", &store, "--election-timeout", "600ms"];
+    let first = Daemon::start_with(&flags);
+    await_page(&first, "/leaderz", "200", "ok").await;
+    let second = Daemon::start_with(&flags);
+    let status = ["cluster", "status"];
+    await_output(&first, &status, 0, "is the leader, with 1 standby.").await;
+    await_output(&second, &["status"], 0, "postgres://").await;
+    await_output(
+        &second,
+        &["cluster", "remove", "a"],
+        1,
+        "start and stop instances",
+    )
+    .await;
+    await_output(&second, &["cluster", "transfer"], 0, "is the leader").await;
+
+    drop(first);
+    let output = await_output(&second, &status, 0, "is the leader, without a standby.").await;
+    assert!(output.contains("stopped"), "{output}");
+    let mut shown = await_page(&second, "/metrics", "200", "\naccede_members 1\n").await;
+    shown += &await_page(&second, "/console/settings", "200", "postgres://").await;
+    shown += &await_page(&second, "/console/cluster", "200", "The log is in").await;
+
+    server.down();
+    let cause = "database is unavailable";
+    for path in ["/readyz", "/console"] {
+        shown += &await_page(&second, path, "503", cause).await;
+    }
+    await_page(&second, "/healthz", "200", "ok").await;
+    await_page(&second, "/metrics", "200", "{cause=\"unavailable\"} 1").await;
+    await_output(&second, &status, 1, cause).await;
+    let (_, refusal) = command(&second, &["status"]);
+    assert!(refusal.contains(cause), "{refusal}");
+    server.up();
+    await_page(&second, "/readyz", "200", "ok").await;
+    shown += &second.start_log.clone();
+    let (code, _, log) = second.stop(Signal::TERM);
+    assert_eq!(code, Some(0), "{log}");
+    assert!(!(shown + &log).contains(PASSWORD), "{log}");
+}
+
+#[tokio::test]
+async fn instance_without_a_peer_port_is_ready_only_while_it_leads() {
+    let server = Postgres::start();
+    let store = with_password(&server);
+    let flags = ["--store", &store, "--peer-listen", "off"];
+    let old = Daemon::start_with(&flags);
+    await_page(&old, "/readyz", "200", "ok").await;
+    let mut kept = TcpStream::connect(&old.addr).expect("it listens");
+    write!(kept, "GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n").expect("sent");
+    let new = Daemon::start_with(&flags);
+    await_page(&new, "/readyz", "200", "ok").await;
+    await_page(&old, "/readyz", "503", "not the leader").await;
+    kept.set_read_timeout(Some(FIRST_BYTES / 2)).expect("set");
+    kept.read_to_end(&mut Vec::new())
+        .expect("it closes the connection before it is idle for long");
+}
