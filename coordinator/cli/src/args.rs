@@ -91,6 +91,7 @@ Examples:
   accede serve
   accede serve --config /etc/accede.toml --log-format json
   ACCEDE_DATA_DIR=/var/lib/accede accede serve
+  ACCEDE_STORE=postgres://accede@db.internal/accede accede serve
 
 SIGTERM and SIGINT (Ctrl-C) stop it cleanly. Exit codes: 0 stopped cleanly, 1 it could not start or
 continue, 2 the settings are invalid.")]

@@ -64,6 +64,7 @@ pub(crate) fn run(given: &args::Settings, output: Output) -> Result<(), Failure>
         .server
         .check_certificate()
         .map_err(Failure::usage)?;
+    settings.server.check_data_dir().map_err(Failure::usage)?;
     let mut table = output.table(&["setting", "value", "from"]);
     let mut checked = Checked {
         file: given.file.clone(),

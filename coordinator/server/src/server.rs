@@ -108,6 +108,7 @@ impl Server {
         console: impl FnOnce(Router) -> Router,
     ) -> Result<Self, Error> {
         config.check()?;
+        config.check_data_dir()?;
         if !config.ignored.is_empty() {
             let names = config.ignored.join(" ");
             tracing::warn!(

@@ -142,9 +142,13 @@ impl StatusView {
                 .collect::<Vec<_>>()
                 .join(", "),
         };
-        let (place, write) = match self.is_on_store {
-            true => ("store", "commit"),
-            false => ("data directory", "fsync"),
+        let (place, writes) = match self.is_on_store {
+            true => ("store", text::count(self.forced_writes, "commit")),
+            false => {
+                let fsyncs = text::count(self.forced_writes, "fsync");
+                let bytes = text::bytes(self.log_bytes);
+                ("data directory", format!("{bytes} written, {fsyncs}"))
+            }
         };
         let mut table = output.table(&[]);
         let rows = [
@@ -156,12 +160,8 @@ impl StatusView {
             (
                 "log",
                 format!(
-                    "entry {} written, {} applied, snapshot at {}, {} written, {}",
-                    self.log_index,
-                    self.applied_index,
-                    self.snapshot_index,
-                    text::bytes(self.log_bytes),
-                    text::count(self.forced_writes, write),
+                    "entry {} written, {} applied, snapshot at {}, {writes}",
+                    self.log_index, self.applied_index, self.snapshot_index,
                 ),
             ),
             ("transactions", transactions),

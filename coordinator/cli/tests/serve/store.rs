@@ -141,3 +141,23 @@ async fn instance_without_a_peer_port_is_ready_only_while_it_leads() {
     kept.read_to_end(&mut Vec::new())
         .expect("it closes the connection before it is idle for long");
 }
+
+#[test]
+fn store_beside_a_data_directory_is_refused_until_its_log_is_retired() {
+    let dir = crate::directory();
+    let (data, backup) = (dir.path().join("data"), dir.path().join("backup"));
+    let store = format!("postgres://a@127.0.0.1:{}/a", free_port());
+    let data_dir = data.to_str().expect("a UTF-8 path");
+    let with_both = |verb| run(&[verb, "--store", &store, "--data-dir", data_dir]);
+    assert_eq!(with_both("check-config").0, Some(0));
+    Daemon::start(&data).stop(Signal::TERM);
+    for verb in ["check-config", "serve"] {
+        let (code, _, stderr) = with_both(verb);
+        assert_eq!(code, Some(2), "{stderr}");
+        assert!(stderr.contains("accede backup FILE --final"), "{stderr}");
+    }
+    let backup = backup.to_str().expect("a UTF-8 path");
+    let (code, _, stderr) = run(&["backup", backup, "--final", "--data-dir", data_dir]);
+    assert_eq!(code, Some(0), "{stderr}");
+    assert_eq!(with_both("check-config").0, Some(0));
+}

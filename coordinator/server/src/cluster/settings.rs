@@ -1,6 +1,9 @@
 //! Derives and validates the cluster configuration from the settings.
 
-use std::net::{Ipv6Addr, SocketAddr};
+use std::{
+    net::{Ipv6Addr, SocketAddr},
+    path::Path,
+};
 
 use accede_log::{
     cluster::MemberConfig,
@@ -11,7 +14,10 @@ use sha2::{Digest as _, Sha256};
 use super::name::{DEFAULT_PEER_PORT, MemberName};
 use crate::{
     Error, ServerConfig, backup, clock,
-    config::settings::{DEFAULT_NAME, setting},
+    config::{
+        DEFAULT_DATA_DIR,
+        settings::{DEFAULT_NAME, setting},
+    },
 };
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -50,6 +56,29 @@ impl ServerConfig {
             ),
             _ => Ok(()),
         }
+    }
+
+    /// Checks that a store would not abandon a log in `data_dir`. This is not part of
+    /// [`Self::check`], because the commands that move that log read the same settings.
+    ///
+    /// # Errors
+    /// [`Error::Setting`], with the commands that move the log.
+    pub fn check_data_dir(&self) -> Result<(), Error> {
+        if self.store.is_none() || !backup::holds_log(self) {
+            return Ok(());
+        }
+        let data_dir = self.data_dir.display();
+        let reason = format!(
+            "it holds a log, whose open transactions nobody would finish with store set. Move the \
+             log with `accede backup FILE --final --data-dir {data_dir}` and `accede restore FILE \
+             --store URL`, or remove the directory if it is no longer needed"
+        );
+        // Any trial leaves a log in the default directory.
+        if self.data_dir == Path::new(DEFAULT_DATA_DIR) {
+            tracing::warn!(%data_dir, reason, "ignoring the default data directory");
+            return Ok(());
+        }
+        Err(setting("data_dir", &data_dir, reason))
     }
 
     fn check_peer_port(&self, name: Option<&MemberName>) -> Result<(), Error> {
