@@ -35,6 +35,7 @@ area_coordinator() {
     suite coordinator/core:stories --skip small_worlds::
     suite coordinator/log:lib
     suite coordinator/log:log
+    suite coordinator/store:lib
     suite coordinator/server:lib
     suite coordinator/server:server
     suite coordinator/server:https
@@ -72,6 +73,8 @@ area_agent() {
 }
 
 area_system() {
+    # Many of these wait for a lock timeout or an election.
+    RUST_TEST_THREADS=4 suite coordinator/store:store --skip pgbouncer::
     RUST_TEST_THREADS=3 fewer ACCEDE_TEST_{KILLS=15,POWER_LOSSES=15,OPEN=20000} suite tests/system:system --skip bouncer::
     suite tests/system:proxy --skip bouncer:: --skip held::
     # The held sessions' tests mostly wait, for timeouts and for processes to restart.
@@ -143,8 +146,12 @@ area_databases() {
     ACCEDE_TEST_SERVER=mysql suite rm-agent/sea-orm:entities on_mariadb
     suite tests/system:proxy bouncer::
     suite tests/system:system bouncer::
+    RUST_TEST_THREADS=4 suite coordinator/store:store pgbouncer::
+    ACCEDE_TEST_SERVER=mysql RUST_TEST_THREADS=4 suite coordinator/store:store contract::mariadb::
+    version=rest ACCEDE_TEST_SERVER=mysql slow suite coordinator/store:store mariadb:: --skip contract::
     if $long; then
         on_oldest_mysql suite rm-agent:lib mariadb:: --skip galera::
+        on_oldest_mysql suite coordinator/store:store mariadb::
         ACCEDE_TEST_SERVER=mysql suite tests/system:compat seata::on_java::on_mariadb
     fi
     demo_run --database mysql --mode at "${scenarios[@]}"

@@ -9,7 +9,7 @@ use sqlx::{Connection as _, MySqlConnection};
 use crate::connection::Connection;
 use crate::dialect::Dialect;
 use crate::error::Failure;
-use crate::limits::{LOCK_TIMEOUT_SECS, PACKET_BYTES, STATEMENT_TIMEOUT_SECS};
+use crate::limits::{LOCK_TIMEOUT_SECS, PACKET_BYTES};
 use crate::statements::Session;
 
 const VARIABLES: &str = "SHOW VARIABLES WHERE Variable_name IN ('server_uuid', 'read_only', \
@@ -19,14 +19,15 @@ const VARIABLES: &str = "SHOW VARIABLES WHERE Variable_name IN ('server_uuid', '
 
 /// Replaces every default that would change what a statement does. The COMMIT ends a transaction
 /// that `init_connect` may have begun. Strict mode fails a value that would be cut off or NULL.
+/// A statement timeout could end a commit's wait for the replica.
 fn settings() -> String {
     format!(
         "SET NAMES utf8mb4, sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION', autocommit = 1, \
            sql_select_limit = 18446744073709551615, sql_safe_updates = 0, sql_big_selects = 1, \
            unique_checks = 1, innodb_lock_wait_timeout = {LOCK_TIMEOUT_SECS}, \
            lock_wait_timeout = {LOCK_TIMEOUT_SECS} \
-           /*M! , max_statement_time = {STATEMENT_TIMEOUT_SECS} */ \
-           /*!50708 , max_execution_time = {STATEMENT_TIMEOUT_SECS}000 */; \
+           /*M! , max_statement_time = 0 */ \
+           /*!50708 , max_execution_time = 0 */; \
          COMMIT AND NO CHAIN NO RELEASE; \
          SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED"
     )

@@ -39,6 +39,9 @@ pub(crate) const NOT_DURABLE: &str = "SET LOCAL synchronous_commit = off; ";
 pub(crate) const ONE_CREATOR: &str =
     "SET LOCAL client_min_messages = warning; SELECT pg_advisory_xact_lock(107079497245797); ";
 
+/// PostgreSQL accepts any value for this setting, while `accede proxy` refuses this one.
+const NOT_THROUGH_PROXY: &str = "SET LOCAL accede.xid = 'store'; ";
+
 pub(crate) async fn connect(
     options: &PgConnectOptions,
     warn: impl Fn(&str),
@@ -51,9 +54,19 @@ pub(crate) async fn connect(
          SET LOCAL lock_timeout = '{LOCK_TIMEOUT_SECS}s'; \
          SET LOCAL statement_timeout = '{STATEMENT_TIMEOUT_SECS}s'; "
     );
-    let settings = format!("{begin}SELECT current_setting('fsync'), {HAS_IDENTITY}");
+    let query =
+        format!("{begin}{NOT_THROUGH_PROXY}SELECT current_setting('fsync'), {HAS_IDENTITY}");
+    let settings = match connection.fetch(query).await {
+        Err(failure) if failure.message.contains("accede.xid") => {
+            return Err(StoreError::refusal(
+                "it is an `accede proxy`, which itself depends on the coordinator; specify the \
+                 address of the database behind it",
+            ));
+        }
+        other => other?,
+    };
     let mut server = SERVER;
-    for settings in connection.fetch(settings).await? {
+    for settings in settings {
         if settings.get::<String>(0)? == "off" {
             warn(
                 "the database has fsync = off, so a power failure can lose or corrupt the log; set \

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use crate::connection::{Connection, Record};
 use crate::dialect::Dialect;
 use crate::error::{Cause, Failure};
+use crate::limits::LOCK_TIMEOUT_SECS;
 use crate::postgres::NOT_DURABLE;
 
 const INSERT_ROW: &str = "INSERT INTO accede_log (idx, span, kind, chain, server, body)";
@@ -294,16 +295,26 @@ impl Tables for Session {
 
     async fn put_instance(&mut self, row: &InstanceRow) -> Result<(), StoreError> {
         let (id, beat, status) = (row.id, row.beat, self.dialect.value(&row.status));
-        let row = format!("accede_log_instance (id, beat, status) VALUES ({id}, {beat}, {status})");
+        let row = format!("accede_log_instance (id, beat, status) SELECT {id}, {beat}, {status}");
         let statement = match self.is_postgres() {
             true => format!(
                 "{NOT_DURABLE}INSERT INTO {row} \
                  ON CONFLICT (id) DO UPDATE SET beat = excluded.beat, status = excluded.status"
             ),
-            false => format!("REPLACE INTO {row}"),
+            // A commit cannot skip the replica here, and MariaDB releases its row locks before it
+            // waits. The named lock keeps each retry from leaving another waiting session.
+            false => format!(
+                "REPLACE INTO {row} FROM DUAL WHERE get_lock('accede {id}', {LOCK_TIMEOUT_SECS}); \
+                 DO release_lock('accede {id}')"
+            ),
         };
-        self.write(&statement).await?;
-        Ok(())
+        match self.write(&statement).await? {
+            true => Ok(()),
+            false => Err(StoreError::from(Failure {
+                cause: Cause::Locked,
+                message: "an earlier write of this instance's status has not ended".to_owned(),
+            })),
+        }
     }
 
     async fn instances(&mut self) -> Result<Vec<InstanceRow>, StoreError> {
