@@ -122,7 +122,7 @@ groups:
           action: "free up space on the file system of the data directory"
           console: /console/settings
       - alert: AccedeSlowDisk
-        expr: rate(accede_log_flush_seconds_total[5m]) / rate(accede_log_forced_writes_total[5m]) > 0.1
+        expr: (rate(accede_log_flush_seconds_total[5m]) / rate(accede_log_forced_writes_total[5m]) unless accede_store == 1) > 0.1
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -136,6 +136,46 @@ groups:
           summary: "A write to the log does not finish. A single node decides nothing meanwhile, and a cluster cannot count on this member."
           action: "check the disk of the data directory"
           console: /console/cluster
+      - alert: AccedeStoreUnavailable
+        expr: accede_store_trouble{cause="unavailable"} > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "An instance cannot use the database that holds the log. It resumes when the database does."
+          action: "its /readyz names the error; see docs/operations/store.md"
+          console: /console/cluster
+      - alert: AccedeStoreNeedsRecovery
+        expr: accede_store_trouble{cause="needs_recovery"} > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The log's database was failed over or restored, and the last leader has not returned."
+          action: "if that instance is gone, accede cluster recover --store URL; see docs/operations/store.md"
+          console: /console/cluster
+      - alert: AccedeStoreCannotRefill
+        expr: accede_store_trouble{cause="cannot_refill"} > 0
+        for: 0m
+        labels: { severity: critical }
+        annotations:
+          summary: "The database has lost rows of the log that now exist only in this instance's memory."
+          action: "do not restart it before accede backup FILE --read local; see docs/operations/store.md"
+          console: /console/cluster
+      - alert: AccedeStoreGrows
+        expr: increase(accede_store_maintenance_failures_total[10m]) > 0
+        for: 0m
+        labels: { severity: warning }
+        annotations:
+          summary: "A snapshot could not be written or the log could not be trimmed, so its tables grow."
+          action: "the leader's log names the reason; see docs/operations/store.md"
+          console: /console/cluster
+      - alert: AccedeStoreSlow
+        expr: (rate(accede_log_flush_seconds_total[5m]) / rate(accede_log_forced_writes_total[5m]) and accede_store == 1) > 0.1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A write to the log's database takes more than 100 ms on average, and every commit waits for one."
+          action: "check the load on that database, and its synchronous replica"
+          console: /console
       - alert: AccedeCertificateExpires
         expr: sgn(accede_certificate_expiry_timestamp_seconds) * (time() + 14 * 86400 - accede_certificate_expiry_timestamp_seconds) > 0
         for: 0m
