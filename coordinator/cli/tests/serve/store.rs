@@ -9,6 +9,10 @@ use accede_server::limits::FIRST_BYTES;
 use accede_test_servers::{free_port, postgres::Postgres, until};
 use anyhow::ensure;
 use rustix::process::Signal;
+use tonic::transport::Endpoint;
+use tonic_health::pb::{
+    HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
+};
 
 use crate::daemon::{Daemon, accede, run};
 
@@ -50,6 +54,17 @@ async fn await_output(daemon: &Daemon, args: &[&str], expected_code: i32, text: 
     output
 }
 
+async fn await_grpc_health(daemon: &Daemon, expected: ServingStatus) {
+    let reached = until(async || {
+        let channel = Endpoint::from_shared(daemon.url())?.connect().await?;
+        let mut client = HealthClient::new(channel);
+        let health = client.check(HealthCheckRequest::default()).await?;
+        ensure!(health.get_ref().status() == expected, "{health:?}");
+        Ok(())
+    });
+    reached.await.expect("the status");
+}
+
 fn with_password(server: &Postgres) -> String {
     server
         .url("postgres")
@@ -60,14 +75,17 @@ fn with_password(server: &Postgres) -> String {
 async fn instance_without_its_database_is_alive_names_the_cause_and_stops_on_sigterm() {
     let store = format!("postgres://a:{PASSWORD}@127.0.0.1:{}/a", free_port());
     let listen = format!("127.0.0.1:{}", free_port());
-    let daemon = Daemon::spawn(&listen, &["--store", &store, "--log-filter", "trace"]);
+    let daemon = Daemon::spawn(
+        &listen,
+        &["--store", &store, "--log-filter", "debug,h2=info"],
+    );
     let mut shown = await_page(&daemon, "/readyz", "503", "database is unavailable").await;
     shown += &await_page(&daemon, "/healthz", "200", "ok").await;
     shown += &await_page(&daemon, "/metrics", "200", "{cause=\"unavailable\"} 1").await;
     shown += &await_output(
         &daemon,
         &["cluster", "status"],
-        3,
+        1,
         "database is unavailable",
     )
     .await;
@@ -117,7 +135,9 @@ async fn status_of_instances_tells_a_stopped_one_from_an_outage() {
     await_output(&second, &status, 1, cause).await;
     let (_, refusal) = command(&second, &["status"]);
     assert!(refusal.contains(cause), "{refusal}");
+    await_grpc_health(&second, ServingStatus::NotServing).await;
     server.up();
+    await_grpc_health(&second, ServingStatus::Serving).await;
     await_page(&second, "/readyz", "200", "ok").await;
     shown += &second.start_log.clone();
     let (code, _, log) = second.stop(Signal::TERM);
@@ -160,4 +180,53 @@ fn store_beside_a_data_directory_is_refused_until_its_log_is_retired() {
     let (code, _, stderr) = run(&["backup", backup, "--final", "--data-dir", data_dir]);
     assert_eq!(code, Some(0), "{stderr}");
     assert_eq!(with_both("check-config").0, Some(0));
+}
+
+#[tokio::test]
+async fn peer_port_takes_calls_only_from_a_certificate_for_the_advertised_host() {
+    let (server, dir) = (Postgres::start(), crate::directory());
+    let file = |name: &str| dir.path().join(name).display().to_string();
+    let made = run(&[
+        "tls",
+        "create",
+        &file("tls"),
+        "--members",
+        "localhost",
+        "--clients",
+        "ops",
+    ]);
+    assert_eq!(made.0, Some(0), "{made:?}");
+    std::fs::write(file("clients"), "ops operate").expect("written");
+    let start = |peer_port: u16| {
+        Daemon::start_with(&[
+            &format!("--store={}", server.url("postgres")),
+            &format!("--peer-listen=127.0.0.1:{peer_port}"),
+            "--advertise=localhost",
+            &format!("--tls-certificate={}", file("tls/localhost.pem")),
+            &format!("--tls-key={}", file("tls/localhost.key")),
+            &format!("--tls-ca={}", file("tls/ca.pem")),
+            &format!("--clients-file={}", file("clients")),
+        ])
+    };
+    let list_at = |address: &str| {
+        let url = format!("https://{}", address.replace("127.0.0.1", "localhost"));
+        let output = accede(&["--coordinator", &url, "tx", "list"])
+            .env("ACCEDE_CLIENT_CA", file("tls/ca.pem"))
+            .env("ACCEDE_CLIENT_CERTIFICATE", file("tls/ops.pem"))
+            .env("ACCEDE_CLIENT_KEY", file("tls/ops.key"))
+            .output()?;
+        ensure!(output.status.success(), "{output:?}");
+        Ok(())
+    };
+    let peer_port = free_port();
+    let leader = start(peer_port);
+    until(async || list_at(&leader.addr))
+        .await
+        .expect("it leads");
+    let standby = start(0);
+    until(async || list_at(&standby.addr))
+        .await
+        .expect("it forwards the call");
+    let refused = list_at(&format!("127.0.0.1:{peer_port}")).expect_err("a client is no peer");
+    assert!(refused.to_string().contains("connection to"), "{refused}");
 }
