@@ -86,6 +86,7 @@ area_system() {
 
 area_cluster() {
     suite tests/raft-sim:raft_sim
+    suite tests/raft-sim:store_sim
     suite tests/sim:runs
     alone suite tests/system:cluster --skip hosts:: --skip released_cluster
 }

@@ -190,10 +190,10 @@ long_steps() {
     step_alone 'package in a clean Debian' coordinator/packaging/check
 }
 
-# Runs the Raft simulator on many seeds, then checks that it detects the log's deliberate bugs.
+# Simulates Raft and a store on many seeds, and checks that both simulators detect the log's deliberate bugs.
 simulated_clusters() {
     local run=(cargo test --profile sim --locked -p accede-raft-sim --features planted-bugs)
-    ACCEDE_TEST_RAFT_SEEDS=0..1000 "${run[@]}"
+    ACCEDE_TEST_RAFT_SEEDS=0..1000 ACCEDE_TEST_STORE_SEEDS=0..1000 "${run[@]}"
     "${run[@]}" -- --ignored
 }
 
