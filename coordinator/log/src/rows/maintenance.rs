@@ -1,8 +1,10 @@
 //! Decides when the leader takes a snapshot and trims the log, and does that beside the appends.
 
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use futures_util::FutureExt as _;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
@@ -56,7 +58,12 @@ impl Maintenance {
         let (instance, at) = (replica.instance.clone(), replica.tail.last().clone());
         let trimmed = Arc::clone(&self.trimmed);
         self.running = Some(replica.instance.spawn(async move {
-            let content = instance.aside(move || machine.snapshot()).await;
+            let content = AssertUnwindSafe(instance.aside(move || machine.snapshot()));
+            let Ok(content) = content.catch_unwind().await else {
+                instance.0.counters.prepare_failures.fetch_add(1, Relaxed);
+                tracing::error!("cannot take a snapshot, because the state machine panicked");
+                return;
+            };
             let (digest, content) = instance
                 .aside(move || (Digest::of(&[&content]), content))
                 .await;

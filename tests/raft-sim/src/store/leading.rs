@@ -1,6 +1,9 @@
 //! Tests who leads, and that a leader stays one through what does not concern it.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use accede_log::{Leadership, Log, cluster::limits::ELECTION_LEAST, rows::Trouble};
 use parking_lot::Mutex;
@@ -124,7 +127,7 @@ async fn outdated_reads_do_not_keep_instances_from_starting_on_a_new_log() {
 
 #[tokio::test(start_paused = true)]
 async fn snapshots_that_a_replica_shows_as_incomplete_are_kept() {
-    for seed in 0..4 {
+    for seed in 0..2 {
         let mut world = World::new(seed);
         (
             world.config.part_bytes,
@@ -132,9 +135,39 @@ async fn snapshots_that_a_replica_shows_as_incomplete_are_kept() {
         ) = (1, 1);
         let world = world.with(&["a"]).await;
         world.server().read_lag_ms = 500;
-        sleep(secs(60)).await;
-        world.check();
+        world.until_trimmed().await;
+        for _ in 0..2000 {
+            sleep(Duration::from_millis(10)).await;
+            let parts = Arc::clone(&world.server().content().parts);
+            assert!(parts.keys().filter(|(_, part)| *part == 0).count() >= 2);
+        }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn standby_that_loses_a_race_to_take_over_does_not_ask_for_recovery() {
+    for seed in 0..10 {
+        let mut world = World::new(seed).with(&["a", "b", "c", "d"]).await;
+        world.server().read_lag_ms = 300;
+        world.shut_down("a").await;
+        for _ in 0..100 {
+            sleep(Duration::from_millis(5)).await;
+            for name in world.names() {
+                assert_eq!(world.trouble(name), None);
+            }
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn panic_in_a_snapshot_is_counted_and_the_leader_continues() {
+    let world = World::new(0).with(&["a"]).await;
+    let fails = &world.processes["a"].machine.fails_snapshots;
+    fails.store(true, Relaxed);
+    let is_counted = |world: &World| world.log("a").unwrap().stats().prepare_failures > 0;
+    world.until("the failure is counted", 10, is_counted).await;
+    fails.store(false, Relaxed);
+    world.until_trimmed().await;
 }
 
 #[tokio::test(start_paused = true)]

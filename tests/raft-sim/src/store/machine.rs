@@ -3,7 +3,10 @@
 
 use std::{
     hash::{DefaultHasher, Hash as _, Hasher as _},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
 };
 
 use accede_log::StateMachine;
@@ -37,6 +40,7 @@ impl State {
 #[derive(Clone)]
 pub(super) struct Machine {
     pub(super) state: Arc<Mutex<State>>,
+    pub(super) fails_snapshots: Arc<AtomicBool>,
     index: u64,
     database: Database,
 }
@@ -45,6 +49,7 @@ impl Machine {
     pub(super) fn new(database: &Database) -> Self {
         Self {
             state: Arc::default(),
+            fails_snapshots: Arc::default(),
             index: 0,
             database: Arc::clone(database),
         }
@@ -74,6 +79,10 @@ impl StateMachine for Machine {
     }
 
     fn snapshot(&self) -> Vec<u8> {
+        assert!(
+            !self.fails_snapshots.load(Relaxed),
+            "this panic is intended"
+        );
         let state = *self.state.lock();
         [state.length, state.hash].map(u64::to_le_bytes).concat()
     }
