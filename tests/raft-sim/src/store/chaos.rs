@@ -184,6 +184,8 @@ impl Chaos {
                 world.server().content().parts.len() <= 3 * 4
             })
             .await;
+        // An isolated newcomer would take over, and leave behind those with a lower level.
+        world.config.is_isolated = false;
         world.start("new");
         let losses = world.until_healthy().await;
         let acknowledged = world.server().ledger.acknowledged.clone();
