@@ -133,7 +133,11 @@ async fn without_the_semisynchronous_replica_retries_leave_no_sessions(db: &Db) 
         for (row, waiting) in [(Some(idx), 1), (None, 2)] {
             db.abandon(write(row, 2 * idx), committing, waiting).await;
         }
-        let (appended, beaten) = tokio::join!(write(Some(idx), 0), write(None, 2 * idx + 1));
+        let retries = async { tokio::join!(write(Some(idx), 0), write(None, 2 * idx + 1)) };
+        let (appended, beaten) = tokio::select! {
+            results = retries => results,
+            () = db.until_number(committing, 3) => panic!("a retry waits for the replica"),
+        };
         assert_ne!(appended, Ok(true));
         assert_outage(beaten, "synchronous replica");
         db.until_number(writing, 2).await;
