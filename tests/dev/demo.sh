@@ -76,7 +76,8 @@ demo() {
         needed=${database:-postgres}
     fi
     # If the user chose no database, mode or clients, fall back to SQLite when PostgreSQL cannot be installed.
-    if [ -z "$database$mode$(option clients "$@")" ] && ! is_polyglot "$@" && need && ! need "$needed"; then
+    if [ -z "$database$mode$(option clients "$@")" ] && ! is_polyglot "$@" && [[ " $* " != *' --store '* ]] &&
+        need && ! need "$needed"; then
         say 'Falling back to SQLite, which needs no database server.'
         needed=''
         set -- "$@" --database sqlite
@@ -101,6 +102,7 @@ demo_passes() {
     case " $* " in
         *--scenario=*) scenarios=$(grep -o -- --scenario= <<<"$*" | wc -l) ;;
         *--cluster*) scenarios=5 ;;
+        *--store*) scenarios=4 ;;
         *--gateway*) scenarios=6 ;;
         *--polyglot*) scenarios=8 ;;
         *'--clients dtm'*) scenarios=7 mode=tcc ;;

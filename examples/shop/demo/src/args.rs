@@ -43,6 +43,10 @@ pub(crate) struct Args {
     /// Run three coordinators, and make the leader fail while customers place orders.
     #[arg(long, conflicts_with_all = ["keep", "stop"])]
     cluster: bool,
+    /// Run two coordinators without disks, with their log on the demo's database server, and make
+    /// the leader fail while customers place orders.
+    #[arg(long, conflicts_with_all = ["cluster", "clients", "polyglot", "gateway", "keep", "stop", "order_database_url", "stock_database_url", "account_database_url"])]
+    store: bool,
     /// Run the shop behind a gateway that begins and ends the transactions.
     #[arg(long, conflicts_with_all = ["mode", "clients", "cluster", "stop"])]
     gateway: bool,
@@ -87,8 +91,7 @@ pub(crate) struct Chosen {
     pub(crate) kind: DatabaseKind,
     pub(crate) mode: ShopMode,
     pub(crate) clients: Option<Clients>,
-    pub(crate) cluster: bool,
-    pub(crate) gateway: bool,
+    pub(crate) layout: Layout,
     /// The user's own databases, if they were given.
     pub(crate) own: Option<DatabaseUrls>,
 }
@@ -174,6 +177,7 @@ impl Args {
     pub(crate) fn layout(&self) -> Layout {
         match self {
             Self { cluster: true, .. } => Layout::Cluster,
+            Self { store: true, .. } => Layout::Store,
             Self { gateway: true, .. } => Layout::Gateway,
             Self { polyglot: true, .. } if self.mode == HELD => Layout::HeldProxies,
             Self { polyglot: true, .. } => Layout::Proxies,
@@ -246,13 +250,18 @@ impl Args {
                 ));
             }
             let kind = self.database.unwrap_or(DatabaseKind::ALL[0]);
+            if self.store && kind == DatabaseKind::Sqlite {
+                return Err(usage_error(
+                    "--store needs a database server; use --database postgres, mariadb or mysql"
+                        .to_owned(),
+                ));
+            }
             self.mode().check(kind).map_err(usage_error)?;
             return Ok(Chosen {
                 kind,
                 mode: self.clients.map_or(self.mode(), Clients::mode),
                 clients: self.clients(),
-                cluster: self.cluster,
-                gateway: self.gateway,
+                layout: self.layout(),
                 own: None,
             });
         };
@@ -290,8 +299,7 @@ impl Args {
             kind,
             mode: self.mode(),
             clients: None,
-            cluster: self.cluster,
-            gateway: self.gateway,
+            layout: self.layout(),
             own,
         })
     }
@@ -324,7 +332,13 @@ mod tests {
         };
         let three = own("postgres://h/a", "postgres://h/b", "postgres://h/c");
         let mismatch = [&["--database", "mariadb"][..], &three].concat();
-        let cases: [(&[&str], &str); 20] = [
+        let cases: [(&[&str], &str); 23] = [
+            (
+                &["--store", "--database", "sqlite"],
+                "needs a database server",
+            ),
+            (&["--store", "--cluster"], "cannot be used with"),
+            (&["--store", "--scenario", "disk-wiped"], "has no scenario"),
             (&["--mode", "held"], "add --polyglot"),
             (&["--polyglot", "--mode", "xa"], "expected at or held"),
             (

@@ -1,4 +1,4 @@
-//! Proxies the traffic between three coordinators, so that the demo can partition one of them
+//! Proxies the traffic between several coordinators, so that the demo can partition one of them
 //! without root privileges.
 
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use tokio::{
 
 use crate::shop::{Part, free_ports};
 
-/// The TCP proxies in front of the three coordinators. The lists are in the order of
+/// The TCP proxies in front of the coordinators. The lists are in the order of
 /// [`Part::MEMBERS`].
 #[derive(Clone)]
 pub(crate) struct Cluster {
@@ -20,12 +20,16 @@ pub(crate) struct Cluster {
     /// The ports on which the members listen behind their proxies.
     ports: [u16; 3],
     cut_off: watch::Sender<Option<Part>>,
+    /// The URL of the database that holds the log, or `None` with Raft.
+    pub(crate) store: Option<String>,
 }
 
 impl Cluster {
-    pub(crate) async fn start() -> Result<Self> {
+    /// Prepares two instances on this store, or without one, three members.
+    pub(crate) async fn start(store: Option<String>) -> Result<Self> {
+        let size = if store.is_some() { 2 } else { 3 };
         let (mut proxies, mut names) = (Vec::new(), Vec::new());
-        for part in Part::MEMBERS {
+        for &part in &Part::MEMBERS[..size] {
             let proxy = TcpListener::bind("127.0.0.1:0").await?;
             names.push(proxy.local_addr()?.to_string());
             proxies.push((part, proxy));
@@ -34,6 +38,7 @@ impl Cluster {
             names: names.into(),
             ports: free_ports()?,
             cut_off: watch::Sender::default(),
+            store,
         };
         for (part, proxy) in proxies {
             let cluster = cluster.clone();
@@ -46,19 +51,27 @@ impl Cluster {
         Ok(cluster)
     }
 
+    pub(crate) fn members(&self) -> &[Part] {
+        &Part::MEMBERS[..self.names.len()]
+    }
+
     pub(crate) fn flags(&self, part: Part) -> [String; 3] {
         [
             format!("--name={}", self.names[part as usize]),
-            format!("--members={}", self.names.join(",")),
+            match &self.store {
+                Some(url) => format!("--store={url}"),
+                None => format!("--members={}", self.names.join(",")),
+            },
             format!("--peer-listen=127.0.0.1:{}", self.ports[part as usize]),
         ]
     }
 
     /// Returns the member whose name appears first in the text.
     pub(crate) fn named_in(&self, text: &str) -> Option<Part> {
-        let named = Part::MEMBERS
-            .into_iter()
-            .filter_map(|part| Some((text.find(&self.names[part as usize])?, part)));
+        let named = self
+            .members()
+            .iter()
+            .filter_map(|&part| Some((text.find(&self.names[part as usize])?, part)));
         named.min_by_key(|(place, _)| *place).map(|(_, part)| part)
     }
 

@@ -45,7 +45,10 @@ impl Plan {
     /// Returns the processes of this shop, in the order in which they start.
     pub(crate) fn parts(&self) -> Vec<Part> {
         let runs = |part: &Part| match part {
-            Part::Second | Part::Third => self.cluster.is_some(),
+            Part::Second | Part::Third => self
+                .cluster
+                .as_ref()
+                .is_some_and(|cluster| cluster.members().contains(part)),
             Part::Gateway => self.gateway,
             part if part.is_proxy() => self.has_proxies(),
             _ => true,
@@ -100,9 +103,11 @@ impl Plan {
         }
         command
             .args(["--listen", &self.listen(part)])
-            .args(["--saga-callbacks", &callbacks.join(" "), "--data-dir"])
-            .arg(self.home.join(part.name()))
+            .args(["--saga-callbacks", &callbacks.join(" ")])
             .args(self.cluster.iter().flat_map(|cluster| cluster.flags(part)));
+        if self.cluster.iter().all(|cluster| cluster.store.is_none()) {
+            command.arg("--data-dir").arg(self.home.join(part.name()));
+        }
         command
     }
 

@@ -19,8 +19,10 @@ use crate::{
 
 /// How long a database server may take to accept connections.
 const START_LIMIT: Duration = Duration::from_secs(60);
-/// The databases that the demo creates in the server.
+/// The services' databases, which the demo creates in the server.
 const DATABASES: [&str; 3] = ["shop_order", "shop_stock", "shop_account"];
+/// The database that it creates for the coordinators' log.
+pub(crate) const STORE: &str = "accede";
 
 /// Returns a command for one of the scripts that find, create and run servers.
 pub(crate) fn script(name: &str) -> Command {
@@ -48,13 +50,7 @@ pub(crate) async fn start(
     port: u16,
     keep: bool,
 ) -> Result<(Option<Process>, DatabaseUrls)> {
-    let url = |database: &str| match kind {
-        DatabaseKind::Postgres => format!("postgres://postgres@127.0.0.1:{port}/{database}"),
-        DatabaseKind::MariaDb | DatabaseKind::MySql => {
-            format!("mysql://root@127.0.0.1:{port}/{database}")
-        }
-        DatabaseKind::Sqlite => format!("sqlite://{}/{database}.db", home.display()),
-    };
+    let url = |database| url(kind, home, port, database);
     let [order, stock, account] = DATABASES.map(url);
     let urls = DatabaseUrls {
         order,
@@ -98,6 +94,17 @@ pub(crate) async fn start(
     Ok((Some(server), urls))
 }
 
+/// Returns the URL of one of the databases that [`start`] creates.
+pub(crate) fn url(kind: DatabaseKind, home: &Path, port: u16, database: &str) -> String {
+    match kind {
+        DatabaseKind::Postgres => format!("postgres://postgres@127.0.0.1:{port}/{database}"),
+        DatabaseKind::MariaDb | DatabaseKind::MySql => {
+            format!("mysql://root@127.0.0.1:{port}/{database}")
+        }
+        DatabaseKind::Sqlite => format!("sqlite://{}/{database}.db", home.display()),
+    }
+}
+
 /// Installs or initializes the server. Returns the command that runs it, without the port.
 fn prepare(kind: DatabaseKind, folder: &Path) -> Result<Command> {
     let mut command;
@@ -129,7 +136,7 @@ where
         Ok(C::connect(url).await?)
     })
     .await?;
-    for database in DATABASES {
+    for database in DATABASES.into_iter().chain([STORE]) {
         let sql = AssertSqlSafe(format!("CREATE DATABASE {database} {options}"));
         connection.execute(sqlx::raw_sql(sql)).await?;
     }

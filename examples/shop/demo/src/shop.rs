@@ -29,6 +29,7 @@ use crate::{
     plan::{Plan, programs},
     process::Process,
     report::Progress,
+    scenarios::Layout,
     server,
     side_effects::SideEffects,
     wait::until,
@@ -139,16 +140,17 @@ impl Shop {
         choices: Choices,
         progress: &Progress,
     ) -> Result<Self> {
-        let programs = programs(chosen.clients, chosen.gateway)?;
+        let gateway = chosen.layout == Layout::Gateway;
+        let programs = programs(chosen.clients, gateway)?;
         let home = tempfile::Builder::new().prefix("accede-demo-").tempdir()?;
         // The database server runs as another user, and must reach its directory inside this one.
         fs::set_permissions(home.path(), fs::Permissions::from_mode(0o711))?;
         let own_databases = chosen.own.is_some();
+        let port = free_port()?;
         let (databases, server) = match chosen.own {
             Some(urls) => (urls, None),
             None => {
                 progress.doing(&format!("starting {}", chosen.kind.name()));
-                let port = free_port()?;
                 let (server, urls) =
                     server::start(chosen.kind, home.path(), port, choices.keep).await?;
                 (urls, server)
@@ -161,13 +163,17 @@ impl Shop {
             databases,
             mode: chosen.mode,
             clients: chosen.clients,
-            gateway: chosen.gateway,
+            gateway,
             extra_port: free_port()?,
             ports: free_ports()?,
             sql_ports: free_ports()?,
-            cluster: match chosen.cluster {
-                true => Some(Cluster::start().await?),
-                false => None,
+            cluster: match chosen.layout {
+                Layout::Cluster => Some(Cluster::start(None).await?),
+                Layout::Store => {
+                    let store = server::url(chosen.kind, home.path(), port, server::STORE);
+                    Some(Cluster::start(Some(store)).await?)
+                }
+                _ => None,
             },
             observers: observers.callback(),
             broker: None,

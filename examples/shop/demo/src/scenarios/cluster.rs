@@ -1,4 +1,4 @@
-//! Scenarios in which the leader of three coordinators fails while customers place orders.
+//! Scenarios in which the leader of several coordinators fails while customers place orders.
 
 use std::{
     cell::{Cell, RefCell},
@@ -33,33 +33,51 @@ enum Fault {
     CutOff,
     Suspended,
     Wiped,
+    AllKilled,
 }
 
-pub(super) const ALL: [Scenario; 5] = [
-    Scenario {
-        name: "leader-killed",
-        about: "the leader is killed while customers place orders",
-        run: |shop| Box::pin(run(shop, Fault::Killed)),
-    },
-    Scenario {
-        name: "leader-stopped",
-        about: "the leader shuts down cleanly and transfers leadership",
-        run: |shop| Box::pin(run(shop, Fault::Stopped)),
-    },
+const KILLED: Scenario = Scenario {
+    name: "leader-killed",
+    about: "the leader is killed while customers place orders",
+    run: |shop| Box::pin(run(shop, Fault::Killed)),
+};
+
+const STOPPED: Scenario = Scenario {
+    name: "leader-stopped",
+    about: "the leader shuts down cleanly and transfers leadership",
+    run: |shop| Box::pin(run(shop, Fault::Stopped)),
+};
+
+const SUSPENDED: Scenario = Scenario {
+    name: "leader-suspended",
+    about: "the leader is suspended for 5 s",
+    run: |shop| Box::pin(run(shop, Fault::Suspended)),
+};
+
+pub(super) const WITH_RAFT: [Scenario; 5] = [
+    KILLED,
+    STOPPED,
     Scenario {
         name: "leader-cut-off",
         about: "the leader is partitioned from the other coordinators",
         run: |shop| Box::pin(run(shop, Fault::CutOff)),
     },
-    Scenario {
-        name: "leader-suspended",
-        about: "the leader is suspended for 5 s",
-        run: |shop| Box::pin(run(shop, Fault::Suspended)),
-    },
+    SUSPENDED,
     Scenario {
         name: "disk-wiped",
         about: "the leader restarts with an empty disk",
         run: |shop| Box::pin(run(shop, Fault::Wiped)),
+    },
+];
+
+pub(super) const WITH_STORE: [Scenario; 4] = [
+    KILLED,
+    STOPPED,
+    SUSPENDED,
+    Scenario {
+        name: "both-killed",
+        about: "both coordinators are killed, and new ones continue from the database",
+        run: |shop| Box::pin(run(shop, Fault::AllKilled)),
     },
 ];
 
@@ -108,7 +126,7 @@ async fn run(shop: &mut Shop, fault: Fault) -> Result<String> {
 
 async fn inject_fault(shop: &mut Shop, fault: Fault, customers: &Customers) -> Result<()> {
     customers.are_served().await?;
-    let leader = leader_of_three(shop).await?;
+    let leader = leader_of_all(shop).await?;
     match fault {
         Fault::Killed => shop.kill(leader)?,
         Fault::Stopped => shop.stop_part(leader).await?,
@@ -122,30 +140,33 @@ async fn inject_fault(shop: &mut Shop, fault: Fault, customers: &Customers) -> R
             shop.kill(leader)?;
             std::fs::remove_dir_all(shop.home().join(leader.name()))?;
         }
+        Fault::AllKilled => {
+            for part in shop.cluster()?.members().to_vec() {
+                shop.kill(part)?;
+            }
+            shop.restore().await?;
+        }
     }
     customers.are_served().await?;
     shop.restore().await?;
-    leader_of_three(shop).await?;
+    leader_of_all(shop).await?;
     customers.are_served().await
 }
 
-/// Waits until all three members are present and voting, and returns the leader.
-async fn leader_of_three(shop: &Shop) -> Result<Part> {
-    until(
-        "all three members are present and voting",
-        SETTLE_LIMIT,
-        async || {
-            let members = shop.operator.members().await?;
-            let is_whole = members
-                .iter()
-                .all(|one| one.present && matches!(one.role(), Role::Leader | Role::Follower));
-            ensure!(is_whole, "{members:?}");
-            let leader = members.iter().find(|one| one.role() == Role::Leader);
-            shop.cluster()?
-                .named_in(&leader.context("the cluster has no leader")?.name)
-                .context("the leader is not one of the demo's coordinators")
-        },
-    )
+/// Waits until all coordinators are present and none is still a learner, and returns the leader.
+async fn leader_of_all(shop: &Shop) -> Result<Part> {
+    until("all coordinators are present", SETTLE_LIMIT, async || {
+        let members = shop.operator.members().await?;
+        let is_whole = members
+            .iter()
+            .all(|one| one.present && matches!(one.role(), Role::Leader | Role::Follower));
+        let size = shop.cluster()?.members().len();
+        ensure!(is_whole && members.len() == size, "{members:?}");
+        let leader = members.iter().find(|one| one.role() == Role::Leader);
+        shop.cluster()?
+            .named_in(&leader.context("the cluster has no leader")?.name)
+            .context("the leader is not one of the demo's coordinators")
+    })
     .await
 }
 

@@ -46,15 +46,17 @@ pub(crate) struct Scenario {
 pub(crate) enum Layout {
     Plain,
     Cluster,
+    Store,
     Gateway,
     Proxies,
     HeldProxies,
 }
 
 impl Layout {
-    pub(crate) const ALL: [Self; 5] = [
+    pub(crate) const ALL: [Self; 6] = [
         Self::Plain,
         Self::Cluster,
+        Self::Store,
         Self::Gateway,
         Self::Proxies,
         Self::HeldProxies,
@@ -64,7 +66,8 @@ impl Layout {
 /// Returns the scenarios for a mode and layout, in the order in which they run.
 pub(crate) fn of(mode: ShopMode, layout: Layout) -> Vec<&'static Scenario> {
     let common: &[Scenario] = match (layout, mode) {
-        (Layout::Cluster, _) => &cluster::ALL,
+        (Layout::Cluster, _) => &cluster::WITH_RAFT,
+        (Layout::Store, _) => &cluster::WITH_STORE,
         (Layout::Gateway, _) => &gateway::ALL,
         (Layout::HeldProxies, _) => &held::ALL,
         (_, ShopMode::Message) => &message::ALL,
