@@ -109,7 +109,7 @@ class ControlPlane:
             for claim, each in self.list("persistentvolumeclaims").items()
             if "deletionTimestamp" not in each["metadata"]
         }
-        wanted = [each.get("persistentVolumeClaim") for each in manifest["spec"]["volumes"]]
+        wanted = [each.get("persistentVolumeClaim") for each in manifest["spec"].get("volumes", [])]
         if any(each and each["claimName"] not in claims for each in wanted):
             return
         binding = {"metadata": {"name": name}, "target": {"name": "node"}}

@@ -33,9 +33,11 @@ def expand(text: str, variables: dict[str, str]) -> str:
 
 
 class Node:
-    def __init__(self, secrets):
-        """`secrets` maps the name of each Secret to its data."""
-        self.secrets = secrets
+    def __init__(self, secrets, ipv6=False):
+        """`secrets` maps the name of each Secret to its data. With `ipv6`, a pod's IP is one."""
+        self.secrets, self.ipv6 = secrets, ipv6
+        if ipv6:
+            run("ip", "address", "add", "fd77::100/64", "dev", "switch", "nodad")
         self.pods = {}
         self.numbers = itertools.count(101)
         self.lock = threading.Lock()
@@ -55,12 +57,12 @@ class Node:
 
     def endpoints(self):
         with self.lock:
-            return [pod for pod in self.pods.values() if pod.host and pod.ready]
+            return [pod for pod in self.pods.values() if pod.is_coordinator and pod.ready]
 
     def publish(self):
         with self.lock:
-            members = [pod for pod in self.pods.values() if pod.host]
-            lines = [f"{pod.address} {pod.host}\n" for pod in members]
+            members = [pod for pod in self.pods.values() if pod.is_coordinator]
+            lines = [f"{pod.address} {pod.host}\n" for pod in members if pod.host]
             lines += [f"{pod.address} accede.shop.svc\n" for pod in members if pod.ready]
             os.pwrite(self.hosts.fileno(), "".join(lines).encode().ljust(4096, b"\n"), 0)
 
@@ -70,15 +72,17 @@ class Node:
 
 
 class Pod:
-    """Only the container with Accede's image runs. Each new pod has a new address."""
+    """Only containers with Accede's image run. Each new pod has a new address."""
 
     def __init__(self, node, manifest, volumes):
         self.node, self.volumes = node, volumes
         self.name, self.spec = manifest["metadata"]["name"], manifest["spec"]
         domain = self.spec.get("subdomain")
         self.host = domain and f"{self.name}.{domain}.shop.svc.cluster.local"
+        labels = manifest["metadata"].get("labels", {})
+        self.is_coordinator = labels.get("app.kubernetes.io/component") == "coordinator"
         containers = self.spec.get("initContainers", []) + self.spec["containers"]
-        [self.container] = [each for each in containers if "/accede:" in each["image"]]
+        *self.before, self.container = [each for each in containers if "/accede:" in each["image"]]
         number = next(node.numbers)
         self.network, self.address = f"pod-{number}", f"10.77.0.{number}"
         self.home = WORK / self.network
@@ -94,7 +98,12 @@ class Pod:
             f"-n {self.network} link set lo up",
         ]:
             run("ip", *command.split())
-        self.write_exec()
+        if node.ipv6:
+            self.address = f"fd77::{number}"
+            run("ip", *f"-n {self.network} address add {self.address}/64 dev wire nodad".split())
+        self.exec = self.write_exec(self.container, "exec")
+        (WORK / self.name).unlink(missing_ok=True)
+        (WORK / self.name).symlink_to(self.home)
 
     def environment(self, container):
         found = {}
@@ -127,24 +136,31 @@ class Pod:
             (directory / key).chmod(volume["secret"]["defaultMode"])
         return directory
 
-    def write_exec(self):
+    def hosts(self) -> Path:
+        """A pod with aliases has only those, since no test needs both."""
+        aliases = self.spec.get("hostAliases")
+        if not aliases:
+            return WORK / "hosts"
+        lines = [" ".join([each["ip"], *each["hostnames"]]) + "\n" for each in aliases]
+        (self.home / "hosts").write_text("".join(lines))
+        return self.home / "hosts"
+
+    def write_exec(self, container: dict, name: str) -> Path:
         """Writes a script that runs its arguments in the container."""
         security = self.spec["securityContext"]
         user, group = IMAGE["USER"].split(":")
         owner = f"{security.get('runAsUser', user)}:{security.get('runAsGroup', group)}"
-        mounts = [f"{ACCEDE}:/accede:ro", f"{WORK}/hosts:/etc/hosts:ro"]
-        for mount in self.container["volumeMounts"]:
+        mounts = [f"{ACCEDE}:/accede:ro", f"{self.hosts()}:/etc/hosts:ro"]
+        for mount in container.get("volumeMounts", []):
             source = self.volume(mount["name"], security["fsGroup"])
             mounts += [f"{source}:{mount['mountPath']}:{'ro' if mount.get('readOnly') else 'rw'}"]
-        variables = [f"{name}={value}" for name, value in self.environment(self.container).items()]
+        variables = [f"{key}={value}" for key, value in self.environment(container).items()]
         command = ["ip", "netns", "exec", self.network, "env", "-i", f"PATH={os.environ['PATH']}"]
         command += variables
         command += [str(Path(__file__).with_name("container")), str(self.home / "root")]
         command += [owner, str(security["fsGroup"]), *mounts, "--"]
-        self.exec = self.home / "exec"
-        self.exec.write_text(f'exec {shlex.join(command)} "$@"\n')
-        (WORK / self.name).unlink(missing_ok=True)
-        (WORK / self.name).symlink_to(self.home)
+        (self.home / name).write_text(f'exec {shlex.join(command)} "$@"\n')
+        return self.home / name
 
     def passes(self, probe):
         get = probe["httpGet"]
@@ -188,11 +204,19 @@ class Pod:
                     del probes[kind]
                     self.set_ready("readinessProbe" not in probes)
 
+    def command(self, container: dict, script: Path) -> list:
+        variables = self.environment(container)
+        arguments = [expand(argument, variables) for argument in container["args"]]
+        return ["sh", script, *json.loads(IMAGE["ENTRYPOINT"]), *arguments]
+
     def supervise(self):
-        variables = self.environment(self.container)
-        command = json.loads(IMAGE["ENTRYPOINT"])
-        command += [expand(argument, variables) for argument in self.container["args"]]
-        command = ["sh", self.exec, *command]
+        for container in self.before:
+            command = self.command(container, self.write_exec(container, "init"))
+            with (self.home / "log").open("a") as log:
+                if status := subprocess.call(command, stdout=log, stderr=log):
+                    self.exits.append(status)
+                    return
+        command = self.command(self.container, self.exec)
         if self.container.get("stdin"):
             # In place of kubectl attach, a client writes to this pipe.
             os.mkfifo(self.home / "stdin")

@@ -1,5 +1,6 @@
 """What all suites share."""
 
+import base64
 import json
 import os
 import subprocess
@@ -25,6 +26,8 @@ MONITORED = {
 }
 RECOVER = {"replicas": 0, "recover": {"member": 0, "by": "on-call", "reason": 'a: "b", #c'}}
 RESTORE = {"replicas": 0, "restore": True}
+STORE = {"store": {"secretName": "accede-store"}}
+MOVE = {"replicas": 0, "move": True}
 DIGEST = "sha256:" + "0" * 64
 SIDECAR = {
     "image": "other",
@@ -109,6 +112,17 @@ def render(values, release="accede"):
     text = helm("template", release, CHART, values=values)
     objects = filter(None, yaml.safe_load_all(text))
     return {f"{each['kind']}/{each['metadata']['name']}": each for each in objects}
+
+
+def tls_secrets(objects: dict) -> dict:
+    """Does cert-manager's work in ./tls. Returns the data of that Secret and of the clients'."""
+    certificate = objects["Certificate/accede"]["spec"]
+    names = ",".join(set(certificate["dnsNames"]) - {SERVICE})
+    run(ACCEDE, "tls", "create", "tls", "--members", SERVICE, "--also", names)
+    files = {"ca.crt": "ca.pem", "tls.crt": f"{SERVICE}.pem", "tls.key": f"{SERVICE}.key"}
+    tls = {key: base64.b64encode(Path("tls", file).read_bytes()) for key, file in files.items()}
+    clients = objects["Secret/accede-clients"]["data"]
+    return {certificate["secretName"]: tls, "accede-clients": clients}
 
 
 def until(what, condition, seconds=60):

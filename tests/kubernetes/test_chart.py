@@ -19,10 +19,13 @@ from support import (
     DIGEST,
     INSECURE,
     MONITORED,
+    MOVE,
     PACKAGING,
     RECOVER,
     RESTORE,
     ROOT,
+    SERVICE,
+    STORE,
     CommandError,
     helm,
     render,
@@ -38,7 +41,8 @@ SELECTOR = {
 
 
 def pod(objects):
-    return objects["StatefulSet/accede"]["spec"]["template"]["spec"]
+    workload = objects.get("StatefulSet/accede") or objects["Deployment/accede"]
+    return workload["spec"]["template"]["spec"]
 
 
 def variables(objects):
@@ -53,6 +57,8 @@ class Chart(unittest.TestCase):
     def test_lint(self):
         for values in [{}, CERT_MANAGER | MONITORED | CUSTOMIZED, INSECURE | RECOVER, RESTORE]:
             helm("lint", "--strict", CHART, values=values)
+        for values in [INSECURE, CUSTOMIZED | MOVE]:
+            helm("lint", "--strict", CHART, values=STORE | values)
 
     def test_versions_are_those_of_the_binary(self):
         version = run(ACCEDE, "--version").split()[1]
@@ -265,6 +271,9 @@ class Chart(unittest.TestCase):
             ({"settings": {"insecure": True}}, "insecure"),
             ({"settings": {"logFormat": "text"}}, "logFormat"),
             ({"settings": {"seata_listen": "8091"}}, "seata_listen"),
+            ({"settings": {"store": "postgres://app:secret@db/accede"}}, "store"),
+            ({"store": {"url": "postgres://app:secret@db/accede"}}, "url"),
+            ({"store": {"failover": "auto"}}, "failover"),
             ({"storage": {"size": "10GB"}}, "size"),
             ({"antiAffinity": "hard"}, "antiAffinity"),
             ({"podLabels": {"a": True}}, "podLabels"),
@@ -291,6 +300,13 @@ class Chart(unittest.TestCase):
             (MONITORED | {"networkPolicy": {}}, "would block Prometheus"),
             (RECOVER | {"replicas": 3}, "all members stopped"),
             (RECOVER | {"recover": RECOVER["recover"] | {"member": 3}}, "not a member"),
+            ({"extraEnv": [{"name": "ACCEDE_STORE"}]}, "the chart manages"),
+            (MOVE, "set store.secretName"),
+            (STORE | {"move": True}, "all members stopped"),
+            (STORE | MOVE | RESTORE, "no restore job"),
+            (STORE | RECOVER, "kubectl exec deployment/accede"),
+            (STORE | {"updateStrategy": {"type": "OnDelete"}}, "must be RollingUpdate"),
+            (STORE | {"extraEnv": [{"name": "ACCEDE_ADVERTISE"}]}, "to settings"),
         ]:
             with self.subTest(values), self.assertRaisesRegex(CommandError, message):
                 render(values)
@@ -300,3 +316,55 @@ class Chart(unittest.TestCase):
         for release, message in [("a" * 53, "128 bytes"), ("1st", "letter"), ("a.b", "no dots")]:
             with self.subTest(release), self.assertRaisesRegex(CommandError, message):
                 render({}, release)
+
+
+class Store(unittest.TestCase):
+    def test_a_store_makes_a_deployment_of_any_size_without_claims(self) -> None:
+        for replicas, size in [(None, 3), (1, 1), (2, 2), (8, 8)]:
+            objects = render(STORE | {"replicas": replicas})
+            spec = objects["Deployment/accede"]["spec"]
+            self.assertEqual(spec["replicas"], size)
+            self.assertEqual(spec["strategy"]["rollingUpdate"]["maxUnavailable"], 0)
+            self.assertEqual("PodDisruptionBudget/accede" in objects, size > 1)
+            self.assertNotRegex(str(objects), "StatefulSet|Claim|/data|ACCEDE_MEMBERS")
+
+    def test_the_services_and_the_network_policy_are_those_of_members(self) -> None:
+        members, instances = render(MONITORED | CUSTOMIZED), render(MONITORED | CUSTOMIZED | STORE)
+        template = instances.pop("Deployment/accede")["spec"]["template"]
+        self.assertEqual(
+            template["metadata"], members.pop("StatefulSet/accede")["spec"]["template"]["metadata"]
+        )
+        self.assertEqual(instances, members)
+
+    def test_the_values_reach_the_instances(self) -> None:
+        store = {"secretName": "db", "key": "uri", "failover": "continue"}
+        objects = render({"store": store, "settings": {"advertise": "tc.example.com"}})
+        env = pod(objects)["containers"][0]["env"]
+        self.assertEqual(len(env), len(variables(objects)))
+        source = {"secretKeyRef": {"name": "db", "key": "uri"}}
+        self.assertIn({"name": "ACCEDE_STORE", "valueFrom": source}, env)
+        self.assertEqual(variables(objects)["ACCEDE_STORE_FAILOVER"], "continue")
+        self.assertEqual(variables(objects)["ACCEDE_ADVERTISE"], "tc.example.com")
+
+    def test_the_loopback_alias_joins_a_given_one(self) -> None:
+        other = {"ip": "10.0.0.1", "hostnames": ["stock"]}
+        given = [{"ip": "127.0.0.1", "hostnames": ["db"]}, other]
+        aliases = pod(render(STORE | {"hostAliases": given}))["hostAliases"]
+        self.assertEqual(aliases, [other, {"ip": "127.0.0.1", "hostnames": ["db", SERVICE]}])
+
+    def test_jobs_get_what_the_instances_need_to_reach_the_database(self) -> None:
+        for name, values in [("restore", RESTORE), ("move", MOVE)]:
+            objects = render(STORE | CUSTOMIZED | values)
+            self.assertNotIn("PersistentVolumeClaim/data-accede-0", objects)
+            job = objects[f"Job/accede-{name}"]["spec"]["template"]["spec"]
+            [container] = job["containers"]
+            self.assertEqual(container["env"][0]["name"], "ACCEDE_STORE")
+            for given, found in [
+                ("extraEnv", container["env"]),
+                ("extraEnvFrom", container["envFrom"]),
+                ("extraVolumeMounts", container["volumeMounts"]),
+                ("extraVolumes", job["volumes"]),
+                ("initContainers", job["initContainers"]),
+                ("hostAliases", job["hostAliases"]),
+            ]:
+                self.assertIn(CUSTOMIZED[given][0], found)

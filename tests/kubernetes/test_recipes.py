@@ -1,70 +1,40 @@
-"""Runs the commands of docs/operations/kubernetes.md as they are written there."""
+"""Follows the manual for members with volumes."""
 
 import os
-import re
 import subprocess
-import time
 import unittest
 from pathlib import Path
 
 import yaml
 
-from control_plane import ControlPlane
 from load import Load
+from manual import UPGRADE, recipe, shell, start_cluster
 from node import WORK
+from postgres import Postgres
 from support import (
     CERT_MANAGER,
-    CHART,
     CUSTOMIZED,
     INSECURE,
     MONITORED,
+    MOVE,
     RECOVER,
     RESTORE,
-    ROOT,
+    STORE,
     CommandError,
     render,
     run,
     until,
 )
 
-PAGE = (ROOT / "docs/operations/kubernetes.md").read_text()
-# Only a real kubelet serves exec, attach and logs. Helm gets shorter pauses and smaller segments.
-PRELUDE = f"""
-accede() {{ "$ACCEDE_TEST_DAEMON" "$@"; }}
-helm() {{ command helm "$@" --set minReadySeconds=1,drainSeconds=2,settings.segment_bytes=8MiB; }}
-kubectl() {{
-    case $1 in
-        exec) sh "{WORK}/$2/exec" "${{@:4}}" ;;
-        attach) cat >"{WORK}/${{3#job/}}/stdin" ;;
-        logs) cat "{WORK}/${{2#job/}}/log" ;;
-        *) command kubectl "$@" ;;
-    esac
-}}
-"""
 # Their operators' definitions are not installed.
 CUSTOM_KINDS = {"Certificate", "ServiceMonitor", "PrometheusRule"}
-UPGRADE = 'helm upgrade accede "$CHART" -f values.yaml'
 ROLLOUT = "kubectl rollout status statefulset/accede"
-
-
-def shell(script):
-    return run("bash", "-euo", "pipefail", "-c", PRELUDE + script)
-
-
-def recipe(heading, index=0):
-    section = PAGE.split(f"\n## {heading}\n")[1].split("\n## ")[0]
-    began = time.monotonic()
-    output = shell(re.findall(r"```sh\n(.*?)```", section, re.S)[index])
-    print(f"{heading} [{index}]: {time.monotonic() - began:.0f} s", flush=True)
-    return output
 
 
 class Recipes(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
-        os.chdir("/run")
-        os.environ.update(KUBECONFIG="/run/kubeconfig", CHART=str(CHART), REGISTRY="registry")
-        cls.node = ControlPlane().node
+        cls.node = start_cluster()
 
     def test_the_api_server_accepts_each_option(self):
         sizes = [{"members": members} for members in [1, 3, 5]]
@@ -75,6 +45,9 @@ class Recipes(unittest.TestCase):
             CUSTOMIZED,
             CUSTOMIZED | RECOVER,
             CUSTOMIZED | RESTORE,
+            STORE | INSECURE,
+            STORE | CUSTOMIZED | RESTORE,
+            STORE | CUSTOMIZED | MOVE,
         ]:
             objects = render(values, "trial").values()
             text = yaml.dump_all(each for each in objects if each["kind"] not in CUSTOM_KINDS)
@@ -177,25 +150,10 @@ class Recipes(unittest.TestCase):
         self.assertNotEqual(outcome.get("decision"), "DECISION_COMMIT")
 
     def use_the_sidecar(self):
-        server = [ROOT / "tests/servers/scripts/database-server", "postgres"]
-        run(*server, "init", "/run/postgres")
-        with Path("postgres/data/pg_hba.conf").open("a") as rules:
-            rules.write("host all app 10.77.0.0/24 scram-sha-256\n")
-        listen = ["-c", "listen_addresses=127.0.0.1,10.77.0.100"]
-        listen += ["-c", "max_prepared_transactions=100"]
-        with Path("postgres.log").open("w") as log:
-            database = subprocess.Popen(
-                [*server, "run", "/run/postgres", "5432", *listen], stderr=log
-            )
-        self.addCleanup(database.wait)
-        self.addCleanup(database.terminate)
-        until("PostgreSQL", lambda: "ready to accept" in Path("postgres.log").read_text())
-        os.environ.update(
-            PASSWORD="secret", DATABASE_URL="postgres://app:secret@10.77.0.100/orders"
-        )
+        database = Postgres("orders")
+        self.addCleanup(database.stop)
+        os.environ.update(PASSWORD="secret", DATABASE_URL=database.url)
         shell("""
-            psql postgres://postgres@127.0.0.1 -c "CREATE ROLE app LOGIN PASSWORD 'secret'" \
-                -c 'CREATE DATABASE orders OWNER app'
             psql "$DATABASE_URL" -c 'CREATE TABLE orders (id int PRIMARY KEY)'
             accede schema create "$DATABASE_URL"
         """)

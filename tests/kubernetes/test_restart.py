@@ -1,6 +1,5 @@
 """Replaces the rendered pods one at a time, as a StatefulSet does, and runs commands in them."""
 
-import base64
 import json
 import os
 import re
@@ -12,7 +11,7 @@ from pathlib import Path
 
 from load import Load
 from node import WORK, Node, Pod
-from support import ACCEDE, CERT_MANAGER, PACKAGING, SERVICE, render, run, until
+from support import ACCEDE, CERT_MANAGER, PACKAGING, render, run, tls_secrets, until
 
 
 class RollingRestart(unittest.TestCase):
@@ -27,13 +26,7 @@ class RollingRestart(unittest.TestCase):
         }
         values = {"clients": [client], "drainSeconds": 2, "settings": settings}
         objects = render(CERT_MANAGER | values)
-        certificate = objects["Certificate/accede"]["spec"]
-        names = ",".join(set(certificate["dnsNames"]) - {SERVICE})
-        run(ACCEDE, "tls", "create", "tls", "--members", SERVICE, "--also", names)
-        files = {"ca.crt": "ca.pem", "tls.crt": f"{SERVICE}.pem", "tls.key": f"{SERVICE}.key"}
-        tls = {key: base64.b64encode(Path("tls", file).read_bytes()) for key, file in files.items()}
-        clients = objects["Secret/accede-clients"]["data"]
-        node = Node({certificate["secretName"]: tls, "accede-clients": clients})
+        node = Node(tls_secrets(objects))
         try:
             self.roll(node, objects["StatefulSet/accede"]["spec"])
             self.call_the_compat_ports(node)
@@ -49,7 +42,8 @@ class RollingRestart(unittest.TestCase):
             data = {"name": "data", "persistentVolumeClaim": {"claimName": "data"}}
             spec = spec | {"subdomain": statefulset["serviceName"]}
             spec["volumes"] = [*spec["volumes"], data]
-            return node.start({"metadata": {"name": name}, "spec": spec}, {"data": f"data-{name}"})
+            metadata = statefulset["template"]["metadata"] | {"name": name}
+            return node.start({"metadata": metadata, "spec": spec}, {"data": f"data-{name}"})
 
         pods = [start(f"accede-{index}") for index in range(statefulset["replicas"])]
         until("three ready members", lambda: len(node.endpoints()) == 3)

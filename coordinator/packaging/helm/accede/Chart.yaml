@@ -1,6 +1,6 @@
 apiVersion: v2
 name: accede
-description: A distributed transaction coordinator, as a single node or a Raft cluster
+description: A distributed transaction coordinator, as a single node, a Raft cluster, or instances that share a database
 type: application
 version: 0.2.0
 appVersion: 0.2.0

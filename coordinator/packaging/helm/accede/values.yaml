@@ -29,8 +29,18 @@ commonAnnotations: {}
 
 # 1, 3 or 5. Changing it takes two steps; see the manual.
 members: 3
-# How many members run; all by default. Only for growing and recovering the cluster.
+# How many pods run; as many as members by default. With a store, any number. Otherwise it is only for
+# growing and recovering the cluster.
 replicas: null
+
+# Keeps the log in a PostgreSQL, MySQL or MariaDB database. The pods are then a Deployment without volumes.
+store:
+  # A Secret with the database's URL, and the URL's key in it.
+  secretName: ""
+  key: url
+  # What happens if the database fails over and no leader outlives that: "wait" for `accede cluster recover`,
+  # or "continue", which can lose decisions unless the replica is synchronous.
+  failover: wait
 
 # Set either secretName or certManager.issuerRef, unless insecure is true.
 tls:
@@ -54,7 +64,7 @@ settings:
 extraEnv: []
 extraEnvFrom: []
 
-# Kubernetes does not let an upgrade change these.
+# Not used with a store. Kubernetes does not let an upgrade change these.
 storage:
   size: 10Gi
   # Defaults to the cluster's default class.
@@ -71,7 +81,7 @@ drainSeconds: 5
 # Older versions of Kubernetes skip it; see the manual.
 minReadySeconds: 30
 # With OnDelete, an upgrade stops no member, so it is allowed while one is down. Pass it with --set as the
-# manual shows.
+# manual shows. Not for a store.
 updateStrategy:
   type: RollingUpdate
 
@@ -152,5 +162,7 @@ extraVolumeMounts: []
 # Runs `accede cluster recover` on the volume of one member: {member: 0, by: WHO, reason: TEXT}.
 # It can lose decisions. Pass it with --set as the manual shows, and never keep it in a values file.
 recover: {}
-# Runs `accede restore -` on the volume of member 0. Like recover, it is only for --set.
+# Runs `accede restore -` on the volume of member 0, or on the store. Like recover, it is only for --set.
 restore: false
+# Retires the log on the volume of member 0, and restores it into the store. Also only for --set.
+move: false

@@ -19,20 +19,13 @@
   {{- end }}
 {{- end }}
 {{- range $values.extraEnv }}
-  {{- if regexMatch "^(POD_NAME|ACCEDE_(NAME|MEMBERS|(PEER_)?LISTEN|DATA_DIR|INSECURE|TLS_.*|CLIENTS_FILE|COORDINATOR|CLIENT_(CERTIFICATE|KEY|CA)))$" .name }}
+  {{- if regexMatch "^(POD_NAME|ACCEDE_(NAME|MEMBERS|(PEER_)?LISTEN|DATA_DIR|STORE(_FAILOVER)?|INSECURE|TLS_.*|CLIENTS_FILE|COORDINATOR|CLIENT_(CERTIFICATE|KEY|CA)))$" .name }}
     {{- fail (printf "the chart manages %s; remove it from extraEnv" .name) }}
   {{- else if regexMatch "^ACCEDE_(SEATA|DTM|DTM_GRPC)_LISTEN$" .name }}
     {{- fail (printf "the chart opens only the ports in settings; move %s there from extraEnv" .name) }}
   {{- else if and (hasPrefix "ACCEDE_" .name) (not (kindIs "invalid" (index $values.settings (trimPrefix "ACCEDE_" .name | lower)))) }}
     {{- fail (printf "%s is in both extraEnv and settings; remove it from extraEnv, or set the setting to null" .name) }}
   {{- end }}
-{{- end }}
-{{- if gt $replicas (int $values.members) }}
-  {{- fail "replicas is greater than members; set members to choose the size of the cluster" }}
-{{- end }}
-{{- $name := include "accede.members" . | splitList "," | first }}
-{{- if gt (len $name) 128 }}
-  {{- fail (printf "the member name %s is longer than 128 bytes; choose a shorter release name or fullnameOverride" $name) }}
 {{- end }}
 {{- if not (regexMatch "^[a-z][a-z0-9-]*$" (include "accede.name" .)) }}
   {{- fail "the release name, or fullnameOverride, becomes the name of a Service, so it must begin with a letter and have no dots" }}
@@ -45,6 +38,61 @@
     {{- fail "the network policy would block Prometheus; select its pods in networkPolicy.scrapers" }}
   {{- end }}
 {{- end }}
+{{- if and $values.restore (or $replicas $values.recover) }}
+  {{- fail "restore needs all members stopped, and no recover job; set replicas=0 first" }}
+{{- end }}
+{{- if include "accede.store" . }}
+  {{- include "accede.checkStore" . }}
+{{- else }}
+  {{- include "accede.checkMembers" . }}
+{{- end }}
+{{- end }}
+
+{{- define "accede.checkStore" -}}
+{{- $values := .Values }}
+{{- $name := include "accede.name" . }}
+{{- $replicas := include "accede.replicas" . | int }}
+{{- range $values.extraEnv }}
+  {{- if eq .name "ACCEDE_ADVERTISE" }}
+    {{- fail "with a store, the chart manages ACCEDE_ADVERTISE; move it from extraEnv to settings" }}
+  {{- end }}
+{{- end }}
+{{- if ne (include "accede.updateStrategy" .) "RollingUpdate" }}
+  {{- fail "with a store there is no quorum to protect, and updateStrategy.type must be RollingUpdate" }}
+{{- end }}
+{{- if $values.recover }}
+  {{- fail (printf "with a store, recovery needs no job; run `kubectl exec deployment/%s -- /accede cluster recover --by WHO --reason TEXT`" $name) }}
+{{- end }}
+{{- if and $values.move (or $replicas $values.restore) }}
+  {{- fail "move needs all members stopped, and no restore job; set replicas=0 first" }}
+{{- end }}
+{{- /* The instances would start an empty log in the store, unless cluster_id makes them refuse it. */}}
+{{- $advice := "Move it as \"Move from volumes to a store\" in docs/operations/kubernetes.md describes" }}
+{{- $members := include "accede.released" (list . "StatefulSet") | fromYaml }}
+{{- if or (($members.spec).replicas) (($members.status).replicas) }}
+  {{- fail (printf "the members of the StatefulSet %s are still running, and have the log on their volumes. %s" $members.metadata.name $advice) }}
+{{- end }}
+{{- if and $replicas (not $values.settings.cluster_id) }}
+  {{- $selector := include "accede.selector" . | fromYaml }}
+  {{- range (lookup "v1" "PersistentVolumeClaim" .Release.Namespace "").items }}
+    {{- $labels := .metadata.labels | default dict }}
+    {{- if deepEqual (merge dict $selector $labels) $labels }}
+      {{- fail (printf "the claim %s may hold the release's log, and the store may be empty. %s, and set settings.cluster_id. To start with an empty log instead, delete the release's claims" .metadata.name $advice) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "accede.checkMembers" -}}
+{{- $values := .Values }}
+{{- $replicas := include "accede.replicas" . | int }}
+{{- if gt $replicas (int $values.members) }}
+  {{- fail "replicas is greater than members; set members to choose the size of the cluster" }}
+{{- end }}
+{{- $name := include "accede.members" . | splitList "," | first }}
+{{- if gt (len $name) 128 }}
+  {{- fail (printf "the member name %s is longer than 128 bytes; choose a shorter release name or fullnameOverride" $name) }}
+{{- end }}
 {{- if $values.recover }}
   {{- if $replicas }}
     {{- fail "recover needs all members stopped; set replicas=0 first" }}
@@ -53,8 +101,8 @@
     {{- fail "recover.member is not a member; they are numbered from 0" }}
   {{- end }}
 {{- end }}
-{{- if and $values.restore (or $replicas $values.recover) }}
-  {{- fail "restore needs all members stopped, and no recover job; set replicas=0 first" }}
+{{- if $values.move }}
+  {{- fail "move needs a store to move the log to; set store.secretName" }}
 {{- end }}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "accede.name" .) }}
   {{- $before := dig "metadata" "annotations" "accede/members" $values.members . | int }}
@@ -75,7 +123,13 @@
   {{- end }}
 {{- else }}
   {{- if .Release.IsUpgrade }}
-    {{- include "accede.checkName" . }}
+    {{- /* In both cases, the members would get new volumes and start an empty cluster. */}}
+    {{- with (include "accede.released" (list . "StatefulSet") | fromYaml).metadata }}
+      {{- fail (printf "the release's StatefulSet is named %s, and under another name it would start without its data; set fullnameOverride=%s" .name .name) }}
+    {{- end }}
+    {{- if and $replicas (include "accede.released" (list . "Deployment")) }}
+      {{- fail "the release has its log in a store, and would start without it; set store.secretName. To move to volumes, stop the instances with replicas=0, take a backup with `accede backup FILE --final --store URL`, and restore it" }}
+    {{- end }}
   {{- end }}
 {{- end }}
 {{- end }}
@@ -111,12 +165,12 @@ the disruption budget. Takes the context, and the StatefulSet that is running.
 {{- end }}
 {{- end }}
 
-{{/* Under a new name, the members would get new volumes and start an empty cluster. */}}
-{{- define "accede.checkName" -}}
-{{- $selector := include "accede.selector" . | fromYaml }}
-{{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
+{{/* Takes the context and a kind. The release's object of that kind, under whatever name, or nothing. */}}
+{{- define "accede.released" -}}
+{{- $selector := include "accede.selector" (first .) | fromYaml }}
+{{- range (lookup "apps/v1" (last .) (first .).Release.Namespace "").items }}
   {{- if deepEqual .spec.selector.matchLabels $selector }}
-    {{- fail (printf "the release's StatefulSet is named %s, and under another name it would start without its data; set fullnameOverride=%s" .metadata.name .metadata.name) }}
+    {{- toYaml . }}
   {{- end }}
 {{- end }}
 {{- end }}

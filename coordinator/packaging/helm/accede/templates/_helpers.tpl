@@ -27,6 +27,17 @@
 {{ ternary .Values.members .Values.replicas (kindIs "invalid" .Values.replicas) | int }}
 {{- end }}
 
+{{/* The Secret with the database's URL. Empty if the log is on volumes. */}}
+{{- define "accede.store" -}}
+{{ (.Values.store).secretName | default "" }}
+{{- end }}
+
+{{- define "accede.storeVariable" -}}
+- name: ACCEDE_STORE
+  valueFrom:
+    secretKeyRef: { name: {{ include "accede.store" . | quote }}, key: {{ .Values.store.key | default "url" | quote }} }
+{{- end }}
+
 {{- define "accede.updateStrategy" -}}
 {{ (.Values.updateStrategy).type | default "RollingUpdate" }}
 {{- end }}

@@ -11,9 +11,11 @@ spec:
   dnsNames:
     - {{ include "accede.serviceHost" $ }}
     - {{ include "accede.serviceHost" $ }}.{{ $.Values.clusterDomain }}
+    {{- if not (include "accede.store" $) }}
     # Always five, so that a new member need not wait for a new certificate.
     {{- range until 5 }}
     - {{ include "accede.name" $ }}-{{ . }}.{{ include "accede.memberDomain" $ }}
+    {{- end }}
     {{- end }}
     {{- range $.Values.tls.certManager.extraNames }}
     - {{ quote . }}

@@ -1,4 +1,5 @@
-{{- if and .Values.disruptionBudget (gt (int .Values.members) 1) -}}
+{{- $size := include "accede.store" . | empty | ternary .Values.members (include "accede.replicas" .) -}}
+{{- if and .Values.disruptionBudget (gt (int $size) 1) -}}
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -1,4 +1,4 @@
 {{- with .Values.recover -}}
 {{- $args := list "cluster" "recover" "--data-dir=/data" (printf "--by=%s" .by) (printf "--reason=%s" .reason) -}}
-{{ include "accede.job" (list $ "recover" .member (dict "args" $args)) }}
+{{ include "accede.volumeJob" (list $ "recover" .member (dict "args" $args)) }}
 {{- end }}

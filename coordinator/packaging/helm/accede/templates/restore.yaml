@@ -1,6 +1,9 @@
-{{- if .Values.restore -}}
 {{- /* The job waits for kubectl attach, and its stdin ends with that of kubectl. */ -}}
-{{ include "accede.job" (list . "restore" 0 (dict "args" (list "restore" "-" "--data-dir=/data") "stdin" true "stdinOnce" true)) }}
+{{- $container := dict "stdin" true "stdinOnce" true -}}
+{{- if and .Values.restore (include "accede.store" .) -}}
+{{ include "accede.storeJob" (list . "restore" (dict "container" (set $container "args" (list "restore" "-")))) }}
+{{- else if .Values.restore -}}
+{{ include "accede.volumeJob" (list . "restore" 0 (set $container "args" (list "restore" "-" "--data-dir=/data"))) }}
 {{- $claim := printf "data-%s-0" (include "accede.name" .) }}
 {{- if not (lookup "v1" "PersistentVolumeClaim" .Release.Namespace $claim) }}
 ---
