@@ -4,6 +4,7 @@ mod comparison;
 mod dtm;
 pub(crate) mod peers;
 mod seata;
+pub(crate) mod seata_on_store;
 mod servers;
 
 use std::path::Path;

@@ -1,6 +1,6 @@
 //! Runs the coordinator under test: the real daemon, in its own process.
 
-use std::{path::Path, time::Duration};
+use std::{path::Path, sync::LazyLock, time::Duration};
 
 use accede_proto::{
     header,
@@ -10,7 +10,7 @@ use accede_proto::{
     },
 };
 use accede_tests::daemon::free_port;
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use futures_util::future::try_join_all;
 use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
@@ -18,11 +18,11 @@ use tonic::transport::{Channel, Endpoint};
 use crate::{child::Running, clock};
 
 /// How long the coordinator may take to start.
-const START_TIMEOUT: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval between checks of whether the coordinator has started.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A running coordinator with its own data directory.
+/// A running coordinator, with its own data directory or on a store.
 pub(crate) struct Coordinator {
     pub(crate) running: Running,
     /// The coordinator's URL, like `http://127.0.0.1:7700`.
@@ -100,6 +100,42 @@ impl Coordinator {
         try_join_all(addresses.iter().map(spawn)).await
     }
 
+    /// Starts `count` instances on the store at `url` and returns them, the leader first. `signal`
+    /// is as in [`Self::start_three`].
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub(crate) async fn start_instances(
+        program: &Path,
+        signal: &str,
+        url: &str,
+        count: usize,
+    ) -> anyhow::Result<Vec<Self>> {
+        let mut all = Vec::new();
+        for _ in 0..count {
+            let instance = Self::spawn_instance(program, signal, url)?;
+            all.push(instance.wait_for_leader().await?);
+        }
+        let leader = &all[0];
+        let knows_all = async || {
+            let mut cluster = ClusterClient::new(leader.channel.clone());
+            let members = cluster.list_members(Empty {}).await?.into_inner().members;
+            let following = members
+                .iter()
+                .filter(|one| one.present && one.behind_ms.is_some());
+            ensure!(following.count() == count, "it lists {members:?}");
+            Ok(())
+        };
+        leader.wait_until(knows_all).await?;
+        Ok(all)
+    }
+
+    /// Starts one instance on the store at `url`, without waiting for it.
+    pub(crate) fn spawn_instance(program: &Path, signal: &str, url: &str) -> anyhow::Result<Self> {
+        let name = format!("127.0.0.1:{}", free_port());
+        Self::spawn(&[], program, signal, &["--store", url, "--name", &name])
+    }
+
     fn spawn(
         wrapper: &[String],
         program: &Path,
@@ -119,13 +155,16 @@ impl Coordinator {
         let argv = [
             program.as_os_str(),
             "serve".as_ref(),
-            "--data-dir".as_ref(),
-            data.as_os_str(),
             "--listen".as_ref(),
             listen.as_ref(),
         ];
+        let data_dir =
+            (!flags.contains(&"--store")).then(|| ["--data-dir".as_ref(), data.as_os_str()]);
         let wrapper = wrapper.iter().map(AsRef::as_ref);
-        let argv = wrapper.chain(argv).chain(flags.iter().map(AsRef::as_ref));
+        let argv = wrapper
+            .chain(argv)
+            .chain(data_dir.into_iter().flatten())
+            .chain(flags.iter().map(AsRef::as_ref));
         let running = Running::start("the coordinator", signal, folder, argv)?;
         let address = format!("http://{listen}");
         let channel = Endpoint::from_shared(address.clone())?.connect_lazy();
@@ -136,28 +175,48 @@ impl Coordinator {
         })
     }
 
-    async fn wait_for_leader(mut self) -> anyhow::Result<Self> {
+    async fn wait_for_leader(self) -> anyhow::Result<Self> {
+        let has_leader = async || {
+            ensure!(self.status().await?.leader, "it is not the leader");
+            Ok(())
+        };
+        self.wait_until(has_leader).await?;
+        Ok(self)
+    }
+
+    /// Polls until `check` succeeds, which a coordinator that has started lets it do.
+    ///
+    /// # Errors
+    /// Fails after the time that a start may take, with the last error and the coordinator's output.
+    pub(crate) async fn wait_until(
+        &self,
+        check: impl AsyncFn() -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
         let until = clock::now() + START_TIMEOUT;
-        loop {
-            match self.status().await {
-                Ok(status) if status.leader => return Ok(self),
-                other if clock::now() >= until => {
-                    let problem = other.map_or_else(
-                        |error| format!("{error:#}"),
-                        |_| "it is not the leader".to_owned(),
-                    );
-                    bail!("the coordinator did not start: {problem}; {}", self.tail());
-                }
-                _ => tokio::time::sleep(POLL_INTERVAL).await,
+        while let Err(problem) = check().await {
+            if clock::now() >= until {
+                bail!(
+                    "the coordinator did not start: {problem:#}; {}",
+                    self.tail()
+                );
             }
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
+        Ok(())
+    }
+
+    /// Fails unless `/readyz` succeeds.
+    pub(crate) async fn check_ready(&self) -> anyhow::Result<()> {
+        static HTTP: LazyLock<reqwest::Client> = LazyLock::new(reqwest::Client::new);
+        let response = HTTP.get(format!("{}/readyz", self.address)).send().await?;
+        Ok(response.error_for_status().map(drop)?)
     }
 
     /// Returns the leader's status.
     ///
     /// # Errors
     /// Fails if the coordinator does not respond.
-    pub(crate) async fn status(&mut self) -> anyhow::Result<CoordinatorStatus> {
+    pub(crate) async fn status(&self) -> anyhow::Result<CoordinatorStatus> {
         let status = OperatorClient::new(self.channel.clone())
             .get_status(GetStatusRequest {})
             .await;
@@ -166,25 +225,31 @@ impl Coordinator {
             .into_inner())
     }
 
+    /// Returns this coordinator's own status, even if it does not lead.
+    ///
+    /// # Errors
+    /// Fails if the coordinator does not respond.
+    pub(crate) async fn local_status(&self) -> anyhow::Result<CoordinatorStatus> {
+        let mut request = tonic::Request::new(GetStatusRequest {});
+        request
+            .metadata_mut()
+            .insert(header::READ, header::LOCAL.parse()?);
+        let mut operator = OperatorClient::new(self.channel.clone());
+        Ok(operator.get_status(request).await?.into_inner())
+    }
+
     /// Returns the combined counters of these members since they started.
     ///
     /// # Errors
     /// Fails if a member does not respond.
     pub(crate) async fn total_counters(members: &[Self]) -> anyhow::Result<Counters> {
         let mut counters = Counters::default();
-        for Self { channel, .. } in members {
-            let mut request = tonic::Request::new(GetStatusRequest {});
-            request
-                .metadata_mut()
-                .insert(header::READ, header::LOCAL.parse()?);
-            let status = OperatorClient::new(channel.clone())
-                .get_status(request)
-                .await?
-                .into_inner();
+        for member in members {
+            let status = member.local_status().await?;
             counters.fsyncs += status.forced_writes;
             counters.log_entries = counters.log_entries.max(status.log_index);
             if members.len() > 1 {
-                let seen = ClusterClient::new(channel.clone())
+                let seen = ClusterClient::new(member.channel.clone())
                     .list_members(Empty {})
                     .await?;
                 // Count each request and its response.

@@ -15,6 +15,7 @@ mod quiet;
 mod repeat;
 mod report;
 mod services;
+mod store;
 mod tc;
 
 use std::{net::SocketAddr, path::PathBuf, process::ExitCode};
@@ -54,7 +55,7 @@ enum Command {
     },
     /// Measure the coordinator with durable two-branch transactions over the network.
     Tc(tc::Options),
-    /// Compare three coordinators with one: throughput, overload and failover time.
+    /// Compare a Raft cluster and a log in PostgreSQL with a single node, and with Seata.
     Cluster(tc::cluster::Options),
     /// Measure the console's page latency and the cost of its viewers.
     Console(tc::console::Options),

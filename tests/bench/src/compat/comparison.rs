@@ -146,9 +146,9 @@ impl Row for Figures {
     }
 }
 
-struct Round {
-    per_s: f64,
-    answered_per_s: f64,
+pub(super) struct Round {
+    pub(super) per_s: f64,
+    pub(super) answered_per_s: f64,
     latency_us: Histogram<u64>,
     cpu: Duration,
 }
@@ -158,7 +158,7 @@ enum Client {
     Dtm(dtm::Client),
 }
 
-async fn measure(
+pub(super) async fn measure(
     server: &Server,
     workload: Workload,
     in_flight: u32,

@@ -48,13 +48,20 @@ impl Server {
     }
 
     pub(super) async fn seata(libraries: &Path) -> anyhow::Result<Self> {
-        let flags = "-Xmx2g -Dlog.home=. -Dlogging.level.root=warn -Dseata.store.file.flush-disk-mode=sync \
-                     -Dseata.store.file.flushDiskMode=sync io.seata.server.ServerApplication";
+        let store = "-Dseata.store.file.flush-disk-mode=sync -Dseata.store.file.flushDiskMode=sync";
+        Self::seata_with(libraries, store).await
+    }
+
+    /// `store` has the flags that configure where it keeps its transactions.
+    pub(super) async fn seata_with(libraries: &Path, store: &str) -> anyhow::Result<Self> {
+        let flags = format!(
+            "-Xmx2g -Dlog.home=. -Dlogging.level.root=warn {store} io.seata.server.ServerApplication"
+        );
         let java = ["java", "-cp", &format!("{}/*", existing(libraries)?)];
         // A long warm-up lets the JIT compile the server's hot code.
         let server = Self {
             warm_up: Duration::from_secs(20),
-            ..Self::start("Seata", &java, flags, DEFAULT_PORTS)?
+            ..Self::start("Seata", &java, &flags, DEFAULT_PORTS)?
         };
         server.listening(DEFAULT_PORTS.0).await
     }

@@ -1,28 +1,38 @@
-//! `cluster`: runs the `tc` workload on one and three members, under overload, and across leader
-//! failures.
+//! `cluster`: compares the three places for the log: a single node, Raft, and PostgreSQL.
 
-use std::{path::Path, time::Duration};
+mod failover;
+mod load;
+mod seata;
+mod start;
 
-use accede_tm_client::TransactionClient;
-use anyhow::Context as _;
-use clap::Args;
-use serde::Serialize;
-
-use super::{MAX_IN_FLIGHT, Measured, load::Load, with_load};
-use crate::{
-    clock,
-    coordinator::Coordinator,
-    report::{self, Row, Sample, median, progress, rounded},
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
 };
 
-/// The number of transactions in flight that saturates a coordinator.
-const SATURATED: usize = 1024;
+use clap::{Args, ValueEnum};
+use serde::Serialize;
+
+use super::MAX_IN_FLIGHT;
+use crate::{
+    coordinator::Coordinator,
+    network_namespace,
+    report::{self, Row, Sample, median, progress, rounded},
+    store::Store,
+};
 
 #[derive(Debug, Args)]
 #[command(after_help = EXPLANATION)]
 pub(crate) struct Options {
+    /// What to measure.
+    #[arg(
+        long,
+        value_delimiter = ',',
+        default_value = "throughput,baseline,overload,failover,seata,start"
+    )]
+    part: Vec<Part>,
     /// Transactions in flight.
-    #[arg(long, value_delimiter = ',', default_values_t = [16, 256],
+    #[arg(long, value_delimiter = ',', default_values_t = [1, 16, 256],
           value_parser = clap::value_parser!(u64).range(1..=MAX_IN_FLIGHT))]
     in_flight: Vec<u64>,
     /// Rounds per load level; the median is reported.
@@ -34,166 +44,221 @@ pub(crate) struct Options {
     /// Number of times that the leader is killed, and that it is stopped gracefully.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(0..=1000))]
     kills: u32,
+    /// Number of instances on the store, except in failover and start.
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=9))]
+    instances: u8,
+    /// Open transactions when an instance starts. Ten times as many are measured too.
+    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    open: u32,
+    /// Another `accede` binary, such as that of an earlier commit.
+    #[arg(long, value_name = "PROGRAM")]
+    baseline: Option<PathBuf>,
+    /// Directory with the libraries of Seata server 2.0.0; ./dev bench sets it if Maven is
+    /// installed.
+    #[arg(long, env = "SEATA_SERVER", value_name = "FOLDER")]
+    seata_server: Option<PathBuf>,
 }
 
 const EXPLANATION: &str = "\
-Runs the transactions of `tc`. One node and three nodes alternate, freshly started each time, without
-TLS. All members and the load generator share this machine and its disk.
+Runs the transactions of `tc` on one node, on three nodes, and on instances with a store in PostgreSQL.
+They alternate, freshly started each time, with fsync and without TLS. All processes share this machine
+and its disk. A ratio is the median of the ratios within each round.
 
-  overload   best is the rate with 1024 in flight or, if higher, the completion rate when 1.5 times as
-             many arrive. Transactions then arrive at three times the best rate, whether or not earlier
-             ones have ended. After a refused begin, the load generator rejects arrivals for the delay
-             that the coordinator asked for, as the client library does.
-  no commit  time from signaling the leader until a client of the library commits again";
+Parts:
+  throughput  with a fixed number of transactions in flight
+  baseline    the same on one and three nodes, alternating with the binary of --baseline
+  overload    best is the rate with 1024 in flight or, if higher, the completion rate when 1.5 times as
+              many arrive. Transactions then arrive at three times the best rate, whether or not earlier
+              ones have ended. After a refused begin, the load generator rejects arrivals for the delay
+              that the coordinator asked for, as the client library does
+  failover    time from signaling the leader until a client of the library commits again
+  seata       the store against Seata with store.mode=db on the same server, as in `peers`. Seata starts
+              phase two up to 1 s after its response, so its rate is given with and without phase two;
+              Accede's always includes it. All parts then run in a network namespace with only loopback
+  start       time from starting an instance until it is ready and has all open transactions, which have
+              no branches: as a standby, and as the successor of the only instance";
 
-#[derive(Debug, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Part {
+    Throughput,
+    Baseline,
+    Overload,
+    Failover,
+    Seata,
+    Start,
+}
+
+/// Where the log is. Each has a column in the results.
+#[derive(Clone, Copy, Debug)]
+enum Log {
+    OneNode,
+    ThreeNodes,
+    Store,
+}
+
+#[derive(Debug, Default, Serialize)]
 struct Figure {
     what: String,
     one_node: Option<f64>,
-    three_nodes: f64,
+    three_nodes: Option<f64>,
+    store: Option<f64>,
 }
 
 impl Row for Figure {
     fn head() -> Vec<&'static str> {
-        vec!["", "1 node", "3 nodes"]
+        vec!["", "1 node", "3 nodes", "store"]
     }
 
     fn cells(&self) -> Vec<String> {
-        let one_node = self.one_node.map(|value| value.to_string());
-        vec![
-            self.what.clone(),
-            one_node.unwrap_or_default(),
-            self.three_nodes.to_string(),
-        ]
+        let values = [self.one_node, self.three_nodes, self.store];
+        let values = values.map(|value| value.map(|value| value.to_string()).unwrap_or_default());
+        [self.what.clone()].into_iter().chain(values).collect()
     }
 }
 
-/// The figures of one round, each with its label.
-type NamedFigures = Vec<(&'static str, f64)>;
+/// What all parts share.
+struct Bench<'a> {
+    options: &'a Options,
+    accede: &'a Path,
+    store: Store,
+    rows: Vec<Figure>,
+}
+
+impl Bench<'_> {
+    fn time(&self) -> Duration {
+        Duration::from_secs(self.options.seconds)
+    }
+
+    /// Starts coordinators with an empty log, and returns them, the leader first. `signal` stops
+    /// them, unless it is a single node.
+    async fn start(
+        &self,
+        log: Log,
+        program: &Path,
+        signal: &str,
+    ) -> anyhow::Result<Vec<Coordinator>> {
+        match log {
+            Log::OneNode => Ok(vec![Coordinator::start(program).await?]),
+            Log::ThreeNodes => Coordinator::start_three(program, signal).await,
+            Log::Store => Ok(self
+                .start_instances(self.options.instances.into(), signal)
+                .await?
+                .1),
+        }
+    }
+
+    /// Starts instances on an empty store. Also returns its URL.
+    async fn start_instances(
+        &self,
+        count: usize,
+        signal: &str,
+    ) -> anyhow::Result<(String, Vec<Coordinator>)> {
+        let url = self.store.create("accede").await?;
+        let instances = Coordinator::start_instances(self.accede, signal, &url, count).await?;
+        Ok((url, instances))
+    }
+
+    /// Puts the median of `values` into the row `what`, which it adds if necessary.
+    fn note(&mut self, what: String, log: Log, values: impl IntoIterator<Item = f64>) {
+        let at = self.rows.iter().position(|row| row.what == what);
+        let at = at.unwrap_or_else(|| {
+            self.rows.push(Figure {
+                what,
+                ..Figure::default()
+            });
+            self.rows.len() - 1
+        });
+        let row = &mut self.rows[at];
+        let cell = match log {
+            Log::OneNode => &mut row.one_node,
+            Log::ThreeNodes => &mut row.three_nodes,
+            Log::Store => &mut row.store,
+        };
+        *cell = Some(rounded_median(values));
+    }
+}
 
 /// Runs `cluster` and prints its table or JSON.
 ///
 /// # Errors
 /// Fails if a process does not start or a transaction does not commit.
 pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow::Result<()> {
-    let time = Duration::from_secs(options.seconds);
-    let mut rows = Vec::new();
-    for &in_flight in &options.in_flight {
-        let measure = async |all: &[Coordinator]| {
-            Ok(named(
-                with_load(&all[0].address, in_flight as usize, time, all).await?,
-            ))
-        };
-        rows.extend(compare(&format!("{in_flight} in flight"), options, accede, measure).await?);
+    if options.part.contains(&Part::Seata) && options.seata_server.is_some() {
+        network_namespace::enter()?;
     }
-    rows.extend(
-        compare("overload", options, accede, async |all| {
-            overload(all, time).await
-        })
-        .await?,
-    );
-    for signal in ["KILL", "TERM"] {
-        let mut times = Vec::new();
-        for round in 1..=options.kills {
-            progress(format!("SIG{signal} {round} of {}", options.kills));
-            times.push(failover_time(accede, signal).await?.as_secs_f64());
-        }
-        let Some(longest) = times.iter().copied().reduce(f64::max) else {
-            continue;
-        };
-        for (which, seconds) in [
-            ("median", rounded_median(times)),
-            ("longest", rounded(longest)),
-        ] {
-            rows.push(Figure {
-                what: format!("no commit after SIG{signal}: {which} s"),
-                one_node: None,
-                three_nodes: seconds,
-            });
+    report::print(&measure(options, accede).await?, json)
+}
+
+async fn measure(options: &Options, accede: &Path) -> anyhow::Result<Vec<Figure>> {
+    let mut bench = Bench {
+        options,
+        accede,
+        store: Store::start().await?,
+        rows: Vec::new(),
+    };
+    for part in &options.part {
+        match part {
+            Part::Throughput => bench.throughput().await?,
+            Part::Baseline => match &options.baseline {
+                Some(program) => bench.against_baseline(program).await?,
+                None => progress("skipping the baseline: pass its binary with --baseline"),
+            },
+            Part::Overload => bench.overload().await?,
+            Part::Failover => bench.failover().await?,
+            Part::Seata => match &options.seata_server {
+                Some(libraries) => bench.against_seata(libraries).await?,
+                None => progress("skipping the Seata server: it requires a JDK and Maven"),
+            },
+            Part::Start => bench.start_time().await?,
         }
     }
-    report::print(&rows, json)
+    bench.store.running.stop().await?;
+    Ok(bench.rows)
 }
 
 pub(super) fn rounded_median(values: impl IntoIterator<Item = f64>) -> f64 {
     rounded(median(values.into_iter().map(Sample::quiet)))
 }
 
-async fn compare(
-    load: &str,
-    options: &Options,
-    accede: &Path,
-    measure: impl AsyncFn(&[Coordinator]) -> anyhow::Result<NamedFigures>,
-) -> anyhow::Result<Vec<Figure>> {
-    let on = async |members: Vec<Coordinator>| {
-        let measured = measure(&members).await.with_context(|| members[0].tail())?;
-        for member in members {
-            member.stop().await?;
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Arguments {
+        #[command(flatten)]
+        options: Options,
+    }
+
+    #[tokio::test]
+    async fn short_run_reports_each_ratio_for_the_logs_that_have_it() {
+        let accede = accede_tests::daemon::binary();
+        let arguments = "cluster --part throughput,baseline,failover,start --in-flight 4 --rounds 1 \
+                         --seconds 1 --kills 1 --open 100";
+        let mut options = Arguments::parse_from(arguments.split(' ')).options;
+        options.baseline = Some(accede.to_owned());
+        let rows = measure(&options, accede).await.unwrap();
+        for (what, expected) in [
+            ("4 in flight: ratio to 1 node", [false, true, true]),
+            ("4 in flight: ratio to the baseline", [true, true, false]),
+            (
+                "no commit after SIGKILL: ratio to election_timeout",
+                [false, true, true],
+            ),
+            (
+                "start as a standby: ratio of 1000 open to 100",
+                [false, false, true],
+            ),
+            (
+                "start as the leader: ratio of 1000 open to 100",
+                [false, false, true],
+            ),
+        ] {
+            let row = rows.iter().find(|row| row.what == what).expect(what);
+            let cells = [row.one_node, row.three_nodes, row.store];
+            assert_eq!(cells.map(|cell| cell > Some(0.0)), expected, "{row:?}");
         }
-        anyhow::Ok(measured)
-    };
-    let (mut one, mut three) = (Vec::new(), Vec::new());
-    for round in 1..=options.rounds {
-        progress(format!("{load}, round {round} of {}", options.rounds));
-        one.push(on(vec![Coordinator::start(accede).await?]).await?);
-        three.push(on(Coordinator::start_three(accede, "KILL").await?).await?);
     }
-    let figures = one[0].iter().enumerate().map(|(at, (name, _))| Figure {
-        what: format!("{load}: {name}"),
-        one_node: Some(rounded_median(one.iter().map(|round| round[at].1))),
-        three_nodes: rounded_median(three.iter().map(|round| round[at].1)),
-    });
-    Ok(figures.collect())
-}
-
-fn named(measured: Measured) -> NamedFigures {
-    vec![
-        ("transactions/s", measured.transactions_per_s),
-        ("p50 µs", measured.p50_us),
-        ("p99 µs", measured.p99_us),
-        ("fsyncs each", measured.fsyncs_each),
-        ("messages with clients each", measured.messages_each),
-        (
-            "messages between members each",
-            measured.member_messages_each,
-        ),
-    ]
-}
-
-async fn overload(members: &[Coordinator], time: Duration) -> anyhow::Result<NamedFigures> {
-    let leader = &members[0].address;
-    let busy = with_load(leader, SATURATED, time, &[])
-        .await?
-        .transactions_per_s;
-    let load = Load::open_loop(leader).await?;
-    // Overload queues more requests and so batches them into larger log entries. The best rate may
-    // therefore exceed `busy`, which was measured with a fixed number in flight.
-    let best = busy.max(load.offer(1.5 * busy, time).await?);
-    load.offer(3.0 * best, time / 2).await?;
-    load.reset_latency();
-    let finished = load.offer(3.0 * best, time).await?;
-    Ok(vec![
-        ("best/s", best),
-        ("finished/s", finished),
-        ("share of the best", finished / best),
-        ("p99 µs", load.latency().value_at_quantile(0.99) as f64),
-    ])
-}
-
-async fn failover_time(accede: &Path, signal: &str) -> anyhow::Result<Duration> {
-    let mut members = Coordinator::start_three(accede, signal).await?;
-    let client = TransactionClient::connect(&members[0].address).await?;
-    let commit = async || {
-        let options = accede_tm_client::Options::new("bench");
-        anyhow::Ok(client.begin(options).await?.commit().await?)
-    };
-    // Wait a random time, so that the signal may arrive at any point between two heartbeats.
-    let until = clock::now() + Duration::from_millis(rand::random_range(300..600));
-    while clock::now() < until {
-        commit().await?;
-    }
-    let signalled = clock::now();
-    members.remove(0).stop().await?;
-    commit().await?;
-    Ok(clock::now() - signalled)
 }

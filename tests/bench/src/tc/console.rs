@@ -74,7 +74,7 @@ impl Row for Figure {
 /// # Errors
 /// Fails if the daemon does not start, a page fails, or a transaction does not commit.
 pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow::Result<()> {
-    let mut daemon = Coordinator::start(accede).await?;
+    let daemon = Coordinator::start(accede).await?;
     let (console, mut rows) = (format!("{}/console", daemon.address), Vec::new());
     let mut note = |what: &str, value| {
         rows.push(Figure {
@@ -161,7 +161,8 @@ pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow:
     report::print(&rows, json)
 }
 
-async fn open(address: &str, count: u32) -> anyhow::Result<Vec<GlobalTransaction>> {
+/// Begins this many transactions without branches.
+pub(super) async fn open(address: &str, count: u32) -> anyhow::Result<Vec<GlobalTransaction>> {
     progress(format!("opening {count} transactions"));
     let (client, mut all) = (TransactionClient::builder(address).build()?, Vec::new());
     while all.len() < count as usize {
