@@ -27,7 +27,7 @@ declare -A needs=(
     [browser]='postgres mariadb chromium prometheus'
     [guide]='postgres curl git venv pipx node compose'
     [matrix]='postgres mariadb redis ip faketime java'
-    [kubernetes]='ip venv helm'
+    [kubernetes]='postgres ip venv helm'
 )
 
 area_coordinator() {
@@ -157,6 +157,7 @@ area_databases() {
     fi
     demo_run --database mysql --mode at "${scenarios[@]}"
     for mode in xa tcc saga; do slow demo_run --database mysql --mode "$mode" "${scenarios[@]}"; done
+    slow demo_run --store --database mysql
 }
 
 area_adapters() {
@@ -186,7 +187,7 @@ area_guide() {
 }
 
 area_matrix() {
-    local mode scenarios
+    local database mode scenarios
     read -ra scenarios <<<"$(short_scenarios)"
     slow suite coordinator/core:stories small_worlds::
     suite tests/models:models
@@ -194,7 +195,8 @@ area_matrix() {
     suite tests/fuzz:replay
     suite tests/fuzz:corpus
     suite tests/fuzz:lib
-    suite tests/bench:accede-bench
+    suite tests/bench:accede-bench --skip cluster::
+    version=cluster slow suite tests/bench:accede-bench cluster::
     slow suite tests/bench:orders in_rust
     version='in Java' slow suite tests/bench:orders in_java
     for mode in xa tcc saga 3pc; do demo_run --mode "$mode"; done
@@ -205,11 +207,17 @@ area_matrix() {
     demo_run --database mariadb --mode tcc "${scenarios[@]}"
     demo_run --database sqlite "${scenarios[@]}"
     slow demo_run --cluster
+    demo_run --store --scenario=leader-killed
+    for database in postgres mariadb; do slow demo_run --store --database "$database"; done
     alone suite tests/system:cluster hosts::
 }
 
 area_kubernetes() {
     chart_run chart
     alone chart_run restart
-    if [ "${ACCEDE_TEST_LONG:-}" = 1 ]; then alone chart_run recipes; fi
+    alone chart_run store
+    if [ "${ACCEDE_TEST_LONG:-}" = 1 ]; then
+        alone chart_run recipes
+        alone chart_run store_recipes
+    fi
 }

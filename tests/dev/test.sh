@@ -282,7 +282,7 @@ run_tests() {
     if $long && [[ " ${areas[*]} " = *' databases '* ]]; then wanted+=(oldest-mysql); fi
     if $long && [[ " ${areas[*]} " = *' compat '* ]]; then wanted+=(rnacos); fi
     if $long && [[ " ${areas[*]} " = *' guide '* ]]; then wanted+=(recent-go java); fi
-    if [ "${ACCEDE_TEST_LONG:-}" = 1 ] && [[ " ${areas[*]} " = *' kubernetes '* ]]; then wanted+=(postgres api-server); fi
+    if [ "${ACCEDE_TEST_LONG:-}" = 1 ] && [[ " ${areas[*]} " = *' kubernetes '* ]]; then wanted+=(api-server); fi
     if $all; then
         wanted+=(linters shellcheck)
         need_packages "${wanted[@]}"
