@@ -360,3 +360,5 @@ const _: () = assert!(
     (ARCHIVE_BATCH_BYTES + 2 * ARCHIVE_LINE_BYTES) as u64 <= MIN_ARCHIVE_BYTES / ARCHIVE_FILES
 );
 const _: () = assert!(MIN_ARCHIVE_BYTES <= ARCHIVE_BYTES);
+// Whatever fits in the smallest segment must also fit in a row of a store.
+const _: () = assert!(MIN_SEGMENT_BYTES <= accede_log::rows::limits::ENTRY_BYTES as u64);
