@@ -220,9 +220,14 @@ impl Peer {
     fn lock_keys(&self, rows: &str) -> Checked<Vec<LockKey>> {
         let count = names::lock_keys(rows).count();
         at_most("the number of rows", count, MAX_SEATA_LOCKS)?;
-        // Compute how many bytes of lock keys fit in one log segment. The log entry also holds a
-        // few bytes of overhead for each key, and other commands.
-        let room = self.context.config.segment_bytes as usize - 2 * BATCH_BYTES - 4 * count;
+        // Compute how many bytes of lock keys fit in one log segment, or in one row of a store. The
+        // log entry also holds a few bytes of overhead for each key, and other commands.
+        let config = &self.context.config;
+        let most = match config.store {
+            Some(_) => accede_log::rows::limits::ENTRY_BYTES,
+            None => config.segment_bytes as usize,
+        };
+        let room = most - 2 * BATCH_BYTES - 4 * count;
         let (mut keys, mut bytes) = (Vec::<LockKey>::with_capacity(count), 0);
         for (table, key) in names::lock_keys(rows) {
             let table = table[..table.floor_char_boundary(MAX_NAME_BYTES)].to_lowercase();
@@ -233,7 +238,7 @@ impl Peer {
                 keys.push(key.as_bytes().into());
             }
         }
-        let what = match room < MAX_SEATA_LOCK_BYTES {
+        let what = match room < MAX_SEATA_LOCK_BYTES && config.store.is_none() {
             true => "the total size of the rows' keys (in bytes, limited by segment_bytes)",
             false => "the total size of the rows' keys (in bytes)",
         };
