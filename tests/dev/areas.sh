@@ -17,11 +17,11 @@ core_areas=(agent system coordinator client demo cluster)
 all_areas=(guide packages compat agent system brokers databases adapters browser coordinator client demo matrix kubernetes cluster)
 
 declare -A needs=(
-    [coordinator]='' [client]='' [cluster]='curl'
+    [coordinator]='' [client]='' [cluster]='postgres mariadb curl'
     [agent]='postgres mariadb' [system]='postgres mariadb' [demo]='postgres'
     [compat]='postgres mariadb java recent-go pip etcd'
     [packages]='postgres mariadb curl git venv node recent-go java libpq'
-    [databases]='postgres mariadb mysql galera pgbouncer'
+    [databases]='postgres mariadb mysql galera pgbouncer curl'
     [adapters]='postgres mariadb'
     [brokers]='postgres mariadb java nats rabbitmq kafka redis zookeeper'
     [browser]='postgres mariadb chromium prometheus'
@@ -81,14 +81,31 @@ area_system() {
     version=held RUST_TEST_THREADS=4 suite tests/system:proxy held:: --skip held::bank::
     version='held, with kills' RUST_TEST_THREADS=3 suite tests/system:proxy held::bank::
     if $long; then version=memory alone suite tests/system:proxy held::memory:: --ignored --nocapture; fi
-    suite tests/system:compat --skip on_java:: --skip on_go:: --skip on_python:: --skip on_etcd:: --skip on_rnacos:: --skip in_minutes_
+    local raw_frames=(--skip={on_java,on_go,on_python,on_etcd,on_rnacos}:: --skip in_minutes_)
+    suite tests/system:compat "${raw_frames[@]}"
+    if $long; then
+        # The same with the daemon's log in a database, except for the tests of its files.
+        local -x ACCEDE_TEST_STORE=postgres ACCEDE_TEST_KILLS=50
+        version='on a store' RUST_TEST_THREADS=3 suite tests/system:system \
+            --skip={archive,bouncer,bounds,moving,power_loss,pressure,secret_variables,services::restore}::
+        version='on a store' suite tests/system:compat "${raw_frames[@]}" --skip a_hundred_thousand_uuids
+    fi
+}
+
+# on_store FILTER…: the cluster's tests with the log in a database. They mostly wait.
+on_store() {
+    local more=()
+    if $long; then more=(--include-ignored); fi
+    version='on a store' RUST_TEST_THREADS=4 suite tests/system:cluster "$@" "${more[@]}"
 }
 
 area_cluster() {
     suite tests/raft-sim:raft_sim
     suite tests/raft-sim:store_sim
     suite tests/sim:runs
-    alone suite tests/system:cluster --skip hosts:: --skip released_cluster
+    alone suite tests/system:cluster --skip hosts:: --skip released_cluster \
+        --skip=::on_{postgres,mariadb,pgbouncer,mysql}
+    alone on_store ::on_postgres ::on_mariadb
 }
 
 area_demo() {
@@ -150,6 +167,7 @@ area_databases() {
     RUST_TEST_THREADS=4 suite coordinator/store:store pgbouncer::
     ACCEDE_TEST_SERVER=mysql RUST_TEST_THREADS=4 suite coordinator/store:store contract::mariadb::
     version=rest ACCEDE_TEST_SERVER=mysql slow suite coordinator/store:store mariadb:: --skip contract::
+    on_store ::on_pgbouncer ::on_mysql
     if $long; then
         on_oldest_mysql suite rm-agent:lib mariadb:: --skip galera::
         on_oldest_mysql suite coordinator/store:store mariadb::

@@ -20,6 +20,7 @@ missing_packages() {
             { has mariadbd && has mariadb-install-db && has my_print_defaults; } ||
                 echo mariadb-server-core mariadb-client-core
             ;;
+        mariadb-dump) has mariadb-dump || echo mariadb-client ;;
         galera) [ -e /usr/lib/galera/libgalera_smm.so ] || echo galera-4 ;;
         chromium) has chromium || has chromium-browser || has google-chrome || echo chromium ;;
         ip) has ip || echo iproute2 ;;

@@ -281,6 +281,7 @@ run_tests() {
     want_areas "${areas[@]}"
     if $long && [[ " ${areas[*]} " = *' databases '* ]]; then wanted+=(oldest-mysql); fi
     if $long && [[ " ${areas[*]} " = *' compat '* ]]; then wanted+=(rnacos); fi
+    if $long && [[ " ${areas[*]} " =~ \ (cluster|databases)\  ]]; then wanted+=(mariadb-dump); fi
     if $long && [[ " ${areas[*]} " = *' guide '* ]]; then wanted+=(recent-go java); fi
     if [ "${ACCEDE_TEST_LONG:-}" = 1 ] && [[ " ${areas[*]} " = *' kubernetes '* ]]; then wanted+=(api-server); fi
     if $all; then

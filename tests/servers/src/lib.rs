@@ -7,8 +7,10 @@ pub mod broker;
 mod generated;
 pub mod launch;
 pub mod mariadb;
+pub mod node;
 mod ports;
 pub mod postgres;
+pub mod relay;
 pub mod scripted;
 
 use std::{
@@ -89,6 +91,17 @@ impl Server {
         self.supervisor
             .map_or(Ok(()), |mut supervisor| supervisor.wait().map(drop))
     }
+}
+
+/// Runs a future on a thread of its own, so that a synchronous function can wait for it even
+/// inside a runtime.
+fn block_on<F: Future<Output: Send>>(future: impl FnOnce() -> F + Send) -> F::Output {
+    let run = || {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = runtime.enable_all().build().expect("a runtime");
+        runtime.block_on(future())
+    };
+    std::thread::scope(|scope| scope.spawn(run).join()).expect("the future does not panic")
 }
 
 /// Creates an empty database as soon as the server answers. Returns its name, which ends in `suffix`.

@@ -109,6 +109,12 @@ pub async fn database() -> String {
     database_on(&server.base_url).await
 }
 
+/// Like [`database`], for a synchronous caller.
+#[must_use]
+pub fn blocking_database() -> String {
+    crate::block_on(database)
+}
+
 /// Like [`database`], but on the given server, which may still be starting.
 ///
 /// # Panics

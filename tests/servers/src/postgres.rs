@@ -43,10 +43,21 @@ fn server() -> &'static Server {
 /// # Panics
 /// If PostgreSQL is not installed or does not respond.
 pub async fn database() -> String {
+    database_with(cleanup::owner_suffix()).await
+}
+
+/// Like [`database`], for a synchronous caller.
+#[must_use]
+pub fn blocking_database() -> String {
+    let suffix = cleanup::owner_suffix();
+    crate::block_on(|| database_with(suffix))
+}
+
+async fn database_with(suffix: String) -> String {
     let server = tokio::task::spawn_blocking(server)
         .await
         .expect("the server starts");
     let admin = format!("{}/postgres", server.base_url);
-    let name = new_database::<PgConnection>(&admin, &cleanup::owner_suffix(), "").await;
+    let name = new_database::<PgConnection>(&admin, &suffix, "").await;
     format!("{}/{name}", server.base_url)
 }

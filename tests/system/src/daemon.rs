@@ -10,6 +10,7 @@ use std::{
 
 use accede_proto::v1::{GetStatusRequest, operator_client::OperatorClient};
 pub use accede_test_servers::free_port;
+use accede_test_servers::{mariadb, postgres};
 use anyhow::{Context as _, bail};
 
 /// How long a start may take on a loaded machine.
@@ -84,6 +85,23 @@ pub fn without_settings(command: &mut Command) {
     }
 }
 
+/// The flags, one per line, for the store that takes the place of a data directory. They are kept
+/// in that directory, so that a restarted daemon finds its log.
+fn store_flags(server: &str, data_dir: &Path) -> anyhow::Result<String> {
+    let file = data_dir.join("store");
+    if !file.exists() {
+        let url = match server {
+            "postgres" => postgres::blocking_database(),
+            "mariadb" => mariadb::blocking_database(),
+            _ => bail!("ACCEDE_TEST_STORE is {server:?}; set it to postgres or mariadb"),
+        };
+        std::fs::create_dir_all(data_dir)?;
+        let name = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
+        std::fs::write(&file, format!("--store={url}\n--name={name}"))?;
+    }
+    Ok(std::fs::read_to_string(file)?)
+}
+
 impl Daemon {
     /// Starts a daemon and waits until it serves.
     ///
@@ -130,7 +148,8 @@ impl Daemon {
         Self::spawn_as(binary(), data_dir, port, &often)
     }
 
-    /// Starts a daemon from `binary` with extra arguments, without waiting for it to serve.
+    /// Starts a daemon from `binary` with extra arguments, without waiting for it to serve. If
+    /// `ACCEDE_TEST_STORE` is `postgres` or `mariadb`, its log is in a database of that server.
     ///
     /// # Errors
     /// If the process cannot be spawned.
@@ -143,9 +162,11 @@ impl Daemon {
         let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let mut command = Command::new(binary);
         command.arg("serve").args(arguments);
-        command
-            .args(["--listen", &addr.to_string(), "--data-dir"])
-            .arg(data_dir);
+        command.args(["--listen", &addr.to_string()]);
+        match std::env::var("ACCEDE_TEST_STORE") {
+            Ok(server) => command.args(store_flags(&server, data_dir)?.lines()),
+            Err(_) => command.arg("--data-dir").arg(data_dir),
+        };
         Self::run(command, addr, data_dir.with_extension("log"))
     }
 

@@ -1,7 +1,8 @@
-//! A MariaDB server that a test can kill.
+//! A MariaDB or MySQL server that a test can kill.
 
 use std::{
-    process::{Child, Stdio},
+    path::PathBuf,
+    process::{Child, Command, Stdio},
     time::Duration,
 };
 
@@ -14,7 +15,8 @@ use crate::{free_port, launch::Kind};
 #[derive(Debug)]
 pub struct MariaDb {
     home: TempDir,
-    port: u16,
+    pub(crate) port: u16,
+    command: Command,
     server: Child,
 }
 
@@ -24,11 +26,28 @@ impl MariaDb {
     /// # Panics
     /// If MariaDB is not installed or does not respond.
     pub async fn start() -> Self {
-        let home = Kind::MariaDb.init(&std::env::temp_dir());
-        let home = home.expect("a new server");
+        Self::start_with(Kind::MariaDb, "--skip-name-resolve").await
+    }
+
+    /// Like [`Self::start`], for either server and with further command-line options.
+    pub(crate) async fn start_with(kind: Kind, options: &str) -> Self {
+        let home = kind.init(&super::memory()).expect("a new server");
         let port = free_port();
-        let server = spawn(&home, port);
-        let mariadb = Self { home, port, server };
+        let words = kind.server(home.path(), port);
+        let mut command = Command::new(&words[0]);
+        command
+            .args(&words[1..])
+            .arg("--innodb-buffer-pool-size=64M")
+            .args(options.split_whitespace())
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
+        let mariadb = Self {
+            server: command.spawn().expect("the script runs"),
+            home,
+            port,
+            command,
+        };
         mariadb.answers().await;
         mariadb
     }
@@ -47,7 +66,7 @@ impl MariaDb {
     /// # Panics
     /// If it does not respond.
     pub async fn up(&mut self) {
-        self.server = spawn(&self.home, self.port);
+        self.server = self.command.spawn().expect("the script runs");
         self.answers().await;
     }
 
@@ -55,6 +74,10 @@ impl MariaDb {
     #[must_use]
     pub fn url(&self, database: &str) -> String {
         format!("mysql://root@127.0.0.1:{}/{database}", self.port)
+    }
+
+    pub(crate) fn data(&self) -> PathBuf {
+        self.home.path().join("data")
     }
 
     async fn answers(&self) {
@@ -75,16 +98,4 @@ impl Drop for MariaDb {
         let _ = self.server.kill();
         let _ = self.server.wait();
     }
-}
-
-fn spawn(home: &TempDir, port: u16) -> Child {
-    Kind::MariaDb
-        .command("run", home.path())
-        .arg(port.to_string())
-        .args(["--skip-name-resolve", "--innodb-buffer-pool-size=64M"])
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()
-        .expect("mariadbd is installed")
 }

@@ -1,6 +1,7 @@
 //! A PostgreSQL server that a test can kill.
 
 use std::{
+    os::unix::fs::{MetadataExt as _, chown},
     path::PathBuf,
     process::{Command, Stdio},
 };
@@ -16,7 +17,7 @@ use crate::{
 #[derive(Debug)]
 pub struct Postgres {
     home: TempDir,
-    port: u16,
+    pub(crate) port: u16,
     settings: &'static str,
 }
 
@@ -91,16 +92,32 @@ impl Postgres {
     /// # Panics
     /// If the server is not running.
     pub fn add_lagging_replica(&self) {
+        run(self.base_backup(self.port).arg(self.replica()));
+    }
+
+    /// Starts a replica that streams from this server, which it reaches at `port`.
+    pub(crate) fn streaming_replica(&self, port: u16) -> Self {
+        let replica = Self {
+            home: TempDir::with_prefix("accede-server-").expect("a directory"),
+            port: free_port(),
+            settings: self.settings,
+        };
+        let owner = self.home.path().metadata().expect("it exists").uid();
+        chown(&replica.home, Some(owner), None).expect("the server's user may own it");
         run(self
-            .program("pg_basebackup")
-            .args([
-                "--no-sync",
-                "--checkpoint=fast",
-                "-d",
-                &self.url("postgres"),
-                "-D",
-            ])
-            .arg(self.replica()));
+            .base_backup(port)
+            .arg(replica.data())
+            .arg("--write-recovery-conf"));
+        replica.up();
+        replica
+    }
+
+    /// The command that copies this server into the directory which the caller appends.
+    fn base_backup(&self, port: u16) -> Command {
+        let url = format!("postgres://postgres@127.0.0.1:{port}/postgres");
+        let mut command = self.program("pg_basebackup");
+        command.args(["--no-sync", "--checkpoint=fast", "-d", &url, "-D"]);
+        command
     }
 
     /// Kills the server and fails over to the replica, at the same address.
@@ -120,7 +137,7 @@ impl Postgres {
         format!("postgres://postgres@127.0.0.1:{}/{database}", self.port)
     }
 
-    fn data(&self) -> PathBuf {
+    pub(crate) fn data(&self) -> PathBuf {
         self.home.path().join("data")
     }
 
@@ -128,7 +145,7 @@ impl Postgres {
         self.home.path().join("replica")
     }
 
-    fn program(&self, name: &str) -> Command {
+    pub(crate) fn program(&self, name: &str) -> Command {
         let mut command = Kind::Postgres.command("exec", self.home.path());
         command.arg(name);
         command

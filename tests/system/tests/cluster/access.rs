@@ -8,6 +8,7 @@ use accede_proto::v1::{
     operator_client::OperatorClient,
 };
 use accede_rm_agent::{RmAgent, schema};
+use accede_test_servers::relay::Relay;
 use accede_tests::eventually;
 use accede_tm_client::{Credentials, TransactionClient};
 use anyhow::{Result, ensure};
@@ -16,20 +17,21 @@ use tonic::{Code, Request};
 
 use crate::{
     lists::Lists,
+    logs::{Log, runs},
+    store::UNAVAILABLE,
     world::{SOON, World},
 };
 
 /// Starts a cluster with TLS. Returns it and one of its followers.
-async fn tls_cluster() -> Result<(World, u8)> {
-    let mut world = World::new()?;
+async fn tls_cluster(log: Log) -> Result<(World, u8)> {
+    let mut world = World::on(log).await?;
     world.enable_tls().await?;
     let leader = world.start_all().await?;
     Ok((world, (leader + 1) % 3))
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn client_permissions_follow_their_roles() -> Result<()> {
-    let (world, follower) = tls_cluster().await?;
+async fn client_permissions_follow_their_roles(log: Log) -> Result<()> {
+    let (world, follower) = tls_cluster(log).await?;
     let url = world.url(follower);
     Lists::start(&world, follower).await?.check(&world).await?;
     world.accede("tls create tls --clients stranger").await?;
@@ -96,10 +98,10 @@ async fn client_permissions_follow_their_roles() -> Result<()> {
     );
     Ok(())
 }
+runs!(client_permissions_follow_their_roles: on_raft, on_postgres);
 
-#[tokio::test(flavor = "multi_thread")]
-async fn changed_access_and_tls_files_apply_without_a_restart() -> Result<()> {
-    let (world, follower) = tls_cluster().await?;
+async fn changed_access_and_tls_files_apply_without_a_restart(log: Log) -> Result<()> {
+    let (world, follower) = tls_cluster(log).await?;
     let (file, url) = (world.path("clients"), world.url(follower));
     let before = fs::read_to_string(&file)?;
     let line = world
@@ -134,10 +136,7 @@ async fn changed_access_and_tls_files_apply_without_a_restart() -> Result<()> {
     ensure!((0..3).all(|member| !world.log(member).contains(&token)));
 
     world
-        .accede(&format!(
-            "tls create next --members {}",
-            world.name(follower)
-        ))
+        .accede(&format!("tls create next --members {}", world.ip(follower)))
         .await?;
     for ending in ["key", "pem"] {
         let name = format!("{}.{ending}", world.ip(follower));
@@ -155,14 +154,14 @@ async fn changed_access_and_tls_files_apply_without_a_restart() -> Result<()> {
     world
         .until_says(
             &format!("CA=next/ca.pem cluster status --coordinator {url}"),
-            "voters",
+            "follower",
         )
         .await
 }
+runs!(changed_access_and_tls_files_apply_without_a_restart: on_raft; long: on_postgres);
 
-#[tokio::test(flavor = "multi_thread")]
-async fn member_needs_a_certificate_for_its_name_from_the_cluster_ca() -> Result<()> {
-    let (mut world, follower) = tls_cluster().await?;
+async fn member_needs_a_certificate_for_its_name_from_the_cluster_ca(log: Log) -> Result<()> {
+    let (mut world, follower) = tls_cluster(log).await?;
     world.kill(follower);
     let ip = world.ip(follower);
     world
@@ -181,6 +180,16 @@ async fn member_needs_a_certificate_for_its_name_from_the_cluster_ca() -> Result
         world.start(follower)?;
         world.until_logged(follower, words).await?;
     }
+    if log != Log::Raft {
+        // The instance follows the log, for which it needs only the database, but cannot forward.
+        world
+            .until_says("cluster status", "no authority in tls_ca has signed")
+            .await?;
+        let at = format!("CA=other/ca.pem --coordinator {}", world.url(follower));
+        world.accede(&format!("{at} status --read local")).await?;
+        world.accede(&format!("{at} tx begin")).await.unwrap_err();
+        return Ok(());
+    }
     world
         .until_says("cluster status", "TLS handshake failed")
         .await?;
@@ -192,10 +201,10 @@ async fn member_needs_a_certificate_for_its_name_from_the_cluster_ca() -> Result
     // that it reports varies.
     world.until_says(&its_view, "There is no quorum").await
 }
+runs!(member_needs_a_certificate_for_its_name_from_the_cluster_ca: on_raft, on_postgres);
 
-#[tokio::test(flavor = "multi_thread")]
-async fn follower_serves_the_console_to_a_client_certificate() -> Result<()> {
-    let (mut world, follower) = tls_cluster().await?;
+async fn follower_serves_the_console_to_a_client_certificate(log: Log) -> Result<()> {
+    let (mut world, follower) = tls_cluster(log).await?;
     let (folder, url) = (world.path("tls"), world.url(follower));
     let shows = async |who: &str, path: &str, words: &str| {
         let flags = format!(
@@ -216,9 +225,17 @@ async fn follower_serves_the_console_to_a_client_certificate() -> Result<()> {
     };
     shows("shop", "", "needs the role view").await?;
     shows("admin", "", "Nothing needs attention").await?;
-    shows("admin", "/cluster", "can tolerate losing 1 of them").await?;
-    world.kill((follower + 1) % 3);
-    world.kill((follower + 2) % 3);
-    shows("admin", "", "has no leader").await?;
-    shows("admin", "/cluster", "There is no quorum").await
+    let (of_overview, of_cluster) = if log == Log::Raft {
+        shows("admin", "/cluster", "can tolerate losing 1 of them").await?;
+        world.kill((follower + 1) % 3);
+        world.kill((follower + 2) % 3);
+        ("has no leader", "There is no quorum")
+    } else {
+        shows("admin", "/cluster", &world.name((follower + 1) % 3)).await?;
+        world.store().relays.iter().for_each(Relay::partition);
+        (UNAVAILABLE, UNAVAILABLE)
+    };
+    shows("admin", "", of_overview).await?;
+    shows("admin", "/cluster", of_cluster).await
 }
+runs!(follower_serves_the_console_to_a_client_certificate: on_raft, on_postgres);

@@ -18,18 +18,21 @@ use tokio::{
     time::timeout,
 };
 
-use crate::world::{SOON, World};
+use crate::{
+    logs::{Log, runs},
+    world::{SOON, World},
+};
 
-const SEATA: u16 = 17_791;
+pub(crate) const SEATA: u16 = 17_791;
 const DTM: u16 = 17_789;
 
-async fn ask(seata: &mut TcpStream, code: u8, fields: &[&[u8]]) -> Result<Frame> {
+pub(crate) async fn ask(seata: &mut TcpStream, code: u8, fields: &[&[u8]]) -> Result<Frame> {
     seata.write_all(&frame(ASK, 1, code, fields)).await?;
     timeout(SOON, Frame::read(seata)).await?
 }
 
 /// Connects a Seata client. Retries while there is no leader, as Seata and DTM clients do.
-async fn connect(world: &World, member: u8) -> Result<TcpStream> {
+pub(crate) async fn connect(world: &World, member: u8) -> Result<TcpStream> {
     eventually("a Seata client is registered", SOON, async || {
         let mut seata = TcpStream::connect((world.ip(member), SEATA)).await.ok()?;
         ask(&mut seata, 103, &[&who("2.6.0"), &long("jdbc:shop")])
@@ -49,8 +52,7 @@ async fn submit(world: &World, member: u8, saga: &Value) -> Result<()> {
     .await
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn follower_serves_seata_and_dtm_clients_across_a_failover() -> Result<()> {
+async fn follower_serves_seata_and_dtm_clients_across_a_failover(log: Log) -> Result<()> {
     let (service, is_open) = (
         TcpListener::bind("127.0.0.1:0").await?,
         Arc::new(AtomicBool::new(false)),
@@ -67,7 +69,7 @@ async fn follower_serves_seata_and_dtm_clients_across_a_failover() -> Result<()>
         }
     };
     tokio::spawn(axum::serve(service, Router::new().fallback(step)).into_future());
-    let mut world = World::new()?;
+    let mut world = World::on(log).await?;
     world.more_settings = format!(
         "seata_listen = 'IP:{SEATA}'\ndtm_listen = 'IP:{DTM}'\nsaga_callbacks = ['{url}']\n"
     );
@@ -112,6 +114,7 @@ async fn follower_serves_seata_and_dtm_clients_across_a_failover() -> Result<()>
         .until_says(&format!("tx why {xid}"), "has rolled back")
         .await
 }
+runs!(follower_serves_seata_and_dtm_clients_across_a_failover: on_raft, on_postgres);
 
 /// Connects to every member, as `seata-go` does, and registers only on the first connection.
 async fn connect_as_go(world: &World, members: &[u8]) -> Result<Vec<TcpStream>> {
@@ -131,10 +134,11 @@ async fn connect_as_go(world: &World, members: &[u8]) -> Result<Vec<TcpStream>> 
     .await
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn seata_go_uses_all_members_and_gets_its_orders_from_the_next_leader() -> Result<()> {
+async fn seata_go_uses_all_members_and_gets_its_orders_from_the_next_leader(
+    log: Log,
+) -> Result<()> {
     const DSN: &str = "ann@tcp(db:3306)/shop";
-    let mut world = World::new()?;
+    let mut world = World::on(log).await?;
     world.more_settings = format!("seata_listen = 'IP:{SEATA}'\n");
     let leader = world.start_all().await?;
     let followers = [(leader + 1) % 3, (leader + 2) % 3];
@@ -169,3 +173,4 @@ async fn seata_go_uses_all_members_and_gets_its_orders_from_the_next_leader() ->
         .until_says(&format!("tx why {xid}"), "has rolled back")
         .await
 }
+runs!(seata_go_uses_all_members_and_gets_its_orders_from_the_next_leader: on_raft; long: on_postgres);

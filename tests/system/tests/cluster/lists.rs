@@ -86,7 +86,7 @@ impl Lists {
     /// Waits until transactions that began after this call have committed.
     pub(crate) async fn until_progress(&self) -> Result<()> {
         let enough = self.shared.commits() + 3 * CLIENTS;
-        eventually("transactions commit", SOON, async || {
+        eventually("transactions commit", 2 * SOON, async || {
             (self.shared.commits() > enough).then_some(())
         })
         .await

@@ -3,11 +3,13 @@
 use accede_tm_client::{Error, Options, TransactionClient};
 use anyhow::Result;
 
-use crate::world::{SOON, World};
+use crate::{
+    logs::{Log, runs},
+    world::{SOON, World},
+};
 
-#[tokio::test(flavor = "multi_thread")]
-async fn lock_and_its_waiters_survive_a_failover() -> Result<()> {
-    let mut world = World::new()?;
+async fn lock_and_its_waiters_survive_a_failover(log: Log) -> Result<()> {
+    let mut world = World::on(log).await?;
     let leader = world.start_all().await?;
     let client = TransactionClient::connect(world.url(leader)).await?;
     let lock = client.lock("job").await?;
@@ -27,3 +29,4 @@ async fn lock_and_its_waiters_survive_a_failover() -> Result<()> {
     assert!(waiter.await??.token() > token);
     Ok(())
 }
+runs!(lock_and_its_waiters_survive_a_failover: on_raft, on_postgres);

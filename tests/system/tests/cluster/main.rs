@@ -4,13 +4,16 @@
 
 mod access;
 mod compat;
+mod faults;
 mod hosts;
 mod leaders;
 mod lists;
 mod locks;
+mod logs;
 mod members;
 mod moving;
 mod routine;
 mod slow;
+mod store;
 mod torn;
 mod world;

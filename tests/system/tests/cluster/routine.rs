@@ -4,11 +4,14 @@ use std::fs;
 
 use anyhow::{Result, ensure};
 
-use crate::{lists::Lists, world::World};
+use crate::{
+    lists::Lists,
+    logs::{Log, runs},
+    world::World,
+};
 
-#[tokio::test(flavor = "multi_thread")]
-async fn wiping_each_member_once_the_previous_is_ready_loses_no_commits() -> Result<()> {
-    let mut world = World::new()?;
+async fn wiping_each_member_once_the_previous_is_ready_loses_no_commits(log: Log) -> Result<()> {
+    let mut world = World::on(log).await?;
     let leader = world.start_all().await?;
     let lists = Lists::start(&world, leader).await?;
     for member in [(leader + 1) % 3, (leader + 2) % 3, leader] {
@@ -20,6 +23,7 @@ async fn wiping_each_member_once_the_previous_is_ready_loses_no_commits() -> Res
     lists.until_progress().await?;
     lists.check(&world).await.map(drop)
 }
+runs!(wiping_each_member_once_the_previous_is_ready_loses_no_commits: on_raft, on_postgres);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn status_suggests_recover_only_as_a_last_resort() -> Result<()> {
@@ -60,9 +64,8 @@ async fn status_suggests_recover_only_as_a_last_resort() -> Result<()> {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn members_reach_each_other_without_the_advertised_address() -> Result<()> {
-    let mut world = World::new()?;
+async fn members_reach_each_other_without_the_advertised_address(log: Log) -> Result<()> {
+    let mut world = World::on(log).await?;
     world.enable_tls().await?;
     // Nothing listens on the advertised address.
     world.more_settings = "advertise = 'IP:17799'\n".to_owned();
@@ -77,10 +80,10 @@ async fn members_reach_each_other_without_the_advertised_address() -> Result<()>
     );
     Ok(())
 }
+runs!(members_reach_each_other_without_the_advertised_address: on_raft, on_postgres);
 
-#[tokio::test(flavor = "multi_thread")]
-async fn sessions_work_through_a_balancer_that_always_picks_a_follower() -> Result<()> {
-    let mut world = World::new()?;
+async fn sessions_work_through_a_balancer_that_always_picks_a_follower(log: Log) -> Result<()> {
+    let mut world = World::on(log).await?;
     world.enable_tls().await?;
     world.more_settings = format!("advertise = '{}'\n", world.ip(2));
     world.start_all().await?;
@@ -93,10 +96,10 @@ async fn sessions_work_through_a_balancer_that_always_picks_a_follower() -> Resu
     lists.until_progress().await?;
     lists.check(&world).await.map(drop)
 }
+runs!(sessions_work_through_a_balancer_that_always_picks_a_follower: on_raft, on_postgres);
 
-#[tokio::test(flavor = "multi_thread")]
-async fn certificate_expiry_and_reload_failures_are_reported() -> Result<()> {
-    let mut world = World::new()?;
+async fn certificate_expiry_and_reload_failures_are_reported(log: Log) -> Result<()> {
+    let mut world = World::on(log).await?;
     world.enable_tls().await?;
     world.start_all().await?;
     ensure!(!world.accede("status").await?.contains("Warning"));
@@ -105,7 +108,7 @@ async fn certificate_expiry_and_reload_failures_are_reported() -> Result<()> {
     let before = world.metric(1, expiry).await?;
 
     world
-        .accede(&format!("tls create tls --members {name} --days 3"))
+        .accede(&format!("tls create tls --members {ip} --days 3"))
         .await?;
     world
         .until_says(
@@ -118,7 +121,7 @@ async fn certificate_expiry_and_reload_failures_are_reported() -> Result<()> {
     world.accede("check-config --config 1.toml").await?;
 
     world
-        .accede(&format!("tls create other --members {name}"))
+        .accede(&format!("tls create other --members {ip}"))
         .await?;
     let mut expired = rcgen::CertificateParams::new([ip.to_string()])?;
     expired.not_after = rcgen::date_time_ymd(2020, 2, 2);
@@ -160,3 +163,4 @@ async fn certificate_expiry_and_reload_failures_are_reported() -> Result<()> {
     ensure!((1..5).contains(&world.log(2).matches("refused a login").count()));
     Ok(())
 }
+runs!(certificate_expiry_and_reload_failures_are_reported: on_raft; long: on_postgres);

@@ -1,4 +1,5 @@
-//! A cluster fixture whose members are numbered from 0 and share one settings file.
+//! A cluster fixture whose members are numbered from 0 and share one settings file. They keep their
+//! log with Raft or in a store.
 
 use std::{
     collections::BTreeMap,
@@ -9,24 +10,29 @@ use std::{
     time::Duration,
 };
 
-use accede_tests::{
-    daemon::{Daemon, binary, without_settings},
-    eventually,
-};
+use accede_tests::daemon::{Daemon, binary, without_settings};
 use accede_tm_client::Credentials;
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::{
+    logs::Log,
+    store::{PASSWORD, Store},
+};
+
 pub(crate) const SOON: Duration = Duration::from_secs(40);
 /// The members' port. It differs from the default port, on which a developer's own coordinator may
 /// be listening.
-const PORT: u16 = 17_700;
+pub(crate) const PORT: u16 = 17_700;
+/// How often a condition is checked if that costs a process or a connection.
+const POLL: Duration = Duration::from_millis(100);
 
 pub(crate) struct World {
     daemons: BTreeMap<u8, Daemon>,
     folder: TempDir,
+    store: Option<Store>,
     /// The first three bytes of the members' addresses.
     pub(crate) network: [u8; 3],
     /// The members that the settings file lists. A change applies when a member next starts.
@@ -48,18 +54,56 @@ fn folder() -> std::io::Result<TempDir> {
     }
 }
 
+/// Waits until `attempt` succeeds, or fails with its last error. The limit is generous, because
+/// some waits include the pause after a recovery.
+pub(crate) async fn until<T>(mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
+    let (mut pace, mut last) = (tokio::time::interval(POLL), anyhow!("no response"));
+    pace.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let retrying = async {
+        loop {
+            pace.tick().await;
+            match attempt().await {
+                Ok(found) => return found,
+                Err(error) => last = error,
+            }
+        }
+    };
+    let found = tokio::time::timeout(2 * SOON, retrying).await;
+    found.map_err(|_| last)
+}
+
 impl World {
-    /// Prepares a cluster on loopback addresses that no other test uses.
+    /// Prepares a Raft cluster on loopback addresses that no other test uses.
     pub(crate) fn new() -> Result<Self> {
         Ok(Self {
             daemons: BTreeMap::new(),
             folder: folder()?,
+            store: None,
             network: [127, rand::random_range(1..255), rand::random()],
             configured: vec![0, 1, 2],
             snapshot_entries: 100,
             more_settings: String::new(),
             has_tls: false,
         })
+    }
+
+    /// Prepares a cluster with this log.
+    pub(crate) async fn on(log: Log) -> Result<Self> {
+        match log {
+            Log::Raft => Self::new(),
+            _ => Self::with(Store::shared(log).await?),
+        }
+    }
+
+    /// Prepares instances that share this store.
+    pub(crate) fn with(store: Store) -> Result<Self> {
+        let mut world = Self::new()?;
+        world.store = Some(store);
+        Ok(world)
+    }
+
+    pub(crate) fn store(&mut self) -> &mut Store {
+        self.store.as_mut().expect("the log is in a store")
     }
 
     pub(crate) fn path(&self, name: impl AsRef<Path>) -> PathBuf {
@@ -72,7 +116,10 @@ impl World {
     }
 
     pub(crate) fn name(&self, member: u8) -> String {
-        format!("{}:{}", self.ip(member), PORT + 1)
+        // The instances' certificate does not cover their peer addresses, which may be those of pods.
+        let is_elsewhere = self.store.is_some() && self.has_tls;
+        let host = member + if is_elsewhere { 100 } else { 0 };
+        format!("{}:{}", self.ip(host), PORT + 1)
     }
 
     pub(crate) fn url(&self, member: u8) -> String {
@@ -82,11 +129,23 @@ impl World {
 
     /// Makes members that start from now on use TLS, and accept the clients `admin` and `shop`.
     pub(crate) async fn enable_tls(&mut self) -> Result<()> {
-        let members = [0, 1, 2].map(|member| self.name(member)).join(",");
+        let [first, second, third] = [0, 1, 2].map(|member| self.ip(member));
+        let members = match self.store {
+            None => format!("{first},{second},{third}"),
+            Some(_) => format!("{first} --also {second},{third}"),
+        };
         self.accede(&format!(
             "tls create tls --members {members} --clients admin,shop"
         ))
         .await?;
+        if self.store.is_some() {
+            // Each instance has its own copy of the one certificate.
+            for ending in ["pem", "key"] {
+                let file = |ip| self.path(format!("tls/{ip}.{ending}"));
+                fs::copy(file(first), file(second))?;
+                fs::copy(file(first), file(third))?;
+            }
+        }
         fs::write(
             self.path("clients"),
             "admin operate\nshop decide serve=left,right\n",
@@ -110,12 +169,21 @@ impl World {
         let (ip, name) = (self.ip(member), self.name(member));
         let listen = SocketAddr::from((ip, PORT));
         let mut settings = format!(
-            "name = '{name}'\nlisten = '{listen}'\ndata_dir = 'disk-{member}/data'\n\
-             snapshot_entries = {}\nsegment_bytes = '8MiB'\n",
+            "name = '{name}'\nlisten = '{listen}'\nsnapshot_entries = {}\n",
             self.snapshot_entries
         );
         settings += &self.more_settings.replace("IP", &ip.to_string());
-        if !self.configured.is_empty() {
+        if let Some(store) = &self.store {
+            settings += &format!("store = '{}'\n", store.url(member));
+            for (key, value) in [("peer_listen", &name), ("advertise", &listen.to_string())] {
+                if !settings.contains(key) {
+                    settings += &format!("{key} = '{value}'\n");
+                }
+            }
+        } else {
+            settings += &format!("data_dir = 'disk-{member}/data'\nsegment_bytes = '8MiB'\n");
+        }
+        if self.store.is_none() && !self.configured.is_empty() {
             let members: Vec<_> = self.configured.iter().map(|one| self.name(*one)).collect();
             settings += &format!("members = {members:?}\n");
         }
@@ -138,7 +206,7 @@ impl World {
         Ok(())
     }
 
-    /// Starts the members that are not running, and waits until all are voters. Returns the leader.
+    /// Starts the members that are not running, and waits until all take part. Returns the leader.
     pub(crate) async fn start_all(&mut self) -> Result<u8> {
         for member in self.missing() {
             self.start(member)?;
@@ -155,27 +223,22 @@ impl World {
     }
 
     pub(crate) async fn until_healthy(&self) -> Result<u8> {
-        let leader = eventually("the cluster is whole", SOON, async || {
-            let status: Value = self
-                .accede("cluster status --json")
-                .await
-                .ok()?
-                .parse()
-                .ok()?;
-            let members = status["members"].as_array()?.iter();
-            let current =
-                members.filter(|one| one["behind_ms"].as_u64().is_some_and(|ms| ms < 600));
+        until(async || {
+            let status: Value = self.accede("cluster status --json").await?.parse()?;
+            let members = status["members"].as_array().context("no members")?;
+            let is_current = |one: &&Value| {
+                one["present"] == true && one["behind_ms"].as_u64().is_some_and(|ms| ms < 600)
+            };
             let count = self.configured.len();
-            let is_healthy = status["voters"] == count
-                && status["voters_present"] == count
-                && current.count() == count;
-            let leader = self
-                .configured
-                .iter()
-                .find(|one| status["leader"] == self.name(**one));
-            leader.copied().filter(|_| is_healthy)
-        });
-        leader.await
+            let all_vote = status["voters"] == count && status["voters_present"] == count;
+            let is_whole = members.iter().filter(is_current).count() == count
+                && (all_vote || self.store.is_some());
+            let mut configured = self.configured.iter().copied();
+            let leader = configured.find(|one| status["leader"] == self.name(*one));
+            let leader = leader.filter(|_| is_whole);
+            leader.with_context(|| format!("the cluster is not whole: {status}"))
+        })
+        .await
     }
 
     /// Fetches a page as `admin`. Returns the status and the body.
@@ -204,7 +267,27 @@ impl World {
             .await?
             .stdout;
         let (body, status) = std::str::from_utf8(&printed)?.split_at(printed.len() - 3);
+        assert!(!body.contains(PASSWORD), "{page} shows the password");
         Ok(format!("{status} {body}"))
+    }
+
+    /// Waits until a page has this status and contains these words.
+    pub(crate) async fn until_page(
+        &self,
+        member: u8,
+        page: &str,
+        status: u16,
+        words: &str,
+    ) -> Result<()> {
+        until(async || {
+            let found = self.get(member, page).await?;
+            ensure!(
+                found.starts_with(&status.to_string()) && found.contains(words),
+                "{page} of member {member} is not {status} {words:?} but: {found}"
+            );
+            Ok(())
+        })
+        .await
     }
 
     pub(crate) async fn metric(&self, member: u8, name: &str) -> Result<f64> {
@@ -217,11 +300,7 @@ impl World {
     }
 
     pub(crate) async fn until_ready(&self, member: u8) -> Result<()> {
-        eventually("the member is ready", SOON, async || {
-            let answer = self.get(member, "readyz").await.ok()?;
-            answer.starts_with("200").then_some(())
-        })
-        .await
+        self.until_page(member, "readyz", 200, "").await
     }
 
     pub(crate) async fn leader(&self) -> Result<u8> {
@@ -237,11 +316,19 @@ impl World {
         self.daemons.remove(&member);
     }
 
+    pub(crate) fn kill_all(&mut self) {
+        self.daemons.clear();
+    }
+
+    /// Kills a member and removes its files, of which an instance must have none.
     pub(crate) fn wipe(&mut self, member: u8) -> Result<()> {
         self.kill(member);
-        Ok(fs::remove_dir_all(
-            self.path(format!("disk-{member}/data")),
-        )?)
+        let data = self.path(format!("disk-{member}/data"));
+        match self.store {
+            None => fs::remove_dir_all(data)?,
+            Some(_) => ensure!(!self.path("accede-data").exists()),
+        }
+        Ok(())
     }
 
     pub(crate) fn signal(&self, member: u8, signal: Signal) -> Result<()> {
@@ -263,8 +350,10 @@ impl World {
     }
 
     pub(crate) async fn until_logged(&self, member: u8, words: &str) -> Result<()> {
-        eventually(words, SOON, async || {
-            self.log(member).contains(words).then_some(())
+        until(async || {
+            let is_logged = self.log(member).contains(words);
+            ensure!(is_logged, "member {member} has not logged {words:?}");
+            Ok(())
         })
         .await
     }
@@ -298,40 +387,41 @@ impl World {
             .output()
             .await?;
         let printed = String::from_utf8([output.stderr, output.stdout].concat())?;
+        assert!(!printed.contains(PASSWORD), "{printed}");
         ensure!(output.status.success(), "{printed}");
         Ok(printed)
     }
 
     /// Waits until a command prints these words, whether or not it succeeds.
     pub(crate) async fn until_says(&self, command: &str, words: &str) -> Result<()> {
-        let printed = async || {
-            self.accede(command)
-                .await
-                .unwrap_or_else(|error| error.to_string())
-        };
-        let waited = eventually(words, SOON, async || {
-            printed().await.contains(words).then_some(())
-        });
-        ensure!(
-            waited.await.is_ok(),
-            "{command}: no {words:?} in: {}",
-            printed().await
-        );
-        Ok(())
+        until(async || {
+            let printed = self.accede(command).await;
+            let printed = printed.unwrap_or_else(|error| error.to_string());
+            ensure!(
+                printed.contains(words),
+                "{command}: no {words:?} in: {printed}"
+            );
+            Ok(())
+        })
+        .await
     }
 }
 
 impl Drop for World {
-    /// Prints the end of each member's log, which is shown if the test fails.
+    /// Prints the end of each member's log, which is shown if the test fails, and checks that none
+    /// contains the store's password.
     #[expect(clippy::print_stdout, reason = "the test's own output")]
     fn drop(&mut self) {
         for member in 0..4 {
             let log = self.log(member);
-            let lines: Vec<_> = log.lines().collect();
+            let is_news = |line: &&str| !line.contains("decided to roll back");
+            let lines: Vec<_> = log.lines().filter(is_news).collect();
             println!(
                 "--- member {member}\n{}",
                 lines[lines.len().saturating_sub(30)..].join("\n")
             );
+            let is_hidden = !log.contains(PASSWORD) || std::thread::panicking();
+            assert!(is_hidden, "member {member} has logged the password");
         }
     }
 }
