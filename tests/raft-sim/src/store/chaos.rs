@@ -168,9 +168,12 @@ impl Chaos {
             sleep(secs(2)).await;
             self.operate().await;
         }
+        // A new leader may hand over to an isolated newcomer, so one calm look is not enough.
+        let mut was_calm = false;
         for _ in 0..10 {
             let has_trouble = |name: &Name| self.world.trouble(name).is_some();
-            if self.world.leader().is_some() && !self.names.iter().any(has_trouble) {
+            let is_calm = self.world.leader().is_some() && !self.names.iter().any(has_trouble);
+            if std::mem::replace(&mut was_calm, is_calm) && is_calm {
                 break;
             }
             self.operate().await;
@@ -213,6 +216,10 @@ fn run(seed: u64, flaw: Option<Flaw>) -> Result<Outcome, String> {
 }
 
 /// Checks that a default seed fails with one of these messages.
+#[expect(
+    clippy::print_stdout,
+    reason = "the seeds show how easily a bug is found"
+)]
 fn assert_found(bug: impl std::fmt::Debug, flaw: Option<Flaw>, messages: &[&str]) {
     let is_meant = |why: &String| messages.iter().any(|words| why.contains(words));
     let found = DEFAULT_SEEDS
