@@ -22,9 +22,9 @@ const SECRETS: [(&str, &str, &str); 4] = [
 
 async fn shell_with_files() -> Result<Shell> {
     let shell = Shell::new()?;
-    let create = "tls create tls --members 127.0.0.1 --clients admin,stranger";
+    let create = "tls create tls --members 127.0.0.1 --clients oncall,stranger";
     shell.exits(0, create).await?;
-    let clients = format!("# The clients of {PASSWORD}\nadmin operate\n");
+    let clients = format!("# The clients of {PASSWORD}\noncall operate\n");
     fs::write(shell.path("clients"), clients)?;
     Ok(shell)
 }
@@ -78,7 +78,7 @@ async fn daemon_with_secrets_in_variables_checks_its_clients_and_shows_no_secret
                 .ok()
                 .filter(|_| output.status.success())
         };
-        let page = eventually("the console answers", SOON, || get("admin", "settings")).await;
+        let page = eventually("the console answers", SOON, || get("oncall", "settings")).await;
         let page = page.map_err(|error| error.context(daemon.output()))?;
         ensure!(page.contains("variable ACCEDE_TLS_KEY_PEM"), "{page}");
         ensure!(get("stranger", "settings").await.is_none());
