@@ -26,7 +26,7 @@ const VERSION_RETIRED: u32 = 3;
 /// Why a retired directory is refused.
 pub(crate) const RETIRED: &str = "it was retired by `accede backup --final`; use the store or data \
     directory into which that backup was restored. To go back, restore the newest final backup \
-    into an empty directory. Repeating that command gives this directory's backup again";
+    into an empty directory. Repeat `accede backup --final` to get this directory's backup again";
 
 /// The contents of the `IDENTITY` file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

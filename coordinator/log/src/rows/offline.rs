@@ -118,7 +118,10 @@ pub async fn restore<S: StateMachine>(
             &mut database,
             &first,
             "accede restore",
-            "a backup was restored",
+            match backup.is_final() {
+                true => "a final backup was restored; nothing is lost unless it was used before",
+                false => "a backup was restored",
+            },
         )
         .await
     };

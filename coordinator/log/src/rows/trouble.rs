@@ -41,7 +41,7 @@ pub enum Trouble {
     #[error("a newer version has continued the log in a format that it cannot read; upgrade it")]
     NeedsUpgrade,
     /// The log was recovered or restored a moment ago.
-    #[error("the log was recovered or restored, and it waits for the lost leases to expire")]
+    #[error("the log was recovered or restored, and it waits for earlier leases to expire")]
     Pausing,
     /// A restore has begun and not finished.
     #[error("a restore has not finished; if `accede restore` is no longer running, repeat it")]
@@ -49,7 +49,8 @@ pub enum Trouble {
     /// The log was moved by `accede backup --final`.
     #[error(
         "the log was retired by `accede backup --final`; use the store or data directory into \
-         which that backup was restored"
+         which that backup was restored. To go back, restore the newest final backup into an \
+         empty store"
     )]
     Retired,
     /// The tables are damaged, or belong to something else.
