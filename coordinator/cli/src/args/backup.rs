@@ -7,8 +7,8 @@ use clap::{Args, builder::NonEmptyStringValueParser};
 /// The arguments of `accede backup`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-By default, this asks the running coordinator. With --store or --config, it reads the store's tables
-instead, and needs no instance.
+By default, this asks the running coordinator, even if ACCEDE_STORE is set. With --store or --config,
+it reads the store's tables instead, and needs no instance.
 
 To move a coordinator without loss, stop it, take a backup with --final, and restore that backup into
 an empty store or data directory. The old log is retired and never serves again. If the command is
