@@ -30,15 +30,27 @@ struct Effective<'a> {
 /// # Errors
 /// An invalid setting is a usage error, regardless of its source.
 pub(crate) fn load(given: &args::Settings) -> Result<Settings, Failure> {
-    let inputs = Inputs {
+    config::load(&inputs(given)).map_err(usage)
+}
+
+/// Like [`load`], without the checks that matter only to a daemon, such as of its listeners.
+pub(crate) fn read(given: &args::Settings) -> Result<Settings, Failure> {
+    config::read(&inputs(given)).map_err(usage)
+}
+
+fn inputs(given: &args::Settings) -> Inputs {
+    Inputs {
         file: given.file.clone(),
         variables: accede_variables(std::env::vars_os()),
         flags: given.flags.clone(),
-    };
-    config::load(&inputs).map_err(|error| match error {
+    }
+}
+
+fn usage(error: ConfigError) -> Failure {
+    match error {
         ConfigError::Unreadable { .. } => Failure::usage(format!("{error}; see --config")),
         _ => Failure::usage(error),
-    })
+    }
 }
 
 /// Returns the environment variables with Accede's prefix. Invalid UTF-8 is converted lossily, and

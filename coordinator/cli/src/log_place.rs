@@ -32,7 +32,7 @@ impl LogPlace {
             return url.parse().map(Self::Store).map_err(invalid);
         }
         let variable = || std::env::var_os("ACCEDE_CONFIG").map(PathBuf::from);
-        let settings = check_config::load(&args::Settings {
+        let settings = check_config::read(&args::Settings {
             file: given.config.clone().or_else(variable),
             flags: Vec::new(),
         })?;

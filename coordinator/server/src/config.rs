@@ -208,6 +208,26 @@ impl fmt::Display for Raw {
 /// # Errors
 /// [`ConfigError`] names the file, variable or flag, the reason and the allowed values.
 pub fn load(inputs: &Inputs) -> Result<Settings, ConfigError> {
+    let settings = read(inputs)?;
+    settings
+        .server
+        .check()
+        .map_err(|error| ConfigError::Refused {
+            place: settings.place_of(match &error {
+                Error::Setting { setting, .. } => setting,
+                _ => "listen",
+            }),
+            reason: error.to_string(),
+        })?;
+    Ok(settings)
+}
+
+/// Like [`load`], for a command that does not serve: validates each value, but not whether a daemon
+/// could start with all of them.
+///
+/// # Errors
+/// The same as [`load`].
+pub fn read(inputs: &Inputs) -> Result<Settings, ConfigError> {
     let server = ServerConfig::new(DEFAULT_DATA_DIR);
     let mut settings = Settings {
         worker_threads: limits::WORKER_THREADS,
@@ -246,16 +266,6 @@ pub fn load(inputs: &Inputs) -> Result<Settings, ConfigError> {
         )?;
         settings.default_to("snapshot_bytes", &Raw::Number(limits::STORE_SNAPSHOT_BYTES))?;
     }
-    settings
-        .server
-        .check()
-        .map_err(|error| ConfigError::Refused {
-            place: settings.place_of(match &error {
-                Error::Setting { setting, .. } => setting,
-                _ => "listen",
-            }),
-            reason: error.to_string(),
-        })?;
     Ok(settings)
 }
 

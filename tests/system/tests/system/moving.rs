@@ -121,6 +121,7 @@ async fn commands_use_the_store_in_the_settings_but_a_plain_backup_asks_the_daem
     // The variables of an instance's container.
     shell.variables = vec![
         ("ACCEDE_STORE", url),
+        ("ACCEDE_LISTEN", "0.0.0.0:7700".to_owned()),
         ("ACCEDE_DATA_DIR", "data".to_owned()),
     ];
     let daemon = shell.serve("").await?;
