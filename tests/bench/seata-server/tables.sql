@@ -18,3 +18,5 @@ CREATE TABLE lock_table (
     gmt_create timestamp, gmt_modified timestamp);
 CREATE INDEX ON lock_table (xid);
 CREATE INDEX ON lock_table (branch_id);
+
+CREATE TABLE distributed_lock (lock_key text PRIMARY KEY, lock_value text NOT NULL, expire bigint);
