@@ -100,5 +100,5 @@ async fn save(
     counters
         .snapshot_bytes
         .store(content.1.len() as u64, Relaxed);
-    snapshots::trim(&mut database, trimmed).await
+    snapshots::trim(&mut database, at.idx, trimmed).await
 }

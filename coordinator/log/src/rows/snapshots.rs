@@ -120,7 +120,8 @@ pub(super) async fn write(
 }
 
 /// Deletes the rows and snapshots before the oldest snapshot that is kept. A later one stays even
-/// if it looks incomplete, because the list may be out of date.
+/// if it looks incomplete, because the list may be out of date. Snapshots after the row `newest` do
+/// not count: if they were left by a log that was dropped, they would take all rows with them.
 ///
 /// The rows must always be a suffix of the log, because a deposed leader could append into a gap.
 /// Each statement therefore checks that the last row of the one before, `trimmed`, is still gone.
@@ -128,10 +129,13 @@ pub(super) async fn write(
 /// would scan more and more dead rows.
 pub(super) async fn trim(
     database: &mut Connection,
+    newest: u64,
     trimmed: &mut Option<u64>,
 ) -> Result<(), StoreError> {
     let all = list(database).await?;
-    let mut usable = all.iter().filter(|one| complete(one).is_some());
+    let mut usable = all
+        .iter()
+        .filter(|one| one.id.idx <= newest && complete(one).is_some());
     let Some(kept) = usable.nth(SNAPSHOTS_KEPT - 1).map(|one| one.id) else {
         return Ok(());
     };

@@ -136,6 +136,24 @@ async fn damaged_snapshot_is_skipped_unless_it_is_the_last_one() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn snapshots_left_by_a_longer_log_do_not_make_the_leader_trim_all_rows() {
+    let mut former = World::new(0).with(&["a"]).await;
+    former.until_trimmed().await;
+    former.kill_all();
+    let mut left = Vec::from_iter((*former.server().content().parts).clone());
+    for ((id, _), _) in &mut left {
+        id.idx += 1 << 40;
+    }
+    let world = World::new(1);
+    world
+        .server()
+        .commit(|all| Arc::make_mut(&mut all.parts).extend(left));
+    let world = world.with(&["a"]).await;
+    world.until_trimmed().await;
+    world.with(&["b"]).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn panic_in_the_state_machine_fails_the_log_on_every_instance() {
     let world = World::new(0).with(&["a", "b"]).await;
     let log = world.log("a").unwrap();
