@@ -249,6 +249,7 @@ pub fn read(inputs: &Inputs) -> Result<Settings, ConfigError> {
         settings.take(&place, &name, &raw)?;
     }
     settings.take_secrets(&inputs.variables)?;
+    settings.refuse_empty_store()?;
     // DTM clients choose their own gids and may resend one much later, so retain transactions
     // longer.
     let serves_dtm = settings
@@ -387,6 +388,22 @@ impl Settings {
             (slot.1, slot.2) = (setting.kind.show(setting.key, &value), place.clone());
         }
         Ok(())
+    }
+
+    /// A secret that the platform failed to supply must not start an empty log in `data_dir`: with
+    /// `cluster_id` set, that log would take the store's open branches for abandoned ones.
+    fn refuse_empty_store(&self) -> Result<(), ConfigError> {
+        match self.place_of("store") {
+            place @ (Place::Variable(_) | Place::Flag(_)) if self.server.store.is_none() => {
+                let reason = "it is empty; set it to the database's URL, or unset it to keep the \
+                              log in data_dir";
+                Err(ConfigError::Refused {
+                    place,
+                    reason: reason.to_owned(),
+                })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Replaces the default of a setting, unless a source has set it.

@@ -73,7 +73,7 @@ pub static SETTINGS: [Setting; 45] = [
     Setting {
         key: "store",
         flag: "store",
-        allowed: "a postgres://, mysql:// or mariadb:// URL; empty: the log is in data_dir",
+        allowed: "a postgres://, mysql:// or mariadb:// URL; unset: the log is in data_dir",
         about: "The database for the log, which any number of instances can share. It excludes \
          members.",
         kind: Kind::Database,

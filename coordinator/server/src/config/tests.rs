@@ -58,9 +58,13 @@ fn every_setting_accepts_its_default_value_from_an_environment_variable() {
     let defaults = loaded(None, &[], &[]).expect("valid");
     for (setting, (key, value, _)) in SETTINGS.iter().zip(&defaults.effective) {
         assert_eq!(setting.key, *key);
+        assert_eq!(setting.flag.replace('-', "_"), setting.key);
+        // An empty ACCEDE_STORE is taken for a missing secret.
+        if *key == "store" {
+            continue;
+        }
         let again = loaded(None, &[(&setting.variable(), value)], &[]).expect("the same value");
         assert_eq!(again.place_of(key), Place::Variable(setting.variable()));
-        assert_eq!(setting.flag.replace('-', "_"), setting.key);
     }
 }
 

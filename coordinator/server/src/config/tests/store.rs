@@ -19,6 +19,19 @@ fn store_lowers_only_the_snapshot_limits_that_were_not_set() {
 }
 
 #[test]
+fn empty_store_variable_or_flag_is_refused_instead_of_starting_a_log_on_disk() {
+    let file = format!("store = \"{URL}\"");
+    for file in [None, Some(&*file)] {
+        let by_variable = refused(file, &[("ACCEDE_STORE", "")], &[]);
+        assert_has(&by_variable, &["variable ACCEDE_STORE: it is empty"]);
+        let by_flag = refused(file, &[], &[("store", "")]);
+        assert_has(&by_flag, &["flag --store: it is empty"]);
+    }
+    let written = loaded(Some("store = \"\""), &[], &[]).expect("valid");
+    assert!(written.server.store.is_none());
+}
+
+#[test]
 fn peer_port_can_be_turned_off_and_on_again() {
     let off = Some("peer_listen = \"off\"");
     let server = loaded(off, &STORE, &[]).expect("valid").server;
