@@ -177,6 +177,12 @@ impl Instance {
         &self.0.own.address
     }
 
+    /// Returns whether no other instance can connect to this one.
+    #[must_use]
+    pub fn is_isolated(&self) -> bool {
+        self.0.own.is_isolated
+    }
+
     /// Returns the leader, if it is another instance that is running and accepts connections.
     #[must_use]
     pub fn leader(&self) -> Option<Leader> {

@@ -210,3 +210,30 @@ fn trust(roots: &mut RootCertStore, authorities: Vec<CertificateDer<'_>>) -> Res
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use accede_log::{
+        LogConfig,
+        rows::{Instance, InstanceConfig},
+    };
+    use accede_store::Database;
+
+    use super::*;
+    use crate::cluster::Peers;
+
+    #[test]
+    fn instance_without_a_peer_port_takes_no_certificate_for_that_of_a_peer() {
+        let made = rcgen::generate_simple_self_signed(["tc.example".to_owned()]).expect("made");
+        let certificate = PeerCertificate(Some(Arc::new(made.cert.der().clone())));
+        let database: Database = "postgres://db.example/accede".parse().expect("valid");
+        for is_isolated in [false, true] {
+            let mut config = InstanceConfig::new("a", || 0);
+            config.address = "https://tc.example:7700".to_owned();
+            config.is_isolated = is_isolated;
+            let instance = Instance::new(config, LogConfig::new(""), Arc::new(database.clone()));
+            let peers = Peers::Store(instance.expect("valid"));
+            assert_eq!(peers.includes(&certificate), !is_isolated);
+        }
+    }
+}

@@ -154,6 +154,8 @@ impl Peers {
             Self::Raft(member) => {
                 (member.names().iter()).any(|name| certificate.is_valid_for(name))
             }
+            // Nobody forwards calls to it, and its address need not be in its own certificate.
+            Self::Store(instance) if instance.is_isolated() => false,
             Self::Store(instance) => {
                 let is_for = |address: &str| certificate.is_valid_for(authority(address));
                 is_for(instance.address()) || self.candidates().any(|one| is_for(&one.address))
