@@ -115,8 +115,9 @@ impl From<Failure> for StoreError {
             ),
             Cause::NoSchema => refusal("create a schema that is in the role's search_path"),
             Cause::NoTable => refusal(
-                "if a dump is being loaded, wait until it is complete; otherwise restore a backup \
-                 into an empty database",
+                "if a dump is being loaded, wait until it is complete. Otherwise, save the state of a \
+                 running instance with `accede backup FILE --read local` before it is restarted, \
+                 and restore a backup into an empty database",
             ),
             Cause::NoColumn => refusal(
                 "a table has the name of one of the log's but other columns, so specify another \
