@@ -19,6 +19,9 @@ struct Standby {
     /// The last `lead` row that this instance sent. It may be in the log although its statement
     /// failed.
     claim: Option<Row>,
+    /// Why that statement failed, until a leader writes. Reads that succeed in between do not show
+    /// that the database takes writes.
+    claim_failure: Option<Trouble>,
 }
 
 impl<S: StateMachine> Replica<S> {
@@ -30,6 +33,7 @@ impl<S: StateMachine> Replica<S> {
         let mut standby = Standby {
             silence: Stopwatch::start(),
             claim: None,
+            claim_failure: None,
         };
         loop {
             let trouble = self.look(&mut standby).await.err();
@@ -47,6 +51,7 @@ impl<S: StateMachine> Replica<S> {
             }
             // With these, each look reads the same rows or the same snapshot again.
             let is_stuck = matches!(trouble, Some(Trouble::NeedsUpgrade | Trouble::Unusable(_)));
+            let trouble = trouble.or_else(|| standby.claim_failure.clone());
             self.instance.set_trouble(trouble);
             sleep(if is_stuck { BEAT } else { POLL }).await;
         }
@@ -54,8 +59,13 @@ impl<S: StateMachine> Replica<S> {
 
     async fn look(&mut self, standby: &mut Standby) -> Result<(), Trouble> {
         let asked = Stopwatch::start();
+        let has_grown = self.catch_up().await?;
+        // Another claim proves nothing: it may be visible while it waits for a replica.
+        if has_grown && self.tail.last().kind != Kind::LEAD {
+            standby.claim_failure = None;
+        }
         // A slow read may have missed rows, and so may a process that was paused.
-        if self.catch_up().await? || asked.elapsed() > self.instance.0.log.election_timeout {
+        if has_grown || asked.elapsed() > self.instance.0.log.election_timeout {
             standby.silence = Stopwatch::start();
         }
         let last = self.tail.last();
@@ -72,7 +82,9 @@ impl<S: StateMachine> Replica<S> {
         } else {
             how
         };
-        if self.try_append(claim.clone(), how).await? {
+        let claimed = self.try_append(claim.clone(), how).await;
+        standby.claim_failure = claimed.clone().err();
+        if claimed? {
             return Ok(());
         }
         if self.catch_up().await? {

@@ -63,6 +63,15 @@ async fn nothing_is_acknowledged_while_the_synchronous_replica_is_down(log: Log)
 runs!(nothing_is_acknowledged_while_the_synchronous_replica_is_down:
     ; long: on_postgres, on_pgbouncer, on_mariadb, on_mysql);
 
+async fn standby_that_can_read_but_not_take_over_names_the_cause(log: Log) -> Result<()> {
+    let mut trial = Trial::without_branches(Store::own(log).await?, "").await?;
+    let (leader, standby) = trial.roles().await?;
+    trial.world.store().primary().set_read_only().await?;
+    trial.world.kill(leader);
+    trial.until_waits(standby, OUTAGE).await
+}
+runs!(standby_that_can_read_but_not_take_over_names_the_cause: on_postgres; long: on_mariadb);
+
 async fn instances_leave_a_former_primary_that_stays_reachable(log: Log) -> Result<()> {
     let mut trial = Trial::start(Store::own(log).await?, "").await?;
     let store = trial.world.store();

@@ -1,6 +1,6 @@
 //! The database goes back in time, and loses rows that it has acknowledged.
 
-use accede_test_servers::relay::Cut;
+use accede_test_servers::relay::{Cut, Relay};
 use anyhow::{Result, ensure};
 
 use super::{
@@ -64,7 +64,12 @@ impl Trial {
         }
         let store = self.world.store();
         match (how, dump) {
-            (_, Some(dump)) => store.primary().load(&dump)?,
+            (_, Some(dump)) => {
+                // MySQL loads a dump statement by statement, and an instance's rows would collide.
+                store.relays.iter().for_each(Relay::partition);
+                store.primary().load(&dump)?;
+                store.reconnect();
+            }
             (Rewind::Failover, _) => store.fail_over().await?,
             _ => {
                 store.primary().revert_disk()?;
