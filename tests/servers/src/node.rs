@@ -39,7 +39,7 @@ pub struct Node {
 #[derive(Debug)]
 enum Process {
     Postgres(Postgres),
-    MariaDb(MariaDb),
+    MariaDb(Box<MariaDb>),
 }
 
 /// Runs statements at a URL of any kind. Returns the first column of the first row, if it is a
@@ -85,7 +85,7 @@ impl Node {
             _ => {
                 let server = with_binary_log(kind, 1).await;
                 let admin = server.url("mysql");
-                (Process::MariaDb(server), admin)
+                (Process::MariaDb(Box::new(server)), admin)
             }
         };
         query(&admin, &format!("CREATE DATABASE {DATABASE}")).await?;
@@ -119,7 +119,7 @@ impl Node {
                 };
                 let start = format!("SET GLOBAL read_only = 1; {source}; START REPLICA");
                 query(&server.url("mysql"), &start).await?;
-                Process::MariaDb(server)
+                Process::MariaDb(Box::new(server))
             }
         };
         Ok(Self {
