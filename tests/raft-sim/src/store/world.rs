@@ -1,6 +1,7 @@
 //! Simulates the processes that share a store, their clients and their operator.
 
 use std::{
+    cell::Cell,
     collections::BTreeMap,
     sync::{Arc, OnceLock},
     time::Duration,
@@ -11,11 +12,11 @@ use accede_log::{
     rows::{Instance, InstanceConfig, Row, Trouble, offline},
 };
 use parking_lot::{Mutex, MutexGuard};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    database::{Database, Server},
+    database::{Database, Server, now},
     ledger::Losses,
     machine::Machine,
     statements::Wire,
@@ -47,7 +48,8 @@ pub(super) struct World {
 
 impl World {
     pub(super) fn new(seed: u64) -> Self {
-        let mut config = InstanceConfig::new("", || 1);
+        BEGAN.set(Some(now()));
+        let mut config = InstanceConfig::new("", wall_ms);
         (config.part_bytes, config.pause_after_loss) = (6, secs(2));
         let mut log_config = LogConfig::new("/unused");
         log_config.writes_inline = true;
@@ -302,4 +304,13 @@ async fn watch_terms(log: &Log<Machine>, database: &Database) {
                 .violation(format!("the term went back to {term}"));
         }
     }
+}
+
+thread_local! {
+    static BEGAN: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
+/// The simulated wall clock. If it stood still, two recoveries at one row would look like one.
+fn wall_ms() -> u64 {
+    BEGAN.get().map_or(0, |at| (now() - at).as_millis() as u64)
 }
