@@ -24,3 +24,9 @@ WHERE c.relkind IN ('r', 'p') AND c.relpersistence <> 't'
   AND EXISTS (SELECT FROM pg_catalog.pg_class m JOIN pg_catalog.pg_attribute a ON a.attrelid = m.oid
               WHERE m.relname = 'accede_meta' AND m.relnamespace = c.relnamespace
                 AND a.attname = 'database_id')
+UNION ALL
+-- The coordinator's log, which may share the database.
+SELECT c.oid, c.relname, false FROM pg_catalog.pg_class c
+WHERE c.relkind = 'r' AND c.relname IN ('accede_log', 'accede_log_snapshot', 'accede_log_instance')
+  AND EXISTS (SELECT FROM pg_catalog.pg_class l JOIN pg_catalog.pg_attribute a ON a.attrelid = l.oid
+              WHERE l.relname = 'accede_log' AND l.relnamespace = c.relnamespace AND a.attname = 'chain')

@@ -48,7 +48,12 @@ pub(in crate::store) fn all_names() -> String {
 /// Whether this is the name of one of Accede's tables.
 #[cfg(feature = "schema")]
 pub(in crate::store) fn is_own(table: &str) -> bool {
-    obstacle(table).is_some() || matches!(table, "accede_inbox" | "accede_answer")
+    obstacle(table).is_some()
+        || matches!(table, "accede_inbox" | "accede_answer")
+        || matches!(
+            table,
+            "accede_log" | "accede_log_snapshot" | "accede_log_instance"
+        )
 }
 
 /// If this is one of Accede's tables that a branch must not write, returns the reason and the

@@ -172,3 +172,23 @@ async fn every_foreign_key_between_captured_and_excluded_tables_is_reported() ->
     ensure!(succeeds(&["check", url])?.contains("cascading_down"));
     Ok(())
 }
+
+#[tokio::test]
+async fn the_coordinators_log_is_neither_captured_nor_checked() -> Result<()> {
+    const LOG: &str = include_str!("../../../../../coordinator/store/schema/postgres.sql");
+    let fixture = prepared().await?;
+    run(&fixture, LOG).await?;
+    let url = &*fixture.url;
+    for words in [
+        &["capture", url][..],
+        &["check", url],
+        &["check", url, "--proxy"],
+    ] {
+        let printed = succeeds(words)?;
+        ensure!(!printed.contains("accede_log"), "{printed}");
+    }
+    let triggers = "SELECT FROM pg_trigger WHERE tgrelid::regclass::text LIKE 'accede_log%'";
+    let triggers = sqlx::raw_sql(triggers).fetch_all(&fixture.direct).await?;
+    ensure!(triggers.is_empty());
+    Ok(())
+}
