@@ -46,6 +46,7 @@ impl Session {
     async fn run_schema(&mut self) -> Result<(), StoreError> {
         let created = match self.is_postgres() {
             true => {
+                self.refuse_second_log().await?;
                 self.write(&[postgres::ONE_CREATOR, POSTGRES_SCHEMA].concat())
                     .await
             }
@@ -66,6 +67,19 @@ impl Session {
             }
             other => Ok(other.map(drop)?),
         }
+    }
+
+    /// Another role, as after a rotation of credentials, would otherwise begin a log of its own.
+    async fn refuse_second_log(&mut self) -> Result<(), StoreError> {
+        let Some(other) = self.select(postgres::OTHER_LOGS).await?.pop() else {
+            return Ok(());
+        };
+        let (schema, user): (String, _) = (other.get(0)?, self.user().await?);
+        Err(StoreError::refusal(format!(
+            "the schema {schema} has a log that the role {user} does not see; grant that role USAGE \
+             on the schema, and run `ALTER ROLE {user} SET search_path = {schema}`. For a second \
+             log in this database, create its tables with coordinator/store/schema/postgres.sql"
+        )))
     }
 
     pub(crate) async fn check_tables(&mut self) -> Result<(), StoreError> {

@@ -17,6 +17,13 @@ const VARIABLES: &str = "SHOW VARIABLES WHERE Variable_name IN ('server_uuid', '
     'sync_binlog', 'wsrep_on', 'group_replication_group_name', \
     'group_replication_single_primary_mode')";
 
+/// A body is NULL, which fails its statement, once commits are no longer flushed. The setting can
+/// change at any time, and the next connection then names it.
+const DECODE: (&str, &str) = (
+    "if(@@global.innodb_flush_log_at_trx_commit IN (1, 3), from_base64('",
+    "'), NULL)",
+);
+
 /// Replaces every default that would change what a statement does. The COMMIT ends a transaction
 /// that `init_connect` may have begun. Strict mode fails a value that would be cut off or NULL.
 /// A statement timeout could end a commit's wait for the replica.
@@ -67,7 +74,7 @@ pub(crate) async fn connect(
             begin: String::new(),
             reading: "",
             server,
-            decode: ("from_base64('", "')"),
+            decode: DECODE,
             durable: "",
         },
         is_read_only: variables.get("read_only") != "OFF",

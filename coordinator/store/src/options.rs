@@ -1,11 +1,12 @@
 //! Parses a database's URL, without letting any part of its password into an error or the log.
 
 use std::fmt;
+use std::path::Path;
 
 use accede_proto::secret::{HOW_TO_ENCODE, is_ambiguous, is_password};
 use sqlx::ConnectOptions;
 use sqlx::mysql::MySqlConnectOptions;
-use sqlx::postgres::PgConnectOptions;
+use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use url::Url;
 
 /// The options that both drivers support. Others are removed, because sqlx would log their values
@@ -14,6 +15,9 @@ const COMMON: &str = "user password sslmode ssl-mode ssl-ca sslcert ssl-cert ssl
 const POSTGRES: &str =
     "host hostaddr port dbname application_name options sslrootcert ssl-root-cert";
 const MYSQL: &str = "socket sslca";
+
+const HOW_TO_USE_TLS: &str = "for TLS, write sslmode=require or verify-full on PostgreSQL, or \
+    sslmode=required or verify_identity on MySQL, and ssl-ca=FILE if needed";
 
 /// The driver's options. They contain the password, so this type is not `Debug`.
 pub(crate) enum Options {
@@ -54,10 +58,22 @@ pub(crate) fn parse(text: &str) -> Result<(Options, Vec<String>), String> {
     for (name, value) in url::form_urlencoded::parse(query.replace('+', "%2B").as_bytes()) {
         let mut known = COMMON.split(' ').chain(own.split(' '));
         if known.any(|known| known == name) || (is_postgres && name.starts_with("options[")) {
+            let is_file = ["ca", "cert", "key"].iter().any(|end| name.ends_with(end));
+            if is_file && !value.contains("-----BEGIN") && !Path::new(&*value).is_file() {
+                return Err(format!(
+                    "its option {name} must name a file that exists; without a CA file, the \
+                     certificates of public authorities are trusted"
+                ));
+            }
             url.query_pairs_mut().append_pair(&name, &value);
         } else if follows_password {
             return Err(format!(
                 "an unsupported option follows the password; remove it, or {HOW_TO_ENCODE}"
+            ));
+        } else if is_about_tls(&name) {
+            // Ignoring it could send the password in plain text.
+            return Err(format!(
+                "it has the unsupported option {name}; {HOW_TO_USE_TLS}"
             ));
         } else {
             ignored.push(name.to_string());
@@ -68,7 +84,11 @@ pub(crate) fn parse(text: &str) -> Result<(Options, Vec<String>), String> {
         true => postgres(&url).map(Options::Postgres),
         false => mysql(&url).map(Options::MySql),
     };
-    match options.map_err(|error| error.to_string())? {
+    let explain = |error: sqlx::Error| match error.to_string() {
+        why if why.contains("ssl_mode") => format!("its sslmode is unknown; {HOW_TO_USE_TLS}"),
+        why => why,
+    };
+    match options.map_err(explain)? {
         Options::MySql(options) if options.get_database().is_none() => {
             Err("it names no database; add one, as in mysql://user@host/accede".to_owned())
         }
@@ -76,8 +96,20 @@ pub(crate) fn parse(text: &str) -> Result<(Options, Vec<String>), String> {
     }
 }
 
+/// Whether other drivers use an option of this name to require TLS.
+fn is_about_tls(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    (name.contains("ssl") || name.contains("tls")) && !is_password(&name)
+}
+
 fn postgres(url: &Url) -> sqlx::Result<PgConnectOptions> {
-    let options = PgConnectOptions::from_url(url)?;
+    let mut options = PgConnectOptions::from_url(url)?;
+    // As in libpq, a CA file makes `require` verify the certificate.
+    let mut names = url.query_pairs().map(|(name, _)| name);
+    let has_ca = names.any(|name| name.contains("root") || name == "ssl-ca");
+    if has_ca && matches!(options.get_ssl_mode(), PgSslMode::Require) {
+        options = options.ssl_mode(PgSslMode::VerifyCa);
+    }
     let name = options
         .get_application_name()
         .unwrap_or("accede")
@@ -130,5 +162,20 @@ impl fmt::Display for Options {
             write!(f, "{host}:{port}")?;
         }
         write!(f, "/{}", database.unwrap_or_default())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ca_file_makes_required_tls_verify_the_certificate() {
+        let mode = |query: &str| {
+            let url = Url::parse(&format!("postgres://h/d?sslmode=require{query}")).unwrap();
+            postgres(&url).unwrap().get_ssl_mode()
+        };
+        assert!(matches!(mode(""), PgSslMode::Require));
+        assert!(matches!(mode("&sslrootcert=ca.pem"), PgSslMode::VerifyCa));
     }
 }

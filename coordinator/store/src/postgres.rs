@@ -13,11 +13,12 @@ use crate::error::Failure;
 use crate::limits::{LOCK_TIMEOUT_SECS, STATEMENT_TIMEOUT_SECS};
 use crate::statements::Session;
 
-/// The system identifier, the timeline and the table's OID. One of them changes when a replica is
-/// promoted, after a point-in-time recovery, and when a dump is loaded.
+/// The system identifier, the timeline and the table's file. One of them changes when a replica is
+/// promoted, after a point-in-time recovery, when the database is replaced by a copy, and when a
+/// dump is loaded into a new or truncated table.
 const SERVER: &str = "concat((pg_control_system()).system_identifier, '/', \
-    left(pg_walfile_name(pg_current_wal_lsn()), 8), '/', 'accede_log'::regclass::oid)";
-const TABLE_ONLY: &str = "'accede_log'::regclass::oid::text";
+    left(pg_walfile_name(pg_current_wal_lsn()), 8), '/', pg_relation_filepath('accede_log'))";
+const TABLE_ONLY: &str = "pg_relation_filepath('accede_log')";
 
 /// Whether `SERVER` works here. The catalog is asked instead of trying it, so that no passing error
 /// can change the identity. Aurora has the functions, but they fail.
@@ -108,6 +109,10 @@ pub(crate) fn describe(table: &str) -> String {
          FROM pg_class t WHERE t.oid = '{table}'::regclass"
     )
 }
+
+/// A query for the schemas that have a log which this role's `search_path` does not find.
+pub(crate) const OTHER_LOGS: &str = "SELECT relnamespace::regnamespace FROM pg_class \
+    WHERE relname = 'accede_log' AND relkind = 'r' AND NOT pg_table_is_visible(oid)";
 
 /// A query for the user, as GRANT names it.
 pub(crate) const USER: &str = "SELECT quote_ident(current_user)";

@@ -52,7 +52,7 @@ impl Session {
     async fn insert(&mut self, message: String) -> Result<bool, StoreError> {
         match self.send(message).await {
             Err(failure) if failure.cause == Cause::Duplicate => Ok(false),
-            other => Ok(other?),
+            other => Ok(empty_if_dropped(other)?),
         }
     }
 
@@ -71,7 +71,17 @@ impl Session {
                 body: record.bytes(4)?.unwrap_or_default(),
             })
         };
-        self.select(&query).await?.into_iter().map(row).collect()
+        let records = empty_if_dropped(self.select(&query).await)?;
+        records.into_iter().map(row).collect()
+    }
+}
+
+/// Treats a missing table as an empty one. A running instance then reports that it has the only
+/// copy of the log, instead of an outage that invites a restart.
+fn empty_if_dropped<T: Default>(result: Result<T, Failure>) -> Result<T, Failure> {
+    match result {
+        Err(failure) if failure.cause == Cause::NoTable => Ok(T::default()),
+        other => other,
     }
 }
 
@@ -111,13 +121,8 @@ fn follows(after: Option<u64>) -> String {
 #[async_trait]
 impl Tables for Session {
     async fn header(&mut self) -> Result<Option<Bytes>, StoreError> {
-        match self
-            .select("SELECT body FROM accede_log WHERE idx = -1")
-            .await
-        {
-            Err(failure) if failure.cause == Cause::NoTable => Ok(None),
-            other => first_body(&other?),
-        }
+        let query = "SELECT body FROM accede_log WHERE idx = -1";
+        first_body(&empty_if_dropped(self.select(query).await)?)
     }
 
     async fn create(&mut self, header: &[u8], first: &Row) -> Result<(), StoreError> {
@@ -153,7 +158,7 @@ impl Tables for Session {
         } = self.dialect;
         let (recorded, after) = match how {
             Append::OnAnyServer => (server, is_row(after)),
-            Append::OnSameServer => (server, format!("{} AND server = {server}", is_row(after))),
+            Append::OnSameServer => ("server", format!("{} AND server = {server}", is_row(after))),
             Append::Refill => ("NULL", is_row(after)),
         };
         // Without the lock, a deposed leader could append during a trim:

@@ -285,7 +285,12 @@ async fn load<S: StateMachine>(
         (Some(found), _) => found,
         (None, None) => {
             let first = Row::first(new, 0, Kind::RESIGN, Bytes::new());
-            instance.create(&mut database, new, first).await?
+            let (header, cluster) = instance.create(&mut database, new, first).await?;
+            if header == *new {
+                let store = &instance.0.store;
+                tracing::warn!(%store, %cluster, "found no log; bootstrapping a new, empty cluster");
+            }
+            (header, cluster)
         }
         (None, Some(cluster)) => {
             return Err(Trouble::Unusable(format!(

@@ -124,6 +124,8 @@ pub(super) struct State {
     pub(super) is_leaving: bool,
     /// Set when its log is shut down. A leader then resigns, even without a successor.
     pub(super) is_closing: bool,
+    /// Whether the leader has found that a new instance could not load the log.
+    pub(super) needs_snapshot: bool,
     pub(super) notice: Option<String>,
 }
 
@@ -286,6 +288,10 @@ impl Instance {
             }
             state.trouble = trouble.map(|now| (now, since.unwrap_or_else(Stopwatch::start)));
         });
+    }
+
+    pub(super) fn needs_snapshot(&self) -> bool {
+        self.0.state.lock().needs_snapshot
     }
 
     pub(super) fn applied(&self) -> u64 {

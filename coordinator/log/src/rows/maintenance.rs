@@ -44,7 +44,8 @@ impl Maintenance {
         let bytes = every
             .bytes
             .max(shared.counters.snapshot_bytes.load(Relaxed));
-        if (growth.entries < every.entries && growth.bytes < bytes)
+        let is_missing = replica.instance.needs_snapshot();
+        if (growth.entries < every.entries && growth.bytes < bytes && !is_missing)
             // A new leader first serves the clients that have been waiting.
             || self.term_began.elapsed() < shared.log.election_timeout
             || self.running.as_ref().is_some_and(|task| !task.is_finished())
@@ -54,6 +55,9 @@ impl Maintenance {
         let Ok(machine) = Arc::clone(&replica.machine).try_lock_owned() else {
             return;
         };
+        if is_missing {
+            tracing::warn!("accede_log_snapshot has lost its snapshots; writing a new one");
+        }
         replica.growth = Growth::default();
         let (instance, at) = (replica.instance.clone(), replica.tail.last().clone());
         let trimmed = Arc::clone(&self.trimmed);
@@ -95,6 +99,7 @@ async fn save(
     let (shared, counters) = (&instance.0, &instance.0.counters);
     let mut database = Connection::new(&shared.store, shared.log.scaled(MAINTENANCE));
     snapshots::write(instance, &mut database, at.link(), content).await?;
+    instance.update(|state| state.needs_snapshot = false);
     counters.snapshots.fetch_add(1, Relaxed);
     counters.snapshot_index.store(at.last_index(), Relaxed);
     counters

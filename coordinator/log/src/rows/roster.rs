@@ -11,6 +11,7 @@ use super::connection::Connection;
 use super::format::{self, Report};
 use super::instance::Instance;
 use super::limits::{ABSENT, BEAT, FORGOTTEN, POLL};
+use super::snapshots;
 use super::tables::{InstanceRow, StoreError};
 use super::trouble::Trouble;
 use crate::clock::Stopwatch;
@@ -79,6 +80,9 @@ impl Instance {
                 database.run(|db| db.remove_instance(id, seen.beat)).await?;
             }
         }
+        // If the snapshots were deleted, the state would otherwise end with the last instance.
+        let is_loadable = snapshots::is_loadable(database).await?;
+        self.update(|state| state.needs_snapshot = !is_loadable);
         Ok(())
     }
 

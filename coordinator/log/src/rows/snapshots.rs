@@ -31,6 +31,19 @@ async fn list(database: &mut Connection) -> Result<Vec<StoredSnapshot>, StoreErr
     Ok(all)
 }
 
+/// Whether the log has a complete snapshot, or needs none.
+pub(super) async fn is_loadable(database: &mut Connection) -> Result<bool, StoreError> {
+    if list(database)
+        .await?
+        .iter()
+        .any(|one| complete(one).is_some())
+    {
+        return Ok(true);
+    }
+    let first = database.run(|db| db.read(0, 1)).await?.pop();
+    Ok(first.is_none_or(|row| row.idx == 0))
+}
+
 /// Finds the newest state from which the log can be applied.
 pub(super) async fn load(database: &mut Connection, level: u32) -> Result<Base, Trouble> {
     let mut all = list(database).await?;

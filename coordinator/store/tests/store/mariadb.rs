@@ -13,6 +13,7 @@ async fn global_settings_are_overridden_refused_or_reported() {
     let db = Db::at(mariadb::database_on(&server.base_url).await);
     unsynced_binary_log_is_reported_once(&db).await;
     unsafe_settings_are_refused(&db).await;
+    flushing_that_is_switched_off_later_fails_the_next_append(&server.base_url).await;
     unusual_defaults_change_nothing(&db).await;
     read_only_server_is_an_outage_even_for_an_administrator(&db).await;
     identity_is_what_differs_on_a_replica(&db).await;
@@ -32,6 +33,16 @@ async fn unsynced_binary_log_is_reported_once(db: &Db) {
         logged::lines_with(&["WARN", &database.to_string(), "sync_binlog"]),
         1
     );
+}
+
+async fn flushing_that_is_switched_off_later_fails_the_next_append(server: &str) {
+    let db = Db::at(mariadb::database_on(server).await);
+    let mut tables = db.log(0).await;
+    let set = "SET GLOBAL innodb_flush_log_at_trx_commit";
+    db.run(&format!("{set} = 0")).await;
+    assert!(append(&mut *tables, 1).await.is_err());
+    db.run(&format!("{set} = 1")).await;
+    assert_eq!(append(&mut *db.connect().await, 1).await, Ok(true));
 }
 
 async fn unsafe_settings_are_refused(db: &Db) {

@@ -101,6 +101,49 @@ async fn role_without_pg_control_system_warns_once_and_still_notices_a_loaded_du
 }
 
 #[tokio::test]
+async fn identity_changes_when_the_rows_are_reloaded_or_the_database_is_copied() {
+    let server = Postgres::start();
+    let db = Db::at(server.url("postgres"));
+    db.log(0).await;
+    db.run(
+        "CREATE TABLE dump AS TABLE accede_log; TRUNCATE accede_log; \
+         INSERT INTO accede_log TABLE dump",
+    )
+    .await;
+    let mut tables = db.connect().await;
+    assert_eq!(append(&mut *tables, 1).await, Ok(false));
+    let carried = tables.append(link(0), &row(1), Append::OnAnyServer).await;
+    assert_eq!(carried, Ok(true));
+    drop(tables);
+    let other = Db::at(server.url("template1"));
+    other.run("CREATE DATABASE copy TEMPLATE postgres").await;
+    let copy = Db::at(server.url("copy"));
+    assert_eq!(append(&mut *copy.connect().await, 2).await, Ok(false));
+    assert_eq!(append(&mut *db.connect().await, 2).await, Ok(true));
+}
+
+#[tokio::test]
+async fn role_that_does_not_see_the_log_cannot_begin_another() {
+    let db = Db::postgres().await;
+    db.run("CREATE SCHEMA first").await;
+    set_default(&db, "search_path = first").await;
+    db.log(0).await;
+    set_default(&db, "search_path = public").await;
+    let created = db.connect().await.create(b"header", &row(0)).await;
+    assert_refusal(created, "SET search_path = first");
+}
+
+#[tokio::test]
+async fn dropped_log_looks_empty() {
+    let db = Db::postgres().await;
+    let mut tables = db.log(0).await;
+    db.run("DROP TABLE accede_log").await;
+    assert_eq!(append(&mut *tables, 1).await, Ok(false));
+    assert_eq!(tables.read(0, 2).await, Ok(Vec::new()));
+    assert_eq!(tables.last().await, Ok(None));
+}
+
+#[tokio::test]
 async fn required_tls_is_refused_by_a_server_without_it() {
     let db = Db::at(format!("{}?sslmode=verify-ca", Db::postgres().await.url));
     assert_refusal(db.database().connect().await, "sslmode");

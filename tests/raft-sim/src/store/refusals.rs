@@ -166,3 +166,16 @@ async fn panic_in_the_state_machine_fails_the_log_on_every_instance() {
     assert_eq!(world.leader(), None);
     assert!(log.read_barrier().await.is_err());
 }
+
+#[tokio::test(start_paused = true)]
+async fn leader_replaces_snapshots_that_were_deleted() {
+    let mut world = World::new(0).with(&["a"]).await;
+    world.until_trimmed().await;
+    world.kill("a");
+    world.log_config.snapshot_every.entries = 1_000_000;
+    let mut world = world.with(&["b"]).await;
+    world.server().commit(|all| all.parts = Arc::default());
+    sleep(secs(3)).await;
+    world.kill("b");
+    world.with(&["c"]).await.until_healthy().await;
+}
