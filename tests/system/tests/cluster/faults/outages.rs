@@ -29,7 +29,7 @@ async fn instances_outlive_a_restart_of_the_database_and_name_the_cause(log: Log
     trial.check().await
 }
 runs!(instances_outlive_a_restart_of_the_database_and_name_the_cause:
-    on_postgres, on_pgbouncer; long: on_mariadb, on_mysql);
+    on_postgres; long: on_pgbouncer, on_mariadb, on_mysql);
 
 /// No instance is left to refill the log, and PostgreSQL's default here is `synchronous_commit = off`.
 async fn crash_of_the_database_and_all_instances_loses_nothing(log: Log) -> Result<()> {
@@ -87,4 +87,4 @@ async fn instances_leave_a_former_primary_that_stays_reachable(log: Log) -> Resu
     trial.check().await
 }
 runs!(instances_leave_a_former_primary_that_stays_reachable:
-    on_mariadb; long: on_postgres, on_pgbouncer, on_mysql);
+    ; long: on_postgres, on_pgbouncer, on_mariadb, on_mysql);

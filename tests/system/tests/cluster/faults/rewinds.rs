@@ -246,7 +246,7 @@ async fn instance_that_cannot_refill_keeps_its_state_for_a_backup(log: Log) -> R
     trial.check().await
 }
 runs!(instance_that_cannot_refill_keeps_its_state_for_a_backup:
-    on_postgres; long: on_mariadb);
+    ; long: on_postgres, on_mariadb);
 
 /// Nothing can prevent this, except synchronous replication.
 async fn two_writable_primaries_have_two_leaders_until_one_reconnects(log: Log) -> Result<()> {
