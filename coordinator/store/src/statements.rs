@@ -196,6 +196,14 @@ impl Tables for Session {
         Ok(rows.await?.pop())
     }
 
+    async fn has_gap(&mut self, from: u64) -> Result<bool, StoreError> {
+        let query = format!(
+            "SELECT 1 FROM accede_log WHERE idx >= {from} \
+             HAVING max(idx + span) - sum(span) > {from}"
+        );
+        Ok(!self.select(&query).await?.is_empty())
+    }
+
     async fn put_part(
         &mut self,
         at: Link,

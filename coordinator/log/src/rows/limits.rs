@@ -30,6 +30,8 @@ pub const AWAIT_REFILL: Duration = Duration::from_secs(10);
 pub const AWAIT_OTHERS: Duration = Duration::from_millis(500);
 /// How often each instance writes its status to the database and reads that of the others.
 pub const BEAT: Duration = Duration::from_millis(500);
+/// After this many updates of its status, the leader checks that a new instance could load the log.
+pub(super) const BEATS_PER_CHECK: u64 = 10;
 /// An instance whose status has not changed for this long is shown as absent.
 pub const ABSENT: Duration = Duration::from_secs(3);
 /// An instance whose status has not changed for this long is removed from the list.

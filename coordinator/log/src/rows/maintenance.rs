@@ -56,7 +56,7 @@ impl Maintenance {
             return;
         };
         if is_missing {
-            tracing::warn!("accede_log_snapshot has lost its snapshots; writing a new one");
+            tracing::warn!("rows or snapshots of the log were deleted; writing a new snapshot");
         }
         replica.growth = Growth::default();
         let (instance, at) = (replica.instance.clone(), replica.tail.last().clone());

@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 use super::connection::Connection;
 use super::format::{self, Report};
 use super::instance::Instance;
-use super::limits::{ABSENT, BEAT, FORGOTTEN, POLL};
+use super::limits::{ABSENT, BEAT, BEATS_PER_CHECK, FORGOTTEN, POLL};
 use super::snapshots;
 use super::tables::{InstanceRow, StoreError};
 use super::trouble::Trouble;
@@ -80,9 +80,11 @@ impl Instance {
                 database.run(|db| db.remove_instance(id, seen.beat)).await?;
             }
         }
-        // If the snapshots were deleted, the state would otherwise end with the last instance.
-        let is_loadable = snapshots::is_loadable(database).await?;
-        self.update(|state| state.needs_snapshot = !is_loadable);
+        // If rows or snapshots were deleted, the state would otherwise end with the last instance.
+        if beat.is_multiple_of(BEATS_PER_CHECK) {
+            let is_loadable = snapshots::is_loadable(database).await?;
+            self.update(|state| state.needs_snapshot = !is_loadable);
+        }
         Ok(())
     }
 

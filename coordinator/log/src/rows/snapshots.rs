@@ -31,17 +31,12 @@ async fn list(database: &mut Connection) -> Result<Vec<StoredSnapshot>, StoreErr
     Ok(all)
 }
 
-/// Whether the log has a complete snapshot, or needs none.
+/// Whether all rows exist from the newest snapshot on, or from the beginning if there is none.
 pub(super) async fn is_loadable(database: &mut Connection) -> Result<bool, StoreError> {
-    if list(database)
-        .await?
-        .iter()
-        .any(|one| complete(one).is_some())
-    {
-        return Ok(true);
-    }
-    let first = database.run(|db| db.read(0, 1)).await?.pop();
-    Ok(first.is_none_or(|row| row.idx == 0))
+    let all = list(database).await?;
+    let newest = all.iter().find(|one| complete(one).is_some());
+    let from = newest.map_or(0, |one| one.id.idx);
+    Ok(!database.run(|db| db.has_gap(from)).await?)
 }
 
 /// Finds the newest state from which the log can be applied.

@@ -117,6 +117,9 @@ pub trait Tables: Send {
     /// Returns the row with the highest `idx`, with an empty body.
     async fn last(&mut self) -> Result<Option<Row>, StoreError>;
 
+    /// Returns whether a row is missing between the index `from` and the last row.
+    async fn has_gap(&mut self, from: u64) -> Result<bool, StoreError>;
+
     /// Inserts a part of a snapshot, unless the part exists or the log lacks the row `at`.
     async fn put_part(
         &mut self,

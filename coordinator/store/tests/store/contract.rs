@@ -17,6 +17,7 @@ on!([postgres, pgbouncer, mariadb] {
     append_fails_while_the_table_has_no_primary_key,
     statements_behind_a_lock_time_out_on_the_server,
     reads_omit_the_header_and_the_known_body,
+    deleted_row_is_a_gap,
     row_with_the_largest_entry_is_read_back,
     snapshot_parts_need_their_row_and_are_never_replaced,
     snapshot_is_removed_only_if_the_kept_one_has_its_head,
@@ -210,6 +211,15 @@ async fn reads_omit_the_header_and_the_known_body(db: &Db) {
     assert_eq!(tables.last().await, Ok(Some(without_body(1))));
     db.run("DELETE FROM accede_log WHERE idx = 1").await;
     assert_eq!(tables.last().await, Ok(None));
+}
+
+async fn deleted_row_is_a_gap(db: &Db) {
+    let mut tables = db.log(3).await;
+    assert_eq!(tables.has_gap(0).await, Ok(false));
+    db.run("DELETE FROM accede_log WHERE idx = 1").await;
+    for (from, expected) in [(0, true), (1, true), (2, false), (9, false)] {
+        assert_eq!(tables.has_gap(from).await, Ok(expected), "{from}");
+    }
 }
 
 async fn row_with_the_largest_entry_is_read_back(db: &Db) {

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use tokio::time::sleep;
 
 use super::{
+    database::Content,
     machine::POISON,
     world::{World, secs},
 };
@@ -168,14 +169,25 @@ async fn panic_in_the_state_machine_fails_the_log_on_every_instance() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn leader_replaces_snapshots_that_were_deleted() {
-    let mut world = World::new(0).with(&["a"]).await;
-    world.until_trimmed().await;
-    world.kill("a");
-    world.log_config.snapshot_every.entries = 1_000_000;
-    let mut world = world.with(&["b"]).await;
-    world.server().commit(|all| all.parts = Arc::default());
-    sleep(secs(3)).await;
-    world.kill("b");
-    world.with(&["c"]).await.until_healthy().await;
+async fn leader_writes_a_snapshot_if_rows_or_snapshots_are_deleted() {
+    let deletions: [fn(&mut Content); 2] = [
+        |all| all.parts = Arc::default(),
+        |all| {
+            let middle = *all.log.keys().nth_back(2).unwrap();
+            Arc::make_mut(&mut all.log).remove(&middle);
+        },
+    ];
+    for delete in deletions {
+        let mut world = World::new(0).with(&["a"]).await;
+        world.until_trimmed().await;
+        world.kill("a");
+        world.log_config.snapshot_every.entries = 1_000_000;
+        let mut world = world.with(&["b"]).await;
+        sleep(secs(1)).await;
+        world.server().commit(delete);
+        let has_repaired = |world: &World| world.log("b").unwrap().stats().snapshots > 0;
+        world.until("b writes a snapshot", 10, has_repaired).await;
+        world.kill("b");
+        world.with(&["c"]).await;
+    }
 }

@@ -312,6 +312,15 @@ impl Tables for Session {
         self.select(|all| all.last().map(without_body)).await
     }
 
+    async fn has_gap(&mut self, from: u64) -> Outcome<bool> {
+        self.select(|all| {
+            let spans: u64 = all.log.range(from..).map(|(_, row)| row.0.span).sum();
+            all.last()
+                .is_some_and(|last| last.idx + last.span > from + spans)
+        })
+        .await
+    }
+
     async fn put_part(&mut self, at: Link, digest: Digest, part: u32, body: &[u8]) -> Outcome<()> {
         let key = (
             SnapshotId {
