@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use tokio::sync::watch;
 
 use crate::cluster::Member;
@@ -147,7 +148,8 @@ impl<S: StateMachine> Log<S> {
     /// # Errors
     /// [`OpenError::Store`] names the cause and the remedy. The instance is stopped on error.
     pub async fn open_on(instance: &Instance, machine: S) -> Result<Self, OpenError> {
-        let opened = rows::engine::Engine::open(instance, machine).await;
+        // Boxed, because nesting it in a caller's future exceeds the compiler's recursion limit.
+        let opened = rows::engine::Engine::open(instance, machine).boxed().await;
         let engine = opened.inspect_err(|_| instance.stop())?;
         let inner = Arc::new(Inner {
             cluster: engine.cluster,
