@@ -148,8 +148,7 @@ impl<S: StateMachine> Log<S> {
     /// # Errors
     /// [`OpenError::Store`] names the cause and the remedy. The instance is stopped on error.
     pub async fn open_on(instance: &Instance, machine: S) -> Result<Self, OpenError> {
-        // Boxed, because nesting it in a caller's future exceeds the compiler's recursion limit.
-        let opened = rows::engine::Engine::open(instance, machine).boxed().await;
+        let opened = rows::engine::Engine::open(instance, machine).await;
         let engine = opened.inspect_err(|_| instance.stop())?;
         let inner = Arc::new(Inner {
             cluster: engine.cluster,
@@ -166,7 +165,9 @@ impl<S: StateMachine> Log<S> {
     }
 
     async fn run(config: LogConfig, machine: S, member: Option<Member>) -> Result<Self, OpenError> {
-        let engine = raft::engine::Engine::open(&config, machine, member).await?;
+        // Boxed, because nesting it in a caller's future exceeds the compiler's recursion limit.
+        let opening = raft::engine::Engine::open(&config, machine, member).boxed();
+        let engine = opening.await?;
         let inner = Arc::new(Inner {
             cluster: engine.cluster,
             max_entry_bytes: config.max_entry_bytes(),
