@@ -159,7 +159,7 @@ pub fn retire<S: StateMachine>(config: &LogConfig, machine: S) -> Result<Vec<u8>
             "it belongs to one of several members, so it may lack committed entries, and the \
              others could continue without it. It was not retired. Start the cluster, remove all \
              members but one with `accede cluster remove`, stop that one, and take the final \
-             backup of its directory. If the quorum is lost for good, use `accede cluster recover` \
+             backup of its directory. If the quorum is permanently lost, use `accede cluster recover` \
              instead of removing them",
         ));
     }

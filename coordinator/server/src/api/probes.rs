@@ -164,7 +164,7 @@ impl Health {
         self.follower = Some(AbortOnDropHandle::new(tokio::spawn(follow)));
     }
 
-    /// Reports for good that the daemon does not serve.
+    /// Reports from now on that the daemon does not serve.
     pub(crate) async fn stop(&mut self) {
         if let Some(follower) = self.follower.take() {
             follower.abort();

@@ -28,7 +28,7 @@ async fn load<'a>(db: &Db, lines: impl IntoIterator<Item = &'a str>) {
         true => (
             include_str!("../golden/v1/postgres.sql"),
             ("decode('", "', 'hex')"),
-            "(SELECT concat(system_identifier, '/00000001/', 'accede_log'::regclass::oid) \
+            "(SELECT concat(system_identifier, '/00000001/', pg_relation_filepath('accede_log')) \
               FROM pg_control_system())",
         ),
         false => (

@@ -260,11 +260,12 @@ fn same_seed_gives_the_same_run() {
 #[test]
 fn bugs_planted_in_the_statements_are_found() {
     for (flaw, messages) in [
-        (Flaw::NoPredecessor, ["does not continue"]),
-        (Flaw::NoLock, ["does not continue"]),
-        (Flaw::AsyncCommit, ["is lost"]),
+        (Flaw::NoPredecessor, &["does not continue"][..]),
+        (Flaw::NoLock, &["does not continue"]),
+        // A later call that misses the lost entries usually shows the loss first.
+        (Flaw::AsyncCommit, &["a call saw", "is lost"]),
     ] {
-        assert_found(flaw, Some(flaw), &messages);
+        assert_found(flaw, Some(flaw), messages);
     }
 }
 

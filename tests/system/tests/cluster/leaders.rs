@@ -136,7 +136,7 @@ async fn a_large_snapshot_is_taken_and_sent_without_an_election(log: Log) -> Res
     // the first, so an empty follower must be sent a snapshot.
     for count in [count, 1] {
         bulk.run(count, Until::Open).await?;
-        println!("{}", world.accede("backup large").await?);
+        world.accede("backup large").await?;
     }
     let follower = (leader + 1) % 3;
     world.wipe(follower)?;
