@@ -150,9 +150,10 @@ async fn waiters_of_a_held_branch_are_named_everywhere_and_none_is_rolled_back()
         .await?;
 
     assert_eq!(s.f.commit(holder).await?, Status::Committed);
-    assert_eq!(s.direct.answer().await?, "UPDATE 1, idle");
+    // Either waiter may get the row first, so the plain session may need this commit.
     assert_eq!(held.answer().await?, "UPDATE 1, idle");
     assert_eq!(s.f.commit(waiter).await?, Status::Committed);
+    assert_eq!(s.direct.answer().await?, "UPDATE 1, idle");
     s.f.shows("/metrics", &counts(0).each_ref().map(|line| &**line))
         .await
 }
