@@ -169,7 +169,7 @@ groups:
           action: "the leader's log names the reason; see docs/operations/store.md"
           console: /console/cluster
       - alert: AccedeStoreSlow
-        expr: (rate(accede_log_flush_seconds_total[5m]) / rate(accede_log_forced_writes_total[5m]) and accede_store == 1) > 0.1
+        expr: (rate(accede_log_flush_seconds_total[5m]) / rate(accede_log_forced_writes_total[5m]) * accede_store) > 0.1
         for: 5m
         labels: { severity: warning }
         annotations:

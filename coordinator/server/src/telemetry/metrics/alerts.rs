@@ -285,7 +285,7 @@ pub const ALERTS: &[Alert] = &[
     },
     Alert {
         name: "AccedeStoreSlow",
-        query: "(rate(accede_log_flush_seconds_total[5m]) / rate(accede_log_forced_writes_total[5m]) and accede_store == 1)",
+        query: "(rate(accede_log_flush_seconds_total[5m]) / rate(accede_log_forced_writes_total[5m]) * accede_store)",
         above: 0.1,
         minutes: 5,
         critical: false,
