@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::connection::Connection;
 use super::format::Lead;
-use super::limits::{PART_BYTES, REMEMBERED_BYTES, STATEMENT};
+use super::limits::{LATE, PART_BYTES, REMEMBERED_BYTES, STATEMENT};
 use super::roster::Roster;
 use super::tables::Store;
 use super::trouble::Trouble;
@@ -196,6 +196,13 @@ impl Instance {
             address: lead.address,
             takes_calls: true,
         })
+    }
+
+    /// Returns whether the leader has missed its heartbeats, so that a takeover may be near.
+    #[must_use]
+    pub fn is_leader_late(&self) -> bool {
+        let heard = self.0.state.lock().heard;
+        heard.is_none_or(|heard| heard.elapsed() > self.0.log.scaled(LATE))
     }
 
     pub(super) fn other_leader<'a>(&self, state: &'a State) -> Option<&'a Lead> {

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 /// How often a standby looks for new rows, and how often a failed statement is repeated.
 pub const POLL: Duration = Duration::from_millis(50);
+/// After this long without a new row, a standby holds requests instead of sending them to the leader.
+pub(super) const LATE: Duration = Duration::from_millis(400);
 /// Timeout for connecting to the database, and for each statement. The connection is then replaced.
 pub const STATEMENT: Duration = Duration::from_secs(5);
 /// Timeout for a statement that writes a snapshot or trims the log.

@@ -44,6 +44,12 @@ impl Peers {
         either!(self, own => own.leader())
     }
 
+    /// Whether the leader may have died. Clients that are sent to a dead leader back off, and return
+    /// long after the takeover. A member's probes notice that by themselves.
+    pub(super) fn is_leader_late(&self) -> bool {
+        matches!(self, Self::Store(instance) if instance.is_leader_late())
+    }
+
     /// How long ago this daemon last had the whole log.
     pub(crate) fn behind(&self) -> Option<Duration> {
         either!(self, own => own.behind())

@@ -140,10 +140,14 @@ pub(crate) async fn await_leader(context: &ServerContext, peers: &Peers) -> Lead
         if context.leader_epoch().is_some() && !context.is_resigning.load(Relaxed) {
             return Leader::Here;
         }
-        if let Some(leader) = peers.leader() {
+        let is_over = clock::now() >= until;
+        if let Some(leader) = peers
+            .leader()
+            .filter(|_| is_over || !peers.is_leader_late())
+        {
             return Leader::At(leader);
         }
-        if clock::now() >= until || !peers.expects_leader() || context.end_sessions.is_cancelled() {
+        if is_over || !peers.expects_leader() || context.end_sessions.is_cancelled() {
             return Leader::Nobody;
         }
         sleep(LEADER_LOOK).await;
