@@ -32,7 +32,7 @@ pub(crate) fn write(path: &Path, content: &[u8], readers: Readers) -> Result<(),
     write().map_err(cannot("write", path))
 }
 
-/// Checks that [`write`] could create the file, without changing it.
+/// Checks that [`write()`] could create the file, without changing it.
 pub(crate) fn check_writable(path: &Path) -> Result<(), Failure> {
     let written = temporary_beside(path).and_then(|(mut file, _)| file.write_all(&[0]));
     written.map_err(cannot("write", path))
