@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-/// Maximum length of an SQL text that is analyzed, in bytes. It has room for as many parameters as
-/// PostgreSQL and MariaDB allow: 65,535.
-pub const MAX_SQL_BYTES: usize = 1024 * 1024;
+/// Maximum length of an SQL text that is analyzed, in bytes.
+pub const MAX_SQL_BYTES: usize = 64 * 1024 * 1024;
+
+/// Maximum number of words, values and symbols in such a text.
+pub const MAX_SQL_TOKENS: usize = 1024 * 1024;
 
 /// Maximum length of an SQL text whose analysis is kept in the statement cache, in bytes.
 pub const MAX_REMEMBERED_SQL_BYTES: usize = 256 * 1024;

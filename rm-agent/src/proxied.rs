@@ -1,5 +1,7 @@
 //! Internal to `accede proxy`: branches whose statements run on a client's own connection to
-//! PostgreSQL. It is not part of this crate's stable API.
+//! the database. It is not part of this crate's stable API.
+
+pub mod mysql;
 
 use crate::at::{
     postgres::{functions, lexer},

@@ -61,12 +61,28 @@ pub(in crate::at) fn tokens_of<'a, T>(
             format!("keep it below {} bytes", limits::MAX_SQL_BYTES),
         ));
     }
-    tokenize(sql).map_err(|error| {
-        Unsupported::new(
+    let tokens = tokenize(sql)?;
+    if tokens.len() > limits::MAX_SQL_TOKENS {
+        return Err(too_many_tokens());
+    }
+    Ok(tokens)
+}
+
+/// The refusal of a text above [`limits::MAX_SQL_TOKENS`].
+pub(crate) fn too_many_tokens() -> Unsupported {
+    Unsupported::new(
+        format!("its text has over {} tokens", limits::MAX_SQL_TOKENS),
+        "split it into several statements",
+    )
+}
+
+impl From<LexError> for Unsupported {
+    fn from(error: LexError) -> Self {
+        Self::new(
             format!("it contains {}", error.0),
             "use plain, well-formed SQL",
         )
-    })
+    }
 }
 
 /// The state of a lexer: the text, the current position and the bracket depth.
@@ -84,7 +100,7 @@ impl<'a> Scanner<'a> {
         sql: &'a str,
         next: impl Fn(&mut Self) -> Result<(), LexError>,
     ) -> Result<Vec<Token>, LexError> {
-        let mut tokens = Vec::with_capacity(sql.len() / 4);
+        let mut tokens = Vec::with_capacity((sql.len() / 4).min(1 << 16));
         Self::scan(sql, next, |token| tokens.push(token))?;
         Ok(tokens)
     }

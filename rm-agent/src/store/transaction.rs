@@ -1,5 +1,6 @@
 //! A local transaction, either plain or a branch of a global transaction.
 
+pub(crate) mod answer;
 pub(super) mod autocommit;
 pub(super) mod branch;
 pub(super) mod cascade;

@@ -15,7 +15,12 @@ fn in_word(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'$') || byte >= 0x80
 }
 
-fn next(text: &mut Scanner<'_>) -> Result<(), LexError> {
+/// Visits the tokens, also those before an error.
+pub(crate) fn scan(sql: &str, visit: impl FnMut(Token)) -> Result<(), LexError> {
+    Scanner::scan(sql, next, visit)
+}
+
+pub(super) fn next(text: &mut Scanner<'_>) -> Result<(), LexError> {
     let start = text.at;
     match text.peek(0) {
         0 => return Err(LexError("a NUL byte")),

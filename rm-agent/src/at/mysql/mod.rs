@@ -7,6 +7,7 @@ pub(crate) mod insert;
 pub(crate) mod lexer;
 mod locking;
 pub(crate) mod statement;
+pub(crate) mod text;
 pub(crate) mod types;
 pub(crate) mod view;
 

@@ -32,6 +32,9 @@ impl AtConnection {
         // The lock timeout is in whole seconds. Use at least one, because zero would not wait at
         // all.
         let seconds = branch.remaining().as_secs().max(1);
+        if let Some(extent) = self.pooled.session().lent {
+            return self.begin_lent(extent, seconds).await;
+        }
         let checkout = self.pooled.checkouts();
         let row = match (branch.ending, branch.xid) {
             (Ending::Prepared, Some(xid)) => {

@@ -8,7 +8,9 @@ use sqlx::{Executor as _, MySqlConnection, Row as _};
 use tokio::time::timeout;
 
 use super::{
-    AtConnection, Branch, codes, error_number, record,
+    AtConnection, Branch, codes, error_number,
+    lent::Extent,
+    record,
     session::{self, Session},
     xa,
 };
@@ -88,14 +90,12 @@ impl AtConnection {
             record::literal(&joined.record),
             in_time(branch.session(), left),
         );
-        let message = session::commit(&insert);
+        let (message, before) = match self.pooled.session().lent {
+            Some(_) => Extent::commit(&insert),
+            None => (session::commit(&insert), session::BEFORE_COMMIT),
+        };
         outcome.sent = true;
-        let commit = send_commit(
-            self.pooled.get(),
-            message,
-            session::BEFORE_COMMIT,
-            branch.backend,
-        );
+        let commit = send_commit(self.pooled.get(), message, before, branch.backend);
         let watch = Watch::new(&self.pool, Some(joined.xid), branch.backend);
         let committed = watch.over(commit).await;
         committed.map_err(|failed| not_committed(joined.xid, failed))

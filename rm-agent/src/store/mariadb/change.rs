@@ -100,9 +100,29 @@ impl ChangePlan {
     }
 
     /// The user's statement, restricted to these rows.
-    fn sql(&self, keys: &RowKeys<'_, RowImage>) -> String {
-        let condition = keys.condition(self.reference.as_deref());
-        format!("{}{condition}{}", self.before_keys, self.after_keys)
+    fn restricted(
+        &self,
+        statement: &Statement,
+        rows: &[RowImage],
+    ) -> Result<Statement, sqlx::Error> {
+        let (keys, reference) = (RowKeys::of(&self.table, rows), self.reference.as_deref());
+        let mut arguments = statement.arguments();
+        let condition = if statement.has_arguments() {
+            let parameters = sqlx::Arguments::len(&arguments) + keys.parameters();
+            if parameters > MAX_PARAMETERS {
+                return Err(Error::TooLarge {
+                    what: format!("the statement's number of keys and parameters ({parameters})"),
+                    limit: MAX_PARAMETERS,
+                }
+                .into());
+            }
+            keys.bind(&mut arguments)?;
+            keys.condition(reference)
+        } else {
+            keys.literal_condition(reference)
+        };
+        let sql = format!("{}{condition}{}", self.before_keys, self.after_keys);
+        Ok(statement.with_text(sql, arguments))
     }
 
     pub(super) async fn run(
@@ -118,18 +138,7 @@ impl ChangePlan {
         for row in &before {
             progress.found.add(table, Some(row));
         }
-        let keys = RowKeys::of(table, &before);
-        let mut arguments = statement.arguments();
-        let parameters = sqlx::Arguments::len(&arguments) + keys.parameters();
-        if parameters > MAX_PARAMETERS {
-            return Err(Error::TooLarge {
-                what: format!("the statement's number of keys and parameters ({parameters})"),
-                limit: MAX_PARAMETERS,
-            }
-            .into());
-        }
-        keys.bind(&mut arguments)?;
-        let writing = statement.with_text(self.sql(&keys), arguments);
+        let writing = self.restricted(statement, &before)?;
         let affected = lock_cascade(connection, self.cascade.as_ref(), &before).await?;
         let steps = writing.run(connection, true, |_| Ok(())).await?;
         progress.wrote = true;

@@ -6,6 +6,7 @@ use sqlx::{AssertSqlSafe, MySql, MySqlConnection};
 use super::{
     error_number,
     failure::connection_is_lost,
+    lent::Extent,
     resync::resync,
     session::{COMMIT_PLAIN, COMMIT_READ_ONLY, ROLLBACK, Session, XA_SETTINGS},
     xa::XaName,
@@ -24,6 +25,8 @@ pub(in crate::store) struct SessionState {
     /// The session settings that the latest branch on this connection checked, and the connection's
     /// checkout count at that time.
     pub(super) checked: Option<(Session, u32)>,
+    /// Present if the session belongs to a proxy's client.
+    pub(super) lent: Option<Extent>,
 }
 
 impl SessionState {
@@ -58,6 +61,10 @@ impl Poolable for MySql {
         connection_is_lost(error)
     }
 
+    fn is_lent(session: &SessionState) -> bool {
+        session.lent.is_some()
+    }
+
     fn roll_back<'c>(
         connection: &'c mut MySqlConnection,
         session: &'c mut SessionState,
@@ -65,7 +72,8 @@ impl Poolable for MySql {
         Box::pin(async move {
             session.only_reads = false;
             let Some(name) = session.xa.take() else {
-                return sqlx::raw_sql(ROLLBACK).execute(connection).await.map(drop);
+                let text = session.lent.map_or(ROLLBACK, Extent::roll_back);
+                return sqlx::raw_sql(text).execute(connection).await.map(drop);
             };
             let roll_back = format!("XA ROLLBACK {name}; {XA_SETTINGS}");
             let whole = format!("XA END {name}; {roll_back}");

@@ -10,7 +10,7 @@ use super::{
     AtConnection, AtPool, Branch, Statement, begin, branch, builder,
     codes::{self, error_number},
     connection::PooledConnection,
-    failure,
+    failure, lent,
     plan::Plan,
     pool, session, start_check,
 };
@@ -110,7 +110,9 @@ impl Dialect for MySql {
     }
 
     fn commit_text(pooled: &mut PooledConnection, is_branch: bool) -> &'static str {
-        if is_branch {
+        if let Some(extent) = pooled.session().lent {
+            extent.commit_unrecorded()
+        } else if is_branch {
             session::COMMIT_IF_STILL_OPEN
         } else {
             pooled.session().commit_text()
@@ -135,6 +137,9 @@ impl Dialect for MySql {
     ) -> BoxFuture<'c, Result<Arc<Plan>, sqlx::Error>> {
         Box::pin(async move {
             let AtConnection { pool, pooled, .. } = connection;
+            if pooled.session().lent.is_some() {
+                return lent::plan(pool, statement.sql.as_str(), statement.has_arguments()).await;
+            }
             Ok(pool
                 .planner()
                 .plan(statement.sql.as_str(), pooled.get())

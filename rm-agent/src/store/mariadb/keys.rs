@@ -4,7 +4,10 @@ use std::borrow::Borrow;
 
 use sqlx::{Arguments as _, mysql::MySqlArguments};
 
-use super::images::{bind, qualified};
+use super::{
+    images::{bind, qualified},
+    record,
+};
 use crate::at::{image::RowImage, mysql::types::Class, table::Table};
 
 /// The most parameters of one statement in MariaDB's protocol.
@@ -88,6 +91,36 @@ impl<'a, R: Borrow<RowImage>> RowKeys<'a, R> {
         format!("({})", vec![term; count].join(" OR "))
     }
 
+    /// Like [`condition`](Self::condition), with the keys as literals, for a text statement.
+    pub(super) fn literal_condition(&self, reference: Option<&str>) -> String {
+        let value = |row: &R, position: usize| {
+            let column = &self.table.columns[position];
+            let class = Class::from_number(column.type_oid).unwrap_or(Class::Bytes);
+            let literal = literal(class, row.borrow().values[position].as_deref());
+            class
+                .comparison(&column.type_name)
+                .replacen('?', &literal, 1)
+        };
+        let name = |position: usize| qualified(reference, &self.table.columns[position].name);
+        match &self.table.key[..] {
+            _ if self.rows.is_empty() => "FALSE".to_owned(),
+            &[position] => {
+                let values: Vec<String> = self.rows.iter().map(|r| value(r, position)).collect();
+                format!("{} IN ({})", name(position), values.join(", "))
+            }
+            key => {
+                let of_row = |row| {
+                    let terms = key
+                        .iter()
+                        .map(|&p| format!("{} = {}", name(p), value(row, p)));
+                    terms.collect::<Vec<_>>().join(" AND ")
+                };
+                let rows: Vec<String> = self.rows.iter().map(of_row).collect();
+                format!("({})", rows.join(" OR "))
+            }
+        }
+    }
+
     /// Adds the condition's parameters.
     pub(super) fn bind(&self, arguments: &mut MySqlArguments) -> Result<(), sqlx::Error> {
         if !self.runs.is_empty() {
@@ -113,7 +146,25 @@ impl<'a, R: Borrow<RowImage>> RowKeys<'a, R> {
     }
 }
 
-fn bind_integer(arguments: &mut MySqlArguments, number: i128) -> Result<(), sqlx::Error> {
+/// A value of an image as an SQL literal, with the type that [`bind`] gives it.
+fn literal(class: Class, value: Option<&[u8]>) -> String {
+    let Some(bytes) = value else {
+        return "NULL".to_owned();
+    };
+    let integer = str::from_utf8(bytes)
+        .ok()
+        .and_then(|text| text.parse::<i128>().ok());
+    match (class, integer) {
+        (Class::Signed | Class::Unsigned | Class::Number, Some(integer)) => integer.to_string(),
+        (Class::Text | Class::Bytes | Class::Weight, _) => record::hex(bytes),
+        _ => format!("_utf8mb4 {}", record::hex(bytes)),
+    }
+}
+
+pub(super) fn bind_integer(
+    arguments: &mut MySqlArguments,
+    number: i128,
+) -> Result<(), sqlx::Error> {
     let added = match (i64::try_from(number), u64::try_from(number)) {
         (Ok(number), _) => arguments.add(number),
         (_, Ok(number)) => arguments.add(number),

@@ -87,8 +87,9 @@ impl LockingPlan {
         let columns: Vec<Vec<usize>> = self.tables.iter().map(|t| lock_columns(t)).collect();
         let added: usize = columns.iter().map(Vec::len).sum();
         let mut rows: Vec<Vec<LockKey>> = Vec::new();
-        let statement = statement.with_text(self.sql.clone(), statement.arguments());
-        let run = statement.run(connection, true, |row| {
+        statement.note(|answer| answer.added_columns = added);
+        let locking = statement.with_text(self.sql.clone(), statement.arguments());
+        let run = locking.run(connection, true, |row| {
             let mut index = row.len().saturating_sub(added);
             let mut keys = LockKeys::default();
             for (number, (table, columns)) in self.tables.iter().zip(&columns).enumerate() {
@@ -120,6 +121,8 @@ impl LockingPlan {
             branch,
             wait: self.wait,
         };
-        Ok(check.filter(steps, &rows).await?)
+        Ok(check
+            .filter(statement.notes.as_deref(), steps, &rows)
+            .await?)
     }
 }

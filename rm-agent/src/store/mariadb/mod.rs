@@ -13,6 +13,7 @@ mod failure;
 mod images;
 mod insert;
 mod keys;
+pub(crate) mod lent;
 mod locking;
 mod missed;
 mod own_tables;

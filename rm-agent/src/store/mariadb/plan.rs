@@ -168,6 +168,19 @@ impl Planner {
         if let Some((plan, _)) = self.plans.get(sql) {
             return Ok(plan);
         }
+        let (plan, read) = self.plan_once(sql, connection).await?;
+        if sql.len() <= limits::MAX_REMEMBERED_SQL_BYTES {
+            self.plans.insert(Arc::from(sql), Arc::clone(&plan), read);
+        }
+        Ok(plan)
+    }
+
+    /// Plans a statement without caching the plan. Also returns when its oldest metadata was read.
+    pub(super) async fn plan_once(
+        self: &Arc<Self>,
+        sql: &str,
+        connection: &mut MySqlConnection,
+    ) -> Result<(Arc<Plan>, Instant), Error> {
         let analysis = analysis::analyse(sql).map_err(|found| refuse(found.part, found.advice))?;
         self.renewal.start(self);
         let mut age = Age::now();
@@ -194,12 +207,7 @@ impl Planner {
                     .await?
             }
         };
-        let plan = Arc::new(plan);
-        if sql.len() <= limits::MAX_REMEMBERED_SQL_BYTES {
-            self.plans
-                .insert(Arc::from(sql), Arc::clone(&plan), age.oldest);
-        }
-        Ok(plan)
+        Ok((Arc::new(plan), age.oldest))
     }
 
     async fn plan_write(

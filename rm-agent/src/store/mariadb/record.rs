@@ -14,17 +14,10 @@ const BASE64: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz
 
 /// The undo record as an SQL expression.
 pub(super) fn literal(record: &[u8]) -> String {
-    let mut text = String::with_capacity(length(record));
     if record.len() < LARGE {
-        text.push_str("X'");
-        for byte in record {
-            for digit in [byte >> 4, byte & 15] {
-                text.push(char::from(b"0123456789abcdef"[usize::from(digit)]));
-            }
-        }
-        text.push('\'');
-        return text;
+        return hex(record);
     }
+    let mut text = String::with_capacity(length(record));
     text.push_str("FROM_BASE64('");
     for three in record.chunks(3) {
         let byte = |index: usize| u32::from(three.get(index).copied().unwrap_or_default());
@@ -40,6 +33,19 @@ pub(super) fn literal(record: &[u8]) -> String {
         }
     }
     text.push_str("')");
+    text
+}
+
+/// Bytes as a hex literal.
+pub(super) fn hex(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(2 * bytes.len() + 3);
+    text.push_str("X'");
+    for byte in bytes {
+        for digit in [byte >> 4, byte & 15] {
+            text.push(char::from(b"0123456789abcdef"[usize::from(digit)]));
+        }
+    }
+    text.push('\'');
     text
 }
 

@@ -64,7 +64,7 @@ pub(super) const EMPTY_CAPTURE: &str =
 
 /// The savepoint that is set when a branch begins. It disappears if the database rolls back the
 /// local transaction.
-const BEGIN_SAVEPOINT: &str = "accede_begun";
+pub(super) const BEGIN_SAVEPOINT: &str = "accede_begun";
 
 /// The name of the read-only session variable, which differs between MariaDB and MySQL.
 macro_rules! only_reads {
@@ -155,7 +155,7 @@ pub(super) async fn send(
 }
 
 /// Queries the session's settings. [`read`] parses the row.
-const READ_SETTINGS: &str = "SELECT CAST(@@session.sql_mode AS CHAR), \
+pub(super) const READ_SETTINGS: &str = "SELECT CAST(@@session.sql_mode AS CHAR), \
      CAST(/*M!@@session.tx_isolation*//*!80000 @@session.transaction_isolation*/ AS CHAR), \
      CAST(@@session.time_zone AS CHAR), CAST(@@session.foreign_key_checks + 0 AS CHAR), \
      CAST(@@session.unique_checks + 0 AS CHAR), CAST(DATABASE() AS CHAR), \

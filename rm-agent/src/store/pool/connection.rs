@@ -34,6 +34,11 @@ pub(in crate::store) trait Poolable: Driver {
         false
     }
 
+    /// Whether the session belongs to a proxy's client.
+    fn is_lent(_: &Self::Session) -> bool {
+        false
+    }
+
     /// Whether a session setting was left changed, so that the connection must not be reused.
     fn is_poisoned(_: &Self::Session) -> bool {
         false
@@ -261,7 +266,7 @@ impl<DB: Poolable> PooledConnection<DB> {
     }
 
     /// Whether the driver can send another message.
-    fn can_send(&self) -> bool {
+    pub(in crate::store) fn can_send(&self) -> bool {
         (DB::CONTINUES || !self.interrupted) && !DB::is_poisoned(&self.session)
     }
 
@@ -307,6 +312,10 @@ impl<DB: Poolable> PooledConnection<DB> {
     /// # Errors
     /// Those of [`Pool::acquire`].
     pub(in crate::store) async fn renew(&mut self, pool: &Pool<DB>) -> Result<(), sqlx::Error> {
+        if DB::is_lent(&self.session) {
+            // The statement would run in another session, and as another user.
+            return Err(sqlx::Error::Io(std::io::ErrorKind::NotConnected.into()));
+        }
         // Close before acquiring, because the pool may allow only one connection.
         self.close().await;
         self.connection = Some(crate::suspend(pool.acquire()).await?);

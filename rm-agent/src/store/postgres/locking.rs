@@ -49,6 +49,6 @@ impl LockingStatement<'_> {
         });
         let steps = watch.over(run).await?;
         let check = LockCheck { pool, branch, wait };
-        Ok(check.filter(steps, &rows).await?)
+        Ok(check.filter(None, steps, &rows).await?)
     }
 }

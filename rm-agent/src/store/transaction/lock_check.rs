@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use super::branch::Branch;
+use super::{answer::AnswerNotes, branch::Branch};
 use crate::store::{
     dialect::{Dialect, Step},
     pool::AtPool,
@@ -27,6 +27,7 @@ impl<DB: Dialect> LockCheck<'_, DB> {
     /// rows that another transaction holds.
     pub(in crate::store) async fn filter(
         &self,
+        notes: Option<&AnswerNotes>,
         mut steps: Vec<Step<DB>>,
         rows: &[Vec<LockKey>],
     ) -> Result<Vec<Step<DB>>, Error> {
@@ -38,6 +39,9 @@ impl<DB: Dialect> LockCheck<'_, DB> {
                 number += usize::from(is_row);
                 !(is_row && held.contains(&(number - 1)))
             });
+        }
+        if let Some(notes) = notes {
+            notes.answer.lock().skipped_rows = held;
         }
         Ok(steps)
     }

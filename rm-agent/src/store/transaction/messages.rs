@@ -20,25 +20,40 @@ impl<DB: OwnTables> AtConnection<DB> {
         if self.branch.is_none() {
             return self.write_message_non_branch(row).await;
         }
-        if self.usable()? == State::Idle {
-            self.begin_branch().await?;
-        }
+        self.before_message().await?;
         let written = self
             .watch()
             .over(DB::write_message(&self.pool, self.pooled.get(), row))
             .await;
+        self.after_message(written.map(drop), outbox::explain::<DB>)
+    }
+
+    /// Begins the branch, if necessary, before it writes a message.
+    pub(in crate::store) async fn before_message(&mut self) -> Result<(), sqlx::Error> {
+        if self.usable()? == State::Idle {
+            self.begin_branch().await?;
+        }
+        Ok(())
+    }
+
+    /// Records how the branch's write of a message has ended.
+    pub(in crate::store) fn after_message<T>(
+        &mut self,
+        written: Result<T, sqlx::Error>,
+        explain: fn(sqlx::Error) -> sqlx::Error,
+    ) -> Result<T, sqlx::Error> {
         match written {
-            Ok(_) => {
+            Ok(written) => {
                 self.state = State::Open;
                 self.own_branch().publishes = true;
                 DB::after_own_row(self);
-                Ok(())
+                Ok(written)
             }
             Err(error) if DB::is_statement_level_error(&error) => {
                 self.state = State::Open;
-                Err(outbox::explain::<DB>(error))
+                Err(explain(error))
             }
-            Err(error) => Err(self.fail_with(outbox::explain::<DB>(error))),
+            Err(error) => Err(self.fail_with(explain(error))),
         }
     }
 

@@ -8,10 +8,16 @@ use futures_util::{
     future::BoxFuture,
     stream::{self, BoxStream},
 };
-use sqlx::{Database, Either, Execute, SqlSafeStr as _, SqlStr, error::BoxDynError};
+use sqlx::{
+    Arguments as _, Database, Either, Execute, SqlSafeStr as _, SqlStr, error::BoxDynError,
+};
 use sqlx_core::describe::Describe;
 
-use super::{AtConnection, AtTransaction, savepoint::AtSavepoint};
+use super::{
+    AtConnection, AtTransaction,
+    answer::{Answer, AnswerNotes},
+    savepoint::AtSavepoint,
+};
 use crate::store::{
     dialect::{Concurrent, Dialect, Driver, Step, Steps},
     pool::{AtPool, connection::PooledConnection},
@@ -26,6 +32,8 @@ pub(in crate::store) struct Statement<DB: Database> {
     pub(in crate::store) sql: SqlStr,
     arguments: Option<DB::Arguments>,
     persistent: bool,
+    /// Present if the statement is, or is derived from, that of a proxy's client.
+    pub(in crate::store) notes: Option<Arc<AnswerNotes>>,
 }
 
 impl<DB: Database<Arguments: Clone>> Clone for Statement<DB> {
@@ -34,6 +42,7 @@ impl<DB: Database<Arguments: Clone>> Clone for Statement<DB> {
             sql: self.sql.clone(),
             arguments: self.arguments.clone(),
             persistent: self.persistent,
+            notes: self.notes.clone(),
         }
     }
 }
@@ -41,7 +50,7 @@ impl<DB: Database<Arguments: Clone>> Clone for Statement<DB> {
 impl<DB: Driver> Statement<DB> {
     /// Runs the statement to completion. Each row is passed to `inspect` as it arrives, so that an
     /// oversized result is detected before it fills memory. Rows are returned only if `keep` is
-    /// set.
+    /// set, which marks the response as the user's answer.
     pub(in crate::store) async fn run(
         self,
         connection: &mut DB::Connection,
@@ -50,6 +59,9 @@ impl<DB: Driver> Statement<DB> {
     ) -> Result<Vec<Step<DB>>, sqlx::Error> {
         let mut steps = Vec::new();
         let mut count = 0;
+        if let Some(notes) = &self.notes {
+            notes.mark_next(keep);
+        }
         let mut rows = DB::fetch_many(connection, self);
         while let Some(step) = rows.try_next().await? {
             if let Either::Right(row) = &step {
@@ -79,7 +91,29 @@ impl<DB: Database> Statement<DB> {
             sql: query.sql(),
             arguments,
             persistent,
+            notes: None,
         })
+    }
+
+    /// Creates the statement of a proxy's client.
+    pub(in crate::store) fn lent(
+        sql: &str,
+        arguments: Option<DB::Arguments>,
+        notes: Arc<AnswerNotes>,
+    ) -> Self {
+        Self {
+            sql: sqlx::AssertSqlSafe(Arc::<str>::from(sql)).into_sql_str(),
+            arguments,
+            persistent: true,
+            notes: Some(notes),
+        }
+    }
+
+    /// Tells the proxy, if this is its client's statement, how to correct the answer.
+    pub(in crate::store) fn note(&self, correct: impl FnOnce(&mut Answer)) {
+        if let Some(notes) = &self.notes {
+            correct(&mut notes.answer.lock());
+        }
     }
 
     /// Creates one of the agent's own statements.
@@ -88,6 +122,7 @@ impl<DB: Database> Statement<DB> {
             sql: sqlx::AssertSqlSafe(sql).into_sql_str(),
             arguments: Some(arguments),
             persistent: true,
+            notes: None,
         }
     }
 
@@ -116,6 +151,7 @@ impl<DB: Database> Statement<DB> {
             sql: sqlx::AssertSqlSafe(text.to_owned()).into_sql_str(),
             arguments: None,
             persistent: self.persistent,
+            notes: self.notes.clone(),
         };
         Some(texts.into_iter().map(piece).collect())
     }
@@ -125,16 +161,18 @@ impl<DB: Database> Statement<DB> {
         Self {
             sql: sqlx::AssertSqlSafe(Arc::clone(sql)).into_sql_str(),
             arguments: Some(self.arguments.unwrap_or_default()),
-            persistent: self.persistent,
+            ..self
         }
     }
 
     /// Creates a statement with different SQL and arguments, which the driver caches only if it
-    /// caches this one.
+    /// caches this one. A text statement stays text unless it gets arguments.
     pub(in crate::store) fn with_text(&self, sql: String, arguments: DB::Arguments) -> Self {
         Self {
+            sql: sqlx::AssertSqlSafe(sql).into_sql_str(),
+            arguments: (self.has_arguments() || arguments.len() > 0).then_some(arguments),
             persistent: self.persistent,
-            ..Self::own(sql, arguments)
+            notes: self.notes.clone(),
         }
     }
 }
@@ -151,6 +189,7 @@ impl<DB: Database<Arguments: Clone>> Statement<DB> {
             sql: sqlx::AssertSqlSafe(sql).into_sql_str(),
             arguments: self.arguments.clone(),
             persistent: false,
+            notes: None,
         }
     }
 }

@@ -166,21 +166,26 @@ impl NamedRows {
             conditions.push(format!("({})", self.condition));
         }
         if let Some(column) = self.generated {
-            let count = keys::padded(inserted);
             let last = (inserted as u64).saturating_sub(1);
             let is_signed = self.table.columns[column].type_oid == Class::Signed as u32;
-            for number in 0..count as u64 {
+            let mut ids = Vec::new();
+            for number in 0..keys::padded(inserted) as u64 {
                 let id = first.wrapping_add(number.min(last) * increment);
-                let added = if is_signed {
-                    // The driver reports a negative key as an unsigned number.
-                    arguments.add(id.cast_signed())
+                // The driver reports a negative key as an unsigned number.
+                let id = if is_signed {
+                    i128::from(id.cast_signed())
                 } else {
-                    arguments.add(id)
+                    i128::from(id)
                 };
-                added.map_err(sqlx::Error::Encode)?;
+                if statement.has_arguments() {
+                    keys::bind_integer(&mut arguments, id)?;
+                    ids.push("?".to_owned());
+                } else {
+                    ids.push(id.to_string());
+                }
             }
             let name = quote(&self.table.columns[column].name);
-            conditions.push(format!("{name} IN ({})", vec!["?"; count].join(", ")));
+            conditions.push(format!("{name} IN ({})", ids.join(", ")));
         }
         if arguments.len() > MAX_PARAMETERS {
             return Err(Error::TooLarge {
@@ -189,10 +194,8 @@ impl NamedRows {
             }
             .into());
         }
-        Ok(Statement::own(
-            read_sql(&self.table, &conditions.join(" AND ")),
-            arguments,
-        ))
+        let sql = read_sql(&self.table, &conditions.join(" AND "));
+        Ok(statement.with_text(sql, arguments).cached(true))
     }
 }
 

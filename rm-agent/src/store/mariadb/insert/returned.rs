@@ -131,12 +131,15 @@ impl Returned {
         if self.captures {
             session::empty_capture(connection, branch).await?;
         }
-        let statement = statement.with_text(self.sql.clone(), statement.arguments());
+        let inserting = statement.with_text(self.sql.clone(), statement.arguments());
         let width = images::outputs(table).len() + if self.captures { 2 } else { 0 };
+        statement.note(|answer| answer.added_columns = width);
+        // The proxy needs the response for its warnings, even if its client gets no rows.
+        let keep = self.tally.is_none() || statement.notes.is_some();
         let mut tally = Tally::default();
         let mut conflicting: BTreeMap<Vec<Value>, ImagePair> = BTreeMap::new();
-        let steps = statement
-            .run(connection, self.tally.is_none(), |row| {
+        let steps = inserting
+            .run(connection, keep, |row| {
                 let first = row.len().saturating_sub(width);
                 let after = images::image(row, first, table)?;
                 let before = if self.captures {
@@ -172,9 +175,13 @@ impl Returned {
         progress.wrote = true;
         branch.own.captures = false;
         self.record(connection, branch, conflicting).await?;
-        match &self.tally {
-            None => Ok(steps),
-            Some(plan) => plan.run(connection, table, tally).await,
+        match (&self.tally, &statement.notes) {
+            (None, _) => Ok(steps),
+            (Some(plan), None) => plan.run(connection, table, tally).await,
+            (Some(plan), Some(notes)) => {
+                plan.note(&tally, notes);
+                Ok(Vec::new())
+            }
         }
     }
 }

@@ -24,6 +24,7 @@ use crate::{
             run::{self, row_error},
         },
         planning::trigger_events::UPDATE,
+        transaction::answer::AnswerNotes,
     },
 };
 
@@ -42,6 +43,8 @@ pub(super) struct TallyPlan {
 pub(super) struct Tally {
     /// Each row by its key, with its contribution to the affected-row count.
     rows: BTreeMap<Vec<Value>, (RowImage, u32)>,
+    /// How often a conflicting row stayed as it was.
+    unchanged: u64,
     first_new: Option<RowImage>,
     last_new: Option<RowImage>,
     last_changed: Option<RowImage>,
@@ -77,7 +80,10 @@ impl Tally {
                 self.last_new = Some(after.clone());
                 1
             }
-            Some(before) if is_same(before, after, ignored) => 1,
+            Some(before) if is_same(before, after, ignored) => {
+                self.unchanged += 1;
+                1
+            }
             Some(_) => {
                 self.last_changed = Some(after.clone());
                 2
@@ -132,6 +138,14 @@ impl TallyPlan {
             .parse()
             .ok()
             .filter(|&key| key != 0)
+    }
+
+    /// Gives the result to the proxy, which writes it for its client without the no-op UPDATE.
+    pub(super) fn note(&self, tally: &Tally, notes: &AnswerNotes) {
+        let found: u64 = tally.rows.values().map(|row| u64::from(row.1)).sum();
+        let mut answer = notes.answer.lock();
+        answer.affected_rows = found - tally.unchanged * u64::from(!notes.counts_found_rows);
+        answer.last_insert_id = self.key(tally).unwrap_or_default();
     }
 
     pub(super) async fn run(

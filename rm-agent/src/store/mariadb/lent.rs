@@ -1,0 +1,359 @@
+//! Runs branches on a session that a client of `accede proxy` has opened.
+//!
+//! sqlx reaches that session through a private socket, behind which the proxy passes packets on. So
+//! plans, row images, lock waits and commits are those of any other branch.
+
+mod extent;
+mod outbox;
+mod parameter;
+mod settings;
+
+use std::{path::Path, sync::Arc};
+
+use accede_link::context::TransactionContext;
+use accede_proto::Xid;
+use futures_util::TryStreamExt as _;
+use sqlx::{
+    Connection as _,
+    mysql::{MySqlConnectOptions, MySqlPoolOptions, MySqlSslMode},
+};
+
+pub(super) use self::extent::Extent;
+pub use self::{extent::ROLLBACK, parameter::Parameter};
+use super::{AtConnection, AtPool, Statement, Step, connection::PooledConnection, plan::Plan};
+use crate::{
+    context::Kind,
+    error::Error,
+    store::{
+        transaction::{
+            answer::{Answer, AnswerNotes},
+            retry::Retry,
+            state::State,
+        },
+        xa::Ending,
+    },
+};
+
+/// How many of the agent's statements stay prepared in one session. The server's
+/// `max_prepared_stmt_count` is shared by all sessions.
+const PREPARED_STATEMENTS: usize = 32;
+
+/// The length from which a text is planned on another thread, so that other clients do not wait.
+const LONG_TEXT_BYTES: usize = 64 << 10;
+
+/// A statement of the client, and the state of its session.
+#[derive(Clone, Copy, Debug)]
+pub struct Work<'a> {
+    /// The global transaction. Without one, the statement only waits for undecided rows.
+    pub xid: Option<Xid>,
+    /// One statement, in normal form.
+    pub sql: &'a str,
+    /// `None` if the client sent the statement as text.
+    pub parameters: Option<&'a [Parameter]>,
+    /// The session has an open transaction.
+    pub is_in_transaction: bool,
+    /// The session's `autocommit` is on.
+    pub autocommits: bool,
+}
+
+/// A client's session, lent to the agent.
+///
+/// The proxy may use the session itself between calls. If it drops the future of a call, it must
+/// drop the loan too, and send [`ROLLBACK`].
+#[derive(Debug)]
+pub struct Loan {
+    pool: AtPool,
+    /// Empty while `branch` has the connection.
+    pooled: PooledConnection,
+    branch: Option<AtConnection>,
+    notes: Arc<AnswerNotes>,
+    /// The `sql_mode` under which the agent's statements were prepared.
+    sql_mode: String,
+}
+
+impl Loan {
+    /// Connects to the proxy's private socket. `counts_found_rows` is the client's capability.
+    ///
+    /// # Errors
+    /// If the proxy does not answer the login.
+    pub async fn connect(
+        pool: AtPool,
+        socket: &Path,
+        counts_found_rows: bool,
+    ) -> Result<Self, sqlx::Error> {
+        // The settings are the client's, so sqlx must change none.
+        let options = MySqlConnectOptions::new()
+            .socket(socket)
+            .ssl_mode(MySqlSslMode::Disabled)
+            .statement_cache_capacity(PREPARED_STATEMENTS)
+            .pipes_as_concat(false)
+            .no_engine_substitution(false)
+            .timezone(None)
+            .set_names(false);
+        let private = MySqlPoolOptions::new()
+            .max_connections(1)
+            .idle_timeout(None)
+            .max_lifetime(None)
+            .connect_lazy_with(options);
+        let mut pooled = PooledConnection::new(private.acquire().await?);
+        pooled.session().lent = Some(Extent::WHOLE);
+        Ok(Self {
+            pool,
+            pooled,
+            branch: None,
+            notes: Arc::new(AnswerNotes::new(counts_found_rows)),
+            sql_mode: String::new(),
+        })
+    }
+
+    /// Says which responses the proxy must keep.
+    #[must_use]
+    pub fn notes(&self) -> Arc<AnswerNotes> {
+        Arc::clone(&self.notes)
+    }
+
+    /// Whether the client's open transaction is a branch.
+    #[must_use]
+    pub fn has_branch(&self) -> bool {
+        self.branch.is_some()
+    }
+
+    /// Whether the branch has anything to register.
+    #[must_use]
+    pub fn has_written(&self) -> bool {
+        let branch = self.branch.as_ref().and_then(|open| open.branch.as_ref());
+        branch.is_some_and(|branch| branch.publishes || !branch.changes.is_empty())
+    }
+
+    /// Why the branch can only roll back, completely or to a savepoint.
+    #[must_use]
+    pub fn failure(&self) -> Option<Error> {
+        match &self.branch.as_ref()?.state {
+            State::Broken(reason) => Some(Error::Broken {
+                reason: reason.clone(),
+            }),
+            State::Idle | State::Open | State::Busy => None,
+        }
+    }
+
+    /// Checks that the session's statements can be analyzed, and returns whether it has
+    /// `ANSI_QUOTES`. Call it again after any statement that may have changed a setting.
+    ///
+    /// # Errors
+    /// [`Error::Configuration`] names the setting to change.
+    pub async fn check_settings(&mut self) -> Result<bool, sqlx::Error> {
+        let pooled = match &mut self.branch {
+            Some(open) => &mut open.pooled,
+            None => &mut self.pooled,
+        };
+        let sql_mode = settings::check(pooled.get(), self.pool.database()).await?;
+        if sql_mode != self.sql_mode {
+            pooled.get().clear_cached_statements().await?;
+            self.sql_mode = sql_mode;
+        }
+        Ok(self.sql_mode.contains("ANSI_QUOTES"))
+    }
+
+    /// Whether a statement neither writes nor locks, so that the proxy can relay it.
+    ///
+    /// # Errors
+    /// If the statement cannot run in a branch at all.
+    pub async fn only_reads(&self, work: Work<'_>) -> Result<bool, sqlx::Error> {
+        let plan = plan(&self.pool, work.sql, work.parameters.is_some()).await?;
+        Ok(matches!(*plan, Plan::Read))
+    }
+
+    /// Precedes each read that the proxy relays under an XID.
+    ///
+    /// # Errors
+    /// If the branch can only roll back.
+    pub async fn before_read(&mut self, _work: Work<'_>) -> Result<(), sqlx::Error> {
+        self.failure().map_or(Ok(()), |error| Err(error.into()))
+    }
+
+    /// Runs a write, a locking read or a savepoint command. Outside a transaction, it is committed
+    /// too, and retried after a transient refusal.
+    ///
+    /// # Errors
+    /// The server's or the agent's. After a retryable one, the caller must roll back.
+    pub async fn run(&mut self, work: Work<'_>) -> Result<Answer, sqlx::Error> {
+        let arguments = work.parameters.map(parameter::arguments).transpose()?;
+        let statement = Statement::lent(work.sql, arguments, self.notes());
+        let is_lone = work.autocommits && !work.is_in_transaction && self.branch.is_none();
+        let extent = Extent {
+            starts: !work.is_in_transaction,
+            ends: is_lone || work.xid.is_some(),
+        };
+        if work.xid.is_some() && !is_lone {
+            return self.run_in_branch(work.xid, extent, statement).await;
+        }
+        let mut retry = Retry::new(self.pool.lock_wait());
+        loop {
+            let ran = self.run_in_branch(work.xid, extent, statement.clone());
+            let committed = match ran.await {
+                Ok(answer) => self.commit().await.map(|()| answer),
+                Err(error) => self.roll_back_after(error).await,
+            };
+            match committed {
+                Err(error) if is_lone && retry.may_retry(&error) && self.is_usable() => {
+                    retry.pause(Some(&error)).await;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    async fn run_in_branch(
+        &mut self,
+        xid: Option<Xid>,
+        extent: Extent,
+        statement: Statement,
+    ) -> Result<Answer, sqlx::Error> {
+        let open = self.branch.get_or_insert_with(|| {
+            let context = xid.map(TransactionContext::new);
+            let kind = context.map_or(Kind::Checked(None), Kind::Branch);
+            self.pooled.session().lent = Some(extent);
+            let pooled = self.pooled.take();
+            AtConnection::new(self.pool.clone(), pooled, kind, Ending::Recorded)
+        });
+        self.notes.mark_next(false);
+        *self.notes.answer.lock() = Answer::default();
+        let steps = run_statement(open, statement).await;
+        self.notes.mark_next(false);
+        // A refused statement has begun nothing, and the session may change before the next one.
+        if open.state == State::Idle {
+            self.take_back();
+        }
+        let mut answer = std::mem::take(&mut *self.notes.answer.lock());
+        for done in steps?.into_iter().filter_map(Step::left) {
+            answer.affected_rows += done.rows_affected();
+            answer.last_insert_id |= done.last_insert_id();
+        }
+        Ok(answer)
+    }
+
+    /// Registers the branch, if there is one, and commits it with its undo record.
+    ///
+    /// # Errors
+    /// The branch is rolled back, unless the error is [`Error::CommitUnknown`].
+    pub async fn commit(&mut self) -> Result<(), sqlx::Error> {
+        let Some(open) = &mut self.branch else {
+            return Ok(());
+        };
+        match open.commit_keeping_connection().await {
+            Ok(()) => {
+                self.take_back();
+                Ok(())
+            }
+            Err(error) if matches!(Error::from_sqlx(&error), Some(Error::CommitUnknown { .. })) => {
+                Err(error)
+            }
+            Err(error) => self.roll_back_after(error).await,
+        }
+    }
+
+    /// Ends a branch that has not written, and leaves the client's transaction open.
+    ///
+    /// # Errors
+    /// If the branch can only roll back.
+    pub async fn leave(&mut self) -> Result<(), sqlx::Error> {
+        if let Some(error) = self.failure() {
+            return Err(error.into());
+        }
+        if let Some(open) = &mut self.branch {
+            open.pooled.session().lent = Some(Extent::PART);
+        }
+        self.commit().await
+    }
+
+    /// Forgets the branch, whose transaction the caller then ends with [`ROLLBACK`].
+    pub fn abandon(&mut self) {
+        self.take_back();
+        if self.is_usable() {
+            self.pooled.clean();
+        }
+    }
+
+    /// Whether the loan can go on. If not, the caller must drop it and send [`ROLLBACK`].
+    #[must_use]
+    pub fn is_usable(&self) -> bool {
+        let pooled = self.branch.as_ref().map(|open| &open.pooled);
+        let pooled = pooled.unwrap_or(&self.pooled);
+        !pooled.is_closed() && pooled.can_send()
+    }
+
+    async fn roll_back_after<T>(&mut self, error: sqlx::Error) -> Result<T, sqlx::Error> {
+        self.take_back();
+        if self.pooled.roll_back().await.is_err() {
+            self.pooled.interrupt();
+        }
+        Err(error)
+    }
+
+    fn take_back(&mut self) {
+        if let Some(mut open) = self.branch.take() {
+            self.pooled = open.pooled.take();
+        }
+    }
+}
+
+async fn run_statement(
+    open: &mut AtConnection,
+    statement: Statement,
+) -> Result<Vec<Step>, sqlx::Error> {
+    match open.xid().and_then(|xid| outbox::read(&statement, xid)) {
+        Some(insert) => insert.run(open).await,
+        None => open.start(statement).await?.try_collect().await,
+    }
+}
+
+/// Plans a client's statement. The catalog is read on one of the agent's own connections, so that
+/// the client needs no privilege for it, and its session does not change. A text with its values
+/// in it seldom comes again, so only the plans of prepared statements are cached.
+pub(super) async fn plan(
+    pool: &AtPool,
+    sql: &str,
+    is_prepared: bool,
+) -> Result<Arc<Plan>, sqlx::Error> {
+    if let Some(plan) = is_prepared
+        .then(|| pool.planner().cached_plan(sql))
+        .flatten()
+    {
+        return Ok(plan);
+    }
+    let (pool, sql) = (pool.clone(), Arc::<str>::from(sql));
+    let is_long = sql.len() >= LONG_TEXT_BYTES;
+    let planning = async move {
+        let mut own = pool.acquire_connection().await?;
+        let plan = own.first(pool.sqlx_pool(), |connection, _| {
+            let (planner, sql) = (Arc::clone(pool.planner()), Arc::clone(&sql));
+            Box::pin(async move {
+                Ok(match is_prepared {
+                    true => planner.plan(&sql, connection).await?,
+                    false => planner.plan_once(&sql, connection).await?.0,
+                })
+            })
+        });
+        let plan = plan.await;
+        if plan
+            .as_ref()
+            .err()
+            .is_none_or(|e| Error::from_sqlx(e).is_some())
+            && !own.is_closed()
+        {
+            own.clean();
+        }
+        plan
+    };
+    if !is_long {
+        return planning.await;
+    }
+    let runtime = tokio::runtime::Handle::current();
+    let planned = tokio::task::spawn_blocking(move || runtime.block_on(planning));
+    planned.await.unwrap_or(Err(sqlx::Error::WorkerCrashed))
+}
+
+/// Clears the cached metadata, after a client may have changed a table.
+pub fn forget_tables(pool: &AtPool) {
+    pool.planner().forget();
+}
