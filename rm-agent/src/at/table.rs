@@ -152,6 +152,8 @@ pub(crate) struct Table {
     pub(crate) outgoing: Vec<OutgoingKey>,
     /// Columns that undo records always hold, in addition to those of `key` and `unique`.
     pub(crate) recorded: Vec<usize>,
+    /// On MariaDB and MySQL, the part of the table that makes changes exact only in UTC.
+    pub(crate) needs_utc: Option<String>,
     /// PostgreSQL: columns whose type can output a value that it rejects as input, which an undo
     /// could not write back.
     pub(crate) unreadable: Vec<usize>,

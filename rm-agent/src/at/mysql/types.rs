@@ -82,6 +82,12 @@ impl Class {
     /// statement refers to it, and `signature` comes from [`signature`].
     pub(crate) fn output(self, column: &str, signature: &str) -> String {
         match self {
+            // UNIX_TIMESTAMP returns the stored value, with the column's precision. Any other
+            // function converts it to the session's time zone, in which an hour may repeat.
+            Self::Temporal if is_timestamp(signature) => format!(
+                "IF(UNIX_TIMESTAMP({column}) > 0, CAST(TIMESTAMP'1970-01-01 00:00:00' + \
+                 INTERVAL UNIX_TIMESTAMP({column}) SECOND AS BINARY), CAST({column} AS BINARY))"
+            ),
             Self::Signed
             | Self::Unsigned
             | Self::Decimal
@@ -116,6 +122,11 @@ impl Class {
             _ => "?".to_owned(),
         }
     }
+}
+
+/// Whether a [`signature`] is that of a `TIMESTAMP` column.
+pub(crate) fn is_timestamp(signature: &str) -> bool {
+    signature.starts_with("timestamp")
 }
 
 /// Combines everything that determines how a column's values are interpreted: type, character set

@@ -11,7 +11,7 @@ use super::{
     AtConnection, Branch, codes, error_number,
     lent::Extent,
     record,
-    session::{self, Session},
+    session::{self, NOW, Session},
     xa,
 };
 use crate::{
@@ -125,8 +125,8 @@ impl AtConnection {
 /// start. After that deadline, by the database's clock, it is NULL, which the table rejects.
 pub(super) fn in_time(session: &Session, left: Duration) -> String {
     format!(
-        "CASE WHEN SYSDATE(6) >= {began} \
-         AND SYSDATE(6) < {began} + INTERVAL {} MICROSECOND THEN SYSDATE(6) END",
+        "CASE WHEN {NOW} >= {began} \
+         AND {NOW} < {began} + INTERVAL {} MICROSECOND THEN {NOW} END",
         left.as_micros(),
         began = session.began,
     )

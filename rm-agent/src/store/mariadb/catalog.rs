@@ -3,6 +3,7 @@
 pub(super) mod columns;
 mod query;
 pub(super) mod references;
+mod time_zone;
 pub(super) mod views;
 
 use std::{
@@ -13,7 +14,10 @@ use std::{
 use sqlx::{MySqlConnection, Row as _, mysql::MySqlRow};
 
 pub(super) use self::query::query;
-use self::{columns::Generated, references::References};
+use self::{
+    columns::{ColumnDescription, Generated},
+    references::References,
+};
 use super::{server::Server, triggers::Trigger};
 use crate::{
     at::{
@@ -143,7 +147,8 @@ pub(super) async fn read_table(
         name: table_name.as_str().into(),
         ..Table::default()
     };
-    let columns = read_columns(connection, &mut table, &mut info).await?;
+    let described = columns::read(connection, &schema, &table_name).await?;
+    let columns = read_columns(connection, &described, &mut table, &mut info).await?;
     let obstacle = &mut info.obstacle;
     info.unique_keys = read_indexes(connection, &mut table, &columns, obstacle).await?;
     match references.to(&table_name, &table.columns) {
@@ -154,6 +159,7 @@ pub(super) async fn read_table(
     }
     lock_references(connection, &mut table, &columns, obstacle).await?;
     table.recorded = always_recorded(&table, &info);
+    table.needs_utc = time_zone::dependent_part(connection, &table, &described).await?;
     let triggers = query(
         "SELECT TRIGGER_NAME, EVENT_MANIPULATION FROM information_schema.TRIGGERS
          WHERE EVENT_OBJECT_SCHEMA = ? AND EVENT_OBJECT_TABLE = ?",
@@ -226,11 +232,11 @@ struct IndexedColumn {
 
 async fn read_columns(
     connection: &mut MySqlConnection,
+    described: &[ColumnDescription],
     table: &mut Table,
     info: &mut TableInfo,
 ) -> Result<Vec<IndexedColumn>, sqlx::Error> {
     let in_unique_indexes = columns_in_unique_indexes(connection, table).await?;
-    let described = columns::read(connection, &table.schema, &table.name).await?;
     let mut known = Vec::with_capacity(described.len());
     for described in described {
         let is_in_index = in_unique_indexes.contains(&described.name.to_lowercase());

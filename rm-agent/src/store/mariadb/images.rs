@@ -22,13 +22,17 @@ const LARGEST_VALUE: usize = limits::MAX_UNDO_BYTES;
 /// The server's limit on the size of a computed value. It returns larger values as NULL.
 const SERVER_PACKET_LIMIT: &str = "@@max_allowed_packet";
 
+/// Whether the session's time zone is UTC.
+const IS_UTC: &str =
+    "IF(@@time_zone = 'SYSTEM', @@system_time_zone, @@time_zone) IN ('+00:00', 'UTC', 'Etc/UTC')";
+
 fn class(type_oid: u32) -> Class {
     // The type number is always valid: it comes from this library's catalog reader or from a
     // validated undo record.
     Class::from_number(type_oid).unwrap_or(Class::Bytes)
 }
 
-/// The output columns of a row image. If a value can be too large, a last column says whether it
+/// The output columns of a row image. If the image may be unusable, a last column says whether it
 /// is.
 pub(super) fn outputs(table: &Table) -> Vec<String> {
     outputs_as(table, None)
@@ -42,7 +46,7 @@ pub(super) fn outputs_as(table: &Table, reference: Option<&str>) -> Vec<String> 
         .iter()
         .map(|column| output(column, reference))
         .collect();
-    outputs.extend(size_guard(table, reference));
+    outputs.extend(guard(table, reference));
     outputs
 }
 
@@ -87,6 +91,17 @@ pub(super) fn may_be_large(column: &Column) -> bool {
         .any(|large| column.type_name.starts_with(large))
 }
 
+/// The expression that yields 1 if a value is too large, 2 if the table needs a session in UTC and
+/// this is not one, and otherwise 0.
+fn guard(table: &Table, reference: Option<&str>) -> Option<String> {
+    let size = size_guard(table, reference);
+    if table.needs_utc.is_none() {
+        return size;
+    }
+    let size = size.as_deref().unwrap_or("'0'");
+    Some(format!("IF({IS_UTC}, {size}, '2')"))
+}
+
 fn size_guard(table: &Table, reference: Option<&str>) -> Option<String> {
     let sizes: Vec<String> = table
         .columns
@@ -106,8 +121,16 @@ pub(super) fn image(row: &MySqlRow, first: usize, table: &Table) -> Result<RowIm
     for index in first..first + table.columns.len() {
         values.push(value(row, index)?);
     }
-    if table.columns.iter().any(may_be_large) {
+    if table.needs_utc.is_some() || table.columns.iter().any(may_be_large) {
         let guard: Option<Vec<u8>> = row.try_get_unchecked(first + table.columns.len())?;
+        if let (Some(part), Some(b"2")) = (&table.needs_utc, guard.as_deref()) {
+            return Err(Error::Table {
+                table: table.display_name(),
+                part: format!("{part}, and the session's time zone is not UTC"),
+                advice: "connect with time_zone = '+00:00', or use DATETIME".to_owned(),
+            }
+            .into());
+        }
         if guard.as_deref() != Some(b"0") {
             return Err(Error::TooLarge {
                 what: format!(

@@ -13,7 +13,7 @@ use super::{
     connection::PooledConnection,
     failure::{is_statement_level_error, was_interrupted},
     phase_two::{self, failure, lock_wait_failure},
-    session::{self, BEFORE_COMMIT, Session},
+    session::{self, BEFORE_COMMIT, NOW, Session},
 };
 use crate::{
     at::mysql::quote_qualified,
@@ -46,7 +46,7 @@ impl OwnTables for MySql {
     /// A table does not roll back if its engine was changed to MyISAM.
     const ALWAYS_ROLLS_BACK: bool = false;
 
-    const NOW: &'static str = "SYSDATE(6)";
+    const NOW: &'static str = NOW;
     const AS_LOCKED: &'static str = " LIMIT 1 FOR UPDATE";
     const STILL_OPEN: &'static str = session::STILL_OPEN;
 
@@ -70,22 +70,23 @@ impl OwnTables for MySql {
     }
 
     fn age_ms(column: &str) -> String {
-        format!(
-            "CAST(GREATEST(0, TIMESTAMPDIFF(MICROSECOND, {column}, SYSDATE(6)) DIV 1000) AS SIGNED)"
-        )
+        format!("CAST(GREATEST(0, TIMESTAMPDIFF(MICROSECOND, {column}, {NOW}) DIV 1000) AS SIGNED)")
     }
 
     fn is_older(column: &str, age: Duration) -> String {
         let age = i64::try_from(age.as_micros()).unwrap_or(i64::MAX / 2);
-        format!("TIMESTAMPDIFF(MICROSECOND, {column}, SYSDATE(6)) >= {age}")
+        format!("TIMESTAMPDIFF(MICROSECOND, {column}, {NOW}) >= {age}")
     }
 
     fn after(time: Duration) -> String {
-        format!("SYSDATE(6) + INTERVAL {} MICROSECOND", time.as_micros())
+        format!("{NOW} + INTERVAL {} MICROSECOND", time.as_micros())
     }
 
     fn before(time: Duration) -> String {
-        format!("NOW(6) - INTERVAL {} MICROSECOND", time.as_micros())
+        format!(
+            "UTC_TIMESTAMP(6) - INTERVAL {} MICROSECOND",
+            time.as_micros()
+        )
     }
 
     fn unless_taken(column: &str) -> String {
@@ -149,7 +150,7 @@ impl OwnTables for MySql {
     /// like one endless command: `Binlog Dump`, or `Binlog Dump GTID` on MySQL with GTIDs.
     fn no_older_transaction_sql(column: &str) -> String {
         format!(
-            "{column} < SYSDATE(6) - INTERVAL
+            "{column} < {NOW} - INTERVAL
                (SELECT /*M!COALESCE(MAX(p.TIME_MS), 0) * 1000 FROM information_schema.PROCESSLIST p*/
                   /*!80000 COALESCE(MAX(p.TIME) + 1, 0) * 1000000 FROM performance_schema.processlist p*/
                 WHERE p.ID <> CONNECTION_ID()

@@ -73,6 +73,17 @@ macro_rules! only_reads {
     };
 }
 
+/// The current time in UTC, whatever the session's time zone. Unlike `UTC_TIMESTAMP`, it advances
+/// while a statement waits.
+macro_rules! utc_now {
+    () => {
+        "(SYSDATE(6) - INTERVAL TIMESTAMPDIFF(SECOND, UTC_TIMESTAMP(), NOW()) SECOND)"
+    };
+}
+
+/// The SQL expression for the current time in Accede's tables.
+pub(super) const NOW: &str = utc_now!();
+
 /// Rolls back a transaction and resets the session settings that it changed.
 pub(super) const ROLLBACK: &str = concat!(
     "ROLLBACK AND NO CHAIN NO RELEASE; \
@@ -155,13 +166,17 @@ pub(super) async fn send(
 }
 
 /// Queries the session's settings. [`read`] parses the row.
-pub(super) const READ_SETTINGS: &str = "SELECT CAST(@@session.sql_mode AS CHAR), \
+pub(super) const READ_SETTINGS: &str = concat!(
+    "SELECT CAST(@@session.sql_mode AS CHAR), \
      CAST(/*M!@@session.tx_isolation*//*!80000 @@session.transaction_isolation*/ AS CHAR), \
-     CAST(@@session.time_zone AS CHAR), CAST(@@session.foreign_key_checks + 0 AS CHAR), \
+     CAST(@@session.foreign_key_checks + 0 AS CHAR), \
      CAST(@@session.unique_checks + 0 AS CHAR), CAST(DATABASE() AS CHAR), \
-     CAST(SYSDATE(6) AS CHAR), CAST(@@session.auto_increment_increment AS CHAR), \
+     CAST(",
+    utc_now!(),
+    " AS CHAR), CAST(@@session.auto_increment_increment AS CHAR), \
      CAST(@@global.innodb_flush_log_at_trx_commit AS CHAR), \
-     CAST(CONNECTION_ID() AS CHAR) LIMIT 1";
+     CAST(CONNECTION_ID() AS CHAR) LIMIT 1"
+);
 
 /// The SQL that opens a branch's local transaction. [`read`] parses its row. Autocommit is off, so
 /// that no later statement commits by itself if the database rolls the transaction back.
@@ -176,7 +191,7 @@ pub(super) fn begin(lock_timeout_s: u64) -> String {
 pub(super) fn begin_unchecked(lock_timeout_s: u64) -> String {
     format!(
         "SET SESSION innodb_lock_wait_timeout = {lock_timeout_s}, autocommit = 0, \
-         {EMPTY_CAPTURE}, {BEGAN} = SYSDATE(6); START TRANSACTION; SAVEPOINT {BEGIN_SAVEPOINT}"
+         {EMPTY_CAPTURE}, {BEGAN} = {NOW}; START TRANSACTION; SAVEPOINT {BEGIN_SAVEPOINT}"
     )
 }
 
@@ -215,29 +230,22 @@ pub(super) fn read(row: &MySqlRow, database: &str) -> Result<Session, Error> {
                 .to_owned(),
         );
     }
-    let zone = value(2)?;
-    if zone != "+00:00" && zone != "UTC" {
-        return wrong(format!(
-            "the session's time zone is {zone}, in which TIMESTAMP values may be ambiguous; \
-             keep the driver's default of +00:00"
-        ));
-    }
-    for (index, name) in [(3, "foreign_key_checks"), (4, "unique_checks")] {
+    for (index, name) in [(2, "foreign_key_checks"), (3, "unique_checks")] {
         if value(index)? != "1" {
             return wrong(format!("{name} is off in this session; turn it on"));
         }
     }
-    let current = value(5)?;
+    let current = value(4)?;
     if current != database {
         return wrong(format!(
             "the session has switched to the database {current:?}; do not run USE"
         ));
     }
-    check_flush(&value(8)?)?;
+    check_flush(&value(7)?)?;
     Ok(Session {
-        began: format!("'{}'", value(6)?).into(),
-        backend: value(9)?.parse().ok(),
-        increment: value(7)?.parse().unwrap_or(1),
+        began: format!("'{}'", value(5)?).into(),
+        backend: value(8)?.parse().ok(),
+        increment: value(6)?.parse().unwrap_or(1),
     })
 }
 
@@ -256,7 +264,7 @@ pub(super) fn begin_xa(lock_timeout_s: u64, name: &XaName) -> String {
     format!(
         "SET SESSION innodb_lock_wait_timeout = {lock_timeout_s}; \
          SELECT CAST(@@session.sql_mode AS CHAR), \
-         CAST(@@global.innodb_flush_log_at_trx_commit AS CHAR), CAST(SYSDATE(6) AS CHAR), \
+         CAST(@@global.innodb_flush_log_at_trx_commit AS CHAR), CAST({NOW} AS CHAR), \
          CAST(CONNECTION_ID() AS CHAR) LIMIT 1; XA START {name}"
     )
 }

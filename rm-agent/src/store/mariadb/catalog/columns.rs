@@ -26,6 +26,8 @@ pub(in crate::store::mariadb) struct ColumnDescription {
     pub(super) class: Option<Class>,
     pub(super) signature: String,
     pub(in crate::store::mariadb) generated: Option<Generated>,
+    /// How a generated column is computed.
+    pub(super) expression: String,
     /// The column is invisible: an INSERT without a column list does not assign it.
     pub(super) hidden: bool,
     pub(super) auto_increment: bool,
@@ -49,6 +51,7 @@ impl ColumnDescription {
             class,
             signature: "int(11)".to_owned(),
             generated: None,
+            expression: String::new(),
             hidden: false,
             auto_increment: false,
             set_on_update: false,
@@ -73,7 +76,7 @@ pub(in crate::store::mariadb) async fn read(
 ) -> Result<Vec<ColumnDescription>, sqlx::Error> {
     let rows = query(
         "SELECT COLUMN_NAME, DATA_TYPE, COLUMN_TYPE, CHARACTER_SET_NAME, COLLATION_NAME,
-                EXTRA, COLUMN_DEFAULT, COLUMN_KEY
+                EXTRA, COLUMN_DEFAULT, COLUMN_KEY, GENERATION_EXPRESSION
          FROM information_schema.COLUMNS
          WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ? ORDER BY ORDINAL_POSITION",
     )
@@ -100,6 +103,7 @@ pub(in crate::store::mariadb) async fn read(
                     .contains("STORED GENERATED")
                     .then_some(Generated::Stored)
             },
+            expression: required(row, 8)?,
             hidden: extra.contains("INVISIBLE"),
             auto_increment: extra.contains("AUTO_INCREMENT"),
             set_on_update: extra.contains("ON UPDATE"),

@@ -24,6 +24,7 @@ mod shapes;
 mod sizes;
 mod snapshots;
 mod strict;
+mod time_zones;
 mod unique_keys;
 mod upserts;
 mod variables;

@@ -84,7 +84,6 @@ async fn sessions_with_unsupported_settings_are_refused() {
     for (setting, part) in [
         ("sql_mode = 'ANSI_QUOTES'", "ANSI_QUOTES"),
         ("sql_mode = 'NO_BACKSLASH_ESCAPES'", "NO_BACKSLASH_ESCAPES"),
-        ("time_zone = '+02:00'", "time zone"),
         (
             "TRANSACTION ISOLATION LEVEL READ UNCOMMITTED",
             "READ UNCOMMITTED",

@@ -5,7 +5,7 @@ mod schema;
 mod statements;
 mod world;
 
-use super::server;
+use super::{server, time_zones::DEFINE_ZONE};
 use crate::store::tests::{proof::prove, random};
 
 #[tokio::test]
@@ -14,5 +14,5 @@ async fn accepted_random_statements_are_undone_exactly() {
         true => "mysql",
         false => "mariadb",
     };
-    prove::<world::Databases>("", name).await;
+    prove::<world::Databases>(DEFINE_ZONE, name).await;
 }

@@ -8,7 +8,7 @@ use sqlx::{
 };
 
 use super::{
-    super::{AtPool, Fixture, TestRegistrar, dump},
+    super::{AtPool, Fixture, TestRegistrar, dump, time_zones::SUMMER_TIME},
     schema::Schema,
     statements,
 };
@@ -25,8 +25,9 @@ use crate::{
     },
 };
 
-/// Freezes the session's clock, so that both compared databases get the same timestamps.
-const TIME: &str = "SET SESSION timestamp = 1767225600.5";
+/// Freezes the session's clock, so that both compared databases get the same timestamps. The time is
+/// in the hour that repeats in [`SUMMER_TIME`].
+const TIME: &str = "SET SESSION timestamp = 1792891800.5";
 
 /// A value as the database sends it.
 type Value = Option<Vec<u8>>;
@@ -48,6 +49,16 @@ async fn fill_copy(connection: &mut MySqlConnection, schema: &Schema, fill: &[St
     for sql in fill {
         // Ignore errors: a statement that fails does so in both compared databases.
         let _ = run_raw(connection, sql).await;
+    }
+}
+
+/// Chooses the settings of the sessions that run the statements.
+fn settings(random: &mut Random, schema: &Schema) -> String {
+    let mut keys = schema.tables.iter().flat_map(|table| &table.key);
+    let needs_utc = keys.any(|column| column.kind.sql.starts_with("TIMESTAMP"));
+    match random.once_in(2) && !needs_utc {
+        true => format!("{TIME}, {SUMMER_TIME}"),
+        false => TIME.to_owned(),
     }
 }
 
@@ -74,11 +85,15 @@ impl World for Databases {
         fill_copy(&mut live, &schema, &fill).await;
         fill_copy(&mut shadow, &schema, &fill).await;
         let _ = live.close().await;
-        let options = MySqlPoolOptions::new()
-            .max_connections(2)
-            .after_connect(|connection, _| {
-                Box::pin(async move { run_raw(connection, TIME).await })
-            });
+        let settings = settings(random, &schema);
+        run_raw(&mut shadow, &settings).await.expect("a session");
+        let options =
+            MySqlPoolOptions::new()
+                .max_connections(2)
+                .after_connect(move |connection, _| {
+                    let settings = settings.clone();
+                    Box::pin(async move { run_raw(connection, &settings).await })
+                });
         let pool = fixture.another(&fixture.url, |builder| builder.pool_options(options));
         let shadow_pool = MySqlPoolOptions::new()
             .max_connections(1)
@@ -164,7 +179,8 @@ impl World for Databases {
     async fn tables(&mut self) -> Vec<(String, [Vec<String>; 2])> {
         let mut tables = Vec::new();
         for table in &self.schema.tables {
-            let live = dump(self.pool.plain(), table.plain_name).await;
+            // Unlike the application's sessions, those of phase two are always in UTC.
+            let live = dump(self.pool.phase_two(), table.plain_name).await;
             let shadow = dump(&self.shadow_pool, table.plain_name).await;
             tables.push((table.name.clone(), [live, shadow]));
         }
