@@ -1,4 +1,5 @@
-//! Parses MariaDB SQL into an [`Analysis`], or refuses it and names the unsupported part.
+//! Turns MariaDB SQL into an [`Analysis`], or refuses it and names the unsupported part. Writes and
+//! locking reads are parsed. Other reads are only tokenized.
 
 use std::ops::Range;
 
@@ -11,11 +12,11 @@ use sqlparser::{
 };
 
 use super::{
-    functions::inspect,
     insert::{NewRow, OnConflict, OwnValue, insert_parts, own_value},
     lexer::tokenize,
     quote,
-    statement::{Analysis, Clause, Uses, Write, refused_by_name, xa},
+    statement::{Analysis, Clause, Write, refused_by_name, xa},
+    uses::Uses,
 };
 use crate::at::{
     escrow::Deltas,
@@ -34,7 +35,7 @@ pub(crate) fn split(sql: &str) -> Option<Vec<&str>> {
 /// Analyzes one statement.
 pub(crate) fn analyse(sql: &str) -> Result<Analysis, Unsupported> {
     match Reader::new(sql, tokenize, MySqlDialect {})? {
-        Some(reader) => nesting::read(&reader.tokens, || reader.read()),
+        Some(reader) => reader.read(),
         None => Ok(Analysis::Read(Uses::default())),
     }
 }
@@ -59,6 +60,10 @@ impl Reader<'_> {
         match token.kind {
             TokenKind::Word => Some(text.to_owned()),
             TokenKind::QuotedIdentifier => Some(text[1..text.len() - 1].replace("``", "`")),
+            // Where a name is expected, double quotes are either ANSI_QUOTES or a syntax error.
+            TokenKind::Text if text.starts_with('"') => {
+                Some(text[1..text.len() - 1].replace("\"\"", "\""))
+            }
             _ => None,
         }
     }
@@ -81,45 +86,72 @@ impl Reader<'_> {
         let first = self.tokens.iter().find(|t| !t.is_symbol('('));
         let word = first.map_or("", |t| &self.sql[t.span.clone()]);
         match word.to_ascii_uppercase().as_str() {
-            "SELECT" | "VALUES" | "WITH" => self.query(),
-            "INSERT" | "REPLACE" | "UPDATE" | "DELETE" => self.write(),
-            "SHOW" => Ok(Analysis::Read(Uses::default())),
-            "EXPLAIN" | "DESCRIBE" | "DESC" => {
-                let (_, uses) = self.parse(&self.sql[..self.end()])?;
-                Ok(Analysis::Read(uses))
+            "SELECT" | "VALUES" | "WITH" | "TABLE" => self.query(),
+            "INSERT" | "REPLACE" | "UPDATE" | "DELETE" => {
+                nesting::read(&self.tokens, || self.write())
             }
+            "SHOW" => {
+                // Expressions can only follow these words.
+                let all = self.tokens.len();
+                let from = (0..all).find(|&index| self.is_keyword(index, &["WHERE", "FOR"]));
+                self.uses(from.unwrap_or(all)..all).map(Analysis::Read)
+            }
+            "EXPLAIN" | "DESCRIBE" | "DESC" => self.explain(),
             word => Err(refused_by_name(word)),
         }
     }
 
-    pub(super) fn parse(&self, text: &str) -> Result<(Statement, Uses), Unsupported> {
-        let statement = self.tree_of(text)?;
-        let uses = inspect(&statement)?;
-        Ok((statement, uses))
+    fn has_keyword(&self, word: &str) -> bool {
+        (0..self.tokens.len()).any(|index| self.is_keyword(index, &[word]))
     }
 
     fn query(&self) -> Result<Analysis, Unsupported> {
-        if self.tokens.iter().any(|t| t.is_word(self.sql, "INTO")) {
+        if let Some(word) = self.writing_keyword() {
+            return Err(Unsupported::new(
+                format!("it combines a query with {}", word.to_ascii_uppercase()),
+                "begin the statement with that keyword, and write WITH queries as subqueries",
+            ));
+        }
+        if self.has_keyword("INTO") {
             return Err(xa("SELECT … INTO writes to a file or to variables"));
         }
-        if let Some(read) = self.locking_read()? {
-            return Ok(Analysis::Locking(read));
+        match self.first_locking_clause() {
+            Some(start) => {
+                nesting::read(&self.tokens, || self.locking_read(start)).map(Analysis::Locking)
+            }
+            None => self.uses(0..self.tokens.len()).map(Analysis::Read),
         }
-        let (_, uses) = self.parse(&self.sql[..self.end()])?;
-        Ok(Analysis::Read(uses))
+    }
+
+    /// Even without ANALYZE, the optimizer may call functions and read views.
+    fn explain(&self) -> Result<Analysis, Unsupported> {
+        let has_effects = self.writing_keyword().is_some()
+            || self.first_locking_clause().is_some()
+            || self.has_keyword("INTO");
+        if has_effects && self.has_keyword("ANALYZE") {
+            return Err(Unsupported::new(
+                "EXPLAIN ANALYZE runs a statement that writes or locks",
+                "remove ANALYZE",
+            ));
+        }
+        let names_database =
+            |at: usize| self.follows(at, &["FOR"]) && self.is_keyword(at, &["SCHEMA", "DATABASE"]);
+        if (0..self.tokens.len()).any(names_database) {
+            return Err(Unsupported::new(
+                "EXPLAIN FOR SCHEMA changes what the statement's names refer to",
+                "qualify the names instead",
+            ));
+        }
+        self.uses(0..self.tokens.len()).map(Analysis::Read)
     }
 
     fn write(&self) -> Result<Analysis, Unsupported> {
         self.no_reserved_names()?;
         let returning = self.find(1, "RETURNING");
         let body_end = returning.map_or(self.end(), |r| self.tokens[r].span.start);
-        let (statement, mut uses) = self.parse(&self.sql[..body_end])?;
+        let statement = self.tree_of(&self.sql[..body_end])?;
         let returning = returning.map(|r| self.tokens[r].span.end..self.end());
-        if let Some(list) = &returning {
-            let (_, more) = self.parse(&format!("SELECT {}", &self.sql[list.clone()]))?;
-            uses.functions.extend(more.functions);
-            uses.tables.extend(more.tables);
-        }
+        let mut uses = self.uses(0..self.tokens.len())?;
         let mut write = match &statement {
             Statement::Insert(insert) => self.insert(insert, body_end)?,
             Statement::Update(update) => self.update(update, body_end)?,
@@ -136,9 +168,11 @@ impl Reader<'_> {
             }
             // `id = LAST_INSERT_ID(id)` changes only the insert id that the driver receives.
             if let OwnValue::LastInsertId(_) = own {
-                uses.functions.retain(|name| name != "last_insert_id");
+                uses.functions
+                    .retain(|call| call.to_string() != "last_insert_id");
             }
         }
+        uses.tables.insert(write.table.clone());
         write.uses = uses;
         write.returning = returning;
         Ok(Analysis::Write(Box::new(write)))

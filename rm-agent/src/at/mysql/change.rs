@@ -9,7 +9,8 @@ use sqlparser::{
 use super::{
     analysis::{Reader, assigned, plain_table, several, single_table, table_name},
     quote,
-    statement::{Assigned, Clause, Uses, Write, xa},
+    statement::{Assigned, Clause, Write, xa},
+    uses::Uses,
 };
 use crate::at::{
     escrow::{self, Deltas},

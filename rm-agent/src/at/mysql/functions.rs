@@ -1,17 +1,8 @@
-//! Finds function calls, nested writes and aggregates inside a statement.
+//! Classifies the names that can precede a parenthesis, and finds aggregates.
 
 use std::ops::ControlFlow;
 
-use sqlparser::ast::{
-    Expr, FunctionArguments, GroupByExpr, ObjectName, Query, Select, SetExpr, Statement,
-    TableFactor, Visit, Visitor,
-};
-
-use super::{
-    analysis::{ident, table_name},
-    statement::{Uses, xa},
-};
-use crate::at::statement::Unsupported;
+use sqlparser::ast::{Expr, GroupByExpr, Select, Visit, Visitor};
 
 /// Built-in functions that neither write nor lock. Any other name may be a stored or loadable
 /// function.
@@ -121,8 +112,6 @@ const HARMLESS: &[&str] = &[
     "json_merge_preserve",
     "json_object",
     "json_objectagg",
-    "json_overlaps",
-    "json_pretty",
     "json_quote",
     "json_remove",
     "json_replace",
@@ -154,7 +143,6 @@ const HARMLESS: &[&str] = &[
     "makedate",
     "maketime",
     "max",
-    "md5",
     "microsecond",
     "mid",
     "min",
@@ -173,7 +161,6 @@ const HARMLESS: &[&str] = &[
     "period_add",
     "period_diff",
     "pi",
-    "point",
     "position",
     "pow",
     "power",
@@ -181,7 +168,6 @@ const HARMLESS: &[&str] = &[
     "quote",
     "radians",
     "rand",
-    "random_bytes",
     "rank",
     "regexp_instr",
     "regexp_replace",
@@ -198,8 +184,6 @@ const HARMLESS: &[&str] = &[
     "sec_to_time",
     "second",
     "session_user",
-    "sha",
-    "sha1",
     "sha2",
     "sign",
     "sin",
@@ -272,21 +256,16 @@ const HARMLESS: &[&str] = &[
 /// Built-in functions that neither write nor lock, and that only MariaDB has.
 const HARMLESS_ON_MARIADB: &[&str] = &[
     "chr",
-    "crc32c",
     "json_compact",
     "json_detailed",
-    "json_equals",
     "json_exists",
     "json_loose",
-    "json_normalize",
     "json_query",
     "lastval",
     "median",
-    "natural_sort_key",
     "nextval",
     "nvl",
     "nvl2",
-    "sformat",
     "sys_guid",
     "to_char",
 ];
@@ -297,7 +276,6 @@ const HARMLESS_ON_MYSQL: &[&str] = &[
     "bin_to_uuid",
     "format_bytes",
     "format_pico_time",
-    "from_vector",
     "grouping",
     "icu_version",
     "is_uuid",
@@ -310,12 +288,190 @@ const HARMLESS_ON_MYSQL: &[&str] = &[
     "regexp_like",
     "statement_digest",
     "statement_digest_text",
-    "string_to_vector",
-    "to_vector",
     "uuid_to_bin",
+];
+
+/// Words that both servers reserve, so that they cannot name a function without quotes.
+const RESERVED: &[&str] = &[
+    "all",
+    "and",
+    "as",
+    "between",
+    "bigint",
+    "binary",
+    "blob",
+    "both",
+    "by",
+    "case",
+    "char",
+    "character",
+    "dec",
+    "decimal",
+    "default",
+    "distinct",
+    "distinctrow",
+    "div",
+    "double",
+    "else",
+    "elseif",
+    "exists",
+    "float",
+    "for",
+    "from",
+    "having",
+    "high_priority",
+    "if",
+    "in",
+    "index",
+    "int",
+    "integer",
+    "interval",
+    "join",
+    "key",
+    "leading",
+    "like",
+    "limit",
+    "match",
+    "mediumint",
+    "mod",
+    "not",
+    "numeric",
+    "on",
+    "or",
+    "partition",
+    "real",
+    "regexp",
+    "return",
+    "rlike",
+    "select",
+    "set",
+    "smallint",
+    "sql_big_result",
+    "sql_calc_found_rows",
+    "sql_small_result",
+    "straight_join",
+    "then",
+    "tinyint",
+    "trailing",
+    "union",
+    "update",
+    "using",
+    "values",
+    "varbinary",
+    "varchar",
+    "when",
+    "where",
+    "while",
+    "xor",
+];
+
+/// Keywords, types and harmless built-in functions whose names a stored function can take, at least
+/// on some server.
+const HARMLESS_UNLESS_STORED: &[&str] = &[
+    "against",
+    "any",
+    "bit",
+    "columns",
+    "crc32c",
+    "datetime",
+    "do",
+    "enum",
+    "escape",
+    "except",
+    "from_vector",
+    "intersect",
+    "is_free_lock",
+    "is_ipv4",
+    "is_ipv6",
+    "is_used_lock",
+    "json_equals",
+    "json_normalize",
+    "json_overlaps",
+    "json_pretty",
+    "json_table",
+    "lateral",
+    "linestring",
+    "mbrcontains",
+    "mbrintersects",
+    "mbrwithin",
+    "md5",
+    "multipoint",
+    "name_const",
+    "natural_sort_key",
+    "nchar",
+    "nvarchar",
+    "of",
+    "over",
+    "percentile_cont",
+    "percentile_disc",
+    "point",
+    "polygon",
+    "random_bytes",
+    "rollup_group_item",
+    "rollup_sum_switcher",
+    "row",
+    "sformat",
+    "sha",
+    "sha1",
+    "sleep",
+    "some",
+    "sql_buffer_result",
+    "sql_cache",
+    "sql_no_cache",
+    "st_asbinary",
+    "st_asgeojson",
+    "st_aswkt",
+    "st_buffer",
+    "st_centroid",
+    "st_distance_sphere",
+    "st_envelope",
+    "st_equals",
+    "st_geomfromgeojson",
+    "st_geomfromwkb",
+    "st_intersects",
+    "st_latitude",
+    "st_length",
+    "st_longitude",
+    "string_to_vector",
+    "text",
+    "to_vector",
+    "uncompressed_length",
+    "until",
+    "updatexml",
+    "vector",
     "vector_dim",
     "vector_to_string",
 ];
+
+/// Built-in functions that lock or change state. They hide stored functions of the same name.
+const WITH_EFFECTS: &[&str] = &[
+    "get_lock",
+    "last_insert_id",
+    "release_all_locks",
+    "release_lock",
+    "setval",
+];
+
+pub(super) fn is_reserved(name: &str) -> bool {
+    RESERVED.contains(&name)
+}
+
+/// Whether a name before a parenthesis is harmless if no stored function has that name.
+pub(crate) fn is_harmless_unless_stored(name: &str) -> bool {
+    HARMLESS.contains(&name) || HARMLESS_UNLESS_STORED.contains(&name)
+}
+
+pub(crate) fn is_built_in_with_effects(name: &str) -> bool {
+    WITH_EFFECTS.contains(&name)
+}
+
+/// The names that are never looked up in the catalog on this server.
+#[cfg(test)]
+pub(crate) fn trusted_names(on_mysql: bool) -> impl Iterator<Item = &'static str> {
+    let specific = HARMLESS_ON_MYSQL.iter().chain(HARMLESS_ON_MARIADB);
+    let specific = specific.filter(move |name| is_harmless_on_server(name, on_mysql));
+    HARMLESS.iter().chain(RESERVED).chain(specific).copied()
+}
 
 /// Whether the function with this lowercase name is known to neither write nor lock.
 /// `LAST_INSERT_ID` qualifies only without an argument.
@@ -381,78 +537,4 @@ pub(super) fn groups(select: &Select) -> bool {
         || select.distinct.is_some()
         || select.having.is_some()
         || select.projection.visit(&mut Aggregates).is_break()
-}
-
-/// Walks a statement and returns the tables and functions that it uses.
-pub(super) fn inspect(statement: &Statement) -> Result<Uses, Unsupported> {
-    let mut finder = Finder::default();
-    match statement.visit(&mut finder) {
-        ControlFlow::Break(unsupported) => Err(unsupported),
-        ControlFlow::Continue(()) => Ok(finder.uses),
-    }
-}
-
-#[derive(Default)]
-struct Finder {
-    uses: Uses,
-}
-
-impl Visitor for Finder {
-    type Break = Unsupported;
-
-    fn pre_visit_query(&mut self, query: &Query) -> ControlFlow<Unsupported> {
-        match *query.body {
-            SetExpr::Insert(_) | SetExpr::Update(_) | SetExpr::Delete(_) | SetExpr::Merge(_) => {
-                ControlFlow::Break(xa("it writes inside a WITH clause or subquery"))
-            }
-            _ => ControlFlow::Continue(()),
-        }
-    }
-
-    fn pre_visit_relation(&mut self, name: &ObjectName) -> ControlFlow<Unsupported> {
-        match table_name(name) {
-            Ok(name) => {
-                if !self.uses.tables.contains(&name) {
-                    self.uses.tables.push(name);
-                }
-                ControlFlow::Continue(())
-            }
-            Err(unsupported) => ControlFlow::Break(unsupported),
-        }
-    }
-
-    fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<Unsupported> {
-        if let Expr::Function(function) = expr {
-            let has_arguments = match &function.args {
-                FunctionArguments::None => false,
-                FunctionArguments::Subquery(_) => true,
-                FunctionArguments::List(list) => !list.args.is_empty(),
-            };
-            let name = match function.name.0.as_slice() {
-                [part] => part.as_ident().map(ident),
-                _ => None,
-            };
-            let name = name.unwrap_or_else(|| function.name.to_string());
-            let name = name.to_ascii_lowercase();
-            if name == "row_count" {
-                return ControlFlow::Break(Unsupported::new(
-                    "ROW_COUNT() would count the rows of the agent's own statements",
-                    "call rows_affected() on the statement's result instead",
-                ));
-            }
-            if !is_harmless(&name, has_arguments) && !self.uses.functions.contains(&name) {
-                self.uses.functions.push(name);
-            }
-        }
-        ControlFlow::Continue(())
-    }
-
-    fn pre_visit_table_factor(&mut self, factor: &TableFactor) -> ControlFlow<Unsupported> {
-        match factor {
-            TableFactor::Table { args: Some(_), .. } | TableFactor::Function { .. } => {
-                ControlFlow::Break(xa("it uses a function as a table"))
-            }
-            _ => ControlFlow::Continue(()),
-        }
-    }
 }

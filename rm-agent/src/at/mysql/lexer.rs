@@ -40,6 +40,17 @@ pub(super) fn next(text: &mut Scanner<'_>) -> Result<(), LexError> {
             text.at += 1;
             text.push(TokenKind::Parameter, start);
         }
+        // After `name.` comes another name, even if it begins with a digit.
+        b'.' if start > 0 && in_word(text.bytes[start - 1]) && in_word(text.peek(1)) => {
+            text.symbol();
+            text.take_while(in_word);
+            text.push(TokenKind::Word, start + 1);
+        }
+        // `\N` means NULL, and a keyword may follow it without a space.
+        b'\\' if text.peek(1) == b'N' => {
+            text.at += 2;
+            text.push(TokenKind::Number, start);
+        }
         byte if byte.is_ascii_digit() || (byte == b'.' && text.peek(1).is_ascii_digit()) => {
             number(text, start);
         }
@@ -54,17 +65,17 @@ pub(super) fn next(text: &mut Scanner<'_>) -> Result<(), LexError> {
 /// Consumes a number, or an identifier that begins with a digit.
 fn number(text: &mut Scanner<'_>, start: usize) {
     text.take_while(|b| b.is_ascii_digit());
-    if text.peek(0) != b'.' && in_word(text.peek(0)) && !matches!(text.peek(0), b'e' | b'E') {
+    let has_point = text.peek(0) == b'.';
+    if has_point {
+        text.take_while(|b| b.is_ascii_digit() || b == b'.');
+    }
+    let sign = usize::from(matches!(text.peek(1), b'+' | b'-'));
+    if matches!(text.peek(0), b'e' | b'E') && text.peek(1 + sign).is_ascii_digit() {
+        text.at += 1 + sign;
+        text.take_while(|b| b.is_ascii_digit());
+    } else if !has_point && in_word(text.peek(0)) {
         text.take_while(in_word);
         return text.push(TokenKind::Word, start);
-    }
-    text.take_while(|b| b.is_ascii_digit() || b == b'.');
-    if matches!(text.peek(0), b'e' | b'E') {
-        let sign = usize::from(matches!(text.peek(1), b'+' | b'-'));
-        if text.peek(1 + sign).is_ascii_digit() {
-            text.at += 1 + sign;
-        }
-        text.take_while(in_word);
     }
     text.push(TokenKind::Number, start);
 }
@@ -127,6 +138,10 @@ mod tests {
         assert_eq!(
             texts("1.5e-3 2a x'00' @v"),
             ["1.5e-3", "2a", "x'00'", "@", "v"]
+        );
+        assert_eq!(
+            texts("1e1FROM 1ex d.1e1 \\NOR .5"),
+            ["1e1", "FROM", "1ex", "d", ".", "1e1", "\\N", "OR", ".5"]
         );
         assert_eq!(texts("größe = 'ß'"), ["größe", "=", "'ß'"]);
     }

@@ -59,11 +59,12 @@ impl Reader<'_> {
         Some(LockingClause { of, wait, next })
     }
 
-    /// Analyzes a locking read. Returns `None` if the query has no locking clause.
-    pub(super) fn locking_read(&self) -> Result<Option<Locking>, Unsupported> {
-        let Some(start) = (0..self.tokens.len()).find(|&i| self.locking_clause(i).is_some()) else {
-            return Ok(None);
-        };
+    pub(super) fn first_locking_clause(&self) -> Option<usize> {
+        (0..self.tokens.len()).find(|&index| self.locking_clause(index).is_some())
+    }
+
+    /// Analyzes a locking read whose first locking clause is at the token `start`.
+    pub(super) fn locking_read(&self, start: usize) -> Result<Locking, Unsupported> {
         let mut clauses = Vec::new();
         let mut next = start;
         while let Some(clause) = self.locking_clause(next) {
@@ -83,7 +84,7 @@ impl Reader<'_> {
             ));
         }
         self.no_reserved_names()?;
-        let (statement, uses) = self.parse(&self.sql[..self.tokens[start].span.start])?;
+        let statement = self.tree_of(&self.sql[..self.tokens[start].span.start])?;
         let Statement::Query(query) = &statement else {
             return Err(self.parser_mismatch());
         };
@@ -96,14 +97,14 @@ impl Reader<'_> {
         let tables = locked_tables(select, &clauses)?;
         let from = self.find(0, "SELECT").and_then(|at| self.find(at, "FROM"));
         let from = from.ok_or_else(|| self.parser_mismatch())?;
-        Ok(Some(Locking {
+        Ok(Locking {
             tables,
             expected: Expected::of_condition(select.selection.as_ref()),
-            uses,
+            uses: self.uses(0..self.tokens.len())?,
             wait,
             select_list_end: self.tokens[from].span.start,
             end: self.end(),
-        }))
+        })
     }
 }
 

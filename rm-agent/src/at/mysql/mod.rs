@@ -6,9 +6,11 @@ pub(crate) mod functions;
 pub(crate) mod insert;
 pub(crate) mod lexer;
 mod locking;
+pub(crate) mod routine;
 pub(crate) mod statement;
 pub(crate) mod text;
 pub(crate) mod types;
+pub(crate) mod uses;
 pub(crate) mod view;
 
 /// The agent's own queries on the application's connections need a LIMIT. Without one, the session's

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::insert::InsertParts;
+use super::{insert::InsertParts, uses::Uses};
 use crate::at::{
     escrow::Deltas,
     named::Expected,
@@ -18,15 +18,6 @@ pub(crate) enum Analysis {
     Locking(Locking),
     /// INSERT, UPDATE or DELETE of one table.
     Write(Box<Write>),
-}
-
-/// The tables and functions that a statement uses.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Uses {
-    /// Tables and views.
-    pub(crate) tables: Vec<TableName>,
-    /// The called functions that may write or lock, in lowercase.
-    pub(crate) functions: Vec<String>,
 }
 
 /// A SELECT that takes row locks in the database.

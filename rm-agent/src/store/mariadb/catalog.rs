@@ -1,6 +1,7 @@
 //! Reads the table metadata that AT needs from MariaDB's catalog.
 
 pub(super) mod columns;
+pub(super) mod functions;
 mod query;
 pub(super) mod references;
 mod time_zone;

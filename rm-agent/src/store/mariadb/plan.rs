@@ -73,9 +73,8 @@ pub(super) struct Planner {
     allowed: Allowed,
     plans: MetadataCache<Arc<str>, Arc<Plan>>,
     tables: MetadataCache<TableName, Arc<TableInfo>>,
-    /// The names that are known to be safe to read: tables, and views that call no function that
-    /// may write.
-    harmless: MetadataCache<TableName, ()>,
+    /// The names that are known to be safe to use: tables, and views and functions that cannot write.
+    harmless: MetadataCache<reads::Used, ()>,
     /// Foreign keys, by the schema that they reference.
     references: MetadataCache<String, Arc<References>>,
     /// The pool on which `tables`, `harmless` and `references` are renewed in the background.

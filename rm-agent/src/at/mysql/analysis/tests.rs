@@ -199,6 +199,13 @@ fn refusal_names_the_unsupported_part() {
         ("CALL p()", "cannot be undone"),
         ("LOAD DATA INFILE 'x' INTO TABLE t", "LOAD DATA"),
         ("SELECT 1 INTO OUTFILE 'x'", "INTO"),
+        ("SELECT 1e0INTO @x", "INTO"),
+        ("WITH w AS (SELECT 1) UPDATE t SET a = 1", "with UPDATE"),
+        ("WITH w AS (SELECT 1) DELETE FROM t", "with DELETE"),
+        ("(DELETE FROM t)", ""),
+        ("EXPLAIN ANALYZE DELETE t FROM t, o", "EXPLAIN ANALYZE"),
+        ("DESC ANALYZE SELECT 1 FROM t FOR SHARE", "EXPLAIN ANALYZE"),
+        ("TABLE t FOR UPDATE", ""),
         ("SELECT 1; DELETE FROM t", "several statements"),
         ("/*! DELETE FROM t */", "an executable comment"),
         ("UPDATE t SET accede_x = 1", "the name accede_x"),
@@ -211,27 +218,4 @@ fn refusal_names_the_unsupported_part() {
         let found = refusal(sql);
         assert!(found.contains(part), "{sql}: {found}");
     }
-}
-
-#[test]
-fn lists_the_called_functions_that_may_write_or_lock() {
-    let functions = |sql: &str| match analyse(sql) {
-        Ok(Analysis::Read(uses)) => uses.functions,
-        Ok(Analysis::Write(write)) => write.uses.functions,
-        other => panic!("{other:?}"),
-    };
-    assert!(functions("SELECT upper(a), count(*) FROM t WHERE b < now()").is_empty());
-    assert_eq!(functions("EXPLAIN SELECT f(1)"), ["f"]);
-    assert_eq!(
-        functions("SELECT shop.f(1), My_Func()"),
-        ["shop.f", "my_func"]
-    );
-    assert_eq!(
-        functions("DELETE FROM t WHERE a = get_lock('x', 1) RETURNING f(a)"),
-        ["get_lock", "f"]
-    );
-    assert_eq!(
-        functions("SELECT last_insert_id(), last_insert_id(5)"),
-        ["last_insert_id"]
-    );
 }

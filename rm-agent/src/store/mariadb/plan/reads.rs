@@ -1,4 +1,5 @@
-//! Checks that a statement calls no function that may write, either directly or through a view.
+//! Checks that a statement calls no function that may write: directly, through views or through other
+//! functions.
 
 use std::collections::HashSet;
 
@@ -6,19 +7,40 @@ use sqlx::MySqlConnection;
 
 use super::{
     super::{
-        catalog::views::{self, Relation},
+        catalog::{
+            functions::stored_function,
+            views::{self, Relation},
+        },
         server::Server,
     },
     Age, Planner, refuse,
 };
 use crate::{
     at::{
-        mysql::{functions::is_harmless_on_server, quote_qualified, statement::Uses, view},
+        mysql::{
+            functions::{
+                is_built_in_with_effects, is_harmless_on_server, is_harmless_unless_stored,
+            },
+            quote_qualified, routine,
+            uses::{Call, Spelling, Uses},
+            view,
+        },
         statement::TableName,
     },
     clock,
     error::Error,
 };
+
+/// A name in a statement that may hide a write.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Used {
+    Relation(TableName),
+    Function(Call),
+}
+
+/// A name to check, and the view or function that uses it, such as "the view v". A table has such a
+/// user only if it is certain to exist.
+type Pending = (Used, Option<String>);
 
 impl Planner {
     pub(super) async fn check_uses(
@@ -28,87 +50,155 @@ impl Planner {
         age: &mut Age,
     ) -> Result<(), Error> {
         let server = self.server(connection).await?;
-        self.check_functions(uses, server, "")?;
-        for name in &uses.tables {
-            if let Some(((), read)) = self.harmless.get(name) {
+        let functions = uses.functions.iter().cloned().map(Used::Function);
+        for used in functions.chain(uses.tables.iter().cloned().map(Used::Relation)) {
+            if let Some(((), read)) = self.harmless.get(&used) {
                 age.rely_on(read);
                 continue;
             }
             let read = clock::now();
-            self.check_relation(name, server, connection).await?;
-            self.harmless.insert(name.clone(), (), read);
+            self.check_used(&used, server, connection).await?;
+            self.harmless.insert(used, (), read);
         }
         Ok(())
     }
 
-    /// Refuses functions that may write. `place` names the view that calls them, for the error
-    /// message.
-    fn check_functions(&self, uses: &Uses, server: Server, place: &str) -> Result<(), Error> {
-        let unknown = |name: &&String| {
-            !is_harmless_on_server(name, server == Server::MySql)
-                && !self.allowed.functions.contains(*name)
-        };
-        match uses.functions.iter().find(unknown) {
-            Some(name) => Err(refuse(
-                format!("the function {name}{place} is not known to be read-only, so it may write"),
-                format!(
-                    "if it only reads, allow it with \
-                     `AtPool::builder(url).allow_function({name:?})`; otherwise use XA mode"
-                ),
-            )),
-            None => Ok(()),
-        }
-    }
-
-    /// If `name` is a view, checks that neither it nor any view that it reads calls a function that
-    /// may write.
-    pub(super) async fn check_relation(
+    /// Checks a view or a function, and all views and functions that it uses in turn.
+    pub(super) async fn check_used(
         &self,
-        name: &TableName,
+        used: &Used,
         server: Server,
         connection: &mut MySqlConnection,
     ) -> Result<(), Error> {
         let mut seen = HashSet::new();
-        // The names still to check. Each comes with the view that reads it, if the name is certain
-        // to be a table or view.
-        let mut pending: Vec<(TableName, Option<String>)> = vec![(name.clone(), None)];
-        while let Some((table, reader)) = pending.pop() {
-            let found = views::relation(connection, &table).await;
-            let name = &table.name;
-            let view = match (
-                found.map_err(Error::database("reading the catalog"))?,
-                reader,
-            ) {
-                (Relation::View(view), _) => view,
-                // Refuse a view that reads an object which this user cannot see. The view may run
-                // with its definer's privileges, and the object may be another view that writes.
-                (Relation::Unknown, Some(reader)) => {
-                    let schema = table.schema.as_deref().unwrap_or_default();
-                    let part = format!("the view {reader} reads {name}, which");
-                    return Err(hidden(&part, schema, name));
-                }
-                (Relation::Table | Relation::Unknown, _) => continue,
+        let mut pending: Vec<Pending> = vec![(used.clone(), None)];
+        while let Some((used, user)) = pending.pop() {
+            let inner = match &used {
+                Used::Relation(name) => open_relation(name, user, connection).await?,
+                Used::Function(call) if self.trusts(call, server) => continue,
+                Used::Function(call) => open_function(call, user, server, connection).await?,
             };
-            if view.definition.is_empty() {
-                let part = format!("the definition of the view {name}");
-                return Err(hidden(&part, &view.schema, name));
-            }
-            let foreign = view.is_foreign.then_some(&*view.schema);
-            let uses = view::uses(&view.definition, foreign).map_err(|found| {
-                let part = format!("it reads the view {name}: {}", found.part);
-                refuse(part, "read the underlying tables directly, or use XA mode")
-            })?;
-            self.check_functions(&uses, server, &format!(" in the view {name}"))?;
-            for mut inner in uses.tables {
-                if seen.insert((view.schema.clone(), inner.clone())) {
-                    let reader = inner.schema.is_some().then(|| name.clone());
-                    inner.schema.get_or_insert_with(|| view.schema.clone());
-                    pending.push((inner, reader));
-                }
-            }
+            pending.extend(inner.into_iter().filter(|next| seen.insert(next.clone())));
         }
         Ok(())
     }
+
+    fn trusts(&self, call: &Call, server: Server) -> bool {
+        call.spelling == Spelling::Bare
+            && is_harmless_on_server(&call.name, server == Server::MySql)
+            || self.allowed.functions.contains(&call.to_string())
+    }
+}
+
+/// Returns what a view uses, and nothing for a table.
+async fn open_relation(
+    table: &TableName,
+    user: Option<String>,
+    connection: &mut MySqlConnection,
+) -> Result<Vec<Pending>, Error> {
+    let name = &table.name;
+    let found = views::relation(connection, table).await;
+    let view = match (found.map_err(Error::database("reading the catalog"))?, user) {
+        (Relation::View(view), _) => view,
+        // Refuse to read an object which this database user cannot see. A view or function may run
+        // with its definer's privileges, and the object may be a view that writes.
+        (Relation::Unknown, Some(user)) => {
+            let schema = table.schema.as_deref().unwrap_or_default();
+            return Err(hidden(&format!("{user} reads {name}, which"), schema, name));
+        }
+        (Relation::Table | Relation::Unknown, _) => return Ok(Vec::new()),
+    };
+    if view.definition.is_empty() {
+        let part = format!("the definition of the view {name}");
+        return Err(hidden(&part, &view.schema, name));
+    }
+    let uses = view::uses(&view.definition).map_err(|found| {
+        let part = format!("it reads the view {name}: {}", found.part);
+        refuse(part, "read the underlying tables directly, or use XA mode")
+    })?;
+    Ok(pending(
+        uses,
+        &format!("the view {name}"),
+        &view.schema,
+        |table| table.schema.is_some(),
+        |call| view.is_foreign && call.spelling == Spelling::Quoted,
+    ))
+}
+
+/// Returns what a stored function uses, if it has no effects of its own.
+async fn open_function(
+    call: &Call,
+    user: Option<String>,
+    server: Server,
+    connection: &mut MySqlConnection,
+) -> Result<Vec<Pending>, Error> {
+    let place = user.map(|user| format!(" in {user}")).unwrap_or_default();
+    let refused = |why: &str, otherwise: &str| {
+        refuse(
+            format!("the function {call}{place} is not known to be read-only{why}"),
+            format!(
+                "if it only reads, allow it with `AtPool::builder(url).allow_function({:?})`; \
+                 otherwise {otherwise}",
+                call.to_string()
+            ),
+        )
+    };
+    let unknown = || refused(", so it may write", "use XA mode");
+    if call.spelling != Spelling::Qualified && is_built_in_with_effects(&call.name) {
+        return Err(unknown());
+    }
+    let found = stored_function(connection, call).await;
+    let function = match found.map_err(Error::database("reading the catalog"))? {
+        Some(function) if function.is_sql => function,
+        None if call.spelling == Spelling::Bare && is_harmless_unless_stored(&call.name) => {
+            return Ok(Vec::new());
+        }
+        _ => return Err(unknown()),
+    };
+    if function.definition.is_empty() {
+        let grant = match server {
+            Server::MariaDb => "run GRANT SELECT ON mysql.proc TO <user>, or use XA mode",
+            Server::MySql => "run GRANT SHOW_ROUTINE ON *.* TO <user>, or use XA mode",
+        };
+        return Err(refused(
+            ": its body is hidden from the database user",
+            grant,
+        ));
+    }
+    let mut uses = routine::uses(&function.definition, &function.sql_mode)
+        .map_err(|found| refused(&format!(": {}", found.part), "use XA mode"))?;
+    let with_queries = std::mem::take(&mut uses.with_queries);
+    Ok(pending(
+        uses,
+        &format!("the function {call}"),
+        &function.schema,
+        |table| table.schema.is_some() || !with_queries.contains(&table.name.to_lowercase()),
+        |call| function.is_foreign && !is_built_in_with_effects(&call.name),
+    ))
+}
+
+/// Lists what the view or function `user` in the database `schema` uses. `must_exist` tells a table
+/// from a WITH query, and `needs_schema` selects the calls that refer to another database than the
+/// connection's.
+fn pending(
+    uses: Uses,
+    user: &str,
+    schema: &str,
+    must_exist: impl Fn(&TableName) -> bool,
+    needs_schema: impl Fn(&Call) -> bool,
+) -> Vec<Pending> {
+    let tables = uses.tables.into_iter().map(|mut table| {
+        let user = must_exist(&table).then(|| user.to_owned());
+        table.schema.get_or_insert_with(|| schema.to_owned());
+        (Used::Relation(table), user)
+    });
+    let functions = uses.functions.into_iter().map(|mut call| {
+        if needs_schema(&call) {
+            call.schema.get_or_insert_with(|| schema.to_owned());
+        }
+        (Used::Function(call), Some(user.to_owned()))
+    });
+    tables.chain(functions).collect()
 }
 
 fn hidden(what: &str, schema: &str, name: &str) -> Error {

@@ -132,7 +132,7 @@ impl Planner {
         }
         for name in self.harmless.in_use() {
             let read = clock::now();
-            match self.check_relation(&name, server, &mut connection).await {
+            match self.check_used(&name, server, &mut connection).await {
                 Ok(()) => {
                     self.harmless.renew(&name, (), read);
                 }

@@ -6,6 +6,7 @@ mod commits;
 mod dependent_rows;
 mod escrow;
 mod fence;
+mod functions;
 mod galera;
 mod idioms;
 mod locking;

@@ -23,7 +23,7 @@ async fn read(f: &Fixture, number: usize, definition: &str) -> Result<(), sqlx::
 
 #[tokio::test]
 async fn branch_can_read_views_that_call_no_writing_function() {
-    let f = Fixture::with(SCHEMA, |builder| builder.allow_function("doubled")).await;
+    let f = Fixture::new(SCHEMA).await;
     for (number, definition) in [
         "SELECT COUNT(*), MAX(UPPER(name)) FROM plain",
         "SELECT doubled(id) AS twice FROM plain WHERE NOT (name LIKE 'a%' OR id IN (1, 2))",
@@ -79,7 +79,7 @@ async fn view_that_calls_a_writing_function_is_refused_at_any_depth() {
         ),
         ("SELECT GET_LOCK('x', 0) n", "get_lock in the view"),
         ("SELECT LAST_INSERT_ID(7) n", "last_insert_id in the view"),
-        (&shadowing, ".lower in the view"),
+        (&shadowing, "noted in the function"),
     ]
     .into_iter()
     .enumerate()
@@ -98,14 +98,14 @@ async fn view_that_calls_a_writing_function_is_refused_at_any_depth() {
 
 #[tokio::test]
 async fn allow_function_does_not_cover_same_name_in_another_database() {
-    let f = Fixture::with(SCHEMA, |builder| builder.allow_function("doubled")).await;
-    let other = Fixture::new(&format!("{SCHEMA}; CREATE VIEW v AS SELECT doubled(1) n")).await;
+    let f = Fixture::with(SCHEMA, |builder| builder.allow_function("noted")).await;
+    let other = Fixture::new(&format!("{SCHEMA}; CREATE VIEW v AS SELECT noted(1) n")).await;
     let (_, database) = other.url.rsplit_once('/').expect("a database");
     let plain = format!("SELECT * FROM {database}.plain");
     f.branch(xid(1), &[&plain]).await.expect("it only reads");
     let calling = format!("SELECT * FROM {database}.v");
     let error = f.branch(xid(1), &[&calling]).await.expect_err("unknown");
-    let function = format!("{database}.doubled");
+    let function = format!("{database}.noted");
     assert!(error.to_string().contains(&function), "{error}");
 }
 

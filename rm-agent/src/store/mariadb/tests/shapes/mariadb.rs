@@ -143,7 +143,11 @@ pub(super) const SHAPES: &[Shape] = &[
             "SELECT * FROM stock JOIN orders ON id = product FOR UPDATE",
         ],
     ),
-    ("reading a view", Runs, &["SELECT * FROM seen"]),
+    (
+        "reading a view, or calling a stored function that only reads",
+        Runs,
+        &["SELECT * FROM seen", "SELECT computes(1)"],
+    ),
     (
         "a foreign key that changes other rows (CASCADE, SET NULL)",
         Undone,
@@ -241,15 +245,11 @@ pub(super) const SHAPES: &[Shape] = &[
         &["DELETE FROM seen", "SELECT * FROM seen FOR UPDATE"],
     ),
     (
-        "a view that calls a function not allowed by `allow_function`",
-        Refused,
-        &["SELECT * FROM calling"],
-    ),
-    (
-        "a stored or loadable function not allowed by `allow_function`, GET_LOCK …",
+        "a function that may write or lock, also in a view",
         Refused,
         &[
             "SELECT writes()",
+            "SELECT * FROM calling",
             "UPDATE stock SET count = GET_LOCK('x', 0)",
         ],
     ),
@@ -263,7 +263,15 @@ pub(super) const SHAPES: &[Shape] = &[
         Refused,
         &["DELETE FROM undo_log"],
     ),
-    ("SELECT … INTO", Refused, &["SELECT 1 INTO @x"]),
+    (
+        "SELECT … INTO; WITH or EXPLAIN ANALYZE before a write",
+        Refused,
+        &[
+            "SELECT 1 INTO @x",
+            "WITH w AS (SELECT 1) DELETE FROM stock",
+            "EXPLAIN ANALYZE DELETE FROM stock",
+        ],
+    ),
     (
         "FOR UPDATE with grouping, on a derived table, or in a subquery",
         Refused,
