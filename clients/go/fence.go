@@ -35,7 +35,7 @@ func (c *Call) Fence(ctx context.Context, tx Tx, dialect Dialect) (bool, error) 
 }
 
 func explainMissingTable(err error) error {
-	// MySQL's driver has no method for its codes.
+	// Older versions of MySQL's driver have no SQLSTATE.
 	if session.SQLState(err) == "42P01" || strings.Contains(err.Error(), "Error 1146") {
 		return fmt.Errorf("%w; run `accede schema create URL`", err)
 	}

@@ -11,7 +11,18 @@ import (
 	"accede/internal/session"
 )
 
-const uniqueViolation = "23505"
+// Each statement for PostgreSQL and for MySQL. Unlike a plain SELECT, the first waits for the decision on a row
+// that may still be undone.
+var (
+	findAnswer = map[Dialect]string{
+		PostgreSQL: "UPDATE accede_answer SET answer = answer WHERE message_id = CAST($1 AS uuid) RETURNING answer",
+		MySQL:      "SELECT answer FROM accede_answer WHERE message_id = ? FOR UPDATE",
+	}
+	insertAnswer = map[Dialect]string{
+		PostgreSQL: "INSERT INTO accede_answer (message_id, answer) VALUES (CAST($1 AS uuid), $2)",
+		MySQL:      "INSERT INTO accede_answer (message_id, answer) VALUES (?, ?)",
+	}
+)
 
 // keyRow is the JSON in accede_answer.answer, which outlasts the coordinator's memory of a key.
 type keyRow struct {
@@ -24,8 +35,7 @@ func (k *key) recall(ctx context.Context) ([]byte, error) {
 	if k.db == nil {
 		return nil, nil
 	}
-	// An UPDATE, so that it waits for the decision on a row that may still be undone.
-	stored, err := k.query(ctx, "UPDATE accede_answer SET answer = answer WHERE message_id = CAST($1 AS uuid) RETURNING answer", k.id)
+	stored, err := k.query(ctx, findAnswer, k.id)
 	var row keyRow
 	if err == nil && stored != nil {
 		err = json.Unmarshal(stored, &row)
@@ -49,9 +59,9 @@ func (k *key) remember(ctx context.Context, result []byte) error {
 	}
 	row, err := exactjson.Marshal(keyRow{k.content, result})
 	if err == nil {
-		_, err = k.query(ctx, "INSERT INTO accede_answer (message_id, answer) VALUES (CAST($1 AS uuid), $2)", k.id, row)
+		_, err = k.query(ctx, insertAnswer, k.id, row)
 	}
-	if session.SQLState(err) == uniqueViolation {
+	if isUniqueViolation(err) {
 		return &InProgressError{k.name, *k.text}
 	} else if err != nil {
 		return fmt.Errorf("cannot store the result of transaction %q: %w", k.name, err)
@@ -61,22 +71,33 @@ func (k *key) remember(ctx context.Context, result []byte) error {
 	return nil
 }
 
-func (k *key) query(ctx context.Context, query string, args ...any) (value []byte, err error) {
+func isUniqueViolation(err error) bool {
+	return session.SQLState(err) == "23505" || session.SQLState(err) == "23000"
+}
+
+func (k *key) query(ctx context.Context, query map[Dialect]string, args ...any) (value []byte, err error) {
 	// The function may hold the pool's last connection.
 	if deadline := scope.From(ctx).Deadline; !deadline.IsZero() {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithDeadline(ctx, deadline)
 		defer cancel()
 	}
-	var isHooked bool
-	ctx = session.WithCheck(ctx, func(*session.Session, string) error {
-		isHooked = true
+	// Only a connection's hook knows the dialect. It stops a wrong guess before anything is sent.
+	isHooked, dialect := false, PostgreSQL
+	ctx = session.WithCheck(ctx, func(s *session.Session, _ string) error {
+		if isHooked = true; s.IsMySQL() && dialect != MySQL {
+			return errNotSent
+		}
 		return nil
 	})
-	err = Retry(ctx, func(ctx context.Context) error {
+	transact := func(ctx context.Context) error {
 		value = nil
-		return k.db.Transact(ctx, &value, query, args...)
-	})
+		return k.db.Transact(ctx, &value, query[dialect], args...)
+	}
+	if err = Retry(ctx, transact); errors.Is(err, errNotSent) {
+		dialect = MySQL
+		err = Retry(ctx, transact)
+	}
 	// The lookup comes first, and changes nothing.
 	if err == nil && !isHooked {
 		err = errors.New("the database has no hook, so a result would survive a rollback; open it with accedepgx or accedesql")

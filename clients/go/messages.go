@@ -57,7 +57,7 @@ func Publish(ctx context.Context, tx Tx, dialect Dialect, message Message) (stri
 	// Checked first, because a row that cannot be sent blocks the rest of its key.
 	headers, body, err := message.encode()
 	if err == nil {
-		err = checkTx(ctx, tx, dialect)
+		err = checkTx(ctx, tx)
 	}
 	if err != nil {
 		return "", &MessageError{fmt.Errorf("cannot publish: %w", err)}
@@ -83,24 +83,28 @@ func Record(ctx context.Context, tx Tx, dialect Dialect, id, subscription string
 	if !messageID.MatchString(id) {
 		return false, &MessageError{errors.New("cannot record the message: its id is not a UUID; pass the ID of a Received")}
 	}
-	if err := cmp.Or(checkName("subscription name", subscription), checkTx(ctx, tx, dialect)); err != nil {
+	if err := cmp.Or(checkName("subscription name", subscription), checkTx(ctx, tx)); err != nil {
 		return false, &MessageError{fmt.Errorf("cannot record message %s: %w", id, err)}
 	}
-	if dialect == PostgreSQL && CurrentXID(ctx) == 0 {
-		if err := allowPlainWrites(ctx, tx); err != nil {
-			return false, fmt.Errorf("cannot record message %s: %w", id, err)
-		}
-	}
-	insert := "INSERT INTO accede_inbox (message_id, subscription) VALUES (CAST($1 AS uuid), $2) ON CONFLICT DO NOTHING"
-	if dialect == MySQL {
-		insert = "INSERT IGNORE INTO accede_inbox (message_id, subscription) VALUES (?, ?)"
-	}
-	result, err := tx.ExecContext(unlessFinished(ctx), insert, id, subscription)
+	result, err := insertIntoInbox(ctx, tx, dialect, id, subscription)
 	if err != nil {
 		return false, fmt.Errorf("cannot record message %s: %w", id, err)
 	}
 	written, err := result.RowsAffected()
 	return written == 1, err
+}
+
+func insertIntoInbox(ctx context.Context, tx Tx, dialect Dialect, id, subscription string) (sql.Result, error) {
+	const into = "INTO accede_inbox (message_id, subscription) VALUES "
+	if dialect == MySQL {
+		return execAsLocal(ctx, tx, "INSERT IGNORE "+into+"(?, ?)", id, subscription)
+	}
+	if CurrentXID(ctx) == 0 {
+		if err := allowPlainWrites(ctx, tx); err != nil {
+			return nil, err
+		}
+	}
+	return tx.ExecContext(unlessFinished(ctx), "INSERT "+into+"(CAST($1 AS uuid), $2) ON CONFLICT DO NOTHING", id, subscription)
 }
 
 // Receive reads and verifies a request, and records its message in the handler's transaction. It

@@ -73,16 +73,6 @@ func enclosed(err error) error {
 	return fmt.Errorf("%w (not repeated, because its local transaction began outside Retry)", err)
 }
 
-// isRetryable searches the whole tree of causes, whereas errors.As would stop at the first SQLSTATE.
 func isRetryable(err error) bool {
-	if coded, ok := err.(interface{ SQLState() string }); ok && (coded.SQLState() == "40001" || coded.SQLState() == "40P01") {
-		return true
-	}
-	switch wrapper := err.(type) {
-	case interface{ Unwrap() error }:
-		return isRetryable(wrapper.Unwrap())
-	case interface{ Unwrap() []error }:
-		return slices.ContainsFunc(wrapper.Unwrap(), isRetryable)
-	}
-	return false
+	return slices.ContainsFunc(session.SQLStates(err), func(state string) bool { return state == "40001" || state == "40P01" })
 }

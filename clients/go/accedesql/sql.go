@@ -1,5 +1,5 @@
 // Package accedesql passes the XID of a context to `accede proxy`, for any PostgreSQL driver of
-// database/sql and the libraries that build on it, such as sqlx and GORM.
+// database/sql, for go-sql-driver/mysql, and for the libraries that build on them, such as sqlx and GORM.
 //
 // Each statement joins the transaction of its context. Inside a [sql.Tx], a statement whose context
 // has no XID stays in that of the Tx. Other databases cannot join, so connecting to them fails.
@@ -20,7 +20,7 @@ import (
 	"accede/internal/sqlconn"
 )
 
-const onlyPostgreSQL = "only PostgreSQL behind accede proxy can join a global transaction; " +
+const supported = "only PostgreSQL, MySQL and MariaDB behind accede proxy can join a global transaction; " +
 	"open a database that is meant to stay outside with sql.Open"
 
 // Open is like [sql.Open], for a driver that is registered under the given name.
@@ -101,6 +101,14 @@ func (c connector) Connect(ctx context.Context) (driver.Conn, error) {
 		return nil, err
 	}
 	raw := &sqlconn.Raw{Inner: inner}
+	chosen, err := sessionOf(ctx, raw)
+	if err != nil {
+		return nil, errors.Join(err, inner.Close())
+	}
+	return sqlconn.New(ctx, raw, chosen), nil
+}
+
+func sessionOf(ctx context.Context, raw *sqlconn.Raw) (*session.Session, error) {
 	// The connection may be hooked already, as in a pool of accedepgx. Two sessions would each
 	// believe that they know the proxy's XID, so the first statement looks for an existing one.
 	chosen := session.New(raw)
@@ -111,14 +119,16 @@ func (c connector) Connect(ctx context.Context) (driver.Conn, error) {
 	// The server is asked, because a driver's type says nothing once a tracing library has wrapped it.
 	version, err := raw.Value(session.WithCheck(ctx, adopt), "SELECT version()")
 	if err != nil {
-		err = fmt.Errorf("cannot tell whether the database is PostgreSQL: %w; %s", err, onlyPostgreSQL)
-	} else if !strings.HasPrefix(version, "PostgreSQL") {
-		err = fmt.Errorf("the database has the version %.60q, but %s", version, onlyPostgreSQL)
+		return nil, fmt.Errorf("cannot tell the kind of the database: %w; %s", err, supported)
 	}
-	if err != nil {
-		return nil, errors.Join(err, inner.Close())
+	if strings.HasPrefix(version, "PostgreSQL") || chosen.IsMySQL() {
+		return chosen, nil
 	}
-	return sqlconn.New(ctx, raw, chosen), nil
+	// MySQL's version is only a number.
+	if _, err := raw.Value(ctx, "SELECT @@innodb_lock_wait_timeout"); err != nil {
+		return nil, fmt.Errorf("the database has the version %.60q and is not MySQL: %w; %s", version, err, supported)
+	}
+	return chosen, chosen.UseMySQL(ctx)
 }
 
 // Close is called by [sql.DB.Close].

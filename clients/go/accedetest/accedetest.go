@@ -1,6 +1,6 @@
 // Package accedetest tests a service against a real coordinator and proxy, which `accede dev` runs.
 //
-// It needs the accede binary, which it finds through ACCEDE_BIN or PATH, and a PostgreSQL server.
+// It needs the accede binary, which it finds through ACCEDE_BIN or PATH, and a server of PostgreSQL, MySQL or MariaDB.
 package accedetest
 
 import (
@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"net/url"
 	"os"
 	"strings"
 	"sync"
@@ -79,6 +80,16 @@ func Open(url string, opts ...Option) (*Env, error) {
 	env.redirectClients()
 	env.redirectActions()
 	return env, nil
+}
+
+// MySQLDSN returns DatabaseURL in the form that go-sql-driver/mysql takes, without parameters.
+func (e *Env) MySQLDSN() string {
+	parsed, err := url.Parse(e.DatabaseURL)
+	if err != nil {
+		return e.DatabaseURL
+	}
+	password, _ := parsed.User.Password()
+	return fmt.Sprintf("%s:%s@tcp(%s)%s", parsed.User.Username(), password, parsed.Host, parsed.EscapedPath())
 }
 
 // Close stops the coordinator and the proxy.

@@ -6,8 +6,8 @@ import (
 	"database/sql"
 	"database/sql/driver"
 	"net/http"
-	"net/url"
 	"os"
+	"strings"
 	"sync"
 	"testing"
 
@@ -81,6 +81,7 @@ func (d oldDriver) Open(name string) (driver.Conn, error) {
 
 func init() {
 	sql.Register("old", struct{ driver.Driver }{oldDriver{}})
+	sql.Register("strange", struct{ driver.Driver }{strangeDriver{}})
 	registerHooked("accede-postgres", pq.Driver{})
 }
 
@@ -236,11 +237,22 @@ func TestSqlxAndTheFeaturesOfTheDriverWork(t *testing.T) {
 	equal(t, results.Next() && !results.Next() && results.NextResultSet(), true)
 }
 
+// strangeDriver answers like a database that is neither PostgreSQL nor MySQL.
+type strangeDriver struct{ pq.Driver }
+
+type strangeConn struct{ driver.Conn }
+
+func (d strangeDriver) Open(name string) (driver.Conn, error) {
+	conn, err := d.Driver.Open(name)
+	return strangeConn{conn}, err
+}
+
+func (c strangeConn) Prepare(query string) (driver.Stmt, error) {
+	return c.Conn.Prepare(strings.Replace(query, "version()", "'24.8'", 1))
+}
+
 func TestAnotherDatabaseIsRefused(t *testing.T) {
-	mariadb := must(url.Parse(os.Getenv("ACCEDE_TEST_MARIADB_URL")))
-	db := must(accedesql.Open("mysql", "root@tcp("+mariadb.Host+")"+mariadb.Path))
-	defer db.Close()
-	contains(t, as[error](t, db.Ping()).Error(), "only PostgreSQL")
+	contains(t, as[error](t, openWrapped(t, "strange").Ping()).Error(), "only PostgreSQL, MySQL and MariaDB")
 }
 
 func TestRequestContextCannotWriteInAnEnclosingTransaction(t *testing.T) {

@@ -14,7 +14,6 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
-	"net/url"
 	"os"
 	"strings"
 	"sync"
@@ -58,8 +57,7 @@ func openSQL(t *testing.T, driver, source string) *sql.DB {
 }
 
 func openMariaDB(t *testing.T) *sql.DB {
-	address := must(url.Parse(os.Getenv("ACCEDE_TEST_MARIADB_URL")))
-	return openSQL(t, "mysql", "root@tcp("+address.Host+")"+address.Path)
+	return openSQL(t, "mysql", mySQLDSN("ACCEDE_TEST_MARIADB_URL", ""))
 }
 
 func transactors(t *testing.T) map[string]transactor {

@@ -12,14 +12,12 @@ const bypassQuery = "SELECT 1 WHERE current_setting('accede.xid', true) = '" + s
 	"AND to_regnamespace('accede_capture') IS NULL " +
 	"AND NOT pg_is_in_recovery() AND current_setting('default_transaction_read_only') = 'off'"
 
-type bypassError struct{}
+const bypassText = "this connection bypasses accede proxy, so its writes would survive a global rollback; connect to the proxy, "
 
-func (bypassError) Error() string {
-	return "this connection bypasses accede proxy, so its writes would survive a global rollback; " +
-		"connect to the proxy, or set default_transaction_read_only if the connection only reads"
-}
-
-func (bypassError) SQLState() string { return "0A000" }
+var (
+	errBypass = refusal{Refused, bypassText + "or set default_transaction_read_only if the connection only reads"}
+	errDirect = refusal{Refused, bypassText + "or write with a context from accede.Local"}
+)
 
 // requireProxy fails if nothing would keep the connection's writes in a global transaction. It asks
 // once, and without an XID, under which the question could wait for another connection.
@@ -35,7 +33,7 @@ func (s *Session) requireProxy(ctx context.Context) error {
 		s.isVerified, s.bypasses = true, bypasses
 	}
 	if s.bypasses {
-		return bypassError{}
+		return errBypass
 	}
 	return nil
 }

@@ -117,5 +117,8 @@ func (s *Session) mayHaveWritten() bool {
 func (s *Session) hasWritten() (bool, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
+	if s.IsMySQL() {
+		return s.refusesChange(ctx)
+	}
 	return s.conn.FindsRow(ctx, hasWrittenQuery)
 }

@@ -9,6 +9,9 @@ import (
 
 const readOnlyTransaction = "25006"
 
+var errWroteBefore = refusal{readOnlyTransaction,
+	"refused a write, because its local transaction had written before the global one began" + remedy}
+
 // cannotJoin reports whether the local transaction has written outside any global one, so that the
 // proxy would refuse the target: an XID, or none in place of a shadowed request. It may still read there.
 func (s *Session) cannotJoin(target *scope.Scope) bool {
@@ -25,10 +28,16 @@ func (s *Session) cannotJoin(target *scope.Scope) bool {
 }
 
 // forbidWrites lasts until allowWrites, because the end of a savepoint restores the access mode.
-func (s *Session) forbidWrites(ctx context.Context) error {
+func (st *Statement) forbidWrites(ctx context.Context) error {
+	s := st.session
 	if err := check(ctx, s, s.told); err != nil {
 		return err
 	}
+	if s.IsMySQL() {
+		st.writeError = errWroteBefore
+		return nil
+	}
+	st.isReadOnly = true
 	if err := s.conn.Exec(ctx, "SAVEPOINT accede_read"); err != nil {
 		return err
 	}
@@ -37,7 +46,7 @@ func (s *Session) forbidWrites(ctx context.Context) error {
 
 func (st *Statement) allowWrites(result error) {
 	if SQLState(result) == readOnlyTransaction {
-		slog.Error("accede: refused a write, because its local transaction had written before the global one began" + remedy)
+		slog.Error("accede: " + errWroteBefore.text)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()

@@ -4,7 +4,6 @@ package session
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"sync"
 
@@ -38,6 +37,7 @@ type Conn interface {
 // is only sent between those, and the next use waits for the answer.
 type Session struct {
 	conn  Conn
+	mySQL *mySQL        // nil for PostgreSQL
 	chore chan struct{} // a lock that can be awaited with a timeout; taken before mu
 
 	mu      sync.Mutex
@@ -67,6 +67,7 @@ type transaction struct {
 	hasWork      bool
 	isDiscarded  bool
 	wroteOutside bool
+	deadlock     error // see Failure
 }
 
 // New returns the session of a connection that has not been told an XID.
@@ -117,6 +118,9 @@ func (s *Session) Expose(acquirer *scope.Scope) error {
 	defer cancel()
 	err := s.enter(ctx, target)
 	s.isStale, s.mayHaveBegun = true, true
+	if err == nil && s.isDirect() && isGlobal(s.told) {
+		return errDirect
+	}
 	return err
 }
 
@@ -193,7 +197,7 @@ func (s *Session) enter(ctx context.Context, target *scope.Scope) error {
 }
 
 func (s *Session) tell(ctx context.Context, setting string) error {
-	if setting != "" && setting != scope.SettingLocal {
+	if isGlobal(setting) {
 		if err := s.requireProxy(ctx); err != nil {
 			return err
 		}
@@ -204,17 +208,33 @@ func (s *Session) tell(ctx context.Context, setting string) error {
 	// In held mode, the question below would fail the local transaction after a global rollback.
 	s.leaveIf((*scope.Scope).HasEnded)
 	isLeft := func(earlier *scope.Scope) bool { return earlier.Hex() != setting }
-	// The proxy takes the new value even after a write, and only refuses a later statement.
+	// On PostgreSQL, the proxy takes the new value even after a write, and only refuses a later statement.
 	mayLeave := slices.ContainsFunc(s.entered, isLeft) && !s.mayHaveWritten()
-	s.told, s.isStale = unsure, false
-	if err := s.conn.Exec(ctx, "SET accede.xid = '"+setting+"'"); err != nil {
+	if err := s.set(ctx, setting); err != nil {
+		// A local transaction that has written without an XID stays as it is, which is outside too.
+		if s.told == "" && setting == scope.SettingLocal {
+			return nil
+		}
 		return &TellError{err}
 	}
-	s.told = setting
 	if mayLeave {
 		s.leaveIf(isLeft)
 	}
 	return nil
+}
+
+func isGlobal(setting string) bool { return setting != "" && setting != scope.SettingLocal }
+
+func (s *Session) set(ctx context.Context, setting string) (err error) {
+	if !s.isDirect() {
+		err = s.conn.Exec(ctx, "SET accede.xid = '"+setting+"'")
+	}
+	if err == nil {
+		s.told, s.isStale = setting, false
+	} else if !s.IsMySQL() || SQLState(err) != Refused || s.isStale {
+		s.told = unsure
+	}
+	return err
 }
 
 func (s *Session) leaveIf(isLeft func(*scope.Scope) bool) {
@@ -232,20 +252,4 @@ func (s *Session) leaveAll() {
 		entered.Leave(s)
 	}
 	s.entered = nil
-}
-
-// TellError means that a statement was not sent, because the proxy did not take its XID.
-type TellError struct{ Err error }
-
-func (e *TellError) Error() string { return "cannot pass the XID to accede proxy: " + e.Err.Error() }
-
-func (e *TellError) Unwrap() error { return e.Err }
-
-// SQLState returns the first SQLSTATE in the error's chain, or "". pgx and lib/pq have this method.
-func SQLState(err error) string {
-	var coded interface{ SQLState() string }
-	if errors.As(err, &coded) {
-		return coded.SQLState()
-	}
-	return ""
 }

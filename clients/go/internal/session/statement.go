@@ -51,6 +51,7 @@ type Statement struct {
 	attempt    *scope.Attempt
 	mayBeRead  bool
 	isReadOnly bool
+	writeError error // what Admit returns for a write
 }
 
 type statementKey struct{}
@@ -94,12 +95,14 @@ func (st *Statement) join(ctx context.Context) error {
 		if st.kind == Savepoint {
 			return nil
 		}
-		st.isReadOnly = true
-		return s.forbidWrites(ctx)
+		return st.forbidWrites(ctx)
 	}
 	err := s.enter(ctx, st.scope)
 	if err == nil && s.tx != nil {
 		s.tx.serve(st.scope)
+	}
+	if s.isDirect() && isGlobal(s.told) {
+		st.writeError = errDirect
 	}
 	return err
 }
@@ -165,6 +168,9 @@ func (st *Statement) endInTransaction(err error) {
 		s.tx.serve(st.scope)
 		s.tx.hasWork = st.kind != Begin
 		return
+	}
+	if err != nil && s.IsMySQL() {
+		st.failInMySQL(err)
 	}
 	// The application knew of a failure before it responded, and does not count on that statement.
 	if (err == nil && st.kind == Other) || (err != nil && st.kind != RollBack && st.scope.HasPromised(st.began)) {

@@ -6,6 +6,7 @@ import (
 	"database/sql/driver"
 	"errors"
 	"fmt"
+	"log/slog"
 
 	"accede/internal/scope"
 	"accede/internal/session"
@@ -33,26 +34,37 @@ func New(ctx context.Context, raw *Raw, s *session.Session) *Conn {
 
 // Unwrap returns the driver's own connection, for [database/sql.Conn.Raw].
 func (c *Conn) Unwrap() driver.Conn {
-	// After a failure, the connection is lost or its local transaction has failed, so it cannot write.
-	if c.session.Expose(c.acquirer) != nil {
+	// After a failure, a connection to PostgreSQL is lost or its local transaction has failed, so it cannot write.
+	if err := c.session.Expose(c.acquirer); err != nil {
 		c.broken = true
+		if c.session.IsMySQL() {
+			slog.Error("accede: closed a connection instead of passing it to Conn.Raw", "reason", err)
+			c.raw.Inner.Close()
+		}
 	}
 	return c.raw.Inner
 }
 
-func (c *Conn) start(ctx context.Context, kind session.Kind) (context.Context, *session.Statement, error) {
+func (c *Conn) start(ctx context.Context, kind session.Kind, text string) (context.Context, *session.Statement, error) {
 	ctx, statement, err := c.session.Start(ctx, kind)
-	const refused = "0A000"
-	if errors.As(err, new(*session.TellError)) && session.SQLState(err) != refused && ctx.Err() == nil && !c.raw.inTx {
-		// The statement was not sent, so database/sql may retry it on another connection.
-		err = fmt.Errorf("%w: %w", driver.ErrBadConn, err)
+	if err == nil {
+		if err = statement.Admit(ctx, text); err != nil {
+			statement.End(err)
+		}
+	} else if errors.As(err, new(*session.TellError)) && !c.raw.inTx {
+		// MySQL's driver would return it to the pool with the local transaction that keeps it in another XID.
+		c.broken = c.broken || c.session.IsMySQL()
+		if session.SQLState(err) != session.Refused && ctx.Err() == nil {
+			// The statement was not sent, so database/sql may retry it on another connection.
+			err = fmt.Errorf("%w: %w", driver.ErrBadConn, err)
+		}
 	}
 	return ctx, statement, err
 }
 
 // run sends a statement that is over when send returns.
-func run[T any](ctx context.Context, c *Conn, kind session.Kind, send func(context.Context) (T, error)) (result T, err error) {
-	ctx, statement, err := c.start(ctx, kind)
+func run[T any](ctx context.Context, c *Conn, kind session.Kind, text string, send func(context.Context) (T, error)) (result T, err error) {
+	ctx, statement, err := c.start(ctx, kind, text)
 	if err != nil {
 		return result, err
 	}
@@ -61,8 +73,8 @@ func run[T any](ctx context.Context, c *Conn, kind session.Kind, send func(conte
 }
 
 // query sends a statement that is over when its rows are closed.
-func (c *Conn) query(ctx context.Context, send func(context.Context) (driver.Rows, error)) (driver.Rows, error) {
-	ctx, statement, err := c.start(ctx, session.Other)
+func (c *Conn) query(ctx context.Context, text string, send func(context.Context) (driver.Rows, error)) (driver.Rows, error) {
+	ctx, statement, err := c.start(ctx, session.Other, text)
 	if err != nil {
 		return nil, err
 	}
@@ -76,13 +88,13 @@ func (c *Conn) query(ctx context.Context, send func(context.Context) (driver.Row
 }
 
 func (c *Conn) ExecContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Result, error) {
-	return run(ctx, c, session.KindOf(query), func(ctx context.Context) (driver.Result, error) {
+	return run(ctx, c, session.KindOf(query), query, func(ctx context.Context) (driver.Result, error) {
 		return c.raw.exec(ctx, query, args)
 	})
 }
 
 func (c *Conn) QueryContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Rows, error) {
-	return c.query(ctx, func(ctx context.Context) (driver.Rows, error) { return c.raw.query(ctx, query, args) })
+	return c.query(ctx, query, func(ctx context.Context) (driver.Rows, error) { return c.raw.query(ctx, query, args) })
 }
 
 func (c *Conn) Prepare(query string) (driver.Stmt, error) {
@@ -95,12 +107,12 @@ func (c *Conn) PrepareContext(ctx context.Context, query string) (driver.Stmt, e
 	if kind == session.Savepoint {
 		preparing = kind
 	}
-	return run(ctx, c, preparing, func(ctx context.Context) (driver.Stmt, error) {
+	return run(ctx, c, preparing, query, func(ctx context.Context) (driver.Stmt, error) {
 		inner, err := c.raw.prepare(ctx, query)
 		if err != nil {
 			return nil, err
 		}
-		return stmt{inner, c, kind}, nil
+		return stmt{inner, c, kind, query}, nil
 	})
 }
 
@@ -109,7 +121,7 @@ func (c *Conn) Begin() (driver.Tx, error) {
 }
 
 func (c *Conn) BeginTx(ctx context.Context, opts driver.TxOptions) (driver.Tx, error) {
-	return run(ctx, c, session.Begin, func(ctx context.Context) (driver.Tx, error) {
+	return run(ctx, c, session.Begin, "BEGIN", func(ctx context.Context) (driver.Tx, error) {
 		inner, err := c.raw.begin(ctx, opts)
 		if err != nil {
 			return nil, err
@@ -160,7 +172,14 @@ type tx struct {
 	conn  *Conn
 }
 
-func (t tx) Commit() error { return t.end(session.Commit, t.inner.Commit) }
+func (t tx) Commit() error {
+	if err := t.conn.session.Failure(); err != nil {
+		// The connection is dropped if this fails.
+		_ = t.Rollback()
+		return err
+	}
+	return t.end(session.Commit, t.inner.Commit)
+}
 
 // Rollback is a chore, because database/sql calls it in the background when a context ends.
 func (t tx) Rollback() error {

@@ -13,16 +13,17 @@ type stmt struct {
 	driver.Stmt
 	conn *Conn
 	kind session.Kind
+	text string
 }
 
 func (s stmt) ExecContext(ctx context.Context, args []driver.NamedValue) (driver.Result, error) {
-	return run(ctx, s.conn, s.kind, func(ctx context.Context) (driver.Result, error) {
+	return run(ctx, s.conn, s.kind, s.text, func(ctx context.Context) (driver.Result, error) {
 		return execPrepared(ctx, s.Stmt, args)
 	})
 }
 
 func (s stmt) QueryContext(ctx context.Context, args []driver.NamedValue) (driver.Rows, error) {
-	return s.conn.query(ctx, func(ctx context.Context) (driver.Rows, error) { return queryPrepared(ctx, s.Stmt, args) })
+	return s.conn.query(ctx, s.text, func(ctx context.Context) (driver.Rows, error) { return queryPrepared(ctx, s.Stmt, args) })
 }
 
 func (s stmt) CheckNamedValue(value *driver.NamedValue) error {
