@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
 from typing import Any
 
 from ._databases import has_hooked, only_database
 from ._errors import UsageError
 from ._hook import off_loop
 from ._retry import retry
-from ._sql import Statement, adapter
+from ._sql import MYSQL, Statement, adapter
 
 _ID = "CAST({id} AS uuid)"
+
+Step = Callable[[bool], Statement]
+"""Gives the statement for MySQL, or else for PostgreSQL."""
 
 
 class Answers:
@@ -32,23 +36,23 @@ class Answers:
                 "decorate an `async def`, or pass a synchronous `database`"
             )
 
-    def run(self, statement: Statement) -> Any:
-        def once() -> None:
+    def run(self, step: Step) -> Any:
+        def once() -> Any:
             with self._library.begin(self._database) as sql:
-                sql.run([statement])
+                sql.run([statement := step(sql.dialect in MYSQL)])
+            return statement.value
 
-        retry(once)
-        return statement.value
+        return retry(once)
 
-    async def run_async(self, statement: Statement) -> Any:
-        async def once() -> None:
+    async def run_async(self, step: Step) -> Any:
+        async def once() -> Any:
             async with self._library.begin_async(self._database) as sql:
-                await sql.run_async([statement])
+                await sql.run_async([statement := step(sql.dialect in MYSQL)])
+            return statement.value
 
         if not self._library.is_async(self._database):
-            return await off_loop(lambda: self.run(statement))
-        await retry(once)
-        return statement.value
+            return await off_loop(lambda: self.run(step))
+        return await retry(once)
 
 
 def choose(database: Any, is_async: bool, title: str) -> Answers | None:
@@ -63,17 +67,23 @@ def choose(database: Any, is_async: bool, title: str) -> Answers | None:
     return Answers(database() if callable(database) else database, is_async, title)
 
 
-def look_up(id_: str) -> Statement:
-    # An UPDATE, so that it waits for a row whose transaction is undecided.
-    text = f"UPDATE accede_answer SET answer = answer WHERE message_id = {_ID} RETURNING answer"
-    return Statement(text, {"id": id_})
+def look_up(id_: str) -> Step:
+    # Each of these waits for a row whose transaction is undecided.
+    select = "SELECT answer FROM accede_answer WHERE message_id = {id} FOR UPDATE"
+    update = f"UPDATE accede_answer SET answer = answer WHERE message_id = {_ID} RETURNING answer"
+    return lambda is_mysql: Statement(select if is_mysql else update, {"id": id_})
 
 
-def store(id_: str, content: int, result: bytes) -> Statement:
-    text = f"INSERT INTO accede_answer (message_id, answer) VALUES ({_ID}, {{answer}})"
-    return Statement(
-        text, {"id": id_, "answer": b'{"content":"%d","result":%b}' % (content, result)}
-    )
+def store(id_: str, content: int, result: bytes) -> Step:
+    def statement(is_mysql: bool) -> Statement:
+        values = f"({'{id}' if is_mysql else _ID}, {{answer}})"
+        return Statement(f"INSERT INTO accede_answer (message_id, answer) VALUES {values}", row)
+
+    row: dict[str, object] = {
+        "id": id_,
+        "answer": b'{"content":"%d","result":%b}' % (content, result),
+    }
+    return statement
 
 
 def read(answer: Any) -> tuple[int, Any]:

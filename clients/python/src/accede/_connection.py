@@ -91,6 +91,12 @@ class Link:
     async def probe_async(self) -> int:
         return await asyncio.wrap_future(in_thread(self.probe))
 
+    def setting(self, scope: Scope) -> str:
+        return scope.setting
+
+    def allow_plain_writes(self) -> None:
+        """Lets the local transaction write without an XID, where no statement can ask for that."""
+
     def tell(self, setting: str) -> Iterator[Query]:
         if setting != self.told:
             # If the hook is interrupted, the statement may or may not have arrived.
@@ -107,7 +113,7 @@ class Link:
         local.statements += 1
         # Before the setting is read: a scope that is finishing either sees this or refuses it.
         local.join(scope)
-        setting = scope.setting
+        setting = self.setting(scope)
         # A failed transaction accepts only a rollback, which moves it to no other XID.
         local.joining = None if state is State.FAILED else setting
         if local.joined is None:
@@ -190,6 +196,12 @@ class LocalTransaction(Work):
             return _BROKEN if self._link.is_lost() else None
         return _OPEN
 
+    def note_loss(self) -> None:
+        """The driver is replacing the session, which would hide that this is still pending."""
+        for scope in list(self._scopes):
+            if self.problem(scope):
+                scope.rollback_reason = scope.rollback_reason or _BROKEN
+
     def may_hold_locks(self) -> bool:
         return self._state() is not State.IDLE and self.found is not Found.NOTHING
 
@@ -258,3 +270,8 @@ class LocalTransaction(Work):
 
 links: WeakKeyDictionary[Any, Link] = WeakKeyDictionary()
 """The hooked connections, by the driver's own object, which all pools and ORMs above it share."""
+
+
+def link_of(driver: object) -> Link | None:
+    # Not `links.get`: the connections of other drivers may not allow a weak reference.
+    return links[driver] if driver in links else None  # noqa: SIM401

@@ -12,6 +12,9 @@ _changing = threading.Lock()
 _noted: list[Callable[[], Any]] = []
 _has_hooked = False
 
+discoveries: set[Callable[[], None]] = set()
+"""Frameworks add what notes a database that must first be asked whether it is a proxy."""
+
 
 def note_database(database: object) -> None:
     """Notes an engine, a pool or a Django alias."""
@@ -28,6 +31,8 @@ def note_connection() -> None:
 
 
 def has_hooked() -> bool:
+    for discover in list(discoveries):
+        discover()
     return _has_hooked
 
 

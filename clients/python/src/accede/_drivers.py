@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from . import _dbapi
+from . import _dbapi, _mysql_drivers
 from ._connection import Link, links
+from ._sql import mysql_package
 
 
 def hook(driver: Any) -> Link:
@@ -20,6 +21,8 @@ def hook(driver: Any) -> Link:
             from .asyncpg import _hook_connection as hook_asyncpg
 
             hook_asyncpg(driver)
+        elif mysql_package(driver):
+            _mysql_drivers.hook(driver)
         else:
             _dbapi.install(driver)
     return links[driver]

@@ -8,8 +8,7 @@ from enum import IntEnum
 from ._connection import State
 from ._context import tick
 from ._errors import RefusedError, UsageError
-from ._messages import MYSQL
-from ._sql import Sql, Statement
+from ._sql import MYSQL, Sql, Statement
 from ._work import Work
 
 _ROW = "xid = {xid} AND branch_id = {branch}"

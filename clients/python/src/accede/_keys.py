@@ -20,7 +20,7 @@ from ._fingerprint import fingerprint
 from ._json import NotJsonError, from_base64
 from ._member import CallError
 from ._results import Results
-from ._sql import Statement, error_code
+from ._sql import error_code
 from ._waiting import in_thread
 from ._work import Work, ask, ask_async, obstacle, pending
 
@@ -29,7 +29,7 @@ ARGUMENTS: Any = object()
 """The default of `request`."""
 
 _MAX_KEY_BYTES = 255
-_UNIQUE_VIOLATION = "23505"
+_UNIQUE_VIOLATIONS = ("23505", 1062)
 
 salt = ""
 """A test environment changes this, so that no test finds another's keys."""
@@ -181,7 +181,7 @@ class _Request:
                 "result, as after `Coordinator.commit`; look the result up in your own data"
             )
 
-    def _keep(self, result: object) -> Statement | None:
+    def _keep(self, result: object) -> _answers.Step | None:
         """Returns the statement that stores the result, unless the transaction must roll back."""
         scope = current_scope()
         if self._joins:
@@ -215,7 +215,7 @@ class _Request:
         try:
             yield
         except Exception as error:
-            if error_code(error) == _UNIQUE_VIOLATION:
+            if error_code(error) in _UNIQUE_VIOLATIONS:
                 raise self._in_progress() from None
             raise
 

@@ -7,12 +7,12 @@ import uuid
 from collections.abc import Mapping
 from typing import Any
 
-from ._connection import links
+from ._connection import link_of
 from ._context import current_scope
 from ._errors import MessageError
+from ._sql import MYSQL
 
 Row = dict[str, Any]
-MYSQL = ("mysql", "mariadb")
 
 _MAX_NAME_BYTES = 128
 _MAX_KEY_BYTES = 1024
@@ -74,7 +74,7 @@ def inbox_insert(dialect: str, placeholder: str, row: Row) -> str:
     return f"INSERT INTO accede_inbox {values} ON CONFLICT DO NOTHING"
 
 
-def check_joins(dialect: str, driver: object) -> None:
+def check_joins(driver: object) -> None:
     """Refuses a connection on which a message's row would not be part of the global transaction."""
     scope = current_scope()
     if scope.xid is None:
@@ -85,7 +85,7 @@ def check_joins(dialect: str, driver: object) -> None:
             "message before the function returns or the response is sent, or use accede.local"
         )
     # A hooked connection sends every statement under its caller's XID.
-    if dialect != "postgresql" or driver not in links:
+    if not link_of(driver):
         raise MessageError(
             f"this connection cannot join the global transaction {scope.xid}, so the message would "
             "not follow its decision; use a hooked connection to accede proxy, or accede.local"
@@ -93,11 +93,16 @@ def check_joins(dialect: str, driver: object) -> None:
 
 
 def inbox_preamble(dialect: str, driver: object) -> str | None:
-    """The statement that lets a handler outside a global transaction write despite `required`."""
-    scope = current_scope()
-    if dialect != "postgresql" or scope.xid or (scope.is_local and driver in links):
+    """Lets a handler outside a global transaction write even if the proxy requires one.
+
+    Returns the statement that this takes, if any.
+    """
+    scope, link = current_scope(), link_of(driver)
+    if scope.xid or (scope.is_local and link):
         return None
-    return "SET LOCAL accede.xid = ''"
+    if link:
+        link.allow_plain_writes()
+    return "SET LOCAL accede.xid = ''" if dialect == "postgresql" else None
 
 
 def no_transaction(remedy: str) -> MessageError:

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from typing import Any, TypeVar, overload
 
 from ._context import attempts, current_scope, log
-from ._sql import sqlstate
+from ._sql import is_mysql_conflict, sqlstate
 from ._waiting import pauses
 from ._work import Attempt
 
@@ -29,8 +29,9 @@ def retry(work: Callable[[], _Result]) -> _Result: ...
 def retry(work: Callable[[], Any]) -> Any:
     """Runs `work`, which begins and ends a local transaction, and again after a conflict.
 
-    A conflict is SQLSTATE 40001 or 40P01. The last error is raised at the global transaction's
-    deadline, or after 10 seconds without one. If `work` is asynchronous, await the result.
+    A conflict is SQLSTATE 40001 or 40P01, or MySQL's error 1213 or 1020. The last error is raised
+    at the global transaction's deadline, or after 10 seconds without one. If `work` is
+    asynchronous, await the result.
     The `after_commit` hooks of a failed attempt are dropped. One that has called an action, or
     another service through a strict client other than to read, is not repeated.
     """
@@ -93,7 +94,8 @@ class Retries:
         raise NotImplementedError
 
     def is_conflict(self, error: BaseException) -> bool:
-        return any(sqlstate(cause) in _CONFLICTS for cause in self.chain_of(error))
+        causes = self.chain_of(error)
+        return any(sqlstate(cause) in _CONFLICTS or is_mysql_conflict(cause) for cause in causes)
 
     def chain_of(self, error: BaseException) -> Iterator[BaseException]:
         """The error and all that it wraps."""

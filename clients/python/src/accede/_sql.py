@@ -8,9 +8,15 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager, cont
 from dataclasses import dataclass
 from typing import Any, Protocol, cast
 
-from ._connection import Link, links
+from ._connection import Link, link_of
 from ._errors import UsageError
 
+MYSQL = ("mysql", "mariadb")
+"""The names of the dialect in SQLAlchemy and Django."""
+
+_MYSQL_PACKAGES = ("pymysql", "MySQLdb", "aiomysql", "asyncmy")
+# A deadlock, and MariaDB's serialization failure. Both roll the whole local transaction back.
+_MYSQL_CONFLICTS = (1213, 1020)
 _MISSING_TABLE = ("42P01", 1146)
 _ADAPTERS = {
     "sqlalchemy": "._sqlalchemy_sql",
@@ -18,6 +24,7 @@ _ADAPTERS = {
     "psycopg": "._psycopg_sql",
     "psycopg_pool": "._psycopg_sql",
     "asyncpg": "._asyncpg_sql",
+    **dict.fromkeys(_MYSQL_PACKAGES, "._mysql_sql"),
 }
 
 
@@ -55,7 +62,7 @@ class Sql:
     @property
     def link(self) -> Link | None:
         """Set if the connection is hooked."""
-        return links.get(self.driver) if self.dialect == "postgresql" else None
+        return link_of(self.driver)
 
     def run(self, statements: Iterable[Statement]) -> None:
         with _explaining_missing_table():
@@ -102,6 +109,21 @@ def error_code(error: BaseException | None) -> object:
             return code
         error = error.__cause__
     return None
+
+
+def mysql_package(value: object) -> str | None:
+    """The name of the driver for MySQL that a connection or an error comes from."""
+    packages = (base.__module__.partition(".")[0] for base in value.__class__.__mro__)
+    return next((package for package in packages if package in _MYSQL_PACKAGES), None)
+
+
+def mysql_number(error: object) -> int | None:
+    first = next(iter(getattr(error, "args", ())), None)
+    return first if isinstance(first, int) and mysql_package(error) else None
+
+
+def is_mysql_conflict(error: object) -> bool:
+    return mysql_number(error) in _MYSQL_CONFLICTS
 
 
 def sqlstate(error: BaseException) -> object:

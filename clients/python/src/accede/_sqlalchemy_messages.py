@@ -12,7 +12,6 @@ from sqlalchemy import Connection, bindparam, event, text
 from sqlalchemy.orm import Session, scoped_session
 
 from ._messages import (
-    MYSQL,
     Row,
     check_joins,
     inbox_insert,
@@ -22,6 +21,7 @@ from ._messages import (
     outbox_insert,
     outbox_row,
 )
+from ._sql import MYSQL
 from ._verifier import Headers, Message, Verifier
 
 if TYPE_CHECKING:
@@ -117,7 +117,7 @@ def _connection(local: _Local) -> Connection:
         connection.begin()
     if autocommits(connection):
         raise no_transaction("use an isolation level other than AUTOCOMMIT")
-    check_joins(connection.dialect.name, connection.connection.driver_connection)
+    check_joins(connection.connection.driver_connection)
     return connection
 
 

@@ -11,6 +11,7 @@ from sqlalchemy.pool import ConnectionPoolEntry
 from ._databases import note_database
 from ._dbapi import DbApiLink, ending, hook_all_cursors
 from ._drivers import hook
+from ._sql import MYSQL
 from ._sqlalchemy_messages import (
     publish,
     publish_async,
@@ -36,12 +37,13 @@ __all__ = [
 
 _Engine = TypeVar("_Engine", bound="Engine | AsyncEngine")
 
+_MYSQL_DRIVERS = ("pymysql", "mysqldb", "aiomysql", "asyncmy")
+
 
 def install(engine: _Engine) -> _Engine:
     """Hooks an engine, synchronous or not, that connects to `accede proxy`. Returns the engine."""
     target = engine if isinstance(engine, Engine) else engine.sync_engine
-    if target.dialect.name != "postgresql":
-        raise ValueError(f"accede proxy serves PostgreSQL, but this engine is for {target.name}")
+    _check_dialect(target)
     if not event.contains(target, "before_execute", _before_statement):
         event.listen(target, "checkout", _on_checkout)
         event.listen(target, "before_execute", _before_statement)
@@ -53,6 +55,17 @@ def install(engine: _Engine) -> _Engine:
         watch_sessions(dialect)
     note_database(engine)
     return engine
+
+
+def _check_dialect(engine: Engine) -> None:
+    if engine.name not in ("postgresql", *MYSQL):
+        raise ValueError(
+            f"this engine is for {engine.name}, but accede proxy serves PostgreSQL and MySQL"
+        )
+    if engine.name in MYSQL and engine.driver not in _MYSQL_DRIVERS:
+        raise ValueError(
+            f"the driver {engine.driver} cannot be hooked; use one of {', '.join(_MYSQL_DRIVERS)}"
+        )
 
 
 def _before_connect(

@@ -62,7 +62,7 @@ def _connection(alias: str) -> BaseDatabaseWrapper:
     if not connection.in_atomic_block and connection.get_autocommit():
         raise no_transaction(f"call this inside transaction.atomic(using={alias!r})")
     connection.ensure_connection()
-    check_joins(connection.vendor, connection.connection)
+    check_joins(connection.connection)
     return connection
 
 

@@ -11,7 +11,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.utils.connection import ConnectionProxy
 
 from .._sql import Sql, Statement
-from ._aliases import joins
+from ._aliases import joins, may_join, reaches_proxy
 
 # PostgreSQL cannot see a deadlock in which the holder of the row is the same thread.
 _LOCK_TIMEOUT = "-c lock_timeout=10s"
@@ -22,7 +22,9 @@ def is_async(target: Any) -> bool:
 
 
 def is_database(target: Any) -> bool:
-    return isinstance(target, str) and target in connections and joins(connections[target])
+    if not isinstance(target, str) or target not in connections:
+        return False
+    return joins(connections[target]) or (may_join(connections[target]) and reaches_proxy(target))
 
 
 def connection(target: Any) -> Sql | None:

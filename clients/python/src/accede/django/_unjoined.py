@@ -8,7 +8,9 @@ from typing import Any
 
 from django.db import NotSupportedError
 
+from .._connection import link_of
 from .._context import current_xid
+from .._mysql_text import effects_of, writes
 from ._aliases import is_outside
 
 # The database cannot be asked before a statement runs, so only what is known to read is allowed.
@@ -35,15 +37,15 @@ def refuse_writes(connection: Any) -> None:
         cursor = prepare_cursor(driver_cursor)
         for name in _BYPASSES:
             if method := getattr(cursor, name, None):
-                setattr(cursor, name, _checked(connection.alias, method))
+                setattr(cursor, name, _checked(connection, method))
         return cursor
 
     connection._prepare_cursor = prepare_checked_cursor
 
 
-def _checked(alias: str, method: Callable[..., Any]) -> Callable[..., Any]:
+def _checked(connection: Any, method: Callable[..., Any]) -> Callable[..., Any]:
     def checked(*args: Any, **kwargs: Any) -> Any:
-        _check(alias, args[0] if args else None)
+        _check(connection, args[0] if args else None)
         return method(*args, **kwargs)
 
     return checked
@@ -52,15 +54,20 @@ def _checked(alias: str, method: Callable[..., Any]) -> Callable[..., Any]:
 def _around_statement(
     run: Callable[..., Any], statement: str, parameters: Any, many: bool, context: dict[str, Any]
 ) -> Any:
-    _check(context["connection"].alias, statement)
+    _check(context["connection"], statement)
     return run(statement, parameters, many, context)
 
 
-def _check(alias: str, statement: object) -> None:
-    if (xid := current_xid()) and not is_outside(alias) and not _only_reads(statement):
+def _check(connection: Any, statement: object) -> None:
+    alias, xid = connection.alias, current_xid()
+    # A later connection of the alias may have reached the proxy.
+    if not xid or is_outside(alias) or link_of(connection.connection):
+        return
+    is_mysql = connection.vendor == "mysql"
+    if writes(effects_of(statement)) if is_mysql else not _only_reads(statement):
         raise NotSupportedError(
             f"the database {alias!r} cannot join the global transaction {xid}, so this statement "
-            "would survive a rollback; use PostgreSQL through accede proxy, write in accede.local "
+            "would survive a rollback; connect it through accede proxy, write in accede.local "
             "or accede.after_commit, or name the database in ACCEDE_OUTSIDE_DATABASES"
         )
 

@@ -15,15 +15,17 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.signals import connection_created
 
 from .._action_handlers import handler_contexts
-from .._databases import note_connection, note_database
+from .._databases import discoveries, note_connection, note_database
 from .._dbapi import ending, hook_all_cursors
 from .._drivers import hook
 from .._hook import thread_cleanups
+from .._mysql_drivers import hook_if_proxied
 from .._remote_work import enclosing_write_checks
-from ._aliases import check_settings, joins
+from .._sql import mysql_package
+from ._aliases import check_settings, joins, may_join
 from ._enclosing import has_written_before
 from ._on_commit import defer_on_commit
-from ._sql import outside_atomic
+from ._sql import is_database, outside_atomic
 from ._unjoined import refuse_writes
 
 
@@ -53,8 +55,15 @@ def _note_databases() -> None:
     listed = getattr(settings, "ACCEDE_DATABASES", None)
     if joins(connections[DEFAULT_DB_ALIAS]):
         note_database(DEFAULT_DB_ALIAS)
-    elif listed or any("postg" in it["ENGINE"] for it in connections.settings.values()):
+        return
+    discoveries.add(_discover_default)
+    if listed or any("postg" in it["ENGINE"] for it in connections.settings.values()):
         note_connection()
+
+
+def _discover_default() -> None:
+    if is_database(DEFAULT_DB_ALIAS):
+        note_database(DEFAULT_DB_ALIAS)
 
 
 @functools.cache
@@ -76,8 +85,15 @@ def _hook_psycopg2_cursors() -> None:
 
 def _hook(connection: BaseDatabaseWrapper, **signal: object) -> None:
     if not joins(connection):
-        refuse_writes(connection)
+        if not (may_join(connection) and hook_if_proxied(connection.connection)):
+            refuse_writes(connection)
         return
+    if connection.vendor == "mysql" and not mysql_package(connection.connection):
+        connection.close()
+        raise ImproperlyConfigured(
+            f"the driver of the database {connection.alias!r} cannot be hooked; use "
+            "django.db.backends.mysql, with mysqlclient or PyMySQL"
+        )
     hook(connection.connection)
     if "_commit" not in vars(connection):
         wrapper: Any = connection

@@ -20,11 +20,21 @@ from .._blocks import local
 from .._errors import UsageError
 from ..testing import Environment, current
 from ..testing._environment import URL_VARIABLE
-from ._aliases import joins
+from ._aliases import joins, may_join
 
 __all__ = ["Runner", "environment"]
 
-_TLS_OPTIONS = ("sslmode", "sslrootcert", "sslcert", "sslkey")
+# Django's options that say how to reach the server, and their names in its URL.
+_ROUTE_OPTIONS = {
+    **{name: name for name in ("sslmode", "sslrootcert", "sslcert", "sslkey")},
+    **{name: name.replace("_", "-") for name in ("ssl_mode", "ssl_ca", "ssl_cert", "ssl_key")},
+    "unix_socket": "socket",
+}
+# The scheme, the port and the maintenance database.
+_SERVERS = {
+    "postgresql": ("postgres", 5432, "/postgres"),
+    "mysql": ("mysql", 3306, "/information_schema"),
+}
 
 
 class Runner(DiscoverRunner):
@@ -59,18 +69,21 @@ def environment() -> Iterator[Environment]:
     The server is the one in ACCEDE_TEST_DATABASE_URL, or else each alias's own. The block runs
     under `local`, so that migrations, fixtures and the tests' own writes pass `required`.
     """
-    joining = [connection for connection in connections.all() if joins(connection)]
+    # Beside PostgreSQL, an alias for MySQL may well be one that connects directly.
+    joining = [*filter(joins, connections.all())] or [*filter(may_join, connections.all())]
     if not joining:
-        raise UsageError("no alias in DATABASES can join a global transaction; use PostgreSQL")
+        raise UsageError(
+            "no alias in DATABASES can join a global transaction; use PostgreSQL, MySQL or MariaDB"
+        )
     given = os.environ.get(URL_VARIABLE)
-    wanted = [_server_url(connection.settings_dict, given) for connection in joining]
+    wanted = [_server_url(connection, given) for connection in joining]
     servers = list(dict.fromkeys(wanted))
     with ExitStack() as ending:
         started = Environment(servers, mode=getattr(settings, "ACCEDE_TEST_MODE", None))
         try:
             ending.enter_context(started)
         except UsageError as error:
-            hint = f"If DATABASES names accede proxy, set {URL_VARIABLE} to PostgreSQL itself."
+            hint = f"If DATABASES names accede proxy, set {URL_VARIABLE} to the database itself."
             raise UsageError(f"{error}\n{hint}") from None
         for connection, server in zip(joining, wanted):
             url = started.database_urls[servers.index(server)]
@@ -79,23 +92,29 @@ def environment() -> Iterator[Environment]:
             yield started
 
 
-def _server_url(database: dict[str, Any], given: str | None) -> str:
+def _server_url(connection: Any, given: str | None) -> str:
     """Names the maintenance database, because `accede dev` would prepare the developer's own."""
-    if given:
-        return urlsplit(given)._replace(path="/postgres").geturl()
+    database, (scheme, port, path) = connection.settings_dict, _SERVERS[connection.vendor]
+    if given and given.startswith("postgres") == (scheme == "postgres"):
+        return urlsplit(given)._replace(path=path).geturl()
     user = ":".join(quote(database[it], safe="") for it in ("USER", "PASSWORD") if database[it])
-    host = database["HOST"] or "localhost"
+    host, options = database["HOST"] or "localhost", database["OPTIONS"]
+    query = {_ROUTE_OPTIONS[name]: it for name, it in options.items() if name in _ROUTE_OPTIONS}
+    if isinstance(files := options.get("ssl"), dict):
+        query |= {f"ssl-{name}": files[name] for name in ("ca", "cert", "key") if name in files}
+    if scheme == "mysql" and host.startswith("/"):
+        host, query["socket"] = "localhost", host
     host = f"[{host}]" if ":" in host else quote(host, safe="")
-    tls = urlencode({name: it for name, it in database["OPTIONS"].items() if name in _TLS_OPTIONS})
-    address = f"{user}{user and '@'}{host}:{database['PORT'] or 5432}"
-    return f"postgres://{address}/postgres{tls and '?'}{tls}"
+    address = f"{user}{user and '@'}{host}:{database['PORT'] or port}"
+    return f"{scheme}://{address}{path}{'?' if query else ''}{urlencode(query)}"
 
 
 @contextmanager
 def _redirected(connection: Any, url: str) -> Iterator[None]:
     """All threads' connections share the alias's settings."""
     proxy, database = urlsplit(url), connection.settings_dict
-    options = {name: it for name, it in database["OPTIONS"].items() if name not in _TLS_OPTIONS}
+    unused = (*_ROUTE_OPTIONS, "ssl", "ssl_verify_cert", "ssl_verify_identity")
+    options = {name: it for name, it in database["OPTIONS"].items() if name not in unused}
     changes = {"HOST": proxy.hostname, "PORT": proxy.port, "OPTIONS": options}
     if proxy.username:
         changes |= {"USER": unquote(proxy.username), "PASSWORD": unquote(proxy.password or "")}

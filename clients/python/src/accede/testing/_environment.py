@@ -44,8 +44,9 @@ class _RollBackError(Exception):
 class Environment:
     """A coordinator and a proxy for the length of a `with` block.
 
-    `url` names a database on PostgreSQL itself, or is a list of them, and defaults to
-    ACCEDE_TEST_DATABASE_URL. A missing database is created. `mode` is "at", "held" or "xa".
+    `url` names a database on the server itself, or is a list of them, and defaults to
+    ACCEDE_TEST_DATABASE_URL. A missing database is created. `mode` is "at", or on PostgreSQL also
+    "held" or "xa".
 
     Inside the block, this is the default coordinator, and it calls all of the process's `Actions`
     on a port of their own, whatever their URL and secret.

@@ -1,0 +1,141 @@
+"""Hooks the connections of PyMySQL, mysqlclient, aiomysql and asyncmy.
+
+Their cursors all send through the connection's `query`, so a subclass sees every statement.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from typing import Any
+
+from ._connection import links
+from ._mysql_link import MySqlLink
+from ._mysql_text import Effect, effects_of
+from ._sql import mysql_package
+
+_IS_CONNECTED: dict[str, Callable[[Any], object]] = {
+    "pymysql": lambda driver: driver.open,
+    "MySQLdb": lambda driver: driver.open,
+    "aiomysql": lambda driver: not driver.closed,
+    "asyncmy": lambda driver: driver.connected,
+}
+_ASYNCHRONOUS = ("aiomysql", "asyncmy")
+_EFFECTS = {
+    "begin": [Effect.BEGIN],
+    "commit": [Effect.COMMIT],
+    "rollback": [Effect.ROLLBACK],
+    "change_user": [Effect.ROLLBACK],
+    "autocommit": [],
+    "select_db": [Effect.NONE],
+}
+
+
+def hook(driver: Any) -> None:
+    if driver not in links:
+        _attach(driver, _new_link(driver))
+
+
+def hook_if_proxied(driver: Any) -> bool:
+    """Leaves a connection to the database itself as it is. Only for synchronous drivers."""
+    if driver not in links and mysql_package(driver):
+        link = _new_link(driver)
+        if _finish(link.reaches_proxy()):
+            _attach(driver, link)
+    return driver in links
+
+
+def _new_link(driver: Any) -> MySqlLink:
+    return MySqlLink(driver, _IS_CONNECTED[str(mysql_package(driver))])
+
+
+def _attach(driver: Any, link: MySqlLink) -> None:
+    links[driver] = driver._accede = link
+    driver.__class__ = _hooked(driver.__class__, str(mysql_package(driver)))
+    # The statements that asyncmy has prepared so far are not hooked.
+    getattr(driver, "_stmt_cache", {}).clear()
+
+
+def _finish(steps: Coroutine[Any, Any, Any]) -> Any:
+    try:
+        steps.send(None)
+    except StopIteration as finished:
+        return finished.value
+    raise AssertionError("a synchronous driver never suspends")
+
+
+@functools.cache
+def _hooked(base: Any, package: str) -> type:
+    def method(name: str, around: Callable[..., Coroutine[Any, Any, Any]]) -> Callable[..., Any]:
+        def steps(driver: Any, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
+            call = functools.partial(getattr(base, name), driver, *args, **kwargs)
+            return around(driver._accede, call, *args, *kwargs.values())
+
+        async def run_async(*args: Any, **kwargs: Any) -> Any:
+            return await steps(*args, **kwargs)
+
+        def run(*args: Any, **kwargs: Any) -> Any:
+            return _finish(steps(*args, **kwargs))
+
+        return run_async if package in _ASYNCHRONOUS else run
+
+    arounds: dict[str, Callable[..., Coroutine[Any, Any, Any]]] = {
+        **{name: functools.partial(_with_effects, it) for name, it in _EFFECTS.items()},
+        **dict.fromkeys(("query", "send_query"), _with_text),
+        **dict.fromkeys(("connect", "_connect"), _reconnecting),
+        "prepare": _preparing,
+    }
+    if package == "MySQLdb":
+        # Its `begin` calls `query`.
+        del arounds["begin"]
+        arounds["ping"] = _pinging
+    methods = {name: method(name, it) for name, it in arounds.items() if hasattr(base, name)}
+    return type(base.__name__, (base,), {**methods, "__slots__": ()})
+
+
+async def _with_effects(effects: list[Effect], link: MySqlLink, call: Any, *_: object) -> Any:
+    return await link.run(effects, call)
+
+
+async def _with_text(link: MySqlLink, call: Any, text: object, *_: object) -> Any:
+    return await link.run(effects_of(text) or [Effect.NONE], call)
+
+
+async def _reconnecting(link: MySqlLink, call: Any, *_: object) -> Any:
+    return await link.reconnect(call)
+
+
+async def _pinging(link: MySqlLink, call: Any, reconnect: object = False) -> Any:
+    """After `ping(True)`, the C library would also reconnect inside any later statement."""
+    if not reconnect:
+        return call()
+    ping_only = functools.partial(call.func, call.args[0])
+    with suppress(Exception):
+        return ping_only()
+    try:
+        return await link.reconnect(call)
+    finally:
+        with suppress(Exception):
+            ping_only()
+
+
+async def _preparing(link: MySqlLink, call: Any, text: object) -> Any:
+    statement = await link.run([Effect.NONE], call)
+    statement._accede = functools.partial(link.run, effects_of(text))
+    statement.__class__ = _hooked_statement(statement.__class__)
+    return statement
+
+
+@functools.cache
+def _hooked_statement(base: Any) -> type:
+    """For asyncmy's prepared statements."""
+
+    def method(execute: Any) -> Callable[..., Any]:
+        async def run(statement: Any, *args: Any, **kwargs: Any) -> Any:
+            return await statement._accede(functools.partial(execute, statement, *args, **kwargs))
+
+        return run
+
+    methods = {name: method(getattr(base, name)) for name in ("execute", "execute_bulk")}
+    return type(base.__name__, (base,), {**methods, "__slots__": ()})

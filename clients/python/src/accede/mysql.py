@@ -1,0 +1,25 @@
+"""Makes the statements of PyMySQL, mysqlclient, aiomysql and asyncmy part of the transaction."""
+
+from __future__ import annotations
+
+from typing import TypeVar
+
+from ._databases import note_connection
+from ._mysql_drivers import hook
+from ._sql import mysql_package
+
+__all__ = ["install"]
+
+_Connection = TypeVar("_Connection")
+
+
+def install(connection: _Connection) -> _Connection:
+    """Hooks a connection to `accede proxy`, and returns it. This can be repeated."""
+    if not (mysql_package(connection) and hasattr(connection, "get_autocommit")):
+        raise TypeError(
+            "expected a connection of PyMySQL, mysqlclient, aiomysql or asyncmy, not "
+            f"{type(connection).__name__}; hook each connection that a pool hands out"
+        )
+    hook(connection)
+    note_connection()
+    return connection
