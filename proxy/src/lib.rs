@@ -4,6 +4,7 @@
 //! This crate does the network I/O. The protocol is in `accede-proxy-wire`, and undo records, row
 //! locks and the commit rule are in `accede-rm-agent`.
 
+mod advice;
 mod cancel;
 mod classify;
 mod clock;
@@ -31,6 +32,7 @@ use std::{
 pub use accede_proxy_wire::held::Isolation;
 pub use accede_rm_agent::proxied::Mode;
 use accede_rm_agent::{AtPool, RmAgent, proxied::Proxied};
+pub use advice::with_mysql_proxy_advice;
 pub use classify::classify;
 pub use config::{Address, Config, HeldConfig};
 pub use error::Error;

@@ -26,6 +26,12 @@ pub mod development {
     pub use crate::agent::abandoned::{Abandoned, undo_abandoned};
     pub use crate::store::postgres::schema::{CAPTURE_FUNCTIONS, OWN_TABLES};
 
+    /// Whether a table of a MySQL or MariaDB database is one of Accede's.
+    #[must_use]
+    pub fn is_own_table(name: &str) -> bool {
+        crate::store::tables::own_tables::is_own(name)
+    }
+
     /// A pool that belongs to no agent. It connects only when it is used.
     ///
     /// # Errors

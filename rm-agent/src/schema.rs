@@ -256,6 +256,20 @@ pub async fn check_proxy(pool: AtPoolBuilder, mode: Mode) -> Result<ProxySupport
     postgres::check_proxy(&adopt::build(pool)?, mode).await
 }
 
+/// Like [`check_proxy`], for MySQL and MariaDB, but without checking Accede's tables.
+///
+/// # Errors
+/// If the database is unreachable or returns an error.
+#[doc(hidden)]
+pub async fn check_mariadb_proxy(
+    pool: crate::mariadb::AtPoolBuilder,
+) -> Result<ProxySupport, Error> {
+    Ok(ProxySupport {
+        tables: mariadb::tables_of(&adopt::build(pool)?).await?,
+        ..ProxySupport::default()
+    })
+}
+
 /// The flags of `accede proxy --mode held` that decide what it needs from a database.
 #[doc(hidden)]
 #[derive(Clone, Debug)]

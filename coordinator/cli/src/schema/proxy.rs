@@ -1,8 +1,8 @@
 //! Implements `accede schema check --proxy`.
 
-use accede_proxy::{HeldConfig, Mode, with_proxy_advice};
+use accede_proxy::{HeldConfig, Mode, with_mysql_proxy_advice, with_proxy_advice};
 use accede_rm_agent::{
-    AtPool, AtPoolBuilder,
+    AtPool, AtPoolBuilder, mariadb,
     schema::{self, Finding, HeldProxy, OtherRole, ProxySupport, Severity},
 };
 use serde::Serialize;
@@ -66,8 +66,12 @@ pub(super) async fn check(
     given: &ProxyCheckOptions,
     output: Output,
 ) -> Result<(), Failure> {
-    crate::proxy::check_scheme(url)?;
+    let is_mysql = matches!(url.split_once("://"), Some(("mysql" | "mariadb", _)));
+    if !is_mysql {
+        crate::proxy::check_scheme(url)?;
+    }
     let details = match given.mode.unwrap_or(ProxyMode::At) {
+        _ if is_mysql => mysql(url, given).await?,
         ProxyMode::Held => held(url, given).await?,
         mode => tables(url, given, mode.into()).await?,
     };
@@ -98,15 +102,40 @@ pub(super) async fn check(
     Err(Failure::Shown(problem.to_owned()))
 }
 
-async fn tables(url: &str, given: &ProxyCheckOptions, mode: Mode) -> Result<Details, Failure> {
+fn refuse_held_flags(given: &ProxyCheckOptions) -> Result<(), Failure> {
     if given.commit_last || given.max_held_sessions.is_some() || !given.copy_setting.is_empty() {
         return Err(Failure::usage(
             "--commit-last, --max-held-sessions and --copy-setting need --mode held",
         ));
     }
+    Ok(())
+}
+
+async fn tables(url: &str, given: &ProxyCheckOptions, mode: Mode) -> Result<Details, Failure> {
+    refuse_held_flags(given)?;
     let support = schema::check_proxy(pool(url, given), mode).await;
+    let support = support.map_err(|error| failure(&error))?;
+    Ok(Details::Tables(with_flags(support, with_proxy_advice)))
+}
+
+async fn mysql(url: &str, given: &ProxyCheckOptions) -> Result<Details, Failure> {
+    let is_at = given.mode.is_none_or(|mode| mode == ProxyMode::At);
+    if !is_at || given.behind_pooler || given.undo_url.is_some() {
+        return Err(Failure::usage(
+            "--mode xa, --mode held, --behind-pooler and --undo-url are only for PostgreSQL; omit them",
+        ));
+    }
+    refuse_held_flags(given)?;
+    let mut pool = mariadb::AtPool::builder(url);
+    for (table, trigger) in &given.allow_trigger {
+        pool = pool.allow_trigger(table, trigger);
+    }
+    schema::check(url).await.map_err(|error| failure(&error))?;
+    let support = schema::check_mariadb_proxy(pool).await;
+    let support = support.map_err(|error| failure(&error))?;
     Ok(Details::Tables(with_flags(
-        support.map_err(|error| failure(&error))?,
+        support,
+        with_mysql_proxy_advice,
     )))
 }
 
@@ -150,12 +179,13 @@ fn pool(url: &str, given: &ProxyCheckOptions) -> AtPoolBuilder {
 }
 
 /// Rewrites the advice for each problem so that it names the proxy's flags instead of Rust methods.
-fn with_flags(mut support: ProxySupport) -> ProxySupport {
-    support.problem = support.problem.map(with_proxy_advice);
+fn with_flags(mut support: ProxySupport, rewrite: fn(String) -> String) -> ProxySupport {
+    support.problem = support.problem.map(rewrite);
     for table in &mut support.tables {
         let refusals = [&mut table.insert, &mut table.update, &mut table.delete];
         for refusal in refusals.into_iter().flatten() {
-            refusal.advice = with_proxy_advice(std::mem::take(&mut refusal.advice));
+            refusal.reason = rewrite(std::mem::take(&mut refusal.reason));
+            refusal.advice = rewrite(std::mem::take(&mut refusal.advice));
         }
     }
     support

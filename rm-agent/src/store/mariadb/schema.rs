@@ -2,9 +2,11 @@
 
 mod roles;
 
+use std::sync::Arc;
+
 use sqlx::{MySqlPool, mysql::MySqlConnectOptions};
 
-use super::{plan::Planner, session::NEUTRAL_SETTINGS, start_check};
+use super::{AtPool, plan::Planner, session::NEUTRAL_SETTINGS, start_check};
 use crate::{
     error::Error,
     schema::{OtherRole, TableSupport},
@@ -75,13 +77,24 @@ pub(crate) async fn other_roles(url: &str) -> Result<Vec<OtherRole>, Error> {
 
 /// Reports which kinds of statement AT supports on each table.
 pub(crate) async fn tables(url: &str) -> Result<Vec<TableSupport>, Error> {
-    let pool = connect(url).await?;
-    let tables = Samples::read(&pool, COLUMNS).await?;
+    let planner = Planner::new(Allowed::default(), None);
+    plan_samples(&connect(url).await?, &planner).await
+}
+
+/// Like [`tables`], with what the pool's builder has allowed.
+pub(crate) async fn tables_of(pool: &AtPool) -> Result<Vec<TableSupport>, Error> {
+    plan_samples(pool.phase_two(), pool.planner()).await
+}
+
+async fn plan_samples(
+    pool: &MySqlPool,
+    planner: &Arc<Planner>,
+) -> Result<Vec<TableSupport>, Error> {
+    let tables = Samples::read(pool, COLUMNS).await?;
     let mut connection = pool
         .acquire()
         .await
         .map_err(Error::database("connecting"))?;
-    let planner = Planner::new(Allowed::default(), None);
     let mut all = Vec::with_capacity(tables.len());
     for samples in tables {
         let mut planned = Vec::new();

@@ -47,7 +47,7 @@ pub(in crate::store) fn all_names() -> String {
 
 /// Whether this is the name of one of Accede's tables.
 #[cfg(feature = "schema")]
-pub(in crate::store) fn is_own(table: &str) -> bool {
+pub(crate) fn is_own(table: &str) -> bool {
     obstacle(table).is_some()
         || matches!(table, "accede_inbox" | "accede_answer")
         || matches!(

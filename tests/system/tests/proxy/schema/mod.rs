@@ -3,6 +3,7 @@
 mod check;
 mod dumps;
 mod held;
+mod mysql;
 mod names;
 
 use std::process::Command;

@@ -1,0 +1,58 @@
+//! Rewrites the agent's advice, which names the Rust API, for users of the proxy on MySQL.
+
+/// The proxy has no XA mode there.
+const REPLACEMENTS: [(&str, &str); 7] = [
+    ("; otherwise use XA mode", ""),
+    (", or use XA mode", ""),
+    ("use XA mode, or ", ""),
+    ("use XA mode", "run it outside the global transaction"),
+    (
+        "remove that escrow_column call from the pool builder",
+        "remove that --escrow-column",
+    ),
+    ("with escrow_column", "with --escrow-column"),
+    (
+        "through a separate pool for that database",
+        "through a separate proxy for that database",
+    ),
+];
+
+/// Rewrites an error message of the agent on MySQL or MariaDB to name the proxy's flags.
+#[must_use]
+pub fn with_mysql_proxy_advice(message: String) -> String {
+    let message = with_flag(&message).unwrap_or(message);
+    let replace = |message: String, (api, flag): &(&str, &str)| message.replace(api, flag);
+    crate::with_proxy_advice(REPLACEMENTS.iter().fold(message, replace))
+}
+
+/// Turns a call such as `allow_trigger("a", "b")` into `--allow-trigger a:b`.
+fn with_flag(message: &str) -> Option<String> {
+    let (before, call) = message.split_once("`AtPool::builder(url).")?;
+    let (method, rest) = call.split_once("(\"")?;
+    let (arguments, after) = rest.split_once("\")`")?;
+    let (flag, value) = (method.replace('_', "-"), arguments.replace("\", \"", ":"));
+    Some(format!("{before}`--{flag} {value}`{after}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn advice_names_flags_and_no_xa_mode() {
+        for (advice, expected) in [
+            (
+                "allow it with `AtPool::builder(url).allow_trigger(\"a_b\", \"c\")`; otherwise use XA mode",
+                "allow it with `--allow-trigger a_b:c`",
+            ),
+            (
+                "allow it with `AtPool::builder(url).allow_function(\"net_price\")`",
+                "allow it with `--allow-function net_price`",
+            ),
+            ("add a primary key, or use XA mode", "add a primary key"),
+            ("use XA mode", "run it outside the global transaction"),
+        ] {
+            assert_eq!(with_mysql_proxy_advice(advice.to_owned()), expected);
+        }
+    }
+}
