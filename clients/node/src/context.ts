@@ -111,6 +111,12 @@ export function bound<A extends unknown[], R>(
   };
 }
 
+/** Binds the callbacks among the arguments to the running task. */
+export function boundToCaller(args: unknown[]): unknown[] {
+  const context = currentContext();
+  return args.map((arg) => (typeof arg === "function" ? bound(context, arg as () => void) : arg));
+}
+
 /** Returns the XID of the running task, or `undefined` outside a global transaction. */
 export function currentXid(): string | undefined {
   return currentScope()?.xid;

@@ -39,6 +39,7 @@ export type { LocalTransaction } from "./local-transaction.js";
 export type { HeldLock, LockOptions } from "./lock.js";
 export { publish, type PublishOptions, receive, record } from "./messages.js";
 export { middleware, type Middleware } from "./middleware.js";
+export { instrumentMysql2 } from "./mysql2.js";
 export { afterCommit, afterRollback } from "./outcome-hooks.js";
 export type { ClientOptions } from "./outgoing-call.js";
 export { instrumentFetch, xidHeaders } from "./outgoing.js";

@@ -1,6 +1,9 @@
 // Finds the pool in whose database the results of idempotency keys are kept.
 
+import { promisify } from "node:util";
+
 import { isHooked } from "./hook.js";
+import { mysqlDriverOf } from "./mysql-driver.js";
 
 // The parts of each library that are used here, so that none of them is a dependency.
 interface Queryable {
@@ -9,6 +12,11 @@ interface Queryable {
 
 interface PgPool extends Queryable {
   readonly totalCount: number;
+}
+
+interface Mysql2Pool {
+  getConnection(callback: never): unknown;
+  releaseConnection(connection: never): unknown;
 }
 
 interface Postgres {
@@ -24,12 +32,14 @@ interface Prisma {
 interface Knex {
   readonly isTransaction?: boolean;
   readonly client: {
+    readonly dialect?: string;
     acquireConnection(): unknown;
     releaseConnection(connection: unknown): unknown;
   };
 }
 
 interface Sequelize {
+  getDialect?(): string;
   readonly connectionManager: {
     getConnection(options: { type: "write" }): unknown;
     releaseConnection(connection: object): unknown;
@@ -37,14 +47,23 @@ interface Sequelize {
 }
 
 interface TypeOrm {
+  readonly options?: { readonly type: string };
   readonly driver: { obtainMasterConnection(): unknown };
 }
 
-/** An instrumented pool of pg or postgres.js, or instance of Prisma, Knex, Sequelize or TypeORM. */
-export type KeyDatabase = PgPool | Postgres | Prisma | Knex | Sequelize | TypeOrm;
+/**
+ * An instrumented pool of pg, postgres.js or mysql2, or instance of Prisma, Knex, Sequelize or
+ * TypeORM.
+ */
+export type KeyDatabase = PgPool | Postgres | Mysql2Pool | Prisma | Knex | Sequelize | TypeOrm;
 
-/** Runs a statement on a connection and in a local transaction of its own. */
-export type Query = (sql: string, values: string[]) => PromiseLike<object[]>;
+export interface Query {
+  readonly isPostgres: boolean;
+  /** Runs a statement on a connection and in a local transaction of its own. */
+  run(sql: string, values: string[]): PromiseLike<object[]>;
+}
+
+type Loan = [connection: object, release: () => unknown];
 
 interface Instrumented {
   first?: object;
@@ -88,47 +107,72 @@ export function queryOf(given: KeyDatabase | false | undefined): Query | undefin
 
 function adapt(database: KeyDatabase): Query | undefined {
   if ("$queryRawUnsafe" in database) {
-    const { $connect, _engineConfig } = database as {
+    const { $connect, _activeProvider, _engineConfig } = database as {
       $connect?: unknown;
+      _activeProvider?: string;
       _engineConfig?: { adapter?: unknown };
     };
     if (!$connect || !isHooked(_engineConfig?.adapter)) return undefined;
-    return async (sql, values) => (await database.$queryRawUnsafe(sql, ...values)) as object[];
+    return {
+      isPostgres: _activeProvider !== "mysql",
+      run: async (sql, values) => (await database.$queryRawUnsafe(sql, ...values)) as object[],
+    };
   }
   if ("totalCount" in database && isHooked(database)) {
-    return async (sql, values) => (await database.query(sql, values)).rows;
+    return {
+      isPostgres: true,
+      run: async (sql, values) => (await database.query(sql, values)).rows,
+    };
   }
   if ("reserve" in database && isHooked(database)) {
-    return (sql, values) => database.unsafe(sql, values as never[]);
+    return { isPostgres: true, run: (sql, values) => database.unsafe(sql, values as never[]) };
+  }
+  if ("releaseConnection" in database) {
+    const pool = ("pool" in database ? database.pool : database) as Mysql2Pool;
+    if (!isHooked(pool)) return undefined;
+    const connect = promisify(pool.getConnection.bind(pool)) as () => Promise<object>;
+    return borrowingFromMysql2(connect);
   }
   if ("client" in database && isHooked(database.client) && !database.isTransaction) {
     const { client } = database;
-    return borrowing(async () => {
-      const connection = await client.acquireConnection();
+    return borrowing(client.dialect === "postgresql", async () => {
+      const connection = (await client.acquireConnection()) as object;
       return [connection, () => client.releaseConnection(connection)];
     });
   }
   if ("connectionManager" in database && isHooked(database.connectionManager)) {
     const manager = database.connectionManager;
-    return borrowing(async () => {
+    return borrowing(database.getDialect?.() === "postgres", async () => {
       const connection = (await manager.getConnection({ type: "write" })) as object;
       return [connection, () => manager.releaseConnection(connection)];
     });
   }
   if ("driver" in database && isHooked(database.driver)) {
-    return borrowing(() => database.driver.obtainMasterConnection());
+    const obtain = (): unknown => database.driver.obtainMasterConnection();
+    return database.options?.type === "postgres"
+      ? borrowing(true, obtain as () => Promise<Loan>)
+      : borrowingFromMysql2(obtain);
   }
   return undefined;
 }
 
+function borrowingFromMysql2(connect: () => unknown): Query {
+  return borrowing(false, async () => {
+    const connection = (await connect()) as { release(): unknown };
+    return [connection, () => connection.release()];
+  });
+}
+
 /** Not through the ORM's own `query`, which may join an ambient transaction or ask a replica. */
-function borrowing(borrow: () => unknown): Query {
-  return async (sql, values) => {
-    const [client, release] = (await borrow()) as [Queryable, () => unknown];
+function borrowing(isPostgres: boolean, borrow: () => Promise<Loan>): Query {
+  const run: Query["run"] = async (sql, values) => {
+    const [connection, release] = await borrow();
     try {
-      return (await client.query(sql, values)).rows;
+      if (!isPostgres) return await mysqlDriverOf(connection).run(sql, values);
+      return (await (connection as Queryable).query(sql, values)).rows;
     } finally {
       await release();
     }
   };
+  return { isPostgres, run };
 }

@@ -6,7 +6,7 @@ import { fromBase64, hasLoneSurrogate, toJson, toSortedJson } from "./json.js";
 import { type KeyDatabase, type Query, queryOf } from "./key-database.js";
 import { explainMissingTable } from "./local-transaction.js";
 import { currentOverrides } from "./overrides.js";
-import { retry } from "./retry.js";
+import { hasCode, retry } from "./retry.js";
 import type { Json } from "./transport.js";
 import { quoted, toDecimal } from "./xid.js";
 
@@ -15,13 +15,24 @@ const MAX_RESULT_BYTES = 65_536;
 /** The result `undefined`, which JSON lacks. An empty one comes from a commit without the key. */
 const NOTHING = "undefined";
 const STATES = new Set<unknown>(["FRESH", "RUNNING", "DONE", "OTHER_CONTENT"]);
-/** An UPDATE, so that it waits for the decision on a row of another transaction. */
-const RECALL =
-  "UPDATE accede_answer SET answer = answer WHERE message_id = CAST($1 AS uuid) " +
-  "RETURNING encode(answer, 'hex')";
-const STORE =
-  "INSERT INTO accede_answer (message_id, answer) VALUES (CAST($1 AS uuid), decode($2, 'hex')) " +
-  "ON CONFLICT DO NOTHING RETURNING 1";
+/** Each waits for the decision on a row of another transaction. */
+const RECALL: Sql = {
+  postgres:
+    "UPDATE accede_answer SET answer = answer WHERE message_id = CAST($1 AS uuid) " +
+    "RETURNING encode(answer, 'hex')",
+  mysql: "SELECT HEX(answer) FROM accede_answer WHERE message_id = ? FOR UPDATE",
+};
+/** For a duplicate, PostgreSQL returns no row, and MySQL fails. */
+const STORE: Sql = {
+  postgres:
+    "INSERT INTO accede_answer (message_id, answer) VALUES (CAST($1 AS uuid), decode($2, 'hex')) " +
+    "ON CONFLICT DO NOTHING RETURNING 1",
+  mysql: "INSERT INTO accede_answer (message_id, answer) VALUES (?, UNHEX(?))",
+};
+/** The drivers' code, and the number that Prisma reports. */
+const MYSQL_DUPLICATE = new Set<unknown>(["ER_DUP_ENTRY", "1062"]);
+
+type Sql = Record<"postgres" | "mysql", string>;
 
 export interface KeyOptions {
   /**
@@ -128,14 +139,19 @@ export class Key {
     this.#query ??= queryOf(this.#database);
     const result = this.result === NOTHING ? `null,"${NOTHING}":true` : this.result;
     const answer = `{"content":"${this.#content}","result":${result}}`;
-    const rows = await this.#run(STORE, Buffer.from(answer).toString("hex"));
-    if (rows?.length === 0) throw this.#inProgress();
+    const rows = await this.#run(STORE, Buffer.from(answer).toString("hex")).catch(
+      (error: unknown) => {
+        throw hasCode(error, MYSQL_DUPLICATE) ? this.#inProgress() : error;
+      },
+    );
+    if (this.#query?.isPostgres && rows?.length === 0) throw this.#inProgress();
   }
 
-  async #run(sql: string, ...values: string[]): Promise<object[] | undefined> {
+  async #run(sql: Sql, ...values: string[]): Promise<object[] | undefined> {
     const query = this.#query;
     if (!query) return undefined;
-    const rows = retry(() => query(sql, [this.#id, ...values]));
+    const text = query.isPostgres ? sql.postgres : sql.mysql;
+    const rows = retry(() => query.run(text, [this.#id, ...values]));
     return rows.catch(explainMissingTable("accede_answer", AccedeError));
   }
 

@@ -1,5 +1,6 @@
 import { type AccedeError, messageOf } from "./errors.js";
 import { isHooked } from "./hook.js";
+import { isInTransaction, isMysqlConnection, mysqlDriverOf } from "./mysql-driver.js";
 import { hasCode } from "./retry.js";
 
 /** The SQLSTATE of PostgreSQL and of MySQL, and the number that Prisma reports for the latter. */
@@ -11,6 +12,11 @@ interface PgClient {
   escapeLiteral(text: string): string;
   /** Older versions of pg lack this. */
   getTransactionStatus?(): string | null;
+}
+
+interface MysqlConnection {
+  beginTransaction(...args: never[]): unknown;
+  readonly threadId: unknown;
 }
 
 interface QueryRunner {
@@ -46,24 +52,30 @@ interface DrizzleTransaction {
   setTransaction(config: never): unknown;
 }
 
+interface DrizzleMysqlTransaction {
+  rollback(): never;
+}
+
 interface PostgresTransaction {
   readonly savepoint: unknown;
   unsafe(sql: string, values: never[]): PromiseLike<object[] & { count: number }>;
 }
 
 /**
- * An open local transaction: a pg client after BEGIN, TypeORM's transactional `EntityManager` or
- * `QueryRunner`, or what Prisma, Knex, Sequelize, Drizzle or postgres.js pass to a transaction's
- * callback.
+ * An open local transaction: a connection of pg or mysql2 after BEGIN, TypeORM's transactional
+ * `EntityManager` or `QueryRunner`, or what Prisma, Knex, Sequelize, Drizzle or postgres.js pass to
+ * a transaction's callback.
  */
 export type LocalTransaction =
   | PgClient
+  | MysqlConnection
   | EntityManager
   | QueryRunner
   | PrismaTransaction
   | KnexTransaction
   | SequelizeTransaction
   | DrizzleTransaction
+  | DrizzleMysqlTransaction
   | PostgresTransaction;
 
 /** The same for all libraries. */
@@ -98,8 +110,10 @@ export function noteBeginning(connection: object, of: { beganAt: number | undefi
 export async function executorOf(given: LocalTransaction, purpose: Purpose): Promise<Executor> {
   const local = Object(given) as LocalTransaction;
   if ("$executeRawUnsafe" in local) return prismaExecutor(local, purpose);
-  if ("escapeLiteral" in local || "unsafe" in local) return driverExecutor(local, purpose);
-  if ("setTransaction" in local) {
+  if ("escapeLiteral" in local || "unsafe" in local || "beginTransaction" in local) {
+    return driverExecutor(local, purpose);
+  }
+  if ("setTransaction" in local || "nestedIndex" in local) {
     return driverExecutor((local as { session?: { client?: unknown } }).session?.client, purpose);
   }
   if ("LOCK" in local) {
@@ -115,7 +129,7 @@ export async function executorOf(given: LocalTransaction, purpose: Purpose): Pro
   if (!runner?.isTransactionActive) {
     throw noTransaction(
       purpose,
-      "pass a client from pool.connect() after BEGIN, or what your library passes to the " +
+      "pass one connection of the pool after BEGIN, or what your library passes to the " +
         "callback of a transaction",
     );
   }
@@ -146,7 +160,22 @@ function prismaExecutor(local: PrismaTransaction, purpose: Purpose): Executor {
   };
 }
 
-function driverExecutor(connection: unknown, purpose: Purpose): Executor {
+async function mysqlExecutor(given: object, purpose: Purpose): Promise<Executor> {
+  const driver = mysqlDriverOf(given);
+  const beginning = beginnings.get(driver.connection);
+  if (beginning?.beganAt === undefined && !(await isInTransaction(driver)))
+    throw noTransaction(purpose, "await beginTransaction first");
+  return {
+    database: "mysql",
+    isHooked: isHooked(driver.connection),
+    beganAt: beginning?.beganAt,
+    run: async (sql, values) => (await driver.run(sql, values)).affectedRows,
+    rows: (sql) => driver.run(sql, []),
+  };
+}
+
+function driverExecutor(connection: unknown, purpose: Purpose): Executor | Promise<Executor> {
+  if (isMysqlConnection(connection)) return mysqlExecutor(connection, purpose);
   const driver = Object(connection) as PgClient | PostgresTransaction;
   const { beganAt } = beginnings.get(driver) ?? {};
   const common = { database: "postgres", isHooked: isHooked(driver), beganAt };
@@ -164,7 +193,7 @@ function driverExecutor(connection: unknown, purpose: Purpose): Executor {
   }
   if (!("unsafe" in Object(driver))) {
     throw new purpose.Failure(
-      `with this library, ${purpose.what} needs PostgreSQL and pg or postgres.js`,
+      `with this library, ${purpose.what} needs the driver pg, postgres.js, mysql2 or mariadb`,
     );
   }
   if (!driver.savepoint)

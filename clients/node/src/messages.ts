@@ -108,7 +108,7 @@ async function joinedExecutor(local: LocalTransaction): Promise<Executor> {
   if (scope && !executor.isHooked) {
     throw new MessageError(
       `this connection cannot join the global transaction ${scope.xid}, so the message would not ` +
-        "wait for its decision; use an instrumented connection to PostgreSQL through accede proxy",
+        "wait for its decision; use an instrumented connection through accede proxy",
     );
   }
   return executor;

@@ -1,7 +1,7 @@
 // The three forms of pg's `query`: with a promise, with a callback, and with an object that submits
 // itself.
 
-import { bound, currentContext } from "./context.js";
+import { bound, boundToCaller, currentContext } from "./context.js";
 import { wrap } from "./hook.js";
 import type { Delivery, Statement } from "./session.js";
 
@@ -56,11 +56,6 @@ export function observeQuery(args: unknown[], run: Run, end: Statement["end"]): 
   );
 }
 
-export function boundToCaller(args: unknown[]): unknown[] {
-  const context = currentContext();
-  return args.map((arg) => (typeof arg === "function" ? bound(context, arg as () => void) : arg));
-}
-
 function observeSubmittable(query: Query, end: Statement["end"]): void {
   wrap(query, "handleError", (_, args, handle) => {
     end(args[0]);
@@ -86,7 +81,7 @@ export function deferQuery(client: object, args: unknown[], run: Run): DeferredQ
     });
     return { ...sent, result: query };
   }
-  return callback ? { result: undefined, send, fail: callback } : promised(send);
+  return callback ? { result: undefined, send: () => void send(), fail: callback } : promised(send);
 }
 
 function promised(send: () => unknown): DeferredQuery & { result: Promise<unknown> } {

@@ -1,11 +1,13 @@
-import { bound, currentContext, currentScope, currentWork, runIn } from "./context.js";
+import { afterWait } from "./acquire.js";
+import { bound, boundToCaller, currentContext, currentScope, runIn } from "./context.js";
 import { once, wrap } from "./hook.js";
 import { noteBareConnections, notePool } from "./key-database.js";
 import { noteBeginning } from "./local-transaction.js";
 import { CONNECTION_WAIT, tracked } from "./pending-work.js";
-import { boundToCaller, deferQuery, observeQuery, type Query } from "./pg-query.js";
+import { deferQuery, observeQuery, type Query } from "./pg-query.js";
+import { PostgresSession } from "./postgres-session.js";
 import type { Scope } from "./scope.js";
-import { Session, type Statement } from "./session.js";
+import type { Statement } from "./session.js";
 
 // The parts of pg that are used here, so that neither pg nor its types are a dependency.
 interface Client {
@@ -64,17 +66,10 @@ export function hookPoolAndClients(pool: Pool): void {
 function hookPool(pool: Pool, hookItsClients?: () => void): void {
   once(pool, () => {
     hookItsClients?.();
-    // Whoever waits for a connection is called back in the context of the task that frees one.
-    // `pool.query` waits in this way.
-    wrap(pool, "connect", (_, args, connect) => {
-      const [callback] = boundToCaller(args) as [((...result: unknown[]) => void)?];
-      if (!callback) return tracked(CONNECTION_WAIT, connect);
-      const end = currentWork()?.start(CONNECTION_WAIT);
-      return connect((...result: unknown[]) => {
-        end?.(result[0]);
-        callback(...result);
-      });
-    });
+    // `pool.query` passes a callback.
+    wrap(pool, "connect", (_, args, connect) =>
+      args[0] ? connect(afterWait(args[0])) : tracked(CONNECTION_WAIT, connect),
+    );
     // A socket's events keep the context in which it was opened, for as long as it lives.
     wrap(pool as Pool & { newClient: unknown }, "newClient", (_, args, newClient) =>
       runIn(undefined, () => newClient(...args)),
@@ -82,10 +77,10 @@ function hookPool(pool: Pool, hookItsClients?: () => void): void {
   });
 }
 
-const sessions = new WeakMap<Client, Session>();
+const sessions = new WeakMap<Client, PostgresSession>();
 const openers = new WeakMap<Client, WeakRef<Scope>>();
 
-function hookClient(target: Client): void {
+export function hookClient(target: Client): void {
   once(target, () => {
     wrap(target, "connect", (client, given, connect) => {
       const scope = currentScope();
@@ -119,10 +114,10 @@ function hookClient(target: Client): void {
   });
 }
 
-function newSession(client: Wired, query: (sql: string) => unknown): Session {
+function newSession(client: Wired, query: (sql: string) => unknown): PostgresSession {
   const run = async (sql: string): Promise<number> =>
     ((await query(sql)) as { rows: unknown[] }).rows.length;
-  const session = new Session(run, { isChecked: false }, "", openers.get(client));
+  const session = new PostgresSession(run, { isChecked: false }, "", openers.get(client));
   sessions.set(client, session);
   noteBeginning(client, session);
   session.setStatus((client.getTransactionStatus?.() ?? "I") !== "I");
@@ -137,14 +132,4 @@ function newSession(client: Wired, query: (sql: string) => unknown): Session {
     session.reportClose(Boolean(client._ending));
   });
   return session;
-}
-
-/** Hooks the connections of a pool other than pg's own. Returns the result of `acquire`. */
-export function acquireHooked(acquire: () => unknown): unknown {
-  // Outside any context, because the pool may open and prepare a connection for another task.
-  return tracked(CONNECTION_WAIT, async () => {
-    const client = (await runIn(undefined, acquire)) as Client;
-    hookClient(client);
-    return client;
-  });
 }

@@ -16,7 +16,8 @@ import {
   runOn,
 } from "./postgres-lease.js";
 import { divert, type Handler, onEnd, type Query, type Sql, undiverted } from "./postgres-query.js";
-import { currentSetting, Session, settingStatement } from "./session.js";
+import { PostgresSession } from "./postgres-session.js";
+import { currentSetting, type Session, settingStatement } from "./session.js";
 
 type Callback = (sql: Sql) => unknown;
 
@@ -69,8 +70,8 @@ function divertAll(sql: Sql, route: Handler): void {
 }
 
 /** The pool does not say which connection it hands out, so each use of one starts with a SET. */
-function sessionOn(sql: Sql, route: Route): Session {
-  return new Session(async (text) => (await undiverted(sql.unsafe(text))).length, route);
+function sessionOn(sql: Sql, route: Route): PostgresSession {
+  return new PostgresSession(async (text) => (await undiverted(sql.unsafe(text))).length, route);
 }
 
 function endSession(session: Session): void {
@@ -78,7 +79,7 @@ function endSession(session: Session): void {
   session.setStatus(false);
 }
 
-function send(session: Session, query: Query, handler: Handler): void {
+function send(session: PostgresSession, query: Query, handler: Handler): void {
   const statement = session.start(query.strings[0], Boolean(query.cursorFn ?? query.streaming));
   const isSettled = onEnd(query, statement.end);
   const deliver = (): void => {
@@ -111,7 +112,7 @@ function runAlone(pool: Pool, leaser: Leaser, route: Route, query: Query): void 
       );
     });
     const count = async (text: string): Promise<number> => (await runOn(lease, pool, text)).length;
-    send(new Session(count, route, setting), query, lease.send);
+    send(new PostgresSession(count, route, setting), query, lease.send);
     endWait?.();
   };
   leaser(settingStatement(setting)).then(run).catch(query.reject);
@@ -134,7 +135,7 @@ function hookReserved(reserved: Reserved, route: Route): Reserved {
 }
 
 /** `sql` belongs to a reserved connection, a transaction or a savepoint. */
-function hookConnection(sql: Sql, session: Session): void {
+function hookConnection(sql: Sql, session: PostgresSession): void {
   once(sql, () => {
     const { handler } = sql.unsafe("");
     noteBeginning(sql, session);
@@ -182,7 +183,7 @@ function runTransaction(
   route: Route,
 ): unknown {
   const endWait = currentWork()?.start(CONNECTION_WAIT);
-  let session: Session | undefined;
+  let session: PostgresSession | undefined;
   const callback = async (sql: Sql): Promise<unknown> => {
     session = sessionOn(sql, route);
     session.setStatus(true);

@@ -2,8 +2,14 @@ import { currentContext } from "./context.js";
 import { once, wrap } from "./hook.js";
 import { notePool } from "./key-database.js";
 import { noteBeginning } from "./local-transaction.js";
+import { hookMariaDbPool } from "./mariadb.js";
 import { tracked } from "./pending-work.js";
-import { hookPoolAndClients, type Pool } from "./pg.js";
+import { hookPoolAndClients } from "./pg.js";
+
+const POOL_HOOKS: Partial<Record<string, (pool: never) => void>> = {
+  "@prisma/adapter-pg": hookPoolAndClients,
+  "@prisma/adapter-mariadb": hookMariaDbPool,
+};
 
 /** Prisma's batching of requests. */
 interface Loader {
@@ -12,7 +18,7 @@ interface Loader {
 }
 
 interface Adapter {
-  underlyingDriver(): Pool;
+  underlyingDriver(): unknown;
 }
 
 /** Prisma has no public way to reach these. */
@@ -25,7 +31,7 @@ interface Internals {
 
 /**
  * Makes every query of a new `PrismaClient` run under the XID of the task that awaits it, and
- * returns the client. It needs Prisma 7 and `@prisma/adapter-pg`.
+ * returns the client. It needs Prisma 7 and `@prisma/adapter-pg` or `@prisma/adapter-mariadb`.
  */
 export function instrumentPrisma<T extends { $connect(): unknown }>(client: T): T {
   const { _clientVersion: version, _engine, _engineConfig, _requestHandler } = client as Internals;
@@ -37,13 +43,16 @@ export function instrumentPrisma<T extends { $connect(): unknown }>(client: T): 
       `instrumentPrisma takes a PrismaClient of Prisma 7, not ${String(version)}`,
     );
   }
-  if (factory?.adapterName !== "@prisma/adapter-pg") {
-    throw new TypeError("instrumentPrisma needs the driver adapter @prisma/adapter-pg");
+  const hookPool = POOL_HOOKS[factory?.adapterName ?? ""];
+  if (!factory || !hookPool) {
+    throw new TypeError(
+      `instrumentPrisma needs the driver adapter ${Object.keys(POOL_HOOKS).join(" or ")}`,
+    );
   }
   once(factory, () => {
     wrap(factory, "connect", async (_, args, connect) => {
       const adapter = (await connect(...args)) as Adapter;
-      hookPoolAndClients(adapter.underlyingDriver());
+      hookPool(adapter.underlyingDriver() as never);
       return adapter;
     });
   });

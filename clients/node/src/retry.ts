@@ -9,8 +9,8 @@ import type { Scope } from "./scope.js";
 const FIRST_PAUSE_MS = 5;
 const LONGEST_PAUSE_MS = 250;
 const WITHOUT_DEADLINE_MS = 10_000;
-/** A serialization failure, a deadlock, and Prisma's code for both. */
-const CONFLICTS = new Set<unknown>(["40001", "40P01", "P2034"]);
+/** A serialization failure, a deadlock, Prisma's code for both, and the number it has from MySQL. */
+const CONFLICTS = new Set<unknown>(["40001", "40P01", "P2034", "1213"]);
 const CODES = ["code", "sqlState", "originalCode"];
 /** Where JavaScript, Sequelize, TypeORM and Prisma keep the error that they wrap. */
 const CAUSES = ["cause", "errors", "original", "driverError", "meta", "driverAdapterError"];

@@ -1,42 +1,27 @@
-import { setTimeout as sleep } from "node:timers/promises";
-
-import { checkStatement, isWrite, type Route } from "./bypass.js";
 import { currentPlace, currentScope, currentWork } from "./context.js";
 import { messageOf } from "./errors.js";
 import type { OpenTransaction, PendingWork } from "./pending-work.js";
 import { noteFailure } from "./retry.js";
 import type { Scope } from "./scope.js";
 
-/**
- * `FOR UPDATE` also assigns a transaction id, and preparing a write also takes the lock. In a held
- * session, the first id is that of the whole global transaction, and the local one is a savepoint
- * with an id of its own.
- */
-const HAS_WRITTEN =
-  "SELECT FROM pg_catalog.pg_locks WHERE pid = pg_backend_pid() " +
-  "AND pg_current_xact_id_if_assigned() IS NOT NULL HAVING bool_or(mode = 'RowExclusiveLock') " +
-  "AND count(*) FILTER (WHERE locktype = 'transactionid') " +
-  "> CASE current_setting('accede.held', true) WHEN 'on' THEN 1 ELSE 0 END";
-/** Behind an open cursor, the answer would never come. */
-const ANSWER_MS = 5000;
 /** Only says when to ask the database. A rollback that this misses is taken to have lost writes. */
 const ROLLBACK = /^\s*(rollback|abort)\b/i;
 
 /** A statement, from the application's call until its result. */
 export interface Statement {
+  readonly text: unknown;
   /** The value of `accede.xid` that it must run under. */
   readonly setting: string;
   /** Whether to ask the database for earlier writes first, because afterwards it is too late. */
   readonly asksFirst: boolean;
-  /** Whether it writes under an XID, on a connection that may bypass the proxy. */
-  readonly checksRoute: boolean;
   hadWritten?: boolean;
   /** Call this before the application gets the result. `command` is the server's tag. */
   readonly end: (error: unknown, command?: string) => void;
 }
 
 export interface Delivery {
-  send(): void;
+  /** If this returns a promise, the next statement waits for it. */
+  send(): void | Promise<void>;
   fail(error: unknown): void;
 }
 
@@ -45,16 +30,15 @@ export interface Delivery {
  * have used its open local transaction. A statement is sent only after the proxy has confirmed its
  * setting, and statements keep their order.
  */
-export class Session implements OpenTransaction {
+export abstract class Session implements OpenTransaction {
+  /** Runs a statement of this package, ahead of those that wait. */
+  protected abstract readonly run: (sql: string) => Promise<unknown>;
   /** The scope that opened the connection, unless a hooked pool did. */
   readonly #opener: WeakRef<Scope> | undefined;
   /** Undefined if unknown, as after a failed SET, which may or may not have arrived. */
   #told: string | undefined;
   readonly #waiting: [Statement, Delivery][] = [];
   #drained = Promise.resolve();
-  /** Resolves to the number of rows. */
-  readonly #run: (sql: string) => Promise<number>;
-  readonly #route: Route;
   /** When the open local transaction began. */
   #beganAt: number | undefined;
   readonly #users = new Set<PendingWork>();
@@ -64,15 +48,8 @@ export class Session implements OpenTransaction {
   #cursor: Statement | undefined;
   #nextStatus: { arrived: Promise<void>; resolve: () => void } | undefined;
 
-  constructor(
-    run: (sql: string) => Promise<number>,
-    route: Route,
-    told?: string,
-    opener?: WeakRef<Scope>,
-  ) {
-    this.#route = route;
+  constructor(told?: string, opener?: WeakRef<Scope>) {
     this.#opener = opener;
-    this.#run = run;
     this.#told = told;
   }
 
@@ -119,7 +96,7 @@ export class Session implements OpenTransaction {
     const beganAt = this.#beganAt;
     await this.#nextStatus?.arrived;
     if (beganAt === undefined || beganAt !== this.#beganAt) return false;
-    return this.#cursor?.hadWritten ?? (await this.#ask());
+    return this.#cursor?.hadWritten ?? (await this.askHasWritten());
   }
 
   /** Registers a statement of the running task. */
@@ -134,10 +111,9 @@ export class Session implements OpenTransaction {
     const needing = involved.filter((user) => user.needs(this));
     const isLate = needing.length > 0 || involved.some((user) => user.isSealed);
     const isLateRollback = isLate && typeof text === "string" && ROLLBACK.test(text);
-    const setting = currentSetting();
     const statement: Statement = {
-      setting,
-      checksRoute: !this.#route.isChecked && setting === scope?.xid && isWrite(text),
+      text,
+      setting: currentSetting(),
       asksFirst: isLateRollback || (isCursor && this.#users.size > 0),
       end: (error, command) => {
         if (this.#cursor === statement) this.#cursor = undefined;
@@ -152,11 +128,6 @@ export class Session implements OpenTransaction {
     };
     if (isCursor) this.#cursor = statement;
     return statement;
-  }
-
-  /** Whether the statement can be sent right now. Otherwise, pass it to `enqueue`. */
-  isReadyFor({ setting, asksFirst, checksRoute }: Statement): boolean {
-    return this.#waiting.length === 0 && this.#told === setting && !asksFirst && !checksRoute;
   }
 
   enqueue(statement: Statement, delivery: Delivery): void {
@@ -178,35 +149,38 @@ export class Session implements OpenTransaction {
     });
   }
 
+  /** Whether the open local transaction has written or failed. Also true if that is unknown. */
+  protected abstract askHasWritten(): Promise<boolean>;
+
+  /** Makes the connection ready for the statement whose turn it is, or refuses that statement. */
+  protected abstract admit(statement: Statement): Promise<void>;
+
+  /** Whether no statement waits, and the proxy has confirmed this setting. */
+  protected isIdleUnder(setting: string): boolean {
+    return this.#waiting.length === 0 && this.#told === setting;
+  }
+
+  protected async tell(setting: string): Promise<void> {
+    if (this.#told === setting) return;
+    this.#told = undefined;
+    await this.run(settingStatement(setting));
+    this.#told = setting;
+  }
+
   #use(work: PendingWork | undefined): void {
     if (!work || this.#beganAt === undefined) return;
     this.#users.add(work);
     work.addTransaction(this);
   }
 
-  #ask(): Promise<boolean> {
-    const answer = this.#run(HAS_WRITTEN).then(
-      (rows) => rows > 0,
-      () => true,
-    );
-    return Promise.race([answer, sleep(ANSWER_MS, true, { ref: false })]);
-  }
-
   async #drain(): Promise<void> {
     for (let next = this.#waiting[0]; next; next = this.#waiting[0]) {
       const [statement, delivery] = next;
       try {
-        if (statement.asksFirst) statement.hadWritten = await this.#ask();
-        if (this.#told !== statement.setting) {
-          this.#told = undefined;
-          await this.#run(settingStatement(statement.setting));
-          this.#told = statement.setting;
-        }
-        if (statement.checksRoute && !this.#route.isChecked) {
-          await this.#run(checkStatement(statement.setting));
-          this.#route.isChecked = true;
-        }
-        delivery.send();
+        if (statement.asksFirst) statement.hadWritten = await this.askHasWritten();
+        await this.admit(statement);
+        const sent = delivery.send();
+        if (sent) await sent;
       } catch (error) {
         // Later, so that a callback that throws or sends again does not run inside this loop.
         process.nextTick(delivery.fail.bind(delivery), error);

@@ -1,5 +1,7 @@
+import { acquireHooked } from "./acquire.js";
 import { once, wrap } from "./hook.js";
 import { notePool } from "./key-database.js";
+import { hookMysql2 } from "./mysql2-connection.js";
 import { hookPoolAndClients, type Pool } from "./pg.js";
 
 interface DataSource {
@@ -13,12 +15,16 @@ interface DataSource {
  */
 export function instrumentTypeOrm<T extends DataSource>(dataSource: T): T {
   const { driver, options } = dataSource;
-  if (options.type !== "postgres") {
-    throw new TypeError(`instrumentTypeOrm needs the type "postgres", not "${options.type}"`);
+  const isMysql = options.type === "mysql" || options.type === "mariadb";
+  if (!isMysql && options.type !== "postgres") {
+    throw new TypeError(
+      `instrumentTypeOrm needs the type "postgres", "mysql" or "mariadb", not "${options.type}"`,
+    );
   }
   once(driver, () => {
-    // Each `initialize` creates a new pool.
     wrap(driver, "obtainMasterConnection", ({ master }, args, obtain) => {
+      if (isMysql) return acquireHooked(() => obtain(...args), hookMysql2);
+      // Each `initialize` creates a new pool.
       if (master) hookPoolAndClients(master as Pool);
       return obtain(...args);
     });

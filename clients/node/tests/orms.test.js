@@ -5,6 +5,7 @@ import { PrismaPg } from "@prisma/adapter-pg";
 import { PrismaClient } from "@prisma/client";
 import {
   instrumentKnex,
+  instrumentMysql2,
   instrumentPg,
   instrumentPostgres,
   instrumentPrisma,
@@ -16,7 +17,6 @@ import { drizzle } from "drizzle-orm/node-postgres";
 import { pgTable, serial, text } from "drizzle-orm/pg-core";
 import knex from "knex";
 import pg from "pg";
-import { Sequelize } from "sequelize";
 import { DataSource, EntitySchema } from "typeorm";
 
 import { newPrisma } from "./libraries.js";
@@ -120,8 +120,9 @@ test("what cannot be instrumented is refused", () => {
   assert.throws(() => instrumentPrisma({ _clientVersion: "6.19.0" }), /Prisma 7, not 6.19.0/);
   const adapter = Object.assign(new PrismaPg({ connectionString }), { adapterName: "other" });
   assert.throws(() => instrumentPrisma(new PrismaClient({ adapter })), /@prisma\/adapter-pg/);
-  assert.throws(() => instrumentTypeOrm({ options: { type: "mysql" } }), /not "mysql"/);
-  assert.throws(() => instrumentKnex(knex({ client: "mysql2" })), /not "mysql"/);
-  assert.throws(() => instrumentSequelize(new Sequelize({ dialect: "mysql" })), /not "mysql"/);
+  assert.throws(() => instrumentTypeOrm({ options: { type: "sqlite" } }), /not "sqlite"/);
+  assert.throws(() => instrumentKnex(knex({ client: "mariadb" })), /not "mariadb"/);
+  assert.throws(() => instrumentSequelize({ getDialect: () => "sqlite" }), /not "sqlite"/);
+  assert.throws(() => instrumentMysql2(new pg.Pool()), /of mysql2/);
   assert.throws(() => instrumentPostgres(new pg.Pool()), /result of postgres/);
 });

@@ -6,10 +6,13 @@ import { PrismaClient } from "@prisma/client";
 import * as accede from "accede";
 import { type Environment, startEnvironment } from "accede/testing";
 import axios, { type AxiosInstance } from "axios";
+import { drizzle as drizzleOnMysql } from "drizzle-orm/mysql2";
 import { drizzle } from "drizzle-orm/node-postgres";
 import express from "express";
 import fastify from "fastify";
 import knex from "knex";
+import mysql from "mysql2";
+import mysqlPromise from "mysql2/promise";
 import pg from "pg";
 import postgres from "postgres";
 import { Sequelize } from "sequelize";
@@ -36,6 +39,14 @@ await accede.instrumentKnex(knex({})).transaction((tx) => accede.publish(tx, "t"
 await accede.instrumentSequelize(new Sequelize()).transaction((tx) => accede.publish(tx, "t", ""));
 await accede.instrumentPostgres(postgres()).begin((tx) => accede.publish(tx, "t", ""));
 await drizzle(pool).transaction((tx) => accede.publish(tx, "t", ""));
+
+const store: mysqlPromise.Pool = accede.instrumentMysql2(mysqlPromise.createPool(""));
+const callbacks: mysql.Pool = accede.instrumentMysql2(mysql.createPool(""));
+export const cluster: mysql.PoolCluster = accede.instrumentMysql2(mysql.createPoolCluster());
+await accede.publish(accede.instrumentMysql2(mysql.createConnection("")), "t", "");
+await accede.publish(accede.instrumentMysql2(await mysqlPromise.createConnection("")), "t", "");
+await accede.publish(await store.getConnection(), "t", "");
+await drizzleOnMysql(store).transaction((tx) => accede.publish(tx, "t", ""));
 
 await fastify().register(accede.fastifyPlugin, { localByDefault: true });
 export const api: AxiosInstance = accede.instrumentAxios(axios.create(), { allow: [404] });
@@ -66,6 +77,8 @@ export const databases: accede.KeyDatabase[] = [
   knex({}),
   new Sequelize(),
   postgres(),
+  store,
+  callbacks,
 ];
 await accede.transaction("keyed", () => 1, { key: undefined, request: {}, database: pool });
 export const environment: Environment = await startEnvironment({ mode: "held" });

@@ -1,0 +1,118 @@
+// Hooks the promise API of the driver `mariadb`, which Prisma and Sequelize use.
+
+import { acquireHooked } from "./acquire.js";
+import { once, wrap } from "./hook.js";
+import { noteBeginning } from "./local-transaction.js";
+import { type Command, MysqlSession } from "./mysql-session.js";
+
+type Failure = Error & { readonly fatal?: boolean };
+type Method = (...args: unknown[]) => Promise<unknown>;
+
+// The parts of the driver that are used here, so that it is no dependency.
+interface Connection extends Record<string, unknown> {
+  /** Belongs to the physical connection. A pool wraps that in a new object for each loan. */
+  readonly info: { readonly status: number };
+  query: Method;
+  release?: Method;
+}
+
+interface Pool extends Record<string, unknown> {
+  getConnection(): Promise<Connection>;
+}
+
+const STATEMENTS = ["query", "execute", "batch"];
+const CONTROLS = { beginTransaction: "BEGIN", commit: "COMMIT", rollback: "ROLLBACK" };
+/** A pool rolls back at a release. */
+const RESETS = ["release", "end", "reset", "changeUser"];
+/** These would run under the XID of an earlier statement. */
+const UNSUPPORTED = ["prepare", "queryStream", "importFile"];
+
+const sessions = new WeakMap<object, MysqlSession>();
+
+export function hookMariaDbPool(pool: Pool): void {
+  once(pool, () => {
+    wrap(pool, "getConnection", (_, __, get) => acquireHooked(get, hookMariaDb));
+    // The pool's own methods do not show their connection.
+    for (const name of [...STATEMENTS, "importFile"]) {
+      wrap(pool, name, async (_, args) => {
+        const connection = await pool.getConnection();
+        try {
+          return await (connection[name] as Method)(...args);
+        } finally {
+          void connection.release?.();
+        }
+      });
+    }
+  });
+}
+
+export function hookMariaDb(connection: Connection): void {
+  once(connection, () => {
+    const session =
+      sessions.get(connection.info) ?? new MysqlSession(connection.query.bind(connection));
+    sessions.set(connection.info, session);
+    noteBeginning(connection, session);
+    const hook = (name: string, describe: (first: unknown) => Partial<Command>): void => {
+      if (!connection[name]) return;
+      wrap(connection, name, (_, args, call) =>
+        submit(session, connection, describe(args[0]), () => call(...args) as Promise<unknown>),
+      );
+    };
+    for (const name of STATEMENTS) hook(name, (query) => ({ text: textOf(query) }));
+    for (const [name, text] of Object.entries(CONTROLS)) hook(name, () => ({ text }));
+    for (const name of RESETS) hook(name, () => ({ isReset: true }));
+    for (const name of UNSUPPORTED) {
+      wrap(connection, name, () => {
+        throw new TypeError(
+          `an instrumented connection of mariadb has no ${name}; use query or execute, or mysql2`,
+        );
+      });
+    }
+    wrap(connection, "destroy", (_, args, destroy) => {
+      session.reportClose(true);
+      return destroy(...args);
+    });
+  });
+}
+
+function submit(
+  session: MysqlSession,
+  { info }: Connection,
+  description: Partial<Command>,
+  call: () => Promise<unknown>,
+): Promise<unknown> {
+  return new Promise((resolve, reject) => {
+    const fail = (error: Failure): void => {
+      if (error.fatal) session.reportClose(false);
+      reject(error);
+    };
+    const send: Command["send"] = (report) => {
+      call().then(
+        (result) => {
+          // The driver's flag may be left over from an error.
+          const status = description.isReset ? undefined : info.status;
+          report({ status, hasAffectedRows: hasAffectedRows(result) });
+          resolve(result);
+        },
+        (error: unknown) => {
+          report({ error });
+          fail(error as Failure);
+        },
+      );
+    };
+    session.submit({ ...description, send, fail });
+  });
+}
+
+function textOf(query: unknown): string {
+  return String(typeof query === "object" ? (query as { sql?: unknown } | null)?.sql : query);
+}
+
+/** Several statements give an array of results. */
+function hasAffectedRows(result: unknown): boolean {
+  const results = (Array.isArray(result) ? result : [result]) as unknown[];
+  return results.some((one) => {
+    const { affectedRows, warningStatus } = Object(one) as Partial<Record<string, unknown>>;
+    return warningStatus !== undefined && Boolean(affectedRows);
+  });
+}

@@ -1,0 +1,152 @@
+import { runIn } from "./context.js";
+import { type Kind, kindOf } from "./mysql-sql.js";
+import { Session, type Statement } from "./session.js";
+
+/** Flags of the server's status. */
+export const IN_TRANSACTION = 1;
+export const AUTOCOMMIT = 2;
+
+const DEADLOCK = { errno: 1213, code: "ER_LOCK_DEADLOCK", sqlState: "40001" };
+const UNSUPPORTED = { errno: 1235, code: "ER_NOT_SUPPORTED_YET", sqlState: "0A000" };
+const FAILED = { errno: 1180, code: "ER_ERROR_DURING_COMMIT", sqlState: "40000" };
+/** Of the proxy's own messages. */
+const PREFIX = "accede: ";
+const BYPASS =
+  "this connection goes to the database itself, so its work would not be part of the global " +
+  "transaction; connect to accede proxy instead";
+const LOST = "a conflict has rolled back this local transaction; end it, and retry all of it";
+const RECORD = "INSERT IGNORE INTO accede_inbox ";
+
+export interface Answer {
+  readonly error?: unknown;
+  /** The server's latest flags, which an error does not have. */
+  readonly status?: number | undefined;
+  readonly hasAffectedRows?: boolean;
+}
+
+/** One call of a driver's connection. */
+export interface Command {
+  /** Absent if it runs no SQL of the application, as a ping. */
+  readonly text?: string | undefined;
+  /** Whether it only prepares `text`. */
+  readonly isPrepare?: boolean;
+  /** Whether it discards the local transaction in some other way than by SQL, as a reset. */
+  readonly isReset?: boolean;
+  readonly isCursor?: boolean;
+  /** Calls `report` before the application gets the result. Later calls of it are ignored. */
+  send(report: (answer: Answer) => void): void;
+  /** Gives the application an error for a command that was not sent. */
+  fail(error: unknown): void;
+}
+
+/**
+ * A connection to MySQL or MariaDB, for any driver.
+ *
+ * After a conflict, the server rolls the local transaction back and goes on in autocommit mode. Its
+ * remaining statements would then commit by themselves, and once more in a retry. So commands are
+ * sent one at a time, and are refused after a conflict until the application ends the transaction.
+ */
+export class MysqlSession extends Session {
+  protected readonly run: (sql: string) => Promise<unknown>;
+  #hasWritten = false;
+  #isLost = false;
+  /** Started after the conflict. Earlier ones share its error, because theirs may arrive first. */
+  readonly #startedLate = new WeakSet<Statement>();
+  /** Whether the open local transaction has recorded a message outside a global transaction. */
+  #isHandler = false;
+
+  constructor(run: (sql: string) => Promise<unknown>) {
+    super("");
+    this.run = run;
+  }
+
+  submit(command: Command): void {
+    const { text, isReset, isCursor = false } = command;
+    const kind = isReset ? "rollback" : command.isPrepare ? "other" : kindOf(text ?? "");
+    // A driver sends other commands by itself, as at a release, and nobody awaits them.
+    const statement =
+      text === undefined
+        ? runIn(undefined, () => this.start(isReset ? "ROLLBACK" : undefined, false))
+        : this.start(text, isCursor && kind === "other");
+    if (this.#isLost) this.#startedLate.add(statement);
+    const send = (): Promise<void> =>
+      new Promise((proceed) => {
+        let isReported = false;
+        command.send((answer) => {
+          if (!isReported) this.#end(statement, kind, answer);
+          isReported = true;
+          proceed();
+        });
+      });
+    const fail = (error: unknown): void => {
+      statement.end(error);
+      if (kind === "commit") this.setStatus(false);
+      command.fail(error);
+    };
+    this.enqueue(statement, { send, fail });
+  }
+
+  override setStatus(isOpen: boolean): void {
+    if (!isOpen) this.#hasWritten = this.#isLost = this.#isHandler = false;
+    super.setStatus(isOpen);
+  }
+
+  /** For a connection that returns to its pool without a ROLLBACK. */
+  forgetLostTransaction(): void {
+    const send: Command["send"] = (report) => {
+      if (this.#isLost) this.setStatus(false);
+      report({});
+    };
+    if (this.beganAt !== undefined) this.submit({ send, fail: () => undefined });
+  }
+
+  protected askHasWritten(): Promise<boolean> {
+    return Promise.resolve(this.#hasWritten || this.#isLost);
+  }
+
+  protected async admit(statement: Statement): Promise<void> {
+    const { text, setting } = statement;
+    if (typeof text !== "string") return;
+    const kind = kindOf(text);
+    if (this.#isLost && kind === "commit") throw refusal(DEADLOCK, LOST);
+    // BEGIN, COMMIT and ROLLBACK end work under its own XID, which the proxy would not change.
+    if (kind !== "write" && kind !== "other") return;
+    if (this.#isLost) throw refusal(this.#startedLate.has(statement) ? FAILED : DEADLOCK, LOST);
+    // A handler has no XID to lose, so `--require-transaction` must not refuse its writes.
+    this.#isHandler ||= setting === "" && !this.#hasWritten && text.startsWith(RECORD);
+    try {
+      await this.tell(this.#isHandler && setting === "" ? "local" : setting);
+    } catch (error) {
+      if (!isRejection(error)) throw error;
+      if (setting !== "") throw refusal(UNSUPPORTED, BYPASS, error);
+    }
+  }
+
+  #end(statement: Statement, kind: Kind, { error, status, hasAffectedRows }: Answer): void {
+    // First, because an error belongs to the transaction that it ends.
+    if (error) statement.end(error);
+    if (kind === "commit" || kind === "rollback" || (kind === "begin" && !error))
+      this.setStatus(false);
+    if (status !== undefined && !this.#isLost) this.setStatus((status & IN_TRANSACTION) !== 0);
+    this.#isLost ||= this.beganAt !== undefined && errnoOf(error) === DEADLOCK.errno;
+    if (this.beganAt !== undefined && (kind === "write" || hasAffectedRows))
+      this.#hasWritten = true;
+    if (!error) statement.end(undefined, kind.startsWith("rollback") ? "ROLLBACK" : undefined);
+  }
+}
+
+function errnoOf(error: unknown): unknown {
+  return (Object(error) as { errno?: unknown }).errno;
+}
+
+/** Whether the database itself has answered the SET, with a number that depends on its version. */
+function isRejection(error: unknown): boolean {
+  const { sqlMessage } = Object(error) as { sqlMessage?: string | null };
+  return !sqlMessage?.startsWith(PREFIX) && /'(accede'|[^']*xid)/.test(sqlMessage ?? "");
+}
+
+/** Looks like an error of the proxy, so that each library reports it as one. */
+function refusal(codes: object, why: string, cause?: unknown): Error {
+  const sqlMessage = PREFIX + why;
+  return Object.assign(new Error(sqlMessage, cause ? { cause } : {}), codes, { sqlMessage });
+}

@@ -1,0 +1,191 @@
+// Hooks the queue of a mysql2 connection, which every query, execution and stream passes.
+
+import { bound, boundToCaller, currentContext } from "./context.js";
+import { once, wrap } from "./hook.js";
+import { noteBeginning } from "./local-transaction.js";
+import { type Answer, type Command, MysqlSession } from "./mysql-session.js";
+
+type Callback = (error: unknown, ...result: unknown[]) => void;
+
+// The parts of mysql2 that are used here, so that neither mysql2 nor its types are a dependency.
+export interface Connection {
+  readonly config: object;
+  readonly _closing?: boolean;
+  readonly _fatalError: Error | null;
+  readonly _protocolError: Error | null;
+  addCommand(command: Queued): unknown;
+  /** Replaces `addCommand` once the connection is closed. */
+  _addCommandClosedState: unknown;
+  connect: unknown;
+  close: unknown;
+}
+
+interface Queued {
+  /** Of a query, or an execution through the connection. */
+  readonly sql?: string;
+  /** Of an execution. */
+  readonly statement?: { readonly query: string };
+  /** Of a preparation. */
+  readonly query?: string;
+  onResult?: Callback | undefined;
+  emit(event: string, ...args: unknown[]): boolean;
+  listenerCount(event: string): number;
+  /** Receives each packet of the answer. */
+  execute: unknown;
+}
+
+interface Packet {
+  isEOF(): boolean;
+  eofStatusFlags(): number;
+}
+
+interface Class {
+  createQuery(sql: string, values: undefined, callback: unknown, config: object): Queued;
+}
+
+const CLOSED = "Can't add new command when connection is in closed state";
+
+const sessions = new WeakMap<Connection, MysqlSession>();
+
+export function hookMysql2(connection: Connection): void {
+  if (typeof connection._addCommandClosedState !== "function") {
+    throw new TypeError("this connection is not one of mysql2 3; install that driver");
+  }
+  once(connection, () => {
+    const line = new Line(connection);
+    const session = new MysqlSession((sql) => line.run(sql));
+    sessions.set(connection, session);
+    noteBeginning(connection, session);
+    wrap(connection, "addCommand", (_, [queued]) => {
+      session.submit(commandOf(queued as Queued, line, session));
+      return queued;
+    });
+    wrap(connection, "_addCommandClosedState", (_, args, refuse) => {
+      session.start(undefined, false).end(line.closure() ?? new Error(CLOSED));
+      return refuse(...args);
+    });
+    wrap(connection, "close", (_, args, close) => {
+      const result = close(...args);
+      session.reportClose(!connection._fatalError && !connection._protocolError);
+      line.abandon();
+      return result;
+    });
+    wrap(connection, "connect", (_, args, connect) => connect(...boundToCaller(args)));
+  });
+}
+
+export function noteRelease(connection: Connection): void {
+  sessions.get(connection)?.forgetLostTransaction();
+}
+
+/** The driver's own queue, in which the session has one command at a time. */
+class Line {
+  readonly #connection: Connection;
+  readonly #add: Connection["addCommand"];
+  #onClose: ((error: Error) => void) | undefined;
+
+  constructor(connection: Connection) {
+    this.#connection = connection;
+    this.#add = connection.addCommand.bind(connection);
+  }
+
+  /** Why the connection takes no more commands, if it does not. */
+  closure(): Error | undefined {
+    const { _fatalError, _protocolError, _closing } = this.#connection;
+    const error = _fatalError ?? _protocolError;
+    return error ?? (_closing ? Object.assign(new Error(CLOSED), { fatal: true }) : undefined);
+  }
+
+  add(queued: Queued, onClose: (error: Error) => void): void {
+    const closure = this.closure();
+    this.#onClose = onClose;
+    if (closure) onClose(closure);
+    else this.#add(queued);
+  }
+
+  /** The driver tells only commands with a callback of a lost connection, and none of `destroy`. */
+  abandon(): void {
+    const [onClose, closure] = [this.#onClose, this.closure()];
+    if (onClose && closure) process.nextTick(onClose, closure);
+  }
+
+  /** Not through `query`, which would apply the application's `queryFormat`. */
+  run(sql: string): Promise<void> {
+    const { config, constructor } = this.#connection;
+    return new Promise((resolve, reject) => {
+      const settle = (error: Error | null): void => {
+        if (error) reject(error);
+        else resolve();
+      };
+      this.add(
+        (constructor as unknown as Class).createQuery(sql, undefined, settle, config),
+        reject,
+      );
+    });
+  }
+}
+
+/** Also makes the command's callback and events run in the context of its caller. */
+function commandOf(queued: Queued, line: Line, session: MysqlSession): Command {
+  const context = currentContext();
+  const text = queued.sql ?? queued.statement?.query ?? queued.query;
+  const isPrepare = queued.query !== undefined;
+  let report: ((answer: Answer) => void) | undefined;
+  let status: number | undefined;
+  let hasAffectedRows = false;
+  /** An execution whose preparation has failed ends before its turn. */
+  let hasEnded = false;
+  const end = (error?: unknown): void => {
+    hasEnded = true;
+    report?.({ error, status, hasAffectedRows });
+  };
+  const fail = (error: unknown): void => {
+    if (hasEnded) return;
+    if (queued.onResult) queued.onResult(error);
+    // The connection itself emits a fatal error.
+    else if (!line.closure() || queued.listenerCount("error") > 0) queued.emit("error", error);
+    else end(error);
+    queued.emit("end");
+  };
+
+  const { onResult } = queued;
+  queued.onResult &&= bound(context, (error, ...result) => {
+    if (error) end(error);
+    onResult?.call(queued, error, ...result);
+  });
+  const emit = bound(context, queued.emit.bind(queued));
+  let isRowSet = false;
+  queued.emit = (event, ...args) => {
+    if (event === "fields") isRowSet = args[0] !== undefined;
+    else if (event === "error") end(args[0]);
+    else if (event === "end") {
+      // That was the command that quits.
+      if (text === undefined && !hasEnded && line.closure()) session.reportClose(true);
+      end();
+    } else if (event === "result" && !isRowSet) {
+      const header = args[0] as { serverStatus?: number; affectedRows?: number } | null;
+      status = header?.serverStatus;
+      hasAffectedRows ||= Boolean(header?.affectedRows);
+    }
+    return emit(event, ...args);
+  };
+  if (text !== undefined && !isPrepare) {
+    wrap(queued, "execute", (_, args, execute) => {
+      const packet = args[0] as Packet | undefined;
+      if (packet?.isEOF()) status = packet.eofStatusFlags();
+      return execute(...args);
+    });
+  }
+  return {
+    text,
+    isPrepare,
+    isReset: "resetConnectionResponse" in queued || "currentConfig" in queued,
+    isCursor: !onResult,
+    fail,
+    send: (given) => {
+      report = given;
+      if (hasEnded) end();
+      else line.add(queued, fail);
+    },
+  };
+}

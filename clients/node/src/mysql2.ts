@@ -1,0 +1,86 @@
+import { afterWait } from "./acquire.js";
+import { runIn } from "./context.js";
+import { once, wrap } from "./hook.js";
+import { noteBareConnections, notePool } from "./key-database.js";
+import { type Connection, hookMysql2, noteRelease } from "./mysql2-connection.js";
+
+// The parts of mysql2 that are used here, so that neither mysql2 nor its types are a dependency.
+interface Pool {
+  getConnection(...args: never[]): unknown;
+}
+
+interface CorePool extends Pool {
+  releaseConnection: unknown;
+}
+
+interface Cluster {
+  readonly _nodes: Record<string, { readonly pool: CorePool }>;
+  add: unknown;
+}
+
+/** Each object of the promise API has one of these, from the callback API. */
+interface Wrapper {
+  readonly pool?: object;
+  readonly poolCluster?: object;
+  readonly connection?: object;
+}
+
+/**
+ * Makes every query run under the XID of the task that sends it, and returns its argument: a pool,
+ * pool cluster or connection of `mysql2` or `mysql2/promise`.
+ */
+export function instrumentMysql2<T extends Pool | { beginTransaction(...args: never[]): unknown }>(
+  target: T,
+): T {
+  const { pool, poolCluster, connection } = Object(target) as Wrapper;
+  const core = Object(pool ?? poolCluster ?? connection ?? target) as object;
+  if ("_allConnections" in core) {
+    hookPool(core as unknown as CorePool);
+    notePool(core);
+  } else if ("_nodes" in core) {
+    hookCluster(core as Cluster);
+    noteBareConnections();
+  } else if ("addCommand" in core) {
+    hookMysql2(core as Connection);
+    noteBareConnections();
+  } else {
+    throw new TypeError(
+      "instrumentMysql2 takes a pool, a pool cluster or a connection of mysql2; await " +
+        "createConnection of mysql2/promise first",
+    );
+  }
+  return target;
+}
+
+/** `pool.query` and `pool.execute` also get their connection in this way. */
+function hookPool(pool: CorePool): void {
+  once(pool, () => {
+    wrap(pool, "getConnection", (_, [given], getConnection) => {
+      const callback = afterWait(given);
+      // A socket's events keep the context in which it was opened, for as long as it lives.
+      return runIn(undefined, () =>
+        getConnection((error: unknown, connection?: Connection) => {
+          if (connection) hookMysql2(connection);
+          callback(error, connection);
+        }),
+      );
+    });
+    wrap(pool, "releaseConnection", (_, args, release) => {
+      noteRelease(args[0] as Connection);
+      return runIn(undefined, () => release(...args));
+    });
+  });
+}
+
+function hookCluster(cluster: Cluster): void {
+  const hookNodes = (): void => {
+    for (const { pool } of Object.values(cluster._nodes)) hookPool(pool);
+  };
+  once(cluster, () => {
+    hookNodes();
+    wrap(cluster, "add", (_, args, add) => {
+      add(...args);
+      hookNodes();
+    });
+  });
+}
