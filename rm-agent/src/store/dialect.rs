@@ -336,6 +336,20 @@ pub(super) trait Dialect: Poolable + Driver {
 
     // --- statements of a branch
 
+    /// Whether the statement must pass through [`normalize`](Self::normalize), for which its branch
+    /// must have begun.
+    fn depends_on_session(_: &Statement<Self>) -> bool {
+        false
+    }
+
+    /// Rewrites a statement so that it means in any session what it means in the branch's.
+    ///
+    /// # Errors
+    /// [`Error::Statement`] if the text cannot be read.
+    fn normalize(_: &Branch<Self>, statement: Statement<Self>) -> Result<Statement<Self>, Error> {
+        Ok(statement)
+    }
+
     /// Splits SQL text into its statements, if it has more than one.
     fn split(sql: &str) -> Option<Vec<&str>>;
 

@@ -226,6 +226,7 @@ impl<DB: Dialect> AtConnection<DB> {
         if self.branch.is_none() {
             return self.start_non_branch(statement).await;
         }
+        let statement = self.normalize(statement).await?;
         if let Some(command) = DB::read_savepoint(statement.sql.as_str()) {
             let done = self.run_savepoint(command).await?;
             return Ok(stream::iter([Ok(Either::Left(done))]).boxed());
@@ -410,7 +411,23 @@ impl<DB: Dialect> AtConnection<DB> {
     /// Begins the branch early for databases that can read table metadata only in an open
     /// transaction.
     async fn begin_if_needed_to_plan(&mut self) -> Result<(), sqlx::Error> {
-        if self.state == State::Idle && !DB::plans_first(&self.pool) {
+        if DB::plans_first(&self.pool) {
+            return Ok(());
+        }
+        self.begin_if_idle().await
+    }
+
+    /// Rewrites a statement whose meaning depends on the session's settings, which BEGIN returns.
+    async fn normalize(&mut self, statement: Statement<DB>) -> Result<Statement<DB>, sqlx::Error> {
+        if !DB::depends_on_session(&statement) {
+            return Ok(statement);
+        }
+        self.begin_if_idle().await?;
+        Ok(DB::normalize(self.own_branch(), statement)?)
+    }
+
+    async fn begin_if_idle(&mut self) -> Result<(), sqlx::Error> {
+        if self.state == State::Idle {
             self.state = State::Busy;
             self.begin_branch().await?;
             self.state = State::Open;

@@ -1,7 +1,7 @@
 //! Splits MariaDB SQL into tokens.
 //!
-//! Assumes that neither `ANSI_QUOTES` nor `NO_BACKSLASH_ESCAPES` is set, which a branch checks when
-//! it begins.
+//! Assumes that `NO_BACKSLASH_ESCAPES` is not set, which a branch checks when it begins, and that
+//! [`normalize`](super::text::normalize) has rewritten any names in double quotes.
 
 use crate::at::token::{LexError, Scanner, Token, TokenKind};
 

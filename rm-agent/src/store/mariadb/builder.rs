@@ -18,14 +18,13 @@ use crate::{
     },
 };
 
-/// The session settings for phase two. Zero dates and zero keys are restored unchanged; a value
-/// that does not fit is detected when the row is compared. READ COMMITTED takes no gap locks, so
+/// The session settings for phase two. They are not strict; a value that does not fit is
+/// detected when the row is compared. READ COMMITTED takes no gap locks, so
 /// rollbacks do not conflict with other branches. MySQL's statement timeout covers only reads;
 /// other statements can hang there only on table locks, which have their own timeout.
 fn phase_two_settings() -> String {
     format!(
         "SET SESSION {NEUTRAL_SETTINGS}, \
-         sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES,NO_ENGINE_SUBSTITUTION', \
          time_zone = '+00:00', foreign_key_checks = 1, unique_checks = 1, \
          /*M!tx_isolation = 'READ-COMMITTED', max_statement_time = {statement_s}*/\
          /*!80000 transaction_isolation = 'READ-COMMITTED', \

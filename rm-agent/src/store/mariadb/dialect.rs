@@ -12,7 +12,7 @@ use super::{
     connection::PooledConnection,
     failure, lent,
     plan::Plan,
-    pool, session, start_check,
+    pool, quotes, session, start_check,
 };
 use crate::store::transaction::modes::Modes;
 use crate::{
@@ -117,6 +117,14 @@ impl Dialect for MySql {
         } else {
             pooled.session().commit_text()
         }
+    }
+
+    fn depends_on_session(statement: &Statement) -> bool {
+        quotes::has_double_quote(statement)
+    }
+
+    fn normalize(branch: &Branch, statement: Statement) -> Result<Statement, Error> {
+        quotes::as_read_by(branch, statement)
     }
 
     fn split(sql: &str) -> Option<Vec<&str>> {

@@ -20,6 +20,7 @@ mod own_tables;
 pub(crate) mod phase_two;
 mod plan;
 mod pool;
+mod quotes;
 mod record;
 mod resync;
 mod run;

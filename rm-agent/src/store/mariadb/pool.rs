@@ -7,6 +7,7 @@ use sqlx::{Either, MySql, MySqlPool};
 use super::{
     AtPool, Statement,
     plan::{Plan, Planner},
+    quotes,
     xa::{NonTransactional, Parked},
 };
 use crate::{
@@ -64,9 +65,8 @@ impl AtPool {
         statement: Statement,
         kind: Kind,
     ) -> Result<Either<Steps<'_, MySql>, Statement>, sqlx::Error> {
-        let runs_direct = matches!(kind, Kind::Plain)
-            || statement.split(analysis::split).is_none()
-                && self.only_reads(&statement, kind).await?;
+        let runs_direct =
+            matches!(kind, Kind::Plain) || self.always_reads(&statement, kind).await?;
         Ok(if runs_direct {
             Either::Left(self.fetch_direct(statement))
         } else {
@@ -74,7 +74,25 @@ impl AtPool {
         })
     }
 
+    /// Whether the statement only reads, whichever session runs it.
+    async fn always_reads(&self, statement: &Statement, kind: Kind) -> Result<bool, sqlx::Error> {
+        let sql = statement.sql.as_str();
+        match quotes::as_ansi(sql) {
+            Ok(ansi) if ansi == sql => self.only_reads(statement, kind).await,
+            // If either reading is refused, a branch finds out which one its session has.
+            Ok(ansi) => {
+                let ansi = statement.with_text(ansi.into_owned(), statement.arguments());
+                Ok(self.only_reads(&ansi, kind).await.unwrap_or(false)
+                    && self.only_reads(statement, kind).await.unwrap_or(false))
+            }
+            Err(_) => Ok(false),
+        }
+    }
+
     async fn only_reads(&self, statement: &Statement, kind: Kind) -> Result<bool, sqlx::Error> {
+        if statement.split(analysis::split).is_some() {
+            return Ok(false);
+        }
         let sql = statement.sql.as_str();
         let plan = match self.planner().cached_plan(sql) {
             Some(plan) => plan,

@@ -11,7 +11,6 @@ use crate::error::Error;
 /// SQL modes that change how statements are parsed or values are read, in ways that AT cannot
 /// handle.
 const UNSUPPORTED_MODES: &[&str] = &[
-    "ANSI_QUOTES",
     "NO_BACKSLASH_ESCAPES",
     "ORACLE",
     "MSSQL",
@@ -20,9 +19,11 @@ const UNSUPPORTED_MODES: &[&str] = &[
 ];
 
 /// Overrides, in sessions that only the agent uses, the global variables that would truncate or refuse
-/// its statements, or leave them uncommitted.
+/// its statements, leave them uncommitted, or change how names are quoted. Zero dates and zero keys are
+/// written unchanged.
 pub(super) const NEUTRAL_SETTINGS: &str = "sql_select_limit = 18446744073709551615, sql_big_selects = 1, \
-     sql_safe_updates = 0, sql_auto_is_null = 0, autocommit = 1, completion_type = 'NO_CHAIN'";
+     sql_safe_updates = 0, sql_auto_is_null = 0, autocommit = 1, completion_type = 'NO_CHAIN', \
+     sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES,NO_ENGINE_SUBSTITUTION'";
 
 /// Overrides, in the application's sessions, the global variables that would leave a write outside of a
 /// transaction uncommitted.
@@ -37,6 +38,8 @@ pub(in crate::store) struct Session {
     pub(super) backend: Option<i64>,
     /// The step between generated keys.
     pub(super) increment: u64,
+    /// Double quotes enclose names.
+    pub(super) has_ansi_quotes: bool,
 }
 
 impl Session {
@@ -246,6 +249,7 @@ pub(super) fn read(row: &MySqlRow, database: &str) -> Result<Session, Error> {
         began: format!("'{}'", value(5)?).into(),
         backend: value(8)?.parse().ok(),
         increment: value(6)?.parse().unwrap_or(1),
+        has_ansi_quotes: modes.contains("ANSI_QUOTES"),
     })
 }
 
@@ -276,17 +280,18 @@ pub(super) fn read_xa(row: &MySqlRow) -> Result<Session, Error> {
             .map_err(Error::database("reading the session's settings"))
     };
     let modes = value(0)?;
-    let misread = ["ANSI_QUOTES", "NO_BACKSLASH_ESCAPES"];
-    if let Some(mode) = modes.split(',').find(|mode| misread.contains(mode)) {
-        return Err(Error::Configuration(format!(
-            "sql_mode includes {mode}, which XA does not support when it tokenizes \
+    if modes.contains("NO_BACKSLASH_ESCAPES") {
+        return Err(Error::Configuration(
+            "sql_mode includes NO_BACKSLASH_ESCAPES, which XA does not support when it tokenizes \
              statements; remove it for this pool's sessions"
-        )));
+                .to_owned(),
+        ));
     }
     check_flush(&value(1)?)?;
     Ok(Session {
         began: format!("'{}'", value(2)?).into(),
         backend: value(3)?.parse().ok(),
         increment: 1,
+        has_ansi_quotes: modes.contains("ANSI_QUOTES"),
     })
 }

@@ -203,11 +203,28 @@ impl<DB: Concurrent> XaConnection<DB> {
         DB::begin_non_branch(&mut self.pooled, &self.at, only_reads, Default::default()).await
     }
 
+    /// Rewrites a branch's statement whose meaning depends on the session's settings, which BEGIN
+    /// returns.
+    async fn normalize(&mut self, statement: Statement<DB>) -> Result<Statement<DB>, sqlx::Error> {
+        if self.branch.is_none() || !DB::depends_on_session(&statement) {
+            return Ok(statement);
+        }
+        if self.state == State::Idle {
+            self.state = State::Busy;
+            self.resume().await?;
+            self.begin().await.map_err(|error| self.fail_with(error))?;
+            self.state = State::Open;
+        }
+        let branch = self.branch.as_ref().expect("it was checked above");
+        Ok(DB::normalize(branch, statement)?)
+    }
+
     /// Runs one SQL text. If the future is dropped midway, the transaction can only be rolled back.
     pub(in crate::store) async fn start(
         &mut self,
         statement: Statement<DB>,
     ) -> Result<Steps<'_, DB>, sqlx::Error> {
+        let statement = self.normalize(statement).await?;
         let sql = statement.sql.as_str();
         let seen = DB::inspect(self, sql).await?;
         let returns = matches!(

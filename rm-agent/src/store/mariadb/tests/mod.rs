@@ -1,5 +1,6 @@
 //! Tests AT against a real MariaDB server.
 
+mod ansi_quotes;
 mod batches;
 mod catalog;
 mod commits;

@@ -82,7 +82,6 @@ async fn write_is_refused_only_if_it_or_its_undo_fires_trigger() {
 async fn sessions_with_unsupported_settings_are_refused() {
     let f = Fixture::new(SCHEMA).await;
     for (setting, part) in [
-        ("sql_mode = 'ANSI_QUOTES'", "ANSI_QUOTES"),
         ("sql_mode = 'NO_BACKSLASH_ESCAPES'", "NO_BACKSLASH_ESCAPES"),
         (
             "TRANSACTION ISOLATION LEVEL READ UNCOMMITTED",

@@ -183,18 +183,17 @@ async fn xa_refuses_writes_to_non_transactional_tables() {
 
 #[tokio::test]
 async fn session_with_unsupported_sql_mode_is_refused() {
-    for mode in ["ANSI_QUOTES", "NO_BACKSLASH_ESCAPES"] {
-        let options = sqlx::mysql::MySqlPoolOptions::new().after_connect(move |connection, _| {
-            Box::pin(async move {
-                let set = format!("SET SESSION sql_mode = '{mode}'");
-                let set = sqlx::raw_sql(AssertSqlSafe(set)).execute(connection);
-                set.await.map(drop)
-            })
-        });
-        let g = XaFixture::with(|builder| builder.pool_options(options)).await;
-        let error = g.prepare(1, TAKE).await.expect_err("refused");
-        assert!(error.to_string().contains(mode), "{error}");
-    }
+    let mode = "NO_BACKSLASH_ESCAPES";
+    let options = sqlx::mysql::MySqlPoolOptions::new().after_connect(move |connection, _| {
+        Box::pin(async move {
+            let set = format!("SET SESSION sql_mode = '{mode}'");
+            let set = sqlx::raw_sql(AssertSqlSafe(set)).execute(connection);
+            set.await.map(drop)
+        })
+    });
+    let g = XaFixture::with(|builder| builder.pool_options(options)).await;
+    let error = g.prepare(1, TAKE).await.expect_err("refused");
+    assert!(error.to_string().contains(mode), "{error}");
 }
 
 #[tokio::test]

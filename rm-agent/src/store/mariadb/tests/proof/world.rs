@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     Error,
-    at::names::RESERVED_PREFIX,
+    at::{mysql::lexer::tokenize, names::RESERVED_PREFIX, table, token::TokenKind},
     error::sql_state,
     store::{
         mariadb::{AtTransaction, error_number},
@@ -39,6 +39,8 @@ pub(super) struct Databases {
     shadow_pool: MySqlPool,
     shadow: MySqlConnection,
     schema: Schema,
+    /// The sessions have `ANSI_QUOTES`, and the statements use them.
+    is_ansi: bool,
 }
 
 async fn fill_copy(connection: &mut MySqlConnection, schema: &Schema, fill: &[String]) {
@@ -53,13 +55,25 @@ async fn fill_copy(connection: &mut MySqlConnection, schema: &Schema, fill: &[St
 }
 
 /// Chooses the settings of the sessions that run the statements.
-fn settings(random: &mut Random, schema: &Schema) -> String {
+fn settings(random: &mut Random, schema: &Schema, is_ansi: bool) -> String {
     let mut keys = schema.tables.iter().flat_map(|table| &table.key);
     let needs_utc = keys.any(|column| column.kind.sql.starts_with("TIMESTAMP"));
-    match random.once_in(2) && !needs_utc {
-        true => format!("{TIME}, {SUMMER_TIME}"),
-        false => TIME.to_owned(),
+    let mut settings = vec![TIME];
+    settings.extend((random.once_in(2) && !needs_utc).then_some(SUMMER_TIME));
+    settings.extend(is_ansi.then_some("sql_mode = CONCAT(@@sql_mode, ',ANSI_QUOTES')"));
+    settings.join(", ")
+}
+
+/// Puts the names that are in backticks into double quotes.
+fn with_double_quotes(sql: &str) -> String {
+    let mut text = sql.to_owned();
+    for token in tokenize(sql).expect("it is well-formed").into_iter().rev() {
+        if token.kind == TokenKind::QuotedIdentifier {
+            let name = sql[token.span.start + 1..token.span.end - 1].replace("``", "`");
+            text.replace_range(token.span, &table::quote(&name));
+        }
     }
+    text
 }
 
 impl World for Databases {
@@ -85,7 +99,8 @@ impl World for Databases {
         fill_copy(&mut live, &schema, &fill).await;
         fill_copy(&mut shadow, &schema, &fill).await;
         let _ = live.close().await;
-        let settings = settings(random, &schema);
+        let is_ansi = random.once_in(3);
+        let settings = settings(random, &schema, is_ansi);
         run_raw(&mut shadow, &settings).await.expect("a session");
         let options =
             MySqlPoolOptions::new()
@@ -105,6 +120,7 @@ impl World for Databases {
             shadow_pool: shadow_pool.expect("a pool"),
             shadow,
             schema,
+            is_ansi,
         }
     }
 
@@ -121,7 +137,11 @@ impl World for Databases {
     }
 
     fn choose(&self, random: &mut Random) -> Vec<Statement> {
-        statements::branch(random, &self.schema)
+        let mut statements = statements::branch(random, &self.schema);
+        for statement in statements.iter_mut().filter(|_| self.is_ansi) {
+            statement.sql = with_double_quotes(&statement.sql);
+        }
+        statements
     }
 
     async fn run(tx: &mut AtTransaction, statement: &Statement) -> StatementResult<Value> {
