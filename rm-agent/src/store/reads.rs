@@ -13,10 +13,14 @@ use accede_proto::Xid;
 use parking_lot::Mutex;
 use sqlx::SqlStr;
 
-use crate::limits;
+use crate::{at::lock_key::hash, error::Error, limits, registrar::RowLocks};
 
-/// A PostgreSQL snapshot, which identifies the database's transactions that had ended at some
-/// moment.
+/// The warning for a database that cannot tell which rows were undone.
+pub(super) const NO_UNDO_TRACKING: &str = "the database lacks migration 0008, so a branch can overwrite a row \
+    with a value that it computed from an undone change; run `accede schema create URL`";
+
+/// Identifies the database's transactions that had ended at some moment. On MariaDB and MySQL, only
+/// undos have ids, and they end in the order of their ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Snapshot {
     /// No transaction with this id or a higher one had ended when the snapshot was taken (`xmax`).
@@ -117,6 +121,30 @@ impl Reads {
         newer.insert(xid, reader);
     }
 
+    /// The basis of a local transaction that begins now.
+    pub(super) fn new_basis(&self, xid: Option<Xid>) -> Basis {
+        Basis {
+            follows_reads: xid.is_some_and(|xid| self.first(xid).is_some()),
+            ..Basis::default()
+        }
+    }
+
+    /// Gives a local transaction that is about to return rows the snapshot of its global
+    /// transaction's earlier reads, which saves taking another.
+    pub(super) fn reuse_snapshot(&self, xid: Option<Xid>, basis: &mut Basis) {
+        if basis.returns && basis.snapshot.is_none() {
+            basis.snapshot = xid.and_then(|xid| self.current(xid));
+        }
+    }
+
+    /// Records the snapshot of a local transaction that is about to return rows.
+    pub(super) fn note_returned(&self, xid: Option<Xid>, basis: &mut Basis) {
+        let returned = std::mem::take(&mut basis.returns).then(|| basis.snapshot.clone());
+        if let (Some(xid), Some(snapshot)) = (xid, returned.flatten()) {
+            self.note(xid, snapshot);
+        }
+    }
+
     /// Records that a local transaction has failed, and that the application will read its rows
     /// again.
     pub(super) fn note_retry(&self, xid: Xid, basis: &Basis) {
@@ -133,8 +161,19 @@ impl Reads {
     }
 
     /// The checks for stale reads that a local transaction must pass in order to commit. `basis`
-    /// describes what it has read and written.
-    pub(super) fn checks(&self, xid: Option<Xid>, basis: &Basis) -> Vec<Check> {
+    /// describes what it has read and written. Escrow additions are exempt, because they depend on no
+    /// earlier value.
+    pub(super) fn checks(
+        &self,
+        xid: Option<Xid>,
+        basis: &mut Basis,
+        locks: &RowLocks,
+    ) -> Vec<Check> {
+        if !basis.builds_on_reads && basis.snapshot.is_none() {
+            return Vec::new();
+        }
+        let keys = locks.exclusive.iter().chain(&locks.shared);
+        basis.keys = keys.map(|key| hash(key)).collect();
         let split = |reader: &mut Reader| {
             let (retried, others) = basis
                 .keys
@@ -191,9 +230,28 @@ impl Basis {
         self.reads && self.snapshot.is_none()
     }
 
-    pub(super) fn note_query(&mut self, sql: &SqlStr) {
+    /// Records a query. It `is_plain` unless it locks its rows.
+    pub(super) fn note_select(&mut self, is_plain: bool, sql: Option<&SqlStr>) {
+        self.reads |= is_plain;
+        self.returns |= is_plain;
+        self.builds_on_reads = true;
         if self.queries.len() < QUERIES {
-            self.queries.push(sql.clone());
+            self.queries.extend(sql.cloned());
+        }
+    }
+
+    /// Records a write that `reads` other rows, and the table whose values it overwrites, if any.
+    pub(super) fn note_write(&mut self, reads: bool, assigned: Option<&Arc<str>>) {
+        self.reads |= reads;
+        self.builds_on_reads |= assigned.is_some();
+        self.assigned.extend(assigned.cloned());
+    }
+
+    /// The error for a local transaction one of whose rows `undone` has restored.
+    pub(super) fn stale_read(&self, undone: Xid) -> Error {
+        Error::StaleRead {
+            undone,
+            is_read_again: self.is_renewed_by_retry(),
         }
     }
 

@@ -12,7 +12,7 @@ use super::{
     lent::Extent,
     record,
     session::{self, NOW, Session},
-    xa,
+    undone, xa,
 };
 use crate::{
     at::mysql::quote_qualified,
@@ -38,6 +38,10 @@ pub(in crate::store) struct MariaDbBranchState {
     /// The session variables in which an upsert saves before images may still hold an image from a
     /// failed statement.
     pub(super) captures: bool,
+    /// The database has migration 0008, so the undo record is stored with its keys.
+    pub(super) tracks_undos: bool,
+    /// The value for `undo_log.row_keys`, once the branch has an undo record.
+    row_keys: Option<Vec<u8>>,
 }
 
 impl Branch {
@@ -59,14 +63,17 @@ impl AtConnection {
     /// Returns the branch's row locks and undo record. Fails if its changes cannot be undone.
     pub(super) async fn written(&mut self, branch: &mut Branch) -> Result<Written, Error> {
         let locks = branch.changes.locks();
+        branch.check_undone(&self.pool, &locks).await?;
         if branch.xid.is_none() || branch.changes.is_empty() {
             return Written::new(locks, None);
         }
         let record = branch.changes.take_record();
         self.pool.planner().check_undo(&record)?;
+        branch.own.row_keys = branch.own.tracks_undos.then(|| undone::row_keys(&locks));
         let written = Written::new(locks, Some(&record))?;
         if let Some(record) = &written.record {
-            record::check_fits(self.pooled.get(), record).await?;
+            let keys = branch.own.row_keys.as_deref().unwrap_or_default();
+            record::check_fits(self.pooled.get(), [record, keys]).await?;
         }
         Ok(written)
     }
@@ -79,11 +86,15 @@ impl AtConnection {
         outcome: &mut Outcome,
     ) -> Result<(), NotCommitted> {
         let left = branch.left(joined.sent, joined.registered.give_up);
-        let mut insert = String::with_capacity(2 * joined.record.len() + 400);
+        let (column, keys) = match &branch.own.row_keys {
+            Some(keys) => (", row_keys", format!(", {}", record::literal(keys))),
+            None => Default::default(),
+        };
+        let mut insert = String::with_capacity(2 * joined.record.len() + keys.len() + 800);
         let _ = write!(
             insert,
-            "INSERT INTO {} (xid, branch_id, rollback_info, log_status, log_created) \
-             VALUES ({}, {}, {}, 0, {})",
+            "INSERT INTO {} (xid, branch_id, rollback_info, log_status, log_created{column}) \
+             VALUES ({}, {}, {}, 0, {}{keys})",
             quote_qualified(self.pool.database(), "undo_log"),
             joined.xid.as_u64(),
             joined.registered.branch,

@@ -8,6 +8,7 @@ use super::{
     plan::Planner,
     pool,
     session::{self, AUTOCOMMIT, NEUTRAL_SETTINGS},
+    undone::Undos,
 };
 use crate::{
     error::Error,
@@ -82,11 +83,21 @@ pub(super) fn connect(
         .finishing()
         .after_connect(|connection, _| Box::pin(set_up_phase_two(connection)))
         .connect_lazy_with(options.clone());
+    // These connections must not wait for Galera: an undo that the node has not applied is hidden
+    // from the application's reads too, and conflicts with its writes.
+    let undos = settings.finishing().after_connect(|connection, _| {
+        Box::pin(async {
+            session::send(connection, phase_two_settings())
+                .await
+                .map(drop)
+        })
+    });
+    let undos = Undos::new(undos.connect_lazy_with(options.clone()));
     let planner = Planner::new(
         std::mem::take(&mut settings.allowed),
         Some(phase_two.clone()),
     );
-    let own = pool::MariaDbPoolState::new(database, planner, phase_two.clone());
+    let own = pool::MariaDbPoolState::new(database, planner, phase_two.clone(), undos);
     Ok(Connections {
         application: settings.application(options.clone()),
         steps: settings.steps(options),

@@ -18,6 +18,7 @@ use super::{
     missed::Misses,
     plan::{consume_parameters, refuse},
     run::{Progress, key, read_by_key, row_error},
+    undone::Dependence,
 };
 use crate::{
     at::{
@@ -61,6 +62,7 @@ pub(in crate::store) struct ChangePlan {
     /// How many parameters the user's statement has.
     parameters: usize,
     pub(super) misses: Misses,
+    pub(super) dependence: Dependence,
     /// The foreign key cascade that a DELETE triggers.
     cascade: Option<Cascade>,
 }
@@ -95,6 +97,7 @@ impl ChangePlan {
             adds_only: adds_only(write, table),
             parameters: write.parameters,
             misses: Misses::new(write.expected),
+            dependence: Dependence::of(sql, write),
             cascade,
         })
     }

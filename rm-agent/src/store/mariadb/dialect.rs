@@ -12,7 +12,7 @@ use super::{
     connection::PooledConnection,
     failure, lent,
     plan::Plan,
-    pool, quotes, session, start_check,
+    pool, quotes, session, start_check, undone,
 };
 use crate::store::transaction::modes::Modes;
 use crate::{
@@ -29,6 +29,7 @@ use crate::{
             url,
         },
         transaction::outcome::{NotCommitted, Outcome},
+        xa::Ending,
     },
 };
 
@@ -159,12 +160,37 @@ impl Dialect for MySql {
         matches!(plan, Plan::Read)
     }
 
+    fn note_statement(connection: &mut AtConnection, statement: &Statement, plan: &Plan) {
+        undone::note(&mut connection.own_branch().basis, plan, &statement.sql);
+    }
+
+    fn take_snapshot(connection: &mut AtConnection) -> BoxFuture<'_, Result<(), sqlx::Error>> {
+        let branch = connection
+            .branch
+            .as_mut()
+            .expect("only called for a branch");
+        Box::pin(connection.pool.take_snapshot(branch.xid, &mut branch.basis))
+    }
+
     fn run<'c>(
         connection: &'c mut AtConnection,
         statement: Statement,
         plan: &'c Plan,
     ) -> BoxFuture<'c, Result<Vec<Step<Self>>, Failed>> {
         Box::pin(connection.run_planned(statement, plan))
+    }
+
+    fn collect<'c>(
+        connection: &'c mut AtConnection,
+        branch: &'c mut Branch,
+    ) -> BoxFuture<'c, Result<(), Error>> {
+        Box::pin(async move {
+            if branch.ending == Ending::Prepared {
+                let locks = branch.changes.locks();
+                branch.check_undone(&connection.pool, &locks).await?;
+            }
+            Ok(())
+        })
     }
 
     fn written<'c>(

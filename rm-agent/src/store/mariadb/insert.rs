@@ -28,6 +28,7 @@ use super::{
     plan::refuse,
     run::{Progress, row_error},
     server::Server,
+    undone::Dependence,
 };
 use crate::{
     at::{
@@ -66,6 +67,7 @@ pub(in crate::store) struct InsertPlan {
     /// The columns that are assigned if the statement has no column list.
     pub(super) visible: Vec<String>,
     pub(super) misses: Misses,
+    pub(super) dependence: Dependence,
     /// For REPLACE: deletes the conflicting rows, after which the statement runs as an INSERT.
     replace_plan: Option<ReplacePlan>,
     images: Images,
@@ -154,6 +156,7 @@ impl InsertPlan {
             table,
             visible: info.visible.clone(),
             misses: Misses::new(write.expected),
+            dependence: Dependence::of(&sql, write),
             replace_plan,
             images,
         })

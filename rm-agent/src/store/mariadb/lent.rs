@@ -6,6 +6,7 @@
 mod extent;
 mod outbox;
 mod parameter;
+mod reads;
 mod settings;
 
 use std::{path::Path, sync::Arc};
@@ -66,6 +67,7 @@ pub struct Loan {
     /// Empty while `branch` has the connection.
     pooled: PooledConnection,
     branch: Option<AtConnection>,
+    reads: reads::EarlyReads,
     notes: Arc<AnswerNotes>,
     /// The `sql_mode` under which the agent's statements were prepared.
     sql_mode: String,
@@ -101,6 +103,7 @@ impl Loan {
             pool,
             pooled,
             branch: None,
+            reads: reads::EarlyReads::default(),
             notes: Arc::new(AnswerNotes::new(counts_found_rows)),
             sql_mode: String::new(),
         })
@@ -163,14 +166,6 @@ impl Loan {
         Ok(matches!(*plan, Plan::Read))
     }
 
-    /// Precedes each read that the proxy relays under an XID.
-    ///
-    /// # Errors
-    /// If the branch can only roll back.
-    pub async fn before_read(&mut self, _work: Work<'_>) -> Result<(), sqlx::Error> {
-        self.failure().map_or(Ok(()), |error| Err(error.into()))
-    }
-
     /// Runs a write, a locking read or a savepoint command. Outside a transaction, it is committed
     /// too, and retried after a transient refusal.
     ///
@@ -214,7 +209,11 @@ impl Loan {
             let kind = context.map_or(Kind::Checked(None), Kind::Branch);
             self.pooled.session().lent = Some(extent);
             let pooled = self.pooled.take();
-            AtConnection::new(self.pool.clone(), pooled, kind, Ending::Recorded)
+            let mut open = AtConnection::new(self.pool.clone(), pooled, kind, Ending::Recorded);
+            if let Some(basis) = self.reads.take(xid, !extent.starts) {
+                open.own_branch().basis = basis;
+            }
+            open
         });
         self.notes.mark_next(false);
         *self.notes.answer.lock() = Answer::default();

@@ -30,6 +30,7 @@ mod server;
 mod session;
 mod start_check;
 mod triggers;
+mod undone;
 mod xa;
 
 use sqlx::MySql;

@@ -8,12 +8,13 @@ use super::{
     AtPool, Statement,
     plan::{Plan, Planner},
     quotes,
+    undone::Undos,
     xa::{NonTransactional, Parked},
 };
 use crate::{
     at::mysql::analysis,
     context::Kind,
-    store::{dialect::Steps, xa::pool::XaState},
+    store::{dialect::Steps, reads::Basis, xa::pool::XaState},
 };
 
 /// The MariaDB-specific part of a pool.
@@ -23,16 +24,23 @@ pub(in crate::store) struct MariaDbPoolState {
     non_transactional: Arc<NonTransactional>,
     xa: XaState<MySql>,
     parked: Parked,
+    undos: Undos,
 }
 
 impl MariaDbPoolState {
-    pub(super) fn new(database: String, planner: Arc<Planner>, phase_two: MySqlPool) -> Self {
+    pub(super) fn new(
+        database: String,
+        planner: Arc<Planner>,
+        phase_two: MySqlPool,
+        undos: Undos,
+    ) -> Self {
         Self {
             database,
             planner,
             non_transactional: NonTransactional::new(phase_two),
             xa: XaState::default(),
             parked: Parked::default(),
+            undos,
         }
     }
 }
@@ -60,6 +68,10 @@ impl AtPool {
         &self.own().planner
     }
 
+    pub(super) fn undos(&self) -> &Undos {
+        &self.own().undos
+    }
+
     pub(super) async fn run_direct(
         &self,
         statement: Statement,
@@ -68,6 +80,9 @@ impl AtPool {
         let runs_direct =
             matches!(kind, Kind::Plain) || self.always_reads(&statement, kind).await?;
         Ok(if runs_direct {
+            if let Some(xid) = kind.xid() {
+                self.before_read(xid, &mut Basis::default(), None).await?;
+            }
             Either::Left(self.fetch_direct(statement))
         } else {
             Either::Right(statement)

@@ -57,14 +57,15 @@ fn length(record: &[u8]) -> usize {
     }
 }
 
-/// Checks that a message with this record fits into `max_allowed_packet`. Otherwise the database
-/// would close the connection, and the outcome of the commit would be unknown.
+/// Checks that a message with a record and its keys fits into `max_allowed_packet`. Otherwise the
+/// database would close the connection, and the outcome of the commit would be unknown.
 pub(super) async fn check_fits(
     connection: &mut MySqlConnection,
-    record: &[u8],
+    values: [&[u8]; 2],
 ) -> Result<(), Error> {
+    let length = values.into_iter().map(length).sum::<usize>();
     // Skip the query for small records: in practice, no server has a `max_allowed_packet` this low.
-    if record.len() < LARGE / 4 {
+    if length < LARGE / 2 {
         return Ok(());
     }
     let max_packet = sqlx::raw_sql("SELECT CAST(@@max_allowed_packet AS SIGNED) LIMIT 1")
@@ -74,7 +75,7 @@ pub(super) async fn check_fits(
         .map_err(Error::database("querying max_allowed_packet"))?;
     let (max_packet, length) = (
         usize::try_from(max_packet).unwrap_or(usize::MAX),
-        length(record) + MESSAGE_OVERHEAD,
+        length + MESSAGE_OVERHEAD,
     );
     if length <= max_packet {
         return Ok(());

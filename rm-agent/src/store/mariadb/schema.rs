@@ -31,6 +31,8 @@ const SQL: &str = concat!(
     include_str!("../../../migrations/mariadb/0006_accede_position.sql"),
     "\n",
     include_str!("../../../migrations/mariadb/0007_accede_outbox_checks.sql"),
+    "\n",
+    include_str!("../../../migrations/mariadb/0008_accede_undone.sql"),
 );
 
 async fn connect(url: &str) -> Result<MySqlPool, Error> {

@@ -22,6 +22,7 @@ use crate::{
         dialect::{Dialect as _, Steps},
         planning::renewal::Renewal,
         pool::start_check::in_time,
+        reads::NO_UNDO_TRACKING,
         transaction::outcome::NotCommitted,
         xa::pool::XaState,
     },
@@ -42,9 +43,6 @@ pub(in crate::store) struct PgPoolState {
     undo_tracking: OptionalFunction,
     current_capture: OptionalFunction,
 }
-
-const NO_UNDO_TRACKING: &str = "the database lacks migration 0008, so a branch can overwrite a row \
-    with a value that it computed from an undone change; run `accede schema create URL`";
 
 const OLD_CAPTURE: &str = "the capture is that of an earlier version, which overlooks some writes \
     that cannot be undone; run `accede schema capture URL`";

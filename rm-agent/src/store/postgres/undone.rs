@@ -65,21 +65,18 @@ pub(super) async fn check_on_own_connection(pool: &AtPool, check: &Check) -> Res
 }
 
 impl Branch {
-    /// Checks that none of the branch's rows was undone since it was read. Escrow additions are
-    /// exempt, because they depend on no earlier value. With an undo record, the usual check is
-    /// deferred to the commit message, which saves a round trip.
+    /// Checks that none of the branch's rows was undone since it was read. With an undo record, the
+    /// usual check is deferred to the commit message, which saves a round trip.
     pub(super) async fn check_undone(
         &mut self,
         pool: &AtPool,
         locks: &RowLocks,
         has_record: bool,
     ) -> Result<(), Error> {
-        if !self.own.tracks_undos || !self.basis.builds_on_reads && self.basis.snapshot.is_none() {
+        if !self.own.tracks_undos {
             return Ok(());
         }
-        let keys = locks.exclusive.iter().chain(&locks.shared);
-        self.basis.keys = keys.map(|key| hash(key)).collect();
-        let mut checks = pool.first_reads().checks(self.xid, &self.basis);
+        let mut checks = pool.first_reads().checks(self.xid, &mut self.basis, locks);
         if has_record && !self.own.keeps_snapshot {
             self.own.check = checks.pop();
         }
@@ -100,10 +97,7 @@ pub(super) fn explain(error: Error, basis: &Basis) -> Error {
         }
         _ => None,
     };
-    undone.map_or(error, |undone| Error::StaleRead {
-        undone,
-        is_read_again: basis.is_renewed_by_retry(),
-    })
+    undone.map_or(error, |undone| basis.stale_read(undone))
 }
 
 fn snapshot_in(row: &PgRow) -> Option<Snapshot> {
@@ -116,22 +110,12 @@ fn note(basis: &mut Basis, plan: &Plan, query: Option<&SqlStr>) {
     match plan {
         Plan::Command | Plan::Setting(_) => {}
         Plan::Read | Plan::Locking { .. } => {
-            let is_plain = matches!(plan, Plan::Read);
-            basis.reads |= is_plain;
-            basis.returns |= is_plain;
-            basis.builds_on_reads = true;
-            match query {
-                Some(sql) => basis.note_query(sql),
-                None => basis.assigned.extend(["".into()]),
-            }
+            basis.note_select(matches!(plan, Plan::Read), query);
+            basis.assigned.extend(query.is_none().then(|| "".into()));
         }
         Plan::Write(plan) => {
-            basis.reads |= plan.reads;
+            basis.note_write(plan.reads, plan.assigns.then_some(&plan.table.name));
             basis.returns |= plan.reads && plan.returns;
-            basis.builds_on_reads |= plan.assigns;
-            basis
-                .assigned
-                .extend(plan.assigns.then(|| plan.table.name.clone()));
         }
         Plan::Captured(plan) => {
             basis.reads = true;
@@ -172,9 +156,7 @@ impl AtConnection {
             return;
         };
         note(basis, plan, sql);
-        if basis.returns && basis.snapshot.is_none() {
-            basis.snapshot = xid.and_then(|xid| self.pool.first_reads().current(xid));
-        }
+        self.pool.first_reads().reuse_snapshot(*xid, basis);
     }
 
     /// Stores the database snapshot in `rows`, if any, as the time of the branch's first read,
@@ -194,11 +176,8 @@ impl AtConnection {
             let row = self.fetch_row(SNAPSHOT.to_owned()).await?;
             self.keep_snapshot(&[row]);
         }
-        let xid = self.xid();
-        let basis = &mut self.own_branch().basis;
-        let returned = std::mem::take(&mut basis.returns).then(|| basis.snapshot.clone());
-        if let (Some(xid), Some(snapshot)) = (xid, returned.flatten()) {
-            self.pool.first_reads().note(xid, snapshot);
+        if let Some(Branch { basis, xid, .. }) = &mut self.branch {
+            self.pool.first_reads().note_returned(*xid, basis);
         }
         Ok(())
     }

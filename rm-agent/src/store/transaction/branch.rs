@@ -60,10 +60,6 @@ impl<DB: Dialect> Branch<DB> {
                 }
             }
         };
-        let mut basis = Basis::default();
-        basis.follows_reads = kind
-            .xid()
-            .is_some_and(|xid| pool.first_reads().first(xid).is_some());
         Some(Self {
             xid: kind.xid(),
             ending,
@@ -72,7 +68,7 @@ impl<DB: Dialect> Branch<DB> {
             begun: None,
             backend: None,
             changes,
-            basis,
+            basis: pool.first_reads().new_basis(kind.xid()),
             publishes: false,
             changed_referenced: false,
             own: DB::Branch::default(),

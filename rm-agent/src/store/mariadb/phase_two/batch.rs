@@ -34,11 +34,11 @@ pub(super) async fn roll_back_batch(
         limits::PHASE_TWO_STATEMENT_TIMEOUT,
     );
     let end = match &undone {
-        Ok(undone) if !undone.is_empty() => {
-            format!("SET SESSION {usual_lock_waits}; {}", mark_undone(undone))
-        }
-        _ => format!("SET SESSION {usual_lock_waits}; ROLLBACK"),
+        Ok((undone, commit)) if !undone.is_empty() => commit,
+        _ => "ROLLBACK",
     };
+    let end = format!("SET SESSION {usual_lock_waits}; {end}");
+    let undone = undone.map(|(undone, _)| undone);
     if let Err(error) = send(pooled.get(), end).await {
         pooled.close().await;
         return undone.and(Err(failure(&error)));
@@ -47,11 +47,12 @@ pub(super) async fn roll_back_batch(
     undone
 }
 
+/// Restores the rows, and returns the undone branches with the SQL that commits.
 async fn roll_back_inside(
     pool: &AtPool,
     pooled: &mut PooledConnection,
     branches: &[BranchKey],
-) -> Result<Vec<BranchKey>, PhaseTwoError> {
+) -> Result<(Vec<BranchKey>, String), PhaseTwoError> {
     let begin = format!(
         "SET SESSION {}; START TRANSACTION; \
          SELECT xid, branch_id, rollback_info FROM undo_log FORCE INDEX (PRIMARY) \
@@ -72,5 +73,6 @@ async fn roll_back_inside(
         OnLocked::Fail,
     )
     .await?;
-    Ok(joined.branches)
+    let commit = mark_undone(pool, pooled, &joined.branches).await?;
+    Ok((joined.branches, commit))
 }

@@ -15,7 +15,7 @@ const TABLES: &str = "
 CREATE TABLE t (id INT PRIMARY KEY, a VARCHAR(9), b VARCHAR(9), `c\"\\` INT,
   touched TIMESTAMP(6) NULL ON UPDATE CURRENT_TIMESTAMP(6));
 CREATE TABLE child (id INT PRIMARY KEY, t INT, FOREIGN KEY (t) REFERENCES t (id) ON DELETE CASCADE);
-CREATE TABLE heap (id INT PRIMARY KEY) ENGINE = MyISAM;
+CREATE TABLE unlogged (id INT PRIMARY KEY) ENGINE = MyISAM;
 INSERT INTO t (id, a, b) VALUES (1, 'x', 'y'), (2, 'x', 'z'); INSERT INTO child VALUES (1, 2);
 CREATE FUNCTION noted(n INT) RETURNS INT BEGIN INSERT INTO child VALUES (n, 1); RETURN n; END;
 CREATE VIEW plain AS SELECT id, UPPER(a) AS a FROM t;
@@ -93,7 +93,7 @@ async fn xa_branch_reads_double_quotes_as_names() {
     bound.await.expect("it has no cluster yet");
     let xa = pool_with(&f, ANSI).xa();
     let mut tx = xa.begin_in(xid(1)).await.expect("begins");
-    let error = tx.execute(r#"INSERT INTO "heap" VALUES (1)"#).await;
+    let error = tx.execute(r#"INSERT INTO "unlogged" VALUES (1)"#).await;
     assert!(matches!(
         own(&error.expect_err("MyISAM")),
         Error::Table { .. }
@@ -125,6 +125,9 @@ async fn server_whose_global_mode_is_ansi_is_set_up_checked_and_undone() {
     crate::schema::check(&f.url).await.expect("in order");
     let tables = crate::schema::tables(&f.url).await.expect("reads");
     let refused = tables.iter().filter(|table| table.update.is_some());
-    assert!(refused.map(|table| &table.table).eq(["heap"]), "{tables:?}");
+    assert!(
+        refused.map(|table| &table.table).eq(["unlogged"]),
+        "{tables:?}"
+    );
     write_and_undo(&f, &f.pool).await;
 }

@@ -27,6 +27,7 @@ mod sizes;
 mod snapshots;
 mod strict;
 mod time_zones;
+mod undone;
 mod unique_keys;
 mod upserts;
 mod variables;

@@ -69,7 +69,8 @@ async fn branch_adds_the_expected_round_trips_for_each_kind_of_statement() {
         // One more round trip finds the row lock of the duplicate key. On MySQL the statement runs
         // twice, because only some of its rows exist.
         ("INSERT IGNORE INTO t (id) VALUES (9), (?)", 2, Some(6)),
-        ("INSERT INTO t (v) SELECT v FROM t WHERE id = ?", 1, None),
+        // A statement that reads other rows counts the undos before, and looks for later ones after.
+        ("INSERT INTO t (v) SELECT v FROM t WHERE id = ?", 3, None),
         (
             "INSERT INTO t (id) VALUES (?) ON DUPLICATE KEY UPDATE v = v + 1",
             2,
@@ -96,6 +97,8 @@ async fn branch_adds_the_expected_round_trips_for_each_kind_of_statement() {
         ("INSERT INTO child (p) VALUES (?)", 1, Some(1)),
         ("INSERT INTO t (v) VALUES (?) RETURNING id", 0, None),
         ("SELECT v FROM t WHERE id = ? FOR UPDATE", 0, Some(0)),
+        // The first read of a global transaction counts the undos.
+        ("SELECT v FROM t WHERE id = ?", 1, Some(1)),
     ];
     let expected = expected.map(|(sql, on_mariadb, on_mysql)| match server::is_mysql() {
         true => (sql, on_mysql),

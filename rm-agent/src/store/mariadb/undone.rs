@@ -1,0 +1,218 @@
+//! Fails a branch whose rows were undone after they were read: see [`reads`](crate::store::reads).
+//!
+//! An undo record carries hashes of its row locks. The local transaction that undoes it takes the
+//! next number from `accede_meta.undos`, whose lock it holds until it commits. So undos become visible
+//! in the order of their numbers, and the counter's value is a snapshot: a later read sees all undos up
+//! to it. The branch holds its rows' locks when it looks for higher numbers, so no undo can slip past.
+
+use std::{collections::HashSet, sync::Arc};
+
+use accede_proto::Xid;
+use sqlx::{MySql, MySqlConnection, MySqlPool, Row as _, SqlStr, mysql::MySqlRow};
+
+use super::{
+    AtPool, Branch,
+    codes::{self, error_number},
+    plan::{Plan, WritePlan},
+};
+use crate::{
+    at::{
+        lock_key::hash,
+        mysql::{insert::OnConflict, statement::Write},
+        statement::WriteKind,
+    },
+    error::Error,
+    registrar::RowLocks,
+    store::{
+        dialect::Driver as _,
+        planning::optional::OptionalPart,
+        pool::cache::ConnectionCache,
+        reads::{Basis, NO_UNDO_TRACKING, Snapshot},
+        tables::own_tables::answered,
+    },
+};
+
+/// A query that fails unless the database has migration 0008.
+const PROBE: &str = "SELECT undos, row_keys, undone_by FROM accede_meta, undo_log LIMIT 0";
+
+/// Finds out which rows of a database were undone since when.
+pub(super) struct Undos {
+    /// The queries run on connections of their own. The application's may have an older snapshot, or
+    /// lack the privileges. Those of phase two may all be waiting for the branch that asks.
+    connections: Arc<ConnectionCache<MySql>>,
+    migration: OptionalPart,
+}
+
+impl Undos {
+    pub(super) fn new(pool: MySqlPool) -> Self {
+        Self {
+            connections: ConnectionCache::private(pool, true),
+            migration: OptionalPart::new(NO_UNDO_TRACKING),
+        }
+    }
+
+    /// Runs a query, on another connection if the first has died in the pool.
+    async fn query(&self, sql: &str) -> Result<Vec<MySqlRow>, sqlx::Error> {
+        let mut pooled = self.connections.acquire_connection().await?;
+        let rows = pooled.first(self.connections.pool(), |connection, _| {
+            Box::pin(answered(MySql::fetch_rows(connection, sql.to_owned())))
+        });
+        let rows = rows.await?;
+        pooled.clean();
+        Ok(rows)
+    }
+
+    /// Whether the database has migration 0008.
+    pub(super) async fn are_tracked(&self) -> Result<bool, sqlx::Error> {
+        match self.migration.known() {
+            Some(known) => Ok(known),
+            None => self.note_probe(self.query(PROBE).await.map(drop)),
+        }
+    }
+
+    /// Whether the agent must number its undos. It does not rely on an earlier "no", because the
+    /// branches of other agents may already count on the numbers.
+    pub(super) async fn need_numbers(
+        &self,
+        connection: &mut MySqlConnection,
+    ) -> Result<bool, sqlx::Error> {
+        if self.migration.known() == Some(true) {
+            return Ok(true);
+        }
+        self.note_probe(sqlx::raw_sql(PROBE).execute(connection).await.map(drop))
+    }
+
+    fn note_probe(&self, probed: Result<(), sqlx::Error>) -> Result<bool, sqlx::Error> {
+        match probed {
+            Err(error) if error_number(&error) != Some(codes::BAD_FIELD) => Err(error),
+            probed => Ok(self.migration.note(probed.is_ok())),
+        }
+    }
+
+    /// The undos that every later read sees; `None` without migration 0008.
+    async fn snapshot(&self) -> Result<Option<Snapshot>, sqlx::Error> {
+        if !self.are_tracked().await? {
+            return Ok(None);
+        }
+        let rows = self.query("SELECT undos FROM accede_meta").await?;
+        let undos: i64 = rows.first().ok_or(sqlx::Error::RowNotFound)?.try_get(0)?;
+        Ok(Some(Snapshot {
+            unassigned: undos + 1,
+            running: Vec::new(),
+        }))
+    }
+
+    /// A transaction whose undo of one of these keys the snapshot does not see.
+    async fn after(&self, snapshot: &Snapshot, keys: Vec<i64>) -> Result<Option<Xid>, sqlx::Error> {
+        let query = format!(
+            "SELECT xid, row_keys FROM undo_log FORCE INDEX (undo_log_undone_by) \
+             WHERE undone_by >= {} AND row_keys IS NOT NULL",
+            snapshot.unassigned
+        );
+        let keys: HashSet<[u8; 8]> = keys.into_iter().map(i64::to_be_bytes).collect();
+        for row in self.query(&query).await? {
+            let mut undone = row.try_get::<&[u8], _>(1)?.chunks_exact(8);
+            if undone.any(|key| key.first_chunk().is_some_and(|key| keys.contains(key))) {
+                return Ok(Xid::from_u64(row.try_get::<i64, _>(0)?.cast_unsigned()));
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// How a write may depend on what was read.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Dependence {
+    /// The statement may read rows that it does not write.
+    reads: bool,
+    /// The statement deletes rows or overwrites values, instead of only inserting rows or adding to
+    /// values.
+    assigns: bool,
+}
+
+impl Dependence {
+    pub(super) fn of(sql: &str, write: &Write) -> Self {
+        // The word may also be in a string, which only costs a snapshot.
+        let mut words = sql.as_bytes().windows("SELECT".len());
+        let has_query = words.any(|word| word.eq_ignore_ascii_case(b"SELECT"));
+        let conflict = write.insert.as_ref().map(|insert| &insert.conflict);
+        Self {
+            reads: write.joins || has_query || !write.uses.functions.is_empty(),
+            assigns: match write.kind {
+                WriteKind::Insert => {
+                    matches!(
+                        conflict,
+                        Some(OnConflict::Update(_) | OnConflict::Replace(_))
+                    )
+                }
+                WriteKind::Update => write.deltas.columns.is_empty(),
+                WriteKind::Delete => true,
+            },
+        }
+    }
+}
+
+/// Records in `basis` what a statement reads and overwrites.
+pub(super) fn note(basis: &mut Basis, plan: &Plan, sql: &SqlStr) {
+    let (Plan::Write(write) | Plan::WriteReferenced(write, _)) = plan else {
+        return basis.note_select(matches!(plan, Plan::Read), Some(sql));
+    };
+    let (table, Dependence { reads, assigns }) = match write {
+        WritePlan::Change(plan) => (&plan.table, plan.dependence),
+        WritePlan::Insert(plan) => (&plan.table, plan.dependence),
+    };
+    basis.note_write(reads, assigns.then_some(&table.name));
+}
+
+impl AtPool {
+    /// Takes the snapshot that `basis` needs before its next statement. That costs a round trip only
+    /// for the first read of a global transaction, and for the first after a retryable failure.
+    pub(super) async fn take_snapshot(
+        &self,
+        xid: Option<Xid>,
+        basis: &mut Basis,
+    ) -> Result<(), sqlx::Error> {
+        self.first_reads().reuse_snapshot(xid, basis);
+        if basis.needs_snapshot() {
+            let snapshot = self.undos().snapshot().await;
+            basis.snapshot = snapshot.map_err(Error::database("counting the undos"))?;
+        }
+        self.first_reads().note_returned(xid, basis);
+        Ok(())
+    }
+
+    /// Precedes a plain read that does not run as a statement of a branch.
+    pub(super) async fn before_read(
+        &self,
+        xid: Xid,
+        basis: &mut Basis,
+        sql: Option<&SqlStr>,
+    ) -> Result<(), sqlx::Error> {
+        basis.note_select(true, sql);
+        self.take_snapshot(Some(xid), basis).await
+    }
+}
+
+impl Branch {
+    /// Checks that none of the branch's rows was undone since it was read.
+    pub(super) async fn check_undone(
+        &mut self,
+        pool: &AtPool,
+        locks: &RowLocks,
+    ) -> Result<(), Error> {
+        for (snapshot, keys) in pool.first_reads().checks(self.xid, &mut self.basis, locks) {
+            let undone = pool.undos().after(&snapshot, keys).await;
+            if let Some(undone) = undone.map_err(Error::database("checking for undone rows"))? {
+                return Err(self.basis.stale_read(undone));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The value for `undo_log.row_keys`.
+pub(super) fn row_keys(locks: &RowLocks) -> Vec<u8> {
+    let escrow = locks.escrow.iter().map(|lock| &lock.key);
+    let keys = locks.exclusive.iter().chain(escrow);
+    keys.flat_map(|key| hash(key).to_be_bytes()).collect()
+}
