@@ -61,6 +61,14 @@ impl Default for HeldConfig {
     }
 }
 
+/// The additional settings of a proxy for MySQL or MariaDB.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct MySqlConfig {
+    /// Writes without an XID are refused.
+    pub requires_transaction: bool,
+}
+
 /// An address to listen on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Address {

@@ -12,7 +12,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{Shared, held, relay::Relay, stream::Stream};
+use crate::{Shared, clients::TOO_MANY, held, relay::Relay, stream::Stream};
 
 /// How long a client may take to send its startup packet. The server limits the rest of the login.
 pub(crate) const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -35,7 +35,12 @@ pub(crate) async fn serve(client: Stream, shared: Arc<Shared>, is_peer: bool) {
 /// Reads a connection's startup packet. Returns `None` if none arrives.
 pub(crate) async fn start(client: Stream, shared: &Shared) -> Option<StartupRequest> {
     let request = timeout(STARTUP_TIMEOUT, Box::pin(read_startup(client, shared)));
-    let request = shared.stopping.run_until_cancelled(request).await?.ok()?;
+    let request = shared
+        .clients
+        .stopping
+        .run_until_cancelled(request)
+        .await?
+        .ok()?;
     // This is normal: load balancers connect and disconnect to check health.
     let log = |error: &io::Error| tracing::debug!(%error, "a client left before its login");
     request.inspect_err(log).ok()
@@ -72,7 +77,9 @@ async fn read_startup(mut client: Stream, shared: &Shared) -> io::Result<Startup
     let mut has_tls = false;
     loop {
         let start = client.read_u32().await?.to_be_bytes();
-        if let (startup::HANDSHAKE, Some(acceptor), false) = (start[0], &shared.tls, has_tls) {
+        if let (startup::HANDSHAKE, Some(acceptor), false) =
+            (start[0], &shared.clients.tls, has_tls)
+        {
             // With sslnegotiation=direct, the bytes that were already read are the start of the TLS
             // handshake.
             let (input, output) = tokio::io::split(client);
@@ -81,7 +88,7 @@ async fn read_startup(mut client: Stream, shared: &Shared) -> io::Result<Startup
             continue;
         }
         let packet = read_packet(&mut client, start).await?;
-        match (packet.as_deref().map(startup::read), &shared.tls) {
+        match (packet.as_deref().map(startup::read), &shared.clients.tls) {
             (Ok(Ok(Startup::Tls)), Some(acceptor)) if !has_tls => {
                 client.write_all(b"S").await?;
                 client = Box::new(acceptor.accept(client).await?);
@@ -126,7 +133,7 @@ async fn dispatch(
     let database = match startup::read(packet)? {
         Startup::Login(database) => database,
         Startup::Cancel(key) => {
-            shared.cancels.cancel(key);
+            shared.clients.cancels.cancel(key);
             let mut server = shared.upstream.connect().await?;
             // Wait until the server has handled the cancel request. The client waits for this
             // connection to close, so that the request cannot cancel its next statement.
@@ -140,20 +147,21 @@ async fn dispatch(
         }
         Startup::Tls | Startup::Gss => unreachable!("read_startup has answered these requests"),
     };
-    if shared.requires_tls && !has_tls && !is_peer {
+    if shared.clients.requires_tls && !has_tls && !is_peer {
         let message = "this proxy requires TLS; connect with sslmode=require or stricter";
         return Err(ErrorResponse::fatal(codes::INVALID_AUTHORIZATION, message));
     }
-    let _permit = shared.connection_permits.try_acquire().map_err(|_| {
-        let message = "the proxy has reached its --max-connections; raise it, or use smaller pools";
-        ErrorResponse::fatal(codes::TOO_MANY_CONNECTIONS, message)
-    })?;
+    let _permit = shared
+        .clients
+        .connection_permits
+        .try_acquire()
+        .map_err(|_| ErrorResponse::fatal(codes::TOO_MANY_CONNECTIONS, TOO_MANY))?;
     let mut server = shared.upstream.connect().await?;
     let how = Client {
         has_tls,
-        is_local: shared.is_local,
+        is_local: shared.clients.is_local,
     };
-    shared.metrics.connections.increment(1);
+    shared.clients.metrics.connections.increment(1);
     let served = match &shared.holder {
         Some(holder) => {
             Box::pin(held::serve(
@@ -172,6 +180,6 @@ async fn dispatch(
             Ok(())
         }
     };
-    shared.metrics.connections.decrement(1);
+    shared.clients.metrics.connections.decrement(1);
     served
 }

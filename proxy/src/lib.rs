@@ -1,5 +1,5 @@
-//! `accede proxy`: sits between a service and PostgreSQL, so that a service in any language can
-//! take part in global transactions.
+//! `accede proxy`: sits between a service and PostgreSQL, MySQL or MariaDB, so that a service in
+//! any language can take part in global transactions.
 //!
 //! This crate does the network I/O. The protocol is in `accede-proxy-wire`, and undo records, row
 //! locks and the commit rule are in `accede-rm-agent`.
@@ -7,6 +7,7 @@
 mod advice;
 mod cancel;
 mod classify;
+mod clients;
 mod clock;
 mod config;
 mod connection;
@@ -14,6 +15,7 @@ mod error;
 mod held;
 mod listener;
 mod monitoring;
+mod mysql;
 mod pipe;
 mod relay;
 #[doc(hidden)]
@@ -34,18 +36,15 @@ pub use accede_rm_agent::proxied::Mode;
 use accede_rm_agent::{AtPool, RmAgent, proxied::Proxied};
 pub use advice::with_mysql_proxy_advice;
 pub use classify::classify;
-pub use config::{Address, Config, HeldConfig};
+pub use config::{Address, Config, HeldConfig, MySqlConfig};
 pub use error::Error;
 pub use held::split;
 use parking_lot::RwLock;
 pub use sqlstate::with_proxy_advice;
-use tokio::{sync::Semaphore, time::timeout};
-use tokio_rustls::TlsAcceptor;
+use tokio::time::timeout;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use self::{
-    cancel::Cancels, held::Holder, listener::Listener, monitoring::Metrics, upstream::Upstream,
-};
+use self::{clients::Clients, held::Holder, listener::Listener, upstream::Upstream};
 
 /// How long open transactions have to end once the proxy is stopping.
 pub const DRAIN: Duration = Duration::from_secs(15);
@@ -56,7 +55,7 @@ const START_CHECK: Duration = Duration::from_secs(3);
 /// A running proxy.
 #[derive(Debug)]
 pub struct Proxy {
-    shared: Arc<Shared>,
+    backend: Backend,
     agent: RmAgent,
     tasks: TaskTracker,
     /// Stops the HTTP listener, which keeps running until the proxy has shut down, so that health
@@ -66,7 +65,43 @@ pub struct Proxy {
     http_address: Option<SocketAddr>,
 }
 
-/// State shared by all connections.
+/// The part of a proxy that depends on the kind of database.
+#[derive(Clone)]
+enum Backend {
+    Postgres(Arc<Shared>),
+    MySql(Arc<mysql::Shared>),
+}
+
+impl Backend {
+    fn clients(&self) -> &Clients {
+        match self {
+            Self::Postgres(shared) => &shared.clients,
+            Self::MySql(shared) => &shared.clients,
+        }
+    }
+
+    fn holder(&self) -> Option<&Arc<Holder>> {
+        match self {
+            Self::Postgres(shared) => shared.holder.as_ref(),
+            Self::MySql(_) => None,
+        }
+    }
+
+    async fn check(&self) -> Result<(), accede_rm_agent::Error> {
+        match self {
+            Self::Postgres(shared) => shared.check().await,
+            Self::MySql(shared) => shared.check().await,
+        }
+    }
+}
+
+impl std::fmt::Debug for Backend {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Backend").finish_non_exhaustive()
+    }
+}
+
+/// State shared by all connections to PostgreSQL.
 struct Shared {
     /// Only a [`server::ServerProxy`] replaces it.
     branches: RwLock<Arc<Proxied>>,
@@ -76,15 +111,7 @@ struct Shared {
     /// Present in held mode.
     holder: Option<Arc<Holder>>,
     upstream: Upstream,
-    tls: Option<TlsAcceptor>,
-    /// The listener is on loopback or a Unix socket.
-    is_local: bool,
-    /// Clients that do not ask for TLS are refused.
-    requires_tls: bool,
-    connection_permits: Semaphore,
-    cancels: Arc<Cancels>,
-    metrics: Metrics,
-    stopping: CancellationToken,
+    clients: Clients,
 }
 
 impl Shared {
@@ -94,12 +121,7 @@ impl Shared {
         held: Option<&HeldConfig>,
         pool: AtPool,
     ) -> Result<(Self, Option<Listener>), Error> {
-        let tls = config.tls.as_ref().map(tls::acceptor).transpose()?;
-        let is_local = config.listen.is_local();
-        let requires_tls = !is_local && !config.insecure;
-        if requires_tls && tls.is_none() {
-            return Err(Error::OffLoopback(config.listen.clone()));
-        }
+        let clients = Clients::new(config, held)?;
         let upstream = Upstream::new(&config.url)?;
         // To the agent and the coordinator, a held session is an XA branch.
         let mode = held.map_or(config.mode, |_| Mode::Xa);
@@ -114,13 +136,7 @@ impl Shared {
             mode,
             holder: holder.map(Arc::new),
             upstream,
-            tls,
-            is_local,
-            requires_tls,
-            connection_permits: Semaphore::new(config.max_connections),
-            cancels: Arc::default(),
-            metrics: Metrics::new(held),
-            stopping: CancellationToken::new(),
+            clients,
         };
         Ok((shared, peer_listener))
     }
@@ -179,7 +195,33 @@ impl Proxy {
     ) -> Result<Self, Error> {
         let (shared, peer_listener) = Shared::new(config, held, agent.pool(resource)?).await?;
         let shared = Arc::new(shared);
-        match timeout(START_CHECK, shared.check()).await {
+        let proxy = Self::listen(config, Backend::Postgres(Arc::clone(&shared)), agent).await?;
+        if let Some(listener) = peer_listener {
+            let (stopping, tasks) = (shared.clients.stopping.clone(), &proxy.tasks);
+            let serve = move |peer| held::serve_peer(peer, Arc::clone(&shared));
+            tasks.spawn(listener.serve(stopping, tasks.clone(), serve));
+        }
+        Ok(proxy)
+    }
+
+    /// Like [`start`](Self::start), for MySQL and MariaDB. [`Config::mode`] is ignored, because
+    /// there is only AT.
+    ///
+    /// # Errors
+    /// Those of `start`.
+    pub async fn start_mysql(
+        config: &Config,
+        mysql: &MySqlConfig,
+        agent: RmAgent,
+        resource: &str,
+    ) -> Result<Self, Error> {
+        let served = mysql::Served::One(agent.mariadb_pool(resource)?);
+        let shared = mysql::Shared::new(config, mysql, served)?;
+        Self::listen(config, Backend::MySql(Arc::new(shared)), agent).await
+    }
+
+    async fn listen(config: &Config, backend: Backend, agent: RmAgent) -> Result<Self, Error> {
+        match timeout(START_CHECK, backend.check()).await {
             Ok(Ok(()) | Err(accede_rm_agent::Error::Database { .. })) | Err(_) => {}
             Ok(Err(error)) => return Err(error.into()),
         }
@@ -187,21 +229,26 @@ impl Proxy {
         let (tasks, stopped) = (TaskTracker::new(), CancellationToken::new());
         let http_address = match config.http_listen {
             Some(address) => {
-                Some(monitoring::serve(address, &shared, &agent, stopped.clone()).await?)
+                Some(monitoring::serve(address, &backend, &agent, stopped.clone()).await?)
             }
             None => None,
         };
-        let address = listener.address().clone();
-        let serving = Arc::clone(&shared);
-        let serve = move |client| connection::serve(client, Arc::clone(&serving), false);
-        tasks.spawn(listener.serve(shared.stopping.clone(), tasks.clone(), serve));
-        if let Some(listener) = peer_listener {
-            let serving = Arc::clone(&shared);
-            let serve = move |peer| held::serve_peer(peer, Arc::clone(&serving));
-            tasks.spawn(listener.serve(shared.stopping.clone(), tasks.clone(), serve));
-        }
+        let (address, stopping) = (
+            listener.address().clone(),
+            backend.clients().stopping.clone(),
+        );
+        match backend.clone() {
+            Backend::Postgres(shared) => {
+                let serve = move |client| connection::serve(client, Arc::clone(&shared), false);
+                tasks.spawn(listener.serve(stopping, tasks.clone(), serve))
+            }
+            Backend::MySql(shared) => {
+                let serve = move |client| mysql::serve(client, Arc::clone(&shared));
+                tasks.spawn(listener.serve(stopping, tasks.clone(), serve))
+            }
+        };
         Ok(Self {
-            shared,
+            backend,
             agent,
             tasks,
             stopped,
@@ -227,19 +274,19 @@ impl Proxy {
     /// back when the process exits. In held mode, the open global transactions get to finish first.
     pub async fn shutdown(self) -> usize {
         let drain = async {
-            if let Some(holder) = &self.shared.holder {
+            if let Some(holder) = self.backend.holder() {
                 holder.drain().await;
             }
-            self.shared.stopping.cancel();
+            self.backend.clients().stopping.cancel();
             self.tasks.close();
             self.tasks.wait().await;
         };
         let _ = timeout(DRAIN, drain).await;
-        let left = match &self.shared.holder {
-            Some(holder) if !self.shared.stopping.is_cancelled() => holder.abort().await,
+        let left = match self.backend.holder() {
+            Some(holder) if !self.backend.clients().stopping.is_cancelled() => holder.abort().await,
             _ => self.tasks.len(),
         };
-        self.shared.stopping.cancel();
+        self.backend.clients().stopping.cancel();
         self.agent.shutdown().await;
         self.stopped.cancel();
         left

@@ -1,8 +1,7 @@
 //! Serves `/healthz`, `/readyz` and `/metrics`.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, time::Duration};
 
-use accede_proxy_wire::{ErrorResponse, codes};
 use accede_rm_agent::RmAgent;
 use axum::{Router, extract::State, http::StatusCode, routing::get};
 use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
@@ -10,7 +9,7 @@ use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 use tokio::{net::TcpListener, time::timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::{Address, Error, HeldConfig, Shared};
+use crate::{Address, Backend, Error, HeldConfig};
 
 /// How long `/readyz` waits for the database.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -20,13 +19,20 @@ const WAITING: &str = "accede_proxy_held_waiting";
 const HELD: &str = "accede_proxy_held_total";
 const RELAYED: &str = "accede_proxy_relayed_total";
 
+/// How a local commit under an XID has ended.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Commit {
+    Committed,
+    Retryable,
+    Refused,
+    ConnectionLost,
+}
+
 pub(crate) struct Metrics {
     recorder: PrometheusRecorder,
     pub(crate) connections: Gauge,
-    committed: Counter,
-    retryable: Counter,
-    refused: Counter,
-    lost: Counter,
+    /// By [`Commit`].
+    commits: [Counter; 4],
 }
 
 impl Metrics {
@@ -49,14 +55,10 @@ impl Metrics {
             let commits = results.map(|result| counter!(COMMITS, "result" => result));
             (gauge!("accede_proxy_connections"), commits)
         });
-        let [committed, retryable, refused, lost] = commits;
         Self {
             recorder,
             connections,
-            committed,
-            retryable,
-            refused,
-            lost,
+            commits,
         }
     }
 
@@ -72,14 +74,8 @@ impl Metrics {
         metrics::with_local_recorder(&self.recorder, || counter!(RELAYED).increment(1));
     }
 
-    pub(crate) fn count_commit(&self, result: &Result<(), ErrorResponse>) {
-        let counter = match result {
-            Ok(()) => &self.committed,
-            Err(error) if error.is_fatal() => &self.lost,
-            Err(error) if error.code() == codes::SERIALIZATION_FAILURE => &self.retryable,
-            Err(_) => &self.refused,
-        };
-        counter.increment(1);
+    pub(crate) fn count_commit(&self, commit: Commit) {
+        self.commits[commit as usize].increment(1);
     }
 }
 
@@ -114,7 +110,7 @@ fn as_gauge(count: usize) -> u32 {
 /// Starts the HTTP listener and returns its bound address.
 pub(crate) async fn serve(
     address: SocketAddr,
-    shared: &Arc<Shared>,
+    backend: &Backend,
     agent: &RmAgent,
     stopped: CancellationToken,
 ) -> Result<SocketAddr, Error> {
@@ -128,14 +124,14 @@ pub(crate) async fn serve(
         .route("/healthz", get(async || "ok\n"))
         .route("/readyz", get(readyz))
         .route("/metrics", get(render))
-        .with_state((Arc::clone(shared), agent.clone()));
+        .with_state((backend.clone(), agent.clone()));
     let serve = axum::serve(listener, routes).with_graceful_shutdown(stopped.cancelled_owned());
     tokio::spawn(serve.into_future());
     Ok(bound)
 }
 
-async fn readyz(State((shared, agent)): State<(Arc<Shared>, RmAgent)>) -> (StatusCode, String) {
-    match obstacle(&shared, &agent).await {
+async fn readyz(State((backend, agent)): State<(Backend, RmAgent)>) -> (StatusCode, String) {
+    match obstacle(&backend, &agent).await {
         None => (StatusCode::OK, "ready\n".to_owned()),
         Some(why) => (
             StatusCode::SERVICE_UNAVAILABLE,
@@ -145,31 +141,28 @@ async fn readyz(State((shared, agent)): State<(Arc<Shared>, RmAgent)>) -> (Statu
 }
 
 /// Returns the reason why a branch could not commit now, if there is one.
-async fn obstacle(shared: &Shared, agent: &RmAgent) -> Option<String> {
-    if shared.stopping.is_cancelled()
-        || shared
-            .holder
-            .as_ref()
-            .is_some_and(|holder| holder.is_draining())
+async fn obstacle(backend: &Backend, agent: &RmAgent) -> Option<String> {
+    if backend.clients().stopping.is_cancelled()
+        || backend.holder().is_some_and(|holder| holder.is_draining())
     {
         return Some("the proxy is stopping".to_owned());
     }
     if let Some(obstacle) = agent.status().obstacle() {
         return Some(obstacle);
     }
-    match timeout(CHECK_TIMEOUT, shared.check()).await {
+    match timeout(CHECK_TIMEOUT, backend.check()).await {
         Ok(checked) => checked.err().map(|error| error.to_string()),
         Err(_) => Some("the database is unreachable".to_owned()),
     }
 }
 
-async fn render(State((shared, agent)): State<(Arc<Shared>, RmAgent)>) -> String {
-    let (status, is_ready) = (agent.status(), obstacle(&shared, &agent).await.is_none());
-    let recorder = &shared.metrics.recorder;
+async fn render(State((backend, agent)): State<(Backend, RmAgent)>) -> String {
+    let (status, is_ready) = (agent.status(), obstacle(&backend, &agent).await.is_none());
+    let recorder = &backend.clients().metrics.recorder;
     metrics::with_local_recorder(recorder, || {
         gauge!("accede_proxy_ready").set(u8::from(is_ready));
         gauge!("accede_proxy_open_branches").set(as_gauge(status.open_branches));
-        if let Some((held, waiting)) = shared.holder.as_ref().map(|holder| holder.usage()) {
+        if let Some((held, waiting)) = backend.holder().map(|holder| holder.usage()) {
             gauge!(SESSIONS).set(as_gauge(held));
             gauge!(WAITING).set(as_gauge(waiting));
         }

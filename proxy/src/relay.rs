@@ -132,7 +132,7 @@ impl<'a> Relay<'a> {
         let shared = self.shared;
         // Each connection waits on its own cancellation token, so that connections do not contend
         // for the shared token's lock.
-        let stopping = shared.stopping.child_token();
+        let stopping = shared.clients.stopping.child_token();
         let mut stop = std::pin::pin!(stopping.cancelled());
         let mut xid = None;
         loop {
@@ -191,7 +191,7 @@ impl<'a> Relay<'a> {
     ) -> Result<(), ErrorResponse> {
         let (shared, xid) = (self.shared, scope.xid().map(tracing::field::display));
         let key = self.session.cancel_key().unwrap_or_default();
-        let cancelable = shared.cancels.register(key);
+        let cancelable = shared.clients.cancels.register(key);
         let canceled = async {
             cancelable.requested().await;
             let message = "the statement was canceled while it waited for the coordinator";
@@ -223,7 +223,10 @@ impl<'a> Relay<'a> {
             local.doom(error.message().to_owned()).await;
         }
         if xid.is_some() && (commits || result.is_err()) {
-            shared.metrics.count_commit(&result);
+            shared
+                .clients
+                .metrics
+                .count_commit(sqlstate::commit(&result));
         }
         match result {
             Err(error) if error.is_fatal() => return Err(error),

@@ -70,7 +70,7 @@ impl ServerProxy {
         let (lobby, _) = Shared::new(&config, None, detached_pool(&config.url)?).await?;
         let listener = Listener::bind(&config.listen).await?;
         config.listen = listener.address().clone();
-        let stopping = lobby.stopping.clone();
+        let stopping = lobby.clients.stopping.clone();
         let proxy = Arc::new(Self {
             config,
             held,
@@ -131,7 +131,7 @@ impl ServerProxy {
         let pool = detached_pool(&config.url)?;
         // There are no other replicas, so the listener for them is dropped.
         let (mut shared, _) = Shared::new(&config, self.held.as_ref(), pool).await?;
-        shared.cancels = Arc::clone(&self.lobby.cancels);
+        shared.clients.cancels = Arc::clone(&self.lobby.clients.cancels);
         *shared.is_attached.get_mut() = false;
         let shared = Arc::new(shared);
         databases.insert(database.to_owned(), Arc::clone(&shared));

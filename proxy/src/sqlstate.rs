@@ -11,6 +11,8 @@ use accede_rm_agent::{
     },
 };
 
+use crate::monitoring::Commit;
+
 /// Pairs of advice in the agent's error messages, which names the Rust API, and the equivalent
 /// advice for users of the proxy.
 const ADVICE_REPLACEMENTS: [(&str, &str); 5] = [
@@ -95,6 +97,16 @@ pub(crate) fn duplicate(error: &Error) -> Option<&ErrorResponse> {
         return None;
     };
     relayed(source).filter(|error| error.code() == codes::UNIQUE_VIOLATION)
+}
+
+/// How a commit with this result is counted.
+pub(crate) fn commit(result: &Result<(), ErrorResponse>) -> Commit {
+    match result {
+        Ok(()) => Commit::Committed,
+        Err(error) if error.is_fatal() => Commit::ConnectionLost,
+        Err(error) if error.code() == codes::SERIALIZATION_FAILURE => Commit::Retryable,
+        Err(_) => Commit::Refused,
+    }
 }
 
 /// Builds the commit error for a client that has already received the statement's results.

@@ -105,9 +105,15 @@ impl Upstream {
 /// Returns the `sslrootcert` file. sqlx reads this setting for the agent's connections, but does
 /// not expose it.
 fn root_file(url: &str) -> Option<PathBuf> {
-    let url = url::Url::parse(url).ok()?;
-    let is_root = |name: &str| matches!(name, "sslrootcert" | "ssl-root-cert" | "ssl-ca");
-    let given = url.query_pairs().filter(|(name, _)| is_root(name)).last();
-    let given = given.map(|(_, file)| PathBuf::from(&*file));
+    let given = url_option(url, &["sslrootcert", "ssl-root-cert", "ssl-ca"]).map(PathBuf::from);
     given.or_else(|| std::env::var_os("PGSSLROOTCERT").map(PathBuf::from))
+}
+
+/// The last value of an option in a URL, under any of its names.
+pub(crate) fn url_option(url: &str, names: &[&str]) -> Option<String> {
+    let url = url::Url::parse(url).ok()?;
+    let given = url
+        .query_pairs()
+        .filter(|(name, _)| names.contains(&&**name));
+    given.last().map(|(_, value)| value.into_owned())
 }

@@ -1,9 +1,10 @@
 //! Implements `accede proxy`.
 
-use accede_proxy::{Config, Error, HeldConfig, Isolation, Proxy, with_proxy_advice};
+use accede_proxy::{Config, Error, HeldConfig, Isolation, MySqlConfig, Proxy, with_proxy_advice};
+use accede_rm_agent::mariadb;
 
 use crate::{
-    args::{self, HeldIsolation, HeldOptions, ProxyMode},
+    args::{self, HeldIsolation, HeldOptions, MySqlOptions, ProxyMode},
     failure::Failure,
     output::Output,
     relay::{agent_builder, postgres_pool},
@@ -20,12 +21,16 @@ pub(crate) async fn run(
     output: Output,
 ) -> Result<(), Failure> {
     check_scheme(&given.url)?;
-    let held = held_config(given)?;
+    let (mysql, held) = (mysql_config(given)?, held_config(given)?);
     let (agent, name) = agent_builder(&given.agent, &given.url, "proxy", coordinator, output)?;
     let mut signals = Signals::new()?;
     // Each client connection needs two file descriptors.
     accede_server::raise_file_limit();
     let start = async {
+        if let Some(mysql) = &mysql {
+            let agent = agent.mariadb_pool(name, mysql_pool(given)).start().await?;
+            return Proxy::start_mysql(&config(given), mysql, agent, name).await;
+        }
         let agent = agent.pool(name, pool(given)).start().await?;
         match &held {
             Some(held) => Proxy::start_held(&config(given), held, agent, name).await,
@@ -60,11 +65,52 @@ pub(crate) async fn run(
 
 pub(crate) fn check_scheme(url: &str) -> Result<(), Failure> {
     match url.split_once("://") {
-        Some(("postgres" | "postgresql", _)) => Ok(()),
+        Some(("postgres" | "postgresql" | "mysql" | "mariadb", _)) => Ok(()),
         _ => Err(Failure::usage(
-            "the proxy supports only PostgreSQL; its URL must start with postgres://",
+            "the proxy supports PostgreSQL, MySQL and MariaDB; its URL must start with postgres:// \
+             or mysql://",
         )),
     }
+}
+
+pub(crate) fn is_mysql(url: &str) -> bool {
+    matches!(url.split_once("://"), Some(("mysql" | "mariadb", _)))
+}
+
+/// The error for a flag that the proxy has only on PostgreSQL.
+pub(crate) fn only_for_postgres() -> Failure {
+    Failure::usage(
+        "--mode xa, --mode held, --behind-pooler and --undo-url are only for PostgreSQL; omit them",
+    )
+}
+
+/// The settings for MySQL, if that is the database.
+fn mysql_config(given: &args::Proxy) -> Result<Option<MySqlConfig>, Failure> {
+    if !is_mysql(&given.url) {
+        if given.require_transaction || given.mysql != MySqlOptions::default() {
+            return Err(Failure::usage(
+                "the flags that --help lists under \"MySQL and MariaDB\" need a mysql:// URL; on \
+                 PostgreSQL, require an XID with accede.xid=required",
+            ));
+        }
+        return Ok(None);
+    }
+    if given.mode != ProxyMode::At || given.agent.behind_pooler || given.agent.undo_url.is_some() {
+        return Err(only_for_postgres());
+    }
+    let mut mysql = MySqlConfig::default();
+    mysql.requires_transaction = given.require_transaction;
+    Ok(Some(mysql))
+}
+
+fn mysql_pool(given: &args::Proxy) -> mariadb::AtPoolBuilder {
+    let mut pool = mariadb::AtPool::builder(&given.url)
+        .phase_two_connections(given.agent.phase_two_connections)
+        .lock_wait(given.lock_wait);
+    for (table, trigger) in &given.allow_trigger {
+        pool = pool.allow_trigger(table, trigger);
+    }
+    given.mysql.apply(pool)
 }
 
 fn pool(given: &args::Proxy) -> accede_rm_agent::AtPoolBuilder {

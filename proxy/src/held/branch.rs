@@ -165,7 +165,7 @@ impl Task<'_> {
                 "doomed"
             }
         };
-        self.shared.metrics.count_held(result);
+        self.shared.clients.metrics.count_held(result);
     }
 
     /// Gets a session, and lets the XID's connections use it.

@@ -68,7 +68,7 @@ impl<'a> ClientHost<'a> {
             cancelable: None,
             holding: None,
             has_doomed: false,
-            stopping: Box::pin(shared.stopping.child_token().cancelled_owned()),
+            stopping: Box::pin(shared.clients.stopping.child_token().cancelled_owned()),
         }
     }
 
@@ -206,7 +206,7 @@ impl Host for ClientHost<'_> {
     }
 
     fn set_cancel_key(&mut self, key: &[u8]) {
-        self.cancelable = Some(self.shared.cancels.register(key));
+        self.cancelable = Some(self.shared.clients.cancels.register(key));
     }
 
     async fn exchange(

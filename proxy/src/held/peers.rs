@@ -161,7 +161,7 @@ impl Peers {
                 peer.address
             ))
         })?;
-        shared.metrics.count_relayed();
+        shared.clients.metrics.count_relayed();
         server.pipe.link.peer = Some(peer);
         Ok(server)
     }
@@ -203,7 +203,7 @@ impl Peers {
 /// Serves a connection to the peer listener, if it begins with this proxy's secret.
 pub(crate) async fn serve(mut stream: Stream, shared: Arc<Shared>) {
     let admit = async {
-        if let Some(acceptor) = &shared.tls {
+        if let Some(acceptor) = &shared.clients.tls {
             stream = Box::new(acceptor.accept(stream).await?);
         }
         let mut secret = [0; 32];
@@ -220,6 +220,7 @@ pub(crate) async fn serve(mut stream: Stream, shared: Arc<Shared>) {
         Ok(stream)
     };
     let admitted = shared
+        .clients
         .stopping
         .run_until_cancelled(timeout(CONNECT_TIMEOUT, admit))
         .await;

@@ -5,7 +5,8 @@
 //! sends a *join* ahead of a local transaction's first statement, and it hands the commit to its
 //! caller. It holds back the responses that the caller may still have to turn into an error.
 //!
-//! In held mode, a [`held::Connection`] takes the place of the session.
+//! In held mode, a [`held::Connection`] takes the place of the session. [`mysql`] has the packets
+//! of MySQL and MariaDB.
 
 mod doubt;
 mod error;
@@ -13,6 +14,7 @@ pub mod held;
 pub mod limits;
 mod login;
 pub mod message;
+pub mod mysql;
 mod names;
 mod queue;
 mod scope;

@@ -1,8 +1,9 @@
 //! The arguments of `accede proxy`.
 
-use std::{net::SocketAddr, num::NonZeroUsize, path::PathBuf, time::Duration};
+use std::{net::SocketAddr, num::NonZeroUsize, ops::RangeInclusive, path::PathBuf, time::Duration};
 
 use accede_proxy::{Address, Mode};
+use accede_rm_agent::mariadb::AtPoolBuilder;
 use clap::{Args, ValueEnum};
 
 use super::{AgentOptions, values::listen_address};
@@ -19,9 +20,11 @@ Examples:
   accede proxy postgres://app@db/orders --mode held
   accede schema capture postgres://owner@db/orders
   accede proxy postgres://agent@db/orders --listen 127.0.0.1:6543 --http-listen 127.0.0.1:6580
-  accede proxy postgres://app@db/orders --mode xa --listen /run/accede/.s.PGSQL.6543")]
+  accede proxy postgres://app@db/orders --mode xa --listen /run/accede/.s.PGSQL.6543
+  accede schema create mysql://owner@db/orders
+  accede proxy mysql://agent@db/orders --require-transaction --escrow-column stock:count:0..")]
 pub(crate) struct Proxy {
-    /// The database, as postgres://…, with the role that undoes rows.
+    /// The database, as postgres://… or mysql://…, with the user that undoes rows.
     #[arg(env = "PROXY_DATABASE_URL", hide_env_values = true)]
     pub(crate) url: String,
     /// Where the service connects: an IP address and a port, or the file of a Unix socket.
@@ -58,6 +61,43 @@ pub(crate) struct Proxy {
     pub(crate) threads: NonZeroUsize,
     #[command(flatten)]
     pub(crate) held: HeldOptions,
+    /// Refuse writes without an XID, unless accede.xid is 'local'.
+    #[arg(long, help_heading = MYSQL)]
+    pub(crate) require_transaction: bool,
+    #[command(flatten)]
+    pub(crate) mysql: MySqlOptions,
+}
+
+const MYSQL: &str = "MySQL and MariaDB";
+
+/// The library's settings for functions and columns, as flags.
+#[derive(Clone, Debug, Default, PartialEq, Args)]
+pub(crate) struct MySqlOptions {
+    /// Accept a function whose writes, if it has any, are not undone. May be repeated.
+    #[arg(long, value_name = "NAME", help_heading = MYSQL)]
+    allow_function: Vec<String>,
+    /// Let other writers change this column while a branch can be undone. May be repeated.
+    #[arg(long, value_name = "TABLE:COLUMN", value_parser = table_and_column, help_heading = MYSQL)]
+    merge_column: Vec<(String, String)>,
+    /// Let transactions add to this integer column at the same time, within bounds that are
+    /// inclusive and optional. May be repeated.
+    #[arg(long, value_name = "TABLE:COLUMN:MIN..MAX", value_parser = escrow_column, help_heading = MYSQL)]
+    escrow_column: Vec<(String, String, RangeInclusive<i64>)>,
+}
+
+impl MySqlOptions {
+    pub(crate) fn apply(&self, mut pool: AtPoolBuilder) -> AtPoolBuilder {
+        for function in &self.allow_function {
+            pool = pool.allow_function(&function.to_lowercase());
+        }
+        for (table, column) in &self.merge_column {
+            pool = pool.merge_column(table, column);
+        }
+        for (table, column, bounds) in &self.escrow_column {
+            pool = pool.escrow_column(table, column, bounds.clone());
+        }
+        pool
+    }
 }
 
 /// The flags of `accede proxy --mode held`.
@@ -176,10 +216,27 @@ fn host_and_port(text: &str) -> Result<String, &'static str> {
 }
 
 fn table_and_trigger(text: &str) -> Result<(String, String), &'static str> {
-    let (table, trigger) = text
-        .rsplit_once(':')
-        .ok_or("expected TABLE:TRIGGER, such as orders:notify")?;
-    Ok((table.to_owned(), trigger.to_owned()))
+    pair(text).ok_or("expected TABLE:TRIGGER, such as orders:notify")
+}
+
+fn table_and_column(text: &str) -> Result<(String, String), &'static str> {
+    pair(text).ok_or("expected TABLE:COLUMN, such as orders:updated")
+}
+
+fn escrow_column(text: &str) -> Result<(String, String, RangeInclusive<i64>), &'static str> {
+    let bound = |text: &str, default| text.parse().ok().or(text.is_empty().then_some(default));
+    let parse = || {
+        let (place, bounds) = text.rsplit_once(':')?;
+        let ((table, column), (lower, upper)) = (pair(place)?, bounds.split_once("..")?);
+        let bounds = bound(lower, i64::MIN)?..=bound(upper, i64::MAX)?;
+        (!bounds.is_empty()).then_some((table, column, bounds))
+    };
+    parse().ok_or("expected TABLE:COLUMN:MIN..MAX, such as stock:count:0..1000 or stock:count:0..")
+}
+
+fn pair(text: &str) -> Option<(String, String)> {
+    let (first, second) = text.rsplit_once(':')?;
+    Some((first.to_owned(), second.to_owned()))
 }
 
 fn lock_wait(text: &str) -> Result<Duration, String> {

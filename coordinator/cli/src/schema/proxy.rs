@@ -66,12 +66,9 @@ pub(super) async fn check(
     given: &ProxyCheckOptions,
     output: Output,
 ) -> Result<(), Failure> {
-    let is_mysql = matches!(url.split_once("://"), Some(("mysql" | "mariadb", _)));
-    if !is_mysql {
-        crate::proxy::check_scheme(url)?;
-    }
+    crate::proxy::check_scheme(url)?;
     let details = match given.mode.unwrap_or(ProxyMode::At) {
-        _ if is_mysql => mysql(url, given).await?,
+        _ if crate::proxy::is_mysql(url) => mysql(url, given).await?,
         ProxyMode::Held => held(url, given).await?,
         mode => tables(url, given, mode.into()).await?,
     };
@@ -121,9 +118,7 @@ async fn tables(url: &str, given: &ProxyCheckOptions, mode: Mode) -> Result<Deta
 async fn mysql(url: &str, given: &ProxyCheckOptions) -> Result<Details, Failure> {
     let is_at = given.mode.is_none_or(|mode| mode == ProxyMode::At);
     if !is_at || given.behind_pooler || given.undo_url.is_some() {
-        return Err(Failure::usage(
-            "--mode xa, --mode held, --behind-pooler and --undo-url are only for PostgreSQL; omit them",
-        ));
+        return Err(crate::proxy::only_for_postgres());
     }
     refuse_held_flags(given)?;
     let mut pool = mariadb::AtPool::builder(url);

@@ -21,8 +21,11 @@ use sqlx::{
 
 pub(super) use self::extent::Extent;
 pub use self::{extent::ROLLBACK, parameter::Parameter};
-use super::{AtConnection, AtPool, Statement, Step, connection::PooledConnection, plan::Plan};
+use super::{
+    AtConnection, AtPool, Statement, Step, connection::PooledConnection, plan::Plan, session,
+};
 use crate::{
+    at::{mysql::quote, savepoint::SavepointCommand},
     context::Kind,
     error::Error,
     store::{
@@ -109,6 +112,12 @@ impl Loan {
         })
     }
 
+    /// Whether the session is lent to this pool.
+    #[must_use]
+    pub fn serves(&self, pool: &AtPool) -> bool {
+        Arc::ptr_eq(self.pool.planner(), pool.planner())
+    }
+
     /// Says which responses the proxy must keep.
     #[must_use]
     pub fn notes(&self) -> Arc<AnswerNotes> {
@@ -161,7 +170,7 @@ impl Loan {
     ///
     /// # Errors
     /// If the statement cannot run in a branch at all.
-    pub async fn only_reads(&self, work: Work<'_>) -> Result<bool, sqlx::Error> {
+    pub async fn only_reads(&mut self, work: Work<'_>) -> Result<bool, sqlx::Error> {
         let plan = plan(&self.pool, work.sql, work.parameters.is_some()).await?;
         Ok(matches!(*plan, Plan::Read))
     }
@@ -174,6 +183,9 @@ impl Loan {
     pub async fn run(&mut self, work: Work<'_>) -> Result<Answer, sqlx::Error> {
         let arguments = work.parameters.map(parameter::arguments).transpose()?;
         let statement = Statement::lent(work.sql, arguments, self.notes());
+        if let Some(command) = self.earlier_savepoint(work.sql) {
+            return self.run_on_earlier_savepoint(&command).await;
+        }
         let is_lone = work.autocommits && !work.is_in_transaction && self.branch.is_none();
         let extent = Extent {
             starts: !work.is_in_transaction,
@@ -196,6 +208,42 @@ impl Loan {
                 result => return result,
             }
         }
+    }
+
+    /// Recognizes a command on a savepoint that the client has set before the branch began.
+    fn earlier_savepoint(&self, sql: &str) -> Option<SavepointCommand> {
+        let open = self.branch.as_ref()?;
+        SavepointCommand::read_mysql(sql).filter(|command| match command {
+            SavepointCommand::Set(_) => false,
+            SavepointCommand::RollBackTo(name) | SavepointCommand::Release(name) => {
+                !open.savepoints.has(name)
+            }
+        })
+    }
+
+    /// Such a command also removes the savepoint by which the commit recognizes its transaction.
+    async fn run_on_earlier_savepoint(
+        &mut self,
+        command: &SavepointCommand,
+    ) -> Result<Answer, sqlx::Error> {
+        let rolls_back = matches!(command, SavepointCommand::RollBackTo(_));
+        if let Some(error) = self.failure().filter(|_| !rolls_back) {
+            return Err(error.into());
+        }
+        let open = self.branch.as_mut().expect("only called for a branch");
+        let then = match rolls_back {
+            true => Extent::PART.commit_unrecorded(),
+            false => "SAVEPOINT accede_begun",
+        };
+        session::send(
+            open.pooled.get(),
+            format!("{}; {then}", command.write(quote)),
+        )
+        .await?;
+        if rolls_back {
+            self.abandon();
+        }
+        Ok(Answer::default())
     }
 
     async fn run_in_branch(
@@ -265,7 +313,7 @@ impl Loan {
         self.commit().await
     }
 
-    /// Forgets the branch, whose transaction the caller then ends with [`ROLLBACK`].
+    /// Forgets the branch, whose changes are rolled back in another way, such as with [`ROLLBACK`].
     pub fn abandon(&mut self) {
         self.take_back();
         if self.is_usable() {

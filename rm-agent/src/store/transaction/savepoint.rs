@@ -215,6 +215,10 @@ impl Savepoints {
         self.open.is_empty()
     }
 
+    pub(in crate::store) fn has(&self, name: &str) -> bool {
+        self.open.iter().any(|(known, _)| known == name)
+    }
+
     /// The number of open savepoints.
     pub(in crate::store) fn depth(&self) -> usize {
         self.open.len()

@@ -55,7 +55,8 @@ impl Extent {
                 restore!(),
                 "; COMMIT AND NO CHAIN NO RELEASE"
             ),
-            false => concat!("RELEASE SAVEPOINT accede_begun; ", restore!()),
+            // Releasing the savepoint would release the client's later ones too.
+            false => restore!(),
         }
     }
 

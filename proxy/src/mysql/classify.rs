@@ -1,0 +1,352 @@
+//! Classifies a client's statements by their first words. Whatever is not named here is refused
+//! under an XID, which is the guard against implicit commits.
+
+#[cfg(test)]
+mod tests;
+
+use std::ops::Range;
+
+use accede_proxy_wire::{Scope, mysql::Error};
+use accede_rm_agent::proxied::{Token, mysql::scan};
+
+use crate::classify::is_word;
+
+/// How many leading tokens are kept of a statement other than SET.
+const FIRST_TOKENS: usize = 8;
+
+/// The variables that a client may set in a branch, because no row image depends on them.
+const HARMLESS: &[&str] = &[
+    "sql_select_limit",
+    "max_execution_time",
+    "max_statement_time",
+    "net_write_timeout",
+];
+
+/// One statement of a text.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Piece {
+    /// Its position in the text.
+    pub(super) span: Range<usize>,
+    /// Where it starts without MariaDB's `SET STATEMENT … FOR`.
+    pub(super) start: usize,
+    /// The variables and values of that prefix.
+    pub(super) limits: Vec<(&'static str, String)>,
+    pub(super) kind: Kind,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// A statement that may only read. The agent decides.
+    Query,
+    /// INSERT, REPLACE, UPDATE or DELETE.
+    Write,
+    /// SHOW WARNINGS.
+    ShowWarnings,
+    /// BEGIN or START TRANSACTION, which commit an open transaction.
+    Begin,
+    /// COMMIT. It `has_options` if it starts another transaction or closes the connection.
+    Commit {
+        has_options: bool,
+    },
+    Rollback,
+    /// SAVEPOINT, ROLLBACK TO or RELEASE SAVEPOINT.
+    Savepoint,
+    /// USE, or a SET that changes only the session.
+    Set(Set),
+    /// KILL of the session with this id.
+    Kill(u32),
+    /// `SET accede.xid`.
+    SetScope(Result<Scope, Error>),
+    /// `SHOW accede.xid`.
+    ShowScope,
+    /// Anything else, with its first word in uppercase.
+    Other(String),
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Set {
+    /// It switches `autocommit` on, which commits if it was off.
+    pub(super) autocommits: bool,
+    /// It may change how statements are read, or what row images depend on.
+    pub(super) changes_settings: bool,
+    /// The positions of the values that may call a function.
+    pub(super) expressions: Vec<Range<usize>>,
+}
+
+impl Kind {
+    /// The kind that a first word alone suggests.
+    pub(super) fn of_word(word: &str) -> Self {
+        let word = word
+            .chars()
+            .take(20)
+            .collect::<String>()
+            .to_ascii_uppercase();
+        match &*word {
+            "SELECT" | "WITH" | "VALUES" | "TABLE" | "SHOW" | "EXPLAIN" | "DESCRIBE" | "DESC" => {
+                Self::Query
+            }
+            "INSERT" | "REPLACE" | "UPDATE" | "DELETE" => Self::Write,
+            _ => Self::Other(word),
+        }
+    }
+
+    /// Whether the statement may write rows by itself.
+    pub(super) fn writes_rows(&self) -> bool {
+        const WORDS: &[&str] = &[
+            "CALL",
+            "LOAD",
+            "EXECUTE",
+            "TRUNCATE",
+            "BEGIN",
+            "SET STATEMENT",
+        ];
+        *self == Self::Write || matches!(self, Self::Other(word) if WORDS.contains(&&**word))
+    }
+}
+
+/// The first word of a text that need not be well formed, also inside an executable comment.
+pub(super) fn first_word(mut sql: &[u8]) -> &str {
+    let after = |text: &[u8], end: &[u8]| {
+        let found = text.windows(end.len()).position(|window| window == end);
+        found.map_or(text.len(), |at| at + end.len())
+    };
+    loop {
+        sql = match sql {
+            [b'/', b'*', b'!', rest @ ..] | [b'/', b'*', b'M', b'!', rest @ ..] => rest,
+            [b'/', b'*', rest @ ..] => &rest[after(rest, b"*/")..],
+            [b'#', rest @ ..] | [b'-', b'-', rest @ ..] => &rest[after(rest, b"\n")..],
+            [first, rest @ ..] if !first.is_ascii_alphabetic() => rest,
+            _ => break,
+        };
+    }
+    let length = sql
+        .iter()
+        .take_while(|byte| byte.is_ascii_alphabetic())
+        .count();
+    str::from_utf8(&sql[..length]).unwrap_or_default()
+}
+
+#[derive(Clone, Debug)]
+struct Item<'a> {
+    token: Token<'a>,
+    span: Range<usize>,
+    depth: usize,
+}
+
+impl Item<'_> {
+    fn is(&self, words: &[&str]) -> bool {
+        words.iter().any(|word| is_word(self.token, word))
+    }
+
+    fn text(&self) -> &str {
+        match self.token {
+            Token::Word(text) | Token::Other(text) => text,
+            Token::End => ";",
+        }
+    }
+}
+
+/// Splits a text in normal form into its statements.
+pub(super) fn classify(sql: &str) -> Result<Vec<Piece>, accede_rm_agent::Error> {
+    let (mut pieces, mut items, mut end) = (Vec::new(), Vec::<Item<'_>>::new(), 0);
+    // The verb of `WITH … UPDATE` is the first one outside brackets.
+    let is_verb = |item: &Item<'_>| item.depth == 0 && item.is(&["select", "update", "delete"]);
+    scan(sql, |token, span, depth| {
+        if token == Token::End {
+            pieces.extend(piece(&std::mem::take(&mut items), end));
+            return;
+        }
+        end = span.end;
+        let item = Item { token, span, depth };
+        let is_needed =
+            |first: &Item<'_>| first.is(&["set"]) || first.is(&["with"]) && is_verb(&item);
+        if items.len() < FIRST_TOKENS || is_needed(&items[0]) {
+            items.push(item);
+        }
+    })?;
+    pieces.extend(piece(&items, end));
+    Ok(pieces)
+}
+
+fn piece(items: &[Item<'_>], end: usize) -> Option<Piece> {
+    let span = items.first()?.span.start..end;
+    let (limits, items) = split_limits(items).unwrap_or((Vec::new(), items));
+    let kind = match kind(items) {
+        kind @ (Kind::Query | Kind::Write) => kind,
+        _ if !limits.is_empty() => Kind::Other("SET STATEMENT".to_owned()),
+        kind => kind,
+    };
+    Some(Piece {
+        span,
+        start: items[0].span.start,
+        limits,
+        kind,
+    })
+}
+
+/// Splits off the prefix by which MariaDB's drivers give a statement a timeout or a row limit.
+fn split_limits<'i, 'a>(
+    items: &'i [Item<'a>],
+) -> Option<(Vec<(&'static str, String)>, &'i [Item<'a>])> {
+    let [set, statement, rest @ ..] = items else {
+        return None;
+    };
+    if !set.is(&["set"]) || !statement.is(&["statement"]) {
+        return None;
+    }
+    let (assignments, inner) = rest.split_at(rest.iter().position(|item| item.is(&["for"]))?);
+    let limit = |assignment: &[Item<'_>]| {
+        let [name, _, value] = assignment else {
+            return None;
+        };
+        let name = HARMLESS.iter().find(|known| name.is(&[known]))?;
+        let is_number = value
+            .text()
+            .bytes()
+            .all(|byte| byte.is_ascii_digit() || byte == b'.');
+        is_number.then(|| (*name, value.text().to_owned()))
+    };
+    let limits = assignments.split(|item| item.text() == ",").map(limit);
+    Some((
+        limits.collect::<Option<_>>()?,
+        inner.get(1..).filter(|inner| !inner.is_empty())?,
+    ))
+}
+
+fn kind(items: &[Item<'_>]) -> Kind {
+    let Some(first) = items.iter().find(|item| item.text() != "(") else {
+        return Kind::Query;
+    };
+    let is = |index: usize, words: &[&str]| items.get(index).is_some_and(|item| item.is(words));
+    let after_work = if is(1, &["work"]) { 2 } else { 1 };
+    let Kind::Other(word) = Kind::of_word(first.text()) else {
+        let verb = items
+            .iter()
+            .find(|item| item.depth == 0 && item.is(&["select", "update", "delete"]));
+        return match () {
+            () if is(0, &["with"]) && verb.is_some_and(|verb| !verb.is(&["select"])) => Kind::Write,
+            () if is(0, &["show"]) && is(1, &["warnings"]) && items.len() == 2 => {
+                Kind::ShowWarnings
+            }
+            () if is(0, &["show"]) && target(&items[1..]) == "accede.xid" => Kind::ShowScope,
+            () => Kind::of_word(first.text()),
+        };
+    };
+    match &*word {
+        // Anything after BEGIN is a compound statement.
+        "BEGIN" if items.len() == after_work => Kind::Begin,
+        "START" if is(1, &["transaction"]) => Kind::Begin,
+        "COMMIT" => Kind::Commit {
+            has_options: items.len() > after_work,
+        },
+        "ROLLBACK" if !is(after_work, &["to"]) => Kind::Rollback,
+        "SAVEPOINT" | "ROLLBACK" | "RELEASE" => Kind::Savepoint,
+        "USE" => Kind::Set(Set {
+            changes_settings: true,
+            ..Set::default()
+        }),
+        "SET" => set(&items[1..]),
+        "KILL" if items.len() <= 4 && !is(2, &["id"]) && !is(1, &["user"]) => {
+            let id = items.last().and_then(|id| id.text().parse().ok());
+            id.map_or(Kind::Other(word), Kind::Kill)
+        }
+        _ => Kind::Other(word),
+    }
+}
+
+/// The lowercase name of a variable, without the words and symbols that mean the session's.
+fn target(items: &[Item<'_>]) -> String {
+    let items = match items {
+        [scope, rest @ ..] if scope.is(&["session", "local"]) => rest,
+        _ => items,
+    };
+    let name: String = items
+        .iter()
+        .map(|item| item.text().trim_matches('`'))
+        .collect();
+    let name = name.to_ascii_lowercase();
+    let prefixes = ["@@session.", "@@local.", "@@"];
+    let bare = prefixes.iter().find_map(|prefix| name.strip_prefix(prefix));
+    bare.unwrap_or(&name).to_owned()
+}
+
+fn set(items: &[Item<'_>]) -> Kind {
+    let mut set = Set::default();
+    let assignments = items.split(|item| item.depth == 0 && item.text() == ",");
+    for (number, assignment) in assignments.enumerate() {
+        let sign = assignment.iter().position(|item| item.text() == "=");
+        let (name, value) = assignment.split_at(sign.unwrap_or(assignment.len()));
+        let (text, value) = (target(name), value.get(1..).unwrap_or_default());
+        let text = text.trim_end_matches(':');
+        if text == "accede.xid" {
+            let is_alone =
+                number == 0 && assignment.len() == items.len() && !name[0].is(&["local"]);
+            return Kind::SetScope(scope(value, is_alone));
+        }
+        // These commit implicitly, run another statement, or outlast the session.
+        let others = [
+            "password",
+            "default",
+            "resource",
+            "statement",
+            "global",
+            "persist",
+            "persist_only",
+        ];
+        if let Some(word) = name
+            .iter()
+            .take(3)
+            .find(|item| item.is(&others) && !is_user_variable(name))
+        {
+            return Kind::Other(format!("SET {}", word.text().to_ascii_uppercase()));
+        }
+        if let (Some(first), Some(last)) = (value.first(), value.last())
+            && value.iter().any(|item| item.text() == "(")
+        {
+            set.expressions.push(first.span.start..last.span.end);
+        }
+        if text == "autocommit" {
+            match &*target(value).replace(['\'', '"'], "") {
+                "0" | "off" | "false" => {}
+                "1" | "on" | "true" => set.autocommits = true,
+                _ => return Kind::Other("SET autocommit to anything but 0 or 1".to_owned()),
+            }
+        } else {
+            set.changes_settings |= !is_user_variable(name) && !HARMLESS.contains(&text);
+        }
+    }
+    Kind::Set(set)
+}
+
+fn is_user_variable(name: &[Item<'_>]) -> bool {
+    matches!(name, [at, next, ..] if at.text() == "@" && next.text() != "@")
+}
+
+fn scope(value: &[Item<'_>], is_alone: bool) -> Result<Scope, Error> {
+    let wrong = |why: &dyn std::fmt::Display| {
+        Error::new(
+            1231,
+            "42000",
+            format!("invalid value for accede.xid: {why}"),
+        )
+    };
+    let ([value], true) = (value, is_alone) else {
+        return Err(wrong(
+            &"send SET accede.xid = '…' on its own, with a constant",
+        ));
+    };
+    match value.text().trim_matches(['\'', '"']) {
+        "" => Ok(Scope::Plain),
+        _ if value.is(&["default"]) => Ok(Scope::Plain),
+        "local" => Ok(Scope::Local),
+        "closed" => Ok(Scope::Closed),
+        "required" => Err(wrong(
+            &"on MySQL, start the proxy with --require-transaction",
+        )),
+        "?" => Err(wrong(&"put it into the text, without a parameter")),
+        xid => xid
+            .parse()
+            .map(Scope::Global)
+            .map_err(|error| wrong(&error)),
+    }
+}

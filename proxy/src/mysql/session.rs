@@ -1,0 +1,402 @@
+//! A client's commands after its login. Without an XID they are relayed, and only their first bytes
+//! are looked at.
+
+mod branch;
+mod statement;
+
+use std::collections::HashMap;
+
+use accede_proxy_wire::{
+    Scope,
+    limits::MAX_STATEMENT_BYTES,
+    mysql::{
+        Error, Malformed, Part, Prepared, Response, Shape, command, handshake, packet::FULL_FRAME,
+        status,
+    },
+};
+use bytes::{Buf as _, Bytes};
+
+use self::statement::Request;
+use super::{
+    Shared,
+    classify::Kind,
+    failure::Failure,
+    lender::Lender,
+    link::{Link, Server},
+    login::{self, Security},
+};
+
+/// The id by which MariaDB's drivers execute the statement that they have just asked to prepare.
+const LAST_PREPARED: u32 = u32::MAX;
+
+/// One client and its session on the server. One command is under way at a time.
+pub(super) struct Session<'a> {
+    shared: &'a Shared,
+    client: &'a mut Link,
+    server: Server,
+    security: Security,
+    /// The value of `accede.xid`. Only the client's SET changes it.
+    scope: Scope,
+    prepared: HashMap<u32, Prepared>,
+    last_prepared: Option<u32>,
+    /// Present from the first statement that needs the agent.
+    lender: Option<Box<Lender>>,
+    /// Whether the session has `ANSI_QUOTES`. `None` until its settings are checked, and again after
+    /// any statement that may have changed one.
+    ansi_quotes: Option<bool>,
+    /// The session's database, if it has been asked for since such a statement.
+    database: Option<Option<String>>,
+    /// The open transaction may have written outside a branch.
+    has_plain_work: bool,
+    /// Why the transaction was rolled back, if the client was told only of a failed statement. What
+    /// it sends next must not commit without the rest, so it fails until the client's own ROLLBACK.
+    aborted: Option<String>,
+    /// The response to SHOW WARNINGS, if the agent has run the latest statement.
+    warnings: Vec<(Part, Bytes)>,
+}
+
+impl<'a> Session<'a> {
+    pub(super) fn new(
+        shared: &'a Shared,
+        client: &'a mut Link,
+        (server, security): (Server, Security),
+    ) -> Self {
+        Self {
+            shared,
+            client,
+            server,
+            security,
+            scope: Scope::Plain,
+            prepared: HashMap::new(),
+            last_prepared: None,
+            lender: None,
+            ansi_quotes: None,
+            database: None,
+            has_plain_work: false,
+            aborted: None,
+            warnings: Vec::new(),
+        }
+    }
+
+    /// Serves commands until either side leaves, or the proxy stops.
+    pub(super) async fn run(&mut self) -> Result<(), Failure> {
+        let mut stopping =
+            std::pin::pin!(self.shared.clients.stopping.child_token().cancelled_owned());
+        let mut is_stopping = false;
+        loop {
+            if is_stopping && !self.server.is_in_transaction().await? {
+                return Ok(());
+            }
+            self.client.shrink();
+            self.server.link.shrink();
+            let first = tokio::select! {
+                biased;
+                () = &mut stopping, if !is_stopping => {
+                    is_stopping = true;
+                    continue;
+                }
+                first = self.client.frame() => first?,
+                // The server ends an idle session, and may say why.
+                last = self.server.link.frame() => {
+                    self.client.sequence = self.server.link.sequence.wrapping_sub(1);
+                    return Ok(self.client.send([last?]).await?);
+                }
+            };
+            if self.client.sequence != 1 {
+                return Err(Malformed.into());
+            }
+            if first[..] == [command::QUIT] {
+                return Ok(());
+            }
+            match self.dispatch(first).await {
+                Err(Failure::Statement(error)) => self.client.send([error.packet()]).await?,
+                result => result?,
+            }
+        }
+    }
+
+    pub(super) async fn quit(&mut self) -> std::io::Result<()> {
+        self.server.start(&[command::QUIT]).await?;
+        self.server.link.close().await
+    }
+
+    async fn dispatch(&mut self, first: Bytes) -> Result<(), Failure> {
+        let verb = *first.first().ok_or(Malformed)?;
+        if first.len() == FULL_FRAME && self.can_stream(&first) {
+            return Box::pin(self.stream(first)).await;
+        }
+        let whole = self
+            .client
+            .complete(first.clone(), MAX_STATEMENT_BYTES)
+            .await?;
+        if verb == command::STMT_SEND_LONG_DATA {
+            return self.long_data(&first, whole).await;
+        }
+        let Some(request) = whole else {
+            if let (command::STMT_EXECUTE, Ok((_, statement))) = (verb, self.statement_of(&first)) {
+                statement.skip(&first);
+            }
+            let message = format!(
+                "a packet is above the limit of {MAX_STATEMENT_BYTES} bytes for prepared texts, and \
+                 for all statements while accede.xid is set or required; split the statement"
+            );
+            return Err(Error::new(1153, "54000", message).into());
+        };
+        match verb {
+            command::QUERY => self.statement(&mut Request::text(request)).await,
+            command::STMT_EXECUTE => self.execute(request).await,
+            _ => Box::pin(self.other_command(verb, request)).await,
+        }
+    }
+
+    async fn execute(&mut self, execute: Bytes) -> Result<(), Failure> {
+        let (id, statement) = self.statement_of(&execute)?;
+        let mut request = Request::execution(id, statement.sql.clone(), execute.clone());
+        let result = self.statement(&mut request).await;
+        if let (false, Some(statement)) = (request.is_sent, self.prepared.get_mut(&id)) {
+            let has_forwarded_data = statement.has_forwarded_data;
+            statement.skip(&execute);
+            if has_forwarded_data {
+                let reset = [&[command::STMT_RESET][..], &id.to_le_bytes()].concat();
+                self.server.request(&reset).await?;
+            }
+        }
+        result
+    }
+
+    async fn other_command(&mut self, verb: u8, request: Bytes) -> Result<(), Failure> {
+        match verb {
+            command::STMT_PREPARE => return self.prepare(request).await,
+            command::CHANGE_USER => return self.change_user(&request).await,
+            command::STMT_CLOSE | command::STMT_RESET | command::STMT_FETCH => {
+                return self.on_statement(verb, &request).await;
+            }
+            command::RESET_CONNECTION => self.forget().await?,
+            command::INIT_DB => {
+                Box::pin(self.leave_branch("its database")).await?;
+                self.forget_settings();
+            }
+            command::REFRESH | command::SHUTDOWN if self.scope != Scope::Plain => {
+                let message = "this command commits implicitly; SET accede.xid = '' first";
+                return Err(Error::unsupported(message).into());
+            }
+            _ => {}
+        }
+        let response = self.relay(&request, 0).await?;
+        if let ([command::SET_OPTION, option, ..], None) = (&request[..], response.error) {
+            self.server.accepts_several = *option == 0;
+            self.server.capabilities.has_multi_statements = *option == 0;
+        }
+        if let ([command::PROCESS_KILL, id @ ..], None) = (&request[..], response.error) {
+            self.shared.clients.cancels.cancel(id);
+        }
+        Ok(())
+    }
+
+    async fn prepare(&mut self, mut request: Bytes) -> Result<(), Failure> {
+        // A copy, so that the text does not keep the connection's whole buffer alive.
+        let sql = Bytes::copy_from_slice(&request[1..]);
+        self.last_prepared = None;
+        self.announce(&sql).await?;
+        // The server knows no `accede.xid`, but the client needs a statement's id.
+        match statement::own_kind(&sql) {
+            Some(Kind::SetScope(scope)) => request = scope.map(|_| Bytes::from("\x16DO 0"))?,
+            Some(_) => return Err(Error::new(1295, "HY000", "send SHOW accede.xid as text").into()),
+            None => {}
+        }
+        if let Some((id, parameters)) = self.relay(&request, 0).await?.prepared {
+            self.prepared.insert(id, Prepared::new(sql, parameters));
+            self.last_prepared = Some(id);
+        }
+        Ok(())
+    }
+
+    /// The prepared statement that a command names.
+    fn statement_of(&mut self, request: &[u8]) -> Result<(u32, &mut Prepared), Error> {
+        let id = match request.get(1..5).ok_or(Malformed)?.get_u32_le() {
+            LAST_PREPARED => self.last_prepared,
+            id => Some(id),
+        };
+        let found = id.and_then(|id| Some((id, self.prepared.get_mut(&id)?)));
+        found.ok_or_else(|| Error::new(1243, "HY000", "the prepared statement is unknown"))
+    }
+
+    /// Relays a command that names a prepared statement. An unknown id may be one of the agent's.
+    async fn on_statement(&mut self, verb: u8, request: &[u8]) -> Result<(), Failure> {
+        let (id, statement) = match self.statement_of(request) {
+            Err(_) if verb == command::STMT_CLOSE => return Ok(()),
+            found => found?,
+        };
+        match verb {
+            command::STMT_CLOSE => drop(self.prepared.remove(&id)),
+            command::STMT_RESET => statement.reset(),
+            _ => {}
+        }
+        let request = [&[verb][..], &id.to_le_bytes(), &request[5..]].concat();
+        self.relay(&request, 0).await.map(drop)
+    }
+
+    /// Long data has no response, so its errors wait for the execution.
+    async fn long_data(&mut self, first: &[u8], whole: Option<Bytes>) -> Result<(), Failure> {
+        let is_plain = self.scope == Scope::Plain;
+        let Ok((id, statement)) = self.statement_of(first) else {
+            return Ok(());
+        };
+        let whole = whole.map(|whole| match whole[1..5] == id.to_le_bytes() {
+            true => whole,
+            false => [&whole[..1], &id.to_le_bytes(), &whole[5..]]
+                .concat()
+                .into(),
+        });
+        match whole {
+            Some(whole) if is_plain => {
+                statement.has_forwarded_data = true;
+                self.server.start(&whole).await?;
+            }
+            whole => statement.hold(whole),
+        }
+        Ok(())
+    }
+
+    async fn change_user(&mut self, request: &[u8]) -> Result<(), Failure> {
+        let has_secret = handshake::has_secret(&request[1..])?;
+        self.forget().await?;
+        self.server.start(request).await?;
+        let both = (&mut *self.client, &mut self.server);
+        login::authenticate(both, self.shared, self.security, has_secret).await?;
+        Ok(())
+    }
+
+    /// Precedes a command that resets the session. The transaction is rolled back first, because
+    /// that command may fail and leave it open.
+    async fn forget(&mut self) -> Result<(), Failure> {
+        if self.has_branch() || self.aborted.is_some() {
+            self.roll_back().await?;
+        }
+        if let Some(lender) = self.lender.take() {
+            lender.close(&mut self.server).await?;
+        }
+        let wanted = self.server.capabilities.has_multi_statements;
+        self.server.accept_several(wanted).await?;
+        self.prepared.clear();
+        self.warnings.clear();
+        self.forget_settings();
+        Ok(())
+    }
+
+    fn forget_settings(&mut self) {
+        (self.ansi_quotes, self.database) = (None, None);
+    }
+
+    /// Whether a packet of several frames can be passed on without reading all of it.
+    fn can_stream(&mut self, first: &[u8]) -> bool {
+        let is_unchecked = self.scope == Scope::Plain
+            && !self.shared.requires_transaction
+            && !self.has_branch()
+            && self.aborted.is_none();
+        is_unchecked
+            && match first[0] {
+                command::QUERY => true,
+                command::STMT_EXECUTE | command::STMT_SEND_LONG_DATA => {
+                    let statement = self.statement_of(first);
+                    statement.is_ok_and(|(_, statement)| !statement.is_ahead_of_server())
+                }
+                _ => false,
+            }
+    }
+
+    async fn stream(&mut self, mut frame: Bytes) -> Result<(), Failure> {
+        let (verb, shape) = (frame[0], Shape::of(&frame).ok_or(Malformed)?);
+        if verb == command::QUERY {
+            let wanted = self.server.capabilities.has_multi_statements;
+            self.server.accept_several(wanted).await?;
+        } else {
+            let (id, statement) = self.statement_of(&frame)?;
+            frame = [&frame[..1], &id.to_le_bytes(), &frame[5..]]
+                .concat()
+                .into();
+            if verb == command::STMT_SEND_LONG_DATA {
+                statement.has_forwarded_data = true;
+            } else {
+                let mut earlier = statement.for_server(id, &frame)?;
+                earlier.pop();
+                for long_data in earlier {
+                    self.server.start(&long_data).await?;
+                }
+            }
+        }
+        self.has_plain_work = true;
+        self.forget_settings();
+        self.server.link.sequence = 0;
+        loop {
+            // A server that refuses the packet says why before it closes the connection.
+            let _ = self.server.link.send_frame(&frame).await;
+            if frame.len() < FULL_FRAME {
+                return self.relay_response(shape, 0).await.map(drop);
+            }
+            frame = self.client.frame().await?;
+        }
+    }
+
+    /// Passes a command to the server, and its response to the client, with the flags `added`.
+    async fn relay(&mut self, request: &[u8], added: u16) -> Result<Response, Failure> {
+        let unknown = || Error::new(1047, "08S01", "the proxy does not relay this command");
+        let shape = Shape::of(request).ok_or_else(unknown)?;
+        let wanted = self.server.capabilities.has_multi_statements;
+        if self.server.accepts_several != wanted
+            && request[0] == command::QUERY
+            && request.contains(&b';')
+        {
+            self.server.accept_several(wanted).await?;
+        }
+        // A server that refuses the packet says why before it closes the connection.
+        let _ = self.server.start(request).await;
+        self.relay_response(shape, added).await
+    }
+
+    /// Passes a response on as it arrives, in constant memory.
+    async fn relay_response(&mut self, shape: Shape, added: u16) -> Result<Response, Failure> {
+        let mut response = Response::new(shape);
+        while !response.is_done() {
+            let (client, server) = (&mut *self.client, &mut self.server.link);
+            let ready = response.scan(&mut server.input, &mut client.sequence, added)?;
+            if ready > 0 {
+                client.write(&server.input[..ready]).await?;
+                server.input.advance(ready);
+            } else if response.is_file_due() {
+                response.awaits_file = false;
+                Box::pin(self.relay_file()).await?;
+            } else {
+                // Closing the server's connection too ends a wait for a lock, as it would without
+                // the proxy.
+                tokio::select! {
+                    biased;
+                    filled = server.fill() => filled?,
+                    filled = client.fill(), if client.input.is_empty() => filled?,
+                }
+            }
+        }
+        self.server.note(&response);
+        if response
+            .status
+            .is_some_and(|flags| flags & status::IN_TRANSACTION == 0)
+        {
+            self.has_plain_work = false;
+        }
+        Ok(response)
+    }
+
+    /// Passes on the file of a LOAD DATA LOCAL, which ends with an empty packet.
+    async fn relay_file(&mut self) -> Result<(), Failure> {
+        let mut continues = false;
+        loop {
+            let frame = self.client.frame().await?;
+            self.server.link.sequence = self.client.sequence.wrapping_sub(1);
+            self.server.link.send_frame(&frame).await?;
+            if frame.is_empty() && !continues {
+                return Ok(());
+            }
+            continues = frame.len() == FULL_FRAME;
+        }
+    }
+}

@@ -1,0 +1,364 @@
+//! Gives a session's writes to the agent, and keeps the client's view of its transaction true when
+//! something fails.
+
+use accede_proxy_wire::{
+    Scope,
+    mysql::{Error, answer::Correction, status},
+};
+use accede_rm_agent::proxied::mysql::{Parameter, ROLLBACK, Work};
+
+use super::{Session, statement::Request};
+use crate::{
+    monitoring::Commit,
+    mysql::{
+        Served,
+        classify::{Kind, Piece},
+        failure::{Failure, fatal},
+        lender::Lender,
+    },
+};
+
+/// Runs a call on the session's loan, which must exist.
+macro_rules! lend {
+    ($session:ident, $loan:ident => $call:expr) => {{
+        let lender = $session.lender.as_deref_mut().expect("`lend` was called");
+        let Lender { loan: $loan, pipe } = lender;
+        let ends = (&mut $session.server, &*$session.shared.clients.cancels);
+        pipe.drive(ends, $call).await
+    }};
+}
+
+impl Session<'_> {
+    pub(super) fn has_branch(&self) -> bool {
+        self.lender
+            .as_ref()
+            .is_some_and(|lender| lender.loan.has_branch())
+    }
+
+    pub(super) fn check_not_aborted(&self) -> Result<(), Error> {
+        self.aborted.as_ref().map_or(Ok(()), |reason| {
+            Err(Error::rollback(format!(
+                "the local transaction can only roll back: {reason}"
+            )))
+        })
+    }
+
+    pub(super) async fn current_database(&mut self) -> Result<Option<String>, Failure> {
+        if self.database.is_none() {
+            self.database = Some(self.server.database().await?);
+        }
+        Ok(self.database.clone().flatten())
+    }
+
+    /// Lends the session to the agent of its database, unless it is lent already.
+    async fn lend(&mut self) -> Result<(), Failure> {
+        if self.has_branch() || self.lender.is_some() && self.ansi_quotes.is_some() {
+            return Ok(());
+        }
+        let pool = match &self.shared.served {
+            Served::One(pool) => pool.clone(),
+            Served::Many(databases) => {
+                let none =
+                    || Error::unsupported("the session has no database; name one when you connect");
+                let database = self.current_database().await?.ok_or_else(none)?;
+                databases
+                    .pool(&database)
+                    .await
+                    .map_err(Error::unsupported)?
+            }
+        };
+        if let Some(other) = self.lender.take_if(|lender| !lender.loan.serves(&pool)) {
+            other.close(&mut self.server).await?;
+        }
+        if self.lender.is_none() {
+            self.lender = Some(Box::new(Lender::connect(pool, &self.server).await?));
+        }
+        Ok(())
+    }
+
+    /// Returns whether the session has `ANSI_QUOTES`. Fails if its statements could be misread.
+    pub(super) async fn check_settings(&mut self) -> Result<bool, Failure> {
+        self.lend().await?;
+        if let Some(ansi_quotes) = self.ansi_quotes {
+            return Ok(ansi_quotes);
+        }
+        let is_open = self.is_open().await?;
+        let checked = lend!(self, loan => loan.check_settings());
+        let ansi_quotes = self.settle(checked, is_open).await?;
+        Ok(*self.ansi_quotes.insert(ansi_quotes))
+    }
+
+    /// Whether the client takes itself to be in a transaction.
+    async fn is_open(&mut self) -> Result<bool, Failure> {
+        let flags = self.server.flags().await?;
+        Ok(flags & status::IN_TRANSACTION != 0 || flags & status::AUTOCOMMIT == 0)
+    }
+
+    async fn work<'w>(
+        &mut self,
+        sql: &'w str,
+        parameters: Option<&'w [Parameter]>,
+    ) -> Result<Work<'w>, Failure> {
+        self.check_not_aborted()?;
+        self.lend().await?;
+        let flags = self.server.flags().await?;
+        Ok(Work {
+            xid: self.scope.xid(),
+            sql,
+            parameters,
+            is_in_transaction: flags & status::IN_TRANSACTION != 0,
+            autocommits: flags & status::AUTOCOMMIT != 0,
+        })
+    }
+
+    /// Whether a query neither writes nor locks. Under `local`, so does whatever the agent refuses.
+    pub(super) async fn only_reads(
+        &mut self,
+        sql: &str,
+        request: &Request,
+    ) -> Result<bool, Failure> {
+        let work = self.work(sql, request.id.map(|_| &[][..])).await?;
+        let lender = self.lender.as_mut().expect("`lend` was called");
+        match lender.loan.only_reads(work).await.map_err(Failure::from) {
+            Err(Failure::Statement(_)) if self.scope == Scope::Local => Ok(true),
+            Err(failure) => self.settle(Err(failure), false).await,
+            only_reads => only_reads,
+        }
+    }
+
+    pub(super) async fn before_read(
+        &mut self,
+        sql: &str,
+        request: &Request,
+    ) -> Result<(), Failure> {
+        if self.scope.xid().is_none() {
+            return Ok(());
+        }
+        let work = self.work(sql, request.id.map(|_| &[][..])).await?;
+        let ready = lend!(self, loan => loan.before_read(work));
+        self.settle(ready, work.is_in_transaction).await
+    }
+
+    /// Runs a write, a locking read or a savepoint command, and answers it. Returns `false` if the
+    /// statement is to be relayed instead.
+    pub(super) async fn run_in_agent(
+        &mut self,
+        sql: &str,
+        piece: &Piece,
+        request: &Request,
+    ) -> Result<bool, Failure> {
+        if self.scope == Scope::Closed {
+            return Err(Error::unsupported(
+                "this statement writes or locks rows, but accede.xid is 'closed', because its \
+                 global transaction accepts no more work; do it before the request responds",
+            )
+            .into());
+        }
+        let parameters = self.parameters(request)?;
+        let work = self.work(sql, parameters.as_deref()).await?;
+        let is_open = work.is_in_transaction || !work.autocommits;
+        self.apply_limits(piece, |name, value| {
+            format!("@accede_{name} = @@{name}, {name} = {value}")
+        })
+        .await?;
+        let ran = lend!(self, loan => loan.run(work));
+        let is_refused = |error: &Error| error.state == "0A000";
+        let is_relayed = self.scope == Scope::Local
+            && matches!(&ran, Err(Failure::Statement(e)) if is_refused(e));
+        if work.xid.is_some() && !is_open && piece.kind == Kind::Write {
+            self.count_commit(&ran);
+        }
+        let ran = self.settle(ran, is_open).await;
+        if matches!(ran, Ok(_) | Err(Failure::Statement(_))) {
+            // The outcome must reach the client, whatever happens to the session's limits.
+            let _ = self
+                .apply_limits(piece, |name, _| format!("{name} = @accede_{name}"))
+                .await;
+        }
+        self.has_plain_work |= work.xid.is_none() && is_open && piece.kind == Kind::Write;
+        if is_relayed && self.aborted.is_none() {
+            return Ok(false);
+        }
+        let answer = ran?;
+        let pipe = &mut self.lender.as_mut().expect("`lend` was called").pipe;
+        let correction = Correction {
+            added_columns: answer.added_columns,
+            skipped_rows: answer.skipped_rows,
+            affected_rows: answer.affected_rows,
+            last_insert_id: answer.last_insert_id,
+            warnings: pipe.warning_count,
+            ..Correction::default()
+        };
+        self.warnings = std::mem::take(&mut pipe.warnings);
+        let response = pipe.take_kept();
+        self.answer(&response, correction, request).await?;
+        Ok(true)
+    }
+
+    fn parameters(&mut self, request: &Request) -> Result<Option<Vec<Parameter>>, Error> {
+        let Some(statement) = request.id.and_then(|id| self.prepared.get_mut(&id)) else {
+            return Ok(None);
+        };
+        let parameters = statement.parameters(&request.command)?.into_iter();
+        let convert = |([kind, flags], value): ([u8; 2], _)| Parameter {
+            kind,
+            is_unsigned: flags & 0x80 != 0,
+            value,
+        };
+        Ok(Some(parameters.map(convert).collect()))
+    }
+
+    /// The agent rewrites a statement into several, so the limits of its `SET STATEMENT` become the
+    /// session's for that time.
+    async fn apply_limits(
+        &mut self,
+        piece: &Piece,
+        assign: fn(&str, &str) -> String,
+    ) -> Result<(), Failure> {
+        if !piece.limits.is_empty() {
+            let assignments = piece.limits.iter().map(|(name, value)| assign(name, value));
+            let sql = format!("SET {}", assignments.collect::<Vec<_>>().join(", "));
+            self.server.query(&sql).await?;
+        }
+        Ok(())
+    }
+
+    /// Commits the branch, if there is one. After an error the transaction is rolled back.
+    pub(super) async fn commit(&mut self) -> Result<(), Failure> {
+        if let Err(error) = self.check_not_aborted() {
+            self.roll_back().await?;
+            return Err(error.into());
+        }
+        if !self.has_branch() {
+            return Ok(());
+        }
+        let committed = lend!(self, loan => loan.commit());
+        self.count_commit(&committed);
+        if let Err(Failure::Statement(_)) = committed {
+            self.roll_back().await?;
+        }
+        committed
+    }
+
+    fn count_commit<T>(&self, result: &Result<T, Failure>) {
+        let (commit, error) = match result {
+            Ok(_) => (Commit::Committed, None),
+            Err(Failure::Statement(error)) if error.number == Error::DEADLOCK => {
+                (Commit::Retryable, Some(error))
+            }
+            Err(Failure::Statement(error)) => (Commit::Refused, Some(error)),
+            Err(Failure::Fatal(error)) => (Commit::ConnectionLost, Some(error)),
+            Err(Failure::Lost) => (Commit::ConnectionLost, None),
+        };
+        self.shared.clients.metrics.count_commit(commit);
+        // The server's own errors, such as a duplicate key, are the application's business.
+        if let Some(error) = error.filter(|error| error.message.starts_with("accede: ")) {
+            let xid = self.scope.xid().map(tracing::field::display);
+            tracing::info!(
+                xid,
+                code = error.number,
+                error = error.message,
+                "a local transaction did not commit"
+            );
+        }
+    }
+
+    /// Rolls back the transaction, whatever state its branch is in.
+    pub(super) async fn roll_back(&mut self) -> Result<(), Failure> {
+        let is_spent =
+            |lender: &mut Box<Lender>| !lender.is_usable() || lender.pipe.has_unread_output();
+        if let Some(spent) = self.lender.take_if(is_spent) {
+            spent.close(&mut self.server).await?;
+        }
+        if let Some(lender) = &mut self.lender {
+            lender.loan.abandon();
+        }
+        (self.aborted, self.has_plain_work) = (None, false);
+        self.must_run(ROLLBACK).await
+    }
+
+    /// Runs a text without which the transaction's state is unknown.
+    async fn must_run(&mut self, sql: &str) -> Result<(), Failure> {
+        match self.server.query(sql).await {
+            Err(Failure::Statement(error)) => {
+                Err(fatal(format!("cannot roll back: {}", error.message)))
+            }
+            result => result.map(drop),
+        }
+    }
+
+    /// Passes on the result of a call on the loan, once the session is in order again.
+    async fn settle<T>(
+        &mut self,
+        result: Result<T, Failure>,
+        was_open: bool,
+    ) -> Result<T, Failure> {
+        if let Err(Failure::Statement(error)) = &result {
+            if let Some(lender) = &mut self.lender {
+                lender.pipe.take_kept();
+            }
+            self.recover(error, was_open).await?;
+        }
+        result
+    }
+
+    /// Follows a failed statement, which may have cost more than itself. `was_open` says that the
+    /// client took itself to be in a transaction.
+    pub(super) async fn recover(&mut self, error: &Error, was_open: bool) -> Result<(), Failure> {
+        let is_deadlock = error.number == Error::DEADLOCK;
+        let is_unusable = self
+            .lender
+            .as_ref()
+            .is_some_and(|lender| !lender.is_usable());
+        let is_lost = self.has_branch() && !self.server.is_in_transaction().await?;
+        if !is_deadlock && !is_unusable && !is_lost {
+            return Ok(());
+        }
+        self.roll_back().await?;
+        if was_open && !is_deadlock {
+            // Drivers skip their ROLLBACK if the session reports no transaction.
+            self.must_run("START TRANSACTION READ ONLY").await?;
+            self.aborted = Some(error.message.trim_start_matches("accede: ").to_owned());
+        }
+        Ok(())
+    }
+
+    /// Ends a branch that has not written, and keeps its transaction with its locks and savepoints.
+    /// `what` names the thing that cannot change otherwise.
+    pub(super) async fn leave_branch(&mut self, what: &str) -> Result<(), Failure> {
+        let Some(lender) = self
+            .lender
+            .as_ref()
+            .filter(|lender| lender.loan.has_branch())
+        else {
+            return Ok(());
+        };
+        if lender.loan.has_written() {
+            return Err(has_written(what).into());
+        }
+        let left = lend!(self, loan => loan.leave());
+        self.settle(left, true).await
+    }
+
+    pub(super) async fn set_scope(&mut self, scope: Scope) -> Result<(), Failure> {
+        if scope == self.scope {
+            return Ok(());
+        }
+        let is_checked = |scope| matches!(scope, Scope::Global(_) | Scope::Closed);
+        if self.has_plain_work && is_checked(scope) && self.server.is_in_transaction().await? {
+            return Err(has_written("its XID").into());
+        }
+        self.leave_branch("its XID").await?;
+        if let Served::Many(_) = self.shared.served {
+            self.forget_settings();
+        }
+        self.scope = scope;
+        Ok(())
+    }
+}
+
+fn has_written(what: &str) -> Error {
+    Error::unsupported(format!(
+        "a local transaction that has written cannot change {what}; commit it or roll it back first"
+    ))
+}

@@ -1,0 +1,380 @@
+//! Decides what happens to a statement, according to `accede.xid`.
+//!
+//! | The statement | Without an XID | Under an XID | `local` | `closed` |
+//! |---|---|---|---|---|
+//! | only reads | relayed | relayed | relayed | relayed |
+//! | writes or locks rows | relayed | run by the agent | run by the agent if it can | refused |
+//! | commits | relayed | commits the branch | relayed | relayed |
+//! | is anything else | relayed | refused | relayed | refused |
+
+use accede_proxy_wire::{
+    Scope,
+    mysql::{Error, Part, Response, answer::Correction, status},
+};
+use accede_rm_agent::proxied::mysql::normalize;
+use bytes::Bytes;
+use tokio::runtime::{Handle, RuntimeFlavor};
+
+use super::Session;
+use crate::mysql::{
+    Served,
+    classify::{Kind, Piece, Set, classify, first_word},
+    failure::Failure,
+    link::query_command,
+};
+
+/// The length from which reading a text would hold other clients up.
+const LONG_TEXT_BYTES: usize = 64 << 10;
+
+/// A text, or an execution of a prepared statement.
+pub(super) struct Request {
+    pub(super) sql: Bytes,
+    pub(super) command: Bytes,
+    /// The prepared statement.
+    pub(super) id: Option<u32>,
+    /// The flags to add to its results.
+    pub(super) added: u16,
+    /// The server has received the command.
+    pub(super) is_sent: bool,
+}
+
+impl Request {
+    pub(super) fn text(command: Bytes) -> Self {
+        Self {
+            sql: command.slice(1..),
+            command,
+            id: None,
+            added: 0,
+            is_sent: false,
+        }
+    }
+
+    pub(super) fn execution(id: u32, sql: Bytes, command: Bytes) -> Self {
+        Self {
+            sql,
+            id: Some(id),
+            ..Self::text(command)
+        }
+    }
+}
+
+/// A text in normal form, and its statements.
+fn read(sql: &[u8], ansi_quotes: bool) -> Result<(String, Vec<Piece>), accede_rm_agent::Error> {
+    let read = || {
+        let text = normalize(sql, ansi_quotes)?.into_owned();
+        classify(&text).map(|pieces| (text, pieces))
+    };
+    let can_block = || Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
+    match sql.len() >= LONG_TEXT_BYTES && can_block() {
+        true => tokio::task::block_in_place(read),
+        false => read(),
+    }
+}
+
+/// The kind of a text that sets or shows `accede.xid`.
+pub(super) fn own_kind(sql: &[u8]) -> Option<Kind> {
+    let word = first_word(sql);
+    if !word.eq_ignore_ascii_case("set") && !word.eq_ignore_ascii_case("show") {
+        return None;
+    }
+    let [piece] = <[Piece; 1]>::try_from(read(sql, false).ok()?.1).ok()?;
+    matches!(piece.kind, Kind::SetScope(_) | Kind::ShowScope).then_some(piece.kind)
+}
+
+impl Session<'_> {
+    pub(super) async fn statement(&mut self, request: &mut Request) -> Result<(), Failure> {
+        if let Some(kind) = own_kind(&request.sql) {
+            return Box::pin(self.answer_own(kind, request)).await;
+        }
+        if request.id.is_none() {
+            self.announce(&request.sql).await?;
+        }
+        if self.scope == Scope::Plain && self.aborted.is_none() {
+            self.warnings.clear();
+            return self.unchecked(request).await;
+        }
+        let result = Box::pin(self.checked(request)).await;
+        if let Err(Failure::Statement(error)) = &result {
+            let xid = self.scope.xid().map(tracing::field::display);
+            tracing::debug!(xid, error.number, error.message, "a statement has failed");
+        }
+        result
+    }
+
+    /// Lets the owner of a proxy for many databases prepare for a text.
+    pub(super) async fn announce(&mut self, sql: &[u8]) -> Result<(), Failure> {
+        let (Served::Many(databases), None) = (&self.shared.served, self.scope.xid()) else {
+            return Ok(());
+        };
+        let (database, sql) = (self.current_database().await?, String::from_utf8_lossy(sql));
+        let prepared = databases.before(database.as_deref(), &sql).await;
+        Ok(prepared.map_err(Error::rollback)?)
+    }
+
+    async fn answer_own(&mut self, kind: Kind, request: &Request) -> Result<(), Failure> {
+        let Kind::SetScope(scope) = kind else {
+            let value = match self.scope {
+                Scope::Plain => String::new(),
+                Scope::Global(xid) => xid.to_string(),
+                Scope::Local => "local".to_owned(),
+                Scope::Closed => "closed".to_owned(),
+            };
+            let query = query_command(&format!("SELECT '{value}' AS `accede.xid` LIMIT 1"));
+            return self.relay(&query, 0).await.map(drop);
+        };
+        self.set_scope(scope?).await?;
+        self.answer(&[], Correction::default(), request).await
+    }
+
+    /// Sends the answer that a response makes, with the session's present status.
+    pub(super) async fn answer(
+        &mut self,
+        response: &[(Part, Bytes)],
+        correction: Correction,
+        request: &Request,
+    ) -> Result<(), Failure> {
+        let correction = Correction {
+            flags: self.server.flags().await? | request.added,
+            is_binary: request.id.is_some(),
+            ..correction
+        };
+        Ok(self.client.send(correction.apply(response)?).await?)
+    }
+
+    /// Sends a request to the server as the client sent it, and relays the response.
+    pub(super) async fn pass(&mut self, request: &mut Request) -> Result<Response, Failure> {
+        let mut command = request.command.clone();
+        if let Some((id, statement)) = request
+            .id
+            .and_then(|id| Some((id, self.prepared.get_mut(&id)?)))
+        {
+            let mut commands = statement.for_server(id, &command)?;
+            command = commands.pop().unwrap_or(command);
+            for long_data in commands {
+                self.server.start(&long_data).await?;
+            }
+        }
+        request.is_sent = true;
+        self.relay(&command, request.added).await
+    }
+
+    /// Relays a text that need not be understood, and notes what it may have changed.
+    async fn unchecked(&mut self, request: &mut Request) -> Result<(), Failure> {
+        let (sql, word) = (&request.sql, first_word(&request.sql));
+        let requires = self.shared.requires_transaction && self.scope == Scope::Plain;
+        let may_be_several = request.id.is_none()
+            && self.server.capabilities.has_multi_statements
+            && sql.contains(&b';');
+        let first = Kind::of_word(word);
+        let is_enough =
+            !may_be_several && (first == Kind::Write || word.eq_ignore_ascii_case("select"));
+        let is_worth_reading = !is_enough && (requires || sql.len() < LONG_TEXT_BYTES);
+        let pieces = is_worth_reading.then(|| read(sql, self.ansi_quotes.unwrap_or_default()));
+        let kinds = match pieces {
+            Some(Ok((_, pieces))) => pieces.into_iter().map(|piece| piece.kind).collect(),
+            // What follows the first statement is unknown.
+            _ if may_be_several => vec![first, Kind::Other("EXECUTE".to_owned())],
+            _ => vec![first],
+        };
+        if requires && kinds.iter().any(Kind::writes_rows) {
+            return Err(Error::unsupported(
+                "this write has no XID, but the proxy runs with --require-transaction; pass the \
+                 XID on to this service, or SET accede.xid = 'local' for work outside global \
+                 transactions",
+            )
+            .into());
+        }
+        let had_plain_work = self.has_plain_work;
+        for kind in &kinds {
+            match kind {
+                Kind::Write => self.has_plain_work = true,
+                Kind::Begin | Kind::Commit { .. } | Kind::Rollback => self.has_plain_work = false,
+                Kind::Set(set) if set.changes_settings => self.forget_settings(),
+                Kind::Other(_) => {
+                    self.has_plain_work = true;
+                    self.forget_settings();
+                }
+                _ => {}
+            }
+        }
+        let response = self.pass(request).await?;
+        if response.error.is_some() {
+            // It is unknown how far the text ran.
+            self.has_plain_work |= had_plain_work || kinds.len() > 1;
+        }
+        for kind in kinds {
+            match kind {
+                Kind::Kill(id) if response.error.is_none() => {
+                    self.shared.clients.cancels.cancel(&id.to_le_bytes());
+                }
+                Kind::Other(word) if ["CREATE", "ALTER", "DROP", "RENAME"].contains(&&*word) => {
+                    self.shared.served.after_ddl();
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs a text while `accede.xid` is set.
+    async fn checked(&mut self, request: &mut Request) -> Result<(), Failure> {
+        let is_local = self.scope == Scope::Local && self.aborted.is_none();
+        let warnings = std::mem::take(&mut self.warnings);
+        let (ansi_quotes, unfit) = match self.check_settings().await {
+            Ok(ansi_quotes) => (ansi_quotes, None),
+            Err(Failure::Statement(error)) if error.state == "0A000" => (false, Some(error)),
+            Err(failure) => return Err(failure),
+        };
+        let (sql, pieces) = match read(&request.sql, ansi_quotes) {
+            Err(_) if is_local => return self.unchecked(request).await,
+            read => read?,
+        };
+        let is_other = |piece: &&Piece| matches!(piece.kind, Kind::Other(_));
+        let other = pieces.iter().find(is_other);
+        if pieces.is_empty() || is_local && (other.is_some() || unfit.is_some()) {
+            return self.unchecked(request).await;
+        }
+        if let Some(Piece {
+            kind: Kind::Other(word),
+            ..
+        }) = other
+        {
+            return Err(Error::unsupported(format!(
+                "{word} commits implicitly or cannot be undone, so it cannot run inside a global \
+                 transaction; run it outside"
+            ))
+            .into());
+        }
+        // The client must still be able to correct its settings. Only a backslash could make the
+        // server split the text differently.
+        let needs_agent = |piece: &Piece| match &piece.kind {
+            Kind::Set(set) => !set.expressions.is_empty() && !sql.contains("sql_mode"),
+            kind => matches!(kind, Kind::Query | Kind::Write),
+        };
+        let is_unsafe = || request.sql.contains(&b'\\') || pieces.iter().any(needs_agent);
+        if let Some(error) = unfit.filter(|_| is_unsafe()) {
+            return Err(error.into());
+        }
+        match &pieces[..] {
+            [piece]
+                if piece.kind == Kind::ShowWarnings
+                    && !warnings.is_empty()
+                    && request.id.is_none() =>
+            {
+                self.answer(&warnings, Correction::default(), request)
+                    .await?;
+                self.warnings = warnings;
+                Ok(())
+            }
+            [piece] => self.piece(&sql, piece, request).await.map(drop),
+            _ => self.pieces(&sql, &pieces, request).await,
+        }
+    }
+
+    /// Runs the statements of one text, up to the first that fails.
+    async fn pieces(
+        &mut self,
+        sql: &str,
+        pieces: &[Piece],
+        request: &Request,
+    ) -> Result<(), Failure> {
+        if request.id.is_some() || !self.server.capabilities.has_multi_statements {
+            let message = "this connection takes one statement at a time";
+            return Err(Error::new(1064, "42000", message).into());
+        }
+        for (number, piece) in (1..).zip(pieces) {
+            let mut request = Request::text(query_command(&sql[piece.span.clone()]));
+            if number < pieces.len() {
+                request.added = status::MORE_RESULTS;
+            }
+            let read_as = self.ansi_quotes;
+            if !self.piece(sql, piece, &mut request).await? {
+                break;
+            }
+            // The rest was split under the old settings.
+            if number < pieces.len() && self.ansi_quotes.is_none() {
+                let is_same = Some(self.check_settings().await?) == read_as;
+                if !is_same && sql.contains('"') {
+                    let message = "a text cannot go on after it has changed ANSI_QUOTES; send that \
+                                   statement on its own";
+                    return Err(Error::unsupported(message).into());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs one statement. Returns `false` if the client has received the server's error.
+    async fn piece(
+        &mut self,
+        sql: &str,
+        piece: &Piece,
+        request: &mut Request,
+    ) -> Result<bool, Failure> {
+        let text = &sql[piece.start..piece.span.end];
+        match &piece.kind {
+            Kind::Rollback if self.has_branch() || self.aborted.is_some() => {
+                self.roll_back().await?;
+            }
+            Kind::Commit { has_options: false } if self.has_branch() => {
+                self.commit().await?;
+                self.answer(&[], Correction::default(), request).await?;
+                return Ok(true);
+            }
+            Kind::Commit { .. } | Kind::Begin => self.commit().await?,
+            Kind::Set(set) => self.before_set(sql, set, request).await?,
+            Kind::Savepoint if !self.has_branch() => self.check_not_aborted()?,
+            Kind::Query if self.only_reads(text, request).await? => {
+                self.before_read(text, request).await?;
+            }
+            Kind::Query | Kind::Write | Kind::Savepoint => {
+                if self.run_in_agent(text, piece, request).await? {
+                    return Ok(true);
+                }
+            }
+            Kind::SetScope(_) | Kind::ShowScope => {
+                let message =
+                    "accede.xid cannot share a text with other statements; send it on its own";
+                return Err(Error::unsupported(message).into());
+            }
+            Kind::Rollback | Kind::ShowWarnings | Kind::Kill(_) | Kind::Other(_) => {}
+        }
+        let response = self.pass(request).await?;
+        match (response.error, &piece.kind) {
+            (Some(number), _) => {
+                let error = Error::new(
+                    number,
+                    "HY000",
+                    format!("a statement failed with error {number}"),
+                );
+                self.recover(&error, self.has_branch()).await?;
+            }
+            (None, Kind::Kill(id)) => self.shared.clients.cancels.cancel(&id.to_le_bytes()),
+            (None, Kind::Begin | Kind::Commit { .. } | Kind::Rollback) => {
+                self.has_plain_work = false
+            }
+            (None, _) => {}
+        }
+        Ok(response.error.is_none())
+    }
+
+    async fn before_set(&mut self, sql: &str, set: &Set, request: &Request) -> Result<(), Failure> {
+        // With unsuitable settings, only a SET of `sql_mode` gets here with an expression.
+        if !set.expressions.is_empty() && self.scope != Scope::Local {
+            let values = set.expressions.iter().map(|span| &sql[span.clone()]);
+            let query = format!("SELECT {}", values.collect::<Vec<_>>().join(", "));
+            if !self.only_reads(&query, request).await? {
+                let message = "a SET cannot lock rows inside a global transaction; use SELECT";
+                return Err(Error::unsupported(message).into());
+            }
+        }
+        if set.autocommits && self.server.flags().await? & status::AUTOCOMMIT == 0 {
+            self.commit().await?;
+        }
+        if set.changes_settings {
+            self.leave_branch("the session's settings").await?;
+            self.forget_settings();
+        }
+        Ok(())
+    }
+}

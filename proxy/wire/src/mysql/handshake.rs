@@ -1,0 +1,174 @@
+//! The server's greeting and the client's login, which the proxy passes on with fewer capabilities.
+
+use super::{Malformed, packet::Fields};
+
+const LONG_PASSWORD: u32 = 1;
+const FOUND_ROWS: u32 = 1 << 1;
+const PROTOCOL_41: u32 = 1 << 9;
+const SSL: u32 = 1 << 11;
+const SECURE_CONNECTION: u32 = 1 << 15;
+const MULTI_STATEMENTS: u32 = 1 << 16;
+
+/// The capabilities that change the shape of packets: zlib, DEPRECATE_EOF, optional metadata, zstd
+/// and query attributes.
+const HIDDEN: u32 = 1 << 5 | 1 << 24 | 1 << 25 | 1 << 26 | 1 << 27;
+
+/// The only one of MariaDB's own capabilities that stays on offer. Drivers need it to recognize
+/// JSON and UUID columns.
+const EXTENDED_TYPES: u32 = 1 << 3;
+
+/// The length of a request for TLS, which is also the fixed start of a login.
+const TLS_REQUEST_BYTES: usize = 32;
+
+/// The server's first packet.
+#[derive(Clone, Debug)]
+pub struct Greeting {
+    /// The packet for the client.
+    pub packet: Vec<u8>,
+    /// The id by which KILL names the session.
+    pub connection_id: u32,
+    /// The server offers TLS.
+    pub offers_tls: bool,
+    offers_extended_types: bool,
+}
+
+impl Greeting {
+    /// Reads the greeting. `has_certificate` says whether the proxy can offer TLS.
+    ///
+    /// # Errors
+    /// If the packet is not a greeting of protocol 10.
+    pub fn read(packet: &[u8], has_certificate: bool) -> Result<Self, Malformed> {
+        let mut fields = Fields(packet);
+        if fields.integer(1)? != 10 {
+            return Err(Malformed);
+        }
+        fields.terminated()?;
+        let connection_id = fields.u32()?;
+        fields.bytes(9)?;
+        let at = packet.len() - fields.0.len();
+        let (low, _, high) = (fields.u16()?, fields.bytes(3)?, fields.u16()?);
+        fields.bytes(7)?;
+        let extended = fields.u32()? & EXTENDED_TYPES;
+        let offered = u32::from(low) | u32::from(high) << 16;
+        let tls = if has_certificate { SSL } else { 0 };
+        let shown = (offered & !HIDDEN & !SSL | tls).to_le_bytes();
+        let mut packet = packet.to_vec();
+        packet[at..at + 2].copy_from_slice(&shown[..2]);
+        packet[at + 5..at + 7].copy_from_slice(&shown[2..]);
+        packet[at + 14..at + 18].copy_from_slice(&extended.to_le_bytes());
+        Ok(Self {
+            packet,
+            connection_id,
+            offers_tls: offered & SSL != 0,
+            offers_extended_types: offered & LONG_PASSWORD == 0 && extended != 0,
+        })
+    }
+}
+
+/// What the client and the server have agreed on.
+#[derive(Clone, Copy, Debug)]
+pub struct Capabilities {
+    /// A write's count includes the rows that it finds and does not change.
+    pub counts_found_rows: bool,
+    /// A text may hold several statements.
+    pub has_multi_statements: bool,
+    /// Column definitions have MariaDB's additional field.
+    pub has_extended_types: bool,
+}
+
+/// Whether the client's first packet asks for TLS.
+#[must_use]
+pub fn asks_for_tls(packet: &[u8]) -> bool {
+    packet.len() == TLS_REQUEST_BYTES && Fields(packet).u32().is_ok_and(|flags| flags & SSL != 0)
+}
+
+/// The client's response to the greeting.
+#[derive(Clone, Debug)]
+pub struct Login {
+    packet: Vec<u8>,
+    /// What it asks for.
+    pub capabilities: Capabilities,
+    /// It contains a password or a proof of one.
+    pub has_secret: bool,
+}
+
+impl Login {
+    /// Reads a login, and prepares it for a server that is reached with or without TLS.
+    ///
+    /// # Errors
+    /// If the packet is not a login of protocol 4.1, or insists on a hidden capability.
+    pub fn read(packet: &[u8], greeting: &Greeting, uses_tls: bool) -> Result<Self, Malformed> {
+        let mut fields = Fields(packet);
+        let (wanted, _, extended) = (fields.u32()?, fields.bytes(24)?, fields.u32()?);
+        if wanted & PROTOCOL_41 == 0 {
+            return Err(Malformed);
+        }
+        let has_extended_types = greeting.offers_extended_types
+            && wanted & LONG_PASSWORD == 0
+            && extended & EXTENDED_TYPES != 0;
+        let extended = if has_extended_types {
+            EXTENDED_TYPES
+        } else {
+            0
+        };
+        let flags = wanted & !HIDDEN & !SSL | if uses_tls { SSL } else { 0 };
+        let packet = [
+            &flags.to_le_bytes(),
+            &packet[4..28],
+            &extended.to_le_bytes(),
+            fields.0,
+        ];
+        Ok(Self {
+            packet: packet.concat(),
+            capabilities: Capabilities {
+                counts_found_rows: wanted & FOUND_ROWS != 0,
+                has_multi_statements: wanted & MULTI_STATEMENTS != 0,
+                has_extended_types,
+            },
+            has_secret: has_secret(fields.0)?,
+        })
+    }
+
+    /// The packet for the server.
+    #[must_use]
+    pub fn packet(&self) -> &[u8] {
+        &self.packet
+    }
+
+    /// The packet that precedes the TLS handshake with the server.
+    #[must_use]
+    pub fn tls_request(&self) -> &[u8] {
+        &self.packet[..TLS_REQUEST_BYTES]
+    }
+}
+
+/// Whether a password or a proof of one follows the user's name, with which `packet` starts.
+///
+/// # Errors
+/// If the packet ends too early.
+pub fn has_secret(packet: &[u8]) -> Result<bool, Malformed> {
+    let mut fields = Fields(packet);
+    fields.terminated()?;
+    fields.string().map(is_secret)
+}
+
+/// Whether a client's answer to a challenge is more than an empty password.
+#[must_use]
+pub fn is_secret(answer: &[u8]) -> bool {
+    answer.len() > 1
+}
+
+/// A login without a password, as a user that does not exist.
+#[must_use]
+pub fn doomed_login() -> Vec<u8> {
+    let flags = (LONG_PASSWORD | PROTOCOL_41 | SECURE_CONNECTION).to_le_bytes();
+    let user = b"accede_proxy_client_left\0\0";
+    [&flags[..], &[0, 0, 0, 1, 45], &[0; 23], user].concat()
+}
+
+/// The greeting by which the proxy lends a session to the agent. It asks for no password.
+#[must_use]
+pub fn greeting_for_agent() -> Vec<u8> {
+    let flags = (LONG_PASSWORD | PROTOCOL_41 | SECURE_CONNECTION).to_le_bytes();
+    [&b"\x0a8.0.0\0"[..], &[0; 13], &flags[..2], &[45], &[0; 28]].concat()
+}
