@@ -35,6 +35,13 @@ impl Session<'_> {
             .is_some_and(|lender| lender.loan.has_branch())
     }
 
+    /// Follows the end of a transaction that was no branch.
+    pub(super) fn forget_reads(&mut self) {
+        if let Some(lender) = &mut self.lender {
+            lender.loan.forget_reads();
+        }
+    }
+
     pub(super) fn check_not_aborted(&self) -> Result<(), Error> {
         self.aborted.as_ref().map_or(Ok(()), |reason| {
             Err(Error::rollback(format!(

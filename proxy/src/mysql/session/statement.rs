@@ -350,7 +350,9 @@ impl Session<'_> {
                 self.recover(&error, self.has_branch()).await?;
             }
             (None, Kind::Kill(id)) => self.shared.clients.cancels.cancel(&id.to_le_bytes()),
+            (None, Kind::Set(set)) if set.autocommits => self.forget_reads(),
             (None, Kind::Begin | Kind::Commit { .. } | Kind::Rollback) => {
+                self.forget_reads();
                 self.has_plain_work = false
             }
             (None, _) => {}
