@@ -1,7 +1,7 @@
 //! Turns MariaDB SQL into an [`Analysis`], or refuses it and names the unsupported part. Writes and
 //! locking reads are parsed. Other reads are only tokenized.
 
-use std::ops::Range;
+use std::{borrow::Cow, ops::Range};
 
 use sqlparser::{
     ast::{
@@ -23,7 +23,7 @@ use crate::at::{
     named::Expected,
     nesting,
     reader::{self, split_by},
-    statement::{TableName, Unsupported, WriteKind},
+    statement::{LockedTable, TableName, Unsupported, WriteKind},
     token::{Token, TokenKind},
 };
 
@@ -37,6 +37,14 @@ pub(crate) fn analyse(sql: &str) -> Result<Analysis, Unsupported> {
     match Reader::new(sql, tokenize, MySqlDialect {})? {
         Some(reader) => reader.read(),
         None => Ok(Analysis::Read(Uses::default())),
+    }
+}
+
+/// Returns the statement in a form that the parser knows, with the same parameters.
+pub(crate) fn parsable(sql: &str) -> Cow<'_, str> {
+    match Reader::new(sql, tokenize, MySqlDialect {}) {
+        Ok(Some(reader)) => reader.without_comma_joins(sql.len()),
+        _ => sql.into(),
     }
 }
 
@@ -101,7 +109,7 @@ impl Reader<'_> {
         }
     }
 
-    fn has_keyword(&self, word: &str) -> bool {
+    pub(super) fn has_keyword(&self, word: &str) -> bool {
         (0..self.tokens.len()).any(|index| self.is_keyword(index, &[word]))
     }
 
@@ -149,12 +157,15 @@ impl Reader<'_> {
         self.no_reserved_names()?;
         let returning = self.find(1, "RETURNING");
         let body_end = returning.map_or(self.end(), |r| self.tokens[r].span.start);
-        let statement = self.tree_of(&self.sql[..body_end])?;
+        let statement = self.tree_of(&self.without_comma_joins(body_end))?;
         let returning = returning.map(|r| self.tokens[r].span.end..self.end());
         let mut uses = self.uses(0..self.tokens.len())?;
         let mut write = match &statement {
             Statement::Insert(insert) => self.insert(insert, body_end)?,
-            Statement::Update(update) => self.update(update, body_end)?,
+            Statement::Update(update) => match self.unqualified(update)? {
+                Some(unqualified) => return Ok(Analysis::Unqualified(unqualified)),
+                None => self.update(update, body_end)?,
+            },
             Statement::Delete(delete) => self.delete(delete, body_end)?,
             _ => return Err(self.parser_mismatch()),
         };
@@ -293,7 +304,7 @@ pub(super) fn assigned(
         };
         match names.as_deref() {
             Some([column]) => Ok((None, column.clone())),
-            Some([table, column]) => Ok((Some(table.clone()), column.clone())),
+            Some([table, column] | [_, table, column]) => Ok((Some(table.clone()), column.clone())),
             _ => Err(Unsupported::new(
                 format!("the assignment to {} is not supported", assignment.target),
                 "assign to plain column names",
@@ -341,7 +352,34 @@ pub(super) fn several() -> Unsupported {
     )
 }
 
-pub(super) fn plain_table(factor: &TableFactor) -> Result<(TableName, String), Unsupported> {
+/// The joined table factors, including those in parentheses.
+pub(super) fn factors(from: &[TableWithJoins]) -> Vec<&TableFactor> {
+    let mut all = Vec::new();
+    for tables in from {
+        let joined = tables.joins.iter().map(|join| &join.relation);
+        for factor in std::iter::once(&tables.relation).chain(joined) {
+            match factor {
+                TableFactor::NestedJoin {
+                    table_with_joins,
+                    alias: None,
+                } => all.extend(factors(std::slice::from_ref(&**table_with_joins))),
+                _ => all.push(factor),
+            }
+        }
+    }
+    all
+}
+
+/// The plain tables among the joined table factors.
+pub(super) fn plain_tables(from: &[TableWithJoins]) -> Vec<LockedTable> {
+    let factors = factors(from).into_iter();
+    let plain = factors.filter_map(|factor| plain_table(factor).ok());
+    plain
+        .map(|(table, reference)| LockedTable { table, reference })
+        .collect()
+}
+
+fn plain_table(factor: &TableFactor) -> Result<(TableName, String), Unsupported> {
     let TableFactor::Table {
         name,
         alias,

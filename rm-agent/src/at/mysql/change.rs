@@ -1,5 +1,7 @@
 //! Analyzes UPDATE and DELETE, including joins.
 
+use std::{borrow::Cow, slice};
+
 use sqlparser::{
     ast::{Delete, FromTable, Statement, TableFactor, TableWithJoins, Update},
     dialect::MySqlDialect,
@@ -7,9 +9,9 @@ use sqlparser::{
 };
 
 use super::{
-    analysis::{Reader, assigned, plain_table, several, single_table, table_name},
+    analysis::{Reader, assigned, parsable, plain_tables, several, single_table, table_name},
     quote,
-    statement::{Assigned, Clause, Write, xa},
+    statement::{Assigned, Clause, Unqualified, Write, xa},
     uses::Uses,
 };
 use crate::at::{
@@ -19,7 +21,42 @@ use crate::at::{
     token::{Token, TokenKind},
 };
 
-impl Reader<'_> {
+impl<'a> Reader<'a> {
+    /// The text up to the offset `end`. The commas between an UPDATE's tables, which the parser does
+    /// not know, become joins. Those bind differently, so the result must not be run.
+    pub(super) fn without_comma_joins(&self, end: usize) -> Cow<'a, str> {
+        let mut text = Cow::from(&self.sql[..end]);
+        if self.word_at(0, "UPDATE") {
+            let tables = self.tokens[..self.find(1, "SET").unwrap_or(0)].iter().rev();
+            for comma in tables.filter(|t| t.is_symbol(',') && t.depth == 0 && t.span.end <= end) {
+                text.to_mut()
+                    .replace_range(comma.span.clone(), " CROSS JOIN ");
+            }
+        }
+        text
+    }
+
+    /// The unqualified columns that an UPDATE with joins assigns, if there are any.
+    pub(super) fn unqualified(&self, update: &Update) -> Result<Option<Unqualified>, Unsupported> {
+        if update.table.joins.is_empty() {
+            return Ok(None);
+        }
+        let set = self.find(1, "SET").ok_or_else(|| self.parser_mismatch())?;
+        let mut columns = Vec::new();
+        for (at, (table, name)) in self.items(set + 1).zip(assigned(&update.assignments)?) {
+            if table.is_none() {
+                if self.name_at(at).as_ref() != Some(&name) || !self.symbol_at(at + 1, '=') {
+                    return Err(self.parser_mismatch());
+                }
+                columns.push((self.tokens[at].span.start, name));
+            }
+        }
+        Ok((!columns.is_empty()).then(|| Unqualified {
+            columns,
+            tables: plain_tables(slice::from_ref(&update.table)),
+        }))
+    }
+
     pub(super) fn update(&self, update: &Update, end: usize) -> Result<Write, Unsupported> {
         let modifier = ["IGNORE", "LOW_PRIORITY"]
             .into_iter()
@@ -78,7 +115,7 @@ impl Reader<'_> {
             from = token.span.end;
         }
         text.push_str(&self.sql[from..self.end()]);
-        match Parser::parse_sql(&MySqlDialect {}, &text).as_deref() {
+        match Parser::parse_sql(&MySqlDialect {}, &parsable(&text)).as_deref() {
             Ok([Statement::Update(update)]) => {
                 escrow::deltas(update, |name| name.value.to_lowercase())
             }
@@ -149,20 +186,17 @@ impl Reader<'_> {
         // The forms with joins are `DELETE a FROM a JOIN b` and `DELETE FROM a USING a JOIN b`.
         let (tables, name, first) = match (from.as_slice(), &delete.using, delete.tables.as_slice())
         {
-            ([tables], None, [name]) if self.word_at(2, "FROM") => (tables, Some(name), 3),
+            (tables, None, [name]) if self.word_at(2, "FROM") => (tables, Some(name), 3),
             ([name], Some(using), []) if self.word_at(1, "FROM") && self.word_at(3, "USING") => {
-                let [tables] = using.as_slice() else {
-                    return Err(one());
-                };
                 let TableFactor::Table {
                     name, alias: None, ..
                 } = &name.relation
                 else {
                     return Err(one());
                 };
-                (tables, Some(name), 4)
+                (using.as_slice(), Some(name), 4)
             }
-            ([tables], None, []) if self.word_at(1, "FROM") => (tables, None, 2),
+            (tables @ [_], None, []) if self.word_at(1, "FROM") => (tables, None, 2),
             _ if !self.word_at(1, "FROM") && delete.tables.is_empty() => {
                 return Err(Unsupported::new(
                     "it has a modifier between DELETE and FROM",
@@ -178,7 +212,7 @@ impl Reader<'_> {
                 write.joins = true;
                 factor_named(tables, &name)?
             }
-            None => single_table(tables)?,
+            None => single_table(&tables[0])?,
         };
         if !write.joins && reference != quote(&table.name) {
             return Err(Unsupported::new(
@@ -262,20 +296,23 @@ fn written(
 ) -> Result<(TableName, String), Unsupported> {
     let mut names = assigned.iter().map(|(table, _)| table.as_deref());
     match names.next() {
-        Some(Some(first)) if names.all(|name| name == Some(first)) => factor_named(tables, first),
+        Some(Some(first)) if names.all(|name| name == Some(first)) => {
+            factor_named(slice::from_ref(tables), first)
+        }
         _ => Err(Unsupported::new(
-            "the UPDATE joins tables and does not name a single table to write",
-            "write each assigned column as table.column, all in the same table",
+            "the UPDATE assigns columns of several tables",
+            "update one table at a time",
         )),
     }
 }
 
 /// Finds the joined table with this name or alias.
-fn factor_named(tables: &TableWithJoins, name: &str) -> Result<(TableName, String), Unsupported> {
-    let joined = tables.joins.iter().map(|join| &join.relation);
-    std::iter::once(&tables.relation)
-        .chain(joined)
-        .filter_map(|factor| plain_table(factor).ok())
-        .find(|(_, reference)| *reference == quote(name))
-        .ok_or_else(several)
+fn factor_named(tables: &[TableWithJoins], name: &str) -> Result<(TableName, String), Unsupported> {
+    let mut tables = plain_tables(tables);
+    tables.retain(|table| table.reference == quote(name));
+    // Tables of two databases can have the same name.
+    match (tables.pop(), tables.is_empty()) {
+        (Some(found), true) => Ok((found.table, found.reference)),
+        _ => Err(several()),
+    }
 }

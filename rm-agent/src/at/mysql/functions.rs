@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use sqlparser::ast::{Expr, GroupByExpr, Select, Visit, Visitor};
+use sqlparser::ast::{Expr, Function, GroupByExpr, Select, visit_expressions};
 
 /// Built-in functions that neither write nor lock. Any other name may be a stored or loadable
 /// function.
@@ -511,30 +511,20 @@ const AGGREGATES: &[&str] = &[
     "variance",
 ];
 
+pub(super) fn is_aggregate(function: &Function) -> bool {
+    let name = function.name.to_string().to_ascii_lowercase();
+    function.over.is_none() && AGGREGATES.contains(&name.as_str())
+}
+
 /// Whether the query groups, aggregates or deduplicates, so that its rows are not table rows.
 pub(super) fn groups(select: &Select) -> bool {
-    struct Aggregates;
-    impl Visitor for Aggregates {
-        type Break = ();
-        fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {
-            match expr {
-                Expr::Function(function) if function.over.is_none() => {
-                    let name = function.name.to_string().to_ascii_lowercase();
-                    if AGGREGATES.contains(&name.as_str()) {
-                        return ControlFlow::Break(());
-                    }
-                    ControlFlow::Continue(())
-                }
-                _ => ControlFlow::Continue(()),
-            }
-        }
-    }
+    let aggregates = visit_expressions(&select.projection, |expr| match expr {
+        Expr::Function(function) if is_aggregate(function) => ControlFlow::Break(()),
+        _ => ControlFlow::Continue(()),
+    });
     let grouped = match &select.group_by {
         GroupByExpr::All(_) => true,
         GroupByExpr::Expressions(list, _) => !list.is_empty(),
     };
-    grouped
-        || select.distinct.is_some()
-        || select.having.is_some()
-        || select.projection.visit(&mut Aggregates).is_break()
+    grouped || select.distinct.is_some() || select.having.is_some() || aggregates.is_break()
 }

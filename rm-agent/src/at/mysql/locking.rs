@@ -1,12 +1,16 @@
 //! Analyzes `SELECT … FOR UPDATE`, `FOR SHARE` and `LOCK IN SHARE MODE`.
 
-use sqlparser::ast::{Select, SetExpr, Statement, TableFactor, TableWithJoins};
+use sqlparser::{
+    ast::{Select, SetExpr, Statement},
+    dialect::MySqlDialect,
+};
 
 use super::{
-    analysis::{Reader, plain_table},
+    analysis::{Reader, factors, plain_tables},
     functions::groups,
+    lexer::tokenize,
     quote,
-    statement::Locking,
+    statement::{LockedRows, Locking},
 };
 use crate::at::{
     named::Expected,
@@ -21,6 +25,14 @@ pub(super) struct LockingClause {
     wait: Wait,
     /// The index of the first token after the clause.
     next: usize,
+}
+
+/// Where the SELECT with the locking clause is in its statement.
+#[derive(Clone, Copy, PartialEq)]
+enum Place {
+    Outermost,
+    Subquery,
+    Exists,
 }
 
 fn refuse(part: &str) -> Unsupported {
@@ -65,13 +77,70 @@ impl Reader<'_> {
 
     /// Analyzes a locking read whose first locking clause is at the token `start`.
     pub(super) fn locking_read(&self, start: usize) -> Result<Locking, Unsupported> {
+        self.no_reserved_names()?;
+        if self.tokens[start].depth == 0 {
+            self.locking_select(start, Place::Outermost)
+        } else {
+            self.locking_subquery(start)
+        }
+    }
+
+    /// Analyzes a statement such as `SELECT COUNT(*) FROM (SELECT … FOR UPDATE) AS t`. No table may
+    /// be outside the subquery, so that its rows can be found without the rest of the statement.
+    fn locking_subquery(&self, start: usize) -> Result<Locking, Unsupported> {
+        let all = self.tokens.len();
+        let is_outside = |&at: &usize| self.tokens[at].depth < self.tokens[start].depth;
+        let open = (0..start)
+            .rfind(is_outside)
+            .expect("parentheses are balanced");
+        let close = (start..all)
+            .find(is_outside)
+            .expect("parentheses are balanced");
+        let outside = self.uses((0..=open).chain(close..all))?;
+        if !outside.tables.is_empty()
+            || !outside.with_queries.is_empty()
+            || (close..all).any(|at| self.locking_clause(at).is_some())
+        {
+            return Err(refuse(
+                "its subquery locks rows, and it has other tables or locking clauses",
+            ));
+        }
+        let inside = self.tokens[open].span.end..self.tokens[close].span.start;
+        let inner = Reader::new(&self.sql[inside.clone()], tokenize, MySqlDialect {})?;
+        let inner = inner.ok_or_else(|| self.parser_mismatch())?;
+        let place = if self.follows(open, &["EXISTS"]) {
+            Place::Exists
+        } else {
+            Place::Subquery
+        };
+        let mut read = inner.locking_select(start - open - 1, place)?;
+        read.uses.functions.extend(outside.functions);
+        if let LockedRows::Merged(rows) = &mut read.rows {
+            self.keeps_found_rows()?;
+            rows.parameters_before += self.clause(0..inside.start).parameters;
+            rows.parameters_after += self.clause(inside.end..self.end()).parameters;
+        }
+        Ok(read)
+    }
+
+    /// Refuses SQL_CALC_FOUND_ROWS, for a statement that the agent follows with a query of its own.
+    fn keeps_found_rows(&self) -> Result<(), Unsupported> {
+        if self.has_keyword("SQL_CALC_FOUND_ROWS") {
+            return Err(refuse(
+                "it combines SQL_CALC_FOUND_ROWS with grouping or a locking subquery",
+            ));
+        }
+        Ok(())
+    }
+
+    fn locking_select(&self, start: usize, place: Place) -> Result<Locking, Unsupported> {
         let mut clauses = Vec::new();
         let mut next = start;
         while let Some(clause) = self.locking_clause(next) {
             next = clause.next;
             clauses.push(clause);
         }
-        if self.tokens[start].depth > 0 || next < self.tokens.len() {
+        if clauses.is_empty() || next < self.tokens.len() {
             return Err(refuse(
                 "the locking clause is not at the end of the statement",
             ));
@@ -83,7 +152,6 @@ impl Reader<'_> {
                 "give all of them the same option",
             ));
         }
-        self.no_reserved_names()?;
         let statement = self.tree_of(&self.sql[..self.tokens[start].span.start])?;
         let Statement::Query(query) = &statement else {
             return Err(self.parser_mismatch());
@@ -91,19 +159,29 @@ impl Reader<'_> {
         let (SetExpr::Select(select), None) = (&*query.body, &query.with) else {
             return Err(refuse("the locking read is not a plain SELECT"));
         };
-        if groups(select) {
-            return Err(refuse("the locking read groups or aggregates rows"));
-        }
         let tables = locked_tables(select, &clauses)?;
-        let from = self.find(0, "SELECT").and_then(|at| self.find(at, "FROM"));
+        let is_from = |&at: &usize| self.tokens[at].depth == 0 && self.is_keyword(at, &["FROM"]);
+        let from = (0..start).find(is_from);
         let from = from.ok_or_else(|| self.parser_mismatch())?;
+        let rows = if place == Place::Outermost && !groups(select) {
+            LockedRows::Returned {
+                select_list_end: self.tokens[from].span.start,
+                end: self.end(),
+            }
+        } else if wait == Wait::Skip {
+            return Err(refuse(
+                "it combines SKIP LOCKED with grouping or a subquery",
+            ));
+        } else {
+            self.keeps_found_rows()?;
+            LockedRows::Merged(self.merged_rows(select, (from, start), place == Place::Exists)?)
+        };
         Ok(Locking {
             tables,
             expected: Expected::of_condition(select.selection.as_ref()),
             uses: self.uses(0..self.tokens.len())?,
             wait,
-            select_list_end: self.tokens[from].span.start,
-            end: self.end(),
+            rows,
         })
     }
 }
@@ -114,16 +192,9 @@ fn locked_tables(
 ) -> Result<Vec<LockedTable>, Unsupported> {
     let everything = clauses.iter().any(|clause| clause.of.is_empty());
     let named: Vec<&String> = clauses.iter().flat_map(|clause| &clause.of).collect();
-    let mut factors = Vec::new();
-    for from in &select.from {
-        flatten(from, &mut factors);
-    }
-    let plain = factors.iter().filter_map(|factor| plain_table(factor).ok());
-    let mut tables: Vec<LockedTable> = plain
-        .map(|(table, reference)| LockedTable { table, reference })
-        .collect();
+    let mut tables = plain_tables(&select.from);
     let is_plain = |name: &&String| tables.iter().any(|t| t.reference.to_lowercase() == **name);
-    if everything && tables.len() < factors.len() || !named.iter().all(is_plain) {
+    if everything && tables.len() < factors(&select.from).len() || !named.iter().all(is_plain) {
         return Err(refuse(
             "the locking read covers something other than a plain table",
         ));
@@ -133,18 +204,4 @@ fn locked_tables(
         return Err(refuse("the locking read does not refer to any table"));
     }
     Ok(tables)
-}
-
-/// Collects the joined table factors, including those in parentheses.
-fn flatten<'a>(from: &'a TableWithJoins, factors: &mut Vec<&'a TableFactor>) {
-    let joined = from.joins.iter().map(|join| &join.relation);
-    for factor in std::iter::once(&from.relation).chain(joined) {
-        match factor {
-            TableFactor::NestedJoin {
-                table_with_joins,
-                alias: None,
-            } => flatten(table_with_joins, factors),
-            _ => factors.push(factor),
-        }
-    }
 }

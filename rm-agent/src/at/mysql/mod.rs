@@ -6,6 +6,7 @@ pub(crate) mod functions;
 pub(crate) mod insert;
 pub(crate) mod lexer;
 mod locking;
+pub(crate) mod merged;
 pub(crate) mod routine;
 pub(crate) mod statement;
 pub(crate) mod text;

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::{insert::InsertParts, uses::Uses};
+use super::{insert::InsertParts, merged::MergedRows, uses::Uses};
 use crate::at::{
     escrow::Deltas,
     named::Expected,
@@ -18,6 +18,16 @@ pub(crate) enum Analysis {
     Locking(Locking),
     /// INSERT, UPDATE or DELETE of one table.
     Write(Box<Write>),
+    /// An UPDATE with joins that can only be analyzed once its assigned columns are qualified.
+    Unqualified(Unqualified),
+}
+
+/// The assigned columns that an UPDATE does not qualify, and the tables that they may belong to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Unqualified {
+    /// Each column's offset in the text, and its name.
+    pub(crate) columns: Vec<(usize, String)>,
+    pub(crate) tables: Vec<LockedTable>,
 }
 
 /// A SELECT that takes row locks in the database.
@@ -27,10 +37,20 @@ pub(crate) struct Locking {
     pub(crate) expected: Expected,
     pub(crate) uses: Uses,
     pub(crate) wait: Wait,
-    /// The offset in the text, right after the select list, at which the agent adds its own output
-    /// columns.
-    pub(crate) select_list_end: usize,
-    pub(crate) end: usize,
+    pub(crate) rows: LockedRows,
+}
+
+/// How the result of a locking read relates to the rows that it locks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum LockedRows {
+    /// Each result row consists of locked rows.
+    Returned {
+        /// The offset in the text, right after the select list, at which the agent adds its own
+        /// output columns.
+        select_list_end: usize,
+        end: usize,
+    },
+    Merged(MergedRows),
 }
 
 /// A clause of the user's text and how many parameters it has.

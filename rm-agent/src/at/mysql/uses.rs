@@ -4,7 +4,7 @@
 //! rules here err on one side only: a name that they take for a table or a function by mistake is
 //! looked up in the catalog.
 
-use std::{collections::BTreeSet, fmt, ops::Range};
+use std::{collections::BTreeSet, fmt};
 
 use super::{
     analysis::Reader,
@@ -71,7 +71,7 @@ struct Level {
 
 impl Reader<'_> {
     /// Returns the tables and functions that these tokens use.
-    pub(super) fn uses(&self, tokens: Range<usize>) -> Result<Uses, Unsupported> {
+    pub(super) fn uses(&self, tokens: impl Iterator<Item = usize>) -> Result<Uses, Unsupported> {
         let mut uses = Uses::default();
         let (mut level, mut outer) = (Level::default(), Vec::new());
         let mut expects_table = false;

@@ -19,6 +19,7 @@ use super::{
     plan::{consume_parameters, refuse},
     run::{Progress, key, read_by_key, row_error},
     undone::Dependence,
+    view::{SimpleView, whole_rows},
 };
 use crate::{
     at::{
@@ -42,6 +43,10 @@ use crate::{
 pub(in crate::store) struct ChangePlan {
     kind: WriteKind,
     pub(super) table: Arc<Table>,
+    /// The view that the statement names, if it does not name the table.
+    pub(super) view: Option<Arc<SimpleView>>,
+    /// What `locking_sql` returns: the table's rows, or only their keys from the view.
+    locked: Arc<Table>,
     /// The query that locks and reads the rows. It takes all the user's parameters.
     locking_sql: String,
     /// The key columns that an UPDATE assigns, each with the output column that holds its new
@@ -72,6 +77,7 @@ impl ChangePlan {
         sql: &str,
         write: &Write,
         table: &Arc<Table>,
+        view: Option<Arc<SimpleView>>,
         cascade: Option<Cascade>,
     ) -> Result<Self, Error> {
         if write.joins && write.returning.is_some() {
@@ -81,12 +87,17 @@ impl ChangePlan {
             ));
         }
         let text = Text { sql, write };
-        let (locking_sql, new_keys) = text.locking(table)?;
-        let (before_keys, after_keys) = text.restricted_to_keys(table);
+        let locked = view
+            .as_ref()
+            .map_or_else(|| Arc::clone(table), |view| view.keys(table));
+        let (locking_sql, new_keys) = text.locking(&locked)?;
+        let (before_keys, after_keys) = text.restricted_to_keys(&locked);
         let keeps_joins = write.joins && write.kind == WriteKind::Update;
         Ok(Self {
             kind: write.kind,
             table: Arc::clone(table),
+            view,
+            locked,
             locking_sql,
             new_keys,
             before_keys,
@@ -137,7 +148,10 @@ impl ChangePlan {
     ) -> Result<Vec<Step>, sqlx::Error> {
         let table = &self.table;
         let reading = statement.with_text(self.locking_sql.clone(), statement.arguments());
-        let (before, moved) = self.lock(connection, reading).await?;
+        let (mut before, moved) = self.lock(connection, reading).await?;
+        if self.view.is_some() && !before.is_empty() {
+            before = whole_rows(connection, table, before).await?;
+        }
         for row in &before {
             progress.found.add(table, Some(row));
         }
@@ -238,7 +252,7 @@ impl ChangePlan {
         connection: &mut MySqlConnection,
         reading: Statement,
     ) -> Result<(Vec<RowImage>, Vec<RowImage>), sqlx::Error> {
-        let table = &self.table;
+        let table = &self.locked;
         let mut found: BTreeSet<Vec<Value>> = BTreeSet::new();
         let (mut before, mut moved) = (Vec::new(), Vec::new());
         reading

@@ -29,6 +29,7 @@ use super::{
     run::{Progress, row_error},
     server::Server,
     undone::Dependence,
+    view::SimpleView,
 };
 use crate::{
     at::{
@@ -36,7 +37,7 @@ use crate::{
         image::RowImage,
         lock_key::LockKeys,
         mysql::{
-            insert::{InsertParts, OnConflict},
+            insert::{Cell, CellKind, InsertParts, OnConflict},
             statement::Write,
         },
         table::Table,
@@ -64,6 +65,8 @@ fn max_rows_per_statement(table: &Table) -> usize {
 #[derive(Debug)]
 pub(in crate::store) struct InsertPlan {
     pub(super) table: Arc<Table>,
+    /// The view that the statement names, if it does not name the table.
+    pub(super) view: Option<Arc<SimpleView>>,
     /// The columns that are assigned if the statement has no column list.
     pub(super) visible: Vec<String>,
     pub(super) misses: Misses,
@@ -137,6 +140,7 @@ impl InsertPlan {
         write: &Write,
         parts: &InsertParts,
         info: &TableInfo,
+        view: Option<Arc<SimpleView>>,
         cascade: Option<Cascade>,
     ) -> Result<Self, Error> {
         let table = Arc::clone(&info.table);
@@ -149,12 +153,18 @@ impl InsertPlan {
             sql.replace_range(word.clone(), "INSERT ");
         }
         let images = match info.server {
+            // RETURNING would show only the view's columns.
+            _ if view.is_some() => Images::ByKey(ByKey::new(&sql, write, parts, info)?),
             Server::MariaDb => Images::on_mariadb(&sql, write, parts, info)?,
             Server::MySql => Images::on_mysql(&sql, write, parts, info)?,
         };
         Ok(Self {
             table,
-            visible: info.visible.clone(),
+            visible: view
+                .as_ref()
+                .map_or(&info.visible, |view| &view.columns)
+                .clone(),
+            view,
             misses: Misses::new(write.expected),
             dependence: Dependence::of(&sql, write),
             replace_plan,
@@ -239,7 +249,7 @@ fn add_result(steps: Vec<Step>, earlier: MySqlQueryResult) -> Vec<Step> {
 }
 
 /// Who supplies the `AUTO_INCREMENT` value, according to the statement text.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 enum Generated {
     /// The table has no `AUTO_INCREMENT` column.
     Never,
@@ -247,12 +257,13 @@ enum Generated {
     Always(usize),
     /// The statement supplies the value for every row. Holds the column's position.
     Given(usize),
+    /// The statement supplies the value for some rows. Holds the column's position, and for each row
+    /// whether its value is generated.
+    Mixed(usize, Vec<bool>),
 }
 
 impl Generated {
     fn of(parts: &InsertParts, info: &TableInfo) -> Result<Self, Error> {
-        use crate::at::mysql::insert::CellKind;
-
         let Some(position) = info.auto_increment else {
             return Ok(Self::Never);
         };
@@ -271,14 +282,14 @@ impl Generated {
             )
         };
         let rows = parts.rows.as_ref().ok_or_else(unclear)?;
-        let absent = rows.iter().filter(|row| {
-            let cell = row.get(place);
-            cell.is_none_or(|cell| cell.kind == CellKind::Absent)
-        });
-        match absent.count() {
-            0 => Ok(Self::Given(position)),
-            all if all == rows.len() => Ok(Self::Always(position)),
-            _ => Err(unclear()),
+        let is_absent = |row: &Vec<Cell>| row.get(place).is_none_or(|c| c.kind == CellKind::Absent);
+        let absent: Vec<bool> = rows.iter().map(is_absent).collect();
+        match (absent.contains(&true), absent.contains(&false)) {
+            (false, _) => Ok(Self::Given(position)),
+            (true, false) => Ok(Self::Always(position)),
+            // RETURNING leaves out the skipped rows, so the others cannot be matched to the text.
+            _ if parts.conflict == OnConflict::Ignore => Err(unclear()),
+            _ => Ok(Self::Mixed(position, absent)),
         }
     }
 }

@@ -1,15 +1,21 @@
 //! Runs SELECT … FOR UPDATE and shared locking reads in a branch.
 
+mod merged;
+
 use std::sync::Arc;
 
 use sqlx::MySqlConnection;
 
+use self::merged::KeyQuery;
 use super::{AtPool, Branch, Statement, Step, images, missed::Misses};
 use crate::{
     at::{
         image::RowImage,
         lock_key::{LockKeys, named_keys},
-        mysql::{statement::Locking, types::Class},
+        mysql::{
+            statement::{LockedRows, Locking},
+            types::Class,
+        },
         statement::Wait,
         table::Table,
     },
@@ -17,10 +23,10 @@ use crate::{
     store::transaction::{lock_check::LockCheck, missed::NamedRows, watch::Watch},
 };
 
-/// The plan for a locking read, which returns its rows' keys in extra trailing columns.
+/// The plan for a locking read.
 #[derive(Debug)]
 pub(in crate::store) struct LockingPlan {
-    pub(super) sql: String,
+    keys: Keys,
     /// The locked tables, in the order of their key columns in the output.
     pub(super) tables: Vec<Arc<Table>>,
     pub(super) wait: Wait,
@@ -28,6 +34,17 @@ pub(in crate::store) struct LockingPlan {
     /// is always at least one.
     pub(super) misses: Vec<Misses>,
 }
+
+/// The query that has the keys of the locked rows in its trailing columns.
+#[derive(Debug)]
+enum Keys {
+    /// The user's statement, with a longer select list.
+    Appended(String),
+    Separate(KeyQuery),
+}
+
+/// The row locks of each row that a query returned.
+type RowLocks = Vec<Vec<LockKey>>;
 
 /// The columns from which a row's lock is named: the primary key, and its collation weights.
 pub(super) fn lock_columns(table: &Table) -> Vec<usize> {
@@ -44,8 +61,7 @@ pub(super) fn lock_columns(table: &Table) -> Vec<usize> {
 }
 
 impl LockingPlan {
-    /// Extends the statement's select list with the keys of the rows that it locks. `tables` holds
-    /// the metadata of the tables in `read`, in the same order.
+    /// `tables` holds the metadata of the tables in `read`, in the same order.
     pub(super) fn new(sql: &str, read: &Locking, tables: Vec<Arc<Table>>) -> Self {
         let outputs = tables.iter().zip(&read.tables).flat_map(|(table, named)| {
             let output =
@@ -56,12 +72,19 @@ impl LockingPlan {
         for (number, output) in outputs.enumerate() {
             list += &format!(", {output} AS accede_lock{number}");
         }
-        Self {
-            sql: format!(
+        let keys = match &read.rows {
+            &LockedRows::Returned {
+                select_list_end,
+                end,
+            } => Keys::Appended(format!(
                 "{}\n{list} {}",
-                sql[..read.select_list_end].trim_end(),
-                &sql[read.select_list_end..read.end]
-            ),
+                sql[..select_list_end].trim_end(),
+                &sql[select_list_end..end]
+            )),
+            LockedRows::Merged(rows) => Keys::Separate(KeyQuery::new(rows, &list, &tables)),
+        };
+        Self {
+            keys,
             tables,
             wait: read.wait,
             misses: read
@@ -69,6 +92,14 @@ impl LockingPlan {
                 .iter()
                 .map(|_| Misses::new(read.expected))
                 .collect(),
+        }
+    }
+
+    /// A query with the statement's parameters whose condition selects the locked rows.
+    pub(super) fn search<'a>(&'a self, statement: &'a Statement) -> &'a str {
+        match &self.keys {
+            Keys::Appended(_) => statement.sql.as_str(),
+            Keys::Separate(query) => &query.search,
         }
     }
 
@@ -82,14 +113,42 @@ impl LockingPlan {
         branch: &Branch,
         found: &mut NamedRows,
     ) -> Result<Vec<Step>, sqlx::Error> {
+        let run = async {
+            match &self.keys {
+                Keys::Appended(sql) => self.read(connection, statement, sql, true, found).await,
+                Keys::Separate(query) => query.run(self, connection, statement, found).await,
+            }
+        };
+        let (steps, rows) = watch.over(run).await?;
+        let check = LockCheck {
+            pool,
+            branch,
+            wait: self.wait,
+        };
+        Ok(check
+            .filter(statement.notes.as_deref(), steps, &rows)
+            .await?)
+    }
+
+    /// Runs the query `sql`, which ends with the keys. `is_answer` says that its rows are the user's.
+    async fn read(
+        &self,
+        connection: &mut MySqlConnection,
+        statement: &Statement,
+        sql: &str,
+        is_answer: bool,
+        found: &mut NamedRows,
+    ) -> Result<(Vec<Step>, RowLocks), sqlx::Error> {
         use sqlx::Row as _;
 
         let columns: Vec<Vec<usize>> = self.tables.iter().map(|t| lock_columns(t)).collect();
         let added: usize = columns.iter().map(Vec::len).sum();
-        let mut rows: Vec<Vec<LockKey>> = Vec::new();
-        statement.note(|answer| answer.added_columns = added);
-        let locking = statement.with_text(self.sql.clone(), statement.arguments());
-        let run = locking.run(connection, true, |row| {
+        let mut rows = Vec::new();
+        if is_answer {
+            statement.note(|answer| answer.added_columns = added);
+        }
+        let locking = statement.with_text(sql.to_owned(), statement.arguments());
+        let run = locking.run(connection, is_answer, |row| {
             let mut index = row.len().saturating_sub(added);
             let mut keys = LockKeys::default();
             for (number, (table, columns)) in self.tables.iter().zip(&columns).enumerate() {
@@ -115,14 +174,7 @@ impl LockingPlan {
             rows.push(keys.exclusive.into_iter().map(Into::into).collect());
             Ok(())
         });
-        let steps = watch.over(run).await?;
-        let check = LockCheck {
-            pool,
-            branch,
-            wait: self.wait,
-        };
-        Ok(check
-            .filter(statement.notes.as_deref(), steps, &rows)
-            .await?)
+        let steps = run.await?;
+        Ok((steps, rows))
     }
 }

@@ -16,6 +16,7 @@ use crate::{
     at::{
         image::RowImage,
         lock_key::{LockKeys, named_keys},
+        mysql::analysis::parsable,
         named::{
             RowSelection,
             mysql::{NamedImages, named_images},
@@ -91,7 +92,7 @@ impl AtConnection {
         // A column in the WHERE clause may belong to any joined table that has a column of that
         // name.
         for (table, misses) in plan.tables.iter().zip(&plan.misses) {
-            let make = |which| named(statement, which, table, &[]);
+            let make = |which| named(plan.search(statement), which, table, &[]);
             if let Some(query) = misses.query(found.rows, plan.wait, make) {
                 let named = self.named_locks(statement, &query, table).await?;
                 keys.merge(found.missed(named));
@@ -138,7 +139,7 @@ impl AtConnection {
                 {
                     let mut keys = LockKeys::default();
                     for &reason in constraint_failure.reasons() {
-                        if let Some(query) = named(statement, reason, table, visible) {
+                        if let Some(query) = named(statement.sql.as_str(), reason, table, visible) {
                             let named = self.named_locks(statement, &query, table).await?;
                             keys.merge(constraint_failure.locks(reason, named));
                         }
@@ -148,7 +149,7 @@ impl AtConnection {
                 return Err(error);
             }
         };
-        let make = |which| named(statement, which, table, visible);
+        let make = |which| named(statement.sql.as_str(), which, table, visible);
         let Some(query) = misses.query(progress.found.rows, Wait::Block, make) else {
             return Ok(steps);
         };
@@ -225,13 +226,18 @@ impl AtConnection {
 }
 
 fn named(
-    statement: &Statement,
+    sql: &str,
     which: RowSelection,
     table: &Table,
     visible: &[String],
 ) -> Option<Arc<NamedImages>> {
-    let sql = statement.sql.as_str();
-    named_images(sql, which, (table, visible), &lock_columns(table)).map(Arc::new)
+    named_images(
+        &parsable(sql),
+        which,
+        (table, visible),
+        &lock_columns(table),
+    )
+    .map(Arc::new)
 }
 
 impl WritePlan {

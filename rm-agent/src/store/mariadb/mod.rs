@@ -31,6 +31,7 @@ mod session;
 mod start_check;
 mod triggers;
 mod undone;
+mod view;
 mod xa;
 
 use sqlx::MySql;

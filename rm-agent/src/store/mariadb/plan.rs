@@ -2,10 +2,13 @@
 //! it and caches the result.
 
 mod checks;
+mod joins;
 mod reads;
 mod tables;
+mod views;
 
 use std::{
+    borrow::Cow,
     collections::HashMap,
     sync::{Arc, OnceLock},
     time::Instant,
@@ -22,6 +25,7 @@ use super::{
     locking::LockingPlan,
     server::Server,
     triggers,
+    view::SimpleView,
 };
 use crate::{
     at::{
@@ -73,6 +77,8 @@ pub(super) struct Planner {
     allowed: Allowed,
     plans: MetadataCache<Arc<str>, Arc<Plan>>,
     tables: MetadataCache<TableName, Arc<TableInfo>>,
+    /// The views that statements write or lock.
+    views: MetadataCache<TableName, Arc<SimpleView>>,
     /// The names that are known to be safe to use: tables, and views and functions that cannot write.
     harmless: MetadataCache<reads::Used, ()>,
     /// Foreign keys, by the schema that they reference.
@@ -130,6 +136,7 @@ impl Planner {
             renewal: Renewal::default(),
             plans: MetadataCache::new(limits::MAX_REMEMBERED_STATEMENTS),
             tables: MetadataCache::new(limits::MAX_REMEMBERED_TABLES),
+            views: MetadataCache::new(limits::MAX_REMEMBERED_TABLES),
             harmless: MetadataCache::new(limits::MAX_REMEMBERED_TABLES),
             references: MetadataCache::new(limits::MAX_REMEMBERED_TABLES),
             guarded: Mutex::default(),
@@ -180,30 +187,35 @@ impl Planner {
         sql: &str,
         connection: &mut MySqlConnection,
     ) -> Result<(Arc<Plan>, Instant), Error> {
-        let analysis = analysis::analyse(sql).map_err(|found| refuse(found.part, found.advice))?;
         self.renewal.start(self);
         let mut age = Age::now();
-        let uses = match &analysis {
-            Analysis::Read(uses) => uses,
-            Analysis::Locking(read) => &read.uses,
-            Analysis::Write(write) => &write.uses,
-        };
-        self.check_uses(uses, connection, &mut age).await?;
-        let plan = match &analysis {
-            Analysis::Read(_) => Plan::Read,
-            Analysis::Locking(read) => {
-                let mut tables = Vec::new();
-                for locked in &read.tables {
-                    let info = self.table(&locked.table, connection, &mut age).await?;
-                    check_obstacle(&info)?;
-                    tables.push(Arc::clone(&info.table));
+        let mut sql = Cow::from(sql);
+        let plan = loop {
+            match analysis::analyse(&sql).map_err(|found| refuse(found.part, found.advice))? {
+                Analysis::Read(uses) => {
+                    self.check_uses(&uses, connection, &mut age).await?;
+                    break Plan::Read;
                 }
-                Plan::Locking(LockingPlan::new(sql, read, tables))
-            }
-            Analysis::Write(write) => {
-                let info = self.table(&write.table, connection, &mut age).await?;
-                self.plan_write(sql, write, &info, connection, &mut age)
-                    .await?
+                Analysis::Locking(read) => {
+                    self.check_uses(&read.uses, connection, &mut age).await?;
+                    let mut tables = Vec::new();
+                    for locked in &read.tables {
+                        let (info, _) = self.target(&locked.table, connection, &mut age).await?;
+                        check_obstacle(&info)?;
+                        tables.push(Arc::clone(&info.table));
+                    }
+                    break Plan::Locking(LockingPlan::new(&sql, &read, tables));
+                }
+                Analysis::Write(write) => {
+                    self.check_uses(&write.uses, connection, &mut age).await?;
+                    break self.plan_write(&sql, write, connection, &mut age).await?;
+                }
+                Analysis::Unqualified(update) => {
+                    sql = self
+                        .qualify(&sql, &update, connection, &mut age)
+                        .await?
+                        .into();
+                }
             }
         };
         Ok((Arc::new(plan), age.oldest))
@@ -212,11 +224,15 @@ impl Planner {
     async fn plan_write(
         &self,
         sql: &str,
-        write: &Write,
-        info: &TableInfo,
+        mut write: Box<Write>,
         connection: &mut MySqlConnection,
         age: &mut Age,
     ) -> Result<Plan, Error> {
+        let (info, view) = self.target(&write.table, connection, age).await?;
+        if let Some(view) = &view {
+            view.translate(&mut write, &info.table)?;
+        }
+        let (write, info) = (&*write, &*info);
         check_write(&self.allowed, write, info)?;
         let table = &info.table;
         let deleted = if deletes(write) {
@@ -234,8 +250,10 @@ impl Planner {
             ));
         }
         let plan = match &write.insert {
-            Some(parts) => WritePlan::Insert(InsertPlan::new(sql, write, parts, info, deleted)?),
-            None => WritePlan::Change(ChangePlan::new(sql, write, table, deleted)?),
+            Some(parts) => {
+                WritePlan::Insert(InsertPlan::new(sql, write, parts, info, view, deleted)?)
+            }
+            None => WritePlan::Change(ChangePlan::new(sql, write, table, view, deleted)?),
         };
         let Some(effect) = update_of(write, table) else {
             return Ok(Plan::Write(plan));

@@ -56,13 +56,21 @@ pub(super) async fn write(
     progress: &mut Progress,
 ) -> Result<Vec<Step>, sqlx::Error> {
     let mark = branch.changes.mark();
-    let done = match plan {
+    let mut done = match plan {
         WritePlan::Change(plan) => {
             let changes = &mut branch.changes;
             plan.run(connection, statement, changes, progress).await
         }
         WritePlan::Insert(plan) => plan.run(connection, statement, branch, progress).await,
     };
+    let view = match plan {
+        WritePlan::Change(plan) => &plan.view,
+        WritePlan::Insert(plan) => &plan.view,
+    };
+    // A redefined view also explains rows that were not found after the write.
+    if let (Some(view), true) = (view, progress.wrote) {
+        done = view.check_unchanged(connection).await.and(done);
+    }
     let done = done.and_then(|steps| Ok(branch.changes.end_statement().map(|()| steps)?));
     if done.is_err() {
         branch.changes.roll_back_to_mark(mark);

@@ -86,6 +86,10 @@ fn finds_the_written_table_of_a_join() {
             "DELETE FROM t USING t JOIN o USING (id)",
             "t JOIN o USING (id)",
         ),
+        ("UPDATE o, t a, p SET a.v = 1, a.w = 2", "o, t a, p "),
+        ("UPDATE d.o, d.t SET d.t.v = 1", "d.o, d.t "),
+        ("DELETE FROM t USING o, t", "o, t"),
+        ("DELETE t FROM o, t", "o, t"),
     ] {
         let found = write(sql);
         assert!(found.joins, "{sql}");
@@ -180,15 +184,11 @@ fn refusal_names_the_unsupported_part() {
         ),
         ("INSERT DELAYED INTO t VALUES (1)", ""),
         ("UPDATE IGNORE t SET a = 1", "UPDATE IGNORE"),
-        ("UPDATE t, o SET t.a = 1", ""),
         (
             "UPDATE t JOIN o USING (id) SET t.a = 1, o.b = 2",
-            "a single table to write",
+            "several tables",
         ),
-        (
-            "UPDATE t JOIN o USING (id) SET a = 1",
-            "a single table to write",
-        ),
+        ("UPDATE d.t, e.t SET e.t.a = 1", "not a single plain table"),
         ("DELETE t, o FROM t JOIN o USING (id)", "several tables"),
         ("DELETE t FROM t JOIN o USING (id) LIMIT 1", ""),
         ("TRUNCATE t", "TRUNCATE"),
@@ -209,10 +209,21 @@ fn refusal_names_the_unsupported_part() {
         ("SELECT 1; DELETE FROM t", "several statements"),
         ("/*! DELETE FROM t */", "an executable comment"),
         ("UPDATE t SET accede_x = 1", "the name accede_x"),
-        ("SELECT count(*) FROM t FOR UPDATE", "aggregates"),
         (
-            "SELECT * FROM (SELECT * FROM t FOR UPDATE) x",
-            "not at the end",
+            "SELECT count(*) FROM t FOR UPDATE SKIP LOCKED",
+            "SKIP LOCKED",
+        ),
+        (
+            "SELECT * FROM (SELECT * FROM t FOR UPDATE) x, t",
+            "other tables",
+        ),
+        (
+            "SELECT * FROM t WHERE a IN (SELECT a FROM t FOR UPDATE)",
+            "other tables",
+        ),
+        (
+            "SELECT (SELECT a FROM t FOR UPDATE), (SELECT 1 FOR UPDATE)",
+            "other tables",
         ),
     ] {
         let found = refusal(sql);

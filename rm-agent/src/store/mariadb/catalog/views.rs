@@ -21,6 +21,7 @@ pub(in crate::store::mariadb) struct View {
     pub(in crate::store::mariadb) is_foreign: bool,
     /// The view's SQL; empty if the user is not allowed to see it.
     pub(in crate::store::mariadb) definition: String,
+    pub(in crate::store::mariadb) is_updatable: bool,
 }
 
 pub(in crate::store::mariadb) async fn relation(
@@ -42,18 +43,30 @@ pub(in crate::store::mariadb) async fn relation(
         return Ok(Relation::Table);
     }
     let schema = required(&found, 1)?;
-    let definition = query(
-        "SELECT VIEW_DEFINITION FROM information_schema.VIEWS
-         WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ?",
-    )
-    .bind(&*schema)
-    .bind(&*name.name)
-    .fetch_optional(connection)
-    .await?;
-    let definition = definition.map(|row| required(&row, 0)).transpose()?;
+    let definition = definition(connection, &schema, &name.name).await?;
+    let (definition, is_updatable) = definition.unwrap_or_default();
     Ok(Relation::View(View {
         is_foreign: schema != required(&found, 2)?,
         schema,
-        definition: definition.unwrap_or_default(),
+        definition,
+        is_updatable,
     }))
+}
+
+/// A view's SQL and whether it is updatable; `None` if there is no such view.
+pub(in crate::store::mariadb) async fn definition(
+    connection: &mut MySqlConnection,
+    schema: &str,
+    name: &str,
+) -> Result<Option<(String, bool)>, sqlx::Error> {
+    let found = query(
+        "SELECT VIEW_DEFINITION, IS_UPDATABLE FROM information_schema.VIEWS
+         WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ?",
+    )
+    .bind(schema)
+    .bind(name)
+    .fetch_optional(connection)
+    .await?;
+    let Some(found) = found else { return Ok(None) };
+    Ok(Some((required(&found, 0)?, required(&found, 1)? == "YES")))
 }

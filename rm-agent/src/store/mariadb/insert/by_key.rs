@@ -9,7 +9,7 @@ use crate::{
     at::{
         image::RowImage,
         mysql::{
-            insert::{Cell, CellKind, InsertParts},
+            insert::{Cell, CellKind, InsertParts, OnConflict},
             quote,
             statement::Write,
             types::Class,
@@ -41,7 +41,21 @@ pub(super) struct NamedRows {
     kept: Vec<Range<usize>>,
     /// The key column that the database generates.
     pub(super) generated: Option<usize>,
+    pub(super) mixed: Option<Mixed>,
     pub(super) rows: usize,
+}
+
+/// An INSERT that gives the `AUTO_INCREMENT` key in some rows, which the condition selects, and has it
+/// generated in the others.
+///
+/// The server reserves as many keys as the statement has rows, so no other session gets those that
+/// follow the first. They are used in order, unless a given key is larger than the next one. Some
+/// rows are then not found, and the statement fails.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Mixed {
+    column: usize,
+    /// How many rows have their key generated.
+    pub(super) generated: usize,
 }
 
 impl NamedRows {
@@ -81,12 +95,21 @@ impl NamedRows {
                 ));
             }
         }
-        let generated = info
-            .auto_increment
-            .filter(|position| table.key.contains(position))
-            .filter(|&position| {
-                rows.len() == 1 && !needs_given_key || is_generated(rows, place(position))
-            });
+        let serial = info.auto_increment.filter(|p| table.key.contains(p));
+        let generates = |row: &&Vec<Cell>| serial.is_some_and(|p| is_generated(row, place(p)));
+        let generating = rows.iter().filter(generates).count();
+        let generated =
+            serial.filter(|_| rows.len() == 1 && !needs_given_key || generating == rows.len());
+        // MariaDB has RETURNING for this. With IGNORE, the result does not show whether any key was
+        // generated.
+        let can_mix = info.server == Server::MySql
+            && !needs_given_key
+            && parts.conflict != OnConflict::Ignore;
+        let mixed = serial.filter(|_| can_mix && generated.is_none() && generating > 0);
+        let mixed = mixed.map(|column| Mixed {
+            column,
+            generated: generating,
+        });
         let mut alternatives = Vec::with_capacity(rows.len());
         let mut parameters = false;
         let mut kept = Vec::new();
@@ -96,14 +119,24 @@ impl NamedRows {
             .copied()
             .filter(|position| Some(*position) != generated)
             .collect();
+        // The parameters that the alternatives use, and those after them that they must still skip.
+        let (mut taken, mut unused) = (0, 0);
         if !others.is_empty() {
             parameters = rows.iter().flatten().any(|cell| cell.parameters > 0);
             for row in rows {
-                alternatives.push(row_condition(sql, row, &others, &place, info, &mut kept)?);
+                let own: usize = row.iter().map(|cell| cell.parameters).sum();
+                if mixed.is_some() && generates(&row) {
+                    unused += own;
+                    continue;
+                }
+                let mut terms = consume_parameters(unused);
+                let by_key = row_condition(sql, row, &others, &place, info, &mut kept)?;
+                terms.push(&by_key);
+                alternatives.push(terms.join(" AND "));
+                taken += std::mem::take(&mut unused) + own;
             }
         }
         let mut condition = alternatives.join(" OR ");
-        let taken: usize = rows.iter().flatten().map(|cell| cell.parameters).sum();
         if parameters && write.parameters > taken {
             let rest = consume_parameters(write.parameters - taken).join(" AND ");
             condition = format!("({condition}) AND {rest}");
@@ -115,6 +148,7 @@ impl NamedRows {
             parameters,
             kept,
             generated,
+            mixed,
             rows: rows.len(),
         })
     }
@@ -141,10 +175,24 @@ impl NamedRows {
         read_images(connection, reading, &self.table).await
     }
 
+    /// Whether a row of a statement with mixed keys has this `AUTO_INCREMENT` value.
+    pub(super) fn has_serial(&self, row: &RowImage, serial: u64) -> bool {
+        let digits = self
+            .mixed
+            .and_then(|mixed| row.values[mixed.column].as_deref());
+        digits.and_then(|digits| str::from_utf8(digits).ok()?.parse().ok()) == Some(serial)
+    }
+
     pub(super) fn not_found(&self) -> sqlx::Error {
         let reason = "the inserted rows were not found by the keys in the statement; pass key values that \
          need no conversion";
         match self.server {
+            _ if self.mixed.is_some() => row_error(
+                &self.table,
+                &format!(
+                    "{reason}, and list the rows with given keys before those with generated keys"
+                ),
+            ),
             Server::MariaDb => row_error(&self.table, &format!("{reason}, or add RETURNING")),
             Server::MySql => row_error(&self.table, reason),
         }
@@ -165,7 +213,8 @@ impl NamedRows {
         if !self.condition.is_empty() {
             conditions.push(format!("({})", self.condition));
         }
-        if let Some(column) = self.generated {
+        let mixed = self.mixed.filter(|_| inserted > 0);
+        if let Some(column) = self.generated.or(mixed.map(|mixed| mixed.column)) {
             let last = (inserted as u64).saturating_sub(1);
             let is_signed = self.table.columns[column].type_oid == Class::Signed as u32;
             let mut ids = Vec::new();
@@ -194,7 +243,8 @@ impl NamedRows {
             }
             .into());
         }
-        let sql = read_sql(&self.table, &conditions.join(" AND "));
+        let operator = if mixed.is_some() { " OR " } else { " AND " };
+        let sql = read_sql(&self.table, &conditions.join(operator));
         Ok(statement.with_text(sql, arguments).cached(true))
     }
 }
@@ -238,7 +288,8 @@ impl ByKey {
         progress.wrote = true;
         progress.found.rows = rows;
         let done = result(table, &steps)?;
-        let inserted = (done.last_insert_id(), rows, branch.session().increment);
+        let generated = self.rows.mixed.map_or(rows, |mixed| mixed.generated);
+        let inserted = (done.last_insert_id(), generated, branch.session().increment);
         let found = self.rows.read(connection, statement, inserted).await?;
         if found.len() != rows || done.rows_affected() != rows as u64 {
             return Err(self.rows.not_found());
@@ -263,11 +314,10 @@ pub(super) fn result<'a>(
         .ok_or_else(|| row_error(table, "the database did not report what it inserted"))
 }
 
-/// Whether the database generates the column's value in every row.
-fn is_generated(rows: &[Vec<Cell>], place: Option<usize>) -> bool {
-    let Some(place) = place else { return true };
-    let absent = |row: &Vec<Cell>| row.get(place).is_none_or(|c| c.kind == CellKind::Absent);
-    rows.iter().all(absent)
+/// Whether the database generates the value at this place in the row.
+fn is_generated(row: &[Cell], place: Option<usize>) -> bool {
+    let cell = place.and_then(|place| row.get(place));
+    cell.is_none_or(|cell| cell.kind == CellKind::Absent)
 }
 
 /// The condition that selects one row by its key. It takes all the row's parameters, in order.

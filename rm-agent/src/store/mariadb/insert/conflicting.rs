@@ -27,6 +27,7 @@ use crate::{
             insert::{InsertParts, OnConflict, OwnValue},
             quote,
             statement::Write,
+            types::is_timestamp,
         },
         table::Table,
     },
@@ -250,7 +251,17 @@ impl ConflictingInsert {
         let knows = self.rows.generated.is_some() || existing.is_some();
         let mut after = Rows::new();
         if run.inserted > 0 || self.moves {
-            let inserted = (run.first, run.inserted, increment);
+            let mut generated = self
+                .rows
+                .mixed
+                .map_or(run.inserted, |mixed| mixed.generated);
+            if let (Some(_), Some(existing)) = (self.rows.mixed, &existing) {
+                let given = self.rows.read(connection, statement, (0, 0, increment));
+                if !self.generated_any(run, &self.by_key(given.await?), existing) {
+                    generated = 0;
+                }
+            }
+            let inserted = (run.first, generated, increment);
             after = self.by_key(self.rows.read(connection, statement, inserted).await?);
         }
         let mut before = existing.unwrap_or_default();
@@ -268,6 +279,17 @@ impl ConflictingInsert {
         }
         let adds_up = after.len() == before.len() + run.inserted;
         Ok(adds_up.then_some(RowStates { before, after }))
+    }
+
+    /// Whether a statement with given and generated keys inserted a row with a generated key. If not,
+    /// `run.first` is the key of its last row, and the keys after it belong to other rows. `given` and
+    /// `existing` are the rows with the given keys, after and before the statement.
+    fn generated_any(&self, run: &Run, given: &Rows, existing: &Rows) -> bool {
+        let new = given.keys().filter(|key| !existing.contains_key(*key));
+        // At READ COMMITTED, another session may have inserted one of the rows that look new.
+        let mut known = given.values().chain(&run.conflicting);
+        run.inserted > new.count()
+            || run.first != 0 && !known.any(|row| self.rows.has_serial(row, run.first))
     }
 
     fn record(
@@ -321,8 +343,11 @@ fn capture_assignment(write: &Write, parts: &InsertParts, info: &TableInfo) -> S
         assigned.iter().any(|n| n.eq_ignore_ascii_case(name))
     });
     // Avoid the `AUTO_INCREMENT` column: if it is assigned, the database checks whether it
-    // generated that value.
-    let position = fit.min_by_key(|&position| info.auto_increment == Some(position));
+    // generated that value. Avoid TIMESTAMP too, which CASE converts to local time and back.
+    let position = fit.min_by_key(|&position| {
+        let is_timestamp = is_timestamp(&table.columns[position].type_name);
+        (is_timestamp, info.auto_increment == Some(position))
+    });
     // If the statement assigns only unknown columns, use any column. The database will reject the
     // statement.
     let column = &table.columns[position.unwrap_or(table.key[0])];

@@ -11,7 +11,7 @@ use sqlx::{MySqlConnection, Row as _, mysql::MySqlRow};
 
 use super::{
     ADD_RETURNING, Branch, Generated, Keys, add_keys,
-    tally::{Tally, TallyPlan, is_same},
+    tally::{TallyPlan, is_same},
 };
 use crate::{
     at::{
@@ -136,7 +136,11 @@ impl Returned {
         statement.note(|answer| answer.added_columns = width);
         // The proxy needs the response for its warnings, even if its client gets no rows.
         let keep = self.tally.is_none() || statement.notes.is_some();
-        let mut tally = Tally::default();
+        let mut tally = self
+            .tally
+            .as_ref()
+            .map(TallyPlan::begin)
+            .unwrap_or_default();
         let mut conflicting: BTreeMap<Vec<Value>, ImagePair> = BTreeMap::new();
         let steps = inserting
             .run(connection, keep, |row| {

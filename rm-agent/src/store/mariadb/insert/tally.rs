@@ -45,6 +45,10 @@ pub(super) struct Tally {
     rows: BTreeMap<Vec<Value>, (RowImage, u32)>,
     /// How often a conflicting row stayed as it was.
     unchanged: u64,
+    /// For each row still to come, whether the database generates its key. Empty if the rows do not
+    /// differ in that.
+    generates: std::vec::IntoIter<bool>,
+    /// The first new row, not counting those that `generates` excludes.
     first_new: Option<RowImage>,
     last_new: Option<RowImage>,
     last_changed: Option<RowImage>,
@@ -74,9 +78,12 @@ impl Tally {
         if before.is_some() {
             self.last_conflicting = Some(after.clone());
         }
+        let may_be_first = self.generates.next().unwrap_or(true);
         *count += match before {
             None => {
-                self.first_new.get_or_insert_with(|| after.clone());
+                if may_be_first {
+                    self.first_new.get_or_insert_with(|| after.clone());
+                }
                 self.last_new = Some(after.clone());
                 1
             }
@@ -116,6 +123,14 @@ impl TallyPlan {
         })
     }
 
+    pub(super) fn begin(&self) -> Tally {
+        let mut tally = Tally::default();
+        if let Generated::Mixed(_, generates) = &self.generated {
+            tally.generates = generates.clone().into_iter();
+        }
+        tally
+    }
+
     /// The value that the driver gets as the last insert id.
     fn key(&self, tally: &Tally) -> Option<u64> {
         let conflicting = if self.reports_conflicting_key {
@@ -125,8 +140,9 @@ impl TallyPlan {
         };
         let (row, position) = match self.generated {
             Generated::Never => return None,
-            Generated::Always(position) => {
-                (tally.first_new.as_ref().or(conflicting.as_ref()), position)
+            Generated::Always(position) | Generated::Mixed(position, _) => {
+                let new = tally.first_new.as_ref().or(tally.last_new.as_ref());
+                (new.or(conflicting.as_ref()), position)
             }
             Generated::Given(position) => {
                 (tally.last_new.as_ref().or(conflicting.as_ref()), position)

@@ -17,6 +17,7 @@ impl Planner {
     pub(in crate::store::mariadb) fn forget(&self) {
         self.plans.forget();
         self.tables.forget();
+        self.views.forget();
         self.harmless.forget();
         self.references.forget();
     }

@@ -13,7 +13,7 @@ CREATE TABLE shelf (book INT, place INT, PRIMARY KEY (book, place));
 INSERT INTO author VALUES ('a', 'Ann', NULL), ('b', 'Bob', 'a'), ('c', 'Cy', 'b'), ('d', 'Di', NULL);
 INSERT INTO book VALUES (1, 'a', 0), (2, 'b', 0), (3, 'B', 0), (4, 'c', 0), (5, 'c', 0);
 INSERT INTO shelf VALUES (1, 1), (4, 1);
-CREATE VIEW titles AS SELECT id FROM book;
+CREATE VIEW titles AS SELECT DISTINCT id FROM book;
 CREATE TABLE heap (book INT)";
 
 /// Creates a fixture in which another transaction may still undo its changes of author a, book 3,
@@ -78,6 +78,20 @@ async fn locking_read_checks_row_locks_of_every_joined_table() {
 }
 
 #[tokio::test]
+async fn write_with_comma_join_waits_for_row_that_it_names_but_does_not_find() {
+    let f = fixture().await;
+    for write in [
+        "UPDATE author a, book b SET sold = 2",
+        "DELETE FROM b USING author a, book b",
+    ] {
+        for (id, held) in [(5, true), (6, false)] {
+            let sql = format!("{write} WHERE b.author = a.id AND b.id = {id}");
+            assert_eq!(waits(&f, &sql).await, held, "{sql}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn skip_locked_omits_joined_row_if_any_source_row_is_locked() {
     let f = fixture().await;
     let mut tx = f.pool.begin_in(xid(2)).await.expect("begin");
@@ -117,7 +131,10 @@ async fn for_update_of_checks_only_named_tables() {
 async fn locking_read_of_unidentifiable_rows_is_refused() {
     let f = Fixture::new(SCHEMA).await;
     for (rest, reason) in [
-        ("JOIN titles t ON t.id = b.id FOR UPDATE", "it is a VIEW"),
+        (
+            "JOIN titles t ON t.id = b.id FOR UPDATE",
+            "not an updatable view",
+        ),
         ("JOIN heap ON book = b.id FOR UPDATE", "no primary key"),
         ("JOIN (SELECT 3 AS n) d FOR UPDATE", "other than a plain"),
         (
@@ -125,7 +142,7 @@ async fn locking_read_of_unidentifiable_rows_is_refused() {
             "other than a plain",
         ),
         ("FOR UPDATE OF a SKIP LOCKED FOR SHARE OF b", "differ"),
-        ("GROUP BY a.id FOR UPDATE", "groups"),
+        ("GROUP BY a.id FOR UPDATE SKIP LOCKED", "grouping"),
         ("FOR UPDATE OF a,", "not at the end"),
     ] {
         let sql = format!("{JOIN} {rest}");

@@ -1,5 +1,6 @@
 //! Tests AT against a real MariaDB server.
 
+mod aggregates;
 mod ansi_quotes;
 mod batches;
 mod catalog;
@@ -31,6 +32,7 @@ mod undone;
 mod unique_keys;
 mod upserts;
 mod variables;
+mod view_writes;
 mod views;
 mod xa;
 

@@ -1,6 +1,7 @@
 //! Tests typical upserts and generated keys on MariaDB and MySQL: a branch gets the same results
 //! and rows as a plain session, and its undo removes all of its changes.
 
+mod mixed;
 mod scenarios;
 
 use std::time::Duration;
@@ -224,7 +225,7 @@ async fn unsupported_inserts_on_mysql_are_refused_with_mysql_advice() {
             "with SELECT after it",
         ),
         (
-            "INSERT INTO t VALUES (NULL, 5), (9, 9)",
+            "INSERT IGNORE INTO t VALUES (NULL, 5), (9, 9)",
             "the database generates",
             "in every row",
         ),

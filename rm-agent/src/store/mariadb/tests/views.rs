@@ -110,7 +110,7 @@ async fn allow_function_does_not_cover_same_name_in_another_database() {
 }
 
 #[tokio::test]
-async fn writes_may_read_views_but_not_change_them() {
+async fn writes_may_read_views_that_call_no_writing_function() {
     let f = Fixture::new(SCHEMA).await;
     f.execute("INSERT INTO log (item) VALUES (1), (2), (3)")
         .await;
@@ -127,19 +127,9 @@ async fn writes_may_read_views_but_not_change_them() {
     );
     f.roll_back(xid(1), 1).await.expect("undone");
     assert_eq!(f.dump("log").await, before);
-    for (sql, reason) in [
-        ("UPDATE plain SET name = 'x'", "it is a VIEW"),
-        ("INSERT INTO plain VALUES (3, 'c')", "it is a VIEW"),
-        ("DELETE p FROM plain p JOIN log USING (id)", "it is a VIEW"),
-        ("SELECT * FROM plain FOR UPDATE", "it is a VIEW"),
-        (
-            "UPDATE item SET name = (SELECT MAX(id) FROM above)",
-            "noted",
-        ),
-    ] {
-        let error = f.branch(xid(2), &[sql]).await.expect_err(sql);
-        assert!(error.to_string().contains(reason), "{sql}: {error}");
-    }
+    let sql = "UPDATE item SET name = (SELECT MAX(id) FROM above)";
+    let error = f.branch(xid(2), &[sql]).await.expect_err(sql);
+    assert!(error.to_string().contains("noted"), "{error}");
 }
 
 /// Runs each GRANT that a refusal asks for, until the agent can see that the innermost view calls a

@@ -137,8 +137,19 @@ impl Table {
             1 => sql.push_str(", UNIQUE (s(2))"),
             _ => {}
         }
-        sql.push_str(");");
+        let _ = write!(
+            sql,
+            "); CREATE OR REPLACE VIEW {} AS SELECT n, s, {} FROM {} WHERE NOT u <=> 3;",
+            self.view(),
+            key.join(", "),
+            self.name
+        );
         sql
+    }
+
+    /// The quoted name of a view that shows some of the table's rows.
+    pub(super) fn view(&self) -> String {
+        quoted(&format!("some {}", self.plain_name))
     }
 
     /// The names of the columns that an INSERT assigns.

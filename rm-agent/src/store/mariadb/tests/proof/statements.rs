@@ -36,6 +36,11 @@ const SHAPES: &[(&str, Make)] = &[
     ("UPDATE of the primary key", update_key),
     ("UPDATE … JOIN", update_join),
     ("DELETE … JOIN", delete_join),
+    ("UPDATE with a comma join", update_comma_join),
+    ("DELETE … USING", delete_using),
+    ("write through a view", through_view),
+    ("INSERT of given and generated keys", insert_mixed),
+    ("aggregate … FOR UPDATE", aggregate_for_update),
     ("DELETE", delete),
     ("DELETE … RETURNING", delete_returning),
     ("DELETE … ORDER BY … LIMIT", delete_limit),
@@ -357,6 +362,80 @@ fn delete_join(random: &mut Random, schema: &Schema, table: &Table) -> String {
         table.name,
         random.below(20)
     )
+}
+
+/// The other table is derived, so that `s` is unambiguous.
+fn update_comma_join(random: &mut Random, schema: &Schema, table: &Table) -> String {
+    format!(
+        "UPDATE (SELECT DISTINCT n AS k FROM {}) AS o, {} AS me SET s = 'comma', me.n = k + 1 WHERE u = k",
+        random.pick(&schema.tables).name,
+        table.name
+    )
+}
+
+fn delete_using(random: &mut Random, schema: &Schema, table: &Table) -> String {
+    format!(
+        "DELETE FROM me USING {} AS o, {} AS me WHERE o.u = me.n AND me.u > {}",
+        random.pick(&schema.tables).name,
+        table.name,
+        random.below(20)
+    )
+}
+
+fn through_view(random: &mut Random, schema: &Schema, table: &Table) -> String {
+    let (view, condition) = (table.view(), condition(random, schema, table));
+    match random.below(3) {
+        0 => format!("UPDATE {view} SET n = n + 1, s = 'seen' WHERE {condition}"),
+        1 => format!("DELETE FROM {view} WHERE {condition}"),
+        _ => insert_default(random, schema, table).replacen(&table.name, &view, 1),
+    }
+}
+
+/// The rows have no unique values besides their keys. A conflict on one would make the agent run the
+/// statement twice, and so use up more generated keys than the database that it is compared with.
+fn insert_mixed(random: &mut Random, schema: &Schema, table: &Table) -> String {
+    if !table.serial {
+        return insert_rows(random, schema, table);
+    }
+    let given = (1 + random.below(6)).to_string();
+    let rows = [given.as_str(), "DEFAULT", "NULL"].map(|id| {
+        let mut values = vec![id.to_owned()];
+        values.extend(
+            table
+                .key
+                .iter()
+                .map(|c| value(random, schema, table, &c.name)),
+        );
+        format!("({})", values.join(", "))
+    });
+    format!(
+        "INSERT INTO {} ({}) VALUES {}{}",
+        table.name,
+        table.key_names().join(", "),
+        rows.join(", "),
+        random.pick(&[
+            "",
+            " ON DUPLICATE KEY UPDATE id = id",
+            " ON DUPLICATE KEY UPDATE n = n + 1"
+        ])
+    )
+}
+
+fn aggregate_for_update(random: &mut Random, schema: &Schema, table: &Table) -> String {
+    let rows = format!(
+        "FROM {} WHERE {}",
+        table.name,
+        condition(random, schema, table)
+    );
+    match random.below(4) {
+        0 => format!(
+            "SELECT MAX({}) IS NULL {rows} FOR UPDATE",
+            table.key_names()[0]
+        ),
+        1 => format!("SELECT n, COUNT(*), SUM(u) {rows} GROUP BY n LOCK IN SHARE MODE"),
+        2 => format!("SELECT EXISTS (SELECT 1 {rows} FOR UPDATE)"),
+        _ => format!("SELECT COUNT(*) FROM (SELECT DISTINCT u {rows} FOR UPDATE) AS t"),
+    }
 }
 
 fn delete(random: &mut Random, schema: &Schema, table: &Table) -> String {

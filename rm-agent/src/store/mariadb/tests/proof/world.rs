@@ -173,9 +173,9 @@ impl World for Databases {
         let theirs = there.as_ref().err();
         match (here, there) {
             (Err(here), Err(there)) if class(here) == class(there) && own.is_none() => true,
-            // MySQL rejects a subquery on the table being changed, but the agent reads the rows
-            // separately.
-            _ if theirs.and_then(error_number) == Some(1093) => true,
+            // MySQL rejects a subquery on the table being changed, also through a view, but the
+            // agent reads the rows separately.
+            _ if matches!(theirs.and_then(error_number), Some(1093 | 1443)) => true,
             // Row order is undefined, so a constraint violation may occur in only one of the two
             // compared databases.
             (Ok(_), Err(error)) | (Err(error), Ok(_)) if class(error).as_deref() == Some("23") => {

@@ -23,6 +23,7 @@ pub(super) const SHAPES: &[Shape] = &[
             "INSERT INTO orders VALUES (NULL, 'x')",
             "INSERT INTO orders () VALUES ()",
             "INSERT orders () VALUES ()",
+            "INSERT INTO orders VALUES (NULL, 'x'), (99, 'y')",
         ],
     ),
     (
@@ -114,6 +115,18 @@ pub(super) const SHAPES: &[Shape] = &[
             "UPDATE orders LEFT JOIN stock ON product = id + 1 SET orders.note = 'x' WHERE code = 'b'",
             "DELETE s FROM orders LEFT JOIN stock AS s ON s.product >= id WHERE s.count > 5",
             "DELETE FROM stock USING stock JOIN orders ON id = product",
+            "UPDATE orders, stock SET stock.count = id WHERE id = product",
+            "UPDATE stock s JOIN orders o ON id = product SET `Count` = 1, s.code = note",
+            "DELETE FROM stock USING orders, stock WHERE id = product",
+        ],
+    ),
+    (
+        "UPDATE, DELETE or plain INSERT through a view of one table",
+        Undone,
+        &[
+            "UPDATE seen SET count = 1",
+            "DELETE FROM seen",
+            "INSERT INTO seen VALUES (9, 1)",
         ],
     ),
     (
@@ -141,6 +154,15 @@ pub(super) const SHAPES: &[Shape] = &[
             "SELECT count FROM stock AS s LOCK IN SHARE MODE",
             "SELECT count FROM stock FOR UPDATE WAIT 1",
             "SELECT * FROM stock JOIN orders ON id = product FOR UPDATE",
+        ],
+    ),
+    (
+        "FOR UPDATE with aggregates, GROUP BY or DISTINCT, or in a subquery",
+        Runs,
+        &[
+            "SELECT MAX(id) FROM orders FOR UPDATE",
+            "SELECT COUNT(*) FROM seen GROUP BY count FOR UPDATE",
+            "SELECT * FROM (SELECT * FROM stock FOR UPDATE) s",
         ],
     ),
     (
@@ -202,11 +224,12 @@ pub(super) const SHAPES: &[Shape] = &[
         &["UPDATE stock SET count = 2 ORDER BY count + ?"],
     ),
     (
-        "UPDATE or DELETE with a join that writes several tables, or does not name its target",
+        "UPDATE or DELETE with a join that writes several tables",
         Refused,
         &[
             "UPDATE stock JOIN orders ON id = product SET stock.count = 1, orders.note = 'x'",
-            "UPDATE stock JOIN orders ON id = product SET count = 1",
+            "UPDATE stock, orders SET count = 1, note = 'x'",
+            "UPDATE stock a JOIN stock b USING (product) SET count = 1",
             "DELETE stock, orders FROM stock JOIN orders ON id = product",
             "UPDATE stock JOIN orders ON id = product SET stock.product = 9",
         ],
@@ -240,9 +263,9 @@ pub(super) const SHAPES: &[Shape] = &[
         &["UPDATE watched SET v = 2"],
     ),
     (
-        "writing to a view, or locking its rows",
+        "writing or locking through other views",
         Refused,
-        &["DELETE FROM seen", "SELECT * FROM seen FOR UPDATE"],
+        &["DELETE FROM codes", "SELECT * FROM codes FOR UPDATE"],
     ),
     (
         "a function that may write or lock, also in a view",
@@ -273,12 +296,11 @@ pub(super) const SHAPES: &[Shape] = &[
         ],
     ),
     (
-        "FOR UPDATE with grouping, on a derived table, or in a subquery",
+        "FOR UPDATE on a derived table, or in a subquery next to other tables",
         Refused,
         &[
-            "SELECT COUNT(*) FROM stock FOR UPDATE",
             "SELECT * FROM stock JOIN (SELECT 1) d FOR UPDATE",
-            "SELECT * FROM (SELECT * FROM stock FOR UPDATE) s",
+            "SELECT * FROM orders, (SELECT * FROM stock FOR UPDATE) s",
         ],
     ),
     (

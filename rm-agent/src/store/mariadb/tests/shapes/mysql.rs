@@ -112,9 +112,9 @@ pub(super) const REPLACEMENTS: &[(&str, &[Shape])] = &[
     (
         "INSERT … SELECT that supplies AUTO_INCREMENT keys, without RETURNING",
         &[(
-            "INSERT that supplies the AUTO_INCREMENT key in only some rows",
+            "INSERT IGNORE that supplies the AUTO_INCREMENT key in only some rows",
             Refused,
-            &["INSERT INTO orders VALUES (NULL, 'x'), (9, 'y')"],
+            &["INSERT IGNORE INTO orders VALUES (NULL, 'x'), (9, 'y')"],
         )],
     ),
     (

@@ -33,6 +33,26 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         ],
     },
     Scenario {
+        name: "save old and new children",
+        setup: "CREATE TABLE t (id BIGINT UNSIGNED PRIMARY KEY AUTO_INCREMENT, name VARCHAR(20));
+                INSERT INTO t VALUES (1, 'a'), (2, 'b'), (7, 'c')",
+        statements: &[
+            (
+                "INSERT INTO t (name, id) VALUES (?, ?), (?, DEFAULT) ON DUPLICATE KEY UPDATE id = id",
+                &["a", "1", "d"],
+            ),
+            (
+                "INSERT INTO t (name, id) VALUES (?, DEFAULT), (?, ?), (?, DEFAULT), (?, ?), (?, DEFAULT) \
+                 ON DUPLICATE KEY UPDATE name = CONCAT(VALUES(name), ?)",
+                &["e", "f", "2", "g", "h", "4", "i", "!"],
+            ),
+            (
+                "INSERT INTO t (name, id) VALUES (?, ?), (?, NULL), (?, ?), (?, DEFAULT), (?, 90)",
+                &["j", "40", "k", "l", "5", "m", "n"],
+            ),
+        ],
+    },
+    Scenario {
         name: "count words, one of them twice",
         setup: "CREATE TABLE t (word VARCHAR(20) PRIMARY KEY, n INT NOT NULL);
                 INSERT INTO t VALUES ('the', 5), ('and', 3)",
