@@ -1,8 +1,4 @@
-//! Classifies the names that can precede a parenthesis, and finds aggregates.
-
-use std::ops::ControlFlow;
-
-use sqlparser::ast::{Expr, Function, GroupByExpr, Select, visit_expressions};
+//! Classifies the names that can precede a parenthesis.
 
 /// Built-in functions that neither write nor lock. Any other name may be a stored or loadable
 /// function.
@@ -488,43 +484,4 @@ pub(crate) fn is_harmless_on_server(name: &str, on_mysql: bool) -> bool {
         HARMLESS_ON_MARIADB
     };
     there.contains(&name)
-}
-
-const AGGREGATES: &[&str] = &[
-    "avg",
-    "bit_and",
-    "bit_or",
-    "bit_xor",
-    "count",
-    "group_concat",
-    "json_arrayagg",
-    "json_objectagg",
-    "max",
-    "min",
-    "std",
-    "stddev",
-    "stddev_pop",
-    "stddev_samp",
-    "sum",
-    "var_pop",
-    "var_samp",
-    "variance",
-];
-
-pub(super) fn is_aggregate(function: &Function) -> bool {
-    let name = function.name.to_string().to_ascii_lowercase();
-    function.over.is_none() && AGGREGATES.contains(&name.as_str())
-}
-
-/// Whether the query groups, aggregates or deduplicates, so that its rows are not table rows.
-pub(super) fn groups(select: &Select) -> bool {
-    let aggregates = visit_expressions(&select.projection, |expr| match expr {
-        Expr::Function(function) if is_aggregate(function) => ControlFlow::Break(()),
-        _ => ControlFlow::Continue(()),
-    });
-    let grouped = match &select.group_by {
-        GroupByExpr::All(_) => true,
-        GroupByExpr::Expressions(list, _) => !list.is_empty(),
-    };
-    grouped || select.distinct.is_some() || select.having.is_some() || aggregates.is_break()
 }

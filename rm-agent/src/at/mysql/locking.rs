@@ -7,8 +7,8 @@ use sqlparser::{
 
 use super::{
     analysis::{Reader, factors, plain_tables},
-    functions::groups,
     lexer::tokenize,
+    merged::groups,
     quote,
     statement::{LockedRows, Locking},
 };

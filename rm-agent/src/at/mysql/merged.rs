@@ -4,14 +4,11 @@
 use std::ops::ControlFlow;
 
 use sqlparser::ast::{
-    Expr, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, Select, SelectItem,
-    visit_expressions,
+    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, Select,
+    SelectItem, visit_expressions,
 };
 
-use super::{
-    analysis::{Reader, ident},
-    functions::{groups, is_aggregate},
-};
+use super::analysis::{Reader, ident};
 use crate::at::statement::Unsupported;
 
 /// The parts of a query for the rows that a locking read merges.
@@ -132,4 +129,43 @@ fn lone_extreme(select: &Select) -> Option<Needed> {
         column: ident(column),
         descending,
     })
+}
+
+const AGGREGATES: &[&str] = &[
+    "avg",
+    "bit_and",
+    "bit_or",
+    "bit_xor",
+    "count",
+    "group_concat",
+    "json_arrayagg",
+    "json_objectagg",
+    "max",
+    "min",
+    "std",
+    "stddev",
+    "stddev_pop",
+    "stddev_samp",
+    "sum",
+    "var_pop",
+    "var_samp",
+    "variance",
+];
+
+fn is_aggregate(function: &Function) -> bool {
+    let name = function.name.to_string().to_ascii_lowercase();
+    function.over.is_none() && AGGREGATES.contains(&name.as_str())
+}
+
+/// Whether the query groups, aggregates or deduplicates, so that its rows are not table rows.
+pub(super) fn groups(select: &Select) -> bool {
+    let aggregates = visit_expressions(&select.projection, |expr| match expr {
+        Expr::Function(function) if is_aggregate(function) => ControlFlow::Break(()),
+        _ => ControlFlow::Continue(()),
+    });
+    let grouped = match &select.group_by {
+        GroupByExpr::All(_) => true,
+        GroupByExpr::Expressions(list, _) => !list.is_empty(),
+    };
+    grouped || select.distinct.is_some() || select.having.is_some() || aggregates.is_break()
 }
