@@ -2,7 +2,14 @@ import pytest
 
 import accede
 
-pytest.register_assert_rewrite("support", "action_support")
+pytest.register_assert_rewrite("support", "action_support", "mysql_support")
+
+
+@pytest.fixture(scope="session", autouse=True)
+def mysql_tables():
+    from mysql_support import create_tables
+
+    create_tables()
 
 
 @pytest.fixture(autouse=True)

@@ -1,6 +1,6 @@
 """A Django project in one file. Importing it configures Django."""
 
-from urllib.parse import urlsplit
+import os
 
 import django
 import pymysql
@@ -15,6 +15,7 @@ from support import (
     DIRECT_URL,
     HELD_URL,
     MARIADB_URL,
+    MYSQL_URL,
     PLAIN_WRITE,
     PROXY_URL,
     REQUIRED,
@@ -23,7 +24,8 @@ from support import (
 
 import accede
 
-pymysql.install_as_MySQLdb()
+if os.environ.get("MYSQL_DRIVER") == "pymysql":
+    pymysql.install_as_MySQLdb()
 settings.configure(
     ALLOWED_HOSTS=["*"],
     ROOT_URLCONF=__name__,
@@ -39,13 +41,8 @@ settings.configure(
             HELD_URL, options=REQUIRED, server_side_binding=True, prepare_threshold=0
         ),
         "direct": django_database(DIRECT_URL),
-        "mariadb": {
-            "ENGINE": "django.db.backends.mysql",
-            "HOST": "127.0.0.1",
-            "PORT": urlsplit(MARIADB_URL).port,
-            "USER": "root",
-            "NAME": "shop",
-        },
+        "mariadb": django_database(MARIADB_URL),
+        "mysql": {**django_database(MYSQL_URL), "CONN_MAX_AGE": None, "CONN_HEALTH_CHECKS": True},
         "sqlite": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"},
     },
 )

@@ -3,15 +3,19 @@
 import asyncio
 import json
 import os
+import socket
+import subprocess
 import threading
 import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, nullcontext, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from urllib.parse import urlsplit
 
 import asyncpg
 import psycopg
+import pymysql
 import requests
 import uvicorn
 from werkzeug.serving import make_server
@@ -30,6 +34,8 @@ RECEIVER = os.environ["ACCEDE_TEST_RECEIVER"]
 SECRETS = os.environ["ACCEDE_TEST_SECRETS"].split()
 OTHER_SECRET = "whsec_" + "A" * 32
 MARIADB_URL = os.environ["ACCEDE_TEST_MARIADB_URL"]
+MYSQL_URL = os.environ["ACCEDE_TEST_MYSQL_PROXY_URL"]
+MYSQL_DIRECT_URL = os.environ["ACCEDE_TEST_MYSQL_DIRECT_URL"]
 REQUIRED = "-c accede.xid=required"
 SETTINGS = {"accede.xid": "required"}
 PLAIN_WRITE = "SET LOCAL accede.xid = ''"
@@ -45,7 +51,18 @@ def unique():
     return uuid.uuid4().hex
 
 
+def mysql_login(url):
+    parts = urlsplit(url)
+    login = {"user": parts.username, "password": parts.password or "", "database": parts.path[1:]}
+    return {"host": parts.hostname, "port": parts.port, **login}
+
+
 def direct(statement, *parameters, url=DIRECT_URL):
+    if url.startswith("mysql"):
+        with pymysql.connect(**mysql_login(url), autocommit=True, ssl_disabled=True) as connection:
+            cursor = connection.cursor()
+            cursor.execute(statement, parameters or None)
+            return list(cursor.fetchall())
     with psycopg.connect(url, autocommit=True) as connection:
         return connection.execute(statement, parameters or None).fetchall()
 
@@ -77,13 +94,17 @@ def called():
 
 
 def django_database(url, **options):
+    if url.startswith("mysql"):
+        given = {name.upper(): value for name, value in mysql_login(url).items()}
+        engine = "django.db.backends.mysql"
+        return {**given, "ENGINE": engine, "NAME": given["DATABASE"], "OPTIONS": options}
     given = {name.upper(): value for name, value in psycopg.conninfo.conninfo_to_dict(url).items()}
     engine = "django.db.backends.postgresql"
     return {**given, "ENGINE": engine, "NAME": given["DBNAME"], "OPTIONS": options}
 
 
 def emails(prefix, url=DIRECT_URL):
-    rows = direct("SELECT email FROM customer WHERE starts_with(email, %s)", prefix, url=url)
+    rows = direct("SELECT email FROM customer WHERE email LIKE %s", f"{prefix}%", url=url)
     return {email.removeprefix(prefix) for (email,) in rows}
 
 
@@ -93,6 +114,30 @@ def wait_for(condition):
         assert time.monotonic() < deadline, "the condition did not come true in a minute"
         time.sleep(0.02)
     return result
+
+
+@contextmanager
+def own_proxy(url, *flags):
+    """Runs a further proxy for a database, and gives its port."""
+    with (
+        socket.create_server(("127.0.0.1", 0)) as one,
+        socket.create_server(("127.0.0.1", 0)) as two,
+    ):
+        address, probes = (f"127.0.0.1:{it.getsockname()[1]}" for it in (one, two))
+
+    def is_ready():
+        assert process.poll() is None, "the proxy has exited"
+        with requests.Session() as session, suppress(requests.ConnectionError):
+            session.trust_env = False
+            return session.get(f"http://{probes}/readyz", timeout=60).ok
+
+    command = [os.environ["ACCEDE_TEST_DAEMON"], "proxy", url, *flags]
+    with subprocess.Popen([*command, "--listen", address, "--http-listen", probes]) as process:
+        try:
+            wait_for(is_ready)
+            yield int(address.partition(":")[2])
+        finally:
+            process.terminate()
 
 
 def post(path, request):

@@ -13,6 +13,7 @@ from django.db import connection as django_connection
 from django.db import connections
 from django.db.transaction import atomic
 from engines import make_engine
+from mysql_support import Raw
 from sqlalchemy import create_engine, make_url, text
 from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import Session
@@ -21,6 +22,7 @@ from support import (
     HELD_DIRECT_URL,
     HELD_URL,
     MARIADB_URL,
+    MYSQL_DIRECT_URL,
     PROXY_URL,
     REQUIRED,
     SETTINGS,
@@ -46,7 +48,8 @@ def plain_engine(url, driver, **options):
 
 MARIADB = plain_engine(MARIADB_URL, "mysql+pymysql")
 DIRECT, HELD = (plain_engine(url, "postgresql+psycopg") for url in (DIRECT_URL, HELD_DIRECT_URL))
-ENGINES = [DIRECT, HELD]
+MYSQL = plain_engine(MYSQL_DIRECT_URL, "mysql+pymysql")
+ENGINES = [DIRECT, HELD, MYSQL]
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -59,7 +62,7 @@ def engines_are_closed():
 # Each stack runs a statement in a local transaction, if the fence lets it.
 
 
-def in_sqlalchemy(driver, url=PROXY_URL):
+def in_sqlalchemy(driver, url=None):
     engine = MARIADB if driver == "mariadb" else make_engine(driver, url=url)
     ENGINES.append(engine)
 
@@ -113,11 +116,25 @@ async def in_asyncpg(call, statement):
                 await connection.execute(statement)
 
 
+def in_mysql_driver(driver):
+    async def fenced(call, statement):
+        async with Raw(driver) as raw:
+            fence = call.fence_async if driver == "asyncmy" else call.fence
+            if await raw.done(fence(raw.connection)):
+                await raw.run(statement)
+            await raw.call("commit")
+
+    return fenced
+
+
 STACKS = {
+    "sqlalchemy-mysql": in_sqlalchemy("mysqldb"),
+    "aiomysql-mysql": in_async_sqlalchemy("aiomysql"),
+    **{f"{driver}-mysql": in_mysql_driver(driver) for driver in ("pymysql", "asyncmy")},
     **{f"sqlalchemy-{it}": in_sqlalchemy(it) for it in ("psycopg2", "pg8000", "mariadb")},
     "sqlalchemy-held": in_sqlalchemy("psycopg", HELD_URL),
     "sqlalchemy-asyncpg": in_async_sqlalchemy("asyncpg"),
-    **{f"django-{alias}": in_django(alias) for alias in ("default", "mariadb")},
+    **{f"django-{alias}": in_django(alias) for alias in ("default", "mariadb", "mysql")},
     "psycopg": in_psycopg,
     "psycopg-async": in_async_psycopg,
     "asyncpg": in_asyncpg,
@@ -145,8 +162,8 @@ class Reservation:
             return client.post("http://service/", headers=headers, content=body).status_code
 
     def effects(self):
-        engine = {"mariadb": MARIADB, "held": HELD}.get(self._stack.partition("-")[2], DIRECT)
-        with engine.connect() as connection:
+        engines = {"mariadb": MARIADB, "mysql": MYSQL, "held": HELD}
+        with engines.get(self._stack.partition("-")[2], DIRECT).connect() as connection:
             query = f"SELECT version FROM ledger WHERE account = '{self._account}' ORDER BY id"
             return connection.scalars(text(query)).all()
 
@@ -186,7 +203,7 @@ def test_each_handler_takes_effect_once_and_in_order(stack):
     assert overtaken.effects() == []
 
 
-@pytest.mark.parametrize("stack", ["psycopg", "sqlalchemy-mariadb"])
+@pytest.mark.parametrize("stack", ["psycopg", "sqlalchemy-mariadb", "sqlalchemy-mysql"])
 def test_run_that_races_with_its_cancels_is_undone_once_or_refused(stack):
     with ThreadPoolExecutor(3) as threads:
         for n in range(6):
@@ -199,7 +216,9 @@ def test_run_that_races_with_its_cancels_is_undone_once_or_refused(stack):
             assert race.effects() == ([] if isinstance(error, RefusedError) else [1, 3])
 
 
-@pytest.mark.parametrize("stack", ["django-default", "sqlalchemy-held", "sqlalchemy-mariadb"])
+@pytest.mark.parametrize(
+    "stack", ["django-default", "sqlalchemy-held", "sqlalchemy-mariadb", "django-mysql"]
+)
 def test_fenced_action_follows_the_decision(stack):
     reservation = Reservation(stack)
     with accede.transaction("test") as xid:
@@ -210,10 +229,10 @@ def test_fenced_action_follows_the_decision(stack):
     assert reservation.effects() == [1, 2, 1, 3]
 
 
-@pytest.mark.parametrize("alias", ["default", "mariadb"])
+@pytest.mark.parametrize("alias", ["default", "mariadb", "mysql"])
 def test_run_inside_djangos_atomic_has_a_local_transaction_of_its_own(alias):
     reservation, email = Reservation(f"django-{alias}"), unique()
-    with accede.transaction("test") as xid, atomic(), atomic("mariadb"):
+    with accede.transaction("test") as xid, atomic(), atomic("mariadb"), atomic("mysql"):
         django_project.create(f"{email}before")
         reservation.action()
         assert reservation.effects() == [1]
@@ -269,10 +288,13 @@ def test_fence_in_the_callers_local_transaction_or_without_a_commit_fails_the_ac
             call.fence(session)
             session.execute(text(insert(unique())))
 
-    engine = make_engine("psycopg2")
-    with refused("without committing"):
-        call_once(forgets_to_commit)
-    engine.dispose()
+    for engine in map(make_engine, ("psycopg2", "pymysql")):
+        with refused("without committing"):
+            call_once(forgets_to_commit)
+        with refused("open before the handler began"), engine.connect() as connection:
+            connection.scalar(text("SELECT count(*) FROM customer"))
+            call_once(lambda call: call.fence(connection))
+        engine.dispose()
 
 
 def test_missing_table_says_how_to_create_it():

@@ -27,6 +27,7 @@ from support import (
     DIRECT_URL,
     HELD_DIRECT_URL,
     HELD_URL,
+    MYSQL_DIRECT_URL,
     PROXY_URL,
     REQUIRED,
     SETTINGS,
@@ -51,6 +52,7 @@ import accede.psycopg
 from accede import InProgressError, KeyReusedError, RolledBackError, UsageError
 
 RESULT = {"id": 2**70, "items": [0.1, None, True, "\0\u4e16"]}
+ON_MYSQL = ["pymysql", "mysqldb", "django-mysql"]
 POOL = {"min_size": 1, "kwargs": {"options": REQUIRED}}
 
 
@@ -66,9 +68,12 @@ def forgetful():
         yield accede.Coordinator(address)
 
 
+on_both_databases = pytest.mark.parametrize("engine", ["psycopg", "pymysql"], indirect=True)
+
+
 @pytest.fixture
-def engine():
-    engine = make_engine("psycopg", size=4)
+def engine(request):
+    engine = make_engine(getattr(request, "param", "psycopg"), size=4)
     yield engine
     engine.dispose()
 
@@ -103,7 +108,7 @@ def fail(*args):
 
 def stored(key, url=DIRECT_URL):
     id_ = UUID(bytes=hashlib.sha256(f"accede-key\0keyed\0{key}".encode()).digest()[:16])
-    rows = direct("SELECT answer FROM accede_answer WHERE message_id = %s", id_, url=url)
+    rows = direct("SELECT answer FROM accede_answer WHERE message_id = %s", str(id_), url=url)
     return [json.loads(answer) for (answer,) in rows]
 
 
@@ -116,7 +121,9 @@ def test_duplicate_gets_the_first_result_from_the_coordinator():
     assert accede.transaction("other", key=key, database=False)(lambda: 5)() == 5
 
 
-@pytest.mark.parametrize("kind", ["psycopg", "psycopg2", "pg8000", "held", "pool", "django"])
+@pytest.mark.parametrize(
+    "kind", ["psycopg", "psycopg2", "pg8000", "held", "pool", "django", *ON_MYSQL]
+)
 def test_key_that_the_coordinator_has_forgotten_is_found_in_the_database(kind, forgetful):
     with database_of(kind) as database:
         function, xids = counted(database=database, coordinator=forgetful, request=lambda _, n: n)
@@ -125,14 +132,16 @@ def test_key_that_the_coordinator_has_forgotten_is_found_in_the_database(kind, f
         with pytest.raises(KeyReusedError):
             function(key, 2)
     content = str(int.from_bytes(hashlib.sha256(b"1").digest()[:8]))
-    url = HELD_DIRECT_URL if kind == "held" else DIRECT_URL
+    url = {"held": HELD_DIRECT_URL, **dict.fromkeys(ON_MYSQL, MYSQL_DIRECT_URL)}.get(
+        kind, DIRECT_URL
+    )
     assert (len(xids), stored(key, url)) == (1, [{"content": content, "result": RESULT}])
 
 
 @contextmanager
 def database_of(kind):
-    if kind == "django":
-        yield "default"
+    if kind.startswith("django"):
+        yield "mysql" if kind in ON_MYSQL else "default"
     elif kind == "pool":
         with psycopg_pool.ConnectionPool(PROXY_URL, **POOL) as pool:
             yield accede.psycopg.install(pool)
@@ -142,12 +151,12 @@ def database_of(kind):
         engine.dispose()
 
 
-@pytest.mark.parametrize("kind", ["sqlalchemy", "asyncpg", "psycopg", "django"])
+@pytest.mark.parametrize("kind", ["sqlalchemy", "asyncmy", "asyncpg", "psycopg", "django"])
 def test_asynchronous_function_has_keys_too(kind, forgetful):
     async def main():
         database, runs = "default", []
-        if kind == "sqlalchemy":
-            database = make_engine("asyncpg")
+        if is_engine := kind in ("sqlalchemy", "asyncmy"):
+            database = make_engine("asyncpg" if kind == "sqlalchemy" else kind)
         if kind == "asyncpg":
             pool = asyncpg.create_pool(PROXY_URL, min_size=1, server_settings=SETTINGS)
             database = accede.asyncpg.install(await pool)
@@ -167,7 +176,7 @@ def test_asynchronous_function_has_keys_too(kind, forgetful):
                 await function(2)
         assert runs == [1, 1]
         if kind != "django":
-            await (database.dispose() if kind == "sqlalchemy" else database.close())
+            await (database.dispose() if is_engine else database.close())
 
     asyncio.run(main())
 
@@ -181,6 +190,7 @@ def test_duplicate_of_a_running_request_is_in_progress(engine):
     assert (function(unique()), len(xids)) == (None, 1)
 
 
+@on_both_databases
 def test_duplicate_that_only_the_database_notices_rolls_back(engine, forgetful):
     def work(key):
         if len(xids) == 1:
@@ -311,7 +321,7 @@ def test_result_is_not_stored_after_rollback_only_or_with_pending_work(engine):
         connection.rollback()
 
 
-@pytest.mark.parametrize("alias", ["default", "held"])
+@pytest.mark.parametrize("alias", ["default", "held", "mysql"])
 def test_key_works_inside_an_atomic_request_that_has_read(alias, forgetful):
     customers = django_project.Customer.objects.using(alias)
     function, xids = counted(
@@ -324,6 +334,7 @@ def test_key_works_inside_an_atomic_request_that_has_read(alias, forgetful):
     assert len(xids) == 1
 
 
+@on_both_databases
 def test_joined_transaction_keeps_its_key_in_the_database_only(engine):
     (function, xids), key = counted(write, database=engine), unique()
     with rolled_back():
@@ -337,16 +348,21 @@ def test_joined_transaction_keeps_its_key_in_the_database_only(engine):
 
 
 @pytest.mark.parametrize("commits", [True, False])
+@on_both_databases
 def test_joined_duplicate_waits_for_the_decision_of_the_first(engine, commits):
     (function, xids), key = counted(lambda key: accede.current_xid(), database=engine), unique()
     outer, began = accede.transaction("second"), threading.Event()
     waiting = "SELECT 1 FROM pg_stat_activity WHERE state = 'idle in transaction'"
 
+    def is_waiting():
+        # On MySQL, the statement itself has been sent.
+        return engine.pool.checkedout() if engine.name == "mysql" else direct(waiting)
+
     with ThreadPoolExecutor() as threads:
         with suppress(AbortError), accede.transaction("first"):
             function(key)
             second = threads.submit(outer(lambda: began.set() or function(key)))
-            wait_for(lambda: began.is_set() and (second.done() or direct(waiting)))
+            wait_for(lambda: began.is_set() and (second.done() or is_waiting()))
             commits or fail()
         assert (second.result(), len(xids)) == (xids[-1], 1 if commits else 2)
 

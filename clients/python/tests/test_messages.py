@@ -14,6 +14,8 @@ import pytest
 from django.core.handlers.wsgi import WSGIRequest
 from django.db import DatabaseError, connections
 from django.db.transaction import atomic
+from engines import MYSQL_ASYNC
+from mysql_support import requiring_proxy
 from sqlalchemy import (
     Column,
     Integer,
@@ -25,11 +27,13 @@ from sqlalchemy import (
     make_url,
     text,
 )
+from sqlalchemy.exc import DBAPIError
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session, declarative_base, scoped_session, sessionmaker
 from standardwebhooks import Webhook
 from support import (
     MARIADB_URL,
+    MYSQL_URL,
     OTHER_SECRET,
     PROXY_URL,
     RECEIVER,
@@ -37,6 +41,9 @@ from support import (
     XID,
     AbortError,
     direct,
+    ended,
+    insert,
+    rolled_back,
     unique,
     wait_for,
     wsgi_server,
@@ -45,7 +52,7 @@ from werkzeug import Request, Response
 
 import accede.django
 from accede import MessageError, VerificationError, Verifier
-from accede.sqlalchemy import publish, publish_async, receive, receive_async, record
+from accede.sqlalchemy import install, publish, publish_async, receive, receive_async, record
 
 VERIFIER = Verifier(SECRETS)
 AWKWARD = 'C:\\tmp \\x41 "quoted" it\'s %41 %s :name + \n\u00e9\u4e16\U0001f600'
@@ -74,6 +81,11 @@ def engine_for(driver, **options):
     url = make_url(MARIADB_URL if "mysql" in driver else PROXY_URL).set(drivername=driver)
     create = create_async_engine if "async" in driver else create_engine
     return create(url, poolclass=NullPool, **options)
+
+
+def proxied(driver, url=MYSQL_URL):
+    create = create_async_engine if driver in MYSQL_ASYNC else create_engine
+    return install(create(make_url(url).set(drivername=f"mysql+{driver}"), poolclass=NullPool))
 
 
 POSTGRES, MARIADB = engine_for("postgresql+psycopg"), engine_for("mysql+pymysql")
@@ -132,9 +144,9 @@ def in_sqlalchemy(engine, session=True):
 
 
 @contextmanager
-def in_asyncio(driver):
+def in_asyncio(create_engine):
     with asyncio.Runner() as runner:
-        run, session = runner.run, AsyncSession(engine_for(driver))
+        run, session = runner.run, AsyncSession(create_engine())
         try:
             yield (
                 lambda sql: rows_of(run(session.execute(text(sql)))),
@@ -172,7 +184,10 @@ def in_django(alias):
 STACKS = {
     "session": partial(in_sqlalchemy, POSTGRES),
     "psycopg2-connection": partial(in_sqlalchemy, engine_for("postgresql+psycopg2"), False),
-    "asyncpg": partial(in_asyncio, "postgresql+asyncpg"),
+    "asyncpg": partial(in_asyncio, partial(engine_for, "postgresql+asyncpg")),
+    "session-mysql": partial(in_sqlalchemy, proxied("mysqldb")),
+    "asyncmy": partial(in_asyncio, partial(proxied, "asyncmy")),
+    "django-mysql": partial(in_django, "mysql"),
     "session-mariadb": partial(in_sqlalchemy, MARIADB),
     "django": partial(in_django, "default"),
     "django-direct": partial(in_django, "direct"),
@@ -231,6 +246,56 @@ def check_ledger(subscribe, stack):
 @pytest.mark.parametrize("stack", STACKS)
 def test_committed_messages_take_effect_once_and_in_order(subscribe, stack):
     check_ledger(subscribe, STACKS[stack])
+
+
+@pytest.mark.parametrize("stack", ["session-mysql", "asyncmy", "django-mysql"])
+def test_on_mysql_a_message_and_its_record_follow_the_global_decision(subscribe, stack):
+    (topic, arrived), body = collect(subscribe), bytes(range(256))
+    for commits in (False, True):
+        with suppress(AbortError), accede.transaction("test") as xid:
+            with STACKS[stack]() as (_, send, _):
+                id_ = send(topic, body, key="same", headers={"note": AWKWARD})
+            if not commits:
+                raise AbortError
+        ended(xid)
+    wait_for(lambda: id_ in arrived)
+    assert [(it.body, it.headers) for it in arrived.values()] == [(body, {"note": AWKWARD})]
+
+    def is_new():
+        with proxied("pymysql").begin() as connection:
+            return record(connection, id_, topic)
+
+    with rolled_back():
+        assert [is_new(), is_new()] == [True, False]
+    assert [accede.transaction("test")(is_new)() for _ in range(2)] == [True, False]
+
+
+def test_on_mysql_an_object_may_change_after_publish_in_a_global_transaction(subscribe):
+    (topic, arrived), key = collect(subscribe), unique()
+    for commits in (False, True):
+        with suppress(AbortError), accede.transaction("test") as xid:
+            with Session(proxied("pymysql")) as session, session.begin():
+                id_ = publish(session, topic, "", key=key)
+                session.add(Account(id=key, version=0))
+            if not commits:
+                raise AbortError
+        ended(xid)
+    with Session(proxied("pymysql")) as session, session.begin():
+        last = publish(session, topic, "", key=key)
+    wait_for(lambda: last in arrived)
+    assert list(arrived) == [id_, last]
+
+
+def test_on_mysql_only_a_handler_writes_without_the_transaction_that_the_proxy_requires():
+    with requiring_proxy() as url, proxied("pymysql", url).connect() as connection:
+        with connection.begin():
+            assert record(connection, str(uuid.uuid4()), "s")
+            connection.execute(text(insert(unique())))
+        with pytest.raises(DBAPIError, match="1235"):
+            connection.execute(text(insert(unique())))
+        connection.rollback()
+        with accede.local(), connection.begin():
+            publish(connection, "t", "")
 
 
 def test_sqlite(subscribe, tmp_path, monkeypatch):

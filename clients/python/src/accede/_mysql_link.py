@@ -29,7 +29,8 @@ class MySqlLink(Link):
     def __init__(self, driver: Any, is_connected: Callable[[Any], object]) -> None:
         super().__init__()
         self._may_bypass_proxy = False
-        self._driver: Callable[[], Any] = weakref.ref(driver)
+        # Tracing libraries wrap the connection in a proxy, which mysqlclient's methods refuse.
+        self._driver: Callable[[], Any] = weakref.ref(inspect.unwrap(driver))
         self._is_connected = is_connected
         self._class: Any = driver.__class__
         """The class from before the hook."""

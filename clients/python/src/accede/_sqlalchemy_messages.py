@@ -11,6 +11,7 @@ from weakref import WeakKeyDictionary
 from sqlalchemy import Connection, bindparam, event, text
 from sqlalchemy.orm import Session, scoped_session
 
+from ._context import current_xid
 from ._messages import (
     Row,
     check_joins,
@@ -48,7 +49,9 @@ def publish(
     if isinstance(session, Session):
         session.flush()
     result = _insert(connection, row)
-    if isinstance(session, Session) and key is not None and connection.dialect.name in MYSQL:
+    # Under an XID, the proxy does not let a message be deleted.
+    is_movable = connection.dialect.name in MYSQL and not current_xid()
+    if isinstance(session, Session) and key is not None and is_movable:
         _published_in(session).rows[result.lastrowid] = row
     return str(row["message_id"])
 
