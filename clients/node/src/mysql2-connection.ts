@@ -18,6 +18,7 @@ export interface Connection {
   _addCommandClosedState: unknown;
   connect: unknown;
   close: unknown;
+  destroy: unknown;
 }
 
 interface Queued {
@@ -64,12 +65,14 @@ export function hookMysql2(connection: Connection): void {
       session.start(undefined, false).end(line.closure() ?? new Error(CLOSED));
       return refuse(...args);
     });
-    wrap(connection, "close", (_, args, close) => {
-      const result = close(...args);
-      session.reportClose(!connection._fatalError && !connection._protocolError);
-      line.abandon();
-      return result;
-    });
+    // The driver calls `close` itself after a fatal error.
+    for (const name of ["close", "destroy"] as const) {
+      wrap(connection, name, (_, args, close) => {
+        close(...args);
+        session.reportClose(name === "destroy");
+        line.abandon();
+      });
+    }
     wrap(connection, "connect", (_, args, connect) => connect(...boundToCaller(args)));
   });
 }

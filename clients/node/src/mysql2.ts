@@ -14,8 +14,8 @@ interface CorePool extends Pool {
 }
 
 interface Cluster {
-  readonly _nodes: Record<string, { readonly pool: CorePool }>;
-  add: unknown;
+  /** Takes the node that was selected. */
+  _getConnection: unknown;
 }
 
 /** Each object of the promise API has one of these, from the callback API. */
@@ -37,8 +37,8 @@ export function instrumentMysql2<T extends Pool | { beginTransaction(...args: ne
   if ("_allConnections" in core) {
     hookPool(core as unknown as CorePool);
     notePool(core);
-  } else if ("_nodes" in core) {
-    hookCluster(core as Cluster);
+  } else if ("_getConnection" in core) {
+    hookCluster(core);
     noteBareConnections();
   } else if ("addCommand" in core) {
     hookMysql2(core as Connection);
@@ -72,15 +72,12 @@ function hookPool(pool: CorePool): void {
   });
 }
 
+/** At each use, because the promise API adds a pool without the cluster's own `add`. */
 function hookCluster(cluster: Cluster): void {
-  const hookNodes = (): void => {
-    for (const { pool } of Object.values(cluster._nodes)) hookPool(pool);
-  };
   once(cluster, () => {
-    hookNodes();
-    wrap(cluster, "add", (_, args, add) => {
-      add(...args);
-      hookNodes();
+    wrap(cluster, "_getConnection", (_, args, getConnection) => {
+      hookPool((args[0] as { pool: CorePool }).pool);
+      return getConnection(...args);
     });
   });
 }

@@ -7,6 +7,7 @@ import { DataSource } from "typeorm";
 
 import { deliver, newXid, recorded, signed } from "./callbacks.js";
 import { LIBRARIES } from "./libraries.js";
+import { LIBRARIES as ON_MYSQL } from "./mysql.js";
 import { direct, eventually, gate, locally, newPool, required, rolledBack } from "./support.js";
 
 const { ACCEDE_TEST_HELD_URL: HELD, ACCEDE_TEST_MARIADB_URL: MARIADB } = process.env;
@@ -21,6 +22,7 @@ const EVERYWHERE = {
   ...LIBRARIES,
   "pg in held mode": (t, max) => LIBRARIES.pg(t, max, required(HELD)),
   "TypeORM on MariaDB": typeOrmOnMariaDb,
+  ...Object.fromEntries(Object.entries(ON_MYSQL).map(([name, open]) => [`${name} on MySQL`, open])),
 };
 
 /** An action whose `done` lists the handlers that passed the fence and committed. */

@@ -166,9 +166,11 @@ export async function warning(pattern) {
 /**
  * Runs transactions that commit, transactions that roll back, `local` tasks and tasks without a
  * context, all at once. Each uses every one of `ways` to add a customer with a given address. Only
- * the committed and the local ones may stay.
+ * the committed and the local ones may stay, and the last ones unless an XID `isRequired`.
  */
-export async function checkXidsStayApart(ways, { withLocal = true, database = direct } = {}) {
+export async function checkXidsStayApart(ways, options = {}) {
+  const { withLocal = true, isRequired = true, database = direct } = options;
+  const { list = (prefix) => emails(prefix, database) } = options;
   const prefix = randomUUID();
   const tasks = 12;
   const steps = ways.map(() => barrier(tasks));
@@ -190,11 +192,11 @@ export async function checkXidsStayApart(ways, { withLocal = true, database = di
   const kinds = [
     (task) => transaction("test", () => run(task)),
     (task) => rolledBack(() => run(task)).then(() => []),
-    (task) => run(task, refused).then(() => []),
+    (task) => (isRequired ? run(task, refused).then(() => []) : run(task)),
     (task) => local(() => run(task)),
   ];
   const start = (_, task) => kinds[task % (withLocal ? 4 : 3)](task);
   const kept = await Promise.all(Array.from({ length: tasks }, start));
   assert.ifError(problems[0]);
-  await awaitEmails(prefix, kept.flat(), database);
+  await eventually(async () => assert.deepEqual(await list(prefix), kept.flat().sort()));
 }

@@ -1,0 +1,190 @@
+import assert from "node:assert/strict";
+import { randomUUID } from "node:crypto";
+import { describe, test } from "node:test";
+import { inspect } from "node:util";
+
+import { local, middleware, publish, record, retry, transaction } from "accede";
+import express from "express";
+
+import {
+  awaitEmails,
+  checkXids,
+  deadlock,
+  DIRECT,
+  emails,
+  insert,
+  LIBRARIES,
+  rows,
+} from "./mysql.js";
+import {
+  detached,
+  eventually,
+  gate,
+  heedlessFetch as fetch,
+  rolledBack,
+  serve,
+  STILL_OPEN,
+  STILL_RUNNING,
+} from "./support.js";
+
+const saying = (pattern) => (error) => pattern.test(inspect(error, { depth: 9 }));
+
+for (const [name, open] of Object.entries(LIBRARIES)) {
+  describe(`${name} on MySQL`, () => {
+    test("XIDs stay apart", async (t) => {
+      const { run, begin } = await open(t, 2);
+      await checkXids([
+        (email) => run(insert(email)),
+        (email) => begin((tx) => run(insert(email), tx)),
+        async (email) => {
+          await assert.rejects(async () => await run("INSERT INTO buyer (email) VALUES (NULL)"));
+          await run(insert(email));
+        },
+      ]);
+    });
+
+    test("pending work rolls back, and an enclosing read does not", async (t) => {
+      const { run, begin } = await open(t, 1);
+      const id = randomUUID();
+      let unawaited;
+      const early = transaction("test", () => void (unawaited = run(insert(id)).catch(() => {})));
+      await assert.rejects(early, STILL_RUNNING);
+      await unawaited;
+      const enclosed = (text) => begin((tx) => transaction("test", () => run(text, tx)));
+      await assert.rejects(enclosed(insert(id)), STILL_OPEN);
+      await enclosed("SELECT 1 FROM buyer LIMIT 1");
+      // The one connection has not kept the transaction that failed.
+      await run(insert(`${id} later`));
+      await awaitEmails(id, [`${id} later`]);
+    });
+
+    test("a task that outlives its transaction can only read, except in local", async (t) => {
+      const { run } = await open(t, 1);
+      const id = randomUUID();
+      await detached(async () => {
+        await run("SELECT 1");
+        await assert.rejects(async () => await run(insert(id)), saying(/accede: /));
+        await local(() => run(insert(`${id} local`)));
+      });
+      assert.deepEqual(await emails(id), [`${id} local`]);
+    });
+
+    test("a response inside a local transaction depends on how that ends", async (t) => {
+      const { run, begin } = await open(t, 2);
+      const id = randomUUID();
+      const respondInside = async (statement, after = () => {}) => {
+        const handler = (_, response) =>
+          begin(async (tx) => {
+            await run(statement, tx);
+            response.json({});
+            await after(tx);
+          }).catch(() => {});
+        const url = await serve(t, express().use(middleware()).get("/", handler));
+        return (await transaction("test", () => fetch(url))).status;
+      };
+      assert.equal(await respondInside(insert(`${id} kept`)), 200);
+      assert.equal(await respondInside("SELECT 1", (tx) => run(insert(`${id} later`), tx)), 200);
+      assert.equal(await respondInside("SELECT 1", assert.fail), 200);
+      assert.equal(await respondInside(insert(`${id} undone`), assert.fail), 424);
+      assert.deepEqual(await emails(id), [`${id} kept`, `${id} later`]);
+    });
+
+    test("retry repeats after a deadlock, and a queued write takes effect once", async (t) => {
+      const { run, begin } = await open(t, 1);
+      const { first, second, isFirstDone, visits } = await deadlock(t);
+      let attempts = 0;
+      const work = async (tx) => {
+        attempts++;
+        await run(first, tx);
+        isFirstDone();
+        await Promise.all([run(second, tx), run(first, tx)]);
+      };
+      await transaction("test", () => retry(() => begin(work)));
+      assert.deepEqual([attempts, await visits()], [2, [2, 1]]);
+    });
+
+    test("retry inside a local transaction cannot commit half of it", async (t) => {
+      const { run, begin } = await open(t, 1);
+      const { first, second, isFirstDone, visits } = await deadlock(t);
+      const work = async (tx) => {
+        await run(first, tx);
+        isFirstDone();
+        await retry(() => run(second, tx)).catch(() => {});
+      };
+      await assert.rejects(transaction("test", () => begin(work)));
+      assert.deepEqual(await visits(), [0, 0]);
+    });
+
+    test("a lost connection fails its transaction, and the next one is told the XID", async (t) => {
+      const { run, begin } = await open(t, 1);
+      const id = randomUUID();
+      let isKilled = false;
+      const work = async (tx) => {
+        await local(() => run(`SELECT GET_LOCK('${id}', 0)`, tx));
+        await run(insert(`${id} lost`), tx);
+        const [{ thread }] = await rows("SELECT IS_USED_LOCK(?) AS thread", [id]);
+        await rows("KILL ?", [thread]);
+        isKilled = true;
+        await run(insert(`${id} lost too`), tx);
+      };
+      await rolledBack(async () => {
+        await assert.rejects(begin(work));
+        await eventually(() => run(insert(`${id} undone`)));
+        assert.deepEqual(await emails(id), [`${id} undone`]);
+      });
+      assert.ok(isKilled);
+      await awaitEmails(id, []);
+    });
+
+    test("messages are part of a global transaction", async (t) => {
+      const { db, begin } = await open(t, 1);
+      const id = randomUUID();
+      const outbox = async () =>
+        (await rows("SELECT 1 FROM accede_outbox WHERE topic = ?", [id])).length;
+      const body = Buffer.alloc(65_536, 0xfe);
+      await rolledBack(async () => {
+        await begin(async (tx) => (await record(tx, id, "s")) && publish(tx, id, body));
+        assert.equal(await outbox(), 1);
+        await assert.rejects(publish(db, id, ""), /not in a transaction/);
+      });
+      await eventually(async () => assert.equal(await outbox(), 0));
+      const recordPlainly = () => retry(() => begin((tx) => record(tx, id, "s")));
+      assert.deepEqual([await recordPlainly(), await recordPlainly()], [true, false]);
+    });
+
+    test("a key's result commits and rolls back with the work", async (t) => {
+      const { db, run } = await open(t, 2);
+      const id = randomUUID();
+      const result = { text: "é😀".repeat(10_000) };
+      let runs = 0;
+      const work = async () => (await run(insert(`${id} ${++runs}`)), result);
+      // Inside another transaction, only the database can remember the key.
+      const keyed = (request) => transaction("keyed", work, { key: id, request, database: db });
+      await rolledBack(keyed.bind(undefined, 1));
+      const [stored, decided] = [gate(), gate()];
+      const first = transaction("test", () =>
+        keyed(1)
+          .then(stored.open)
+          .then(() => decided),
+      );
+      await Promise.race([stored, first]);
+      const repeat = transaction("test", () => keyed(1));
+      decided.open();
+      assert.deepEqual((await Promise.all([first, repeat]))[1], result);
+      await assert.rejects(transaction("test", keyed.bind(undefined, 2)), {
+        name: "KeyReusedError",
+      });
+      assert.deepEqual(await emails(id), [`${id} 2`]);
+    });
+
+    test("a connection that bypasses the proxy works only without an XID", async (t) => {
+      const { run, begin } = await open(t, 1, DIRECT);
+      const id = randomUUID();
+      for (const work of [() => run(insert(id)), () => begin((tx) => run(insert(id), tx))]) {
+        await assert.rejects(transaction("test", work), saying(/connect to accede proxy instead/));
+      }
+      await run(insert(`${id} plain`));
+      assert.deepEqual(await emails(id), [`${id} plain`]);
+    });
+  });
+}
