@@ -52,3 +52,87 @@ impl Loan {
         self.reads = EarlyReads::default();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use sqlx::MySql;
+
+    use super::*;
+    use crate::{
+        error::Error,
+        store::{
+            mariadb::session::send,
+            tests::{Fixture, own, xid},
+        },
+    };
+
+    const READ: &str = "SELECT count FROM stock";
+    const SAVE: &str = "UPDATE stock SET count = 4";
+
+    fn work(sql: &str, is_in_transaction: bool) -> Work<'_> {
+        Work {
+            xid: Some(xid(2)),
+            sql,
+            parameters: None,
+            is_in_transaction,
+            autocommits: true,
+        }
+    }
+
+    /// Lends a session on the server's own socket, while transaction 1 has an undecided write.
+    async fn lend() -> (Fixture<MySql>, Loan) {
+        let stock =
+            "CREATE TABLE stock (id INT PRIMARY KEY, count INT); INSERT INTO stock VALUES (1, 10)";
+        let f = Fixture::<MySql>::new(stock).await;
+        let socket = f.rows("SELECT @@socket").await.remove(0);
+        let loan = Loan::connect(f.pool.clone(), socket.as_ref(), true).await;
+        let mut loan = loan.expect("connects");
+        relay(&mut loan, &format!("USE {}", f.pool.database())).await;
+        let written = f.branch(xid(1), &["UPDATE stock SET count = 5"]).await;
+        written.expect("writes");
+        (f, loan)
+    }
+
+    async fn relay(loan: &mut Loan, sql: &str) {
+        send(loan.pooled.get(), sql.to_owned()).await.expect(sql);
+    }
+
+    async fn undo(f: &Fixture<MySql>) {
+        f.roll_back(xid(1), 1).await.expect("undone");
+        f.registrar.release();
+    }
+
+    #[tokio::test]
+    async fn lone_write_after_a_relayed_read_of_an_undone_value_is_not_retried() {
+        let (f, mut loan) = lend().await;
+        loan.before_read(work(READ, false)).await.expect("notes");
+        undo(&f).await;
+        let error = loan.run(work(SAVE, false)).await.expect_err("stale");
+        assert!(matches!(own(&error), Error::StaleRead { .. }), "{error}");
+        assert_eq!(f.number(READ).await, 10);
+        loan.before_read(work(READ, false)).await.expect("notes");
+        loan.run(work(SAVE, false))
+            .await
+            .expect("it has read again");
+    }
+
+    #[tokio::test]
+    async fn branch_inherits_the_reads_of_its_own_transaction_only() {
+        for is_same_transaction in [true, false] {
+            let (f, mut loan) = lend().await;
+            relay(&mut loan, "BEGIN").await;
+            loan.before_read(work(READ, true)).await.expect("notes");
+            if !is_same_transaction {
+                relay(&mut loan, "COMMIT; BEGIN").await;
+                loan.forget_reads();
+            }
+            undo(&f).await;
+            let take = work("UPDATE stock SET count = count - 5", true);
+            loan.run(take).await.expect("updates");
+            let committed = loan.commit().await;
+            let is_stale = committed.is_err_and(|e| matches!(own(&e), Error::StaleRead { .. }));
+            assert_eq!(is_stale, is_same_transaction);
+            assert_eq!(f.number(READ).await, if is_stale { 10 } else { 5 });
+        }
+    }
+}
