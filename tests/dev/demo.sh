@@ -84,7 +84,9 @@ demo() {
     fi
     if need "$needed" && build_other_shop "$@" &&
         cargo build "${core[@]}" "${test_features[@]}" "${programs[@]}" >&2; then
-        if is_polyglot "$@" && [[ ! " $* " =~ \ (--help|-h|--version|-V|--keep|--scenario)[\ =] ]]; then
+        # The checkout needs PostgreSQL.
+        if is_polyglot "$@" && [ "${database:-postgres}" = postgres ] &&
+            [[ ! " $* " =~ \ (--help|-h|--version|-V|--keep|--scenario)[\ =] ]]; then
             shop_then_checkout "$@"
         else
             exec "$target/debug/shop-demo" "$@"
@@ -95,7 +97,7 @@ demo() {
 }
 
 # Runs the demo, and checks that its JSON says that all scenarios ran and passed. Lints the polyglot
-# shop too, in its default mode, because its linters are installed by its build.
+# shop too, with its default mode and database, because its linters are installed by its build.
 demo_passes() {
     local database mode scenarios result lock
     database=$(option database "$@") mode=$(option mode "$@")
@@ -111,7 +113,9 @@ demo_passes() {
     # Two runs must not rebuild the services under each other.
     if is_polyglot "$@"; then exec {lock}>"$target/polyglot-shop.lock" && flock "$lock"; fi
     build_other_shop "$@" || return
-    if is_polyglot "$@" && [ -z "$mode" ]; then examples/shop/polyglot/lint "$target/debug/polyglot-shop" || return; fi
+    if is_polyglot "$@" && [ -z "$mode$database" ]; then
+        examples/shop/polyglot/lint "$target/debug/polyglot-shop" || return
+    fi
     result=$(env -u ORDER_DATABASE_URL -u STOCK_DATABASE_URL -u ACCOUNT_DATABASE_URL \
         "$target/debug/shop-demo" --json "$@" | tail -n 1) || { echo "$result"; return 1; }
     echo "$result"

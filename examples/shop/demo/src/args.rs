@@ -36,9 +36,9 @@ pub(crate) struct Args {
     /// Run services written for another coordinator, on PostgreSQL.
     #[arg(long, value_name = "KIND", conflicts_with_all = ["database", "mode", "cluster", "stop", "order_database_url", "stock_database_url", "account_database_url"])]
     clients: Option<Clients>,
-    /// Run services in Python, Node and Go, each behind its own `accede proxy`, on PostgreSQL.
-    /// Unless --scenario or --keep is given, the checkout follows: see `./dev demo --checkout --help`.
-    #[arg(long, conflicts_with_all = ["clients", "database", "cluster", "gateway", "stop", "order_database_url", "stock_database_url", "account_database_url"])]
+    /// Run services in Python, Node and Go, each behind its own `accede proxy`. On PostgreSQL,
+    /// the checkout follows, unless --scenario or --keep is given: see `./dev demo --checkout --help`.
+    #[arg(long, conflicts_with_all = ["clients", "cluster", "gateway", "stop", "order_database_url", "stock_database_url", "account_database_url"])]
     polyglot: bool,
     /// Run three coordinators, and make the leader fail while customers place orders.
     #[arg(long, conflicts_with_all = ["keep", "stop"])]
@@ -186,7 +186,16 @@ impl Args {
     }
 
     fn check_mode(&self) -> Result<(), clap::Error> {
+        let kind = self.database.unwrap_or(DatabaseKind::Postgres);
         match (self.polyglot, self.mode.as_str()) {
+            (true, _) if kind == DatabaseKind::Sqlite => Err(usage_error(
+                "accede proxy needs a database server; use --database postgres, mariadb or mysql"
+                    .to_owned(),
+            )),
+            (true, HELD) if kind != DatabaseKind::Postgres => Err(usage_error(format!(
+                "accede proxy holds sessions only on PostgreSQL; on {}, use --mode at",
+                kind.name()
+            ))),
             (false, HELD) => Err(usage_error(
                 "mode held is a mode of accede proxy; add --polyglot".to_owned(),
             )),
@@ -332,7 +341,7 @@ mod tests {
         };
         let three = own("postgres://h/a", "postgres://h/b", "postgres://h/c");
         let mismatch = [&["--database", "mariadb"][..], &three].concat();
-        let cases: [(&[&str], &str); 23] = [
+        let cases: [(&[&str], &str); 24] = [
             (
                 &["--store", "--database", "sqlite"],
                 "needs a database server",
@@ -342,8 +351,12 @@ mod tests {
             (&["--mode", "held"], "add --polyglot"),
             (&["--polyglot", "--mode", "xa"], "expected at or held"),
             (
-                &["--polyglot", "--database", "mysql"],
-                "cannot be used with",
+                &["--polyglot", "--database", "mysql", "--mode", "held"],
+                "only on PostgreSQL; on mysql, use --mode at",
+            ),
+            (
+                &["--polyglot", "--database", "sqlite"],
+                "needs a database server",
             ),
             (&["--scenario", "proxy-killed"], "has no scenario"),
             (&["--clients", "dtm", "--mode", "at"], "cannot be used with"),

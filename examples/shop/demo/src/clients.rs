@@ -3,7 +3,7 @@
 use std::{path::Path, process::Command};
 
 use clap::ValueEnum;
-use shop_api::mode::ShopMode;
+use shop_api::{database::DatabaseKind, mode::ShopMode};
 
 use crate::shop::Part;
 
@@ -43,14 +43,19 @@ impl Clients {
 
     /// Returns the SQL for the tables that these clients add to the order, stock and account
     /// databases.
-    pub(crate) fn tables(self) -> [&'static str; 3] {
+    pub(crate) fn tables(self, kind: DatabaseKind) -> [&'static str; 3] {
         match self {
             Self::Seata => [include_str!("../../java/undo_log.sql"); 3],
             Self::Dtm => [include_str!("../../go/barrier.sql"); 3],
+            Self::Polyglot | Self::Held if kind == DatabaseKind::Postgres => [
+                include_str!("../../polyglot/schema/postgres/order.sql"),
+                include_str!("../../polyglot/schema/postgres/stock.sql"),
+                include_str!("../../polyglot/schema/postgres/account.sql"),
+            ],
             Self::Polyglot | Self::Held => [
-                include_str!("../../polyglot/schema/order.sql"),
-                include_str!("../../polyglot/schema/stock.sql"),
-                include_str!("../../polyglot/schema/account.sql"),
+                include_str!("../../polyglot/schema/mariadb/order.sql"),
+                include_str!("../../polyglot/schema/mariadb/stock.sql"),
+                include_str!("../../polyglot/schema/mariadb/account.sql"),
             ],
         }
     }

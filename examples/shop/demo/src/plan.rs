@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::{Context as _, Result, bail, ensure};
 use rustix::process::Signal;
-use shop_api::mode::ShopMode;
+use shop_api::{database::DatabaseKind, mode::ShopMode};
 
 use crate::{
     args::DatabaseUrls,
@@ -23,6 +23,7 @@ pub(crate) struct Plan {
     pub(crate) home: PathBuf,
     pub(crate) programs: PathBuf,
     pub(crate) databases: DatabaseUrls,
+    pub(crate) kind: DatabaseKind,
     pub(crate) mode: ShopMode,
     /// The client library of the services, or `None` for the Rust services.
     pub(crate) clients: Option<Clients>,
@@ -134,7 +135,12 @@ impl Plan {
             return url.to_owned();
         }
         let name = url.rsplit('/').next().unwrap_or_default();
-        format!("postgres://postgres@{proxy}/{name}?options=-c%20accede.xid%3Drequired")
+        match self.kind == DatabaseKind::Postgres {
+            true => {
+                format!("postgres://postgres@{proxy}/{name}?options=-c%20accede.xid%3Drequired")
+            }
+            false => format!("mysql://root@{proxy}/{name}"),
+        }
     }
 
     fn proxy(&self, part: Part) -> Command {
@@ -146,6 +152,9 @@ impl Plan {
             .args(["--coordinator", &self.coordinators()]);
         if self.clients == Some(Clients::Held) {
             command.args(["--mode", "held"]);
+        }
+        if self.kind != DatabaseKind::Postgres {
+            command.arg("--require-transaction");
         }
         command
     }

@@ -161,6 +161,7 @@ impl Shop {
             home: home.path().to_owned(),
             programs,
             databases,
+            kind: chosen.kind,
             mode: chosen.mode,
             clients: chosen.clients,
             gateway,
@@ -219,12 +220,14 @@ impl Shop {
         let databases = &self.plan.databases;
         if let Some(clients) = self.clients {
             self.databases
-                .create_tables(self.kind, clients.tables())
+                .create_tables(self.kind, clients.tables(self.kind))
                 .await?;
         }
         let verbs: &[&str] = match self.clients {
-            None | Some(Clients::Held) => &["create"],
-            Some(Clients::Polyglot) => &["create", "capture"],
+            Some(Clients::Polyglot) if self.kind == DatabaseKind::Postgres => {
+                &["create", "capture"]
+            }
+            None | Some(Clients::Polyglot | Clients::Held) => &["create"],
             Some(Clients::Seata | Clients::Dtm) => &[],
         };
         for url in [&databases.order, &databases.stock, &databases.account] {
@@ -233,7 +236,7 @@ impl Shop {
             }
         }
         if self.plan.has_proxies() {
-            self.side_effects = Some(SideEffects::before_orders(&self.databases).await?);
+            self.side_effects = Some(SideEffects::before_orders(&self.databases, self.kind).await?);
         }
         // The services need not wait for the coordinator, so all start concurrently.
         progress.doing("starting the coordinator and the services");

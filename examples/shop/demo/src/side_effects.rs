@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, bail, ensure};
+use shop_api::database::DatabaseKind;
 
 use crate::{books::Books, databases::Databases, shop::Part};
 
@@ -17,44 +18,58 @@ const CASCADES: [(Part, &str, &str); 3] = [
     (
         Part::Stock,
         "alerts",
-        "SELECT user_id, product, concat(w, a) FROM watches w JOIN alerts a ON a.watch_id = w.id",
+        "SELECT user_id, product, concat_ws(' ', id, event) \
+         FROM watches JOIN alerts ON watch_id = id",
     ),
     (
         Part::Account,
         "coupons",
-        "SELECT user_id, 0::bigint, concat(w, c) FROM welcome_offers w JOIN coupons c USING (user_id)",
+        "SELECT user_id, 0 * user_id, concat_ws(' ', made_at, code, percent) \
+         FROM welcome_offers JOIN coupons USING (user_id)",
     ),
     (
         Part::Order,
         "cart_items",
-        "SELECT user_id, 0::bigint, concat(c, i) FROM carts c JOIN cart_items i USING (user_id)",
+        "SELECT user_id, 0 * user_id, concat_ws(' ', opened_at, product) \
+         FROM carts JOIN cart_items USING (user_id)",
     ),
 ];
 
 type CascadeRow = (i64, i64, String);
 
-/// The rows of each of [`CASCADES`] before the first order.
-pub(crate) struct SideEffects(Vec<Vec<CascadeRow>>);
+/// The check of one shop's databases.
+pub(crate) struct SideEffects {
+    /// The rows of each of [`CASCADES`] before the first order.
+    initial: Vec<Vec<CascadeRow>>,
+    /// Only PostgreSQL's schemas have triggers, because AT cannot undo their writes on MySQL.
+    has_triggers: bool,
+}
 
 impl SideEffects {
-    pub(crate) async fn before_orders(databases: &Databases) -> Result<Self> {
+    pub(crate) async fn before_orders(databases: &Databases, kind: DatabaseKind) -> Result<Self> {
         let mut all = Vec::new();
         for (service, table, sql) in CASCADES {
             let rows = databases.of(service).rows(sql).await?;
             ensure!(!rows.is_empty(), "{table} has no rows to delete");
             all.push(rows);
         }
-        Ok(Self(all))
+        Ok(Self {
+            initial: all,
+            has_triggers: kind == DatabaseKind::Postgres,
+        })
     }
 
     /// Fails unless the tables hold exactly what the orders in `books` have left.
     pub(crate) async fn check(&self, databases: &Databases, books: &Books) -> Result<()> {
-        for ((service, table, sql), initial) in CASCADES.into_iter().zip(&self.0) {
+        for ((service, table, sql), initial) in CASCADES.into_iter().zip(&self.initial) {
             let kept = initial
                 .iter()
                 .filter(|(user, product, _)| !has_ordered(books, *user, *product));
             let found = databases.of(service).rows(sql).await?;
             same_rows(table, kept.cloned().collect(), found)?;
+        }
+        if !self.has_triggers {
+            return Ok(());
         }
         for (service, table, columns, expected) in written_by_triggers(books) {
             let sql = format!("SELECT {columns} FROM {table}");
@@ -107,7 +122,7 @@ fn same_rows<T: Ord + std::fmt::Debug>(table: &str, expected: Vec<T>, found: Vec
 
 #[cfg(test)]
 mod tests {
-    use shop_api::{database::DatabaseKind, mode::ShopMode};
+    use shop_api::mode::ShopMode;
 
     use super::*;
     use crate::{clients::Clients, databases::tests::TemporaryServer};
@@ -119,10 +134,10 @@ mod tests {
         let databases = Databases::connect(&server.urls, ShopMode::At)
             .await
             .unwrap();
-        let tables = Clients::Polyglot.tables();
+        let tables = Clients::Polyglot.tables(kind);
         databases.create_tables(kind, tables).await.unwrap();
         databases.fill().await.unwrap();
-        let side_effects = SideEffects::before_orders(&databases).await.unwrap();
+        let side_effects = SideEffects::before_orders(&databases, kind).await.unwrap();
         let books = databases.read().await.unwrap();
         side_effects.check(&databases, &books).await.unwrap();
         // Each table is changed and changed back, as a naive undo would do. The tables that are

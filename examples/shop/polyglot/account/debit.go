@@ -8,7 +8,6 @@ import (
 	"accede"
 
 	"gorm.io/gorm"
-	"gorm.io/gorm/clause"
 )
 
 var errNotEnoughMoney = errors.New("not enough money")
@@ -27,13 +26,12 @@ type welcomeOffer struct {
 	UserID int64 `gorm:"primaryKey"`
 }
 
-// Returns the new balance. A trigger adds the payment to the ledger, and a cascade deletes the
-// offer's coupons. A global rollback undoes both.
+// Returns the new balance. A cascade deletes the offer's coupons, and on PostgreSQL a trigger adds
+// the payment to the ledger. A global rollback undoes both.
 func debit(ctx context.Context, db *gorm.DB, p payment) (int64, error) {
 	var debited account
 	err := inTransaction(ctx, db, func(tx *gorm.DB) error {
-		debited = account{}
-		update := tx.Model(&debited).Clauses(clause.Returning{}).
+		update := tx.Model(&account{}).
 			Where("user_id = ? AND balance >= ?", p.User, p.Paid).
 			Update("balance", gorm.Expr("balance - ?", p.Paid))
 		if update.Error != nil {
@@ -42,7 +40,10 @@ func debit(ctx context.Context, db *gorm.DB, p payment) (int64, error) {
 		if update.RowsAffected == 0 {
 			return fmt.Errorf("%w in the account of user %d", errNotEnoughMoney, p.User)
 		}
-		return tx.Delete(&welcomeOffer{}, p.User).Error
+		if err := tx.Delete(&welcomeOffer{}, p.User).Error; err != nil {
+			return err
+		}
+		return tx.Take(&debited, p.User).Error
 	})
 	return debited.Balance, err
 }

@@ -9,25 +9,43 @@ import (
 	"errors"
 	"log"
 	"net/http"
+	"net/url"
 	"os"
 	"os/signal"
 	"syscall"
 
 	"accede"
 	"accede/accedepgx"
+	"accede/accedesql"
 
+	"gorm.io/driver/mysql"
 	"gorm.io/driver/postgres"
 	"gorm.io/gorm"
 )
 
-func open(url string) (*gorm.DB, error) {
-	pool, err := accedepgx.NewPool(context.Background(), url)
+func open(address string) (*gorm.DB, error) {
+	dialector, err := dialectorOf(address)
 	if err != nil {
 		return nil, err
 	}
-	dialector := postgres.New(postgres.Config{Conn: accedepgx.OpenDB(pool)})
 	// The proxy may start after this service.
 	return gorm.Open(dialector, &gorm.Config{DisableAutomaticPing: true})
+}
+
+func dialectorOf(address string) (gorm.Dialector, error) {
+	parsed, err := url.Parse(address)
+	if err != nil {
+		return nil, err
+	}
+	if parsed.Scheme == "mysql" {
+		db, err := accedesql.Open("mysql", parsed.User.Username()+"@tcp("+parsed.Host+")"+parsed.Path)
+		return mysql.New(mysql.Config{Conn: db, SkipInitializeWithVersion: true}), err
+	}
+	pool, err := accedepgx.NewPool(context.Background(), address)
+	if err != nil {
+		return nil, err
+	}
+	return postgres.New(postgres.Config{Conn: accedepgx.OpenDB(pool)}), nil
 }
 
 // examples/README.md lists the statuses.

@@ -1,20 +1,23 @@
 // The shop's stock service with Express and Prisma. It takes part in the caller's transaction
 // through `middleware` and `instrumentPrisma`, and a database URL that points to `accede proxy`.
 
+import { PrismaMariaDb } from "@prisma/adapter-mariadb";
 import { PrismaPg } from "@prisma/adapter-pg";
 import { instrumentPrisma, middleware, retry } from "accede";
 import express, { type NextFunction, type Request, type Response } from "express";
 
-import { PrismaClient } from "./generated/client.js";
+import { PrismaClient as MySqlClient } from "./generated/mysql/client.js";
+import { PrismaClient as PostgresClient } from "./generated/postgresql/client.js";
 
 /** COMMIT can wait seconds for a global lock, while other requests wait for the row or the pool. */
 const WAIT_MS = 30_000;
 
+const url = process.env.STOCK_DATABASE_URL ?? "";
+const transactionOptions = { maxWait: WAIT_MS, timeout: WAIT_MS };
 const prisma = instrumentPrisma(
-  new PrismaClient({
-    adapter: new PrismaPg({ connectionString: process.env.STOCK_DATABASE_URL }),
-    transactionOptions: { maxWait: WAIT_MS, timeout: WAIT_MS },
-  }),
+  url.startsWith("mysql:")
+    ? (new MySqlClient({ adapter: new PrismaMariaDb(url), transactionOptions }) as PostgresClient)
+    : new PostgresClient({ adapter: new PrismaPg({ connectionString: url }), transactionOptions }),
 );
 
 interface Order {

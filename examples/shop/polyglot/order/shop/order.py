@@ -5,6 +5,7 @@ from http import HTTPStatus
 import accede
 from django.db import Error, transaction
 from psycopg.errors import UniqueViolation
+from pymysql.constants.ER import DUP_ENTRY
 
 from shop.models import Cart, Order, OrderItem
 from shop.web import OrderRequest, RefusalError, routes
@@ -12,7 +13,7 @@ from shop.web import OrderRequest, RefusalError, routes
 
 @transaction.atomic
 def save(request: OrderRequest) -> int:
-    """A trigger awards points, and a cascade empties the cart. A global rollback undoes both."""
+    """A cascade empties the cart, and on PostgreSQL a trigger awards points. Both can be undone."""
     order = Order.objects.create(
         reference=request["reference"], user_id=request["user"], paid=request["paid"]
     )
@@ -29,7 +30,7 @@ def create(request: OrderRequest) -> int:
     try:
         return accede.retry(lambda: save(request))
     except Error as error:
-        if isinstance(error.__cause__, UniqueViolation):
+        if isinstance(error.__cause__, UniqueViolation) or DUP_ENTRY in error.args:
             text = f"order {request['reference']} already exists"
             raise RefusalError(HTTPStatus.CONFLICT, text) from error
         raise RefusalError(HTTPStatus.SERVICE_UNAVAILABLE, str(error)) from error

@@ -1,7 +1,11 @@
 import os
+from urllib.parse import parse_qsl, urlsplit
 
-from psycopg.conninfo import conninfo_to_dict
+import pymysql
 
+pymysql.install_as_MySQLdb()
+
+ENGINES = {"postgres": "django.db.backends.postgresql", "mysql": "django.db.backends.mysql"}
 SERVICE = os.environ.get("SHOP_SERVICE", "order")
 
 ALLOWED_HOSTS = ["127.0.0.1", "localhost"]
@@ -18,12 +22,15 @@ if SERVICE == "order":
     INSTALLED_APPS = ["accede.django", "shop"]
     MIDDLEWARE = ["accede.django.XidMiddleware"]
     ACCEDE_STRICT = True
-    _connection = conninfo_to_dict(os.environ.get("ORDER_DATABASE_URL", ""))
+    _url = urlsplit(os.environ.get("ORDER_DATABASE_URL", "postgres:///shop_order"))
     DATABASES = {
         "default": {
-            "ENGINE": "django.db.backends.postgresql",
-            "NAME": _connection.pop("dbname", "shop_order"),
-            "OPTIONS": _connection,
+            "ENGINE": ENGINES[_url.scheme],
+            "NAME": _url.path.lstrip("/"),
+            "USER": _url.username,
+            "HOST": _url.hostname,
+            "PORT": _url.port,
+            "OPTIONS": dict(parse_qsl(_url.query)),
             "CONN_MAX_AGE": None,
             # Replaces a connection that was lost when the proxy restarted.
             "CONN_HEALTH_CHECKS": True,

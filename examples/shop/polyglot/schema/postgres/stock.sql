@@ -1,4 +1,4 @@
--- Added to the shop's tables in ../../stock/migrations/postgres.
+-- Added to the shop's tables in ../../../stock/migrations/postgres.
 
 -- Customers watch products until they buy them. The service deletes the watch, and PostgreSQL
 -- deletes its alerts.

@@ -1,4 +1,4 @@
--- Added to the shop's tables in ../../order/migrations/postgres.
+-- Added to the shop's tables in ../../../order/migrations/postgres.
 
 -- An order clears the customer's cart. The service deletes the cart, and PostgreSQL deletes its
 -- items.

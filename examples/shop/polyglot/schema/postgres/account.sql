@@ -1,4 +1,4 @@
--- Added to the shop's tables in ../../account/migrations/postgres.
+-- Added to the shop's tables in ../../../account/migrations/postgres.
 
 -- A welcome offer ends with the customer's first payment. The service deletes the offer, and
 -- PostgreSQL deletes its coupons.
