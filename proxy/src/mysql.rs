@@ -8,6 +8,7 @@ mod failure;
 mod lender;
 mod link;
 mod login;
+pub(crate) mod server;
 mod session;
 mod upstream;
 

@@ -3,7 +3,7 @@
 //! Its databases come and go, and begin without an agent. The proxy tells its owner what each
 //! client is about to do, and holds the statement back until the owner has prepared for it.
 
-mod events;
+pub(crate) mod events;
 mod tap;
 
 use std::{
@@ -21,6 +21,7 @@ use tokio_util::task::TaskTracker;
 
 pub use self::events::Event;
 use self::tap::Tap;
+pub use crate::mysql::server::MySqlServerProxy;
 use crate::{
     Address, Config, Error, HeldConfig, Shared, connection, listener::Listener, stream::Stream,
 };
@@ -35,8 +36,27 @@ pub struct Notice {
     pub database: String,
     /// What the client is about to do.
     pub event: Event,
-    /// An error closes the client's connection with this message.
+    /// The client gets an error as its message. On PostgreSQL, it also loses its connection.
     pub reply: oneshot::Sender<Result<(), String>>,
+}
+
+impl Notice {
+    /// Tells the proxy's owner of an event, and waits for the reply.
+    pub(crate) async fn send(
+        owner: &mpsc::UnboundedSender<Self>,
+        database: &str,
+        event: Event,
+    ) -> Result<(), String> {
+        let (reply, replied) = oneshot::channel();
+        // If the owner is gone, the reply is dropped.
+        let _ = owner.send(Self {
+            database: database.to_owned(),
+            event,
+            reply,
+        });
+        let stopping = || Err("the proxy is stopping".to_owned());
+        replied.await.unwrap_or_else(|_| stopping())
+    }
 }
 
 /// A running proxy for all databases of one server. It runs until the process exits.

@@ -4,6 +4,7 @@ mod banner;
 mod control;
 mod database;
 mod databases;
+mod dialect;
 mod home;
 mod leftovers;
 mod names;
@@ -36,12 +37,13 @@ use uuid::Uuid;
 use self::{
     banner::Banner,
     control::{Control, Subscribe},
+    dialect::Kind,
     home::{Home, PREFIX},
     server::{Common, Server},
     url::DatabaseUrl,
 };
 use crate::{
-    args::Dev,
+    args::{Dev, MySqlOptions, ProxyMode},
     check_config,
     client::{Coordinator, Target},
     failure::Failure,
@@ -64,6 +66,7 @@ struct Secret {
 pub(crate) async fn run(given: &Dev, output: Output) -> Result<(), Failure> {
     let urls = given.database.iter().map(|url| DatabaseUrl::parse(url));
     let urls = urls.collect::<Result<Vec<_>, _>>()?;
+    check_flags(given, &urls)?;
     let (mut settings, mut directory, home) = settings(given)?;
     let secret = secret(given, &mut settings)?;
     let (has_console, insecure) = (settings.server.has_console(), settings.server.insecure);
@@ -111,6 +114,20 @@ pub(crate) async fn run(given: &Dev, output: Output) -> Result<(), Failure> {
     let left = serve::until_stopped(settings, beside).await?;
     let text = shutdown_message(&left, !urls.is_empty());
     serve::print_summary(&left, &text, output)
+}
+
+/// Refuses the flags that do not apply to the kinds of the databases.
+fn check_flags(given: &Dev, urls: &[DatabaseUrl]) -> Result<(), Failure> {
+    let has_mysql = urls.iter().any(|url| url.kind == Kind::MySql);
+    if !has_mysql && (given.require_transaction || given.mysql != MySqlOptions::default()) {
+        return Err(crate::proxy::only_for_mysql());
+    }
+    if has_mysql && given.mode != ProxyMode::At {
+        return Err(Failure::usage(
+            "on MySQL and MariaDB, the proxy has only --mode at; remove --mode, or use PostgreSQL",
+        ));
+    }
+    Ok(())
 }
 
 /// Returns the coordinator's settings, and the temporary directory that they name.
@@ -207,7 +224,7 @@ async fn start(
     let status = client.operator.get_status(GetStatusRequest {}).await;
     let status = status.map_err(|status| client.failure(&status))?;
     let common = Common {
-        mode: given.mode,
+        given,
         insecure,
         coordinator: &control.coordinator,
         cluster: Uuid::from_slice(&status.get_ref().cluster_id).map_err(Failure::failed)?,

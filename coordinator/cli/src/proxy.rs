@@ -84,14 +84,19 @@ pub(crate) fn only_for_postgres() -> Failure {
     )
 }
 
+/// The error for a flag that the proxy has only on MySQL and MariaDB.
+pub(crate) fn only_for_mysql() -> Failure {
+    Failure::usage(
+        "the flags that --help lists under \"MySQL and MariaDB\" need a mysql:// URL; on \
+         PostgreSQL, require an XID with accede.xid=required",
+    )
+}
+
 /// The settings for MySQL, if that is the database.
 fn mysql_config(given: &args::Proxy) -> Result<Option<MySqlConfig>, Failure> {
     if !is_mysql(&given.url) {
         if given.require_transaction || given.mysql != MySqlOptions::default() {
-            return Err(Failure::usage(
-                "the flags that --help lists under \"MySQL and MariaDB\" need a mysql:// URL; on \
-                 PostgreSQL, require an XID with accede.xid=required",
-            ));
+            return Err(only_for_mysql());
         }
         return Ok(None);
     }

@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// The tables that services themselves read and write.
-const OWN_TABLES: [&str; 4] = [
+pub(crate) const OWN_TABLES: [&str; 4] = [
     "accede_outbox",
     "accede_inbox",
     "accede_answer",
@@ -61,7 +61,7 @@ pub(super) fn events(sql: &str, own: &str) -> Vec<(String, Event)> {
     events
 }
 
-fn mentions(sql: &str, word: &str) -> bool {
+pub(crate) fn mentions(sql: &str, word: &str) -> bool {
     let mut windows = sql.as_bytes().windows(word.len());
     windows.any(|window| window.eq_ignore_ascii_case(word.as_bytes()))
 }

@@ -9,7 +9,7 @@ use accede_proxy_wire::{
 use bytes::BytesMut;
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream},
-    sync::{SetOnce, mpsc, oneshot},
+    sync::{SetOnce, mpsc},
     time::timeout,
 };
 
@@ -127,14 +127,6 @@ impl Tap<'_> {
     }
 
     async fn tell(&self, database: &str, event: Event) -> Result<(), String> {
-        let (reply, replied) = oneshot::channel();
-        // If the owner is gone, the reply is dropped.
-        let _ = self.notices.send(Notice {
-            database: database.to_owned(),
-            event,
-            reply,
-        });
-        let stopping = || Err("the proxy is stopping".to_owned());
-        replied.await.unwrap_or_else(|_| stopping())
+        Notice::send(self.notices, database, event).await
     }
 }

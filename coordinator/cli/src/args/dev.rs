@@ -4,7 +4,11 @@ use std::net::SocketAddr;
 
 use clap::Args;
 
-use super::{ProxyMode, Settings, values::listen_address};
+use super::{
+    MySqlOptions, ProxyMode, Settings,
+    proxy::{MYSQL, table_and_trigger},
+    values::listen_address,
+};
 
 /// The arguments of `accede dev`.
 #[derive(Debug, Args)]
@@ -15,10 +19,11 @@ with the next.
 
 With --database, connect your service, migrations and tests to the proxy, which serves every database
 of that server. An empty database, and one that you did not name, gets Accede's tables only when a
-global transaction or a message first needs them. New tables are captured by themselves.
+global transaction or a message first needs them. New tables need no further step.
 
 Examples:
   accede dev --database postgres://app:secret@localhost:5432/shop
+  accede dev --database mysql://app:secret@localhost:3306/shop
   accede dev --database postgres://app@localhost/orders --database postgres://app@localhost/stock
   accede dev --database postgres://app@localhost/shop --mode held \\
     --subscribe order.placed=http://127.0.0.1:8000/events/order-placed
@@ -26,10 +31,10 @@ Examples:
     --listen 127.0.0.1:0 --proxy-listen 127.0.0.1:0
   accede dev --listen 127.0.0.1:7800 --log-filter info")]
 pub(crate) struct Dev {
-    /// A PostgreSQL database to serve through a proxy; created if absent. May be repeated.
+    /// A PostgreSQL, MySQL or MariaDB database to serve through a proxy; created if absent. May be repeated.
     #[arg(long, value_name = "URL")]
     pub(crate) database: Vec<String>,
-    /// How a local transaction ends inside a global one.
+    /// How a local transaction ends inside a global one. MySQL and MariaDB have only `at`.
     #[arg(long, value_enum, default_value_t = ProxyMode::At, requires = "database")]
     pub(crate) mode: ProxyMode,
     /// Where services connect. Each further server gets the next port. Port 0 picks free ones.
@@ -45,6 +50,14 @@ pub(crate) struct Dev {
     /// Also stop when the standard input ends, so as not to outlive a test run.
     #[arg(long)]
     pub(crate) until_stdin_closes: bool,
+    /// Accept a trigger whose effects a rollback cannot undo. May be repeated.
+    #[arg(long, value_name = "TABLE:TRIGGER", value_parser = table_and_trigger, requires = "database")]
+    pub(crate) allow_trigger: Vec<(String, String)>,
+    /// Refuse writes without an XID, unless accede.xid is 'local'.
+    #[arg(long, help_heading = MYSQL)]
+    pub(crate) require_transaction: bool,
+    #[command(flatten)]
+    pub(crate) mysql: MySqlOptions,
     #[command(flatten, next_help_heading = "Settings, as for `serve`")]
     pub(crate) settings: Settings,
 }

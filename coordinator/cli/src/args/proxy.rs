@@ -68,7 +68,7 @@ pub(crate) struct Proxy {
     pub(crate) mysql: MySqlOptions,
 }
 
-const MYSQL: &str = "MySQL and MariaDB";
+pub(super) const MYSQL: &str = "MySQL and MariaDB";
 
 /// The library's settings for functions and columns, as flags.
 #[derive(Clone, Debug, Default, PartialEq, Args)]
@@ -138,6 +138,7 @@ pub(crate) enum HeldIsolation {
 
 /// The flags of `schema check` that describe a proxy.
 #[derive(Debug, Default, Args)]
+#[command(mut_group("MySqlOptions", |group| group.requires("proxy")))]
 pub(crate) struct ProxyCheckOptions {
     /// Answer for `accede proxy`, and fail if it would refuse a write to a table that is not kept.
     #[arg(long)]
@@ -163,6 +164,8 @@ pub(crate) struct ProxyCheckOptions {
     /// With --mode held: a setting whose name a function computes. May be repeated.
     #[arg(long, value_name = "NAME", requires = "proxy")]
     pub(crate) copy_setting: Vec<String>,
+    #[command(flatten)]
+    pub(crate) mysql: MySqlOptions,
 }
 
 /// The values of `accede proxy --mode`.
@@ -215,7 +218,7 @@ fn host_and_port(text: &str) -> Result<String, &'static str> {
     }
 }
 
-fn table_and_trigger(text: &str) -> Result<(String, String), &'static str> {
+pub(super) fn table_and_trigger(text: &str) -> Result<(String, String), &'static str> {
     pair(text).ok_or("expected TABLE:TRIGGER, such as orders:notify")
 }
 

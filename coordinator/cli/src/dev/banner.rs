@@ -57,9 +57,14 @@ impl Banner<'_> {
                 false => "Its console is off; --console on serves it.".to_owned(),
             },
         ];
-        if !self.urls.is_empty() {
-            lines
-                .push("\nConnect your service through the proxy, instead of to PostgreSQL:".into());
+        if let [first, others @ ..] = self.urls {
+            let server = match others.iter().all(|url| url.kind == first.kind) {
+                true => first.kind.dialect().name,
+                false => "its database",
+            };
+            lines.push(format!(
+                "\nConnect your service through the proxy, instead of to {server}:"
+            ));
             lines.extend(self.proxied().map(|url| format!("  {}", url.shown())));
         }
         if self.servers.iter().any(|server| server.commits_last) {

@@ -8,19 +8,17 @@ use tokio::sync::Mutex;
 use uuid::Uuid;
 
 use super::{
+    dialect::Kind,
     leftovers,
     prepare::{AGENT, LOCK_TIMEOUT},
     server::Server,
-    session::{LOCK_NOT_AVAILABLE, NO_CONNECTIONS, NO_DATABASE, NO_PRIVILEGE, Session},
+    session::{Cause, Session},
     settle,
 };
 use crate::schema::sentence;
 
-/// The databases that clients connect to only in order to create others.
-const MAINTENANCE: [&str; 3] = ["postgres", "template0", "template1"];
-
-/// The SQLSTATEs for a database that this process cannot use, although a client may.
-const CLOSED: [&str; 3] = [NO_DATABASE, NO_CONNECTIONS, NO_PRIVILEGE];
+/// The reasons why this process cannot use a database, although a client may.
+const CLOSED: [Cause; 3] = [Cause::NoDatabase, Cause::NoConnections, Cause::NoPrivilege];
 
 /// How long a stopping agent waits for each step.
 const AGENT_SHUTDOWN: Duration = Duration::from_secs(1);
@@ -38,7 +36,7 @@ pub(super) enum Need {
     CaptureUnlessEmpty,
     /// It needs Accede's tables and an agent.
     Tables,
-    /// In AT mode, it also needs the capture on all tables.
+    /// In AT mode on PostgreSQL, it also needs the capture on all tables.
     Capture,
 }
 
@@ -75,12 +73,15 @@ struct Attached {
 impl Database {
     pub(super) fn new(server: Arc<Server>, name: &str) -> Self {
         let is_named = server.urls.iter().any(|url| url.name == name);
+        let is_maintenance = server.dialect().maintenance.contains(&name);
+        // Unlike PostgreSQL's, MySQL's maintenance databases hold the server's own tables.
+        let is_system = is_maintenance && server.urls[0].kind == Kind::MySql;
         Self {
             name: name.to_owned(),
+            is_named: is_named && !is_maintenance,
             server,
-            is_named: is_named && !MAINTENANCE.contains(&name),
             state: Mutex::new(State {
-                is_in_use: is_named,
+                is_in_use: is_named && !is_system,
                 ..State::default()
             }),
         }
@@ -116,7 +117,7 @@ impl Database {
             Event::UsesOwnTables => self.prepare(Need::Tables).await,
             Event::Creates | Event::LogsIn { .. } => {
                 let mut state = self.state.lock().await;
-                state.is_in_use |= !MAINTENANCE.contains(&&*self.name);
+                state.is_in_use |= !self.server.dialect().maintenance.contains(&&*self.name);
                 state.is_released = false;
                 let is_first = event != Event::Creates && !state.is_visited;
                 state.is_visited |= is_first;
@@ -209,9 +210,12 @@ impl Database {
     /// Whether the database still has the tables with which the agent started.
     async fn is_intact(&self, attached: &mut Attached) -> Result<bool, String> {
         let mut found = attached.session.fingerprints().await;
-        if found.as_ref().is_err_and(|error| error.is_lost()) {
+        if found
+            .as_ref()
+            .is_err_and(|error| error.cause == Cause::Lost)
+        {
             attached.session = match Session::open(&self.url(), LOCK_TIMEOUT).await {
-                Err(error) if error.code == NO_DATABASE => return Ok(false),
+                Err(error) if error.cause == Cause::NoDatabase => return Ok(false),
                 // The agent outlasts a restart of the server, and then finishes its branches.
                 opened => opened?,
             };
@@ -224,15 +228,17 @@ impl Database {
         Ok(match found {
             Ok(found) => found.own == attached.own,
             // An open transaction is emptying or dropping the tables, and may yet roll back.
-            Err(error) => error.code == LOCK_NOT_AVAILABLE,
+            Err(error) => error.cause == Cause::Locked,
         })
     }
 
     async fn attach(&self, need: Need) -> Result<Option<Attached>, String> {
         let (url, cluster) = (self.url(), self.server.cluster);
         let mut session = match Session::open(&url, LOCK_TIMEOUT).await {
-            Err(error) if error.code == NO_DATABASE && need == Need::Agent => return Ok(None),
-            Err(error) if CLOSED.contains(&&*error.code) && need == Need::Work => return Ok(None),
+            Err(error) if error.cause == Cause::NoDatabase && need == Need::Agent => {
+                return Ok(None);
+            }
+            Err(error) if CLOSED.contains(&error.cause) && need == Need::Work => return Ok(None),
             opened => opened?,
         };
         let contents = session.contents().await?;
@@ -258,16 +264,9 @@ impl Database {
         };
         let agent = RmAgent::builder(AGENT)
             .coordinator(&self.server.coordinator.addresses)
-            .postgres(&resource, &url)
             .sweep_fences()
             .limits(limits);
-        let started = async {
-            let agent = agent.start().await?;
-            let pool = agent.postgres_pool(&resource)?;
-            self.server.proxy.attach(&self.name, pool).await?;
-            Ok::<_, accede_proxy::Error>(agent)
-        };
-        let agent = started.await;
+        let agent = self.server.attach(&self.name, agent, &resource).await;
         let agent = agent.map_err(|error| with_proxy_advice(sentence(&error)))?;
         tracing::info!(database = self.name, resource, "prepared a database");
         Ok(Some(Attached {
@@ -281,13 +280,15 @@ impl Database {
 
     /// Creates Accede's tables and binds them to this coordinator. Returns the resource's name.
     async fn claim(&self, session: &mut Session) -> Result<String, String> {
-        const PLACE: &str = "SELECT concat(oid, ' ', to_regclass('accede_meta')::oid)
-                             FROM pg_catalog.pg_database WHERE datname = current_database()";
+        let dialect = session.dialect();
         let (url, cluster, names) = (self.url(), self.server.cluster, &self.server.names);
         let place = async |session: &mut Session| {
-            let [place] = session.values(PLACE).await?;
+            let [place] = session.values(dialect.place).await?;
             Ok::<_, String>(format!("{} {place}", self.server.urls[0].server))
         };
+        if !session.contents().await?.has_own_tables {
+            names.vacate(&place(session).await?);
+        }
         if names.knows(&place(session).await?) {
             session.create_tables(&url, self.server.captures).await?;
         } else {
@@ -302,10 +303,10 @@ impl Database {
         // The relay of a killed process would keep its lease for several seconds.
         let claim = format!(
             "UPDATE accede_meta SET database_id = '{id}', cluster_id = '{cluster}';
-             UPDATE accede_relay SET until = '-infinity'"
+             UPDATE accede_relay SET until = '1970-01-01'"
         );
         session.rows(&claim).await?;
-        let [identity] = session.values(leftovers::IDENTITY).await?;
+        let [identity] = session.values(dialect.identity).await?;
         self.server.home.serve(&identity)?;
         Ok(resource)
     }
@@ -314,7 +315,7 @@ impl Database {
         let Some(attached) = state.attached.take() else {
             return;
         };
-        if let Err(error) = self.server.proxy.detach(&self.name).await {
+        if let Err(error) = self.server.detach(&self.name).await {
             tracing::warn!(database = self.name, %error, "cannot close the proxy's sessions");
         }
         attached.agent.shutdown().await;
@@ -335,7 +336,7 @@ impl Attached {
             Ok::<_, super::session::SqlError>(())
         };
         match capture.await {
-            Err(error) if error.code != LOCK_NOT_AVAILABLE => {
+            Err(error) if error.cause != Cause::Locked => {
                 Err(format!("capturing its tables failed: {}", error.message))
             }
             _ => Ok(()),

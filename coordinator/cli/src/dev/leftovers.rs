@@ -12,7 +12,6 @@ use accede_proto::{
 use accede_rm_agent::proxied::development::undo_abandoned;
 use accede_server::{ServerConfig, limits::MIN_SEGMENT_BYTES};
 use tokio::sync::Mutex;
-use uuid::Uuid;
 
 use super::{home::Home, server::Server, session::Session};
 use crate::{
@@ -21,26 +20,11 @@ use crate::{
     text,
 };
 
-/// Selects a name for the database that its copies do not share.
-pub(super) const IDENTITY: &str = "
-SELECT concat(database_id, '-', d.oid) FROM accede_meta, pg_catalog.pg_database d
-WHERE datname = current_database()";
-
 /// One database at a time is recovered, because several may need the same earlier run's log.
 static TURN: Mutex<()> = Mutex::const_new(());
 
 /// Whether each transaction has committed, by its XID in hexadecimal.
 type Decisions = BTreeMap<String, bool>;
-
-/// Selects the XID of each unfinished branch, and its name as a literal if it is prepared.
-pub(super) fn branches(cluster: Uuid) -> String {
-    format!(
-        "SELECT lpad(to_hex(xid), 16, '0'), NULL FROM undo_log WHERE log_status = 0 UNION ALL
-         SELECT split_part(gid, ':', 3), quote_literal(gid) FROM pg_catalog.pg_prepared_xacts
-         WHERE database = current_database() AND starts_with(gid, 'accede:{}:')",
-        cluster.simple()
-    )
-}
 
 /// Creates or repairs Accede's tables, finishes the branches that are left, and tells the user.
 ///
@@ -51,25 +35,25 @@ pub(super) async fn recover(
     server: &Server,
     name: &str,
 ) -> Result<(), String> {
-    let url = server.url_of(name);
-    let exist =
-        "SELECT to_regclass('accede_meta') IS NOT NULL AND to_regclass('undo_log') IS NOT NULL";
-    if session.values(exist).await? != ["t"] {
+    let (url, dialect) = (server.url_of(name), session.dialect());
+    let contents = session.contents().await?;
+    if !contents.has_own_tables || !contents.has_undo_log {
         return session.create_tables(&url, server.captures).await;
     }
     let _turn = TURN.lock().await;
-    let [identity] = session.values(IDENTITY).await?;
+    let [identity] = session.values(dialect.identity).await?;
     let earlier = server.home.earlier(&identity);
-    let left = session.rows(&branches(server.cluster)).await?;
+    let left = session.rows(&(dialect.branches)(server.cluster)).await?;
     let xids = left.iter().map(|branch| branch[0].clone()).collect();
-    let decisions = decisions(xids, &earlier, &server.coordinator).await?;
+    let decisions = decisions(xids, &earlier, server).await?;
     let (mut committed, mut undone, mut to_undo) = (0, 0, Vec::new());
     // Prepared transactions go first, because their locks would block the repair of the tables.
     for branch in &left {
         let (xid, prepared) = (&branch[0], &branch[1]);
         let sql = match (decisions[xid], prepared.is_empty()) {
             (true, true) => {
-                format!("DELETE FROM undo_log WHERE log_status = 0 AND xid = x'{xid}'::int8")
+                let xid = number(xid).cast_signed();
+                format!("DELETE FROM undo_log WHERE log_status = 0 AND xid = {xid}")
             }
             (true, false) => format!("COMMIT PREPARED {prepared}"),
             (false, false) => format!("ROLLBACK PREPARED {prepared}"),
@@ -123,7 +107,7 @@ fn report(database: &str, committed: u64, undone: u64, kept: &[String]) {
 async fn decisions(
     mut unknown: BTreeSet<String>,
     earlier: &[Home],
-    own: &Target,
+    server: &Server,
 ) -> Result<Decisions, String> {
     let mut known = Decisions::new();
     if unknown.is_empty() {
@@ -134,7 +118,7 @@ async fn decisions(
             tracing::warn!(reason, "cannot read the log of an earlier run");
         }
     }
-    ask(own, &unknown, &mut known).await?;
+    ask(&server.coordinator, &unknown, &mut known).await?;
     unknown.retain(|xid| !known.contains_key(xid));
     let Some(first) = unknown.first() else {
         return Ok(known);
@@ -143,9 +127,9 @@ async fn decisions(
         "it has unfinished branches of {}, such as {first}, whose outcome only another run knows, \
          so it was left as it is. If that accede dev is still running, let it finish them. If it \
          has ended, start with its TMPDIR, or drop the database, or keep the rows as they are: \
-         run DELETE FROM undo_log, and COMMIT PREPARED or ROLLBACK PREPARED for the database's \
-         rows in pg_prepared_xacts",
+         run {}",
         text::count(unknown.len() as u64, "transaction"),
+        server.dialect().forget_branches,
     ))
 }
 

@@ -22,6 +22,14 @@ impl Names {
         self.0.lock().iter().any(|named| named.place == place)
     }
 
+    /// Records that the tables at `place` are gone. On MySQL, the next ones have the same place.
+    pub(super) fn vacate(&self, place: &str) {
+        let mut all = self.0.lock();
+        if let Some(named) = all.iter_mut().find(|named| named.place == place) {
+            named.place.clear();
+        }
+    }
+
     /// Returns the resource name and the id for the tables at `place`, which have the id `found`.
     pub(super) fn assign(&self, place: &str, database: &str, found: Uuid) -> (String, Uuid) {
         let mut all = self.0.lock();

@@ -6,10 +6,7 @@ use accede_rm_agent::{proxied::development::CAPTURE_FUNCTIONS, schema};
 use tokio::time::timeout;
 use uuid::Uuid;
 
-use super::{
-    leftovers,
-    session::{LOCK_NOT_AVAILABLE, NO_PRIVILEGE, NO_TABLE, Session, SqlError},
-};
+use super::session::{Cause, Session, SqlError};
 use crate::schema::sentence;
 
 /// The name of this process's agents, as it appears in the relay's lease.
@@ -21,32 +18,6 @@ pub(super) const LOCK_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// How long creating Accede's tables may take, which open transactions can block.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// Takes the advisory lock of the process that serves the database. The wait lets the server notice
-/// that a killed process is gone.
-const TAKE_OVER: &str = "SET LOCAL lock_timeout = '2s'; SELECT pg_advisory_lock(11325, 11325)";
-
-/// Selects Accede's `accede_meta` in every schema, because other roles have other search paths.
-const METAS: &str = "
-SELECT c.oid::regclass FROM pg_catalog.pg_class c JOIN pg_catalog.pg_attribute a ON a.attrelid = c.oid
-WHERE c.relname = 'accede_meta' AND c.relkind = 'r' AND c.relpersistence <> 't'
-  AND a.attname = 'cluster_id'";
-
-const CONTENTS: &str = r"
-SELECT to_regclass('accede_meta') IS NOT NULL,
-       EXISTS (SELECT FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
-               WHERE c.relkind IN ('r', 'p') AND n.nspname !~ '^(pg_|information_schema$|accede_capture$)'
-                 AND NOT EXISTS (SELECT FROM pg_catalog.pg_depend d WHERE d.deptype = 'e'
-                                 AND d.classid = 'pg_catalog.pg_class'::regclass AND d.objid = c.oid))";
-
-const FINGERPRINTS: &str = r"
-SELECT concat_ws(' ', (SELECT concat(database_id, cluster_id) FROM accede_meta),
-         (SELECT count(*) FROM accede_relay), to_regproc('accede_check_undone')::oid,
-         to_regproc('accede_capture.start')::oid,
-         sum(oid::int8) FILTER (WHERE relname = 'undo_log' OR relname LIKE 'accede\_%')),
-       concat_ws(' ', count(*), sum(oid::int8),
-         (SELECT concat(count(*), ' ', sum(oid::int8 + ascii(tgenabled::text))) FROM pg_catalog.pg_trigger))
-FROM pg_catalog.pg_class WHERE oid >= 16384 AND relkind IN ('r', 'p') AND relpersistence <> 't'";
 
 /// Captures each table in a transaction of its own, and skips those that a client has locked.
 const CAPTURE: &str = "
@@ -65,6 +36,7 @@ END $$";
 /// What a database has.
 pub(super) struct Contents {
     pub(super) has_own_tables: bool,
+    pub(super) has_undo_log: bool,
     pub(super) has_tables: bool,
 }
 
@@ -78,19 +50,24 @@ pub(super) struct Fingerprints {
 
 impl Session {
     pub(super) async fn contents(&mut self) -> Result<Contents, SqlError> {
-        let [own, any] = self.values(CONTENTS).await?;
+        let [own, undo_log, any] = self.values(self.dialect().contents).await?;
         Ok(Contents {
             has_own_tables: own == "t",
+            has_undo_log: undo_log == "t",
             has_tables: any == "t",
         })
     }
 
     pub(super) async fn fingerprints(&mut self) -> Result<Fingerprints, SqlError> {
-        let [own, tables] = self.values(FINGERPRINTS).await?;
+        let [own, tables] = self.values(self.dialect().fingerprints).await?;
         Ok(Fingerprints { own, tables })
     }
 
+    /// MySQL has no function that tells, but its own error names the missing privilege.
     pub(super) async fn check_may_create(&mut self) -> Result<(), String> {
+        if matches!(self, Self::MySql(_)) {
+            return Ok(());
+        }
         let sql = "SELECT has_schema_privilege(current_schema(), 'CREATE'), quote_ident(user), \
                    quote_ident(current_database())";
         match self.values(sql).await? {
@@ -108,7 +85,7 @@ impl Session {
     /// # Errors
     /// If the database belongs to a real coordinator, or to another development one that is running.
     pub(super) async fn take_over(&mut self, cluster: Uuid) -> Result<(), String> {
-        for meta in self.rows(METAS).await?.concat() {
+        for meta in self.rows(self.dialect().metas).await?.concat() {
             let owner = self.values(&format!("SELECT cluster_id FROM {meta}")).await;
             let [owner] = owner.map_err(|error| {
                 format!(
@@ -125,27 +102,29 @@ impl Session {
                 ));
             }
         }
-        match self.rows(TAKE_OVER).await {
-            Err(error) if error.code == LOCK_NOT_AVAILABLE => Err(
+        match self.values(self.dialect().take_over).await {
+            Ok([taken]) if taken != "0" => Ok(()),
+            Err(error) if error.cause != Cause::Locked => Err(error.message),
+            _ => Err(
                 "another accede dev serves it; stop that one, or use another database".to_owned(),
             ),
-            taken => Ok(taken.map(drop)?),
         }
     }
 
     /// Fails if an agent of another process is sending messages. Those of a plain `accede dev` share
     /// this coordinator's cluster id, but take no advisory lock.
     pub(super) async fn check_no_other_agent(&mut self) -> Result<(), String> {
+        let now = self.dialect().now;
         let sql = format!(
             "SELECT name FROM accede_relay
-             WHERE until > clock_timestamp() AND split_part(name, '@', 1) <> '{AGENT}'"
+             WHERE until > {now} AND concat(name, '@') NOT LIKE '{AGENT}@%'"
         );
         match self.values(&sql).await {
             Ok([agent]) if !agent.is_empty() => Err(format!(
                 "the proxy or agent {agent:?} serves it; stop that, or use another database. If \
                  it was killed, try again in 10 s"
             )),
-            Err(error) if error.code != NO_TABLE => Err(error.message),
+            Err(error) if error.cause != Cause::NoTable => Err(error.message),
             _ => Ok(()),
         }
     }
@@ -153,12 +132,12 @@ impl Session {
     /// Whether there are unsent messages or unfinished branches that this process could take on.
     pub(super) async fn has_work(&mut self, cluster: Uuid) -> Result<bool, SqlError> {
         let sql = format!(
-            "SELECT FROM accede_meta WHERE coalesce(cluster_id = '{cluster}', true)
-             AND (EXISTS (SELECT FROM accede_outbox) OR EXISTS ({}))",
-            leftovers::branches(cluster)
+            "SELECT 1 FROM accede_meta WHERE coalesce(cluster_id = '{cluster}', true)
+             AND (EXISTS (SELECT 1 FROM accede_outbox) OR EXISTS ({}))",
+            (self.dialect().branches)(cluster)
         );
         match self.rows(&sql).await {
-            Err(error) if [NO_TABLE, NO_PRIVILEGE].contains(&&*error.code) => Ok(false),
+            Err(error) if matches!(error.cause, Cause::NoTable | Cause::NoPrivilege) => Ok(false),
             found => Ok(!found?.is_empty()),
         }
     }

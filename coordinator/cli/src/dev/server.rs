@@ -1,21 +1,27 @@
-//! One PostgreSQL server, and the proxy for all its databases.
+//! One database server, and the proxy for all its databases.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use accede_proxy::{
-    Address, Config, Error, HeldConfig,
-    server::{Notice, ServerProxy},
+    Address, Config, Error, HeldConfig, MySqlConfig,
+    server::{MySqlServerProxy, Notice, ServerProxy},
 };
+use accede_rm_agent::{AtPool, RmAgent, RmAgentBuilder, mariadb};
 use tokio::sync::mpsc;
 use uuid::Uuid;
 
 use super::{
+    dialect::{Dialect, Kind},
     home::Home,
     names::Names,
-    session::{NO_DATABASE, Session, SqlError, identifier},
+    session::{Cause, Session, SqlError},
     url::DatabaseUrl,
 };
-use crate::{args::ProxyMode, client::Target, failure::Failure};
+use crate::{
+    args::{Dev, MySqlOptions, ProxyMode},
+    client::Target,
+    failure::Failure,
+};
 
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -25,8 +31,10 @@ const MAX_CONNECTIONS: usize = 10_000;
 pub(super) struct Server {
     /// The URLs that name this server. There is at least one.
     pub(super) urls: Vec<DatabaseUrl>,
-    pub(super) proxy: Arc<ServerProxy>,
-    /// The proxy runs in AT mode.
+    proxy: Proxy,
+    allowed_triggers: Vec<(String, String)>,
+    mysql: MySqlOptions,
+    /// The proxy runs in AT mode on PostgreSQL.
     pub(super) captures: bool,
     /// The proxy runs in held mode, and the server allows no prepared transactions.
     pub(super) commits_last: bool,
@@ -36,9 +44,14 @@ pub(super) struct Server {
     pub(super) home: Arc<Home>,
 }
 
+enum Proxy {
+    Postgres(Arc<ServerProxy>),
+    MySql(MySqlServerProxy),
+}
+
 /// What all servers have in common.
 pub(super) struct Common<'a> {
-    pub(super) mode: ProxyMode,
+    pub(super) given: &'a Dev,
     /// The proxies may listen beyond loopback.
     pub(super) insecure: bool,
     pub(super) coordinator: &'a Target,
@@ -55,14 +68,16 @@ impl Server {
         common: &Common<'_>,
         notices: mpsc::UnboundedSender<Notice>,
     ) -> Result<Self, Failure> {
-        let mut prepares = true;
+        let (kind, mut prepares) = (urls[0].kind, true);
         for url in &urls {
             let mut session = open_or_create(url).await?;
-            let most = session.values("SHOW max_prepared_transactions").await;
-            prepares = most.map_err(|error| cannot_connect(url, &error))? != ["0"];
+            if kind == Kind::Postgres {
+                let most = session.values("SHOW max_prepared_transactions").await;
+                prepares = most.map_err(|error| cannot_connect(url, &error))? != ["0"];
+            }
             session.close().await;
         }
-        if common.mode == ProxyMode::Xa && !prepares {
+        if common.given.mode == ProxyMode::Xa && !prepares {
             return Err(Failure::failed(format!(
                 "--mode xa needs prepared transactions, which the server at {} does not allow; \
                  run ALTER SYSTEM SET max_prepared_transactions = 100 and restart it, or use \
@@ -70,7 +85,7 @@ impl Server {
                 urls[0].server
             )));
         }
-        let held = (common.mode == ProxyMode::Held).then(|| {
+        let held = (common.given.mode == ProxyMode::Held).then(|| {
             let mut held = HeldConfig::default();
             held.commits_last = !prepares;
             held
@@ -79,17 +94,31 @@ impl Server {
             url: urls[0].own(&urls[0].name),
             listen: Address::Tcp(listen),
             http_listen: None,
-            mode: common.mode.into(),
+            mode: common.given.mode.into(),
             tls: None,
             insecure: common.insecure,
             max_connections: MAX_CONNECTIONS,
         };
         let (commits_last, named) = (held.is_some() && !prepares, urls.clone());
-        let proxy = ServerProxy::start(config, held, move |name| url_of(&named, name), notices);
+        let proxy = match kind {
+            Kind::Postgres => {
+                let url_of = move |name: &str| url_of(&named, name);
+                let proxy = ServerProxy::start(config, held, url_of, notices);
+                proxy.await.map(Proxy::Postgres)
+            }
+            Kind::MySql => {
+                let mut mysql = MySqlConfig::default();
+                mysql.requires_transaction = common.given.require_transaction;
+                let proxy = MySqlServerProxy::start(&config, &mysql, notices);
+                proxy.await.map(Proxy::MySql)
+            }
+        };
         Ok(Self {
-            proxy: proxy.await.map_err(cannot_listen)?,
+            proxy: proxy.map_err(cannot_listen)?,
             urls,
-            captures: common.mode == ProxyMode::At,
+            allowed_triggers: common.given.allow_trigger.clone(),
+            mysql: common.given.mysql.clone(),
+            captures: common.given.mode == ProxyMode::At && kind == Kind::Postgres,
             commits_last,
             coordinator: common.coordinator.clone(),
             cluster: common.cluster,
@@ -102,8 +131,56 @@ impl Server {
         url_of(&self.urls, database)
     }
 
+    pub(super) fn dialect(&self) -> &'static Dialect {
+        self.urls[0].kind.dialect()
+    }
+
+    /// Starts the agent of a database, and lets the proxy's clients run branches there.
+    pub(super) async fn attach(
+        &self,
+        database: &str,
+        agent: RmAgentBuilder,
+        resource: &str,
+    ) -> Result<RmAgent, Error> {
+        let (url, triggers) = (self.url_of(database), self.allowed_triggers.iter());
+        match &self.proxy {
+            Proxy::Postgres(proxy) => {
+                let pool = triggers.fold(AtPool::builder(&url), |pool, (table, trigger)| {
+                    pool.allow_trigger(table, trigger)
+                });
+                let agent = agent.postgres_pool(resource, pool).start().await?;
+                proxy
+                    .attach(database, agent.postgres_pool(resource)?)
+                    .await?;
+                Ok(agent)
+            }
+            Proxy::MySql(proxy) => {
+                let pool = self.mysql.apply(mariadb::AtPool::builder(&url));
+                let pool = triggers.fold(pool, |pool, (table, trigger)| {
+                    pool.allow_trigger(table, trigger)
+                });
+                let agent = agent.mariadb_pool(resource, pool).start().await?;
+                proxy.attach(database, agent.mariadb_pool(resource)?);
+                Ok(agent)
+            }
+        }
+    }
+
+    /// Makes the proxy give up the pool of a database's agent.
+    pub(super) async fn detach(&self, database: &str) -> Result<(), Error> {
+        match &self.proxy {
+            Proxy::Postgres(proxy) => proxy.detach(database).await?,
+            Proxy::MySql(proxy) => proxy.detach(database),
+        }
+        Ok(())
+    }
+
     pub(super) fn proxy_address(&self) -> SocketAddr {
-        match self.proxy.address() {
+        let address = match &self.proxy {
+            Proxy::Postgres(proxy) => proxy.address(),
+            Proxy::MySql(proxy) => proxy.address(),
+        };
+        match address {
             Address::Tcp(address) => super::dialed(*address),
             Address::Unix(_) => unreachable!("the proxy was started on a TCP address"),
         }
@@ -119,15 +196,17 @@ fn url_of(urls: &[DatabaseUrl], database: &str) -> String {
 async fn open_or_create(url: &DatabaseUrl) -> Result<Session, Failure> {
     let open = async |name: &str| Session::open(&url.own(name), LOCK_TIMEOUT).await;
     match open(&url.name).await {
-        Err(error) if error.code == NO_DATABASE => {}
+        Err(error) if error.cause == Cause::NoDatabase => {}
         opened => return opened.map_err(|error| cannot_connect(url, &error)),
     }
+    let dialect = url.kind.dialect();
     let create = async {
-        let mut session = match open("postgres").await {
-            Err(_) => open("template1").await?,
+        let [first, second] = dialect.creates_from;
+        let mut session = match open(first).await {
+            Err(_) => open(second).await?,
             Ok(session) => session,
         };
-        let sql = format!("CREATE DATABASE {}", identifier(&url.name));
+        let sql = format!("CREATE DATABASE {}", dialect.identifier(&url.name));
         session.rows(&sql).await?;
         session.close().await;
         Ok::<_, SqlError>(())
@@ -135,17 +214,17 @@ async fn open_or_create(url: &DatabaseUrl) -> Result<Session, Failure> {
     // The creation also fails if another process was faster.
     match (create.await, open(&url.name).await) {
         (Err(error), Err(_)) => Err(Failure::failed(format!(
-            "the database {:?} does not exist at {}, and cannot be created: {}; create it, or \
-             give the role CREATEDB",
-            url.name, url.server, error.message
+            "the database {:?} does not exist at {}, and cannot be created: {}; create it, or {}",
+            url.name, url.server, error.message, dialect.allow_creating
         ))),
         (_, opened) => opened.map_err(|error| cannot_connect(url, &error)),
     }
 }
 
 fn cannot_connect(url: &DatabaseUrl, error: &SqlError) -> Failure {
-    let advice = match error.code.is_empty() {
-        true => "start PostgreSQL, or correct the host and port in --database",
+    let server = url.kind.dialect().name;
+    let advice = match error.cause == Cause::Lost {
+        true => &format!("start {server}, or correct the host and port in --database"),
         false => "check the URL in --database",
     };
     Failure::failed(format!(

@@ -1,19 +1,26 @@
 //! The URL of a `--database`, and the URLs that are derived from it.
 
+use std::path::PathBuf;
+
 use accede_proto::secret::{HOW_TO_ENCODE, is_password};
-use accede_rm_agent::{proxied::read_url, sqlx::postgres::PgConnectOptions};
+use accede_rm_agent::{
+    proxied::read_url,
+    sqlx::{mysql::MySqlConnectOptions, postgres::PgConnectOptions},
+};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use url::Url;
 
+use super::dialect::Kind;
 use crate::{failure::Failure, proxy::check_scheme};
 
 /// The options that say where the server is.
-const PLACE: [&str; 3] = ["host", "hostaddr", "port"];
+const PLACE: [&str; 4] = ["host", "hostaddr", "port", "socket"];
 
 /// A database's URL. It may hold a password, so it has no `Debug` or `Display`.
 #[derive(Clone)]
 pub(super) struct DatabaseUrl {
     url: Url,
+    pub(super) kind: Kind,
     /// The name of the database.
     pub(super) name: String,
     /// The host and port, which tell servers apart.
@@ -23,27 +30,25 @@ pub(super) struct DatabaseUrl {
 impl DatabaseUrl {
     pub(super) fn parse(text: &str) -> Result<Self, Failure> {
         check_scheme(text.trim())?;
-        let options: PgConnectOptions = read_url(text).map_err(Failure::usage)?;
+        let kind = Kind::of(text);
+        let (name, server) = name_and_server(kind, text).map_err(Failure::usage)?;
         let url = Url::parse(text).map_err(|error| {
             Failure::usage(format!(
                 "the database URL is invalid: {error}; {HOW_TO_ENCODE}"
             ))
         })?;
-        let name = options.get_database().filter(|name| !name.is_empty());
-        let name = name.ok_or_else(|| {
-            Failure::usage(
+        if name.is_empty() {
+            return Err(Failure::usage(format!(
                 "the URL of --database names no database; add one, as in \
-                 postgres://app@localhost:5432/shop",
-            )
-        })?;
-        let host = match options.get_socket() {
-            Some(directory) => directory.display().to_string(),
-            None => options.get_host().to_owned(),
-        };
+                 {}://app@localhost/shop",
+                url.scheme()
+            )));
+        }
         Ok(Self {
             url,
-            name: name.to_owned(),
-            server: format!("{host}:{}", options.get_port()),
+            kind,
+            name,
+            server,
         })
     }
 
@@ -69,7 +74,7 @@ impl DatabaseUrl {
     /// The URL with which a service connects through the proxy, which has no TLS.
     pub(super) fn through(&self, proxy: std::net::SocketAddr) -> Self {
         let mut url = self.with_options(|name, option| match name {
-            "sslmode" => Some("sslmode=disable".to_owned()),
+            "sslmode" if self.kind == Kind::Postgres => Some("sslmode=disable".to_owned()),
             "channel_binding" => None,
             _ => (!PLACE.contains(&name) && !is_about_tls(name)).then(|| option.to_owned()),
         });
@@ -78,6 +83,7 @@ impl DatabaseUrl {
         let _ = url.set_port(Some(proxy.port()));
         Self {
             url,
+            kind: self.kind,
             name: self.name.clone(),
             server: proxy.to_string(),
         }
@@ -110,8 +116,40 @@ impl DatabaseUrl {
     }
 }
 
+/// The name of a URL's database, which may be empty, and its server.
+fn name_and_server(kind: Kind, url: &str) -> Result<(String, String), String> {
+    let describe = |name: Option<&str>, socket: Option<&PathBuf>, host: &str, port: u16| {
+        let host = socket.map_or(host.into(), |path| path.to_string_lossy());
+        (
+            name.unwrap_or_default().to_owned(),
+            format!("{host}:{port}"),
+        )
+    };
+    Ok(match kind {
+        Kind::Postgres => {
+            let url: PgConnectOptions = read_url(url)?;
+            describe(
+                url.get_database(),
+                url.get_socket(),
+                url.get_host(),
+                url.get_port(),
+            )
+        }
+        Kind::MySql => {
+            let url: MySqlConnectOptions = read_url(url)?;
+            describe(
+                url.get_database(),
+                url.get_socket(),
+                url.get_host(),
+                url.get_port(),
+            )
+        }
+    })
+}
+
 fn is_about_tls(option: &str) -> bool {
-    ["sslmode", "sslrootcert", "sslcert", "sslkey"].contains(&option) || option.starts_with("ssl-")
+    ["sslmode", "sslrootcert", "sslca", "sslcert", "sslkey"].contains(&option)
+        || option.starts_with("ssl-")
 }
 
 #[cfg(test)]
@@ -141,5 +179,13 @@ mod tests {
         let url = DatabaseUrl::parse("postgres:///shop?host=/run/postgresql").expect("valid");
         let through = url.through(([127, 0, 0, 1], 6543).into());
         assert_eq!(through.with_password(), "postgres://127.0.0.1:6543/shop");
+        let given = "mysql://app@localhost/shop?socket=/run/mysqld.sock&sslmode=required&pool=3";
+        let through = DatabaseUrl::parse(given)
+            .expect("valid")
+            .through(([127, 0, 0, 1], 6543).into());
+        assert_eq!(
+            through.with_password(),
+            "mysql://app@127.0.0.1:6543/shop?pool=3"
+        );
     }
 }

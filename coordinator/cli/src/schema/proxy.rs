@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::sentence;
 use crate::{
-    args::{ProxyCheckOptions, ProxyMode},
+    args::{MySqlOptions, ProxyCheckOptions, ProxyMode},
     failure::Failure,
     output::Output,
     view,
@@ -69,6 +69,7 @@ pub(super) async fn check(
     crate::proxy::check_scheme(url)?;
     let details = match given.mode.unwrap_or(ProxyMode::At) {
         _ if crate::proxy::is_mysql(url) => mysql(url, given).await?,
+        _ if given.mysql != MySqlOptions::default() => return Err(crate::proxy::only_for_mysql()),
         ProxyMode::Held => held(url, given).await?,
         mode => tables(url, given, mode.into()).await?,
     };
@@ -126,7 +127,7 @@ async fn mysql(url: &str, given: &ProxyCheckOptions) -> Result<Details, Failure>
         pool = pool.allow_trigger(table, trigger);
     }
     schema::check(url).await.map_err(|error| failure(&error))?;
-    let support = schema::check_mariadb_proxy(pool).await;
+    let support = schema::check_mariadb_proxy(given.mysql.apply(pool)).await;
     let support = support.map_err(|error| failure(&error))?;
     Ok(Details::Tables(with_flags(
         support,

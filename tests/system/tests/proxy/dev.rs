@@ -1,6 +1,7 @@
-//! Tests `accede dev --database` as a process, with a real PostgreSQL.
+//! Tests `accede dev --database` as a process, with real databases.
 
 mod control;
+mod mysql;
 mod recovery;
 mod runners;
 mod starts;

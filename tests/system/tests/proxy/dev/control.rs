@@ -11,7 +11,8 @@ use super::*;
 const SECRET: &str = "whsec_c2VjcmV0IHNlY3JldCBzZWNyZXQgc2VjcmV0";
 
 /// Starts a receiver of messages. Returns its URL, and the path, headers and body of each call.
-async fn receiver() -> Result<(String, mpsc::UnboundedReceiver<(String, HeaderMap, String)>)> {
+pub(super) async fn receiver()
+-> Result<(String, mpsc::UnboundedReceiver<(String, HeaderMap, String)>)> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     let (url, (sender, calls)) = (
         format!("http://{}", listener.local_addr()?),
@@ -24,7 +25,7 @@ async fn receiver() -> Result<(String, mpsc::UnboundedReceiver<(String, HeaderMa
     Ok((url, calls))
 }
 
-fn publish(topic: &str) -> String {
+pub(super) fn publish(topic: &str) -> String {
     format!("INSERT INTO accede_outbox (topic, body) VALUES ('{topic}', '{{}}')")
 }
 

@@ -22,7 +22,7 @@ impl Dev {
         Ok(xid)
     }
 
-    async fn decide_to_commit(&self, xid: Xid) -> Result<()> {
+    pub(super) async fn decide_to_commit(&self, xid: Xid) -> Result<()> {
         let request = CommitRequest { xid: xid.as_u64() };
         let outcome = self.transactions.clone().commit(request).await?;
         assert_eq!(

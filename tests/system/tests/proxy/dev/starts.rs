@@ -135,7 +135,7 @@ async fn bad_arguments_are_explained_without_the_password() -> Result<()> {
         (&[&no_role], 1, "role \"nobody\" does not exist"),
         (&[&no_name], 2, "names no database"),
         (&[&unencoded], 2, "URL is invalid"),
-        (&[&down.replace("postgres", "mysql")], 2, "only PostgreSQL"),
+        (&[&down.replace("postgres", "oracle")], 2, "postgres://"),
         (&[&url, "--proxy-listen", &taken], 1, "with --proxy-listen"),
         (&[&url, "--secret", "hunter2"], 2, "whsec_ followed by"),
         (&[&url, "--subscribe", "a"], 2, "TOPIC=URL"),

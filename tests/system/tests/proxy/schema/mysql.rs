@@ -28,5 +28,7 @@ async fn check_advises_the_flags_that_make_it_pass() -> Result<()> {
         code == Some(2) && printed.contains("only for PostgreSQL"),
         "{printed}"
     );
+    let (code, printed) = schema(&["check", &url, "--merge-column", "stamped:n"])?;
+    assert!(code == Some(2) && printed.contains("--proxy"), "{printed}");
     Ok(())
 }
