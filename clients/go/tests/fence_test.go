@@ -53,10 +53,11 @@ func pgxFencer(t *testing.T) fencer {
 
 func eachFencer(t *testing.T, test func(*testing.T, fencer)) {
 	for name, open := range map[string]func(*testing.T) fencer{
-		"pgx":     pgxFencer,
-		"held":    func(t *testing.T) fencer { useHeldMode(t); return pgxFencer(t) },
-		"pq":      func(t *testing.T) fencer { return sqlFencer(openWrapped(t, "postgres"), accede.PostgreSQL) },
-		"MariaDB": func(t *testing.T) fencer { return sqlFencer(openMariaDB(t), accede.MySQL) },
+		"pgx":         pgxFencer,
+		"held":        func(t *testing.T) fencer { useHeldMode(t); return pgxFencer(t) },
+		"pq":          func(t *testing.T) fencer { return sqlFencer(openWrapped(t, "postgres"), accede.PostgreSQL) },
+		"MariaDB":     func(t *testing.T) fencer { return sqlFencer(openMariaDB(t), accede.MySQL) },
+		"MySQL proxy": func(t *testing.T) fencer { return sqlFencer(openMySQL(t, 4), accede.MySQL) },
 		"direct": func(t *testing.T) fencer {
 			return sqlFencer(openSQL(t, "pgx", os.Getenv("ACCEDE_TEST_DIRECT_URL")), accede.PostgreSQL)
 		},

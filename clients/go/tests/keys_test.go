@@ -64,9 +64,10 @@ func forgetful(t *testing.T) *accede.Client {
 func eachKeyDatabase(t *testing.T, test func(*testing.T, *orders)) {
 	pgxDatabase := func(t *testing.T) accede.Database { return accedepgx.Database(openPool(t, poolConfig(4))) }
 	for name, open := range map[string]func(*testing.T) accede.Database{
-		"pgx":  pgxDatabase,
-		"held": func(t *testing.T) accede.Database { useHeldMode(t); return pgxDatabase(t) },
-		"pq":   func(t *testing.T) accede.Database { return accedesql.Database(openWrapped(t, "postgres")) },
+		"pgx":   pgxDatabase,
+		"held":  func(t *testing.T) accede.Database { useHeldMode(t); return pgxDatabase(t) },
+		"MySQL": func(t *testing.T) accede.Database { return accedesql.Database(openMySQL(t, 4)) },
+		"pq":    func(t *testing.T) accede.Database { return accedesql.Database(openWrapped(t, "postgres")) },
 	} {
 		t.Run(name, func(t *testing.T) { test(t, newOrders(t, accede.WithDatabase(open(t)))) })
 	}
