@@ -4,7 +4,7 @@
   <artifactId>accede-client</artifactId>
   <version>0.2.0</version>
   <name>Accede for Java</name>
-  <description>Global transactions for Java services on PostgreSQL, through accede proxy</description>
+  <description>Global transactions for Java services on PostgreSQL, MySQL and MariaDB, through accede proxy</description>
   <licenses><license><name>Apache-2.0</name></license></licenses>
 
   <properties>

@@ -1,4 +1,5 @@
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertSame;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
@@ -9,10 +10,12 @@ import accede.XidContext;
 import accede.XidDataSource;
 import com.zaxxer.hikari.HikariDataSource;
 import java.io.StringReader;
+import java.lang.reflect.Proxy;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.concurrent.Callable;
 import java.util.concurrent.FutureTask;
+import javax.sql.DataSource;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
@@ -268,10 +271,21 @@ class DataSourceTest {
         }
     }
 
+    private static <T> T otherDatabase(Class<T> type) {
+        return type.cast(Proxy.newProxyInstance(type.getClassLoader(), new Class<?>[] {type},
+                (self, method, arguments) -> switch (method.getName()) {
+                    case "getConnection", "getMetaData" -> otherDatabase(method.getReturnType());
+                    case "getDatabaseProductName" -> "H2";
+                    case "hashCode" -> 0;
+                    default -> null;
+                }));
+    }
+
     @Test
     void otherDatabasesAreRefused() throws Exception {
-        var error = assertThrows(SQLException.class, new XidDataSource(Customers.mariaDb())::getConnection);
-        Support.assertContains("MariaDB cannot join", error.getMessage());
+        var source = new XidDataSource(otherDatabase(DataSource.class));
+        assertFalse(source.canJoin());
+        Support.assertContains("H2 cannot join", assertThrows(SQLException.class, source::getConnection).getMessage());
     }
 
     @Test

@@ -22,15 +22,19 @@ import org.junit.jupiter.params.provider.EnumSource;
 class FenceTest {
     private static final Customers AT = new Customers(4, true);
     private static final Customers HELD = Customers.held(4, true);
+    private static Items mySql;
     private static Receiver receiver;
 
     private final List<String> passed = new CopyOnWriteArrayList<>();
     private final Actions actions = receiver.actions(Support.ACCEDE);
 
     private enum Stack {
-        PROXY, HELD_PROXY, DIRECT, MARIADB;
+        PROXY, HELD_PROXY, DIRECT, MARIADB, MYSQL_PROXY;
 
         Connection begin() throws SQLException {
+            if (this == MYSQL_PROXY) {
+                return mySql.begin();
+            }
             DataSource source = this == PROXY ? AT.source : this == HELD_PROXY ? HELD.source
                     : this == DIRECT ? Customers.driver("ACCEDE_TEST_HELD_DIRECT_URL") : Customers.mariaDb();
             var connection = source.getConnection();
@@ -40,12 +44,14 @@ class FenceTest {
     }
 
     @BeforeAll
-    static void start() {
+    static void start() throws SQLException {
+        mySql = new Items(Items.Driver.MYSQL, Items.PROXY, 4);
         receiver = new Receiver();
     }
 
     @AfterAll
-    static void stop() {
+    static void stop() throws SQLException {
+        mySql.close();
         receiver.close();
         AT.close();
         HELD.close();

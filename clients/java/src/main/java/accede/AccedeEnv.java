@@ -43,7 +43,8 @@ public final class AccedeEnv {
     /**
      * Starts {@code accede dev}, unless it is already running with these arguments.
      *
-     * @param database as {@code postgres://USER@HOST/NAME}, or "" for {@code ACCEDE_TEST_DATABASE_URL}
+     * @param database as {@code postgres://USER@HOST/NAME} or {@code mysql://USER@HOST/NAME}, or "" for
+     *     {@code ACCEDE_TEST_DATABASE_URL}
      * @param mode {@code at}, {@code held} or {@code xa}
      */
     public static synchronized AccedeEnv start(String database, String mode) {
@@ -79,11 +80,12 @@ public final class AccedeEnv {
     /** Returns {@link #databaseUrl} for JDBC, with the user and password. It ends in a query. */
     public String jdbcUrl() {
         var url = URI.create(databaseUrl());
-        // The driver would read a plus sign as a space.
-        String login = Objects.requireNonNullElse(url.getRawUserInfo(), System.getProperty("user.name"))
-                .replace("+", "%2B").replace("&", "%26").replaceFirst(":", "&password=");
-        return "jdbc:" + url.getScheme().replaceFirst("^postgres$", "postgresql") + "://" + url.getHost() + ":"
-                + url.getPort() + url.getRawPath() + "?user=" + login
+        String driver = url.getScheme().startsWith("postgres") ? "postgresql" : MySqlDrivers.scheme();
+        // Only MariaDB's driver does not decode. The others would read a plus sign as a space.
+        String login = url.getUserInfo() == null ? System.getProperty("user.name") : driver.equals("mariadb")
+                ? url.getUserInfo() : url.getRawUserInfo().replace("+", "%2B").replace("&", "%26");
+        return "jdbc:" + driver + "://" + url.getHost() + ":" + url.getPort() + url.getRawPath()
+                + "?user=" + login.replaceFirst(":", "&password=")
                 + (url.getRawQuery() == null ? "" : "&" + url.getRawQuery());
     }
 

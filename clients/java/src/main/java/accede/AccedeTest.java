@@ -18,7 +18,10 @@ import org.junit.jupiter.api.extension.ExtendWith;
 @Target(ElementType.TYPE)
 @ExtendWith(AccedeExtension.class)
 public @interface AccedeTest {
-    /** The database, as {@code postgres://USER@HOST/NAME}. The default is {@code ACCEDE_TEST_DATABASE_URL}. */
+    /**
+     * The database, as {@code postgres://USER@HOST/NAME} or {@code mysql://USER@HOST/NAME}. The default is
+     * {@code ACCEDE_TEST_DATABASE_URL}.
+     */
     String database() default "";
 
     /** The proxy's mode: {@code at}, {@code held} or {@code xa}. */

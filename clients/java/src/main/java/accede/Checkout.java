@@ -21,6 +21,7 @@ final class Checkout implements PendingWork {
 
     private final Connection connection;
     private final ProxySession proxy;
+    private final KeyAllocation keys = new KeyAllocation();
     /** Null if other code may use the same pool without the wrapper. */
     private final XidDataSource.Container container;
     /** Held during each call, so that a finishing scope sees the call and never asks the database in its middle. */
@@ -42,24 +43,27 @@ final class Checkout implements PendingWork {
     private boolean hasFailedMidway;
     /** Set when another scope finds an open write. The proxy would refuse the question under that scope's value. */
     private boolean isKnownToHaveWritten;
+    /** See {@link #allowPlainWrites}. */
+    private volatile boolean allowsPlainWrites;
 
     Checkout(Connection connection, XidDataSource.Container container) throws SQLException {
         this.connection = connection;
         this.container = container;
-        proxy = new ProxySession(connection);
+        proxy = ProxySession.of(connection);
     }
 
-    /** Passes the current thread's XID to the proxy, and then makes the call. */
-    Object execute(Call call) throws Throwable {
+    /** Passes the current thread's XID to the proxy, and then makes the call. Its text is null if unknown. */
+    Object execute(String sql, Call call) throws Throwable {
         Retry.noteUse(isInTransaction);
         EnclosingWrites.noteUse(this);
         user = Thread.currentThread();
-        Scope current = XidContext.scope();
         return locked(() -> {
+            boolean allocatesKeys = proxy instanceof MySqlSession && keys.includes(sql, !proxy.isInTransaction());
+            Scope current = allocatesKeys ? Scope.LOCAL : XidContext.scope();
             boolean followsOthers = proxy.isInTransaction() && !proxy.hasFailed();
             try {
                 join(current);
-                return call.run();
+                return proxy.execute(sql, call);
             } catch (SQLException error) {
                 hasFailedMidway |= followsOthers;
                 if (current.isClosed() && REFUSALS.contains(String.valueOf(error.getSQLState()))) {
@@ -69,6 +73,11 @@ final class Checkout implements PendingWork {
                 throw error;
             }
         });
+    }
+
+    /** The proxy for MySQL can only roll back to a savepoint that was set under the XID. */
+    Object setSavepoint(Call call) throws Throwable {
+        return proxy instanceof MySqlSession ? execute("SAVEPOINT", call) : call.run();
     }
 
     void join() throws SQLException {
@@ -85,7 +94,7 @@ final class Checkout implements PendingWork {
         if (connection.isClosed()) {
             return;
         }
-        // The proxy accepts SAVEPOINT, SET and SHOW under another value, which must not hide the open write.
+        // On PostgreSQL, the proxy accepts SAVEPOINT, SET and SHOW under another value, which must not hide the write.
         boolean staysBehind = current != scope && scope.xid != null && !scope.isFinished() && hasOpenWrite();
         isKnownToHaveWritten |= staysBehind;
         boolean isOpen = current.track(this);
@@ -106,8 +115,13 @@ final class Checkout implements PendingWork {
         }
     }
 
+    /** Until the local transaction ends, its statements without an XID run as in {@link XidContext#local}. */
+    void allowPlainWrites() {
+        allowsPlainWrites = true;
+    }
+
     private String valueWithoutXid(Scope current) {
-        boolean isLocal = current.isLocal() || container != null && container.isStarting();
+        boolean isLocal = current.isLocal() || allowsPlainWrites || container != null && container.isStarting();
         return isLocal ? ProxySession.LOCAL : ProxySession.NO_XID;
     }
 
@@ -127,7 +141,7 @@ final class Checkout implements PendingWork {
             boolean hasCommitted = false;
             try {
                 boolean hadFailed = proxy.hasFailed();
-                Object value = call.run();
+                Object value = proxy.commit(call);
                 hasCommitted = !hadFailed;
                 if (hadFailed && hasFailedMidway && !connection.isReadOnly()) {
                     scope.rollBackOnly("a local transaction was committed after a failed statement, which has undone"
@@ -141,6 +155,7 @@ final class Checkout implements PendingWork {
                 endBacking(!hasCommitted);
                 isVouchedFor = false;
                 hasFailedMidway = false;
+                allowsPlainWrites = false;
             }
         });
         if (container != null) {
@@ -156,7 +171,7 @@ final class Checkout implements PendingWork {
             noteRollBack();
             // HikariCP closes a connection after the proxy's refusal (0A000), which rolls back. If this call failed
             // too, Spring would report that failure instead of the refusal.
-            return connection.isClosed() ? null : call.run();
+            return connection.isClosed() ? null : proxy.rollBack(call);
         });
     }
 
@@ -184,6 +199,7 @@ final class Checkout implements PendingWork {
         }
         isVouchedFor = false;
         hasFailedMidway = false;
+        allowsPlainWrites = false;
         wasInTransaction = false;
     }
 
@@ -192,7 +208,7 @@ final class Checkout implements PendingWork {
         try {
             // In a container, a request without an XID then needs no round trip of ours.
             if (!connection.isClosed() && (container == null || !proxy.hasBeenTold(ProxySession.LOCAL))) {
-                proxy.tell(ProxySession.NO_XID);
+                proxy.leave();
             }
         } catch (SQLException broken) {
             // The work is done, and the connection must still be closed. Its next user sets the XID again.

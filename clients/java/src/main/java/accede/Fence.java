@@ -22,7 +22,7 @@ final class Fence {
     Fence(Call call, Connection connection) throws SQLException {
         this.call = call;
         this.connection = connection;
-        isPostgreSql = XidConnection.isPostgreSql(connection);
+        isPostgreSql = ProxySession.isPostgreSql(connection);
     }
 
     boolean pass() throws SQLException {

@@ -40,15 +40,12 @@ public final class Messages {
         // MySQL's INSERT IGNORE would truncate a long name instead of refusing it.
         Message.checkName("subscription name", subscription);
         requireTransaction(connection);
-        if (XidContext.current().isEmpty() && XidConnection.isPostgreSql(connection)) {
-            try (var statement = connection.createStatement()) {
-                // Lets the handler write on a connection with accede.xid=required.
-                statement.execute("SET LOCAL accede.xid = ''");
-            }
+        if (XidContext.current().isEmpty()) {
+            allowPlainWrites(connection);
         }
         String into = "INTO accede_inbox (message_id, subscription) VALUES (" + idPlaceholder(connection) + ", ?)";
-        boolean isMySql = connection.getMetaData().getDatabaseProductName().matches("MySQL|MariaDB");
-        String sql = isMySql ? "INSERT IGNORE " + into : "INSERT " + into + " ON CONFLICT DO NOTHING";
+        String sql = ProxySession.isMySql(connection)
+                ? "INSERT IGNORE " + into : "INSERT " + into + " ON CONFLICT DO NOTHING";
         try (var insert = connection.prepareStatement(sql)) {
             insert.setString(1, id.toString());
             insert.setString(2, subscription);
@@ -67,8 +64,19 @@ public final class Messages {
         return record(connection, message.id(), subscription) ? Optional.of(message) : Optional.empty();
     }
 
+    /** Lets the handler write although the proxy refuses writes that have no XID. */
+    private static void allowPlainWrites(Connection connection) throws SQLException {
+        if (ProxySession.isPostgreSql(connection)) {
+            try (var statement = connection.createStatement()) {
+                statement.execute("SET LOCAL accede.xid = ''");
+            }
+        } else if (connection.isWrapperFor(Checkout.class)) {
+            connection.unwrap(Checkout.class).allowPlainWrites();
+        }
+    }
+
     private static String idPlaceholder(Connection connection) throws SQLException {
-        return XidConnection.isPostgreSql(connection) ? "CAST(? AS uuid)" : "?";
+        return ProxySession.isPostgreSql(connection) ? "CAST(? AS uuid)" : "?";
     }
 
     private static void requireTransaction(Connection connection) throws SQLException {
@@ -83,7 +91,7 @@ public final class Messages {
         }
         if (scope.xid != null && !connection.isWrapperFor(Checkout.class)) {
             throw new MessageException("this connection cannot join the global transaction " + scope.xid + ", so the"
-                    + " message would not follow its decision; use an XidDataSource on PostgreSQL");
+                    + " message would not follow its decision; use an XidDataSource");
         }
     }
 }

@@ -2,130 +2,81 @@ package accede;
 
 import java.sql.Connection;
 import java.sql.SQLException;
-import java.util.Collections;
-import java.util.Map;
-import java.util.WeakHashMap;
-import org.postgresql.core.BaseConnection;
-import org.postgresql.core.BaseStatement;
-import org.postgresql.core.QueryExecutor;
-import org.postgresql.core.TransactionState;
+import java.sql.SQLFeatureNotSupportedException;
 
-/** What is said to {@code accede proxy} on one physical connection, besides the application's statements. */
-final class ProxySession {
-    static final String NO_XID = "";
-    static final String LOCAL = "local";
-    static final String CLOSED = "closed";
-
-    /** The value that the proxy was last told, by physical connection. A new connection has none. */
-    private static final Map<BaseConnection, String> TOLD = Collections.synchronizedMap(new WeakHashMap<>());
+/**
+ * What is said to {@code accede proxy} on one physical connection, besides the application's statements. Only the
+ * implementations name a driver, because a service has just one.
+ */
+interface ProxySession {
+    String NO_XID = "";
+    String LOCAL = "local";
+    String CLOSED = "closed";
     /** Equal to no value, because the proxy may have either one if a statement fails. */
-    private static final String UNKNOWN = "unknown";
+    String UNKNOWN = "unknown";
+    /** The SQLSTATE of what the proxy, or the session, does not allow. */
+    String REFUSED = "0A000";
+    String BYPASS = "this connection bypasses accede proxy, so its writes would survive a global rollback; connect to"
+            + " the proxy, or ";
 
-    /**
-     * Plain JDBC would send BEGIN first if auto-commit is off, after which the application could no longer set the
-     * isolation level or read-only mode. A simple query also works in a failed transaction.
-     */
-    private static final int FLAGS = QueryExecutor.QUERY_SUPPRESS_BEGIN | QueryExecutor.QUERY_EXECUTE_AS_SIMPLE;
+    static ProxySession of(Connection connection) throws SQLException {
+        if (isPostgreSql(connection)) {
+            return new PostgreSqlSession(connection);
+        }
+        if (isMySql(connection)) {
+            return new MySqlSession(connection);
+        }
+        throw new SQLFeatureNotSupportedException(connection.getMetaData().getDatabaseProductName() + " cannot join a"
+                + " global transaction; an XidDataSource needs PostgreSQL, MySQL or MariaDB behind accede proxy",
+                REFUSED);
+    }
 
-    /**
-     * {@code FOR UPDATE} also assigns a transaction id, and preparing a write also takes the lock. In a held session,
-     * the first id is that of the global transaction as a whole.
-     */
-    private static final String HAS_WRITTEN = "SELECT FROM pg_catalog.pg_locks WHERE pid = pg_backend_pid()"
-            + " HAVING bool_or(mode = 'RowExclusiveLock') AND count(*) FILTER (WHERE locktype = 'transactionid')"
-            + " > CASE current_setting('accede.held', true) WHEN 'on' THEN 1 ELSE 0 END";
+    static boolean isPostgreSql(Connection connection) throws SQLException {
+        return connection.getMetaData().getDatabaseProductName().equals("PostgreSQL");
+    }
 
-    /**
-     * Without the capture, the proxy keeps {@code accede.xid} from the server, so a server that knows the value got it
-     * directly. The capture refuses such a connection's writes by itself.
-     */
-    private static final String IS_BYPASSING = "SELECT WHERE current_setting('accede.xid', true) = '" + LOCAL + "'"
-            + " AND to_regnamespace('accede_capture') IS NULL"
-            + " AND NOT pg_is_in_recovery() AND current_setting('default_transaction_read_only') = 'off'";
-    /** The answer to that, by physical connection. */
-    private static final Map<BaseConnection, Boolean> BYPASSES = Collections.synchronizedMap(new WeakHashMap<>());
+    static boolean isMySql(Connection connection) throws SQLException {
+        String product = connection.getMetaData().getDatabaseProductName();
+        return product.equals("MySQL") || product.equals("MariaDB");
+    }
 
-    private final BaseConnection physical;
-
-    ProxySession(Connection connection) throws SQLException {
-        physical = connection.unwrap(BaseConnection.class);
+    /** Whether a value of {@code accede.xid} belongs to a global transaction, even to one that has ended. */
+    static boolean isGlobal(String value) {
+        return !value.equals(NO_XID) && !value.equals(LOCAL);
     }
 
     /** Sets {@code accede.xid}, unless the proxy already has that value. */
-    void tell(String value) throws SQLException {
-        if (!value.equals(NO_XID) && !value.equals(LOCAL)) {
-            requireProxy();
-        }
-        if (!hasBeenTold(value)) {
-            TOLD.put(physical, UNKNOWN);
-            send("SET accede.xid = '" + value + "'");
-            TOLD.put(physical, value);
-        }
+    void tell(String value) throws SQLException;
+
+    boolean hasBeenTold(String value);
+
+    /** Whether the connection leads to the proxy. Call it outside a local transaction. */
+    boolean isProxied() throws SQLException;
+
+    boolean isInTransaction();
+
+    /** Whether the local transaction can only roll back. */
+    boolean hasFailed();
+
+    boolean isAutoCommit();
+
+    boolean hasOpenWrite();
+
+    /** Makes the application's call. Its text is null if it could do anything. */
+    default Object execute(String sql, Checkout.Call call) throws Throwable {
+        return call.run();
     }
 
-    /** Asks once, and without an XID, under which the question could wait for another connection. */
-    private void requireProxy() throws SQLException {
-        // In a local transaction, the question would take the snapshot, and be refused after a write.
-        if (!BYPASSES.containsKey(physical) && !isInTransaction()) {
-            tell(LOCAL);
-            BYPASSES.put(physical, send(IS_BYPASSING));
-        }
-        if (BYPASSES.getOrDefault(physical, false)) {
-            throw new SQLException("this connection bypasses accede proxy, so its writes would survive a global"
-                    + " rollback; connect to the proxy, or set default_transaction_read_only if the connection only"
-                    + " reads", "0A000");
-        }
+    default Object commit(Checkout.Call call) throws Throwable {
+        return call.run();
     }
 
-    boolean hasBeenTold(String value) {
-        return value.equals(TOLD.getOrDefault(physical, NO_XID));
+    default Object rollBack(Checkout.Call call) throws Throwable {
+        return call.run();
     }
 
-    /** Tells the proxy from PostgreSQL, which takes any text as the value. Call it outside a local transaction. */
-    boolean isProxied() throws SQLException {
-        try {
-            send("SET accede.xid = 'is this the proxy'");
-        } catch (SQLException error) {
-            if ("22023".equals(error.getSQLState())) {
-                return true;
-            }
-            throw error;
-        }
-        send("RESET accede.xid");
-        TOLD.remove(physical);
-        return false;
-    }
-
-    boolean isInTransaction() {
-        return physical.getTransactionState() != TransactionState.IDLE;
-    }
-
-    boolean hasFailed() {
-        return physical.getTransactionState() == TransactionState.FAILED;
-    }
-
-    boolean isAutoCommit() {
-        try {
-            return physical.getAutoCommit();
-        } catch (SQLException closed) {
-            return true;
-        }
-    }
-
-    boolean hasOpenWrite() {
-        try {
-            // A failed local transaction cannot be asked, and may have written before it failed.
-            return isInTransaction() && (hasFailed() || send(HAS_WRITTEN));
-        } catch (SQLException cannotTell) {
-            return true;
-        }
-    }
-
-    /** Returns whether the statement found a row. */
-    private boolean send(String sql) throws SQLException {
-        try (var statement = physical.createStatement()) {
-            return statement.unwrap(BaseStatement.class).executeWithFlags(sql, FLAGS)
-                    && statement.getResultSet().next();
-        }
+    /** Takes the XID off a connection that is about to be closed. */
+    default void leave() throws SQLException {
+        tell(NO_XID);
     }
 }

@@ -6,21 +6,32 @@ import java.sql.Connection;
 import java.sql.PreparedStatement;
 import java.sql.SQLException;
 import java.util.Map;
+import java.util.Set;
 import java.util.UUID;
 import javax.sql.DataSource;
 
 /** An idempotency key's row in {@code accede_answer}. It is written under the XID, so a rollback removes it. */
 record StoredResult(DataSource database, String name, UUID id, String content) {
-    private static final String UNIQUE_VIOLATION = "23505";
+    private static final Set<String> UNIQUE_VIOLATIONS = Set.of("23505", "23000");
+    /** Unlike a plain SELECT, these wait for a row that is undecided. */
+    private static final Sql FIND = new Sql(
+            "UPDATE accede_answer SET answer = answer WHERE message_id = CAST(? AS uuid) RETURNING answer",
+            "SELECT answer FROM accede_answer WHERE message_id = ? FOR UPDATE");
+    private static final Sql INSERT = new Sql(
+            "INSERT INTO accede_answer (message_id, answer) VALUES (CAST(? AS uuid), ?)",
+            "INSERT INTO accede_answer (message_id, answer) VALUES (?, ?)");
+
+    private record Sql(String postgreSql, String mySql) {
+    }
 
     private interface Use {
         byte[] apply(PreparedStatement statement) throws SQLException;
     }
 
-    /** Returns the JSON of the result, or null. Unlike a SELECT, the UPDATE waits for a row that is undecided. */
+    /** Returns the JSON of the result, or null. */
     String find() {
-        byte[] row = run("UPDATE accede_answer SET answer = answer WHERE message_id = ? RETURNING answer", update -> {
-            var rows = update.executeQuery();
+        byte[] row = run(FIND, select -> {
+            var rows = select.executeQuery();
             return rows.next() ? rows.getBytes(1) : null;
         });
         if (row == null) {
@@ -34,14 +45,14 @@ record StoredResult(DataSource database, String name, UUID id, String content) {
     }
 
     void insert(String json) {
-        run("INSERT INTO accede_answer (message_id, answer) VALUES (?, ?)", insert -> {
+        run(INSERT, insert -> {
             insert.setBytes(2, Json.write(Map.of("content", content, "result", new Json.Raw(json))).getBytes(UTF_8));
             insert.executeUpdate();
             return null;
         });
     }
 
-    private byte[] run(String sql, Use use) {
+    private byte[] run(Sql sql, Use use) {
         try {
             return XidContext.retry(() -> {
                 try (var connection = database.getConnection()) {
@@ -49,7 +60,7 @@ record StoredResult(DataSource database, String name, UUID id, String content) {
                 }
             });
         } catch (SQLException error) {
-            if (UNIQUE_VIOLATION.equals(error.getSQLState())) {
+            if (UNIQUE_VIOLATIONS.contains(String.valueOf(error.getSQLState()))) {
                 throw new InProgressException(name);
             }
             SQLException cause = Tables.explain("accede_answer", error);
@@ -58,13 +69,14 @@ record StoredResult(DataSource database, String name, UUID id, String content) {
         }
     }
 
-    private byte[] commit(Connection connection, String sql, Use use) throws SQLException {
+    private byte[] commit(Connection connection, Sql sql, Use use) throws SQLException {
         if (!connection.isWrapperFor(Checkout.class) || connection.unwrap(Checkout.class).isInTransaction()) {
             throw new SQLException("it must give a connection of an XidDataSource that is in no local transaction");
         }
         boolean isManual = !connection.getAutoCommit();
-        try (var statement = connection.prepareStatement(sql)) {
-            statement.setObject(1, id);
+        String text = ProxySession.isMySql(connection) ? sql.mySql() : sql.postgreSql();
+        try (var statement = connection.prepareStatement(text)) {
+            statement.setString(1, id.toString());
             byte[] row = use.apply(statement);
             if (isManual) {
                 connection.commit();

@@ -3,8 +3,8 @@ package accede;
 import java.lang.reflect.Method;
 import java.sql.Connection;
 import java.sql.DatabaseMetaData;
+import java.sql.ResultSet;
 import java.sql.SQLException;
-import java.sql.SQLFeatureNotSupportedException;
 import java.sql.Statement;
 
 /** Wraps a connection and its statements, and passes the calls that concern transactions to their {@link Checkout}. */
@@ -12,33 +12,31 @@ final class XidConnection extends Forwarder {
     private final Checkout checkout;
     /** The wrapped connection, if this forwards to one of its statements or to its metadata. */
     private final Connection owner;
+    /** The text of a prepared statement, or null. */
+    private final String prepared;
+    /** Whether this forwards to a statement whose rows can write, which no wrapper sees. */
+    private final boolean isUpdatable;
 
-    private XidConnection(Object target, Checkout checkout, Connection owner) {
+    private XidConnection(Object target, Checkout checkout, Connection owner, String prepared) throws SQLException {
         super(target);
         this.checkout = checkout;
         this.owner = owner;
+        this.prepared = prepared;
+        isUpdatable = target instanceof Statement statement
+                && statement.getResultSetConcurrency() == ResultSet.CONCUR_UPDATABLE;
     }
 
     static Connection wrap(Connection connection, XidDataSource.Container container) throws SQLException {
         try {
-            if (!isPostgreSql(connection)) {
-                throw new SQLFeatureNotSupportedException(connection.getMetaData().getDatabaseProductName()
-                        + " cannot join a global transaction; an XidDataSource needs PostgreSQL behind accede proxy",
-                        "0A000");
-            }
             var checkout = new Checkout(connection, container);
             // For what bypasses the wrapper, such as metadata queries and large objects.
             checkout.join();
-            return new XidConnection(connection, checkout, null).as(Connection.class);
+            return new XidConnection(connection, checkout, null, null).as(Connection.class);
         } catch (SQLException error) {
             try (connection) {
                 throw error;
             }
         }
-    }
-
-    static boolean isPostgreSql(Connection connection) throws SQLException {
-        return connection.getMetaData().getDatabaseProductName().equals("PostgreSQL");
     }
 
     @Override
@@ -53,15 +51,19 @@ final class XidConnection extends Forwarder {
         Object result = route(name, arguments, () -> forward(method, arguments), wrapper);
         Class<?> type = method.getReturnType();
         if (Statement.class.isAssignableFrom(type) || type == DatabaseMetaData.class) {
-            return new XidConnection(result, checkout, (Connection) wrapper).as(type);
+            String sql = name.startsWith("prepare") ? (String) arguments[0] : null;
+            return new XidConnection(result, checkout, (Connection) wrapper, sql).as(type);
         }
         return name.equals("getConnection") ? owner : result;
     }
 
     private Object route(String name, Object[] arguments, Checkout.Call call, Object wrapper) throws Throwable {
         // The driver's own interfaces can write too, for example with COPY.
-        if (name.startsWith("execute") || name.equals("unwrap")) {
-            return checkout.execute(call);
+        if (name.equals("unwrap")) {
+            return checkout.execute(null, call);
+        }
+        if (name.startsWith("execute")) {
+            return checkout.execute(isUpdatable ? null : arguments == null ? prepared : (String) arguments[0], call);
         }
         if (owner != null) {
             return call.run();
@@ -72,6 +74,7 @@ final class XidConnection extends Forwarder {
             case "setAutoCommit" -> (boolean) arguments[0] && !((Connection) wrapper).getAutoCommit()
                     ? checkout.commit(call) : call.run();
             case "rollback" -> arguments == null ? checkout.rollBack(call) : call.run();
+            case "setSavepoint" -> checkout.setSavepoint(call);
             case "close" -> checkout.close(call);
             default -> call.run();
         };

@@ -12,7 +12,8 @@ import javax.sql.DataSource;
 
 /**
  * A data source in which each statement joins the transaction of the thread that executes it, even if its connection
- * was obtained before that transaction began. It needs the PostgreSQL JDBC driver, connected to {@code accede proxy}.
+ * was obtained before that transaction began. It needs the PostgreSQL JDBC driver, Connector/J or MariaDB Connector/J,
+ * connected to {@code accede proxy}.
  */
 public final class XidDataSource implements DataSource, Closeable {
     /** A framework that hands out only the wrapper, never the pool itself. */
@@ -50,10 +51,15 @@ public final class XidDataSource implements DataSource, Closeable {
         return XidConnection.wrap(source.getConnection(user, password), container);
     }
 
-    /** Connects, and returns whether the database is PostgreSQL behind {@code accede proxy}. */
+    /**
+     * Connects, and returns whether the database is PostgreSQL, MySQL or MariaDB behind {@code accede proxy}.
+     *
+     * @throws SQLFeatureNotSupportedException if the driver or its settings could lose the XID
+     */
     public boolean canJoin() throws SQLException {
         try (var connection = source.getConnection()) {
-            return XidConnection.isPostgreSql(connection) && new ProxySession(connection).isProxied();
+            return (ProxySession.isPostgreSql(connection) || ProxySession.isMySql(connection))
+                    && ProxySession.of(connection).isProxied();
         }
     }
 

@@ -3,6 +3,7 @@ package accede.spring;
 import accede.XidDataSource;
 import java.lang.System.Logger.Level;
 import java.sql.SQLException;
+import java.sql.SQLFeatureNotSupportedException;
 import java.util.Collections;
 import java.util.IdentityHashMap;
 import java.util.LinkedHashMap;
@@ -107,13 +108,16 @@ final class DataSources implements BeanPostProcessor, SmartInitializingSingleton
         boolean canJoin;
         try {
             canJoin = source.canJoin();
+        } catch (SQLFeatureNotSupportedException error) {
+            throw new IllegalStateException("the data source \"" + name + "\" cannot join a global transaction: "
+                    + error.getMessage(), error);
         } catch (SQLException | RuntimeException error) {
             // A service may start before its database, and a routing data source may need a request.
             LOG.log(Level.WARNING, "cannot check that the data source \"{0}\" leads to accede proxy: {1}", name, error);
             return;
         }
         if (!canJoin) {
-            throw new IllegalStateException("the data source \"" + name + "\" is not PostgreSQL behind accede proxy,"
+            throw new IllegalStateException("the data source \"" + name + "\" does not lead to accede proxy,"
                     + " so its writes would survive a global rollback. Point it at the proxy, or accept that with"
                     + " accede.outside-data-sources=" + name);
         }

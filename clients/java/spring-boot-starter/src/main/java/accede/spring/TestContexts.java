@@ -4,6 +4,7 @@ import accede.AccedeEnv;
 import accede.AccedeTest;
 import java.util.List;
 import java.util.Map;
+import java.util.regex.Matcher;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.core.env.MapPropertySource;
 import org.springframework.test.context.ContextConfigurationAttributes;
@@ -27,9 +28,13 @@ final class TestContexts implements ContextCustomizerFactory {
             var env = AccedeEnv.start(database, mode);
             var environment = context.getEnvironment();
             // The application's parameters stay, so that accede.xid=required applies as in production.
-            String parameters = environment.resolvePlaceholders("${spring.datasource.url:}")
-                    .replaceFirst("^jdbc:postgresql:[^?]*\\?|.*", "");
-            String url = env.jdbcUrl().replace("?", parameters.isEmpty() ? "?" : "?" + parameters + "&");
+            String own = environment.resolvePlaceholders("${spring.datasource.url:}");
+            String parameters = own.replaceFirst("^jdbc:(postgresql|mysql|mariadb):[^?]*\\?|.*", "");
+            String url = env.jdbcUrl().replaceFirst("\\?", parameters.isEmpty() ? "?"
+                    : Matcher.quoteReplacement("?" + parameters + "&"));
+            if (own.startsWith("jdbc:mariadb:")) {
+                url = url.replaceFirst("^jdbc:mysql:", "jdbc:mariadb:");
+            }
             environment.getPropertySources().addFirst(new MapPropertySource("accede dev", Map.of(
                     "spring.datasource.url", url, "accede.coordinator", env.coordinator(),
                     "accede.actions.url", "http://127.0.0.1/accede", "accede.actions.secret", env.secret(),
