@@ -15,6 +15,7 @@ import {
   insert,
   LIBRARIES,
   rows,
+  visit,
 } from "./mysql.js";
 import {
   detached,
@@ -27,6 +28,7 @@ import {
   STILL_RUNNING,
 } from "./support.js";
 
+const long = { skip: process.env.ACCEDE_TEST_LONG !== "1" };
 const saying = (pattern) => (error) => pattern.test(inspect(error, { depth: 9 }));
 
 for (const [name, open] of Object.entries(LIBRARIES)) {
@@ -113,6 +115,21 @@ for (const [name, open] of Object.entries(LIBRARIES)) {
       };
       await assert.rejects(transaction("test", () => begin(work)));
       assert.deepEqual(await visits(), [0, 0]);
+    });
+
+    test("retry also outlasts conflicts at the commit", long, async (t) => {
+      const { run, begin } = await open(t, 4);
+      const pair = [randomUUID(), randomUUID()];
+      for (const email of pair) await rows(insert(email));
+      const entrances = [rolledBack, (work) => transaction("test", work), local];
+      const contend = (_, task) => {
+        const order = task % 2 ? pair : pair.toReversed();
+        const work = (tx) => Promise.all(order.map((email) => run(visit(email), tx)));
+        return entrances[task % 3](() => retry(() => begin(work)));
+      };
+      await Promise.all(Array.from({ length: 12 }, contend));
+      const visits = () => rows("SELECT visits FROM buyer WHERE email IN (?)", [pair]);
+      await eventually(async () => assert.deepEqual(await visits(), Array(2).fill({ visits: 8 })));
     });
 
     test("a lost connection fails its transaction, and the next one is told the XID", async (t) => {

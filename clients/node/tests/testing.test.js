@@ -8,6 +8,7 @@ import { promisify } from "node:util";
 import { Actions, local, outcome, publish, RefusedError, transaction, Verifier } from "accede";
 import { startEnvironment } from "accede/testing";
 
+import * as mysql from "./mysql.js";
 import { gate, locally, newPool, required, serve } from "./support.js";
 
 const { ACCEDE_TEST_DAEMON: BINARY, ACCEDE_COORDINATOR: EARLIER } = process.env;
@@ -22,6 +23,21 @@ const charge = actions.define("card.charge", {
   run: () => void calls.push("run"),
   confirm: () => calls.push("confirm"),
   cancel: (_, input) => (input ? Promise.reject(new RefusedError(input)) : calls.push("cancel")),
+});
+
+test("an environment on MySQL finds a write that outlives the rollback", async (t) => {
+  const env = await startEnvironment({ databaseUrl: new URL("tested", mysql.DIRECT).href });
+  const pool = mysql.newPool(t, {}, env.databaseUrl);
+  t.after(() => env.stop());
+  await local(() => pool.query("CREATE TABLE IF NOT EXISTS visit (id serial PRIMARY KEY)"));
+  const insert = () => pool.query("INSERT INTO visit () VALUES ()");
+  await env.rolledBack(() =>
+    transaction("visit", () => insert().then(() => 1), { key: "a", database: pool }),
+  );
+  await assert.rejects(
+    env.rolledBack(() => local(insert)),
+    /left changes in .*visit/,
+  );
 });
 
 for (const mode of ["at", "held"]) {
