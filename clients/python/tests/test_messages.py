@@ -378,6 +378,9 @@ def test_an_object_may_change_after_publish(subscribe, engine):
         meanwhile()
         row.version = version
 
+    if engine is MARIADB and os.environ.get("ACCEDE_TEST_SERVER") == "mysql":
+        # There, an INSERT that a savepoint takes back leaves a gap lock, which blocks the rival.
+        engine = engine.execution_options(isolation_level="READ COMMITTED")
     race(subscribe, engine, add_message)
 
 

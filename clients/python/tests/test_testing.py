@@ -7,7 +7,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 import pytest
-from support import DIRECT_URL, direct, unique
+from support import DIRECT_URL, MYSQL_DIRECT_URL, direct, unique
 
 from accede import UsageError
 from accede.testing import Environment
@@ -44,11 +44,24 @@ def test_pytest_plugin_serves_a_new_database():
     expect(result, 0, "7 passed")
 
 
+def test_pytest_plugin_serves_a_new_database_on_mysql():
+    url = urlsplit(MYSQL_DIRECT_URL)._replace(path=f"/{unique()}").geturl()
+    arguments = [*PYTEST, "-p", "no:django", "-k", "rolled_back or own_keys or message"]
+    expect(run("service", *arguments, ACCEDE_TEST_DATABASE_URL=url), 0, "4 passed")
+
+
 def test_manage_py_runs_global_transactions_and_leaves_no_database():
     name = unique()
     arguments = ["manage.py", "test", "--parallel", "2"]
     expect(run("shop", *arguments, SHOP_PORT=str(SERVER.port), SHOP_NAME=name), 0, "Ran 7 tests")
     assert direct("SELECT datname FROM pg_database WHERE strpos(datname, %s) > 0", name) == []
+
+
+def test_on_mysql_manage_py_does_the_same():
+    name, port = unique(), str(urlsplit(MYSQL_DIRECT_URL).port)
+    result = run("shop", "manage.py", "test", SHOP_ENGINE="mysql", SHOP_PORT=port, SHOP_NAME=name)
+    expect(result, 0, "Ran 7 tests")
+    assert direct("SHOW DATABASES LIKE %s", f"%{name}", url=MYSQL_DIRECT_URL) == []
 
 
 def test_pytest_django_runs_them_in_held_mode_though_the_settings_name_a_stopped_proxy():

@@ -18,10 +18,14 @@ TAKE = text("UPDATE stock SET units = units - 1")
 
 @pytest.fixture(scope="session")
 def engine(accede_env):
-    url = make_url(accede_env.database_url).set(drivername="postgresql+psycopg")
-    engine = create_engine(url, connect_args={"options": "-c accede.xid=required"})
+    url = make_url(accede_env.database_url)
+    if url.drivername == "mysql":
+        engine = create_engine(url.set(drivername="mysql+pymysql"))
+    else:
+        url = url.set(drivername="postgresql+psycopg")
+        engine = create_engine(url, connect_args={"options": "-c accede.xid=required"})
     with accede.local(), accede.sqlalchemy.install(engine).begin() as db:
-        db.execute(text("CREATE TABLE stock (product text PRIMARY KEY, units int)"))
+        db.execute(text("CREATE TABLE stock (product varchar(20) PRIMARY KEY, units int)"))
         db.execute(text("INSERT INTO stock VALUES ('tea', 10)"))
     yield engine
     engine.dispose()

@@ -2,11 +2,11 @@ from django.db import models
 
 
 class Stock(models.Model):
-    product = models.TextField(unique=True)
+    product = models.CharField(max_length=100, unique=True)
     units = models.IntegerField()
     reserved = models.IntegerField(default=0)
 
 
 class Payment(models.Model):
-    key = models.TextField(unique=True)
+    key = models.CharField(max_length=100, unique=True)
     state = models.TextField()

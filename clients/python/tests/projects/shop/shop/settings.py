@@ -17,6 +17,8 @@ DATABASES = {
         "OPTIONS": {"options": "-c accede.xid=required"},
     }
 }
+if os.environ.get("SHOP_ENGINE") == "mysql":
+    DATABASES["default"] |= {"ENGINE": "django.db.backends.mysql", "USER": "root", "OPTIONS": {}}
 ACCEDE_LOCAL_BY_DEFAULT = True
 ACCEDE_TEST_MODE = os.environ.get("SHOP_MODE")
 TEST_RUNNER = "accede.django.testing.Runner"

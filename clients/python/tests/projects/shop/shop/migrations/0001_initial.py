@@ -11,7 +11,7 @@ class Migration(migrations.Migration):
             "Stock",
             [
                 ("id", models.BigAutoField(primary_key=True)),
-                ("product", models.TextField(unique=True)),
+                ("product", models.CharField(max_length=100, unique=True)),
                 ("units", models.IntegerField()),
             ],
         ),

@@ -9,7 +9,7 @@ class Migration(migrations.Migration):
             "Payment",
             [
                 ("id", models.BigAutoField(primary_key=True)),
-                ("key", models.TextField(unique=True)),
+                ("key", models.CharField(max_length=100, unique=True)),
                 ("state", models.TextField()),
             ],
         ),
