@@ -11,6 +11,10 @@ DJANGO = {}
 
 DJANGO_HELD = {}
 
+DJANGO_MYSQL = {}
+
+MYSQL_DRIVERS = {}
+
 
 def name_of(test):
     """A subtest goes by the name of its test."""

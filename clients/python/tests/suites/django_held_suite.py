@@ -10,7 +10,7 @@ from pathlib import Path
 
 import differences
 from django.test.runner import DiscoverRunner
-from django_suite import GlobalTransactions, run_tests_in
+from django_suite import OnPostgres, run_tests_in
 from support import HELD_DIRECT_URL
 
 PLAIN_RESULTS = Path(os.environ["ACCEDE_TEST_WORK"], "django-plain.json")
@@ -23,7 +23,7 @@ EXCLUSIVE_LOCKS = "SELECT FROM pg_locks WHERE mode = 'AccessExclusiveLock'"
 WRITERS = "SELECT FROM pg_stat_activity WHERE datname = current_database() AND backend_xid <> '0'"
 
 
-class Held(GlobalTransactions):
+class Held(OnPostgres):
     def __init__(self):
         super().__init__(HELD_DIRECT_URL, TABLES)
 

@@ -2,12 +2,13 @@
 
 import os
 
-from support import HELD_URL, OTHER_DIRECT_URL, PROXY_URL, django_database
+from support import HELD_URL, MYSQL_URL, OTHER_DIRECT_URL, PROXY_URL, django_database
 
 url, TEST_RUNNER = {
     "at": (PROXY_URL, "django_suite.Runner"),
     "plain": (OTHER_DIRECT_URL, "django_held_suite.PlainRunner"),
     "held": (HELD_URL, "django_held_suite.Runner"),
+    "mysql": (MYSQL_URL, "django_mysql_suite.Runner"),
 }[os.environ["SUITE_MODE"]]
 default = django_database(url)
 DATABASES = {

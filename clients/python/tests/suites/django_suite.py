@@ -24,20 +24,15 @@ MIN_UNDONE_BRANCHES = 250
 
 
 class GlobalTransactions:
-    """One for each test. Its rollback must leave the tables that `tables_query` names unchanged."""
+    """One for each test. Its rollback must leave the `rows` unchanged."""
 
-    def __init__(self, direct_url, tables_query):
+    def __init__(self):
         self.counts = Counter()
-        self.database = psycopg.connect(direct_url, autocommit=True)
         self._coordinator, self._scope, self._xid = accede.Coordinator(), ExitStack(), None
-        tables = self.database.execute(tables_query)
-        self._all_rows = " UNION ALL ".join(
-            f"SELECT tableoid::regclass::text, record_send(t.*) FROM {name} t" for (name,) in tables
-        )
 
     def begin(self, case):
         if "default" in case.databases and self._xid is None:
-            self._before = self._rows()
+            self._before = Counter(self.rows())
             self._xid = self._coordinator.begin("django", timeout=600)
             self._scope.enter_context(accede.use_xid(self._xid))
 
@@ -58,17 +53,31 @@ class GlobalTransactions:
         raise NotImplementedError
 
     def changed_tables(self):
-        now = self._rows()
+        now = Counter(self.rows())
         return sorted({table for table, _ in (now - self._before) + (self._before - now)})
 
     def expect_old_rows(self, when):
         assert not (changed := self.changed_tables()), f"{changed} had other rows {when}"
 
-    def _rows(self):
-        return Counter(self.database.execute(self._all_rows))
+    def rows(self):
+        """Pairs of a table's name and a row, or a checksum of all its rows."""
+        raise NotImplementedError
 
 
-class Undo(GlobalTransactions):
+class OnPostgres(GlobalTransactions):
+    def __init__(self, direct_url, tables_query):
+        super().__init__()
+        self.database = psycopg.connect(direct_url, autocommit=True)
+        tables = self.database.execute(tables_query)
+        self._all_rows = " UNION ALL ".join(
+            f"SELECT tableoid::regclass::text, record_send(t.*) FROM {name} t" for (name,) in tables
+        )
+
+    def rows(self):
+        return self.database.execute(self._all_rows)
+
+
+class Undo(OnPostgres):
     def __init__(self):
         super().__init__(DIRECT_URL, "SELECT name::text FROM accede_capture.tables")
 
@@ -114,11 +123,16 @@ def carry_into_threads():
 
 
 class Runner(DiscoverRunner):
-    def setup_databases(self, **options):
-        databases = super().setup_databases(**options)
+    listed = differences.DJANGO
+
+    def undo(self):
         capture = [os.environ["ACCEDE_TEST_DAEMON"], "schema", "capture", DIRECT_URL]
         subprocess.run(capture, check=True, stdout=subprocess.DEVNULL)
-        self._undo = Undo()
+        return Undo()
+
+    def setup_databases(self, **options):
+        databases = super().setup_databases(**options)
+        self._undo = self.undo()
         run_tests_in(self._undo)
         return databases
 
@@ -128,4 +142,4 @@ class Runner(DiscoverRunner):
         counts = self._undo.counts
         print(f"Django: {result.testsRun} tests, {len(result.skipped)} skipped; {dict(counts)}")
         assert counts["branches"] >= MIN_UNDONE_BRANCHES, "too few writes were undone"
-        return differences.report(found, differences.DJANGO)
+        return differences.report(found, self.listed)
