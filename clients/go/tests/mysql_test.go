@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -15,6 +16,7 @@ import (
 	"time"
 
 	"accede"
+	"accede/accedetest"
 
 	"github.com/go-sql-driver/mysql"
 	gormmysql "gorm.io/driver/mysql"
@@ -318,4 +320,16 @@ func TestGORMOnMySQLCommitsAndRollsBackExactly(t *testing.T) {
 		check(t, cmp.Or(db.Model(&owner{}).Order("name").Pluck("name", &names).Error, db.Model(&pet{}).Count(&pets).Error))
 		equal(t, fmt.Sprint(names, pets), "[ann di ed] 5")
 	})
+}
+
+func TestEnvironmentOnMySQL(t *testing.T) {
+	t.Setenv("ACCEDE_BIN", os.Getenv("ACCEDE_TEST_DAEMON"))
+	env := accedetest.Start(t, os.Getenv("ACCEDE_TEST_MYSQL_DIRECT_URL")+"_"+strings.ToLower(rand.Text()))
+	db := openHooked(t, env.MySQLDSN(), 1)
+	must(db.Exec("CREATE TABLE sale (id int PRIMARY KEY)"))
+	sell := func(ctx context.Context) error { return errorOf(db.ExecContext(ctx, "INSERT INTO sale VALUES (1)")) }
+	env.RolledBack(t, sell)
+	contains(t, failureOf(t, func(failing testing.TB) {
+		env.RolledBack(failing, func(context.Context) error { return sell(t.Context()) })
+	}), ".sale")
 }

@@ -4,6 +4,7 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import accede.Accede;
+import accede.AccedeEnv;
 import accede.Action;
 import accede.InProgressException;
 import accede.Key;
@@ -11,6 +12,8 @@ import accede.KeyReusedException;
 import accede.Message;
 import accede.Messages;
 import accede.XidContext;
+import accede.XidDataSource;
+import com.zaxxer.hikari.HikariDataSource;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.sql.SQLTimeoutException;
@@ -245,6 +248,22 @@ class MySqlTest {
             assertEquals("\u00e9", ACCEDE.transaction("order", key, () -> "again"));
             Key<String> other = Key.of(rows.table, "coffee", String.class).database(rows.source);
             assertThrows(KeyReusedException.class, () -> joined(other, () -> ""));
+        }
+    }
+
+    @Test
+    void environmentServesMySql() throws Exception {
+        var env = AccedeEnv.start(Support.variable(Items.DIRECT) + "_java", "at");
+        try (var pool = new HikariDataSource()) {
+            pool.setJdbcUrl(env.jdbcUrl());
+            pool.setMaximumPoolSize(1);
+            try (var connection = new XidDataSource(pool).getConnection(); var sql = connection.createStatement()) {
+                sql.execute("CREATE TABLE IF NOT EXISTS sale (id int AUTO_INCREMENT PRIMARY KEY)");
+                Action<SQLException> sell = () -> sql.execute("INSERT INTO sale VALUES ()");
+                env.rolledBack(sell);
+                Support.assertContains(".sale", assertThrows(AssertionError.class,
+                        () -> env.rolledBack(() -> XidContext.local(sell))).getMessage());
+            }
         }
     }
 }
