@@ -1,5 +1,6 @@
 //! Reads values from the front of an input, and returns zeros once it is exhausted.
 
+#[derive(Clone, Copy)]
 pub(crate) struct Input<'a>(pub(crate) &'a [u8]);
 
 impl Input<'_> {

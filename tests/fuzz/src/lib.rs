@@ -5,6 +5,7 @@ pub mod directory;
 mod dtm;
 mod input;
 mod mutate;
+pub mod mysql;
 pub mod proxy;
 mod random;
 mod seata;
@@ -32,7 +33,13 @@ pub struct Target {
 }
 
 /// All fuzz targets.
-pub const TARGETS: [Target; 8] = [
+pub const TARGETS: [Target; 9] = [
+    Target {
+        name: "mysql",
+        check: mysql::check_mysql,
+        make: mutate,
+        memory: 1 << 18,
+    },
     Target {
         name: "proxy",
         check: proxy::check_proxy,

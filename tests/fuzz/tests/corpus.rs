@@ -11,6 +11,8 @@ use accede_fuzz_replay::{Random, directory, proxy, wire::MESSAGES, workload::Wor
 use accede_proto::v1::{
     self, branch_finished, branch_request, saga_step_plan, transaction_request,
 };
+use accede_proxy_wire::mysql::{handshake, packet};
+use bytes::BytesMut;
 use prost::Message as _;
 
 fn folder(target: &str) -> PathBuf {
@@ -69,6 +71,71 @@ fn proxy_programs() {
         let program = proxy::make_program(&mut Random::new(1_000_000 + seed), &[], &[]);
         fs::write(folder.join(format!("program-{seed}")), program)
             .expect("the corpus can be written");
+    }
+}
+
+/// Writes the corpus of the `mysql` target. The first byte of an input selects one of its checks.
+fn mysql() {
+    let folder = folder("mysql");
+    let put = |name: &str, input: &[&[u8]]| {
+        fs::write(folder.join(name), input.concat()).expect("the corpus can be written");
+    };
+    let with_lengths = |packets: &[&[u8]]| -> Vec<u8> {
+        let each = packets.iter().map(|p| [&[p.len() as u8], *p].concat());
+        each.flatten().collect()
+    };
+    let column: &[u8] = b"\x03def\x01d\x01t\x01t\x01c\x01c\0\x0c\x2d\0\x09\0\0\0\xfd\0\0\0\0\0";
+    put("greeting", &[&[0], &handshake::greeting_for_agent()]);
+    put("login", &[&[0], &handshake::doomed_login()]);
+    put("column", &[&[0], column]);
+    let commands: [&[u8]; 4] = [
+        b"\x03\x18\x07\0\0\0\0\0long",
+        b"\0\x17\x07\0\0\0\0\x01\0\0\0\0\x01\xfc\0\x01\x80\x05",
+        b"\x02\x17\x07\0\0\0\0\x01\0\0\0\x02\0\x01a",
+        b"\x01\x17\x09\0\0\0\0\x01\0\0\0\0\0\x01a\x06",
+    ];
+    put("commands", &[&[1, 2], &with_lengths(&commands)]);
+    let [end, more, cursor] = [2, 10, 0x42].map(|flags| [0xfe, 1, 0, flags, 0]);
+    let ok: &[u8] =
+        b"\0\xfe\x01\0\0\0\x01\0\0\0\xfe\x02\0\0\0\x01\0\0\0\x02\0\x01\0\x0bWarnings: 1";
+    let (error, prepared) = (
+        b"\xff\x26\x04#23000taken",
+        b"\0\x07\0\0\0\x01\0\x01\0\0\0\0",
+    );
+    let responses: [(&str, u8, &[&[u8]]); 7] = [
+        (
+            "text",
+            0,
+            &[&[2], column, column, &more, b"\x01a\xfb", &more, ok],
+        ),
+        (
+            "binary",
+            0,
+            &[&[2], column, column, &end, b"\0\x08\x01a", &end],
+        ),
+        ("file", 0, &[b"\xfbrows.csv", ok]),
+        ("cursor", 1, &[&[1], column, &cursor]),
+        ("prepared", 2, &[prepared, column, &end, column, &end]),
+        ("fetched", 3, &[b"\0\0\x01a", error]),
+        ("ok", 4, &[ok]),
+    ];
+    for (name, shape, packets) in responses {
+        let (relay, mut stream, mut sequence) = ([shape, 1, 8, 0], BytesMut::new(), 1);
+        for payload in packets {
+            packet::write(&mut stream, &mut sequence, payload);
+        }
+        put(&format!("stream-{name}"), &[&[2], &relay, &stream]);
+        put(
+            &format!("packets-{name}"),
+            &[&[3], &relay, &with_lengths(packets)],
+        );
+    }
+    for seed in 0..6 {
+        let choices = Random::new(1_000_000 + seed).bytes(300);
+        // Few parameters leave choices for many executions. The first type allows long data.
+        let start = [4, 1 + 2 * seed as u8, 8, 0];
+        put(&format!("executions-{seed}"), &[&start, &choices]);
+        put(&format!("rows-{seed}"), &[&[5], &choices]);
     }
 }
 
@@ -303,5 +370,6 @@ fn regenerate_stored_fuzz_corpus() {
     state_machine();
     directories();
     proxy_programs();
+    mysql();
     wire();
 }
