@@ -70,7 +70,8 @@ enum Command {
     Services(services::Options),
     /// Compare AT branches with plain and hand-written transactions on a temporary database.
     At(at::Options),
-    /// Compare the proxy with PgBouncer and with the Rust library, and measure its memory.
+    /// Compare the proxy with PgBouncer or a TCP relay and with the Rust library, and measure its
+    /// memory.
     Proxy(proxy::Options),
     /// Run one service of the shop; started by `orders`.
     #[command(hide = true)]
@@ -81,13 +82,21 @@ enum Command {
         /// Address to listen on.
         address: SocketAddr,
     },
+    /// Run the TCP relay; started by `proxy`.
+    #[command(hide = true)]
+    Relay {
+        /// Address to listen on.
+        address: SocketAddr,
+        /// Address of the server.
+        server: SocketAddr,
+    },
 }
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let mut runtime = match arguments.command {
-        // The load generators and the echo server use one thread, like the daemon, so that they
-        // take no more of the machine than they need.
+        // The load generators, the echo server and the relay use one thread, like the daemon and
+        // the proxy, so that they take no more of the machine than they need.
         Command::Tc(_)
         | Command::Orders(_)
         | Command::Chart { .. }
@@ -96,7 +105,8 @@ fn main() -> ExitCode {
         | Command::Compat(_)
         | Command::Peers(_)
         | Command::Services(_)
-        | Command::Echo { .. } => tokio::runtime::Builder::new_current_thread(),
+        | Command::Echo { .. }
+        | Command::Relay { .. } => tokio::runtime::Builder::new_current_thread(),
         // Benchmarks that act as a service use one thread per core, as a service would.
         Command::At(_) | Command::Proxy(_) | Command::Messages(_) | Command::Shop(_) => {
             tokio::runtime::Builder::new_multi_thread()
@@ -145,6 +155,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<()> {
         Command::Chart { files } => orders::chart::draw(files),
         Command::Shop(options) => orders::service::run(options).await,
         Command::Echo { address } => tc::echo(*address).await,
+        Command::Relay { address, server } => proxy::relay::run(*address, *server).await,
     }
 }
 

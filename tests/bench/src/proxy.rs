@@ -1,17 +1,20 @@
-//! `proxy`: compares `accede proxy` with PgBouncer and with the Rust library, and measures its memory.
+//! `proxy`: compares `accede proxy` with a plain relay and with the Rust library, and measures its
+//! memory.
+
+mod mysql;
+mod postgres;
+pub(crate) mod relay;
 
 use std::{path::Path, time::Duration};
 
-use accede_rm_agent::{AtPool, RmAgent, schema};
-use accede_test_servers::{free_port, postgres::Bouncer, until};
+use accede_proto::Xid;
+use accede_test_servers::{free_port, until};
 use accede_tm_client::{Options as TransactionOptions, TransactionClient};
-use anyhow::{Context as _, ensure};
-use clap::Args;
-use futures_util::TryStreamExt as _;
+use anyhow::Context as _;
+use clap::{Args, ValueEnum};
 use serde::Serialize;
-use sqlx::{AssertSqlSafe, Connection as _, PgConnection, postgres::PgPoolOptions, raw_sql};
-use tempfile::{NamedTempFile, TempDir};
-use tokio::process::Command;
+use sqlx::{AssertSqlSafe, Connection, RawSql, raw_sql};
+use tempfile::TempDir;
 
 use crate::{
     at::server::{Database, Kind, ROWS},
@@ -25,21 +28,32 @@ const EXPLANATION: &str = "\
 The variants of a workload take turns. Results are medians over rounds.
 
 Workloads:
-  plain    pgbench reads one row without an XID; the baseline is PgBouncer in transaction mode
-  branch   a global transaction updates one row; the baseline is the Rust library
-  idle     the proxy's memory with 1,000 idle connections; the baseline is the proxy without any
-  copy     its peak memory while 1 GB is copied in and out; the baseline is its peak before that
+  plain        a read of one row without an XID. On PostgreSQL, pgbench sends it, and the baseline is
+               PgBouncer in transaction mode. On MariaDB and MySQL, sqlx sends it as a prepared
+               statement, and the baseline is a TCP relay that only copies bytes, on one thread
+  branch       a global transaction updates one row; the baseline is the Rust library
+  idle         the proxy's memory with 1,000 idle connections; the baseline is the proxy without any
+
+On PostgreSQL only:
+  copy         the proxy's peak memory while 1 GB is copied in and out; the baseline is its peak before
+
+On MariaDB and MySQL only:
+  plain_text   like plain, as text
+  result       the proxy's peak memory while a result of 1 GB passes; the baseline is its peak before
+  idle_branch  like idle, after each connection has run a branch
 
 Example:
-  ./dev bench proxy --clients 1,32 --json";
+  ./dev bench proxy --database mariadb --clients 1,32 --json";
 
 const IDLE_CONNECTIONS: u32 = 1_000;
-const UPDATE: &str = "UPDATE stock SET count = count - 1 WHERE product = $1";
 
 /// The options of `proxy`.
 #[derive(Debug, Args)]
 #[command(after_help = EXPLANATION)]
 pub(crate) struct Options {
+    /// The database behind the proxy.
+    #[arg(long, default_value = "postgres")]
+    database: Server,
     /// Concurrent clients.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 32], value_parser = clap::value_parser!(u32).range(1..=64))]
     clients: Vec<u32>,
@@ -49,6 +63,22 @@ pub(crate) struct Options {
     /// Seconds per variant and round.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=60))]
     seconds: u64,
+}
+
+impl Options {
+    fn time(&self) -> Duration {
+        Duration::from_secs(self.seconds)
+    }
+}
+
+/// The databases that the proxy supports.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Server {
+    Postgres,
+    #[value(name = "mariadb")]
+    MariaDb,
+    #[value(name = "mysql")]
+    MySql,
 }
 
 #[derive(Debug, Serialize)]
@@ -95,40 +125,31 @@ impl Row for Figures {
     }
 }
 
+/// A process between the clients and the database.
 struct Proxy {
     running: Running,
+    /// The URL for clients.
     url: String,
 }
 
-impl Proxy {
-    async fn start(
-        accede: &Path,
-        coordinator: &Coordinator,
-        url: &str,
-        flags: &[&str],
-    ) -> anyhow::Result<Self> {
-        let listen = format!("127.0.0.1:{}", free_port());
-        let argv = [
-            "proxy",
-            url,
-            "--coordinator",
-            &coordinator.address,
-            "--listen",
-            &listen,
-        ];
-        let argv = argv.iter().chain(flags).map(Path::new);
-        let folder = TempDir::with_prefix("accede-bench-")?;
-        let running = Running::start(
-            "the proxy",
-            "TERM",
-            folder,
-            [accede].into_iter().chain(argv),
-        )?;
-        let url = format!("postgres://postgres@{listen}/postgres");
-        let listens = until(async || Ok(connect_pooled(&url).await?.close().await?));
-        listens.await.with_context(|| running.tail())?;
-        Ok(Self { running, url })
-    }
+/// The two ways to update a row of `stock` in a branch.
+trait Update: Clone + Send + Sync + 'static {
+    /// Updates the row in the current global transaction.
+    fn in_library(&self, product: i64) -> impl Future<Output = sqlx::Result<()>> + Send;
+
+    fn through_proxy(
+        &self,
+        xid: Xid,
+        product: i64,
+    ) -> impl Future<Output = sqlx::Result<()>> + Send;
+}
+
+/// The state that all measurements share.
+struct Bench<'a> {
+    options: &'a Options,
+    accede: &'a Path,
+    database: Database,
+    coordinator: Coordinator,
 }
 
 /// Runs `proxy` and prints its table or JSON.
@@ -136,169 +157,134 @@ impl Proxy {
 /// # Errors
 /// Fails if a server does not start or a statement fails.
 pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow::Result<()> {
-    let database = Database::start(Kind::Postgres).await?;
-    let (url, coordinator) = (database.url(), Coordinator::start(accede).await?);
-    schema::capture(&url, &[]).await?;
-    let settings = "default_pool_size = 64\nmax_client_conn = 1100";
-    let bouncer = Bouncer::start(&url, "transaction", settings).await;
-    let proxy = Proxy::start(accede, &coordinator, &url, &[]).await?;
-    let mut rows = Vec::new();
-    for &clients in &options.clients {
-        let urls = [&bouncer.url, &proxy.url];
-        let measure = async |variant: usize| pgbench(urls[variant], clients, options.seconds).await;
-        rows.push(alternate(options, "plain", clients, measure).await?);
-    }
-    for &clients in &options.clients {
-        rows.push(Box::pin(branches(options, &coordinator, [&url, &proxy.url], clients)).await?);
-    }
-    proxy.running.stop().await?;
-
-    // The pooler keeps the idle connections from needing a thousand server processes.
-    let proxy = Proxy::start(accede, &coordinator, &bouncer.url, &["--behind-pooler"]).await?;
-    rows.push(copy(&proxy).await?);
-    rows.push(idle(&proxy).await?);
-    proxy.running.stop().await?;
-    drop(bouncer);
-    coordinator.stop().await?;
-    database.stop().await?;
+    let kind = match options.database {
+        Server::Postgres => Kind::Postgres,
+        Server::MariaDb => Kind::MariaDb,
+        Server::MySql => Kind::MySql,
+    };
+    let bench = Bench {
+        options,
+        accede,
+        database: Database::start(kind).await?,
+        coordinator: Coordinator::start(accede).await?,
+    };
+    let rows = match options.database {
+        Server::Postgres => Box::pin(postgres::measure(&bench)).await?,
+        Server::MariaDb | Server::MySql => Box::pin(mysql::measure(&bench)).await?,
+    };
+    bench.coordinator.stop().await?;
+    bench.database.stop().await?;
     report::print(&rows, json)
 }
 
-/// Alternates between the baseline, `measure(0)`, and the proxy, `measure(1)`.
-async fn alternate(
-    options: &Options,
-    workload: &'static str,
-    clients: u32,
-    measure: impl AsyncFn(usize) -> anyhow::Result<f64>,
-) -> anyhow::Result<Figures> {
-    let mut rounds = Vec::new();
-    for round in 1..=options.rounds {
-        let [baseline, proxy] = [measure(0).await?, measure(1).await?];
-        progress(format!(
-            "{workload}, {clients} clients, round {round}: {proxy:.0}/s against {baseline:.0}/s"
-        ));
-        rounds.push([baseline, proxy].map(Sample::quiet));
+impl Bench<'_> {
+    /// Starts `accede proxy` in front of `url`, and waits until `connect` succeeds.
+    async fn start_proxy<C: Connection>(
+        &self,
+        url: &str,
+        flags: &[&str],
+        connect: impl AsyncFn(&str) -> anyhow::Result<C>,
+    ) -> anyhow::Result<Proxy> {
+        let listen = format!("127.0.0.1:{}", free_port());
+        let coordinator = &self.coordinator.address;
+        let argv = [
+            "proxy",
+            url,
+            "--coordinator",
+            coordinator,
+            "--listen",
+            &listen,
+        ];
+        let argv = argv.iter().chain(flags).map(Path::new);
+        let argv = [self.accede].into_iter().chain(argv);
+        let folder = TempDir::with_prefix("accede-bench-")?;
+        let running = Running::start("the proxy", "TERM", folder, argv)?;
+        let url = self.database.url_at(&listen);
+        let listens = until(async || Ok(connect(&url).await?.close().await?));
+        listens.await.with_context(|| running.tail())?;
+        Ok(Proxy { running, url })
     }
-    let medians = [0, 1].map(|variant| median(rounds.iter().map(|round| round[variant])));
-    Ok(Figures::new(workload, clients, "/s", medians))
-}
 
-async fn pgbench(url: &str, clients: u32, seconds: u64) -> anyhow::Result<f64> {
-    let script = NamedTempFile::new()?;
-    let select = format!("\\set n random(1, {ROWS})\nSELECT count FROM stock WHERE product = :n\n");
-    std::fs::write(&script, select)?;
-    let mut command = Command::new("pgbench");
-    command.args([
-        "--no-vacuum",
-        "--protocol=extended",
-        &format!("--client={clients}"),
-    ]);
-    command
-        .arg(format!("--time={seconds}"))
-        .arg("--file")
-        .args([script.path(), Path::new(url)]);
-    let output = command.output().await.context("cannot run pgbench")?;
-    ensure!(
-        output.status.success(),
-        "pgbench: {}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    let text = String::from_utf8(output.stdout)?;
-    let rate = text
-        .split("tps = ")
-        .nth(1)
-        .and_then(|rest| rest.split(' ').next());
-    Ok(rate.context("pgbench printed no rate")?.parse()?)
-}
+    /// Alternates between the baseline, `measure(0)`, and the proxy, `measure(1)`.
+    async fn alternate(
+        &self,
+        workload: &'static str,
+        clients: u32,
+        measure: impl AsyncFn(usize) -> anyhow::Result<f64>,
+    ) -> anyhow::Result<Figures> {
+        let mut rounds = Vec::new();
+        for round in 1..=self.options.rounds {
+            let [baseline, proxy] = [measure(0).await?, measure(1).await?];
+            progress(format!(
+                "{workload}, {clients} clients, round {round}: {proxy:.0}/s against {baseline:.0}/s"
+            ));
+            rounds.push([baseline, proxy].map(Sample::quiet));
+        }
+        let medians = [0, 1].map(|variant| median(rounds.iter().map(|round| round[variant])));
+        Ok(Figures::new(workload, clients, "/s", medians))
+    }
 
-async fn branches(
-    options: &Options,
-    coordinator: &Coordinator,
-    [direct, proxied]: [&String; 2],
-    clients: u32,
-) -> anyhow::Result<Figures> {
-    // The library's agent and the proxy use the same resource name for the database, so either may
-    // finish a branch. That costs the same in both variants.
-    let pool = AtPool::builder(direct).max_connections(clients);
-    let agent = RmAgent::builder("bench").coordinator(&coordinator.address);
-    let agent = agent.pool("postgres", pool).start().await?;
-    let library = agent.pool("postgres")?;
-    let proxied = PgPoolOptions::new()
-        .max_connections(clients)
-        .test_before_acquire(false)
-        .connect(proxied)
-        .await?;
-    let transactions = TransactionClient::connect(&coordinator.address).await?;
-    let measure = async |variant: usize| {
-        let shared = (transactions.clone(), library.clone(), proxied.clone());
-        let work = move || {
-            let (transactions, library, proxied) = shared.clone();
-            async move {
-                let global = transactions.begin(TransactionOptions::new("bench")).await?;
-                let update = sqlx::query(UPDATE).bind(rand::random_range(1..=ROWS));
-                let updated = if variant == 0 {
-                    global.scope(update.execute(&library)).await
-                } else {
-                    let mut connection = proxied.acquire().await?;
-                    let set = AssertSqlSafe(format!("SET accede.xid = '{}'", global.xid()));
-                    raw_sql(set).execute(&mut *connection).await?;
-                    update.execute(&mut *connection).await
-                };
-                updated?;
-                global.commit().await?;
-                Ok(())
-            }
+    /// Compares the rates of global transactions with one branch.
+    ///
+    /// The library's agent and the proxy use the same resource name for the database, so either may
+    /// finish a branch. That costs the same in both variants.
+    async fn branches(&self, clients: u32, update: impl Update) -> anyhow::Result<Figures> {
+        let transactions = TransactionClient::connect(&self.coordinator.address).await?;
+        let measure = async |variant: usize| {
+            let shared = (transactions.clone(), update.clone());
+            let work = move || {
+                let (transactions, update) = shared.clone();
+                async move {
+                    let global = transactions.begin(TransactionOptions::new("bench")).await?;
+                    if variant == 0 {
+                        global.scope(update.in_library(random_product())).await?;
+                    } else {
+                        update.through_proxy(global.xid(), random_product()).await?;
+                    }
+                    global.commit().await?;
+                    Ok(())
+                }
+            };
+            repeat::per_second(clients, self.options.time(), work).await
         };
-        repeat::per_second(clients, Duration::from_secs(options.seconds), work).await
-    };
-    let figures = alternate(options, "branch", clients, measure).await;
-    transactions.shutdown().await;
-    agent.shutdown().await;
-    proxied.close().await;
-    figures
-}
-
-async fn idle(proxy: &Proxy) -> anyhow::Result<Figures> {
-    let (before, mut connections) = (proxy.running.resident_mb()?, Vec::new());
-    for _ in 0..IDLE_CONNECTIONS {
-        let mut connection = connect_pooled(&proxy.url).await?;
-        raw_sql("SELECT 1").execute(&mut connection).await?;
-        connections.push(connection);
+        let figures = self.alternate("branch", clients, measure).await;
+        transactions.shutdown().await;
+        figures
     }
-    let memory = [before, proxy.running.resident_mb()?];
-    Ok(Figures::new("idle", IDLE_CONNECTIONS, "MB", memory))
 }
 
-async fn copy(proxy: &Proxy) -> anyhow::Result<Figures> {
-    let before = proxy.running.peak_mb()?;
-    let mut connection = connect_pooled(&proxy.url).await?;
-    raw_sql("BEGIN; CREATE TEMP TABLE sink (line text)")
-        .execute(&mut connection)
-        .await?;
-    let megabyte = ("x".repeat(999) + "\n").repeat(1_000);
-    let mut input = connection
-        .copy_in_raw("COPY sink FROM STDIN WHERE false")
-        .await?;
-    for _ in 0..1_000 {
-        input.send(megabyte.as_bytes()).await?;
+impl Proxy {
+    /// Measures the proxy's memory before and after `open` has made the idle connections.
+    async fn idle<C>(
+        &self,
+        workload: &'static str,
+        open: impl AsyncFn(&str) -> anyhow::Result<C>,
+    ) -> anyhow::Result<Figures> {
+        let (before, mut connections) = (self.running.resident_mb()?, Vec::new());
+        for _ in 0..IDLE_CONNECTIONS {
+            connections.push(open(&self.url).await?);
+        }
+        let memory = [before, self.running.resident_mb()?];
+        Ok(Figures::new(workload, IDLE_CONNECTIONS, "MB", memory))
     }
-    input.finish().await?;
-    let rows = "COPY (SELECT repeat('x', 999) FROM generate_series(1, 1000000)) TO STDOUT";
-    let output = connection.copy_out_raw(rows).await?;
-    let bytes = output
-        .try_fold(0, async |bytes, row| Ok(bytes + row.len()))
-        .await?;
-    ensure!(bytes == 1_000_000_000, "only {bytes} bytes were copied");
-    Ok(Figures::new(
-        "copy",
-        1,
-        "MB",
-        [before, proxy.running.peak_mb()?],
-    ))
+
+    /// Measures the proxy's peak memory before and after `transfer`.
+    async fn peak(
+        &self,
+        workload: &'static str,
+        transfer: impl AsyncFnOnce(&str) -> anyhow::Result<()>,
+    ) -> anyhow::Result<Figures> {
+        let before = self.running.peak_mb()?;
+        transfer(&self.url).await?;
+        let memory = [before, self.running.peak_mb()?];
+        Ok(Figures::new(workload, 1, "MB", memory))
+    }
 }
 
-/// Connects without `extra_float_digits`, which sqlx sends by default and PgBouncer refuses.
-async fn connect_pooled(url: &str) -> anyhow::Result<PgConnection> {
-    let options: sqlx::postgres::PgConnectOptions = url.parse()?;
-    Ok(PgConnection::connect_with(&options.extra_float_digits(None)).await?)
+fn set_xid(xid: Xid) -> RawSql {
+    raw_sql(AssertSqlSafe(format!("SET accede.xid = '{xid}'")))
+}
+
+fn random_product() -> i64 {
+    rand::random_range(1..=ROWS)
 }

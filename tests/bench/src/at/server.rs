@@ -59,7 +59,7 @@ pub(crate) struct Database {
     backend: Backend,
     pub(super) kind: Kind,
     /// The server's address, like `127.0.0.1:5432`, or the directory of the SQLite file.
-    pub(super) address: String,
+    pub(crate) address: String,
     /// The parts of the connection URL before and after the address.
     url_parts: (&'static str, &'static str),
 }
@@ -84,7 +84,7 @@ impl Database {
     }
 
     /// Returns the database's URL with another address, such as a proxy's.
-    pub(super) fn url_at(&self, address: &str) -> String {
+    pub(crate) fn url_at(&self, address: &str) -> String {
         format!("{}{address}{}", self.url_parts.0, self.url_parts.1)
     }
 
