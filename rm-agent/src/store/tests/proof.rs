@@ -67,6 +67,24 @@ pub(in crate::store) struct Effect<V> {
 /// A statement's result or error.
 pub(in crate::store) type StatementResult<V> = Result<Effect<V>, sqlx::Error>;
 
+/// What has just happened in a global transaction.
+pub(in crate::store) enum Event<'a, V> {
+    /// A branch has begun that will run these statements.
+    Began(&'a [Statement]),
+    Ran {
+        statement: &'a Statement,
+        in_branch: &'a StatementResult<V>,
+        /// `None` if the branch has refused the statement.
+        in_shadow: Option<&'a StatementResult<V>>,
+    },
+    BranchEnded {
+        committed: bool,
+    },
+    Decided {
+        committed: bool,
+    },
+}
+
 /// Two copies of a random schema: the live copy is changed through branches, and the shadow copy,
 /// which gives the expected results, by plain SQL.
 pub(in crate::store) trait World: Sized {
@@ -90,6 +108,11 @@ pub(in crate::store) trait World: Sized {
         statement: &Statement,
     ) -> StatementResult<Self::Value>;
     async fn run_in_shadow(&mut self, statement: &Statement) -> StatementResult<Self::Value>;
+
+    /// Repeats an event in a further copy, if there is one. The error says how that copy differs.
+    async fn follow(&mut self, _: Event<'_, Self::Value>) -> Result<(), String> {
+        Ok(())
+    }
 
     /// Whether a statement's results in a branch and as plain SQL are equivalent although they
     /// differ.
@@ -216,7 +239,15 @@ async fn transaction<W: World>(
     let begun = world.run_in_shadow(&control("BEGIN")).await;
     begun.expect("begins");
     for statements in branches {
-        if let Err(reason) = branch(world, xid, statements, counts).await {
+        let began = world.follow(Event::Began(statements)).await;
+        counts.mismatches.extend(began.err());
+        let ended = branch(world, xid, statements, counts).await;
+        let committed = ended.is_ok();
+        if let Err(mismatch) = world.follow(Event::BranchEnded { committed }).await {
+            let texts = texts(branches);
+            counts.mismatches.push(format!("{mismatch}\n{texts}"));
+        }
+        if let Err(reason) = ended {
             counts.mismatches.extend(reason);
             commit = false;
             break;
@@ -225,6 +256,8 @@ async fn transaction<W: World>(
     let end = if commit { "COMMIT" } else { "ROLLBACK" };
     world.run_in_shadow(&control(end)).await.expect("ends");
     finish(world, xid, commit, counts).await;
+    let decided = world.follow(Event::Decided { committed: commit }).await;
+    counts.mismatches.extend(decided.err());
     for (table, [live, shadow]) in world.tables().await {
         if live != shadow {
             counts.mismatches.push(format!(
@@ -299,10 +332,19 @@ async fn run_both<W: World>(
     let sql = &statement.sql;
     let here = W::run(tx, statement).await;
     let own = here.as_ref().err().and_then(Error::from_sqlx);
-    if matches!(own, Some(Error::Statement { .. } | Error::Table { .. })) {
+    let there = match own {
+        Some(Error::Statement { .. } | Error::Table { .. }) => None,
+        _ => Some(world.run_in_shadow(statement).await),
+    };
+    let ran = Event::Ran {
+        statement,
+        in_branch: &here,
+        in_shadow: there.as_ref(),
+    };
+    world.follow(ran).await?;
+    let Some(there) = there else {
         return Ok(End::Refused);
-    }
-    let there = world.run_in_shadow(statement).await;
+    };
     match (&here, &there) {
         (Ok(one), Ok(other)) if one == other || W::is_alike(sql, one, other) => Ok(End::Ran),
         (Ok(one), Ok(other)) => Err(format!("{sql}\ndid {one:?}\nshould do {other:?}")),

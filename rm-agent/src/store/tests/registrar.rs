@@ -1,7 +1,7 @@
 //! An in-process mock coordinator that grants or refuses requests as scripted, and records them.
 
 use std::{
-    collections::{BTreeSet, HashMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
     time::Duration,
 };
 
@@ -166,6 +166,14 @@ impl TestRegistrar {
 
     pub(crate) fn held_locks(&self) -> usize {
         self.locks.lock().len()
+    }
+
+    /// Each locked key, and whether its lock is exclusive.
+    pub(crate) fn locked_keys(&self) -> BTreeMap<LockKey, bool> {
+        let mut keys = BTreeMap::new();
+        keys.extend(self.shared.lock().keys().map(|key| (key.clone(), false)));
+        keys.extend(self.locks.lock().keys().map(|key| (key.clone(), true)));
+        keys
     }
 
     fn free(&self, xid: Xid, branch: u32) {

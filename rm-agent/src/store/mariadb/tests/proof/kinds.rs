@@ -182,7 +182,7 @@ pub(super) const KINDS: &[Kind] = &[
     key("BIT(9)", &["b'101010101'", "b'0'", "b'111111111'"]),
     key(
         "BIT(64)",
-        &["X'FFFFFFFFFFFFFFFF'", "b'0'", "X'8000000000000001'"],
+        &["0xFFFFFFFFFFFFFFFF", "b'0'", "0x8000000000000001"],
     ),
     key(
         "ENUM('sad','ok','Very happy','')",

@@ -30,20 +30,24 @@ use crate::{
 const TIME: &str = "SET SESSION timestamp = 1792891800.5";
 
 /// A value as the database sends it.
-type Value = Option<Vec<u8>>;
+pub(super) type Value = Option<Vec<u8>>;
 
 pub(super) struct Databases {
     url: String,
     pool: AtPool,
     registrar: std::sync::Arc<TestRegistrar>,
     shadow_pool: MySqlPool,
-    shadow: MySqlConnection,
-    schema: Schema,
+    pub(super) shadow: MySqlConnection,
+    pub(super) schema: Schema,
+    /// The statements that have filled the tables.
+    pub(super) fill: Vec<String>,
+    /// The SET statement of the sessions that run the statements.
+    pub(super) settings: String,
     /// The sessions have `ANSI_QUOTES`, and the statements use them.
     is_ansi: bool,
 }
 
-async fn fill_copy(connection: &mut MySqlConnection, schema: &Schema, fill: &[String]) {
+pub(super) async fn fill_copy(connection: &mut MySqlConnection, schema: &Schema, fill: &[String]) {
     run_raw(connection, TIME).await.expect("a session");
     run_raw(connection, &schema.create)
         .await
@@ -102,12 +106,13 @@ impl World for Databases {
         let is_ansi = random.once_in(3);
         let settings = settings(random, &schema, is_ansi);
         run_raw(&mut shadow, &settings).await.expect("a session");
+        let set = settings.clone();
         let options =
             MySqlPoolOptions::new()
                 .max_connections(2)
                 .after_connect(move |connection, _| {
-                    let settings = settings.clone();
-                    Box::pin(async move { run_raw(connection, &settings).await })
+                    let set = set.clone();
+                    Box::pin(async move { run_raw(connection, &set).await })
                 });
         let pool = fixture.another(&fixture.url, |builder| builder.pool_options(options));
         let shadow_pool = MySqlPoolOptions::new()
@@ -120,6 +125,8 @@ impl World for Databases {
             shadow_pool: shadow_pool.expect("a pool"),
             shadow,
             schema,
+            fill,
+            settings,
             is_ansi,
         }
     }
@@ -145,11 +152,12 @@ impl World for Databases {
     }
 
     async fn run(tx: &mut AtTransaction, statement: &Statement) -> StatementResult<Value> {
-        effect(tx, statement).await
+        effect(tx, statement, false).await
     }
 
     async fn run_in_shadow(&mut self, statement: &Statement) -> StatementResult<Value> {
-        effect(&mut self.shadow, statement).await
+        // MySQL cannot run BEGIN as a prepared statement.
+        effect(&mut self.shadow, statement, statement.shape == CONTROL).await
     }
 
     /// Allows row counts to differ: an upsert reports two rows for each that it updated, and the
@@ -233,16 +241,16 @@ fn class(error: &sqlx::Error) -> Option<String> {
     sql_state(error).map(|state| state[..2].to_owned())
 }
 
-async fn effect<'c>(
+pub(super) async fn effect<'c>(
     executor: impl Executor<'c, Database = MySql>,
     statement: &Statement,
+    as_text: bool,
 ) -> StatementResult<Value> {
     let mut effect = Effect::default();
     let text = AssertSqlSafe(statement.sql.clone());
     let mut steps = match statement.parameters {
         Some((one, two)) => executor.fetch_many(sqlx::query(text).bind(one).bind(two)),
-        // MySQL cannot run BEGIN as a prepared statement.
-        None if statement.shape == CONTROL => executor.fetch_many(sqlx::raw_sql(text)),
+        None if as_text => executor.fetch_many(sqlx::raw_sql(text)),
         None => executor.fetch_many(sqlx::query(text)),
     };
     while let Some(step) = steps.try_next().await? {
@@ -266,7 +274,10 @@ async fn effect<'c>(
     Ok(effect)
 }
 
-async fn run_raw(connection: &mut MySqlConnection, sql: &str) -> Result<(), sqlx::Error> {
+pub(super) async fn run_raw(
+    connection: &mut MySqlConnection,
+    sql: &str,
+) -> Result<(), sqlx::Error> {
     let sql = sqlx::raw_sql(AssertSqlSafe(sql.to_owned()));
     connection.execute(sql).await.map(drop)
 }
