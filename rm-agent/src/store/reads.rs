@@ -42,7 +42,7 @@ impl Snapshot {
     }
 
     /// Combines two snapshots into one that sees only the transactions that both see.
-    fn earlier(mut self, other: Self) -> Self {
+    pub(super) fn earlier(mut self, other: Self) -> Self {
         self.unassigned = self.unassigned.min(other.unassigned);
         self.running.extend(other.running);
         self.running.retain(|&id| id < self.unassigned);
@@ -207,6 +207,9 @@ const QUERIES: usize = 64;
 pub(super) struct Basis {
     /// The snapshot from before the local transaction's first read.
     pub(super) snapshot: Option<Snapshot>,
+    /// The snapshot from before a statement that may have fixed what later reads see, although it
+    /// returned no unlocked rows.
+    pub(super) before_read_view: Option<Snapshot>,
     /// The next statement reads rows without locking them, so `snapshot` must be taken before it
     /// runs.
     pub(super) reads: bool,

@@ -27,6 +27,20 @@ use crate::at::{
     token::{Token, TokenKind},
 };
 
+/// The variables that `SET_VAR` accepts, and on which a statement's rows or keys depend.
+const DECISIVE_VARIABLES: &[&str] = &[
+    "auto_increment_increment",
+    "div_precision_increment",
+    "foreign_key_checks",
+    "group_concat_max_len",
+    "max_sort_length",
+    "sql_auto_is_null",
+    "sql_mode",
+    "time_zone",
+    "timestamp",
+    "unique_checks",
+];
+
 /// Splits a text into its statements, if it has more than one.
 pub(crate) fn split(sql: &str) -> Option<Vec<&str>> {
     split_by(sql, tokenize)
@@ -35,7 +49,10 @@ pub(crate) fn split(sql: &str) -> Option<Vec<&str>> {
 /// Analyzes one statement.
 pub(crate) fn analyse(sql: &str) -> Result<Analysis, Unsupported> {
     match Reader::new(sql, tokenize, MySqlDialect {})? {
-        Some(reader) => reader.read(),
+        Some(reader) => match reader.read()? {
+            read @ Analysis::Read(_) => Ok(read),
+            other => reader.check_hints().map(|()| other),
+        },
         None => Ok(Analysis::Read(Uses::default())),
     }
 }
@@ -107,6 +124,32 @@ impl Reader<'_> {
             "EXPLAIN" | "DESCRIBE" | "DESC" => self.explain(),
             word => Err(refused_by_name(word)),
         }
+    }
+
+    /// Refuses the `SET_VAR` hints under which the statement would affect other rows than the queries
+    /// for its images, which do not have them.
+    fn check_hints(&self) -> Result<(), Unsupported> {
+        for pair in self.tokens.windows(2) {
+            let comments = &self.sql[pair[0].span.end..pair[1].span.start];
+            if !comments.contains("/*+") {
+                continue;
+            }
+            let comments = comments.to_ascii_lowercase();
+            let mut hints = comments.split("set_var").skip(1);
+            let variable = |hint: &str| {
+                let name = hint.split('=').next()?;
+                DECISIVE_VARIABLES
+                    .iter()
+                    .find(|known| name.contains(**known))
+            };
+            if let Some(name) = hints.find_map(variable) {
+                return Err(Unsupported::new(
+                    format!("its SET_VAR hint changes {name}"),
+                    "remove the hint, or set the variable for the session",
+                ));
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn has_keyword(&self, word: &str) -> bool {

@@ -439,14 +439,11 @@ const HARMLESS_UNLESS_STORED: &[&str] = &[
     "vector_to_string",
 ];
 
-/// Built-in functions that lock or change state. They hide stored functions of the same name.
-const WITH_EFFECTS: &[&str] = &[
-    "get_lock",
-    "last_insert_id",
-    "release_all_locks",
-    "release_lock",
-    "setval",
-];
+/// Built-in functions for named locks, which belong to the session and not to its transaction.
+const NAMED_LOCKS: &[&str] = &["get_lock", "release_all_locks", "release_lock"];
+
+/// Other built-in functions that change state.
+const WITH_EFFECTS: &[&str] = &["last_insert_id", "setval"];
 
 pub(super) fn is_reserved(name: &str) -> bool {
     RESERVED.contains(&name)
@@ -457,8 +454,13 @@ pub(crate) fn is_harmless_unless_stored(name: &str) -> bool {
     HARMLESS.contains(&name) || HARMLESS_UNLESS_STORED.contains(&name)
 }
 
+/// Such a function hides a stored function of the same name.
 pub(crate) fn is_built_in_with_effects(name: &str) -> bool {
-    WITH_EFFECTS.contains(&name)
+    is_for_named_locks(name) || WITH_EFFECTS.contains(&name)
+}
+
+pub(super) fn is_for_named_locks(name: &str) -> bool {
+    NAMED_LOCKS.contains(&name)
 }
 
 /// The names that are never looked up in the catalog on this server.

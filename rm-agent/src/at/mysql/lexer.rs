@@ -26,7 +26,9 @@ pub(super) fn next(text: &mut Scanner<'_>) -> Result<(), LexError> {
         0 => return Err(LexError("a NUL byte")),
         b' ' | b'\t' | b'\n' | b'\r' | 0x0b | 0x0c => text.at += 1,
         b'#' => line_comment(text),
-        b'-' if text.peek(1) == b'-' && (text.peek(2) <= b' ') => line_comment(text),
+        b'-' if text.peek(1) == b'-' && matches!(text.peek(2), 0..=b' ' | 0x7f) => {
+            line_comment(text)
+        }
         b'/' if text.peek(1) == b'*' => block_comment(text)?,
         quote @ (b'\'' | b'"') => {
             text.quoted(quote, true)?;
@@ -123,6 +125,11 @@ mod tests {
     fn texts(sql: &str) -> Vec<&str> {
         let tokens = tokenize(sql).expect("valid");
         tokens.into_iter().map(|t| &sql[t.span]).collect()
+    }
+
+    #[test]
+    fn any_control_character_after_two_dashes_starts_a_comment() {
+        assert_eq!(texts("1 --\x7f'\n, f() # '"), ["1", ",", "f", "(", ")"]);
     }
 
     #[test]

@@ -172,6 +172,9 @@ impl Reader<'_> {
             return Err(refuse(
                 "it combines SKIP LOCKED with grouping or a subquery",
             ));
+        } else if place == Place::Subquery && query.limit_clause.is_some() && !groups(select) {
+            // The query for the keys would lock the rows beyond the limit too.
+            return Err(refuse("its subquery locks rows and has a LIMIT"));
         } else {
             self.keeps_found_rows()?;
             LockedRows::Merged(self.merged_rows(select, (from, start), place == Place::Exists)?)

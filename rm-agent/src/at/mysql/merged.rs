@@ -4,8 +4,8 @@
 use std::ops::ControlFlow;
 
 use sqlparser::ast::{
-    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, Select,
-    SelectItem, visit_expressions,
+    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, Query, Select,
+    SelectItem, Visit as _, Visitor, visit_expressions,
 };
 
 use super::analysis::{Reader, ident};
@@ -157,12 +157,42 @@ fn is_aggregate(function: &Function) -> bool {
     function.over.is_none() && AGGREGATES.contains(&name.as_str())
 }
 
+/// Finds an aggregate outside the subqueries that have tables of their own.
+struct Aggregates {
+    depth: usize,
+}
+
+fn has_tables(query: &Query) -> bool {
+    let select = query.body.as_select();
+    select.is_some_and(|select| !select.from.is_empty())
+}
+
+impl Visitor for Aggregates {
+    type Break = ();
+
+    fn pre_visit_query(&mut self, query: &Query) -> ControlFlow<()> {
+        self.depth += usize::from(has_tables(query));
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_query(&mut self, query: &Query) -> ControlFlow<()> {
+        self.depth -= usize::from(has_tables(query));
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {
+        match expr {
+            Expr::Function(function) if self.depth == 0 && is_aggregate(function) => {
+                ControlFlow::Break(())
+            }
+            _ => ControlFlow::Continue(()),
+        }
+    }
+}
+
 /// Whether the query groups, aggregates or deduplicates, so that its rows are not table rows.
 pub(super) fn groups(select: &Select) -> bool {
-    let aggregates = visit_expressions(&select.projection, |expr| match expr {
-        Expr::Function(function) if is_aggregate(function) => ControlFlow::Break(()),
-        _ => ControlFlow::Continue(()),
-    });
+    let aggregates = select.projection.visit(&mut Aggregates { depth: 0 });
     let grouped = match &select.group_by {
         GroupByExpr::All(_) => true,
         GroupByExpr::Expressions(list, _) => !list.is_empty(),

@@ -102,7 +102,10 @@ impl Reader<'_> {
                 return Err(xa("it has a locking clause"));
             } else if self.is_keyword(index, EFFECTS) {
                 return Err(contains(&self.sql[self.tokens[index].span.clone()]));
-            } else if self.is_keyword(index, &["DECLARE"]) {
+            } else if self.is_keyword(index, &["DECLARE"])
+                && !self.word_at(index + 2, "HANDLER")
+                && !self.word_at(index + 2, "CURSOR")
+            {
                 variables.extend(self.names(self.items(index + 1)));
             } else if self.is_keyword(index, &["SIGNAL", "RESIGNAL"]) {
                 // The SET of these statements describes the error.

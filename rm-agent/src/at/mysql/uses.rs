@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, fmt};
 
 use super::{
     analysis::Reader,
-    functions::{is_harmless, is_reserved},
+    functions::{is_for_named_locks, is_harmless, is_reserved},
 };
 use crate::at::{
     statement::{TableName, Unsupported},
@@ -47,6 +47,12 @@ pub(crate) enum Spelling {
 }
 
 /// Formats the name as `allow_function` takes it.
+impl Call {
+    pub(crate) fn is_for_named_locks(&self) -> bool {
+        self.spelling == Spelling::Bare && is_for_named_locks(&self.name)
+    }
+}
+
 impl fmt::Display for Call {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.schema {

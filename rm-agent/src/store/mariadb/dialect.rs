@@ -12,7 +12,9 @@ use super::{
     connection::PooledConnection,
     failure, lent,
     plan::Plan,
-    pool, quotes, session, start_check, undone,
+    pool, quotes,
+    server::Server,
+    session, start_check, undone,
 };
 use crate::store::transaction::modes::Modes;
 use crate::{
@@ -145,14 +147,27 @@ impl Dialect for MySql {
         statement: &'c Statement,
     ) -> BoxFuture<'c, Result<Arc<Plan>, sqlx::Error>> {
         Box::pin(async move {
-            let AtConnection { pool, pooled, .. } = connection;
-            if pooled.session().lent.is_some() {
-                return lent::plan(pool, statement.sql.as_str(), statement.has_arguments()).await;
+            let (pool, sql) = (&connection.pool, statement.sql.as_str());
+            let mut branch = connection.branch.as_mut();
+            let plan = if connection.pooled.session().lent.is_some() {
+                lent::plan(pool, sql, statement.has_arguments()).await?
+            } else if let Some(plan) = pool.planner().cached_plan(sql) {
+                plan
+            } else {
+                // MySQL keeps its catalog in InnoDB.
+                if let Some(branch) = branch
+                    .as_mut()
+                    .filter(|branch| branch.own.session.is_some())
+                    && !pool.planner().is_on(Server::MariaDb)
+                {
+                    pool.before_read_view(&mut branch.basis).await?;
+                }
+                pool.planner().plan(sql, connection.pooled.get()).await?
+            };
+            if let Some(branch) = branch.filter(|_| undone::opens_read_view(&plan)) {
+                pool.before_read_view(&mut branch.basis).await?;
             }
-            Ok(pool
-                .planner()
-                .plan(statement.sql.as_str(), pooled.get())
-                .await?)
+            Ok(plan)
         })
     }
 

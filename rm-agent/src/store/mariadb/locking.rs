@@ -7,7 +7,7 @@ use std::sync::Arc;
 use sqlx::MySqlConnection;
 
 use self::merged::KeyQuery;
-use super::{AtPool, Branch, Statement, Step, images, missed::Misses};
+use super::{AtPool, Branch, Statement, Step, images, missed::Misses, undone::occurrences};
 use crate::{
     at::{
         image::RowImage,
@@ -30,6 +30,8 @@ pub(in crate::store) struct LockingPlan {
     /// The locked tables, in the order of their key columns in the output.
     pub(super) tables: Vec<Arc<Table>>,
     pub(super) wait: Wait,
+    /// The locking clause does not reach into subqueries, functions and the tables that OF omits.
+    pub(super) reads_unlocked_rows: bool,
     /// For each locked table, a detector for rows that the statement names but does not find. There
     /// is always at least one.
     pub(super) misses: Vec<Misses>,
@@ -62,7 +64,7 @@ pub(super) fn lock_columns(table: &Table) -> Vec<usize> {
 
 impl LockingPlan {
     /// `tables` holds the metadata of the tables in `read`, in the same order.
-    pub(super) fn new(sql: &str, read: &Locking, tables: Vec<Arc<Table>>) -> Self {
+    pub(super) fn new(sql: &str, read: &Locking, tables: Vec<Arc<Table>>, has_view: bool) -> Self {
         let outputs = tables.iter().zip(&read.tables).flat_map(|(table, named)| {
             let output =
                 |position: usize| images::output(&table.columns[position], Some(&named.reference));
@@ -87,6 +89,9 @@ impl LockingPlan {
             keys,
             tables,
             wait: read.wait,
+            reads_unlocked_rows: has_view
+                || !read.uses.functions.is_empty()
+                || occurrences(sql, "SELECT") + occurrences(sql, "OF") > 1,
             misses: read
                 .tables
                 .iter()

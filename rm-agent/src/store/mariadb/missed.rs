@@ -179,7 +179,14 @@ impl AtConnection {
     ) -> Result<Vec<Step>, sqlx::Error> {
         let watch = self.watch();
         let branch = self.branch.as_mut().expect("only called for a branch");
-        let writing = run::write(self.pooled.get(), statement, plan, branch, progress);
+        let writing = run::write(
+            &self.pool,
+            self.pooled.get(),
+            statement,
+            plan,
+            branch,
+            progress,
+        );
         watch.over(writing).await
     }
 

@@ -71,6 +71,16 @@ pub(in crate::store) enum WritePlan {
     Insert(InsertPlan),
 }
 
+impl WritePlan {
+    /// The view through which the statement writes.
+    pub(super) fn view(&self) -> Option<&SimpleView> {
+        match self {
+            Self::Change(plan) => plan.view.as_deref(),
+            Self::Insert(plan) => plan.view.as_deref(),
+        }
+    }
+}
+
 /// Plans statements and caches the plans.
 #[derive(Debug)]
 pub(super) struct Planner {
@@ -192,19 +202,22 @@ impl Planner {
         let mut sql = Cow::from(sql);
         let plan = loop {
             match analysis::analyse(&sql).map_err(|found| refuse(found.part, found.advice))? {
-                Analysis::Read(uses) => {
+                Analysis::Read(mut uses) => {
+                    // Only a plain read runs exactly once, and as it was written.
+                    uses.functions.retain(|call| !call.is_for_named_locks());
                     self.check_uses(&uses, connection, &mut age).await?;
                     break Plan::Read;
                 }
                 Analysis::Locking(read) => {
                     self.check_uses(&read.uses, connection, &mut age).await?;
-                    let mut tables = Vec::new();
+                    let (mut tables, mut has_view) = (Vec::new(), false);
                     for locked in &read.tables {
-                        let (info, _) = self.target(&locked.table, connection, &mut age).await?;
+                        let (info, view) = self.target(&locked.table, connection, &mut age).await?;
                         check_obstacle(&info)?;
+                        has_view |= view.is_some();
                         tables.push(Arc::clone(&info.table));
                     }
-                    break Plan::Locking(LockingPlan::new(&sql, &read, tables));
+                    break Plan::Locking(LockingPlan::new(&sql, &read, tables, has_view));
                 }
                 Analysis::Write(write) => {
                     self.check_uses(&write.uses, connection, &mut age).await?;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use sqlx::{MySqlConnection, mysql::MySqlArguments};
 
-use super::{Branch, Statement, Step, images, keys::RowKeys, plan::WritePlan};
+use super::{AtPool, Branch, Statement, Step, images, keys::RowKeys, plan::WritePlan};
 use crate::{
     at::{
         image::{RowImage, Value},
@@ -49,6 +49,7 @@ pub(super) struct Progress {
 
 /// Runs a write and records what it changed.
 pub(super) async fn write(
+    pool: &AtPool,
     connection: &mut MySqlConnection,
     statement: &Statement,
     plan: &WritePlan,
@@ -63,13 +64,9 @@ pub(super) async fn write(
         }
         WritePlan::Insert(plan) => plan.run(connection, statement, branch, progress).await,
     };
-    let view = match plan {
-        WritePlan::Change(plan) => &plan.view,
-        WritePlan::Insert(plan) => &plan.view,
-    };
     // A redefined view also explains rows that were not found after the write.
-    if let (Some(view), true) = (view, progress.wrote) {
-        done = view.check_unchanged(connection).await.and(done);
+    if let (Some(view), true) = (plan.view(), progress.wrote) {
+        done = view.check_unchanged(pool).await.and(done);
     }
     let done = done.and_then(|steps| Ok(branch.changes.end_statement().map(|()| steps)?));
     if done.is_err() {

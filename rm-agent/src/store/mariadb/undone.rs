@@ -8,6 +8,7 @@
 use std::{collections::HashSet, sync::Arc};
 
 use accede_proto::Xid;
+use futures_util::future::BoxFuture;
 use sqlx::{MySql, MySqlConnection, MySqlPool, Row as _, SqlStr, mysql::MySqlRow};
 
 use super::{
@@ -51,15 +52,22 @@ impl Undos {
         }
     }
 
-    /// Runs a query, on another connection if the first has died in the pool.
-    async fn query(&self, sql: &str) -> Result<Vec<MySqlRow>, sqlx::Error> {
+    /// Runs queries that see all that is committed now, on another connection if the first has died
+    /// in the pool.
+    pub(super) async fn read<T>(
+        &self,
+        queries: impl Fn(&mut MySqlConnection) -> BoxFuture<'_, Result<T, sqlx::Error>>,
+    ) -> Result<T, sqlx::Error> {
         let mut pooled = self.connections.acquire_connection().await?;
-        let rows = pooled.first(self.connections.pool(), |connection, _| {
-            Box::pin(answered(MySql::fetch_rows(connection, sql.to_owned())))
-        });
-        let rows = rows.await?;
+        let found = pooled.first(self.connections.pool(), |connection, _| queries(connection));
+        let found = found.await?;
         pooled.clean();
-        Ok(rows)
+        Ok(found)
+    }
+
+    async fn query(&self, sql: &str) -> Result<Vec<MySqlRow>, sqlx::Error> {
+        self.read(|connection| Box::pin(answered(MySql::fetch_rows(connection, sql.to_owned()))))
+            .await
     }
 
     /// Whether the database has migration 0008.
@@ -90,16 +98,23 @@ impl Undos {
     }
 
     /// The undos that every later read sees; `None` without migration 0008.
-    async fn snapshot(&self) -> Result<Option<Snapshot>, sqlx::Error> {
-        if !self.are_tracked().await? {
+    async fn snapshot(&self) -> Result<Option<Snapshot>, Error> {
+        let count = self.count().await;
+        let Some(undos) = count.map_err(Error::database("counting the undos"))? else {
             return Ok(None);
-        }
-        let rows = self.query("SELECT undos FROM accede_meta").await?;
-        let undos: i64 = rows.first().ok_or(sqlx::Error::RowNotFound)?.try_get(0)?;
+        };
         Ok(Some(Snapshot {
             unassigned: undos + 1,
             running: Vec::new(),
         }))
+    }
+
+    async fn count(&self) -> Result<Option<i64>, sqlx::Error> {
+        if !self.are_tracked().await? {
+            return Ok(None);
+        }
+        let rows = self.query("SELECT undos FROM accede_meta").await?;
+        rows.first().ok_or(sqlx::Error::RowNotFound)?.try_get(0)
     }
 
     /// A transaction whose undo of one of these keys the snapshot does not see.
@@ -132,9 +147,7 @@ pub(super) struct Dependence {
 
 impl Dependence {
     pub(super) fn of(sql: &str, write: &Write) -> Self {
-        // The word may also be in a string, which only costs a snapshot.
-        let mut words = sql.as_bytes().windows("SELECT".len());
-        let has_query = words.any(|word| word.eq_ignore_ascii_case(b"SELECT"));
+        let has_query = occurrences(sql, "SELECT") > 0;
         let conflict = write.insert.as_ref().map(|insert| &insert.conflict);
         Self {
             reads: write.joins || has_query || !write.uses.functions.is_empty(),
@@ -149,6 +162,21 @@ impl Dependence {
                 WriteKind::Delete => true,
             },
         }
+    }
+}
+
+/// How often a word occurs in a text. It may also be in a string, which only costs a snapshot.
+pub(super) fn occurrences(sql: &str, word: &str) -> usize {
+    let words = sql.split(|c: char| !c.is_ascii_alphabetic());
+    words.filter(|w| w.eq_ignore_ascii_case(word)).count()
+}
+
+/// Whether a statement that does not count as a read may still open InnoDB's read view.
+pub(super) fn opens_read_view(plan: &Plan) -> bool {
+    match plan {
+        Plan::Read => false,
+        Plan::Locking(plan) => plan.reads_unlocked_rows,
+        Plan::Write(write) | Plan::WriteReferenced(write, _) => write.view().is_some(),
     }
 }
 
@@ -173,11 +201,21 @@ impl AtPool {
         basis: &mut Basis,
     ) -> Result<(), sqlx::Error> {
         self.first_reads().reuse_snapshot(xid, basis);
+        let both = basis.before_read_view.take().into_iter();
+        basis.snapshot = both.chain(basis.snapshot.take()).reduce(Snapshot::earlier);
         if basis.needs_snapshot() {
-            let snapshot = self.undos().snapshot().await;
-            basis.snapshot = snapshot.map_err(Error::database("counting the undos"))?;
+            basis.snapshot = self.undos().snapshot().await?;
         }
         self.first_reads().note_returned(xid, basis);
+        Ok(())
+    }
+
+    /// Precedes a statement that may open InnoDB's read view without being a plain read. Under
+    /// REPEATABLE READ, later reads see the rows as they are now.
+    pub(super) async fn before_read_view(&self, basis: &mut Basis) -> Result<(), sqlx::Error> {
+        if basis.snapshot.is_none() && basis.before_read_view.is_none() {
+            basis.before_read_view = self.undos().snapshot().await?;
+        }
         Ok(())
     }
 

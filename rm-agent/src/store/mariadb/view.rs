@@ -8,6 +8,7 @@ use std::sync::Arc;
 use sqlx::MySqlConnection;
 
 use super::{
+    AtPool,
     catalog::{TableInfo, views},
     plan::refuse,
     run::{key, read_by_key, row_error},
@@ -105,11 +106,10 @@ impl SimpleView {
             let columns = insert.columns.as_ref().unwrap_or(&self.columns);
             insert.columns = Some(columns.iter().map(in_table).collect());
         }
+        // The view's own condition may depend on an escrow column's undecided value.
+        write.deltas = Deltas::default();
         for name in &mut write.assigned {
             let shown = in_table(name);
-            if !is_same_column(&shown, name) {
-                write.deltas = Deltas::default();
-            }
             let mut key = table.key.iter().map(|&position| &table.columns[position]);
             if key.any(|column| is_same_column(&column.name, &shown)) {
                 return Err(self.refuse("is used to change the primary key"));
@@ -133,12 +133,14 @@ impl SimpleView {
 
     /// Fails if the view was redefined since the plan was made, so that the statement may have written
     /// other rows than were recorded. The statement's metadata lock keeps the definition from changing
-    /// now. A session that cannot see the definition relies on the cached one.
-    pub(super) async fn check_unchanged(
-        &self,
-        connection: &mut MySqlConnection,
-    ) -> Result<(), sqlx::Error> {
-        match views::definition(connection, &self.schema, &self.name).await? {
+    /// now. The branch's own session could see an earlier one on MySQL. A user who cannot see the
+    /// definition relies on the cached one.
+    pub(super) async fn check_unchanged(&self, pool: &AtPool) -> Result<(), sqlx::Error> {
+        let definition = pool.undos().read(|connection| {
+            let (schema, name) = (self.schema.clone(), self.name.clone());
+            Box::pin(async move { views::definition(connection, &schema, &name).await })
+        });
+        match definition.await? {
             Some((now, _)) if now.is_empty() || now == self.definition => Ok(()),
             _ => Err(Error::TableChanged {
                 table: format!("{}.{}", self.schema, self.name),

@@ -2,7 +2,7 @@
 //!
 //! The server converts a TIMESTAMP to the session's time zone to compare it or to compute with it.
 //! So a key from a row image, which is in UTC, selects another row in another zone. And an undo, which
-//! runs in UTC, computes a generated column differently than the branch did.
+//! runs in UTC, computes a generated column or a CHECK constraint differently than the branch did.
 
 use sqlx::MySqlConnection;
 
@@ -29,17 +29,15 @@ pub(super) async fn dependent_part(
         )));
     }
     let timestamps = columns.iter().filter(|c| is_timestamp(&c.signature));
-    let mut dependent: Vec<&str> = timestamps.map(|column| &*column.name).collect();
-    if dependent.is_empty() {
-        return Ok(None);
-    }
+    let timestamps: Vec<&str> = timestamps.map(|column| &*column.name).collect();
+    let mut dependent = timestamps.clone();
     let indexed = query(
         "SELECT COLUMN_NAME, /*M!''*//*!80000 EXPRESSION*/, INDEX_NAME
          FROM information_schema.STATISTICS WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ?",
     )
     .bind(&*table.schema)
     .bind(&*table.name)
-    .fetch_all(connection)
+    .fetch_all(&mut *connection)
     .await?;
     let names = indexed.iter().map(|part| required(part, 0));
     let names = names.collect::<Result<Vec<_>, _>>()?;
@@ -51,7 +49,7 @@ pub(super) async fn dependent_part(
         let is_indexed = names.iter().any(|name| is_same_column(name, &column.name));
         if is_indexed || column.generated == Some(Generated::Stored) {
             return Ok(Some(format!(
-                "its generated column {} converts a TIMESTAMP",
+                "its generated column {} depends on the time zone",
                 column.name
             )));
         }
@@ -60,16 +58,50 @@ pub(super) async fn dependent_part(
     for part in &indexed {
         if uses_value(&required(part, 1)?, &dependent) {
             let index = required(part, 2)?;
-            return Ok(Some(format!("its index {index} converts a TIMESTAMP")));
+            return Ok(Some(format!("its index {index} depends on the time zone")));
+        }
+    }
+    let checks = query(
+        "SELECT CONSTRAINT_NAME, CHECK_CLAUSE FROM information_schema.CHECK_CONSTRAINTS
+         /*!80000 JOIN information_schema.TABLE_CONSTRAINTS USING (CONSTRAINT_SCHEMA, CONSTRAINT_NAME)*/
+         WHERE /*M!CONSTRAINT_SCHEMA*//*!80000 TABLE_SCHEMA*/ = ? AND TABLE_NAME = ?",
+    )
+    .bind(&*table.schema)
+    .bind(&*table.name)
+    .fetch_all(connection)
+    .await?;
+    for check in &checks {
+        let clause = without_comparisons(&required(check, 1)?, &timestamps);
+        if uses_value(&clause, &dependent) {
+            let name = required(check, 0)?;
+            return Ok(Some(format!(
+                "its constraint {name} depends on the time zone"
+            )));
         }
     }
     Ok(None)
 }
 
-/// Whether an expression from the catalog uses one of these columns, other than to test it for
-/// NULL. How the catalog quotes names depends on the session.
+/// Removes the comparisons of one TIMESTAMP column with another, which every zone orders alike.
+fn without_comparisons(clause: &str, timestamps: &[&str]) -> String {
+    let mut clause = clause.replace('"', "`");
+    for one in timestamps {
+        for other in timestamps {
+            for operator in ["<", "<=", "=", "<>", ">=", ">"] {
+                clause = clause.replace(&format!("`{one}` {operator} `{other}`"), "");
+            }
+        }
+    }
+    clause
+}
+
+/// Whether an expression from the catalog converts Unix time, or uses one of these columns other than
+/// to test it for NULL. How the catalog quotes names depends on the session.
 fn uses_value(expression: &str, columns: &[&str]) -> bool {
     let expression = expression.to_lowercase();
+    if expression.contains("from_unixtime(") || expression.contains("unix_timestamp(") {
+        return true;
+    }
     let is_in_name = |c: char| c.is_alphanumeric() || c == '_';
     columns.iter().any(|column| {
         let name = column.to_lowercase();

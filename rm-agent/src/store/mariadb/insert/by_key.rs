@@ -137,6 +137,13 @@ impl NamedRows {
             }
         }
         let mut condition = alternatives.join(" OR ");
+        if let Some(serial) = serial.filter(|_| generated.is_none()) {
+            // A given key of 0 has one generated, so a row that has it is not the statement's.
+            let name = quote(&table.columns[serial].name);
+            condition = format!(
+                "({condition}) AND ({name} <> 0 OR @@session.sql_mode LIKE '%NO_AUTO_VALUE_ON_ZERO%')"
+            );
+        }
         if parameters && write.parameters > taken {
             let rest = consume_parameters(write.parameters - taken).join(" AND ");
             condition = format!("({condition}) AND {rest}");

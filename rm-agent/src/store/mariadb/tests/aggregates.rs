@@ -59,6 +59,11 @@ async fn aggregating_read_waits_for_the_rows_that_its_result_depends_on() {
         ),
         ("SELECT MAX(id) FROM entry WHERE account = ? {}", &[2], None),
         (
+            "SELECT (SELECT COUNT(*) FROM account) FROM entry ORDER BY id LIMIT 1 {}",
+            &[],
+            Some(3),
+        ),
+        (
             "SELECT MIN(id) FROM entry WHERE account = ? {}",
             &[2],
             Some(3),

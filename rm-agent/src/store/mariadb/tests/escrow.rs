@@ -6,6 +6,7 @@ use crate::store::phase_two::finish::PhaseTwoError;
 const STOCK: &str = "
 CREATE TABLE stock (product INT PRIMARY KEY, count INT NOT NULL, sold BIGINT UNSIGNED DEFAULT 0,
   note VARCHAR(9) UNIQUE);
+CREATE VIEW plenty AS SELECT product, count FROM stock WHERE count >= 8;
 INSERT INTO stock VALUES (1, 10, 0, NULL), (2, 20, 0, NULL);";
 
 async fn fixture() -> Fixture {
@@ -51,6 +52,7 @@ async fn non_additive_write_locks_an_escrow_row_exclusively() {
         &["UPDATE stock SET count = 5 WHERE product = 1"][..],
         &["UPDATE stock SET count = count - 1 WHERE product = 1 AND count = 10"],
         &["UPDATE stock SET count = count - 1 ORDER BY count LIMIT 1"],
+        &["UPDATE plenty SET count = count - 1 WHERE product = 1"],
         &["UPDATE stock SET count = count - 1 WHERE product = 1 AND count >= 2"],
         &[TAKE, "UPDATE stock SET count = 5 WHERE product = 1"],
         &["UPDATE stock SET count = 5 WHERE product = 1", TAKE],

@@ -167,6 +167,11 @@ async fn function_with_an_effect_is_refused_whatever_its_labels() {
             "contains CREATE",
         ),
         ("", "SET n = 1, foreign_key_checks = 0", "system variable"),
+        (
+            "",
+            "BEGIN DECLARE CONTINUE HANDLER FOR NOT FOUND SET n = 1, unique_checks = 0; END",
+            "system variable",
+        ),
         ("", "SET @@time_zone = '+01:00'", "system variable"),
         ("", "SET @accede_met = ''", "the name accede_met"),
         (

@@ -15,6 +15,26 @@ async fn allowed_triggers_and_functions_are_accepted() {
         .expect("allowed");
 }
 
+#[tokio::test]
+async fn hints_and_limits_that_the_agents_own_queries_would_lack_are_refused() {
+    let f = Fixture::new("CREATE TABLE t (id INT PRIMARY KEY, v TEXT)").await;
+    for (sql, reason) in [
+        (
+            "DELETE /*+ set_var(time_zone = '+01:00') */ FROM t",
+            "time_zone",
+        ),
+        (
+            "SELECT * FROM (SELECT id FROM t LIMIT 1 FOR UPDATE) d",
+            "LIMIT",
+        ),
+    ] {
+        let error = f.branch(xid(1), &[sql]).await.expect_err(sql);
+        assert!(error.to_string().contains(reason), "{error}");
+    }
+    let harmless = "UPDATE /*+ SET_VAR(sort_buffer_size = 1M) */ t SET v = '/*+ SET_VAR(sql_mode='";
+    f.branch(xid(1), &[harmless]).await.expect("it runs");
+}
+
 /// Each trigger writes a row to `note` when it fires.
 #[tokio::test]
 async fn write_is_refused_only_if_it_or_its_undo_fires_trigger() {

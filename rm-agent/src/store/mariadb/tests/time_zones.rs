@@ -185,6 +185,18 @@ async fn tables_that_depend_on_the_time_zone_are_changed_only_in_utc() {
             None,
         ),
         (format!("flat INT AS (GREATEST(v, 0)) STORED, {key}"), None),
+        (
+            format!("day DATE AS (DATE(FROM_UNIXTIME(v))) STORED, {key}"),
+            Some("column day"),
+        ),
+        (
+            format!("CONSTRAINT early CHECK (HOUR(at) < 24), {key}"),
+            Some("constraint early"),
+        ),
+        (
+            format!("until_at TIMESTAMP NULL, CHECK (at < until_at), {key}"),
+            None,
+        ),
     ];
     if server::is_mysql() {
         cases.push((

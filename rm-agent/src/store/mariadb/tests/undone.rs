@@ -96,6 +96,37 @@ async fn read_in_the_same_branch_is_checked_at_every_isolation_level() {
 }
 
 #[tokio::test]
+async fn read_is_checked_from_the_statement_that_opened_the_read_view() {
+    let f = Fixture::new(&format!(
+        "{TABLES}; CREATE VIEW all_settings AS SELECT * FROM setting"
+    ))
+    .await;
+    let firsts = [
+        "SELECT id FROM stock WHERE id = 2 AND id <= (SELECT MAX(count) FROM stock) FOR UPDATE",
+        "INSERT INTO all_settings (name) VALUES ('a')",
+        // Its plan reads the catalog.
+        "INSERT INTO setting (name) VALUES ('b')",
+    ];
+    for (first, number) in firsts.into_iter().zip((2..).step_by(2)) {
+        let pool = f.another(&f.url, |builder| builder.max_connections(1));
+        let _ = pool.execute("SET innodb_snapshot_isolation = OFF").await;
+        f.branch(xid(number - 1), &[SET_5]).await.expect("writes");
+        let mut tx = pool.begin_in(xid(number)).await.expect("begins");
+        for sql in ["DELETE FROM stock WHERE id = 3", first] {
+            run(&mut tx, sql).await.expect(sql);
+        }
+        undo(&f, number - 1).await;
+        let count = sqlx::query_scalar(READ).fetch_one(&mut tx).await;
+        let count: i32 = count.expect("reads");
+        run(&mut tx, SET_4).await.expect("updates");
+        match count {
+            5 => assert_stale(tx.commit().await, number - 1),
+            _ => tx.rollback().await.expect("rolls back"),
+        }
+    }
+}
+
+#[tokio::test]
 async fn undone_insert_is_noticed_by_its_unique_value() {
     let f = Fixture::new(TABLES).await;
     let insert = "INSERT INTO setting (name, value) VALUES ('visits', 5)";

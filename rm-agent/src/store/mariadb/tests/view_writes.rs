@@ -114,6 +114,26 @@ async fn write_planned_before_its_view_was_redefined_fails_and_can_be_retried() 
 }
 
 #[tokio::test]
+async fn view_that_is_redefined_after_a_branch_has_read_is_noticed() {
+    let f = Fixture::new(&format!(
+        "{SCHEMA}; CREATE TABLE copy LIKE word; INSERT INTO copy SELECT * FROM word"
+    ))
+    .await;
+    let (before, update) = (f.dump("copy").await, "UPDATE words SET n = n + 1");
+    f.branch(xid(1), &[update]).await.expect("planned");
+    f.roll_back(xid(1), 1).await.expect("undone");
+    let mut tx = f.pool.begin_in(xid(2)).await.expect("begin");
+    run(&mut tx, "SELECT * FROM part").await.expect("reads");
+    f.execute("CREATE OR REPLACE VIEW words AS SELECT * FROM copy")
+        .await;
+    let _ = run(&mut tx, update).await;
+    if tx.commit().await.is_ok() {
+        f.roll_back(xid(2), 1).await.expect("undone");
+    }
+    assert_eq!(f.dump("copy").await, before);
+}
+
+#[tokio::test]
 async fn other_writes_through_views_are_refused() {
     let f = Fixture::new(SCHEMA).await;
     let complex = "not an updatable view of one table";

@@ -49,6 +49,26 @@ async fn given_key_that_interrupts_the_generated_ones_fails_on_mysql_and_leaves_
     }
 }
 
+#[tokio::test]
+async fn given_key_of_zero_is_not_mistaken_for_an_older_row() {
+    let f = Fixture::new(
+        "CREATE TABLE t (id INT AUTO_INCREMENT PRIMARY KEY, v INT);
+         INSERT INTO t VALUES (1, 7); UPDATE t SET id = 0",
+    )
+    .await;
+    let before = f.dump("t").await;
+    let all = ["(0, 1), (NULL, 2)", "(0, 1), (500, 2)", "(0, 1)"];
+    let all = all.map(|rows| ["", "ON DUPLICATE KEY UPDATE v = 9"].map(|end| (rows, end)));
+    for ((rows, conflict), number) in all.into_iter().flatten().zip(1..) {
+        let sql = format!("INSERT INTO t VALUES {rows} {conflict}");
+        if f.branch(xid(number), &[&sql]).await.is_ok() {
+            f.roll_back(xid(number), 1).await.expect(&sql);
+            f.registrar.release();
+        }
+        assert_eq!(f.dump("t").await, before, "{sql}");
+    }
+}
+
 /// Plain sessions draw from the same sequence meanwhile, and their rows must survive the undo.
 #[tokio::test]
 async fn undo_removes_only_own_rows_despite_concurrent_inserts() {
