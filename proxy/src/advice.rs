@@ -1,7 +1,12 @@
 //! Rewrites the agent's advice, which names the Rust API, for users of the proxy on MySQL.
 
 /// The proxy has no XA mode there.
-const REPLACEMENTS: [(&str, &str); 7] = [
+const REPLACEMENTS: [(&str, &str); 8] = [
+    (
+        "in Rust, send messages with `publish`, so that they wait for the global decision; \
+         otherwise, send them after the global transaction",
+        "under an XID, only add messages, with INSERT … VALUES",
+    ),
     ("; otherwise use XA mode", ""),
     (", or use XA mode", ""),
     ("use XA mode, or ", ""),

@@ -18,9 +18,9 @@ all_areas=(guide packages compat agent system brokers databases adapters browser
 
 declare -A needs=(
     [coordinator]='' [client]='' [cluster]='postgres mariadb curl'
-    [agent]='postgres mariadb' [system]='postgres mariadb' [demo]='postgres'
+    [agent]='postgres mariadb' [system]='postgres mariadb ip' [demo]='postgres'
     [compat]='postgres mariadb java recent-go pip etcd'
-    [packages]='postgres mariadb curl git venv node recent-go java libpq'
+    [packages]='postgres mariadb curl git venv node recent-go java libpq libmariadb'
     [databases]='postgres mariadb mysql galera pgbouncer curl'
     [adapters]='postgres mariadb'
     [brokers]='postgres mariadb java nats rabbitmq kafka redis zookeeper'

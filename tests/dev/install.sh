@@ -30,6 +30,11 @@ missing_packages() {
         node) has node || echo nodejs; has npm || echo npm ;;
         venv) python3 -c 'import ensurepip' 2>/dev/null || echo python3-venv ;;
         libpq) has pg_config && [ -e "$(pg_config --includedir 2>/dev/null)/libpq-fe.h" ] || echo libpq-dev ;;
+        # To build mysqlclient, which has no wheels for Linux.
+        libmariadb)
+            pkg-config --exists libmariadb 2>/dev/null || echo libmariadb-dev pkg-config
+            [ -e "$(python3 -c 'import sysconfig; print(sysconfig.get_path("include"))')/Python.h" ] || echo python3-dev
+            ;;
         pip) python3 -m pip --version >/dev/null 2>&1 || echo python3-pip ;;
         librdkafka)
             { has c++ && has make; } || echo g++ make

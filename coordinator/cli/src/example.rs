@@ -74,7 +74,7 @@ fn project(given: &Example) -> Result<Project, Failure> {
     if given.database == Some(ExampleDatabase::Sqlite) {
         return Err(Failure::usage(
             "--database sqlite is for Rust only, because other languages use accede proxy, which \
-             needs PostgreSQL; leave out --database",
+             needs a database server; leave out --database",
         ));
     }
     Ok(starter(&source)?.project(&given.folder))

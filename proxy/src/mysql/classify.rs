@@ -271,7 +271,7 @@ fn target(items: &[Item<'_>]) -> String {
 }
 
 fn set(items: &[Item<'_>]) -> Kind {
-    let mut set = Set::default();
+    let (mut set, mut sets_autocommit) = (Set::default(), false);
     let assignments = items.split(|item| item.depth == 0 && item.text() == ",");
     for (number, assignment) in assignments.enumerate() {
         let sign = assignment.iter().position(|item| item.text() == "=");
@@ -306,6 +306,10 @@ fn set(items: &[Item<'_>]) -> Kind {
             set.expressions.push(first.span.start..last.span.end);
         }
         if text == "autocommit" {
+            // Switching it off and on again commits, whatever it was.
+            if std::mem::replace(&mut sets_autocommit, true) {
+                return Kind::Other("SET autocommit twice".to_owned());
+            }
             match &*target(value).replace(['\'', '"'], "") {
                 "0" | "off" | "false" => {}
                 "1" | "on" | "true" => set.autocommits = true,

@@ -10,6 +10,9 @@ use accede_rm_agent::{
 
 use crate::with_mysql_proxy_advice;
 
+/// MariaDB's error for a row that has changed since it was read, under `innodb_snapshot_isolation`.
+const SNAPSHOT_CONFLICT: u16 = 1020;
+
 #[derive(Debug)]
 pub(super) enum Failure {
     /// The client gets this error, and goes on.
@@ -87,6 +90,10 @@ impl From<&AgentError> for Failure {
 fn from_database(error: &sqlx::Error) -> Error {
     let database = error.as_database_error();
     match database.and_then(|error| error.try_downcast_ref::<MySqlDatabaseError>()) {
+        // Like a deadlock, it rolls the transaction back, but few drivers know that.
+        Some(server) if server.number() == SNAPSHOT_CONFLICT => {
+            Error::new(Error::DEADLOCK, "40001", server.message())
+        }
         Some(server) => Error {
             number: server.number(),
             state: server.code().unwrap_or("HY000").to_owned(),

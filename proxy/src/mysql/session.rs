@@ -351,7 +351,16 @@ impl<'a> Session<'a> {
         }
         // A server that refuses the packet says why before it closes the connection.
         let _ = self.server.start(request).await;
-        self.relay_response(shape, added).await
+        let response = self.relay_response(shape, added).await?;
+        if let Some(number) = response.error.filter(|_| self.has_branch()) {
+            let error = Error::new(
+                number,
+                "HY000",
+                format!("error {number} has rolled it back"),
+            );
+            Box::pin(self.recover(&error, true)).await?;
+        }
+        Ok(response)
     }
 
     /// Passes a response on as it arrives, in constant memory.

@@ -69,6 +69,7 @@ fn statements_that_may_commit_implicitly_are_never_taken_for_harmless_ones() {
         "SET autocommit = 2 - 1",
         "SET autocommit = DEFAULT",
         "SET autocommit = ?",
+        "SET autocommit = 0, autocommit = 1",
         "SET STATEMENT foreign_key_checks = 0 FOR DELETE FROM t",
         "SET STATEMENT max_statement_time = 1 FOR COMMIT",
         "SET STATEMENT max_statement_time = 1 FOR",

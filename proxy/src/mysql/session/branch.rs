@@ -101,6 +101,17 @@ impl Session<'_> {
         Ok(flags & status::IN_TRANSACTION != 0 || flags & status::AUTOCOMMIT == 0)
     }
 
+    /// Whether the server has rolled the branch back. Without `autocommit`, it reports no transaction
+    /// before a table is used. A rollback that goes unnoticed then makes the commit fail.
+    async fn has_lost_branch(&mut self) -> Result<bool, Failure> {
+        let has_written = match &self.lender {
+            Some(lender) if lender.loan.has_branch() => lender.loan.has_written(),
+            _ => return Ok(false),
+        };
+        let flags = self.server.flags().await?;
+        Ok(flags & status::IN_TRANSACTION == 0 && (has_written || flags & status::AUTOCOMMIT != 0))
+    }
+
     async fn work<'w>(
         &mut self,
         sql: &'w str,
@@ -108,6 +119,10 @@ impl Session<'_> {
     ) -> Result<Work<'w>, Failure> {
         self.check_not_aborted()?;
         self.lend().await?;
+        // A write could commit by itself, without an undo record.
+        if self.has_lost_branch().await? {
+            return Err(fatal("the database has ended the branch's transaction"));
+        }
         let flags = self.server.flags().await?;
         Ok(Work {
             xid: self.scope.xid(),
@@ -172,7 +187,8 @@ impl Session<'_> {
         let is_refused = |error: &Error| error.state == "0A000";
         let is_relayed = self.scope == Scope::Local
             && matches!(&ran, Err(Failure::Statement(e)) if is_refused(e));
-        if work.xid.is_some() && !is_open && piece.kind == Kind::Write {
+        let has_run = !matches!(&ran, Err(Failure::Statement(error)) if !error.is_own());
+        if work.xid.is_some() && !is_open && piece.kind == Kind::Write && has_run {
             self.count_commit(&ran);
         }
         let ran = self.settle(ran, is_open).await;
@@ -258,8 +274,7 @@ impl Session<'_> {
             Err(Failure::Lost) => (Commit::ConnectionLost, None),
         };
         self.shared.clients.metrics.count_commit(commit);
-        // The server's own errors, such as a duplicate key, are the application's business.
-        if let Some(error) = error.filter(|error| error.message.starts_with("accede: ")) {
+        if let Some(error) = error {
             let xid = self.scope.xid().map(tracing::field::display);
             tracing::info!(
                 xid,
@@ -280,6 +295,7 @@ impl Session<'_> {
         if let Some(lender) = &mut self.lender {
             lender.loan.abandon();
         }
+        self.forget_reads();
         (self.aborted, self.has_plain_work) = (None, false);
         self.must_run(ROLLBACK).await
     }
@@ -317,7 +333,7 @@ impl Session<'_> {
             .lender
             .as_ref()
             .is_some_and(|lender| !lender.is_usable());
-        let is_lost = self.has_branch() && !self.server.is_in_transaction().await?;
+        let is_lost = self.has_lost_branch().await?;
         if !is_deadlock && !is_unusable && !is_lost {
             return Ok(());
         }

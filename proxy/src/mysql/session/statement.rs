@@ -282,15 +282,32 @@ impl Session<'_> {
             let message = "this connection takes one statement at a time";
             return Err(Error::new(1064, "42000", message).into());
         }
+        let (mut has_written, mut has_committed) = (self.has_branch(), false);
         for (number, piece) in (1..).zip(pieces) {
             let mut request = Request::text(query_command(&sql[piece.span.clone()]));
             if number < pieces.len() {
                 request.added = status::MORE_RESULTS;
             }
             let read_as = self.ansi_quotes;
-            if !self.piece(sql, piece, &mut request).await? {
-                break;
+            match self.piece(sql, piece, &mut request).await {
+                Ok(true) => {}
+                Ok(false) => break,
+                // A driver's retry would send the whole text again.
+                Err(Failure::Statement(error))
+                    if has_committed && error.number == Error::DEADLOCK =>
+                {
+                    let conflict = error.message.trim_start_matches("accede: ");
+                    let message = format!(
+                        "the text's earlier statements have committed, so do not send it again; \
+                         statement {number} failed: {conflict}"
+                    );
+                    return Err(Error::rollback(message).into());
+                }
+                Err(failure) => return Err(failure),
             }
+            has_written |= piece.kind == Kind::Write;
+            has_committed |= has_written && piece.kind != Kind::Rollback && !self.has_branch();
+            has_written &= self.has_branch();
             // The rest was split under the old settings.
             if number < pieces.len() && self.ansi_quotes.is_none() {
                 let is_same = Some(self.check_settings().await?) == read_as;
@@ -341,27 +358,18 @@ impl Session<'_> {
         }
         let response = self.pass(request).await?;
         match (response.error, &piece.kind) {
-            (Some(number), _) => {
-                let error = Error::new(
-                    number,
-                    "HY000",
-                    format!("a statement failed with error {number}"),
-                );
-                self.recover(&error, self.has_branch()).await?;
-            }
             (None, Kind::Kill(id)) => self.shared.clients.cancels.cancel(&id.to_le_bytes()),
             (None, Kind::Set(set)) if set.autocommits => self.forget_reads(),
             (None, Kind::Begin | Kind::Commit { .. } | Kind::Rollback) => {
                 self.forget_reads();
                 self.has_plain_work = false
             }
-            (None, _) => {}
+            _ => {}
         }
         Ok(response.error.is_none())
     }
 
     async fn before_set(&mut self, sql: &str, set: &Set, request: &Request) -> Result<(), Failure> {
-        // With unsuitable settings, only a SET of `sql_mode` gets here with an expression.
         if !set.expressions.is_empty() && self.scope != Scope::Local {
             let values = set.expressions.iter().map(|span| &sql[span.clone()]);
             let query = format!("SELECT {}", values.collect::<Vec<_>>().join(", "));

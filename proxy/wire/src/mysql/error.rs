@@ -31,6 +31,12 @@ impl Error {
         }
     }
 
+    /// Whether the error is the proxy's, and not the server's.
+    #[must_use]
+    pub fn is_own(&self) -> bool {
+        self.message.starts_with("accede: ")
+    }
+
     /// The statement cannot run here.
     #[must_use]
     pub fn unsupported(message: impl std::fmt::Display) -> Self {

@@ -15,7 +15,7 @@ use accede_link::context::TransactionContext;
 use accede_proto::Xid;
 use futures_util::TryStreamExt as _;
 use sqlx::{
-    Connection as _,
+    ConnectOptions as _, Connection as _,
     mysql::{MySqlConnectOptions, MySqlPoolOptions, MySqlSslMode},
 };
 
@@ -76,6 +76,14 @@ pub struct Loan {
     sql_mode: String,
 }
 
+impl Drop for Loan {
+    /// Closes the connection. sqlx would otherwise test it, and warn that the proxy does not answer.
+    fn drop(&mut self) {
+        self.take_back();
+        self.pooled.mark_dirty();
+    }
+}
+
 impl Loan {
     /// Connects to the proxy's private socket. `counts_found_rows` is the client's capability.
     ///
@@ -94,7 +102,8 @@ impl Loan {
             .pipes_as_concat(false)
             .no_engine_substitution(false)
             .timezone(None)
-            .set_names(false);
+            .set_names(false)
+            .disable_statement_logging();
         let private = MySqlPoolOptions::new()
             .max_connections(1)
             .idle_timeout(None)
@@ -187,8 +196,11 @@ impl Loan {
             return self.run_on_earlier_savepoint(&command).await;
         }
         let is_lone = work.autocommits && !work.is_in_transaction && self.branch.is_none();
+        if !work.is_in_transaction {
+            self.forget_reads();
+        }
         let extent = Extent {
-            starts: !work.is_in_transaction,
+            starts: is_lone,
             ends: is_lone || work.xid.is_some(),
         };
         if work.xid.is_some() && !is_lone {
@@ -258,7 +270,7 @@ impl Loan {
             self.pooled.session().lent = Some(extent);
             let pooled = self.pooled.take();
             let mut open = AtConnection::new(self.pool.clone(), pooled, kind, Ending::Recorded);
-            if let Some(basis) = self.reads.take(xid, !extent.starts) {
+            if let Some(basis) = self.reads.take(xid) {
                 open.own_branch().basis = basis;
             }
             open

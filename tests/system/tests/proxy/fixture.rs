@@ -44,13 +44,32 @@ const TABLES: [&str; 8] = [
 /// The statement that most tests run.
 pub(crate) const TAKE: &str = "UPDATE stock SET count = count - 1 WHERE product = 1";
 
-pub(crate) struct Fixture {
+/// A coordinator, and the proxies that register with it.
+pub(crate) struct Processes {
     pub(crate) home: TempDir,
     pub(crate) coordinator: Option<Daemon>,
     pub(crate) coordinator_url: String,
     transactions: TransactionsClient<Channel>,
+}
+
+pub(crate) struct Fixture {
+    processes: Processes,
     pub(crate) url: String,
     pub(crate) direct: PgPool,
+}
+
+impl std::ops::Deref for Fixture {
+    type Target = Processes;
+
+    fn deref(&self) -> &Processes {
+        &self.processes
+    }
+}
+
+impl std::ops::DerefMut for Fixture {
+    fn deref_mut(&mut self) -> &mut Processes {
+        &mut self.processes
+    }
 }
 
 pub(crate) struct Proxy {
@@ -61,45 +80,24 @@ pub(crate) struct Proxy {
 
 /// The port and the database of a URL.
 pub(crate) fn port_and_database(url: &str) -> Result<(u16, String)> {
-    let options: sqlx::postgres::PgConnectOptions = url.parse()?;
+    let (address, _) = url.split_once('?').unwrap_or((url, ""));
+    let options: sqlx::postgres::PgConnectOptions = address.parse()?;
     Ok((
         options.get_port(),
         options.get_database().context("no database")?.to_owned(),
     ))
 }
 
-impl Fixture {
-    pub(crate) async fn new() -> Result<Self> {
-        Self::on(postgres::database().await).await
-    }
-
-    pub(crate) async fn on(url: String) -> Result<Self> {
-        let f = Self::bare(url).await?;
-        sqlx::raw_sql(AssertSqlSafe(format!("{SHOP}{MORE}")))
-            .execute(&f.direct)
-            .await?;
-        schema::create(&f.url).await?;
-        schema::capture(&f.url, &["visits".to_owned()]).await?;
-        Ok(f)
-    }
-
-    /// Starts the coordinator, and installs nothing in the database.
-    pub(crate) async fn bare(url: String) -> Result<Self> {
+impl Processes {
+    pub(crate) async fn start() -> Result<Self> {
         let home = TempDir::new()?;
         let coordinator = Daemon::start(&home.path().join("data"), free_port()).await?;
-        let direct = PgPool::connect(&url).await?;
         Ok(Self {
             home,
             coordinator_url: coordinator.url(),
             transactions: TransactionsClient::connect(coordinator.url()).await?,
             coordinator: Some(coordinator),
-            url,
-            direct,
         })
-    }
-
-    pub(crate) async fn proxy(&self, flags: &[&str]) -> Result<Proxy> {
-        self.proxy_to(&self.url, flags).await
     }
 
     /// Starts a proxy, and waits until it is ready.
@@ -130,12 +128,6 @@ impl Fixture {
             port,
             database: port_and_database(url)?.1,
         })
-    }
-
-    /// Connects directly to the database.
-    pub(crate) async fn client(&self) -> Result<Client> {
-        let (port, database) = port_and_database(&self.url)?;
-        Client::connect(port, &database, "").await
     }
 
     pub(crate) async fn begin(&self) -> Result<Xid> {
@@ -203,6 +195,58 @@ impl Fixture {
         .await
     }
 
+    /// Waits until a request waits for a row lock at the coordinator.
+    pub(crate) async fn until_lock_wait(&self) -> Result<()> {
+        let operator = OperatorClient::connect(self.coordinator_url.clone()).await?;
+        until(async || {
+            let locks = operator
+                .clone()
+                .list_row_locks(ListRowLocksRequest::default())
+                .await?;
+            let mut locks = locks.get_ref().row_locks.iter();
+            let is_awaited = locks.any(|lock| !lock.waiting.is_empty());
+            is_awaited
+                .then_some(())
+                .context("no request waits for a row lock")
+        })
+        .await
+    }
+}
+
+impl Fixture {
+    pub(crate) async fn new() -> Result<Self> {
+        Self::on(postgres::database().await).await
+    }
+
+    pub(crate) async fn on(url: String) -> Result<Self> {
+        let f = Self::bare(url).await?;
+        sqlx::raw_sql(AssertSqlSafe(format!("{SHOP}{MORE}")))
+            .execute(&f.direct)
+            .await?;
+        schema::create(&f.url).await?;
+        schema::capture(&f.url, &["visits".to_owned()]).await?;
+        Ok(f)
+    }
+
+    /// Starts the coordinator, and installs nothing in the database.
+    pub(crate) async fn bare(url: String) -> Result<Self> {
+        Ok(Self {
+            processes: Processes::start().await?,
+            direct: PgPool::connect(&url).await?,
+            url,
+        })
+    }
+
+    pub(crate) async fn proxy(&self, flags: &[&str]) -> Result<Proxy> {
+        self.proxy_to(&self.url, flags).await
+    }
+
+    /// Connects directly to the database.
+    pub(crate) async fn client(&self) -> Result<Client> {
+        let (port, database) = port_and_database(&self.url)?;
+        Client::connect(port, &database, "").await
+    }
+
     pub(crate) async fn number(&self, sql: &str) -> Result<i64> {
         let sql = AssertSqlSafe(format!("SELECT ({sql})::int8"));
         Ok(sqlx::raw_sql(sql)
@@ -236,23 +280,6 @@ impl Fixture {
     pub(crate) async fn registering(&self) -> Result<()> {
         self.session("state = 'idle in transaction' AND query LIKE '%accede_capture.collect%'")
             .await
-    }
-
-    /// Waits until a request waits for a row lock at the coordinator.
-    pub(crate) async fn until_lock_wait(&self) -> Result<()> {
-        let operator = OperatorClient::connect(self.coordinator_url.clone()).await?;
-        until(async || {
-            let locks = operator
-                .clone()
-                .list_row_locks(ListRowLocksRequest::default())
-                .await?;
-            let mut locks = locks.get_ref().row_locks.iter();
-            let is_awaited = locks.any(|lock| !lock.waiting.is_empty());
-            is_awaited
-                .then_some(())
-                .context("no request waits for a row lock")
-        })
-        .await
     }
 
     /// Returns all rows of the fixture's tables, in binary form.

@@ -1,4 +1,4 @@
-//! Tests `accede proxy` as a process, with a real coordinator and a real PostgreSQL.
+//! Tests `accede proxy` as a process, with a real coordinator and real databases.
 
 mod bank;
 mod bouncer;
@@ -12,6 +12,7 @@ mod isolation;
 mod login;
 mod messages;
 mod migrations;
+mod mysql;
 mod operation;
 mod ordinary;
 mod plain;

@@ -24,7 +24,8 @@ pub const ROLLBACK: &str = concat!(restore!(), "; ROLLBACK AND NO CHAIN NO RELEA
 /// response, and lets no statement follow a rollback by the server.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::store) struct Extent {
-    /// No transaction is open yet. Starting one would otherwise commit the client's.
+    /// The branch starts the transaction. That would commit an open one, and without `autocommit`
+    /// it would drop the savepoints of one that the server does not report yet.
     pub(super) starts: bool,
     /// The transaction ends with the branch.
     pub(super) ends: bool,
@@ -83,8 +84,8 @@ impl AtConnection {
         let message = format!(
             "{start}SAVEPOINT {BEGIN_SAVEPOINT}; \
              SET @accede_wait = @@session.innodb_lock_wait_timeout, SESSION innodb_lock_wait_timeout \
-             = LEAST(@@session.innodb_lock_wait_timeout, {lock_timeout_s}), {EMPTY_CAPTURE}; \
-             {READ_SETTINGS}"
+             = CAST(LEAST(@@session.innodb_lock_wait_timeout, {lock_timeout_s}) AS UNSIGNED), \
+             {EMPTY_CAPTURE}; {READ_SETTINGS}"
         );
         self.pooled.mark_dirty();
         let row = session::send(self.pooled.get(), message).await?;

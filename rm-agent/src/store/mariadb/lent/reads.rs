@@ -11,11 +11,10 @@ use crate::store::reads::Basis;
 pub(super) struct EarlyReads(Option<(Xid, Basis)>);
 
 impl EarlyReads {
-    /// Removes the reads, and returns them if they were made under this XID in a transaction that
-    /// `is_open` still.
-    pub(super) fn take(&mut self, xid: Option<Xid>, is_open: bool) -> Option<Basis> {
+    /// Removes the reads, and returns them if they were made under this XID.
+    pub(super) fn take(&mut self, xid: Option<Xid>) -> Option<Basis> {
         let (reader, basis) = self.0.take()?;
-        (is_open && xid == Some(reader)).then_some(basis)
+        (xid == Some(reader)).then_some(basis)
     }
 }
 
@@ -38,7 +37,7 @@ impl Loan {
                 .before_read(xid, &mut Basis::default(), None)
                 .await;
         } else {
-            let earlier = self.reads.take(work.xid, work.is_in_transaction);
+            let earlier = self.reads.take(work.xid).filter(|_| work.is_in_transaction);
             let basis = earlier.unwrap_or_else(|| self.pool.first_reads().new_basis(work.xid));
             &mut self.reads.0.insert((xid, basis)).1
         };

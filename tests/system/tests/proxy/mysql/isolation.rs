@@ -1,0 +1,194 @@
+//! Clients wait for undecided rows as the library does, and get errors that they know.
+
+use anyhow::Result;
+
+use super::{Fixture, TAKE, client::MULTI_STATEMENTS};
+
+const LOCK: &str = "SELECT count FROM stock WHERE product = 1 FOR UPDATE";
+
+#[tokio::test]
+async fn locking_read_waits_and_rolls_back_like_a_deadlock_if_the_row_is_undone() -> Result<()> {
+    let f = Fixture::new(&[]).await?;
+    let holder = f.undecided().await?;
+    let mut client = f.client_in(f.begin().await?).await?;
+    client.ok(&["BEGIN", "DELETE FROM part"]).await?;
+    let skipping = client
+        .run("SELECT product FROM stock FOR UPDATE SKIP LOCKED")
+        .await?;
+    assert_eq!(skipping.rows, [b"\x012", b"\x013"]);
+    client.start(LOCK).await?;
+    f.until_lock_wait().await?;
+    f.roll_back(holder).await?;
+    let error = client
+        .finish()
+        .await?
+        .error
+        .map(|error| (error.number, error.state));
+    assert_eq!(error, Some((1213, "40001".to_owned())));
+    let after = client.run("SELECT * FROM part").await?;
+    assert_eq!((after.rows.len(), after.status), (2, Some(2)));
+    Ok(())
+}
+
+#[tokio::test]
+async fn lone_write_is_retried_after_the_holder_rolls_back_with_and_without_an_xid() -> Result<()> {
+    let f = Fixture::new(&[]).await?;
+    for (value, count) in [
+        ("local".to_owned(), "99"),
+        (f.begin().await?.to_string(), "98"),
+    ] {
+        let (holder, mut client) = (f.undecided().await?, f.client_in(value).await?);
+        client.start(TAKE).await?;
+        f.until_lock_wait().await?;
+        f.roll_back(holder).await?;
+        assert_eq!(client.finish().await?.counts, [[1, 0]]);
+        assert_eq!(f.count().await?, count);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn ordinary_write_that_times_out_fails_alone() -> Result<()> {
+    // A coordinator times nothing out in its first five seconds.
+    let f = Fixture::new(&["--lock-wait", "6s"]).await?;
+    let (holder, mut client) = (f.undecided().await?, f.client_in("local").await?);
+    client.ok(&["BEGIN", "DELETE FROM part"]).await?;
+    client.fails(TAKE, 1180).await?;
+    client.run("COMMIT").await?;
+    f.roll_back(holder).await?;
+    assert_eq!(f.count().await?, "100");
+    assert_eq!(client.value("SELECT COUNT(*) FROM part").await?, "0");
+    Ok(())
+}
+
+#[tokio::test]
+async fn conflict_is_retryable_only_if_nothing_of_its_text_has_committed() -> Result<()> {
+    let f = Fixture::new(&[]).await?;
+    for (start, number) in [("BEGIN", 1213), ("SELECT 1", 1180)] {
+        let (holder, mut client) = (f.undecided().await?, f.client_with(MULTI_STATEMENTS).await?);
+        client.set(f.begin().await?).await?;
+        client.run("SELECT * FROM stock").await?;
+        f.roll_back(holder).await?;
+        let stale = "UPDATE stock SET count = 98 WHERE product = 1";
+        let text = format!("{start}; INSERT INTO item () VALUES (); {stale}; COMMIT");
+        client.fails(&text, number).await?;
+    }
+    let items = f.direct().await?.value("SELECT COUNT(*) FROM item").await?;
+    assert_eq!(items, "3");
+    Ok(())
+}
+
+#[tokio::test]
+async fn conflict_under_mariadbs_snapshot_isolation_is_reported_as_a_deadlock() -> Result<()> {
+    let f = Fixture::new(&[]).await?;
+    let mut client = f.client_in(f.begin().await?).await?;
+    let set = client.query("SET innodb_snapshot_isolation = ON").await?;
+    client.ok(&["BEGIN", "SELECT * FROM stock"]).await?;
+    f.direct().await?.run(TAKE).await?;
+    let conflict = client.query(TAKE).await?.error.map(|error| error.number);
+    assert_eq!(conflict, set.error.is_none().then_some(1213));
+    client.ok(&["ROLLBACK", TAKE]).await?;
+    assert_eq!(f.count().await?, "98");
+    Ok(())
+}
+
+#[tokio::test]
+async fn write_that_builds_on_an_undone_value_fails_until_it_reads_again() -> Result<()> {
+    let f = Fixture::new(&[]).await?;
+    let (holder, mut client) = (f.undecided().await?, f.client_in(f.begin().await?).await?);
+    let read = "SELECT count FROM stock WHERE product = 1";
+    assert_eq!(client.value(read).await?, "99");
+    f.roll_back(holder).await?;
+    client
+        .fails("UPDATE stock SET count = 98 WHERE product = 1", 1213)
+        .await?;
+    assert_eq!(client.value(read).await?, "100");
+    client
+        .run("UPDATE stock SET count = 99 WHERE product = 1")
+        .await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn kill_query_ends_a_wait_for_the_coordinator_and_nothing_after_it_commits() -> Result<()> {
+    let f = Fixture::new(&["--lock-wait", "10m"]).await?;
+    let (_, mut client) = (f.undecided().await?, f.client_in(f.begin().await?).await?);
+    client
+        .ok(&["BEGIN", "DELETE FROM part WHERE id = 1"])
+        .await?;
+    client.start(LOCK).await?;
+    f.until_lock_wait().await?;
+    f.client_in("")
+        .await?
+        .run(&format!("KILL QUERY {}", client.connection_id))
+        .await?;
+    assert_eq!(
+        client.finish().await?.error.map(|error| error.number),
+        Some(1317)
+    );
+    assert_eq!(client.set("").await?.status, Some(3));
+    client.fails("DELETE FROM part WHERE id = 2", 1180).await?;
+    client.fails("COMMIT", 1180).await?;
+    assert_eq!(client.value("SELECT COUNT(*) FROM part").await?, "2");
+    Ok(())
+}
+
+#[tokio::test]
+async fn deadlock_in_the_database_ends_the_branch_and_later_writes_are_branches_again() -> Result<()>
+{
+    let f = Fixture::new(&[]).await?;
+    let (before, xid) = (f.rows().await?, f.begin().await?);
+    let (mut client, mut other) = (f.client_in(xid).await?, f.direct().await?);
+    // The server rolls back the transaction that has written less.
+    other
+        .ok(&[
+            "BEGIN",
+            "DELETE FROM item",
+            "UPDATE stock SET count = 0 WHERE product = 2",
+        ])
+        .await?;
+    client.ok(&["BEGIN", TAKE]).await?;
+    other.start(LOCK).await?;
+    client
+        .fails("UPDATE stock SET count = 5 WHERE product = 2", 1213)
+        .await?;
+    other.finish().await?;
+    other.run("ROLLBACK").await?;
+    assert_eq!(client.run(TAKE).await?.status, Some(2));
+    f.roll_back(xid).await?;
+    assert_eq!(f.rows().await?, before);
+    Ok(())
+}
+
+#[tokio::test]
+async fn flags_allow_triggers_merge_columns_and_escrow() -> Result<()> {
+    let flags =
+        "--allow-trigger item:rounds --merge-column item:price --escrow-column stock:count:98..";
+    let f = Fixture::new(&flags.split(' ').collect::<Vec<_>>()).await?;
+    let trigger = |name, table| {
+        format!("CREATE TRIGGER {name} BEFORE UPDATE ON {table} FOR EACH ROW SET @a = 1")
+    };
+    let mut direct = f.direct().await?;
+    direct
+        .ok(&[&trigger("rounds", "item"), &trigger("other", "part")])
+        .await?;
+    let (first, second) = (f.undecided().await?, f.undecided().await?);
+    let mut client = f.client_in(first).await?;
+    client.fails(TAKE, 3819).await?;
+    let message = client.fails("UPDATE part SET item = 2", 1235).await?;
+    assert!(message.contains("--allow-trigger part:other"), "{message}");
+    client
+        .run("UPDATE item SET name = 'z', price = 2 WHERE id = 1")
+        .await?;
+    direct.run("UPDATE item SET price = 3").await?;
+    f.roll_back(first).await?;
+    f.commit(second).await?;
+    assert_eq!(f.count().await?, "99");
+    assert_eq!(
+        direct
+            .value("SELECT CONCAT(name, price) FROM item WHERE id = 1")
+            .await?,
+        "a3.00"
+    );
+    Ok(())
+}

@@ -1,0 +1,165 @@
+//! Kills the proxy, or cuts its connection to the database, at each point around a local commit.
+
+use accede_proto::v1::Status;
+use accede_test_servers::mariadb;
+use anyhow::{Context as _, Result, ensure};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _, copy},
+    net::{TcpListener, TcpStream},
+    sync::mpsc,
+    time::timeout,
+};
+
+use super::{Fixture, TAKE, fill};
+use crate::fixture::{Processes, SOON, port_and_database};
+
+/// What only the message that commits a lent branch contains.
+const COMMIT: &[u8] = b"@accede_wait = NULL; COMMIT";
+
+/// How far the message that writes the undo record and commits has come. The branch is registered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Point {
+    /// It never arrives.
+    Lost,
+    /// The database commits, and its response never arrives.
+    Unanswered,
+    /// It arrives after the global decision.
+    Late,
+}
+
+/// A connection that was stopped before its commit.
+struct Stopped {
+    proxy: TcpStream,
+    database: TcpStream,
+    message: Vec<u8>,
+}
+
+/// Relays connections to the database, and hands each one over when it is about to commit a branch.
+async fn intercept(listener: TcpListener, port: u16, stopped: mpsc::UnboundedSender<Stopped>) {
+    while let Ok((mut proxy, _)) = listener.accept().await {
+        let stopped = stopped.clone();
+        tokio::spawn(async move {
+            let mut database = TcpStream::connect(("127.0.0.1", port)).await?;
+            proxy.set_nodelay(true)?;
+            database.set_nodelay(true)?;
+            let (mut requests, mut to_proxy) = proxy.split();
+            let (mut responses, mut to_database) = database.split();
+            let until_commit = async {
+                loop {
+                    let mut message = Vec::with_capacity(1 << 16);
+                    ensure!(requests.read_buf(&mut message).await? > 0, "closed");
+                    if message.windows(COMMIT.len()).any(|part| part == COMMIT) {
+                        return Ok(message);
+                    }
+                    to_database.write_all(&message).await?;
+                }
+            };
+            let message = tokio::select! {
+                message = until_commit => message?,
+                _ = copy(&mut responses, &mut to_proxy) => return anyhow::Ok(()),
+            };
+            let connection = Stopped {
+                proxy,
+                database,
+                message,
+            };
+            stopped.send(connection).ok().context("the test has ended")
+        });
+    }
+}
+
+/// Sends the message, and waits until the database has run it and closed the session.
+async fn deliver(mut database: TcpStream, message: &[u8]) -> Result<()> {
+    database.write_all(message).await?;
+    database.write_all(b"\x01\0\0\0\x01").await?;
+    timeout(SOON, database.read_to_end(&mut Vec::new())).await??;
+    Ok(())
+}
+
+async fn crash_at_each_point(kills_proxy: bool, statements: &[&str]) -> Result<()> {
+    let url = mariadb::database().await;
+    fill(&url).await?;
+    let (port, listener) = (port_and_database(&url)?.0, TcpListener::bind("127.0.0.1:0"));
+    let listener = listener.await?;
+    let relayed = url.replace(
+        &format!(":{port}/"),
+        &format!(":{}/", listener.local_addr()?.port()),
+    );
+    let relayed = format!("{relayed}?ssl-mode=disabled");
+    let (sender, mut stopped) = mpsc::unbounded_channel();
+    tokio::spawn(intercept(listener, port, sender));
+    let processes = Processes::start().await?;
+    let proxy = processes.proxy_to(&relayed, &[]).await?;
+    let mut f = Fixture {
+        processes,
+        url,
+        proxy,
+    };
+    let (last, earlier) = statements.split_last().context("no statement")?;
+    for point in [Point::Lost, Point::Unanswered, Point::Late] {
+        for commits in [false, true] {
+            let case = format!("{point:?}, commits: {commits}");
+            let (before, xid) = (f.count().await?.parse::<u32>()?, f.begin().await?);
+            let mut client = f.client_in(xid).await?;
+            client.ok(earlier).await?;
+            client.start(last).await?;
+            let connection = timeout(SOON, stopped.recv()).await?.context("no relay")?;
+            let Stopped {
+                proxy,
+                database,
+                message,
+            } = connection;
+            let mut database = Some(database).filter(|_| point != Point::Lost);
+            if let Some(database) = database.take_if(|_| point == Point::Unanswered) {
+                deliver(database, &message).await?;
+            }
+            if kills_proxy {
+                let next = f.proxy_to(&relayed, &[]).await?;
+                std::mem::replace(&mut f.proxy, next).process.kill()?;
+            }
+            drop(proxy);
+            let answer = client.finish().await;
+            assert!(!answer.is_ok_and(|answer| answer.error.is_none()), "{case}");
+
+            f.decide(xid, commits).await?;
+            let status = f.ended(xid).await?;
+            if let Some(database) = database {
+                deliver(database, &message).await?;
+            }
+            assert!(status == Status::RolledBack || commits && status == Status::Committed);
+            let taken = before - f.count().await?.parse::<u32>()?;
+            match (point, status) {
+                (Point::Unanswered, Status::Committed) => assert_eq!(taken, 1, "{case}"),
+                // The client was told that the outcome is unknown.
+                (Point::Late, Status::Committed) => assert!(taken <= 1, "{case}"),
+                _ => assert_eq!(taken, 0, "{case}"),
+            }
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn killed_proxy_leaves_no_change_that_its_transaction_has_not_committed() -> Result<()> {
+    crash_at_each_point(true, &["BEGIN", TAKE, "COMMIT"]).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_connection_leaves_no_such_change_and_is_never_reported_as_success() -> Result<()> {
+    crash_at_each_point(false, &[TAKE]).await
+}
+
+#[tokio::test]
+async fn proxy_that_is_killed_before_the_commit_leaves_nothing() -> Result<()> {
+    let mut f = Fixture::new(&[]).await?;
+    let xid = f.begin().await?;
+    let mut client = f.client_in(xid).await?;
+    client.ok(&["BEGIN", TAKE]).await?;
+    let next = f.proxy_to(&f.url, &[]).await?;
+    std::mem::replace(&mut f.proxy, next).process.kill()?;
+    assert!(client.query("COMMIT").await.is_err());
+    f.roll_back(xid).await?;
+    f.commit(f.undecided().await?).await?;
+    assert_eq!(f.count().await?, "99");
+    Ok(())
+}
