@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from urllib.parse import urlsplit
 
+import pymysql
 import pytest
 from support import (
     MYSQL_DIRECT_URL,
@@ -77,6 +78,22 @@ def survive_a_deadlock(run, repeat):
         list(threads.map(lambda it: repeat(lambda: run(statements(it))), [ids, ids[::-1]]))
     assert ask("SELECT version FROM balance WHERE id IN %s", ids) == [(2,), (2,)]
     assert len(runs) > 2
+
+
+@contextmanager
+def deadlock_with(email):
+    """Gives a statement that aborts the open local transaction that has added this customer."""
+
+    def wait_for_customer():
+        cursor.execute("SELECT 1 FROM customer WHERE email = %s FOR UPDATE", [email])
+        rival.rollback()
+
+    rival, ids = pymysql.connect(**mysql_login(MYSQL_DIRECT_URL)), [unique() for _ in range(50)]
+    with rival, rival.cursor() as cursor, ThreadPoolExecutor(1) as thread:
+        # InnoDB aborts the transaction that has written less.
+        cursor.executemany("INSERT INTO balance VALUES (%s, %s)", [(id_, 0) for id_ in ids])
+        thread.submit(wait_for_customer)
+        yield f"UPDATE balance SET version = 1 WHERE id = '{ids[0]}'"
 
 
 with_both_retries = pytest.mark.parametrize(

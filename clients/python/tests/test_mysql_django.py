@@ -14,7 +14,7 @@ from django.db.transaction import atomic, on_commit
 from django.http import HttpResponse
 from django.test import override_settings
 from django_project import SCRIPTS, Customer, asgi_app, create, wsgi_app
-from mysql_support import ask, kept, kill, survive_a_deadlock, with_both_retries
+from mysql_support import ask, deadlock_with, kept, kill, survive_a_deadlock, with_both_retries
 from support import (
     MYSQL_DIRECT_URL,
     MYSQL_URL,
@@ -165,6 +165,15 @@ def test_retry_does_not_repeat_inside_atomic(caplog):
     with pytest.raises(OperationalError, match=r"1213|1305"):
         survive_a_deadlock(run_atomically, atomic("mysql")(accede.retry))
     assert "cannot repeat" in caplog.text
+
+
+def test_an_inner_atomic_cannot_hide_a_deadlock():
+    prefix, lost = unique(), pytest.raises(accede.RolledBackError, match="conflict")
+    with lost, accede.transaction("test"), atomic("mysql"):
+        customers.create(email=prefix)
+        with deadlock_with(prefix) as statement, suppress(OperationalError), atomic("mysql"):
+            connections["mysql"].cursor().execute(statement)
+    assert kept(prefix) == set()
 
 
 def test_a_database_that_is_reached_directly_works_except_for_writes_under_an_xid():

@@ -10,7 +10,7 @@ import MySQLdb
 import pymysql
 import pytest
 import wrapt
-from mysql_support import Raw, ask, kept, kill, on_drivers
+from mysql_support import Raw, ask, deadlock_with, kept, kill, on_drivers
 from support import (
     MYSQL_DIRECT_URL,
     MYSQL_URL,
@@ -140,6 +140,23 @@ async def test_a_reconnection_does_not_hide_a_lost_write(raw, prefix):
             await raw.call("ping", True)
         await raw.call("ping", True)
         await raw.call("commit")
+
+
+@on_drivers(autocommit=True)
+async def test_the_rest_of_a_transaction_is_refused_after_a_deadlock(raw, prefix):
+    conflict = pytest.raises(raw.connection.OperationalError, match="1213")
+    with accede.transaction("test"):
+        await raw.call("begin")
+        await raw.run(insert(prefix))
+        with deadlock_with(prefix) as statement, conflict:
+            await raw.run(statement)
+        await raw.run("SHOW WARNINGS")
+        with conflict:
+            await raw.run(insert(f"{prefix}rest"))
+        with conflict:
+            await raw.call("commit")
+        await raw.run(insert(f"{prefix}next"))
+    assert kept(prefix) == {"next"}
 
 
 @on_drivers("aiomysql", "asyncmy", autocommit=True)

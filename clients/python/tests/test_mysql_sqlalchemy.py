@@ -4,7 +4,7 @@ from contextlib import closing, suppress
 import pymysql
 import pytest
 from engines import MYSQL_ASYNC, MYSQL_SYNC, Customer, make_engine, on_every_mysql_driver
-from mysql_support import kept, kill, survive_a_deadlock, with_both_retries
+from mysql_support import deadlock_with, kept, kill, survive_a_deadlock, with_both_retries
 from sqlalchemy import create_engine, func, insert, select, text
 from sqlalchemy.exc import DBAPIError, IntegrityError, NotSupportedError
 from sqlalchemy.ext.asyncio import AsyncSession
@@ -165,6 +165,17 @@ def test_a_deadlock_is_retried(driver, repeat):
             engine.dispose()
 
     survive_a_deadlock(lambda it: asyncio.run(greenlet_spawn(run, it)), repeat)
+
+
+@on_every_mysql_driver
+def test_a_savepoint_cannot_hide_a_deadlock(engine, prefix):
+    lost = pytest.raises(DBAPIError, match="1213")
+    with lost, accede.transaction("test"), Session(engine) as session, session.begin():
+        add(session, prefix)
+        with deadlock_with(prefix) as statement, suppress(DBAPIError), session.begin_nested():
+            session.execute(text(statement))
+        add(session, f"{prefix}rest")
+    assert kept(prefix) == set()
 
 
 def test_an_engine_that_bypasses_the_proxy_refuses_writes_under_an_xid():

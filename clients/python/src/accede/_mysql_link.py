@@ -20,8 +20,9 @@ from ._sql import is_mysql_conflict, mysql_number
 
 # These need no XID, and the proxy would refuse another one in the transaction that they end.
 _CONTROL = {Effect.BEGIN, Effect.COMMIT, Effect.ROLLBACK, Effect.LEAVE_SAVEPOINT}
+_AFTER_A_CONFLICT = {Effect.NONE, Effect.LEAVE_SAVEPOINT}
 _FOUND = {Effect.READ: Found.NOTHING, Effect.LOCK: Found.ROW_LOCKS, Effect.WRITE: Found.WRITES}
-_NOT_SUPPORTED = 1235
+_DEADLOCK, _NOT_SUPPORTED = 1213, 1235
 _DRIVER_ERRORS = range(2000, 3000)
 
 
@@ -42,6 +43,8 @@ class MySqlLink(Link):
         """By BEGIN, which suspends autocommit."""
         self._is_local = False
         """Until the local transaction ends, code outside all scopes runs under `local`."""
+        self._lost: Found | None = None
+        """What a conflict has rolled back, if the rest of that transaction must be refused."""
 
     def state(self) -> State:
         driver = self._driver()
@@ -58,6 +61,10 @@ class MySqlLink(Link):
 
     def setting(self, scope: Scope) -> str:
         return scope.setting or ("local" if self._is_local else "")
+
+    def has_lost_writes(self) -> bool:
+        """Whether a conflict took earlier writes of a transaction that has not been ended yet."""
+        return self._lost is Found.WRITES
 
     def allow_plain_writes(self) -> None:
         # A transaction that has written was allowed to, and cannot change its setting.
@@ -93,6 +100,7 @@ class MySqlLink(Link):
                 self._refuse_write(effects)
                 return await self._followed(effects, call)
             with self.stopping():
+                self._refuse_rest(effects)
                 if _CONTROL.issuperset(effects):
                     self.start_ending(commits=False)
                 else:
@@ -115,7 +123,7 @@ class MySqlLink(Link):
 
     async def _start_statement(self) -> None:
         # Unlike PostgreSQL, MySQL has rolled back already, and takes statements again at once.
-        if self._state is State.FAILED:
+        if self._state is State.FAILED and self._lost is None:
             self._state = State.IDLE
         for query in self.start(None):
             await self._send(query.text)
@@ -149,12 +157,14 @@ class MySqlLink(Link):
             # A commit that fails has rolled back.
             self._reset()
             return
+        is_midway = self._has_begun or self._found is Found.WRITES
+        lost = self._found if is_midway else None
         # A statement that fails keeps its locks, and one before it in the text may have written.
         for effect in filter(_FOUND.__contains__, effects):
             self._follow(effect, is_automatic)
         if is_mysql_conflict(error) and self._state is State.OPEN:
             self._reset()
-            self._state = State.FAILED
+            self._state, self._lost = State.FAILED, lost
 
     def _is_automatic(self) -> bool:
         driver = self._driver()
@@ -163,6 +173,19 @@ class MySqlLink(Link):
     def _reset(self) -> None:
         self._state, self._found = State.IDLE, Found.NOTHING
         self._has_begun = self._is_local = False
+        self._lost = None
+
+    def _refuse_rest(self, effects: list[Effect]) -> None:
+        """After a conflict, MySQL would commit the rest of a transaction without its beginning."""
+        first = next((it for it in effects if it not in _AFTER_A_CONFLICT), Effect.ROLLBACK)
+        if self._lost is None or first in (Effect.BEGIN, Effect.ROLLBACK):
+            return
+        if first is Effect.COMMIT:
+            self._reset()
+        raise self._driver().OperationalError(
+            _DEADLOCK,
+            "accede: a conflict has rolled back this local transaction; end it, and repeat it all",
+        )
 
     def _refuse_write(self, effects: list[Effect]) -> None:
         if current_xid() and writes(effects):

@@ -23,6 +23,7 @@ from .._mysql_drivers import hook_if_proxied
 from .._remote_work import enclosing_write_checks
 from .._sql import mysql_package
 from ._aliases import check_settings, joins, may_join
+from ._conflicts import notice_hidden_conflicts
 from ._enclosing import has_written_before
 from ._on_commit import defer_on_commit
 from ._sql import is_database, outside_atomic
@@ -36,6 +37,7 @@ class AccedeConfig(AppConfig):
     def ready(self) -> None:
         check_settings()
         defer_on_commit()
+        notice_hidden_conflicts()
         # Django raises this if neither driver for PostgreSQL is installed.
         with suppress(ImproperlyConfigured):
             _hook_psycopg2_cursors()
