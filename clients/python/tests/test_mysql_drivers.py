@@ -246,6 +246,19 @@ def test_a_hooked_connection_closes_when_it_is_dropped(driver):
         gc.enable()
 
 
+def test_mysqlclient_stops_reconnecting_by_itself_once_it_is_hooked():
+    email, connection = unique(), MySQLdb.connect(**mysql_login(MYSQL_URL), autocommit=True)
+    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+        connection.ping(True)
+    with accede.mysql.install(connection), rolled_back():
+        connection.cursor().execute(READ)
+        kill(connection.thread_id())
+        for _ in range(3):
+            with suppress(MySQLdb.Error):
+                connection.cursor().execute(insert(email))
+    assert kept(email) == set()
+
+
 def test_a_connection_inside_a_tracing_librarys_proxy():
     email, plain = unique(), MySQLdb.connect(**mysql_login(MYSQL_URL), autocommit=True)
     with accede.mysql.install(wrapt.ObjectProxy(plain)) as connection, rolled_back():

@@ -55,6 +55,10 @@ def _attach(driver: Any, link: MySqlLink) -> None:
     driver.__class__ = _hooked(driver.__class__, str(mysql_package(driver)))
     # The statements that asyncmy has prepared so far are not hooked.
     getattr(driver, "_stmt_cache", {}).clear()
+    if mysql_package(driver) == "MySQLdb":
+        # This ends the reconnecting that an earlier `ping(True)` has switched on, even if it fails.
+        with suppress(Exception):
+            driver.ping()
 
 
 def _finish(steps: Coroutine[Any, Any, Any]) -> Any:
