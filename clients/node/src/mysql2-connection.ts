@@ -19,6 +19,8 @@ export interface Connection {
   connect: unknown;
   close: unknown;
   destroy: unknown;
+  /** Of a pool's connection. */
+  release?: unknown;
 }
 
 interface Queued {
@@ -74,6 +76,13 @@ export function hookMysql2(connection: Connection): void {
       });
     }
     wrap(connection, "connect", (_, args, connect) => connect(...boundToCaller(args)));
+    // TypeORM's pool has no hook, and it sends no ROLLBACK once a savepoint is lost.
+    if (connection.release) {
+      wrap(connection, "release", (_, args, release) => {
+        session.forgetLostTransaction();
+        return release(...args);
+      });
+    }
   });
 }
 

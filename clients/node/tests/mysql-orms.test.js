@@ -12,6 +12,7 @@ import { EntitySchema } from "typeorm";
 import {
   checkCommitAndRollback,
   checkXids,
+  deadlock,
   DIRECT,
   newPool,
   newPrisma,
@@ -119,6 +120,19 @@ test("TypeORM commits and rolls back exactly on MySQL", async (t) => {
     });
     assert.equal(await db.manager.countBy(purchase, { buyer_id: id }), 2);
   });
+});
+
+test("TypeORM's connection is usable after a deadlock in a savepoint", async (t) => {
+  const db = await newTypeOrm(t, 1);
+  const { first, second, isFirstDone, visits } = await deadlock(t);
+  const work = async (tx) => {
+    await tx.query(first);
+    isFirstDone();
+    await tx.transaction((inner) => inner.query(second));
+  };
+  await assert.rejects(db.transaction(work), { errno: 1213 });
+  await transaction("test", () => db.query(first));
+  assert.deepEqual(await visits(), [1, 0]);
 });
 
 test("Knex commits and rolls back exactly on MySQL", async (t) => {
