@@ -77,4 +77,23 @@ class MySqlDirectTest {
             rows.expect("attempt2");
         }
     }
+
+    @ParameterizedTest
+    @EnumSource(names = {"MYSQL_PREPARED", "MARIADB"})
+    void retryDoesNotRepeatABatchInAutoCommitMode(Items.Driver driver) throws Exception {
+        try (var rows = new Items(driver, SERVER, 1)) {
+            rows.add("a");
+            var attempts = new AtomicInteger();
+            Support.assertSqlState("40001", () -> XidContext.retry(() -> {
+                try (var connection = rows.source.getConnection(); var batch = connection.createStatement()) {
+                    batch.addBatch(rows.sql("UPDATE item SET name = concat(name, 'b')"));
+                    if (attempts.incrementAndGet() == 1) {
+                        batch.addBatch("SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213");
+                    }
+                    batch.executeBatch();
+                }
+            }));
+            rows.expect("ab");
+        }
+    }
 }

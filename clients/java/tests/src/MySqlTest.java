@@ -2,6 +2,7 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
+import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
 import accede.Accede;
 import accede.AccedeEnv;
@@ -193,6 +194,23 @@ class MySqlTest {
                 rows.add(connection, "by hand");
             });
             rows.expect("afterwards before");
+        }
+    }
+
+    @Test
+    void transactionThatAnotherErrorHasRolledBackIsStillPending() throws Exception {
+        try (var rows = new Items(Items.Driver.MARIADB, Items.PROXY, 1); var connection = rows.begin()) {
+            assumeTrue(rows.directly("SHOW VARIABLES LIKE 'innodb_snapshot_isolation'") != null);
+            rows.directly("INSERT INTO item (name) VALUES ('a')");
+            rows.run(connection, "SET innodb_snapshot_isolation = ON");
+            Support.assertRollsBack("still open", () -> {
+                rows.run(connection, "SELECT count(*) FROM item");
+                rows.add(connection, "lost");
+                rows.directly("UPDATE item SET name = 'b' WHERE id = 1");
+                assertEquals(1020, assertThrows(SQLException.class,
+                        () -> rows.run(connection, "DELETE FROM item WHERE id = 1")).getErrorCode());
+            });
+            rows.expect("b");
         }
     }
 

@@ -1,5 +1,6 @@
 package accede;
 
+import java.sql.BatchUpdateException;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.sql.SQLTransactionRollbackException;
@@ -29,6 +30,8 @@ final class MySqlSession implements ProxySession {
     private volatile boolean mayHaveWritten;
     /** The error that has rolled back the local transaction. MySQL would begin another with the next statement. */
     private volatile SQLException deadlock;
+    /** Whether a statement of the local transaction has failed. Not only a deadlock can roll all of it back. */
+    private volatile boolean hasSeenError;
 
     MySqlSession(Connection connection) throws SQLException {
         physical = MySqlDrivers.unwrap(connection);
@@ -70,8 +73,8 @@ final class MySqlSession implements ProxySession {
 
     private void set(String value) throws SQLException {
         if (!link.isDirect) {
-            try (var statement = physical.createStatement()) {
-                statement.execute("SET accede.xid = '" + value + "'");
+            try {
+                send("SET accede.xid = '" + value + "'");
             } catch (SQLException error) {
                 if (!REFUSED.equals(error.getSQLState())) {
                     link.told = UNKNOWN;
@@ -122,6 +125,10 @@ final class MySqlSession implements ProxySession {
             return isInTransaction && !link.isDirect;
         }
         try {
+            if (hasSeenError) {
+                // The proxy refuses this if the transaction is lost, whereas it would take the next statement.
+                send("SELECT 1");
+            }
             set(CLOSED);
             set(told);
             mayHaveWritten = false;
@@ -150,6 +157,11 @@ final class MySqlSession implements ProxySession {
         } catch (SQLException error) {
             if (isInTransaction && Retry.isConflict(error)) {
                 deadlock = error;
+            }
+            hasSeenError |= isInTransaction;
+            if (!isInTransaction && error instanceof BatchUpdateException) {
+                // Its other statements have committed, and the drivers do not say which.
+                Retry.notePartialWork();
             }
             throw error;
         }
@@ -208,12 +220,17 @@ final class MySqlSession implements ProxySession {
         isInTransaction = false;
         mayHaveWritten = false;
         deadlock = null;
+        hasSeenError = false;
     }
 
     /** Unlike {@link Connection#rollback}, this also ends what a statement has begun in auto-commit mode. */
     private void discard() throws SQLException {
+        send("ROLLBACK");
+    }
+
+    private void send(String sql) throws SQLException {
         try (var statement = physical.createStatement()) {
-            statement.execute("ROLLBACK");
+            statement.execute(sql);
         }
     }
 

@@ -39,6 +39,11 @@ final class Retry {
         }
     }
 
+    /** Called when a call has failed after a part of it has committed, which no attempt may repeat. */
+    static void notePartialWork() {
+        noteUse(() -> true);
+    }
+
     static void noteCommitHook(Hook hook) {
         for (Retry attempt = CURRENT.get(); attempt != null; attempt = attempt.outer) {
             attempt.commitHooks.add(hook);
