@@ -14,7 +14,15 @@ from django.db.transaction import atomic, on_commit
 from django.http import HttpResponse
 from django.test import override_settings
 from django_project import SCRIPTS, Customer, asgi_app, create, wsgi_app
-from mysql_support import ask, deadlock_with, kept, kill, survive_a_deadlock, with_both_retries
+from mysql_support import (
+    ask,
+    deadlock_with,
+    kept,
+    kill,
+    only_in_long_runs,
+    survive_a_deadlock,
+    with_both_retries,
+)
 from support import (
     MYSQL_DIRECT_URL,
     MYSQL_URL,
@@ -225,6 +233,7 @@ def test_the_default_database_keeps_results_only_behind_the_proxy(url, rows):
     assert len(direct(query, key, url=MYSQL_DIRECT_URL)) == rows
 
 
+@only_in_long_runs
 def test_the_same_with_pymysql():
     command = [sys.executable, "-m", "pytest", "--quiet", "-p", "no:cacheprovider", __file__]
     others = ["-k", "not with_pymysql and not keeps_results and not atomic_requests"]
