@@ -20,8 +20,8 @@ declare -A needs=(
     [coordinator]='' [client]='' [cluster]='postgres mariadb curl'
     [agent]='postgres mariadb' [system]='postgres mariadb ip' [demo]='postgres'
     [compat]='postgres mariadb java recent-go pip etcd'
-    [packages]='postgres mariadb curl git venv node recent-go java libpq libmariadb'
-    [databases]='postgres mariadb mysql galera pgbouncer curl'
+    [packages]='postgres mariadb mysql curl git venv node recent-go java libpq libmariadb'
+    [databases]='postgres mariadb mysql galera pgbouncer curl ip'
     [adapters]='postgres mariadb'
     [brokers]='postgres mariadb java nats rabbitmq kafka redis zookeeper'
     [browser]='postgres mariadb chromium prometheus'
@@ -130,6 +130,7 @@ area_packages() {
     local language mode
     if $long; then client_run python/suites; fi
     slow demo_run --polyglot
+    slow demo_run --polyglot --database mysql
     for language in java go node python; do client_run "$language/test"; done
     suite clients/rust:hooks
     if $long; then
@@ -162,6 +163,7 @@ area_databases() {
     suite rm-agent:lib galera::rollback_waits bouncer::
     version='on Galera' slow suite rm-agent:lib galera:: --skip galera::rollback_waits
     ACCEDE_TEST_SERVER=mysql suite rm-agent/sea-orm:entities on_mariadb
+    ACCEDE_TEST_SERVER=mysql suite tests/system:proxy mysql::
     suite tests/system:proxy bouncer::
     suite tests/system:system bouncer::
     RUST_TEST_THREADS=4 suite coordinator/store:store pgbouncer::
@@ -170,6 +172,7 @@ area_databases() {
     on_store ::on_pgbouncer ::on_mysql
     if $long; then
         on_oldest_mysql suite rm-agent:lib mariadb:: --skip galera::
+        on_oldest_mysql suite tests/system:proxy mysql::
         on_oldest_mysql suite coordinator/store:store mariadb::
         ACCEDE_TEST_SERVER=mysql suite tests/system:compat seata::on_java::on_mariadb
     fi

@@ -12,7 +12,32 @@ use accede_rm_agent::proxied::{Token, mysql::scan};
 use crate::classify::is_word;
 
 /// How many leading tokens are kept of a statement other than SET.
-const FIRST_TOKENS: usize = 8;
+const FIRST_TOKENS: usize = 12;
+
+/// What may follow COMMIT or ROLLBACK. The proxy acts on these statements before the server has
+/// parsed them, so it must not accept a form that the server rejects.
+const ENDINGS: &[&str] = &[
+    "",
+    "release",
+    "no release",
+    "and chain",
+    "and chain no release",
+    "and no chain",
+    "and no chain release",
+    "and no chain no release",
+];
+
+/// What may follow START TRANSACTION.
+const CHARACTERISTICS: &[&str] = &[
+    "",
+    "read only",
+    "read write",
+    "with consistent snapshot",
+    "read only , with consistent snapshot",
+    "read write , with consistent snapshot",
+    "with consistent snapshot , read only",
+    "with consistent snapshot , read write",
+];
 
 /// The variables that a client may set in a branch, because no row image depends on them.
 const HARMLESS: &[&str] = &[
@@ -31,6 +56,8 @@ pub(super) struct Piece {
     pub(super) start: usize,
     /// The variables and values of that prefix.
     pub(super) limits: Vec<(&'static str, String)>,
+    /// The name of the temporary table that it creates.
+    pub(super) temporary_table: Option<String>,
     pub(super) kind: Kind,
 }
 
@@ -51,7 +78,7 @@ pub(super) enum Kind {
     Rollback,
     /// SAVEPOINT, ROLLBACK TO or RELEASE SAVEPOINT.
     Savepoint,
-    /// USE, or a SET that changes only the session.
+    /// USE, DO, or a SET that changes only the session.
     Set(Set),
     /// KILL of the session with this id.
     Kill(u32),
@@ -67,6 +94,8 @@ pub(super) enum Kind {
 pub(super) struct Set {
     /// It switches `autocommit` on, which commits if it was off.
     pub(super) autocommits: bool,
+    /// It has several assignments, so it may fail after one that the proxy has acted on.
+    pub(super) has_several: bool,
     /// It may change how statements are read, or what row images depend on.
     pub(super) changes_settings: bool,
     /// The positions of the values that may call a function.
@@ -99,6 +128,14 @@ impl Kind {
             "TRUNCATE",
             "BEGIN",
             "SET STATEMENT",
+            // MariaDB's compound statements.
+            "CASE",
+            "DECLARE",
+            "FOR",
+            "IF",
+            "LOOP",
+            "REPEAT",
+            "WHILE",
         ];
         *self == Self::Write || matches!(self, Self::Other(word) if WORDS.contains(&&**word))
     }
@@ -171,7 +208,7 @@ pub(super) fn classify(sql: &str) -> Result<Vec<Piece>, accede_rm_agent::Error> 
 fn piece(items: &[Item<'_>], end: usize) -> Option<Piece> {
     let span = items.first()?.span.start..end;
     let (limits, items) = split_limits(items).unwrap_or((Vec::new(), items));
-    let kind = match kind(items) {
+    let kind = match kind(items, end) {
         kind @ (Kind::Query | Kind::Write) => kind,
         _ if !limits.is_empty() => Kind::Other("SET STATEMENT".to_owned()),
         kind => kind,
@@ -180,8 +217,29 @@ fn piece(items: &[Item<'_>], end: usize) -> Option<Piece> {
         span,
         start: items[0].span.start,
         limits,
+        temporary_table: temporary_table(items),
         kind,
     })
+}
+
+fn temporary_table(items: &[Item<'_>]) -> Option<String> {
+    let keywords = [
+        "create",
+        "or",
+        "replace",
+        "temporary",
+        "table",
+        "if",
+        "not",
+        "exists",
+    ];
+    let (start, name) = items.split_at(items.iter().position(|item| !item.is(&keywords))?);
+    let name = match name {
+        [_, dot, name, ..] if dot.text() == "." => name,
+        name => name.first()?,
+    };
+    let is_temporary = start.iter().any(|item| item.is(&["temporary"]));
+    is_temporary.then(|| name.text().trim_matches('`').to_owned())
 }
 
 /// Splits off the prefix by which MariaDB's drivers give a statement a timeout or a row limit.
@@ -213,7 +271,7 @@ fn split_limits<'i, 'a>(
     ))
 }
 
-fn kind(items: &[Item<'_>]) -> Kind {
+fn kind(items: &[Item<'_>], end: usize) -> Kind {
     let Some(first) = items.iter().find(|item| item.text() != "(") else {
         return Kind::Query;
     };
@@ -232,15 +290,25 @@ fn kind(items: &[Item<'_>]) -> Kind {
             () => Kind::of_word(first.text()),
         };
     };
+    let ends_with = |start: usize, forms: &[&str]| {
+        let words: Vec<_> = items[start..].iter().map(Item::text).collect();
+        forms.contains(&&*words.join(" ").to_ascii_lowercase())
+    };
     match &*word {
         // Anything after BEGIN is a compound statement.
         "BEGIN" if items.len() == after_work => Kind::Begin,
-        "START" if is(1, &["transaction"]) => Kind::Begin,
-        "COMMIT" => Kind::Commit {
+        "START" if is(1, &["transaction"]) && ends_with(2, CHARACTERISTICS) => Kind::Begin,
+        "COMMIT" if ends_with(after_work, ENDINGS) => Kind::Commit {
             has_options: items.len() > after_work,
         },
-        "ROLLBACK" if !is(after_work, &["to"]) => Kind::Rollback,
-        "SAVEPOINT" | "ROLLBACK" | "RELEASE" => Kind::Savepoint,
+        "ROLLBACK" if ends_with(after_work, ENDINGS) => Kind::Rollback,
+        "ROLLBACK" if is(after_work, &["to"]) => Kind::Savepoint,
+        "START" | "COMMIT" | "ROLLBACK" => Kind::Other(format!("this form of {word}")),
+        "SAVEPOINT" | "RELEASE" => Kind::Savepoint,
+        "DO" if items.len() > 1 => Kind::Set(Set {
+            expressions: std::iter::once(items[1].span.start..end).collect(),
+            ..Set::default()
+        }),
         "USE" => Kind::Set(Set {
             changes_settings: true,
             ..Set::default()
@@ -274,6 +342,7 @@ fn set(items: &[Item<'_>]) -> Kind {
     let (mut set, mut sets_autocommit) = (Set::default(), false);
     let assignments = items.split(|item| item.depth == 0 && item.text() == ",");
     for (number, assignment) in assignments.enumerate() {
+        set.has_several = number > 0;
         let sign = assignment.iter().position(|item| item.text() == "=");
         let (name, value) = assignment.split_at(sign.unwrap_or(assignment.len()));
         let (text, value) = (target(name), value.get(1..).unwrap_or_default());

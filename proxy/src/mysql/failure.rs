@@ -78,6 +78,11 @@ impl From<&AgentError> for Failure {
             },
             // As for a violated CHECK constraint, which is what the bounds amount to.
             AgentError::OutOfBounds { .. } => Error::new(3819, "23000", message),
+            AgentError::Statement { part, .. }
+                if part.starts_with("the table ") && part.ends_with(" does not exist") =>
+            {
+                Error::new(1146, "42S02", message)
+            }
             AgentError::Statement { .. }
             | AgentError::Table { .. }
             | AgentError::Row { .. }

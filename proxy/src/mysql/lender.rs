@@ -33,8 +33,11 @@ const MAX_RESPONSE: (usize, usize) = (128 << 20, 200_000);
 /// coordinator. Otherwise the server has reported the interruption itself.
 const CANCEL_AFTER: Duration = Duration::from_millis(50);
 
-/// The number of MySQL's warning about the assignments by which the agent saves an upsert's rows.
+/// The number of MySQL's warnings about the syntax by which the agent saves an upsert's rows.
 const DEPRECATED_SYNTAX: &[u8] = b"1287";
+
+/// Each use of `VALUES()` that the agent adds to an upsert.
+const OWN_VALUES: &[u8] = b"` <=> VALUES(`";
 
 pub(super) struct Lender {
     pub(super) loan: Loan,
@@ -207,7 +210,7 @@ impl Pipe {
         }
         if is_kept {
             self.kept = parts;
-            self.keep_warnings(server, &response).await?;
+            self.keep_warnings(server, &request, &response).await?;
         }
         Ok(())
     }
@@ -215,6 +218,7 @@ impl Pipe {
     async fn keep_warnings(
         &mut self,
         server: &mut Server,
+        request: &[u8],
         response: &Response,
     ) -> Result<(), Failure> {
         (self.warnings, self.warning_count) = (Vec::new(), response.warnings);
@@ -226,10 +230,15 @@ impl Pipe {
             Err(Failure::Statement(_)) => return Ok(()),
             warnings => warnings?,
         };
-        let is_own = |(part, row): &(Part, Bytes)| {
+        let uses = request.windows(OWN_VALUES.len());
+        let mut own_values = 0..uses.filter(|text| *text == OWN_VALUES).count();
+        let mut is_own = |(part, row): &(Part, Bytes)| {
             let values = answer::text_values(row).unwrap_or_default();
-            matches!(values[..], [_, Some(DEPRECATED_SYNTAX), Some(text)]
-                if *part == Part::Row && text.starts_with(b"Setting user variables"))
+            let (Part::Row, [_, Some(DEPRECATED_SYNTAX), Some(text)]) = (part, &values[..]) else {
+                return false;
+            };
+            text.starts_with(b"Setting user variables")
+                || text.starts_with(b"'VALUES function'") && own_values.next().is_some()
         };
         let own = warnings.extract_if(.., |part| is_own(part)).count();
         self.warning_count -= u16::try_from(own).unwrap_or(0).min(response.warnings);

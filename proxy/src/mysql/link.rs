@@ -168,16 +168,16 @@ impl Server {
         self.request(&query_command(sql)).await
     }
 
-    /// The session's current database.
-    pub(super) async fn database(&mut self) -> Result<Option<String>, Failure> {
-        let sql = "SELECT CAST(DATABASE() AS BINARY) LIMIT 1";
-        let parts = self.query(sql).await?;
+    /// Evaluates an expression in the session.
+    pub(super) async fn value(&mut self, expression: &str) -> Result<Option<String>, Failure> {
+        let sql = format!("SELECT CAST({expression} AS BINARY) LIMIT 1");
+        let parts = self.query(&sql).await?;
         let (_, row) = parts
             .iter()
             .find(|part| part.0 == Part::Row)
             .ok_or(Malformed)?;
-        let name = answer::text_values(row)?.pop().flatten();
-        Ok(name.map(|name| String::from_utf8_lossy(name).into_owned()))
+        let value = answer::text_values(row)?.pop().flatten();
+        Ok(value.map(|value| String::from_utf8_lossy(value).into_owned()))
     }
 
     /// The session's status flags.

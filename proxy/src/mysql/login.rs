@@ -1,6 +1,6 @@
 //! Passes a login through, whatever its plugin. The proxy stores no password.
 
-use std::io;
+use std::{io, time::Duration};
 
 use accede_proxy_wire::mysql::{
     Error, Malformed, Response, Shape,
@@ -20,6 +20,9 @@ use crate::{stream::Stream, upstream::CONNECT_TIMEOUT};
 /// The longest packet of a client that has not logged in. The server allows connection attributes
 /// of 64 KiB.
 const MAX_LOGIN_BYTES: usize = 128 << 10;
+
+/// How long a client may take to send its login. The server's `connect_timeout` is 10 s by default.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// What `caching_sha2_password` sends if it has the password cached, and if it needs it in full.
 const SHA2_VERDICTS: [&[u8]; 2] = [&[1, 3], &[1, 4]];
@@ -52,7 +55,8 @@ pub(super) async fn log_in(
     }
     let not_mysql = |Malformed| unreachable(io::Error::other("it is neither MySQL nor MariaDB"));
     let greeting = Greeting::read(&first, shared.clients.tls.is_some()).map_err(not_mysql)?;
-    let (login, uses_tls, is_secure) = match read_login(client, shared, &greeting).await {
+    let login = timeout(LOGIN_TIMEOUT, read_login(client, shared, &greeting)).await;
+    let (login, uses_tls, is_secure) = match login.unwrap_or(Err(Failure::Lost)) {
         Ok(login) => login,
         Err(failure) => {
             // The server blocks a host after too many unfinished handshakes, such as those of a TCP
@@ -153,7 +157,8 @@ pub(super) async fn authenticate(
             packet = server.link.frame() => packet?,
             answer = short_packet(client) => {
                 let answer = answer?;
-                has_secret |= handshake::is_secret(&answer);
+                // The server ignores earlier answers if it switches to another plugin.
+                has_secret = handshake::is_secret(&answer);
                 server.link.send([answer]).await?;
                 continue;
             }

@@ -2,6 +2,8 @@
 //! are looked at.
 
 mod branch;
+mod prepared;
+mod remnants;
 mod statement;
 
 use std::collections::HashMap;
@@ -16,18 +18,14 @@ use accede_proxy_wire::{
 };
 use bytes::{Buf as _, Bytes};
 
-use self::statement::Request;
+use self::{remnants::Remnants, statement::Request};
 use super::{
     Shared,
-    classify::Kind,
     failure::Failure,
     lender::Lender,
     link::{Link, Server},
     login::{self, Security},
 };
-
-/// The id by which MariaDB's drivers execute the statement that they have just asked to prepare.
-const LAST_PREPARED: u32 = u32::MAX;
 
 /// One client and its session on the server. One command is under way at a time.
 pub(super) struct Session<'a> {
@@ -46,6 +44,7 @@ pub(super) struct Session<'a> {
     ansi_quotes: Option<bool>,
     /// The session's database, if it has been asked for since such a statement.
     database: Option<Option<String>>,
+    remnants: Remnants,
     /// The open transaction may have written outside a branch.
     has_plain_work: bool,
     /// Why the transaction was rolled back, if the client was told only of a failed statement. What
@@ -72,6 +71,7 @@ impl<'a> Session<'a> {
             lender: None,
             ansi_quotes: None,
             database: None,
+            remnants: Remnants::default(),
             has_plain_work: false,
             aborted: None,
             warnings: Vec::new(),
@@ -122,6 +122,9 @@ impl<'a> Session<'a> {
 
     async fn dispatch(&mut self, first: Bytes) -> Result<(), Failure> {
         let verb = *first.first().ok_or(Malformed)?;
+        if verb == command::STMT_PREPARE {
+            self.last_prepared = None;
+        }
         if first.len() == FULL_FRAME && self.can_stream(&first) {
             return Box::pin(self.stream(first)).await;
         }
@@ -149,21 +152,6 @@ impl<'a> Session<'a> {
         }
     }
 
-    async fn execute(&mut self, execute: Bytes) -> Result<(), Failure> {
-        let (id, statement) = self.statement_of(&execute)?;
-        let mut request = Request::execution(id, statement.sql.clone(), execute.clone());
-        let result = self.statement(&mut request).await;
-        if let (false, Some(statement)) = (request.is_sent, self.prepared.get_mut(&id)) {
-            let has_forwarded_data = statement.has_forwarded_data;
-            statement.skip(&execute);
-            if has_forwarded_data {
-                let reset = [&[command::STMT_RESET][..], &id.to_le_bytes()].concat();
-                self.server.request(&reset).await?;
-            }
-        }
-        result
-    }
-
     async fn other_command(&mut self, verb: u8, request: Bytes) -> Result<(), Failure> {
         match verb {
             command::STMT_PREPARE => return self.prepare(request).await,
@@ -174,6 +162,7 @@ impl<'a> Session<'a> {
             command::RESET_CONNECTION => self.forget().await?,
             command::INIT_DB => {
                 Box::pin(self.leave_branch("its database")).await?;
+                self.note_origins().await?;
                 self.forget_settings();
             }
             command::REFRESH | command::SHUTDOWN if self.scope != Scope::Plain => {
@@ -189,71 +178,6 @@ impl<'a> Session<'a> {
         }
         if let ([command::PROCESS_KILL, id @ ..], None) = (&request[..], response.error) {
             self.shared.clients.cancels.cancel(id);
-        }
-        Ok(())
-    }
-
-    async fn prepare(&mut self, mut request: Bytes) -> Result<(), Failure> {
-        // A copy, so that the text does not keep the connection's whole buffer alive.
-        let sql = Bytes::copy_from_slice(&request[1..]);
-        self.last_prepared = None;
-        self.announce(&sql).await?;
-        // The server knows no `accede.xid`, but the client needs a statement's id.
-        match statement::own_kind(&sql) {
-            Some(Kind::SetScope(scope)) => request = scope.map(|_| Bytes::from("\x16DO 0"))?,
-            Some(_) => return Err(Error::new(1295, "HY000", "send SHOW accede.xid as text").into()),
-            None => {}
-        }
-        if let Some((id, parameters)) = self.relay(&request, 0).await?.prepared {
-            self.prepared.insert(id, Prepared::new(sql, parameters));
-            self.last_prepared = Some(id);
-        }
-        Ok(())
-    }
-
-    /// The prepared statement that a command names.
-    fn statement_of(&mut self, request: &[u8]) -> Result<(u32, &mut Prepared), Error> {
-        let id = match request.get(1..5).ok_or(Malformed)?.get_u32_le() {
-            LAST_PREPARED => self.last_prepared,
-            id => Some(id),
-        };
-        let found = id.and_then(|id| Some((id, self.prepared.get_mut(&id)?)));
-        found.ok_or_else(|| Error::new(1243, "HY000", "the prepared statement is unknown"))
-    }
-
-    /// Relays a command that names a prepared statement. An unknown id may be one of the agent's.
-    async fn on_statement(&mut self, verb: u8, request: &[u8]) -> Result<(), Failure> {
-        let (id, statement) = match self.statement_of(request) {
-            Err(_) if verb == command::STMT_CLOSE => return Ok(()),
-            found => found?,
-        };
-        match verb {
-            command::STMT_CLOSE => drop(self.prepared.remove(&id)),
-            command::STMT_RESET => statement.reset(),
-            _ => {}
-        }
-        let request = [&[verb][..], &id.to_le_bytes(), &request[5..]].concat();
-        self.relay(&request, 0).await.map(drop)
-    }
-
-    /// Long data has no response, so its errors wait for the execution.
-    async fn long_data(&mut self, first: &[u8], whole: Option<Bytes>) -> Result<(), Failure> {
-        let is_plain = self.scope == Scope::Plain;
-        let Ok((id, statement)) = self.statement_of(first) else {
-            return Ok(());
-        };
-        let whole = whole.map(|whole| match whole[1..5] == id.to_le_bytes() {
-            true => whole,
-            false => [&whole[..1], &id.to_le_bytes(), &whole[5..]]
-                .concat()
-                .into(),
-        });
-        match whole {
-            Some(whole) if is_plain => {
-                statement.has_forwarded_data = true;
-                self.server.start(&whole).await?;
-            }
-            whole => statement.hold(whole),
         }
         Ok(())
     }
@@ -279,6 +203,7 @@ impl<'a> Session<'a> {
         let wanted = self.server.capabilities.has_multi_statements;
         self.server.accept_several(wanted).await?;
         self.prepared.clear();
+        self.remnants = Remnants::default();
         self.warnings.clear();
         self.forget_settings();
         Ok(())
@@ -310,6 +235,9 @@ impl<'a> Session<'a> {
         if verb == command::QUERY {
             let wanted = self.server.capabilities.has_multi_statements;
             self.server.accept_several(wanted).await?;
+            if wanted {
+                self.note_origins().await?;
+            }
         } else {
             let (id, statement) = self.statement_of(&frame)?;
             frame = [&frame[..1], &id.to_le_bytes(), &frame[5..]]

@@ -477,7 +477,8 @@ pub(super) fn fail_with<DB: Dialect>(
     error: sqlx::Error,
 ) -> sqlx::Error {
     let error = DB::explain(error);
-    *state = State::Broken(error.to_string());
+    let own = Error::from_sqlx(&error);
+    *state = State::Broken(own.map_or_else(|| error.to_string(), ToString::to_string));
     *retryable = is_retryable(&error);
     error
 }

@@ -2,7 +2,6 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
-import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
 import accede.Accede;
 import accede.AccedeEnv;
@@ -28,6 +27,8 @@ import java.util.concurrent.Executors;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
+import java.util.stream.Collectors;
+import java.util.stream.IntStream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.EnumSource;
@@ -200,17 +201,15 @@ class MySqlTest {
     @Test
     void transactionThatAnotherErrorHasRolledBackIsStillPending() throws Exception {
         try (var rows = new Items(Items.Driver.MARIADB, Items.PROXY, 1); var connection = rows.begin()) {
-            assumeTrue(rows.directly("SHOW VARIABLES LIKE 'innodb_snapshot_isolation'") != null);
-            rows.directly("INSERT INTO item (name) VALUES ('a')");
-            rows.run(connection, "SET innodb_snapshot_isolation = ON");
+            rows.directly("INSERT INTO item (name) VALUES " + IntStream.range(0, 10_001)
+                    .mapToObj(number -> "('" + number + "')").collect(Collectors.joining(",")));
             Support.assertRollsBack("still open", () -> {
-                rows.run(connection, "SELECT count(*) FROM item");
                 rows.add(connection, "lost");
-                rows.directly("UPDATE item SET name = 'b' WHERE id = 1");
-                assertEquals(1020, assertThrows(SQLException.class,
-                        () -> rows.run(connection, "DELETE FROM item WHERE id = 1")).getErrorCode());
+                assertEquals("54000", assertThrows(SQLException.class,
+                        () -> rows.run(connection, "DELETE FROM item")).getSQLState());
             });
-            rows.expect("b");
+            rows.directly("DELETE FROM item WHERE name <> 'lost' AND name <> '0'");
+            rows.expect("0");
         }
     }
 

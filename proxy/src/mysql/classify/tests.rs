@@ -9,7 +9,16 @@ fn session(autocommits: bool, changes_settings: bool) -> Kind {
     Kind::Set(Set {
         autocommits,
         changes_settings,
-        expressions: Vec::new(),
+        ..Set::default()
+    })
+}
+
+fn several(autocommits: bool, changes_settings: bool) -> Kind {
+    Kind::Set(Set {
+        autocommits,
+        changes_settings,
+        has_several: true,
+        ..Set::default()
     })
 }
 
@@ -26,16 +35,16 @@ fn statements_that_control_transactions_are_recognized_in_all_spellings() {
         ("set autocommit=0", session(false, false)),
         (
             "SET @password = 1, @@SESSION.`autocommit` := 'ON'",
-            session(true, false),
+            several(true, false),
         ),
         (
             "SET SESSION sql_select_limit = DEFAULT",
             session(false, false),
         ),
-        ("SET NAMES utf8mb4, autocommit = true", session(true, true)),
+        ("SET NAMES utf8mb4, autocommit = true", several(true, true)),
         (
             "SET TRANSACTION ISOLATION LEVEL READ COMMITTED, READ ONLY",
-            session(false, true),
+            several(false, true),
         ),
         ("((SELECT 1))", Kind::Query),
         (
@@ -62,6 +71,11 @@ fn statements_that_may_commit_implicitly_are_never_taken_for_harmless_ones() {
     for sql in [
         "BEGIN NOT ATOMIC DELETE FROM t",
         "START SLAVE",
+        "START TRANSACTION ISOLATION LEVEL SERIALIZABLE",
+        "START TRANSACTION READ ONLY, READ WRITE",
+        "COMMIT TRANSACTION",
+        "COMMIT AND CHAIN RELEASE",
+        "ROLLBACK SAVEPOINT a",
         "SET PASSWORD = 'a'",
         "SET @a = 1, GLOBAL read_only = 1",
         "SET @@global.read_only = 1",
@@ -94,6 +108,21 @@ fn text_is_split_at_semicolons_and_limits_are_split_off() {
         ("sql_select_limit", "2".to_owned()),
     ];
     assert_eq!(second.limits, limits);
+}
+
+#[test]
+fn temporary_tables_are_named() {
+    for (sql, name) in [
+        ("CREATE TEMPORARY TABLE a(b int)", Some("a")),
+        (
+            "create or replace temporary table if not exists d.`a b` LIKE c",
+            Some("a b"),
+        ),
+        ("CREATE TABLE a (temporary int)", None),
+    ] {
+        let pieces = classify(sql).expect("it is well formed");
+        assert_eq!(pieces[0].temporary_table.as_deref(), name, "{sql}");
+    }
 }
 
 #[test]

@@ -52,7 +52,7 @@ impl Session<'_> {
 
     pub(super) async fn current_database(&mut self) -> Result<Option<String>, Failure> {
         if self.database.is_none() {
-            self.database = Some(self.server.database().await?);
+            self.database = Some(self.server.value("DATABASE()").await?);
         }
         Ok(self.database.clone().flatten())
     }
@@ -176,6 +176,13 @@ impl Session<'_> {
             )
             .into());
         }
+        match self.check_temporary_tables(sql).await {
+            Err(Failure::Statement(_)) if self.scope == Scope::Local => {
+                self.has_plain_work = true;
+                return Ok(false);
+            }
+            checked => checked?,
+        }
         let parameters = self.parameters(request)?;
         let work = self.work(sql, parameters.as_deref()).await?;
         let is_open = work.is_in_transaction || !work.autocommits;
@@ -184,7 +191,8 @@ impl Session<'_> {
         })
         .await?;
         let ran = lend!(self, loan => loan.run(work));
-        let is_refused = |error: &Error| error.state == "0A000";
+        let is_refused =
+            |error: &Error| error.is_own() && ["0A000", "42S02"].contains(&&*error.state);
         let is_relayed = self.scope == Scope::Local
             && matches!(&ran, Err(Failure::Statement(e)) if is_refused(e));
         let has_run = !matches!(&ran, Err(Failure::Statement(error)) if !error.is_own());
@@ -370,6 +378,10 @@ impl Session<'_> {
         let is_checked = |scope| matches!(scope, Scope::Global(_) | Scope::Closed);
         if self.has_plain_work && is_checked(scope) && self.server.is_in_transaction().await? {
             return Err(has_written("its XID").into());
+        }
+        if self.remnants.has_locked_tables && is_checked(scope) {
+            let message = "a session with locked tables cannot set an XID; UNLOCK TABLES first";
+            return Err(Error::unsupported(message).into());
         }
         self.leave_branch("its XID").await?;
         if let Served::Many(_) = self.shared.served {

@@ -89,7 +89,11 @@ impl Session<'_> {
         if request.id.is_none() {
             self.announce(&request.sql).await?;
         }
-        if self.scope == Scope::Plain && self.aborted.is_none() {
+        if !self.prepared.is_empty() {
+            self.before_switch(request).await?;
+        }
+        let is_unchecked = self.scope == Scope::Plain || self.remnants.has_locked_tables;
+        if is_unchecked && self.aborted.is_none() {
             self.warnings.clear();
             return self.unchecked(request).await;
         }
@@ -158,20 +162,33 @@ impl Session<'_> {
         self.relay(&command, request.added).await
     }
 
+    pub(super) fn may_be_several(&self, request: &Request) -> bool {
+        let sql = request.sql.trim_ascii_end();
+        request.id.is_none()
+            && self.server.capabilities.has_multi_statements
+            && sql.strip_suffix(b";").unwrap_or(sql).contains(&b';')
+    }
+
     /// Relays a text that need not be understood, and notes what it may have changed.
     async fn unchecked(&mut self, request: &mut Request) -> Result<(), Failure> {
         let (sql, word) = (&request.sql, first_word(&request.sql));
         let requires = self.shared.requires_transaction && self.scope == Scope::Plain;
-        let may_be_several = request.id.is_none()
-            && self.server.capabilities.has_multi_statements
-            && sql.contains(&b';');
+        let may_be_several = self.may_be_several(request);
         let first = Kind::of_word(word);
         let is_enough =
             !may_be_several && (first == Kind::Write || word.eq_ignore_ascii_case("select"));
         let is_worth_reading = !is_enough && (requires || sql.len() < LONG_TEXT_BYTES);
         let pieces = is_worth_reading.then(|| read(sql, self.ansi_quotes.unwrap_or_default()));
         let kinds = match pieces {
-            Some(Ok((_, pieces))) => pieces.into_iter().map(|piece| piece.kind).collect(),
+            Some(Ok((_, mut pieces))) => {
+                for name in pieces
+                    .iter_mut()
+                    .filter_map(|piece| piece.temporary_table.take())
+                {
+                    self.remnants.note_temporary_table(name);
+                }
+                pieces.into_iter().map(|piece| piece.kind).collect()
+            }
             // What follows the first statement is unknown.
             _ if may_be_several => vec![first, Kind::Other("EXECUTE".to_owned())],
             _ => vec![first],
@@ -202,7 +219,11 @@ impl Session<'_> {
             // It is unknown how far the text ran.
             self.has_plain_work |= had_plain_work || kinds.len() > 1;
         }
+        let is_alone = kinds.len() == 1;
         for kind in kinds {
+            if response.error.is_none() || !is_alone {
+                self.remnants.note(&kind, response.error.is_some());
+            }
             match kind {
                 Kind::Kill(id) if response.error.is_none() => {
                     self.shared.clients.cancels.cancel(&id.to_le_bytes());
@@ -247,13 +268,20 @@ impl Session<'_> {
         }
         // The client must still be able to correct its settings. Only a backslash could make the
         // server split the text differently.
+        let sets_mode = unfit.is_some() && sql.contains("sql_mode");
         let needs_agent = |piece: &Piece| match &piece.kind {
-            Kind::Set(set) => !set.expressions.is_empty() && !sql.contains("sql_mode"),
+            Kind::Set(set) => !set.expressions.is_empty() && !sets_mode,
             kind => matches!(kind, Kind::Query | Kind::Write),
         };
         let is_unsafe = || request.sql.contains(&b'\\') || pieces.iter().any(needs_agent);
         if let Some(error) = unfit.filter(|_| is_unsafe()) {
             return Err(error.into());
+        }
+        if pieces.iter().any(needs_agent) {
+            match self.check_origin(request).await {
+                Err(Failure::Statement(_)) if is_local => return self.unchecked(request).await,
+                checked => checked?,
+            }
         }
         match &pieces[..] {
             [piece]
@@ -379,6 +407,10 @@ impl Session<'_> {
             }
         }
         if set.autocommits && self.server.flags().await? & status::AUTOCOMMIT == 0 {
+            if set.has_several {
+                self.leave_branch("autocommit together with other variables")
+                    .await?;
+            }
             self.commit().await?;
         }
         if set.changes_settings {

@@ -96,7 +96,7 @@ impl Login {
     /// Reads a login, and prepares it for a server that is reached with or without TLS.
     ///
     /// # Errors
-    /// If the packet is not a login of protocol 4.1, or insists on a hidden capability.
+    /// If the packet is not a login of protocol 4.1.
     pub fn read(packet: &[u8], greeting: &Greeting, uses_tls: bool) -> Result<Self, Malformed> {
         let mut fields = Fields(packet);
         let (wanted, _, extended) = (fields.u32()?, fields.bytes(24)?, fields.u32()?);

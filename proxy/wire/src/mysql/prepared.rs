@@ -25,6 +25,8 @@ pub type Parameter = ([u8; 2], Option<Bytes>);
 pub struct Prepared {
     /// The statement's text.
     pub sql: Bytes,
+    /// The database and the `sql_mode` in which it was prepared, if the session's may have changed.
+    pub origin: Option<Bytes>,
     parameters: usize,
     /// The client sends types only when they change.
     types: Vec<u8>,
@@ -51,7 +53,8 @@ impl Prepared {
     /// Holds a COM_STMT_SEND_LONG_DATA back until the execution, or drops one that is `None`
     /// because it was too long. It has no response, so the execution reports that.
     pub fn hold(&mut self, command: Option<Bytes>) {
-        let length = command.as_ref().map_or(usize::MAX, Bytes::len);
+        let cost = |command: &Bytes| command.len() + 2 * size_of::<Bytes>();
+        let length = command.as_ref().map_or(usize::MAX, cost);
         self.long_bytes = self.long_bytes.saturating_add(length);
         match command {
             // A copy, so that the command does not keep the connection's whole buffer alive.
@@ -59,6 +62,15 @@ impl Prepared {
                 self.long_data.push(Bytes::copy_from_slice(&command));
             }
             _ => self.long_data.clear(),
+        }
+    }
+
+    /// How much memory the long data takes.
+    #[must_use]
+    pub fn held_bytes(&self) -> usize {
+        match self.long_data.is_empty() {
+            true => 0,
+            false => self.long_bytes,
         }
     }
 
@@ -77,7 +89,7 @@ impl Prepared {
     fn read<'a>(&mut self, execute: &'a [u8]) -> Result<(&'a [u8], Fields<'a>), Error> {
         if self.long_bytes > MAX_STATEMENT_BYTES {
             return Err(Error::too_large(format!(
-                "a statement's long data is above the limit of {MAX_STATEMENT_BYTES} bytes while \
+                "the session's long data is above the limit of {MAX_STATEMENT_BYTES} bytes while \
                  accede.xid is set; write smaller values"
             )));
         }

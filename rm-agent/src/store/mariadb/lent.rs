@@ -72,8 +72,8 @@ pub struct Loan {
     branch: Option<AtConnection>,
     reads: reads::EarlyReads,
     notes: Arc<AnswerNotes>,
-    /// The `sql_mode` under which the agent's statements were prepared.
-    sql_mode: String,
+    /// The settings under which the agent's statements were prepared.
+    settings: settings::Settings,
 }
 
 impl Drop for Loan {
@@ -117,7 +117,7 @@ impl Loan {
             branch: None,
             reads: reads::EarlyReads::default(),
             notes: Arc::new(AnswerNotes::new(counts_found_rows)),
-            sql_mode: String::new(),
+            settings: settings::Settings::default(),
         })
     }
 
@@ -167,12 +167,12 @@ impl Loan {
             Some(open) => &mut open.pooled,
             None => &mut self.pooled,
         };
-        let sql_mode = settings::check(pooled.get(), self.pool.database()).await?;
-        if sql_mode != self.sql_mode {
+        let settings = settings::check(pooled.get(), self.pool.database()).await?;
+        if settings.sql_mode != self.settings.sql_mode {
             pooled.get().clear_cached_statements().await?;
-            self.sql_mode = sql_mode;
         }
-        Ok(self.sql_mode.contains("ANSI_QUOTES"))
+        self.settings = settings;
+        Ok(self.settings.sql_mode.contains("ANSI_QUOTES"))
     }
 
     /// Whether a statement neither writes nor locks, so that the proxy can relay it.
@@ -190,6 +190,7 @@ impl Loan {
     /// # Errors
     /// The server's or the agent's. After a retryable one, the caller must roll back.
     pub async fn run(&mut self, work: Work<'_>) -> Result<Answer, sqlx::Error> {
+        self.settings.admit(work.sql)?;
         let arguments = work.parameters.map(parameter::arguments).transpose()?;
         let statement = Statement::lent(work.sql, arguments, self.notes());
         if let Some(command) = self.earlier_savepoint(work.sql) {
@@ -253,6 +254,7 @@ impl Loan {
         )
         .await?;
         if rolls_back {
+            self.keep_reads();
             self.abandon();
         }
         Ok(Answer::default())
@@ -281,6 +283,7 @@ impl Loan {
         self.notes.mark_next(false);
         // A refused statement has begun nothing, and the session may change before the next one.
         if open.state == State::Idle {
+            self.keep_reads();
             self.take_back();
         }
         let mut answer = std::mem::take(&mut *self.notes.answer.lock());
@@ -319,6 +322,7 @@ impl Loan {
         if let Some(error) = self.failure() {
             return Err(error.into());
         }
+        self.keep_reads();
         if let Some(open) = &mut self.branch {
             open.pooled.session().lent = Some(Extent::PART);
         }

@@ -6,6 +6,7 @@ mod isolation;
 mod kills;
 mod login;
 mod relay;
+mod remnants;
 mod transactions;
 
 use accede_proto::Xid;

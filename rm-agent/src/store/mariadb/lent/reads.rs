@@ -11,10 +11,10 @@ use crate::store::reads::Basis;
 pub(super) struct EarlyReads(Option<(Xid, Basis)>);
 
 impl EarlyReads {
-    /// Removes the reads, and returns them if they were made under this XID.
+    /// Takes the reads, if they were made under this XID.
     pub(super) fn take(&mut self, xid: Option<Xid>) -> Option<Basis> {
-        let (reader, basis) = self.0.take()?;
-        (xid == Some(reader)).then_some(basis)
+        let taken = self.0.take_if(|(reader, _)| xid == Some(*reader));
+        taken.map(|(_, basis)| basis)
     }
 }
 
@@ -43,6 +43,16 @@ impl Loan {
         };
         let sql = AssertSqlSafe(work.sql).into_sql_str();
         self.pool.before_read(xid, basis, Some(&sql)).await
+    }
+
+    /// Precedes the end of a branch whose transaction goes on. Its next branch builds on the same
+    /// reads.
+    pub(super) fn keep_reads(&mut self) {
+        if let Some(branch) = self.branch.as_mut().and_then(|open| open.branch.as_mut())
+            && let Some(xid) = branch.xid
+        {
+            self.reads = EarlyReads(Some((xid, std::mem::take(&mut branch.basis))));
+        }
     }
 
     /// Follows each BEGIN, COMMIT or ROLLBACK that the proxy relays. A retry of the next transaction

@@ -59,11 +59,6 @@ async fn aggregating_read_waits_for_the_rows_that_its_result_depends_on() {
         ),
         ("SELECT MAX(id) FROM entry WHERE account = ? {}", &[2], None),
         (
-            "SELECT (SELECT COUNT(*) FROM account) FROM entry ORDER BY id LIMIT 1 {}",
-            &[],
-            Some(3),
-        ),
-        (
             "SELECT MIN(id) FROM entry WHERE account = ? {}",
             &[2],
             Some(3),
@@ -155,6 +150,15 @@ async fn aggregating_read_waits_for_the_rows_that_its_result_depends_on() {
             assert_eq!(read(&f.pool, &sql, values).await, expected, "{sql}");
         }
     }
+}
+
+#[tokio::test]
+async fn aggregate_in_a_subquery_does_not_lock_the_rows_beyond_the_limit() {
+    let f = Fixture::new(SCHEMA).await;
+    let last = "UPDATE entry SET amount = 0 WHERE id = 6";
+    f.branch(xid(1), &[last]).await.expect("it runs");
+    let first = "SELECT (SELECT COUNT(*) FROM account) FROM entry ORDER BY id LIMIT 1 FOR UPDATE";
+    f.branch(xid(2), &[first]).await.expect("its row is free");
 }
 
 #[tokio::test]

@@ -162,6 +162,11 @@ const READ_PREPARED: &str = "SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED; S
 async fn tables_that_depend_on_the_time_zone_are_changed_only_in_utc() {
     let f = fixture("").await;
     let key = "PRIMARY KEY (id)";
+    // Each server refuses the other's function.
+    let unix_time = match server::is_mysql() {
+        true => "YEAR(FROM_UNIXTIME(v))",
+        false => "UNIX_TIMESTAMP(made)",
+    };
     let mut cases = vec![
         (
             "PRIMARY KEY (id, at)".to_owned(),
@@ -186,8 +191,8 @@ async fn tables_that_depend_on_the_time_zone_are_changed_only_in_utc() {
         ),
         (format!("flat INT AS (GREATEST(v, 0)) STORED, {key}"), None),
         (
-            format!("day DATE AS (DATE(FROM_UNIXTIME(v))) STORED, {key}"),
-            Some("column day"),
+            format!("made DATETIME, unix BIGINT AS ({unix_time}) STORED, {key}"),
+            Some("column unix"),
         ),
         (
             format!("CONSTRAINT early CHECK (HOUR(at) < 24), {key}"),

@@ -62,6 +62,33 @@ async fn ordinary_write_that_times_out_fails_alone() -> Result<()> {
 }
 
 #[tokio::test]
+async fn reads_outlast_a_branch_that_ends_inside_its_transaction() -> Result<()> {
+    let f = Fixture::new(&[]).await?;
+    let detours: [&[&str]; 3] = [
+        &[
+            "SAVEPOINT a",
+            "INSERT INTO part VALUES (1, 1)",
+            "ROLLBACK TO a",
+        ],
+        &["DELETE FROM missing"],
+        &["SELECT * FROM part FOR UPDATE", "SET time_zone = '+01:00'"],
+    ];
+    for detour in detours {
+        let (holder, mut client) = (f.undecided().await?, f.client_in(f.begin().await?).await?);
+        // Where it exists, MariaDB's snapshot isolation would notice the undo by itself.
+        client.query("SET innodb_snapshot_isolation = OFF").await?;
+        client.ok(&["BEGIN", "SELECT * FROM stock"]).await?;
+        f.roll_back(holder).await?;
+        for sql in detour {
+            client.query(sql).await?;
+        }
+        client.run(TAKE).await?;
+        client.fails("COMMIT", 1213).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn conflict_is_retryable_only_if_nothing_of_its_text_has_committed() -> Result<()> {
     let f = Fixture::new(&[]).await?;
     for (start, number) in [("BEGIN", 1213), ("SELECT 1", 1180)] {

@@ -14,11 +14,7 @@ async fn every_way_to_commit_writes_an_undo_record() -> Result<()> {
         &["BEGIN", TAKE, "COMMIT WORK"],
         &["BEGIN", TAKE, "START TRANSACTION", TAKE, "ROLLBACK"],
         &["BEGIN", TAKE, "COMMIT AND CHAIN", TAKE, "ROLLBACK"],
-        &[
-            "SET autocommit = 0",
-            TAKE,
-            "SET @a = 1, @@session.autocommit = ON",
-        ],
+        &["SET autocommit = 0", TAKE, "SET @@session.autocommit = ON"],
         &["BEGIN", TAKE, "SET autocommit = 0", "SET autocommit = 1"],
         &[&format!("BEGIN; {TAKE}; COMMIT; BEGIN; {TAKE}; ROLLBACK")],
     ];
@@ -61,6 +57,9 @@ async fn whatever_would_commit_implicitly_or_write_unseen_is_refused() -> Result
         "CALL commits()",
         "EXECUTE hidden",
         "XA START 'a'",
+        "COMMIT TRANSACTION",
+        "START TRANSACTION ISOLATION LEVEL SERIALIZABLE",
+        "ROLLBACK SAVEPOINT a",
         "/*!40101 COMMIT */",
         "SELECT 1; DROP TABLE part",
         "BEGIN NOT ATOMIC COMMIT; END",
@@ -86,6 +85,11 @@ async fn whatever_would_commit_implicitly_or_write_unseen_is_refused() -> Result
             Some(1235)
         );
     }
+    client.ok(&["DO 1", "SET autocommit = 0"]).await?;
+    client
+        .fails("SET autocommit = 1, sql_select_limit = 'x'", 1235)
+        .await?;
+    client.fails("DELETE FROM missing", 1146).await?;
     assert_eq!(client.value("SELECT count FROM stock").await?, "99");
     client.run("ROLLBACK").await?;
     assert_eq!(f.rows().await?, before);
@@ -286,7 +290,7 @@ async fn required_transaction_refuses_writes_without_an_xid() -> Result<()> {
     let mut client = f.client_with(MULTI_STATEMENTS).await?;
     client
         .ok(&[
-            "/*!40101 SET NAMES utf8mb4 */",
+            "/*!40101 SET NAMES utf8mb4 */;",
             "SELECT 1; SELECT 2",
             "CREATE TABLE t (a int)",
         ])
@@ -296,6 +300,7 @@ async fn required_transaction_refuses_writes_without_an_xid() -> Result<()> {
         "SELECT 1; DELETE FROM part",
         "/*!40101 DELETE FROM part */",
         "TRUNCATE part",
+        "IF 1 THEN DELETE FROM part; END IF",
     ] {
         assert!(
             client

@@ -141,7 +141,9 @@ impl<const AS_TEXT: bool> Proxied<AS_TEXT> {
         let is_right = match (&proxied, in_shadow) {
             (_, None) => number(&proxied) == Some(UNSUPPORTED),
             (Ok(one), Some(Ok(other))) => in_branch.is_ok() && one == other,
-            (Err(_), Some(direct)) if number(&proxied) == number(direct) => in_branch.is_err(),
+            (Err(_), Some(direct)) if number(&proxied) == number(direct) => {
+                Databases::may_fail(in_branch, direct) || in_branch.is_err()
+            }
             // The proxy may differ from the server only where the library does, and in the same way.
             _ => {
                 proxied.is_ok() == in_branch.is_ok()
@@ -241,7 +243,7 @@ impl<const AS_TEXT: bool> World for Proxied<AS_TEXT> {
     }
 
     async fn run(tx: &mut AtTransaction, statement: &Statement) -> StatementResult<Value> {
-        Databases::run(tx, statement).await
+        effect(tx, statement, AS_TEXT).await
     }
 
     async fn run_in_shadow(&mut self, statement: &Statement) -> StatementResult<Value> {
