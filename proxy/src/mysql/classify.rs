@@ -47,6 +47,9 @@ const HARMLESS: &[&str] = &[
     "net_write_timeout",
 ];
 
+/// A variable and its value.
+type Limit = (&'static str, String);
+
 /// One statement of a text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Piece {
@@ -55,7 +58,7 @@ pub(super) struct Piece {
     /// Where it starts without MariaDB's `SET STATEMENT … FOR`.
     pub(super) start: usize,
     /// The variables and values of that prefix.
-    pub(super) limits: Vec<(&'static str, String)>,
+    pub(super) limits: Vec<Limit>,
     /// The name of the temporary table that it creates.
     pub(super) temporary_table: Option<String>,
     pub(super) kind: Kind,
@@ -243,9 +246,7 @@ fn temporary_table(items: &[Item<'_>]) -> Option<String> {
 }
 
 /// Splits off the prefix by which MariaDB's drivers give a statement a timeout or a row limit.
-fn split_limits<'i, 'a>(
-    items: &'i [Item<'a>],
-) -> Option<(Vec<(&'static str, String)>, &'i [Item<'a>])> {
+fn split_limits<'i, 'a>(items: &'i [Item<'a>]) -> Option<(Vec<Limit>, &'i [Item<'a>])> {
     let [set, statement, rest @ ..] = items else {
         return None;
     };

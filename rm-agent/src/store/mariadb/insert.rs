@@ -154,7 +154,7 @@ impl InsertPlan {
         }
         let images = match info.server {
             // RETURNING would show only the view's columns.
-            _ if view.is_some() => Images::ByKey(ByKey::new(&sql, write, parts, info)?),
+            _ if view.is_some() => Images::ByKey(ByKey::new(&sql, write, parts, info)?.for_view()?),
             Server::MariaDb => Images::on_mariadb(&sql, write, parts, info)?,
             Server::MySql => Images::on_mysql(&sql, write, parts, info)?,
         };

@@ -277,6 +277,17 @@ impl ByKey {
         })
     }
 
+    /// MySQL takes no view to be updatable in a statement that assigns a variable.
+    pub(super) fn for_view(self) -> Result<Self, Error> {
+        if self.rows.kept.is_empty() {
+            return Ok(self);
+        }
+        Err(refuse(
+            "it inserts through a view, and a key's value is an expression",
+            "pass it as a parameter, or insert into the table",
+        ))
+    }
+
     pub(super) async fn run(
         &self,
         connection: &mut MySqlConnection,

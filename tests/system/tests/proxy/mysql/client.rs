@@ -56,6 +56,12 @@ pub(super) fn string(value: &[u8]) -> Parameter {
 impl Client {
     /// Logs in as root, who has no password.
     pub(super) async fn connect(port: u16, database: &str, capabilities: u32) -> Result<Self> {
+        let login = format!("root\0\0{database}\0mysql_native_password\0");
+        Self::log_in(port, capabilities, &login).await
+    }
+
+    /// `rest` holds the user, the answer to the challenge, the database and the plugin.
+    pub(super) async fn log_in(port: u16, capabilities: u32, rest: &str) -> Result<Self> {
         let mut client = Self {
             stream: TcpStream::connect(("127.0.0.1", port)).await?,
             input: BytesMut::new(),
@@ -80,7 +86,6 @@ impl Client {
             &EXTENDED.to_le_bytes(),
         ]
         .concat();
-        let rest = format!("root\0\0{database}\0mysql_native_password\0");
         client.write(&[&head, rest.as_bytes()].concat()).await?;
         client.finish_login().await?;
         Ok(client)

@@ -151,5 +151,13 @@ async fn listener_beyond_loopback_needs_tls_and_a_password() -> Result<()> {
     assert!(mariadb(&format!("{tcp} --skip-ssl {app}"), CIPHER)?.contains("requires TLS"));
     assert!(mariadb(&format!("{tcp} --ssl -uroot"), CIPHER)?.contains("without a password"));
     assert!(mariadb(&format!("{tcp} --ssl {app}"), CIPHER)?.contains("TLSv1.3"));
+
+    let port = free_port();
+    let everywhere = format!("0.0.0.0:{port}");
+    let flags = ["--insecure", "--listen", &everywhere];
+    let _insecure = processes.proxy_to(&url, &flags).await?;
+    // The server ignores this answer, and asks again for its own plugin.
+    let junk = Client::log_in(port, 0, "root\0\x02xy\0unknown_plugin\0").await;
+    assert!(junk.is_err_and(|error| error.to_string().contains("without a password")));
     Ok(())
 }

@@ -97,6 +97,34 @@ async fn damaged_packets_get_errors_and_cost_other_clients_nothing() -> Result<(
 }
 
 #[tokio::test]
+async fn long_data_is_limited_for_the_whole_session() -> Result<()> {
+    let f = Fixture::new(&[]).await?;
+    let mut client = f.client_in(f.begin().await?).await?;
+    let mut last = 0;
+    for _ in 0..6 {
+        last = client.prepare("UPDATE item SET data = ?").await?;
+        let head = [
+            &[command::STMT_SEND_LONG_DATA][..],
+            &last.to_le_bytes(),
+            &[0, 0],
+        ];
+        client
+            .send(&[head.concat(), vec![0; 15 << 20]].concat())
+            .await?;
+    }
+    let answer = client
+        .execute(last, &[(0xfc, Some(Vec::new()))], true)
+        .await?;
+    assert!(
+        answer
+            .error
+            .is_some_and(|error| error.message.contains("long data"))
+    );
+    client.run(TAKE).await?;
+    Ok(())
+}
+
+#[tokio::test]
 async fn sessions_end_together_and_clients_above_the_limit_are_refused() -> Result<()> {
     let f = Fixture::new(&["--max-connections", "1"]).await?;
     let mut client = f.client_in("").await?;

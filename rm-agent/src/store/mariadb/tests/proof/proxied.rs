@@ -140,7 +140,13 @@ impl<const AS_TEXT: bool> Proxied<AS_TEXT> {
         let number = |result: &StatementResult<Value>| result.as_ref().err().and_then(error_number);
         let is_right = match (&proxied, in_shadow) {
             (_, None) => number(&proxied) == Some(UNSUPPORTED),
-            (Ok(one), Some(Ok(other))) => in_branch.is_ok() && one == other,
+            (Ok(one), Some(Ok(other))) => {
+                // MariaDB counts a row as written if it only differs in the bytes behind a NULL.
+                let is_overcounted = statement.sql.ends_with("= NULL")
+                    && one.affected < other.affected
+                    && Databases::is_alike(&statement.sql, one, other);
+                in_branch.is_ok() && (one == other || is_overcounted)
+            }
             (Err(_), Some(direct)) if number(&proxied) == number(direct) => {
                 Databases::may_fail(in_branch, direct) || in_branch.is_err()
             }
