@@ -1,7 +1,11 @@
 //! Rewrites the agent's advice, which names the Rust API, for users of the proxy on MySQL.
 
 /// The proxy has no XA mode there.
-const REPLACEMENTS: [(&str, &str); 8] = [
+const REPLACEMENTS: [(&str, &str); 9] = [
+    (
+        "call rows_affected() on the statement's result",
+        "use the row count that the driver reports",
+    ),
     (
         "in Rust, send messages with `publish`, so that they wait for the global decision; \
          otherwise, send them after the global transaction",

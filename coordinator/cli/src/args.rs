@@ -130,7 +130,7 @@ Examples:
     /// Inspect and repair waiting messages, in the coordinator or in a database.
     #[command(subcommand)]
     Message(Message),
-    /// Let services in any language use AT or XA, by relaying their PostgreSQL connections.
+    /// Let services in any language use AT or XA, by relaying their database connections.
     Proxy(Box<Proxy>),
     /// Send the outbox messages of a database whose services have no agent.
     Relay(Relay),

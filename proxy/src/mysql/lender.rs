@@ -196,7 +196,7 @@ impl Pipe {
             _ => {}
         }
         let is_kept = shape == Shape::Results && self.notes.take_mark();
-        let mut response = Response::new(shape);
+        let mut response = server.response(shape);
         server.start(&request).await?;
         let parts = read_response(server, &mut response).await?;
         self.statements.extend(response.prepared.map(|(id, _)| id));
@@ -272,7 +272,7 @@ async fn read_response(
         bytes += whole.as_ref().map_or(MAX_RESPONSE.0, Bytes::len);
         fits &= bytes < MAX_RESPONSE.0 && parts.len() < MAX_RESPONSE.1;
         match whole.filter(|_| fits) {
-            Some(whole) => parts.push((part, whole)),
+            Some(whole) => response.keep(part, whole, &mut parts),
             None => parts = Vec::new(),
         }
     }

@@ -140,6 +140,10 @@ impl Server {
         self.link.send([command]).await
     }
 
+    pub(super) fn response(&self, shape: Shape) -> Response {
+        Response::new(shape, self.capabilities.deprecates_eof)
+    }
+
     /// Takes the session's status from a finished response.
     pub(super) fn note(&mut self, response: &Response) {
         if response.error.is_some() || response.status.is_some() {
@@ -149,12 +153,13 @@ impl Server {
 
     /// Runs one of the proxy's own commands, whose response is short.
     pub(super) async fn request(&mut self, command: &[u8]) -> Result<Vec<(Part, Bytes)>, Failure> {
-        let mut response = Response::new(Shape::of(command).ok_or(Malformed)?);
+        let mut response = self.response(Shape::of(command).ok_or(Malformed)?);
         self.start(command).await?;
         let mut parts = Vec::new();
         while !response.is_done() {
             let packet = self.link.frame().await?;
-            parts.push((response.advance(&packet)?, packet));
+            let part = response.advance(&packet)?;
+            response.keep(part, packet, &mut parts);
         }
         self.note(&response);
         Error::of(&parts).map_or(Ok(parts), |error| Err(error.into()))

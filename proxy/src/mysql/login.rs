@@ -3,7 +3,7 @@
 use std::{io, time::Duration};
 
 use accede_proxy_wire::mysql::{
-    Error, Malformed, Response, Shape,
+    Error, Malformed, Shape,
     handshake::{self, Greeting, Login},
     packet::{self, HEADER_BYTES},
 };
@@ -188,7 +188,7 @@ pub(super) async fn authenticate(
         }
         client.send([&packet]).await?;
         if is_accepted || packet.first() == Some(&0xff) {
-            let mut response = Response::new(Shape::One);
+            let mut response = server.response(Shape::One);
             response.advance(&packet)?;
             server.note(&response);
             return Ok(is_accepted);

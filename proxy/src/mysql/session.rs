@@ -50,6 +50,8 @@ pub(super) struct Session<'a> {
     /// Why the transaction was rolled back, if the client was told only of a failed statement. What
     /// it sends next must not commit without the rest, so it fails until the client's own ROLLBACK.
     aborted: Option<String>,
+    /// The agent has run the latest statement, and others after it.
+    follows_agent: bool,
     /// The response to SHOW WARNINGS, if the agent has run the latest statement.
     warnings: Vec<(Part, Bytes)>,
 }
@@ -74,6 +76,7 @@ impl<'a> Session<'a> {
             remnants: Remnants::default(),
             has_plain_work: false,
             aborted: None,
+            follows_agent: false,
             warnings: Vec::new(),
         }
     }
@@ -293,7 +296,7 @@ impl<'a> Session<'a> {
 
     /// Passes a response on as it arrives, in constant memory.
     async fn relay_response(&mut self, shape: Shape, added: u16) -> Result<Response, Failure> {
-        let mut response = Response::new(shape);
+        let mut response = self.server.response(shape);
         while !response.is_done() {
             let (client, server) = (&mut *self.client, &mut self.server.link);
             let ready = response.scan(&mut server.input, &mut client.sequence, added)?;

@@ -1,7 +1,7 @@
 //! The protocol of MySQL and MariaDB, as far as a relay must know it. No value is decoded.
 //!
-//! The proxy hides the capabilities that would change the shape of packets, so every result set
-//! ends with an EOF packet, and nothing is compressed.
+//! The proxy hides the capabilities that would change the shape of packets, such as compression. It
+//! keeps `DEPRECATE_EOF`, because some drivers silently lose rows without it.
 
 pub mod answer;
 mod error;
@@ -48,6 +48,7 @@ pub mod status {
     pub const CURSOR_EXISTS: u16 = 0x0040;
     pub const NO_BACKSLASH_ESCAPES: u16 = 0x0200;
     pub const IN_READ_ONLY_TRANSACTION: u16 = 0x2000;
+    pub const SESSION_STATE_CHANGED: u16 = 0x4000;
     pub const ANSI_QUOTES: u16 = 0x8000;
 
     /// The flags that outlast a statement. Drivers escape strings according to them.

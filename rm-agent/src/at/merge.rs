@@ -3,8 +3,24 @@
 use super::{
     codec::{UndoColumn, UndoRow},
     escrow::without_deltas,
-    image::RowImage,
+    image::{RowImage, Value},
+    mysql::{json, types::Class},
 };
+
+/// Whether two values of a column are equal, as far as an undo can restore them.
+fn is_same(column: &UndoColumn, one: &Value, other: &Value) -> bool {
+    one == other
+        || column.type_oid == Class::Json as u32
+            && matches!((one, other), (Some(one), Some(other)) if json::is_same(one, other))
+}
+
+fn is_same_row(columns: &[UndoColumn], one: Option<&RowImage>, other: Option<&RowImage>) -> bool {
+    one == other
+        || one.zip(other).is_some_and(|(one, other)| {
+            let mut values = columns.iter().zip(one.values.iter().zip(&other.values));
+            values.all(|(column, (one, other))| is_same(column, one, other))
+        })
+}
 
 /// The state to which an undo must bring a row.
 #[derive(Debug, PartialEq, Eq)]
@@ -31,7 +47,7 @@ impl UndoTarget {
         if current == row.before.as_ref() && !row.escrow {
             return None;
         }
-        let mut clean = !row.escrow && current == row.after.as_ref();
+        let mut clean = !row.escrow && is_same_row(columns, current, row.after.as_ref());
         if let (false, Some(before), Some(after), Some(now)) =
             (clean, &row.before, &row.after, current)
         {
@@ -67,7 +83,7 @@ pub(crate) fn merge(
         let [before, after, now] = [before, after, now].map(|image| &image.values[position]);
         let value = if column.generated {
             now
-        } else if now == after {
+        } else if is_same(column, now, after) {
             before
         } else if column.merges {
             now
@@ -84,7 +100,7 @@ pub(crate) fn merge(
 pub(crate) fn is_undone(columns: &[UndoColumn], wanted: &RowImage, got: &RowImage) -> bool {
     let any_merges = columns.iter().any(|column| column.merges);
     columns.iter().enumerate().all(|(position, column)| {
-        wanted.values[position] == got.values[position]
+        is_same(column, &wanted.values[position], &got.values[position])
             || column.merges
             || column.generated && any_merges
     })

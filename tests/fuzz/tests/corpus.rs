@@ -102,7 +102,12 @@ fn mysql() {
         b"\xff\x26\x04#23000taken",
         b"\0\x07\0\0\0\x01\0\x01\0\0\0\0",
     );
-    let responses: [(&str, u8, &[&[u8]]); 7] = [
+    let responses: [(&str, u8, &[&[u8]]); 8] = [
+        (
+            "without-eof",
+            0x80,
+            &[&[1], column, b"\x01a", b"\xfe\0\0\x0a\0\0\0", ok],
+        ),
         (
             "text",
             0,

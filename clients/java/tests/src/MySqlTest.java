@@ -60,6 +60,32 @@ class MySqlTest {
 
     @ParameterizedTest
     @EnumSource
+    void preparedQueriesAndCursorsReturnTheirRows(Items.Driver driver) throws Exception {
+        try (var rows = new Items(driver, Items.PROXY, 1)) {
+            rows.pool.setJdbcUrl(driver.url(Items.PROXY) + "&useCursorFetch=true");
+            rows.directly("INSERT INTO item (name) VALUES ('a'), ('b'), ('c')");
+            Action<Exception> read = () -> {
+                for (String lock : List.of("", " FOR UPDATE")) {
+                    for (int fetchSize : List.of(0, 2)) {
+                        try (var connection = rows.source.getConnection();
+                                var query = connection.prepareStatement(rows.sql("SELECT * FROM item" + lock))) {
+                            query.setFetchSize(fetchSize);
+                            var found = new ArrayList<String>();
+                            for (var result = query.executeQuery(); result.next();) {
+                                found.add(result.getString("name"));
+                            }
+                            assertEquals(List.of("a", "b", "c"), found.stream().sorted().toList(), lock + fetchSize);
+                        }
+                    }
+                }
+            };
+            read.run();
+            ACCEDE.transaction("read", read);
+        }
+    }
+
+    @ParameterizedTest
+    @EnumSource
     void statementsCommitAndRollBackExactly(Items.Driver driver) throws Exception {
         try (var rows = new Items(driver, Items.PROXY, 1)) {
             assertTrue(rows.source.canJoin());

@@ -220,7 +220,7 @@ impl Session<'_> {
             warnings: pipe.warning_count,
             ..Correction::default()
         };
-        self.warnings = std::mem::take(&mut pipe.warnings);
+        (self.warnings, self.follows_agent) = (std::mem::take(&mut pipe.warnings), true);
         let response = pipe.take_kept();
         self.answer(&response, correction, request).await?;
         Ok(true)

@@ -71,6 +71,11 @@ fn read(sql: &[u8], ansi_quotes: bool) -> Result<(String, Vec<Piece>), accede_rm
     }
 }
 
+fn calls_row_count(sql: &[u8]) -> bool {
+    let mut places = sql.windows("row_count(".len());
+    places.any(|text| text.eq_ignore_ascii_case(b"row_count("))
+}
+
 /// The kind of a text that sets or shows `accede.xid`.
 pub(super) fn own_kind(sql: &[u8]) -> Option<Kind> {
     let word = first_word(sql);
@@ -140,6 +145,7 @@ impl Session<'_> {
         let correction = Correction {
             flags: self.server.flags().await? | request.added,
             is_binary: request.id.is_some(),
+            deprecates_eof: self.server.capabilities.deprecates_eof,
             ..correction
         };
         Ok(self.client.send(correction.apply(response)?).await?)
@@ -147,6 +153,11 @@ impl Session<'_> {
 
     /// Sends a request to the server as the client sent it, and relays the response.
     pub(super) async fn pass(&mut self, request: &mut Request) -> Result<Response, Failure> {
+        if std::mem::take(&mut self.follows_agent) && calls_row_count(&request.sql) {
+            let message = "ROW_COUNT() would count the rows of the proxy's own statements; use the \
+                           row count that the driver reports";
+            return Err(Error::unsupported(message).into());
+        }
         let mut command = request.command.clone();
         if let Some((id, statement)) = request
             .id
@@ -261,8 +272,8 @@ impl Session<'_> {
         }) = other
         {
             return Err(Error::unsupported(format!(
-                "{word} commits implicitly or cannot be undone, so it cannot run inside a global \
-                 transaction; run it outside"
+                "{word} is not supported inside a global transaction, where nothing may commit \
+                 implicitly or escape the undo; check its spelling, or run it outside"
             ))
             .into());
         }

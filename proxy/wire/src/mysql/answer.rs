@@ -17,7 +17,7 @@ pub fn ok(flags: u16) -> Vec<u8> {
     [&[0, 0, 0], &flags.to_le_bytes()[..], &[0, 0]].concat()
 }
 
-fn eof(flags: u16, warnings: u16) -> Vec<u8> {
+pub(super) fn eof(flags: u16, warnings: u16) -> Vec<u8> {
     [&[0xfe], &warnings.to_le_bytes()[..], &flags.to_le_bytes()].concat()
 }
 
@@ -62,6 +62,8 @@ pub struct Correction {
     pub flags: u16,
     /// The rows are in the binary protocol.
     pub is_binary: bool,
+    /// The client's capability.
+    pub deprecates_eof: bool,
 }
 
 impl Correction {
@@ -74,8 +76,12 @@ impl Correction {
         let columns: Vec<&Bytes> = of(Part::Column).map(|part| &part.1).collect();
         let plain = (Part::Ok, ok(0).into());
         let (part, end) = response.last().unwrap_or(&plain);
-        let mut rest = Fields(&end[status_offset(end)?..]);
-        let flags = rest.u16()? & !(status::OF_SESSION | status::MORE_RESULTS) | self.flags;
+        let mut rest = Fields(&end[status_offset(end, false)?..]);
+        let mut flags = rest.u16()? & !(status::OF_SESSION | status::MORE_RESULTS) | self.flags;
+        if *part != Part::Ok {
+            // The changes that it announces were not kept.
+            flags &= !status::SESSION_STATE_CHANGED;
+        }
         let kept = columns.len().saturating_sub(self.added_columns);
         if kept == 0 {
             let info = if *part == Part::Ok {
@@ -88,7 +94,7 @@ impl Correction {
         let mut packets = vec![Vec::new()];
         put_number(&mut packets[0], kept as u64);
         packets.extend(columns[..kept].iter().map(|column| column.to_vec()));
-        packets.push(eof(flags, 0));
+        packets.extend((!self.deprecates_eof).then(|| eof(flags, 0)));
         for (number, (_, row)) in of(Part::Row).enumerate() {
             if !self.skipped_rows.contains(&number) {
                 packets.push(match self.is_binary {
@@ -97,7 +103,15 @@ impl Correction {
                 });
             }
         }
-        packets.push(eof(flags, self.warnings));
+        packets.push(match self.deprecates_eof {
+            true => [
+                [0xfe, 0, 0].as_slice(),
+                &flags.to_le_bytes(),
+                &self.warnings.to_le_bytes(),
+            ]
+            .concat(),
+            false => eof(flags, self.warnings),
+        });
         Ok(packets)
     }
 

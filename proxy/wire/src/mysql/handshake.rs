@@ -8,10 +8,10 @@ const PROTOCOL_41: u32 = 1 << 9;
 const SSL: u32 = 1 << 11;
 const SECURE_CONNECTION: u32 = 1 << 15;
 const MULTI_STATEMENTS: u32 = 1 << 16;
+const DEPRECATE_EOF: u32 = 1 << 24;
 
-/// The capabilities that change the shape of packets: zlib, DEPRECATE_EOF, optional metadata, zstd
-/// and query attributes.
-const HIDDEN: u32 = 1 << 5 | 1 << 24 | 1 << 25 | 1 << 26 | 1 << 27;
+/// The capabilities that the proxy cannot follow: zlib, optional metadata, zstd and query attributes.
+const HIDDEN: u32 = 1 << 5 | 1 << 25 | 1 << 26 | 1 << 27;
 
 /// The only one of MariaDB's own capabilities that stays on offer. Drivers need it to recognize
 /// JSON and UUID columns.
@@ -29,6 +29,8 @@ pub struct Greeting {
     pub connection_id: u32,
     /// The server offers TLS.
     pub offers_tls: bool,
+    /// The capabilities that the client is shown.
+    shown: u32,
     offers_extended_types: bool,
 }
 
@@ -60,6 +62,7 @@ impl Greeting {
             packet,
             connection_id,
             offers_tls: offered & SSL != 0,
+            shown: u32::from_le_bytes(shown),
             offers_extended_types: offered & LONG_PASSWORD == 0 && extended != 0,
         })
     }
@@ -74,6 +77,8 @@ pub struct Capabilities {
     pub has_multi_statements: bool,
     /// Column definitions have MariaDB's additional field.
     pub has_extended_types: bool,
+    /// No EOF packet follows definitions, and an OK packet follows rows.
+    pub deprecates_eof: bool,
 }
 
 /// Whether the client's first packet asks for TLS.
@@ -111,7 +116,8 @@ impl Login {
         } else {
             0
         };
-        let flags = wanted & !HIDDEN & !SSL | if uses_tls { SSL } else { 0 };
+        let unoffered = DEPRECATE_EOF & !greeting.shown;
+        let flags = wanted & !(HIDDEN | unoffered | SSL) | if uses_tls { SSL } else { 0 };
         let packet = [
             &flags.to_le_bytes(),
             &packet[4..28],
@@ -124,6 +130,7 @@ impl Login {
                 counts_found_rows: wanted & FOUND_ROWS != 0,
                 has_multi_statements: wanted & MULTI_STATEMENTS != 0,
                 has_extended_types,
+                deprecates_eof: flags & DEPRECATE_EOF != 0,
             },
             has_secret: has_secret(fields.0)?,
         })

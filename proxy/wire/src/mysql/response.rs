@@ -1,7 +1,9 @@
 //! Follows the server's response to one command, to find its end and the session's status.
 
+use bytes::Bytes;
+
 use super::{
-    Malformed, command,
+    Malformed, answer, command,
     packet::{self, FULL_FRAME, Fields, HEADER_BYTES},
     status,
 };
@@ -65,10 +67,11 @@ pub enum Part {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Next {
     First,
-    Columns,
+    /// So many more definitions of columns, and then rows.
+    Columns(u64),
     Rows,
-    /// So many lists of definitions, each ending with an EOF packet.
-    Definitions(u8),
+    /// So many more definitions of a statement's parameters, and then of its columns.
+    Definitions(u16, u16),
     Nothing,
 }
 
@@ -76,7 +79,10 @@ enum Next {
 #[derive(Clone, Debug)]
 pub struct Response {
     shape: Shape,
+    deprecates_eof: bool,
     next: Next,
+    /// The latest packet has ended a list of definitions, and no EOF packet follows.
+    omits_eof: bool,
     /// The bytes of the current frame that [`scan`](Self::scan) has not seen yet.
     unseen: usize,
     /// The next frame continues a packet.
@@ -94,11 +100,13 @@ pub struct Response {
 }
 
 impl Response {
-    /// Starts to follow a response.
+    /// Starts to follow a response. `deprecates_eof` is the session's capability.
     #[must_use]
-    pub fn new(shape: Shape) -> Self {
+    pub fn new(shape: Shape, deprecates_eof: bool) -> Self {
         Self {
             shape,
+            deprecates_eof,
+            omits_eof: false,
             next: match shape {
                 Shape::Nothing => Next::Nothing,
                 Shape::Rows => Next::Rows,
@@ -150,8 +158,8 @@ impl Response {
             else {
                 return Ok(seen);
             };
-            if !self.continues && matches!(self.advance(head)?, Part::Ok | Part::End) {
-                let at = status_offset(head)?;
+            if !self.continues && matches!(self.follow(head, length)?, Part::Ok | Part::End) {
+                let at = status_offset(head, self.deprecates_eof)?;
                 head[at] |= added.to_le_bytes()[0];
                 head[at + 1] |= added.to_le_bytes()[1];
             }
@@ -167,13 +175,30 @@ impl Response {
         self.awaits_file && self.unseen == 0
     }
 
-    /// Follows one packet, of which the first 23 bytes are enough.
+    /// Follows one packet, of which the first frame is enough.
     ///
     /// # Errors
     /// If it cannot come next.
     pub fn advance(&mut self, packet: &[u8]) -> Result<Part, Malformed> {
+        self.follow(packet, packet.len())
+    }
+
+    /// Adds the packet that was just followed to `parts`, as it is without `DEPRECATE_EOF`. The agent
+    /// and [`Correction`](answer::Correction) read only that form.
+    pub fn keep(&self, part: Part, packet: Bytes, parts: &mut Vec<(Part, Bytes)>) {
+        let eof = || answer::eof(self.status.unwrap_or(0), self.warnings).into();
+        parts.push((part, if part == Part::End { eof() } else { packet }));
+        if self.omits_eof {
+            parts.push((Part::Other, eof()));
+        }
+    }
+
+    /// `packet` is the start of a packet of this `length`.
+    fn follow(&mut self, packet: &[u8], length: usize) -> Result<Part, Malformed> {
         let mut fields = Fields(packet);
         let first = fields.bytes(1)?[0];
+        // A row can begin with the same byte, but then fills a whole frame.
+        let is_eof = first == 0xfe && length < FULL_FRAME;
         let (part, next) = match (self.next, self.shape, first) {
             (Next::Nothing, ..) => return Err(Malformed),
             (_, _, 0xff) => {
@@ -183,41 +208,45 @@ impl Response {
             (Next::First, Shape::Prepared, 0) => {
                 let (id, columns, parameters) = (fields.u32()?, fields.u16()?, fields.u16()?);
                 self.prepared = Some((id, parameters));
-                let lists = u8::from(columns > 0) + u8::from(parameters > 0);
-                (Part::Other, definitions(lists))
+                (Part::Other, definitions(parameters, columns))
             }
             (Next::First, _, 0) => (Part::Ok, self.end_result(packet)?),
-            (Next::First | Next::Rows, ..) if is_eof(packet) => {
-                (Part::End, self.end_result(packet)?)
-            }
+            (Next::First | Next::Rows, ..) if is_eof => (Part::End, self.end_result(packet)?),
             (Next::First, Shape::One, _) => (Part::Other, Next::Nothing),
             (Next::First, _, 0xfb) => {
                 self.awaits_file = true;
                 (Part::Other, Next::First)
             }
-            (Next::First, ..) => (Part::Other, Next::Columns),
-            (Next::Columns, shape, _) if is_eof(packet) => {
-                let flags = Fields(&packet[status_offset(packet)?..]).u16()?;
+            (Next::First, ..) => (Part::Other, Next::Columns(Fields(packet).number()?)),
+            (Next::Columns(0) | Next::Definitions(0, _), ..) if !is_eof => return Err(Malformed),
+            (Next::Columns(0), shape, _) => {
+                let flags = Fields(&packet[status_offset(packet, false)?..]).u16()?;
                 match shape == Shape::Cursor && flags & status::CURSOR_EXISTS != 0 {
                     true => (Part::End, self.end_result(packet)?),
                     false => (Part::Other, Next::Rows),
                 }
             }
-            (Next::Definitions(lists), ..) if is_eof(packet) => {
-                (Part::Other, definitions(lists - 1))
+            (Next::Definitions(0, columns), ..) => (Part::Other, definitions(columns, 0)),
+            (Next::Columns(left), ..) => (Part::Column, Next::Columns(left - 1)),
+            (Next::Definitions(left, then), ..) => {
+                (Part::Column, Next::Definitions(left - 1, then))
             }
-            (Next::Columns | Next::Definitions(_), ..) => (Part::Column, self.next),
             (Next::Rows, ..) => (Part::Row, Next::Rows),
         };
-        self.next = next;
+        self.next = match next {
+            Next::Columns(0) if self.deprecates_eof => Next::Rows,
+            Next::Definitions(0, columns) if self.deprecates_eof => definitions(columns, 0),
+            next => next,
+        };
+        self.omits_eof = self.next != next;
         Ok(part)
     }
 
     fn end_result(&mut self, packet: &[u8]) -> Result<Next, Malformed> {
-        let mut fields = Fields(&packet[status_offset(packet)?..]);
+        let mut fields = Fields(&packet[status_offset(packet, self.deprecates_eof)?..]);
         let flags = fields.u16()?;
         self.status = Some(flags);
-        self.warnings = match is_eof(packet) {
+        self.warnings = match packet[0] == 0xfe && !self.deprecates_eof {
             true => Fields(&packet[1..]).u16()?,
             false => fields.u16()?,
         };
@@ -229,23 +258,19 @@ impl Response {
     }
 }
 
-fn definitions(lists: u8) -> Next {
-    match lists {
-        0 => Next::Nothing,
-        _ => Next::Definitions(lists),
+/// An empty list has no EOF packet either.
+fn definitions(first: u16, second: u16) -> Next {
+    match (first, second) {
+        (0, 0) => Next::Nothing,
+        (0, _) => Next::Definitions(second, 0),
+        _ => Next::Definitions(first, second),
     }
 }
 
-/// A row can begin with the same byte, but is then longer.
-fn is_eof(packet: &[u8]) -> bool {
-    packet.first() == Some(&0xfe) && packet.len() < 9
-}
-
 /// The position of the status flags in an OK or EOF packet.
-pub(super) fn status_offset(packet: &[u8]) -> Result<usize, Malformed> {
+pub(super) fn status_offset(packet: &[u8], deprecates_eof: bool) -> Result<usize, Malformed> {
     let mut fields = Fields(packet);
-    fields.bytes(1)?;
-    if is_eof(packet) {
+    if fields.bytes(1)? == [0xfe] && !deprecates_eof {
         fields.u16()?;
     } else {
         fields.number()?;
@@ -271,7 +296,7 @@ mod tests {
 
     #[test]
     fn response_that_arrives_in_any_pieces_is_renumbered_and_ends_at_its_last_byte() {
-        let long_row = [&[0xfe][..], &[1; 40]].concat();
+        let long_row = vec![40; 41];
         let response = |last: u8| -> Vec<Vec<u8>> {
             let eof = |flags: u8| vec![0xfe, 0, 0, flags, 0];
             let ok = vec![0, 1, 0, last, 0, 3, 0];
@@ -294,7 +319,7 @@ mod tests {
         };
         let (sent, expected) = (frame(response(2), 1), frame(response(10), 9));
         for piece in 1..sent.len() {
-            let (mut followed, mut sequence) = (Response::new(Shape::Results), 9);
+            let (mut followed, mut sequence) = (Response::new(Shape::Results, false), 9);
             let (mut input, mut output) = (BytesMut::new(), Vec::new());
             for bytes in sent.chunks(piece) {
                 assert!(!followed.is_done());
@@ -310,9 +335,9 @@ mod tests {
 
     #[test]
     fn frame_that_continues_a_row_is_not_taken_for_an_end() {
-        let row = [&vec![1; FULL_FRAME][..], &[0xfe, 0, 0, 2, 0]].concat();
+        let row = [&vec![0xfe; FULL_FRAME][..], &[0xfe, 0, 0, 2, 0]].concat();
         let mut input = framed(&[&row], 1);
-        let mut followed = Response::new(Shape::Rows);
+        let mut followed = Response::new(Shape::Rows, true);
         assert_eq!(followed.scan(&mut input, &mut 1, 0), Ok(input.len()));
         assert!(!followed.is_done());
     }

@@ -4,6 +4,7 @@ pub(crate) mod analysis;
 mod change;
 pub(crate) mod functions;
 pub(crate) mod insert;
+pub(super) mod json;
 pub(crate) mod lexer;
 mod locking;
 pub(crate) mod merged;

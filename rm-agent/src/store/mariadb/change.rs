@@ -3,6 +3,7 @@
 //! The rows are locked and read, then exactly those rows are changed and read again. The statement
 //! therefore cannot touch a row that has no image, whatever other transactions commit meanwhile.
 
+mod strict;
 mod text;
 
 use std::{
@@ -21,7 +22,7 @@ use super::{
     missed::Misses,
     plan::refuse,
     run::{Progress, key, read_by_key, row_error},
-    undone::Dependence,
+    undone::{self, Dependence},
     view::{SimpleView, whole_rows},
 };
 use crate::{
@@ -59,6 +60,8 @@ pub(in crate::store) struct ChangePlan {
     joins: bool,
     /// How the statement refers to the table, if it joins other tables.
     reference: Option<String>,
+    /// The statement has a condition, and no IGNORE.
+    may_be_strict: bool,
     /// Whether the user's statement returns rows.
     returns: bool,
     /// Set if the statement only adds to escrow columns, provided these parameter pairs are equal.
@@ -103,6 +106,8 @@ impl ChangePlan {
             after_keys,
             joins: write.joins,
             reference: keeps_joins.then(|| write.reference.clone()),
+            may_be_strict: write.condition.is_some()
+                && undone::occurrences(&sql[write.head.span.clone()], "IGNORE") == 0,
             returns: write.returning.is_some(),
             adds_only: adds_only(write, table),
             parameters: write.parameters,
@@ -148,6 +153,10 @@ impl ChangePlan {
         let table = &self.table;
         let reading = statement.with_text(self.locking_sql.clone(), statement.arguments());
         let (mut before, moved) = self.lock(connection, reading).await?;
+        // A single row is not worth the round trip.
+        if self.may_be_strict && before.len() > 1 {
+            strict::check(connection, self.kind).await?;
+        }
         if self.view.is_some() && !before.is_empty() {
             before = whole_rows(connection, table, before).await?;
         }

@@ -21,14 +21,17 @@ const SHAPES: [Shape; 6] = [
 #[derive(Clone, Copy)]
 struct Relay {
     shape: Shape,
+    deprecates_eof: bool,
     sequence: u8,
     added: u16,
 }
 
 impl Relay {
     fn read(input: &mut Input<'_>) -> Self {
+        let choice = input.u8();
         Self {
-            shape: SHAPES[usize::from(input.u8()) % SHAPES.len()],
+            shape: SHAPES[usize::from(choice & 0x7f) % SHAPES.len()],
+            deprecates_eof: choice & 0x80 != 0,
             sequence: input.u8(),
             added: input.u16(),
         }
@@ -36,7 +39,7 @@ impl Relay {
 
     /// The response's state and the bytes for the client, if `stream` arrives in such pieces.
     fn scan(mut self, stream: &[u8], piece: usize) -> Result<(String, Vec<u8>), Malformed> {
-        let mut response = Response::new(self.shape);
+        let mut response = Response::new(self.shape, self.deprecates_eof);
         let (mut input, mut output) = (Vec::new(), Vec::new());
         for bytes in stream.chunks(piece) {
             input.extend_from_slice(bytes);
@@ -58,18 +61,21 @@ impl Relay {
         packets: &[Bytes],
         parts: &mut Vec<(Part, Bytes)>,
     ) -> Result<(String, Vec<u8>), Malformed> {
-        let (mut response, mut output) = (Response::new(self.shape), BytesMut::new());
+        let (mut response, mut output) = (
+            Response::new(self.shape, self.deprecates_eof),
+            BytesMut::new(),
+        );
         for packet in packets {
             if response.is_done() {
                 break;
             }
             let part = response.advance(packet)?;
             response.awaits_file = false;
-            parts.push((part, packet.clone()));
+            response.keep(part, packet.clone(), parts);
             let mut payload = packet.to_vec();
             let at = match part {
-                Part::Ok => Some(after_number(packet, after_number(packet, 1))),
-                Part::End => Some(3),
+                Part::End if !self.deprecates_eof => Some(3),
+                Part::Ok | Part::End => Some(after_number(packet, after_number(packet, 1))),
                 _ => None,
             };
             if let Some(at) = at {
@@ -121,6 +127,7 @@ pub(super) fn check_packets(mut input: Input<'_>) {
         let correction = Correction {
             added_columns: usize::from(relay.sequence % 3),
             is_binary,
+            deprecates_eof: relay.deprecates_eof,
             ..Correction::default()
         };
         let _ = correction.apply(&parts);

@@ -36,9 +36,9 @@ pub(super) struct NamedRows {
     condition: String,
     /// Whether the condition that selects the new rows takes the user's parameters.
     parameters: bool,
-    /// The positions in the SQL of the key expressions whose values are saved in variables, to find
-    /// the new rows afterward.
-    kept: Vec<Range<usize>>,
+    /// The key expressions whose values are saved in variables, to find the new rows afterward: their
+    /// positions in the SQL, and the values to save.
+    kept: Vec<(Range<usize>, String)>,
     /// The key column that the database generates.
     pub(super) generated: Option<usize>,
     pub(super) mixed: Option<Mixed>,
@@ -163,9 +163,8 @@ impl NamedRows {
     /// Rewrites the INSERT to save its key expressions in variables, by which the new rows are
     /// found afterward. The text after the VALUES list may already have been rewritten.
     pub(super) fn keep(&self, mut sql: String) -> String {
-        for (number, span) in self.kept.iter().enumerate().rev() {
-            sql.insert(span.end, ')');
-            sql.insert_str(span.start, &format!("({} := ", variable(number)));
+        for (number, (span, value)) in self.kept.iter().enumerate().rev() {
+            sql.replace_range(span.clone(), &format!("({} := {value})", variable(number)));
         }
         sql
     }
@@ -345,7 +344,7 @@ fn row_condition(
     key: &[usize],
     place: &impl Fn(usize) -> Option<usize>,
     info: &TableInfo,
-    kept: &mut Vec<Range<usize>>,
+    kept: &mut Vec<(Range<usize>, String)>,
 ) -> Result<String, Error> {
     let table = &*info.table;
     let mut terms: Vec<String> = Vec::new();
@@ -386,7 +385,7 @@ fn row_condition(
                 terms.extend(skipped(cell));
                 let value = compared(column, &variable(kept.len()));
                 terms.push(format!("{name} = {value}"));
-                kept.push(cell.span.clone());
+                kept.push((cell.span.clone(), saved(column, text)));
             }
             CellKind::Other => {
                 return Err(refuse(
@@ -411,6 +410,16 @@ fn skipped(cell: &Cell) -> impl Iterator<Item = String> {
 /// The variable that saves a key expression's value, which may differ on each evaluation.
 fn variable(number: usize) -> String {
     format!("@accede_key{number}")
+}
+
+/// The value to save in a variable. That turns a hex literal or a date into a string, which a numeric
+/// column would convert differently.
+fn saved(column: &Column, value: &str) -> String {
+    match Class::from_number(column.type_oid) {
+        Some(Class::Signed | Class::Unsigned) => format!("CAST({value} AS DECIMAL(65, 30))"),
+        Some(Class::Decimal) => compared(column, value),
+        _ => value.to_owned(),
+    }
 }
 
 /// Refuses key types that compare inexactly. A comparison may convert a value differently than an

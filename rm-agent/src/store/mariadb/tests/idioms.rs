@@ -29,6 +29,35 @@ async fn upsert_reports_key_of_conflicting_row_as_last_insert_id() {
     assert_eq!(f.dump("tag").await, before);
 }
 
+#[tokio::test]
+async fn numbers_that_json_functions_have_written_are_undone() {
+    let f = Fixture::new("CREATE TABLE t (id INT PRIMARY KEY, j JSON)").await;
+    let statements = [
+        "INSERT INTO t VALUES (1, JSON_OBJECT('lat', -9.091608338027143e0))",
+        "UPDATE t SET j = JSON_SET(j, '$.price', 19.90)",
+        "UPDATE t SET j = JSON_SET(j, '$.count', 2)",
+        "DELETE FROM t",
+    ];
+    for sql in statements {
+        f.branch(xid(1), &[sql]).await.expect(sql);
+    }
+    for branch in (1..=4).rev() {
+        f.roll_back(xid(1), branch).await.expect("undone");
+    }
+    assert_eq!(f.number("SELECT COUNT(*) FROM t").await, 0);
+}
+
+#[tokio::test]
+async fn computed_key_is_stored_as_without_the_agent() {
+    let f = Fixture::new("CREATE TABLE t (id BIGINT PRIMARY KEY)").await;
+    let insert = "INSERT INTO t VALUES (0x37), (DATE('2026-01-02')), (CONCAT(9007199254740, 993))";
+    f.branch(xid(1), &[insert]).await.expect("inserted");
+    let found = "SELECT COUNT(*) FROM t WHERE id IN (55, 20260102, 9007199254740993)";
+    assert_eq!(f.number(found).await, 3);
+    f.roll_back(xid(1), 1).await.expect("undone");
+    assert_eq!(f.number("SELECT COUNT(*) FROM t").await, 0);
+}
+
 async fn session(tx: &mut AtTransaction) -> i64 {
     sqlx::query_scalar("SELECT CAST(CONNECTION_ID() AS SIGNED)")
         .fetch_one(tx)

@@ -6,7 +6,7 @@ use anyhow::Result;
 
 use super::{
     Fixture, TAKE,
-    client::{Answer, Client, FOUND_ROWS, MULTI_STATEMENTS, integer, string},
+    client::{Answer, Client, DEPRECATE_EOF, FOUND_ROWS, MULTI_STATEMENTS, integer, string},
 };
 
 const SCRIPT: &[&[u8]] = &[
@@ -19,6 +19,7 @@ const SCRIPT: &[&[u8]] = &[
     b"SHOW WARNINGS",
     b"INSERT INTO stock VALUES (1, 0), (2, 0), (9, 0) ON DUPLICATE KEY UPDATE count = 5",
     b"SHOW WARNINGS",
+    b"UPDATE item SET price = 0 WHERE name = 0",
     b"REPLACE INTO stock VALUES (3, 7)",
     b"INSERT INTO stock VALUES (1, 1)",
     b"SET sql_select_limit = 1",
@@ -77,7 +78,10 @@ async fn compare(
 
 #[tokio::test]
 async fn texts_get_the_servers_counts_keys_warnings_and_status() -> Result<()> {
-    for capabilities in [MULTI_STATEMENTS, MULTI_STATEMENTS | FOUND_ROWS] {
+    for capabilities in [
+        MULTI_STATEMENTS,
+        MULTI_STATEMENTS | FOUND_ROWS | DEPRECATE_EOF,
+    ] {
         let script = async |client: &mut Client| {
             let mut answers = Vec::new();
             for sql in SCRIPT {
@@ -179,7 +183,8 @@ async fn prepared_statements_get_the_servers_answers() -> Result<()> {
         }
         Ok(answers)
     };
-    compare(0, script).await
+    compare(0, &script).await?;
+    compare(DEPRECATE_EOF, &script).await
 }
 
 #[tokio::test]

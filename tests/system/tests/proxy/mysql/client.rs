@@ -14,6 +14,7 @@ use crate::fixture::SOON;
 pub(super) const FOUND_ROWS: u32 = 1 << 1;
 pub(super) const LOCAL_FILES: u32 = 1 << 7;
 pub(super) const MULTI_STATEMENTS: u32 = 1 << 16;
+pub(super) const DEPRECATE_EOF: u32 = 1 << 24;
 
 /// A database name, protocol 4.1, transactions, secure connections, several results and plugins.
 const USUAL: u32 = 1 << 3 | 1 << 9 | 1 << 13 | 1 << 15 | 1 << 17 | 1 << 19;
@@ -25,6 +26,7 @@ pub(super) struct Client {
     pub(super) stream: TcpStream,
     input: BytesMut,
     sequence: u8,
+    deprecates_eof: bool,
     pub(super) connection_id: u32,
 }
 
@@ -66,6 +68,7 @@ impl Client {
             stream: TcpStream::connect(("127.0.0.1", port)).await?,
             input: BytesMut::new(),
             sequence: 0,
+            deprecates_eof: capabilities & DEPRECATE_EOF != 0,
             connection_id: 0,
         };
         client.stream.set_nodelay(true)?;
@@ -145,7 +148,8 @@ impl Client {
     }
 
     async fn response(&mut self, shape: Shape) -> Result<(Answer, Response)> {
-        let (mut response, mut answer) = (Response::new(shape), Answer::default());
+        let (mut response, mut answer) =
+            (Response::new(shape, self.deprecates_eof), Answer::default());
         while !response.is_done() {
             let packet = self.read().await?;
             match response

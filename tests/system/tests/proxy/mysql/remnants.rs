@@ -64,6 +64,18 @@ async fn temporary_table_is_not_taken_for_the_table_that_it_hides() -> Result<()
 }
 
 #[tokio::test]
+async fn row_count_is_refused_rather_than_wrong() -> Result<()> {
+    let f = Fixture::new(&[]).await?;
+    let mut client = f.client_in("local").await?;
+    client.run(TAKE).await?;
+    client.fails("SELECT ROW_COUNT()", 1235).await?;
+    client.set("").await?;
+    client.run(TAKE).await?;
+    assert_eq!(client.value("SELECT ROW_COUNT()").await?, "1");
+    Ok(())
+}
+
+#[tokio::test]
 async fn guards_of_the_session_apply_to_rewritten_statements() -> Result<()> {
     let f = Fixture::new(&[]).await?;
     let mut client = f.client_in(f.begin().await?).await?;

@@ -139,7 +139,8 @@ impl<const AS_TEXT: bool> Proxied<AS_TEXT> {
         let proxied = effect(&mut self.client, statement, AS_TEXT).await;
         let number = |result: &StatementResult<Value>| result.as_ref().err().and_then(error_number);
         let is_right = match (&proxied, in_shadow) {
-            (_, None) => number(&proxied) == Some(UNSUPPORTED),
+            // The server may reject a statement when it is prepared, before the agent sees it.
+            (_, None) => matches!(number(&proxied), Some(UNSUPPORTED | 1093 | 1443)),
             (Ok(one), Some(Ok(other))) => {
                 // MariaDB counts a row as written if it only differs in the bytes behind a NULL.
                 let is_overcounted = statement.sql.ends_with("= NULL")
