@@ -227,7 +227,7 @@ class MySqlTest {
     @Test
     void transactionThatAnotherErrorHasRolledBackIsStillPending() throws Exception {
         try (var rows = new Items(Items.Driver.MARIADB, Items.PROXY, 1); var connection = rows.begin()) {
-            rows.directly("INSERT INTO item (name) VALUES " + IntStream.range(0, 10_001)
+            rows.directly("INSERT INTO item (name) VALUES " + IntStream.range(0, 50_000)
                     .mapToObj(number -> "('" + number + "')").collect(Collectors.joining(",")));
             Support.assertRollsBack("still open", () -> {
                 rows.add(connection, "lost");

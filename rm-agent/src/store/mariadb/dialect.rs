@@ -151,7 +151,7 @@ impl Dialect for MySql {
             let mut branch = connection.branch.as_mut();
             let plan = if connection.pooled.session().lent.is_some() {
                 lent::plan(pool, sql, statement.has_arguments()).await?
-            } else if let Some(plan) = pool.planner().cached_plan(sql) {
+            } else if let Some(plan) = pool.planner().current_plan(sql) {
                 plan
             } else {
                 // MySQL keeps its catalog in InnoDB.
@@ -162,7 +162,7 @@ impl Dialect for MySql {
                 {
                     pool.before_read_view(&mut branch.basis).await?;
                 }
-                pool.planner().plan(sql, connection.pooled.get()).await?
+                pool.planner().replan(sql, connection.pooled.get()).await?
             };
             if let Some(branch) = branch.filter(|_| undone::opens_read_view(&plan)) {
                 pool.before_read_view(&mut branch.basis).await?;

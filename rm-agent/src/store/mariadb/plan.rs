@@ -181,9 +181,22 @@ impl Planner {
         sql: &str,
         connection: &mut MySqlConnection,
     ) -> Result<Arc<Plan>, Error> {
-        if let Some((plan, _)) = self.plans.get(sql) {
-            return Ok(plan);
+        match self.current_plan(sql) {
+            Some(plan) => Ok(plan),
+            None => self.replan(sql, connection).await,
         }
+    }
+
+    /// The cached plan for a statement, unless the caller has to [`replan`](Self::replan) it.
+    pub(super) fn current_plan(&self, sql: &str) -> Option<Arc<Plan>> {
+        self.plans.get(sql).map(|(plan, _)| plan)
+    }
+
+    pub(super) async fn replan(
+        self: &Arc<Self>,
+        sql: &str,
+        connection: &mut MySqlConnection,
+    ) -> Result<Arc<Plan>, Error> {
         let (plan, read) = self.plan_once(sql, connection).await?;
         if sql.len() <= limits::MAX_REMEMBERED_SQL_BYTES {
             self.plans.insert(Arc::from(sql), Arc::clone(&plan), read);

@@ -29,9 +29,10 @@ async fn trips(f: &Fixture, setup: &str, sql: &'static str) -> (usize, usize) {
         )
         .build(f.registrar.clone())
         .expect("a pool");
-    let mut counts = [0; 2];
-    // The first round prepares the statements.
-    for round in 0..2 {
+    let mut counts = [usize::MAX; 2];
+    // The first round prepares the statements. In any round, a slow statement can make the agent ask
+    // whether it is blocked.
+    for round in 0..4 {
         for (kind, count) in counts.iter_mut().enumerate() {
             f.execute(setup).await;
             f.registrar.release();
@@ -46,7 +47,7 @@ async fn trips(f: &Fixture, setup: &str, sql: &'static str) -> (usize, usize) {
             };
             sqlx::query(sql).bind(7).execute(&mut tx).await.expect(sql);
             tx.commit().await.expect("commit");
-            *count = counter.take();
+            *count = counter.take().min(*count);
         }
     }
     pool.plain().close().await;
