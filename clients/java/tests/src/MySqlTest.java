@@ -27,8 +27,6 @@ import java.util.concurrent.Executors;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
-import java.util.stream.Collectors;
-import java.util.stream.IntStream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.EnumSource;
@@ -226,16 +224,20 @@ class MySqlTest {
 
     @Test
     void transactionThatAnotherErrorHasRolledBackIsStillPending() throws Exception {
-        try (var rows = new Items(Items.Driver.MARIADB, Items.PROXY, 1); var connection = rows.begin()) {
-            rows.directly("INSERT INTO item (name) VALUES " + IntStream.range(0, 50_000)
-                    .mapToObj(number -> "('" + number + "')").collect(Collectors.joining(",")));
-            Support.assertRollsBack("still open", () -> {
-                rows.add(connection, "lost");
-                assertEquals("54000", assertThrows(SQLException.class,
-                        () -> rows.run(connection, "DELETE FROM item")).getSQLState());
+        try (var rows = new Items(Items.Driver.MYSQL, Items.PROXY, 2); var connection = rows.begin()) {
+            ACCEDE.transaction("holder", () -> {
+                rows.add("held");
+                Action<Exception> cancel = () -> Support.assertRollsBack("still open", () -> {
+                    rows.add(connection, "lost");
+                    try (var waiting = connection.createStatement()) {
+                        waiting.setQueryTimeout(1);
+                        assertThrows(SQLTimeoutException.class,
+                                () -> waiting.execute(rows.sql("SELECT * FROM item FOR UPDATE")));
+                    }
+                });
+                start(cancel.asWork()::run).get();
             });
-            rows.directly("DELETE FROM item WHERE name <> 'lost' AND name <> '0'");
-            rows.expect("0");
+            rows.expect("held");
         }
     }
 
