@@ -158,6 +158,9 @@ impl Session<'_> {
                            row count that the driver reports";
             return Err(Error::unsupported(message).into());
         }
+        if let (Some(lender), None) = (&mut self.lender, self.scope.xid()) {
+            lender.loan.distrust_settings();
+        }
         let mut command = request.command.clone();
         if let Some((id, statement)) = request
             .id

@@ -163,6 +163,7 @@ impl Loan {
     /// # Errors
     /// [`Error::Configuration`] names the setting to change.
     pub async fn check_settings(&mut self) -> Result<bool, sqlx::Error> {
+        self.distrust_settings();
         let pooled = match &mut self.branch {
             Some(open) => &mut open.pooled,
             None => &mut self.pooled,
@@ -173,6 +174,13 @@ impl Loan {
         }
         self.settings = settings;
         Ok(self.settings.sql_mode.contains("ANSI_QUOTES"))
+    }
+
+    /// Precedes a statement that the agent has not planned. A function or a trigger may change a setting
+    /// that row images depend on.
+    pub fn distrust_settings(&mut self) {
+        let open = self.branch.as_mut().map(|open| &mut open.pooled);
+        open.unwrap_or(&mut self.pooled).session().checked = None;
     }
 
     /// Whether a statement neither writes nor locks, so that the proxy can relay it.

@@ -55,7 +55,7 @@ impl Session {
 
 /// The variable that holds the time at which a branch began. Setting it costs the server less than
 /// a result set.
-const BEGAN: &str = "@accede_began";
+pub(super) const BEGAN: &str = "@accede_began";
 
 /// The session variable in which an upsert saves a row's before image, for its RETURNING clause to
 /// read.

@@ -2,7 +2,7 @@
 
 use super::super::{
     AtConnection,
-    session::{self, BEGIN_SAVEPOINT, EMPTY_CAPTURE, READ_SETTINGS, STILL_OPEN},
+    session::{self, BEGAN, BEGIN_SAVEPOINT, EMPTY_CAPTURE, NOW, READ_SETTINGS, STILL_OPEN},
 };
 
 /// Gives the client its lock timeout back, if a branch has lowered it.
@@ -70,7 +70,7 @@ impl Extent {
 }
 
 impl AtConnection {
-    /// Begins a branch on a lent session, whose settings may have changed since the last one.
+    /// Begins a branch on a lent session. Its settings are read only if they may have changed.
     pub(in crate::store::mariadb) async fn begin_lent(
         &mut self,
         extent: Extent,
@@ -81,15 +81,24 @@ impl AtConnection {
         } else {
             ""
         };
+        let known = self.pooled.session().checked.clone();
+        let rest = match known {
+            Some(_) => format!(", {BEGAN} = {NOW}"),
+            None => format!("; {READ_SETTINGS}"),
+        };
         let message = format!(
             "{start}SAVEPOINT {BEGIN_SAVEPOINT}; \
              SET @accede_wait = @@session.innodb_lock_wait_timeout, SESSION innodb_lock_wait_timeout \
              = CAST(LEAST(@@session.innodb_lock_wait_timeout, {lock_timeout_s}) AS UNSIGNED), \
-             {EMPTY_CAPTURE}; {READ_SETTINGS}"
+             {EMPTY_CAPTURE}{rest}"
         );
         self.pooled.mark_dirty();
         let row = session::send(self.pooled.get(), message).await?;
-        let session = session::read(&row.ok_or(sqlx::Error::RowNotFound)?, self.pool.database())?;
+        let session = match (row, known) {
+            (Some(row), _) => session::read(&row, self.pool.database())?,
+            (None, known) => known.ok_or(sqlx::Error::RowNotFound)?.0,
+        };
+        self.pooled.session().checked = Some((session.for_next_branch(), 0));
         self.own_branch().begin(session);
         Ok(())
     }

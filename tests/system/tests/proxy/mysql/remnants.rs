@@ -64,6 +64,23 @@ async fn temporary_table_is_not_taken_for_the_table_that_it_hides() -> Result<()
 }
 
 #[tokio::test]
+async fn setting_that_a_function_changes_between_branches_is_noticed() -> Result<()> {
+    let f = Fixture::new(&[]).await?;
+    let create =
+        "CREATE FUNCTION lax() RETURNS int BEGIN SET foreign_key_checks = 0; RETURN 1; END";
+    f.direct().await?.run(create).await?;
+    let (xid, mut client) = (f.begin().await?, f.client_with(0).await?);
+    client.set(xid).await?;
+    client.ok(&[TAKE, TAKE]).await?;
+    client.set("").await?;
+    client.run("SELECT lax()").await?;
+    client.set(xid).await?;
+    let message = client.fails(TAKE, 1235).await?;
+    assert!(message.contains("foreign_key_checks"), "{message}");
+    Ok(())
+}
+
+#[tokio::test]
 async fn row_count_is_refused_rather_than_wrong() -> Result<()> {
     let f = Fixture::new(&[]).await?;
     let mut client = f.client_in("local").await?;
