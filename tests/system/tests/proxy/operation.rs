@@ -97,7 +97,7 @@ async fn startup_errors_suggest_a_fix() -> Result<()> {
         .addr
         .to_string();
     let cases: [(&str, &[&str], &str); 5] = [
-        ("sqlite://shop.db", &[], "PostgreSQL"),
+        ("redis://127.0.0.1/b", &[], "PostgreSQL"),
         (&f.url, &["--listen", "0.0.0.0:0"], "--tls-certificate"),
         (&f.url, &["--listen", "6543"], "127.0.0.1:6543"),
         (&f.url, &["--listen", &taken], "cannot listen on"),

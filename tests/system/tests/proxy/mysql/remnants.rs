@@ -66,8 +66,8 @@ async fn temporary_table_is_not_taken_for_the_table_that_it_hides() -> Result<()
 #[tokio::test]
 async fn setting_that_a_function_changes_between_branches_is_noticed() -> Result<()> {
     let f = Fixture::new(&[]).await?;
-    let create =
-        "CREATE FUNCTION lax() RETURNS int BEGIN SET foreign_key_checks = 0; RETURN 1; END";
+    let create = "CREATE FUNCTION lax() RETURNS int BEGIN \
+        SET SESSION TRANSACTION ISOLATION LEVEL READ UNCOMMITTED; RETURN 1; END";
     f.direct().await?.run(create).await?;
     let (xid, mut client) = (f.begin().await?, f.client_with(0).await?);
     client.set(xid).await?;
@@ -76,7 +76,7 @@ async fn setting_that_a_function_changes_between_branches_is_noticed() -> Result
     client.run("SELECT lax()").await?;
     client.set(xid).await?;
     let message = client.fails(TAKE, 1235).await?;
-    assert!(message.contains("foreign_key_checks"), "{message}");
+    assert!(message.contains("READ UNCOMMITTED"), "{message}");
     Ok(())
 }
 
