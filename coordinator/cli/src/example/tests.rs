@@ -111,7 +111,7 @@ fn invalid_library_source_in_the_from_flag_is_refused() {
 fn sqlite_is_refused_for_examples_in_languages_other_than_rust() {
     let mut given = example(Language::Go, URL);
     given.database = Some(ExampleDatabase::Sqlite);
-    assert!(refusal(&given).contains("needs PostgreSQL"));
+    assert!(refusal(&given).contains("needs a database server"));
     given.database = Some(ExampleDatabase::Postgres);
     project(&given).expect("it is the default");
     assert!(everything(Language::Rust, URL).contains("sqlite://"));

@@ -44,9 +44,10 @@ impl RoundTrips {
     }
 
     /// The final bytes to send to the client instead of the server's response, if a fault is set.
-    fn final_response(&self) -> Option<Vec<u8>> {
+    fn final_response(&self, in_background: bool) -> Option<Vec<u8>> {
         let loses = self.drops_responses.load(Ordering::SeqCst);
-        self.final_response.lock().take().or(loses.then(Vec::new))
+        let scripted = self.final_response.lock().take_if(|_| !in_background);
+        scripted.or(loses.then(Vec::new))
     }
 }
 
@@ -67,7 +68,10 @@ pub(in crate::store) async fn start(url: &str) -> (String, Arc<RoundTrips>) {
             let server_spoke = Arc::new(AtomicBool::new(true));
             let spoke = Arc::clone(&server_spoke);
             let trips = Arc::clone(&counted);
-            let to_server = pump(client_read, server_write, move || {
+            let in_background = Arc::new(AtomicBool::new(false));
+            let noted = Arc::clone(&in_background);
+            let to_server = pump(client_read, server_write, move |request| {
+                noted.store(is_background(request), Ordering::SeqCst);
                 if spoke.swap(false, Ordering::SeqCst) {
                     trips.count.fetch_add(1, Ordering::SeqCst);
                 }
@@ -76,9 +80,9 @@ pub(in crate::store) async fn start(url: &str) -> (String, Arc<RoundTrips>) {
             tokio::spawn(async move { drop(to_server.await) });
             let trips = Arc::clone(&counted);
             tokio::spawn(async move {
-                let to_client = pump(server_read, client_write, || {
+                let to_client = pump(server_read, client_write, |_| {
                     server_spoke.store(true, Ordering::SeqCst);
-                    trips.final_response()
+                    trips.final_response(in_background.load(Ordering::SeqCst))
                 });
                 let _open = to_client.await;
                 if trips.stays_open.swap(false, Ordering::SeqCst) {
@@ -90,16 +94,22 @@ pub(in crate::store) async fn start(url: &str) -> (String, Arc<RoundTrips>) {
     (format!("{before}@{address}/{database}"), trips)
 }
 
+/// Whether a request to MySQL is a pool's ping, or the agent's question about a slow statement. Both
+/// come at any time, and must not use up a fault.
+fn is_background(request: &[u8]) -> bool {
+    request == [1, 0, 0, 0, 0x0e] || request.windows(10).any(|text| text == b"INNODB_TRX")
+}
+
 /// Copies bytes until the input ends or a fault is injected. Returns the output, which closes when
 /// it is dropped.
 async fn pump(
     mut from: tokio::net::tcp::OwnedReadHalf,
     mut to: tokio::net::tcp::OwnedWriteHalf,
-    final_response: impl Fn() -> Option<Vec<u8>>,
+    final_response: impl Fn(&[u8]) -> Option<Vec<u8>>,
 ) -> tokio::net::tcp::OwnedWriteHalf {
     let mut buffer = vec![0; 64 * 1024];
     while let Ok(length @ 1..) = from.read(&mut buffer).await {
-        if let Some(bytes) = final_response() {
+        if let Some(bytes) = final_response(&buffer[..length]) {
             let _ = to.write_all(&bytes).await;
             break;
         }
