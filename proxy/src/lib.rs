@@ -1,6 +1,9 @@
 //! `accede proxy`: sits between a service and PostgreSQL, MySQL or MariaDB, so that a service in
 //! any language can take part in global transactions.
 //!
+//! **This crate is internal to the `accede` binary, and is not an API for users.** Any release may
+//! change it. Services use `accede-tm-client` and `accede-rm-agent`.
+//!
 //! This crate does the network I/O. The protocol is in `accede-proxy-wire`, and undo records, row
 //! locks and the commit rule are in `accede-rm-agent`.
 

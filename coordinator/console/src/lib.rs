@@ -1,5 +1,8 @@
 //! The web console, which shows a coordinator's state and repairs stuck transactions.
 //!
+//! **This crate is internal to the `accede` binary, and is not an API for users.** Any release may
+//! change it. Services use `accede-tm-client` and `accede-rm-agent`.
+//!
 //! The pages call the coordinator over gRPC with the visitor's credentials. They can therefore show
 //! and do only what the visitor could with `accede`, and they work the same inside the daemon and
 //! remotely.

@@ -1,5 +1,8 @@
 //! The coordinator's pure state machine, which turns commands into replies and effects.
 //!
+//! **This crate is internal to the `accede` binary, and is not an API for users.** Any release may
+//! change it. Services use `accede-tm-client` and `accede-rm-agent`.
+//!
 //! It has no access to clocks, sockets, threads or randomness: the crate is `no_std`, and its hash
 //! tables use a fixed hasher. The only source of time is [`Entry::at`].
 //!

@@ -1,6 +1,9 @@
 //! The replicated log: orders entries, makes them durable, and applies them to a state machine.
 //! Entries are opaque bytes.
 //!
+//! **This crate is internal to the `accede` binary, and is not an API for users.** Any release may
+//! change it. Services use `accede-tm-client` and `accede-rm-agent`.
+//!
 //! Single nodes and clusters share one code path. A cluster with one voter needs only a data
 //! directory; [`cluster`] connects several nodes. `FORMAT.md` describes the on-disk format.
 //! [`rows`] keeps the same log in a SQL database instead.

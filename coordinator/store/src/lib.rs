@@ -1,5 +1,8 @@
 //! The SQL that keeps the coordinator's log in PostgreSQL, MySQL or MariaDB.
 //!
+//! **This crate is internal to the `accede` binary, and is not an API for users.** Any release may
+//! change it. Services use `accede-tm-client` and `accede-rm-agent`.
+//!
 //! [`Database`] implements the statements that [`accede_log::rows`] needs. Each is sent as one text
 //! message that commits by itself, and whose values are numbers, hex or base64. So it needs no
 //! prepared statement and no session of its own behind PgBouncer, and a paused instance holds no

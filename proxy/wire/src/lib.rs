@@ -1,5 +1,8 @@
 //! PostgreSQL's wire protocol as `accede proxy` relays it, without I/O, clocks or threads.
 //!
+//! **This crate is internal to the `accede` binary, and is not an API for users.** Any release may
+//! change it. Services use `accede-tm-client` and `accede-rm-agent`.
+//!
 //! A [`Session`] relays bytes between one client and one server connection, and changes no
 //! statement and no row. While the client has set an XID, the session intervenes at two points: it
 //! sends a *join* ahead of a local transaction's first statement, and it hands the commit to its
