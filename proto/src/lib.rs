@@ -13,6 +13,8 @@ pub mod retryable;
 #[doc(hidden)]
 pub mod secret;
 #[doc(hidden)]
+pub mod server_version;
+#[doc(hidden)]
 pub mod text_file;
 mod trace;
 mod xid;

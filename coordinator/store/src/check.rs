@@ -1,6 +1,7 @@
 //! Creates the tables, and verifies existing ones.
 
 use accede_log::rows::StoreError;
+use accede_proto::server_version;
 
 use crate::error::Cause;
 use crate::statements::Session;
@@ -67,6 +68,19 @@ impl Session {
             }
             other => Ok(other.map(drop)?),
         }
+    }
+
+    /// Only a new log is refused. An existing one must still open, if only to be moved.
+    pub(crate) async fn refuse_old_server(&mut self) -> Result<(), StoreError> {
+        let checked = if self.is_postgres() {
+            let version = self
+                .text("SELECT current_setting('server_version')")
+                .await?;
+            server_version::check_postgres(&version)
+        } else {
+            server_version::check_mysql(&self.text("SELECT VERSION()").await?)
+        };
+        checked.map_err(|old| StoreError::refusal(old.to_string()))
     }
 
     /// Another role, as after a rotation of credentials, would otherwise begin a log of its own.
@@ -147,7 +161,12 @@ impl Session {
             true => postgres::USER,
             false => mysql::USER,
         };
-        let user = self.select(query).await?.pop();
-        user.map_or(Ok(String::new()), |user| user.get(0))
+        self.text(query).await
+    }
+
+    /// Runs a query that returns one text value.
+    async fn text(&mut self, query: &str) -> Result<String, StoreError> {
+        let row = self.select(query).await?.pop();
+        row.map_or(Ok(String::new()), |row| row.get(0))
     }
 }

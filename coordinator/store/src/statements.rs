@@ -126,6 +126,7 @@ impl Tables for Session {
     }
 
     async fn create(&mut self, header: &[u8], first: &Row) -> Result<(), StoreError> {
+        self.refuse_old_server().await?;
         self.create_tables().await?;
         let Dialect {
             begin,

@@ -38,8 +38,8 @@ pub(crate) struct AgentOptions {
     /// The URL leads to a pooler in transaction mode, such as PgBouncer. A relay assumes so anyway.
     #[arg(long)]
     pub(crate) behind_pooler: bool,
-    /// The same database with a role that bypasses row-level security, for rolling back AT branches.
-    /// PostgreSQL only.
+    /// The same database with a role that may bypass row-level security or disable triggers, for
+    /// rolling back AT branches. PostgreSQL only.
     #[arg(
         long,
         value_name = "URL",

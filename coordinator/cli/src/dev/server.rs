@@ -2,6 +2,7 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
+use accede_proto::server_version;
 use accede_proxy::{
     Address, Config, Error, HeldConfig, MySqlConfig,
     server::{MySqlServerProxy, Notice, ServerProxy},
@@ -69,6 +70,7 @@ impl Server {
         notices: mpsc::UnboundedSender<Notice>,
     ) -> Result<Self, Failure> {
         let (kind, mut prepares) = (urls[0].kind, true);
+        refuse_old_server(&urls[0]).await?;
         for url in &urls {
             let mut session = open_or_create(url).await?;
             if kind == Kind::Postgres {
@@ -191,6 +193,32 @@ impl Server {
 fn url_of(urls: &[DatabaseUrl], database: &str) -> String {
     let named = urls.iter().find(|url| url.name == database);
     named.unwrap_or(&urls[0]).own(database)
+}
+
+/// An empty database is set up only at its first transaction, which is too late to say this.
+async fn refuse_old_server(url: &DatabaseUrl) -> Result<(), Failure> {
+    let failed = |error| cannot_connect(url, &error);
+    let [first, second] = url.kind.dialect().creates_from;
+    for name in [&url.name, first, second] {
+        let mut session = match Session::open(&url.own(name), LOCK_TIMEOUT).await {
+            Ok(session) => session,
+            Err(error) if error.cause == Cause::Lost => return Err(failed(error)),
+            // If no database opens, `open_or_create` explains why.
+            Err(_) => continue,
+        };
+        let query = match url.kind {
+            Kind::Postgres => "SHOW server_version",
+            Kind::MySql => "SELECT VERSION()",
+        };
+        let [version] = session.values(query).await.map_err(failed)?;
+        session.close().await;
+        let checked = match url.kind {
+            Kind::Postgres => server_version::check_postgres(&version),
+            Kind::MySql => server_version::check_mysql(&version),
+        };
+        return checked.map_err(|old| Failure::failed(format!("{old} at {}", url.server)));
+    }
+    Ok(())
 }
 
 async fn open_or_create(url: &DatabaseUrl) -> Result<Session, Failure> {

@@ -51,11 +51,14 @@ async fn connect(url: &str) -> Result<MySqlPool, Error> {
 /// Creates this library's tables where they are missing. Safe to repeat.
 pub(crate) async fn create(url: &str) -> Result<(), Error> {
     let pool = connect(url).await?;
-    let created = sqlx::raw_sql(SQL).execute(&pool).await;
+    let create = async {
+        start_check::check_server_version(&pool).await?;
+        let created = sqlx::raw_sql(SQL).execute(&pool).await;
+        created.map_err(Error::database("creating the tables"))
+    };
+    let created = create.await;
     pool.close().await;
-    created
-        .map(drop)
-        .map_err(Error::database("creating the tables"))
+    created.map(drop)
 }
 
 /// Checks that this library's tables exist and have the expected definitions.

@@ -1,5 +1,6 @@
 //! Checks the database's tables and settings at startup.
 
+use accede_proto::server_version;
 use sqlx::{MySqlPool, Row as _};
 
 use super::server::Server;
@@ -47,6 +48,7 @@ pub(crate) async fn check_fences(pool: &MySqlPool) -> Result<(), Error> {
 }
 
 async fn check_all(pool: &MySqlPool) -> Result<(), Error> {
+    check_server_version(pool).await?;
     check_server(pool).await?;
     check_columns(pool, COLUMNS).await?;
     check_key(pool, "undo_log").await?;
@@ -131,7 +133,6 @@ async fn check_server(pool: &MySqlPool) -> Result<(), Error> {
     let text = |index: usize| row.try_get::<String, _>(index).map_err(failed());
     let wrong = |what: String| Err(Error::Configuration(what));
     let version = text(0)?;
-    check_server_version(&version)?;
     if Server::read(&version) == Server::MySql && text(4)? != "1" {
         return wrong(
             "performance_schema is off, so the agent cannot see running statements and could \
@@ -164,24 +165,16 @@ async fn check_server(pool: &MySqlPool) -> Result<(), Error> {
     Ok(())
 }
 
-fn check_server_version(version: &str) -> Result<(), Error> {
-    let (name, oldest) = match Server::read(version) {
-        Server::MariaDb => ("MariaDB", [10, 6, 0]),
-        // The first MySQL version that detaches a prepared XA transaction from its session.
-        Server::MySql => ("MySQL", [8, 0, 29]),
-    };
-    let numbers: Vec<u32> = version
-        .split(|c: char| !c.is_ascii_digit())
-        .map_while(|part| part.parse().ok())
-        .take(3)
-        .collect();
-    if numbers.as_slice() < oldest.as_slice() {
-        let [major, minor, patch] = oldest;
-        return Err(Error::Configuration(format!(
-            "the server version is {version}; {name} {major}.{minor}.{patch} or later is required"
-        )));
-    }
-    Ok(())
+pub(super) async fn check_server_version(pool: &MySqlPool) -> Result<(), Error> {
+    let (version, tables): (String, i64) = sqlx::query_as(
+        "SELECT CAST(VERSION() AS CHAR), COUNT(*) FROM information_schema.tables
+         WHERE table_schema = DATABASE() AND table_name = 'accede_meta'",
+    )
+    .fetch_one(pool)
+    .await
+    .map_err(failed())?;
+    server_version::check_mysql(&version)
+        .or_else(|old| start_check::refuse_unless_in_use(&old, tables > 0))
 }
 
 /// Whether the user has the TRIGGER privilege on the whole database: directly, through an active
@@ -228,29 +221,7 @@ fn triggers_of(grant: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{check_server_version, triggers_of};
-
-    #[test]
-    fn server_version_below_the_supported_minimum_is_refused() {
-        for (version, accepted) in [
-            ("5.7.44-log", false),
-            ("8.0.4-rc", false),
-            ("8.0.28", false),
-            ("8.0.29", true),
-            ("8.0.36-28", true),
-            ("8.0.42-0ubuntu0.22.04.1", true),
-            ("8.0.40+build1", true),
-            ("8.4.0", true),
-            ("9.7.4-2", true),
-            ("10.5.27-MariaDB", false),
-            ("10.6.0-MariaDB-log", true),
-            ("11.4.2-MariaDB-ubu2404", true),
-            ("unknown", false),
-        ] {
-            let checked = check_server_version(version);
-            assert_eq!(checked.is_ok(), accepted, "{version}: {checked:?}");
-        }
-    }
+    use super::triggers_of;
 
     #[test]
     fn show_grants_line_yields_databases_with_trigger_privilege() {

@@ -55,7 +55,12 @@ async fn connect(url: &str) -> Result<PgPool, Error> {
     tls::prepare_postgres(&options);
     // Poolers refuse `extra_float_digits`, and may not support prepared statements.
     let options = options.extra_float_digits(None).statement_cache_capacity(0);
-    url::connect(options).await
+    let pool = url::connect(options).await?;
+    if let Err(error) = start_check::require_supported_server(&pool).await {
+        pool.close().await;
+        return Err(error);
+    }
+    Ok(pool)
 }
 
 /// Creates this library's tables where they are missing, and repairs the others. Safe to repeat.

@@ -1,10 +1,13 @@
 //! Checks the database's tables and settings at startup.
 
+use accede_proto::server_version;
 use sqlx::{AssertSqlSafe, PgPool, Row as _};
 
 use crate::{
     error::Error,
-    store::pool::start_check::{check_version, failed, in_time, missing, wrong_type},
+    store::pool::start_check::{
+        check_version, failed, in_time, missing, refuse_unless_in_use, wrong_type,
+    },
 };
 
 /// Every column that this library uses, and its type.
@@ -48,16 +51,33 @@ const PRIVILEGES: &[(&str, &str)] = &[
     ("accede_meta", "UPDATE"),
 ];
 
-/// Checks tables, columns, the undo log's key, privileges and the settings
+/// Checks the server, tables, columns, the undo log's key, privileges and the settings
 /// that the statement analysis relies on.
 pub(crate) async fn check(pool: &PgPool) -> Result<(), Error> {
     in_time(async {
+        let (version, has_tables) = read_server(pool).await?;
+        server_version::check_postgres(&version)
+            .or_else(|old| refuse_unless_in_use(&old, has_tables))?;
         check_columns(pool, COLUMNS).await?;
         check_key(pool, "undo_log").await?;
         check_privileges(pool, PRIVILEGES).await?;
         check_settings(pool).await
     })
     .await
+}
+
+/// Refuses a server on which the migrations and the catalog queries would fail with an SQL error.
+pub(super) async fn require_supported_server(pool: &PgPool) -> Result<(), Error> {
+    let (version, _) = read_server(pool).await?;
+    server_version::check_postgres(&version).map_err(|old| Error::Configuration(old.to_string()))
+}
+
+/// Returns the server's version, and whether the database has this library's tables.
+async fn read_server(pool: &PgPool) -> Result<(String, bool), Error> {
+    let query = "SELECT current_setting('server_version'), to_regclass('accede_meta') IS NOT NULL";
+    let row = sqlx::raw_sql(query).fetch_one(pool).await;
+    row.and_then(|row| Ok((row.try_get(0)?, row.try_get(1)?)))
+        .map_err(failed())
 }
 
 /// Checks the table of fences, which databases created by older versions do not have.

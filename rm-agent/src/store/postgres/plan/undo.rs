@@ -298,7 +298,7 @@ impl Planner {
 const MISSING_GRANT: &str = "
 SELECT format('the role %s may not disable triggers', current_user),
        format('run `GRANT SET ON PARAMETER session_replication_role TO %I` as an administrator \
-               (PostgreSQL 15 or later)', current_user)";
+               (on PostgreSQL 14, which lacks it, name a superuser in the undo URL)', current_user)";
 
 fn is_replication_role_denied(error: &sqlx::Error) -> bool {
     sql_state(error).as_deref() == Some(codes::INSUFFICIENT_PRIVILEGE)
