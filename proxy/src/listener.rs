@@ -64,7 +64,14 @@ impl Listener {
 
     async fn accept(&self) -> io::Result<Stream> {
         match &self.socket {
-            Socket::Tcp(listener) => stream::tcp(listener.accept().await?.0),
+            Socket::Tcp(listener) => loop {
+                // On macOS, this fails for a client that has already reset its connection. That is
+                // no reason to make the next one wait.
+                match stream::tcp(listener.accept().await?.0) {
+                    Ok(client) => return Ok(client),
+                    Err(error) => tracing::warn!(%error, "cannot set up a client's connection"),
+                }
+            },
             Socket::Unix(listener) => Ok(Box::new(listener.accept().await?.0)),
         }
     }

@@ -438,8 +438,7 @@ impl TransactionClient {
 }
 
 fn host_name() -> String {
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    let name = name.trim();
+    let name = gethostname::gethostname().into_string().unwrap_or_default();
     if name.is_empty() {
         return format!("pid-{}", std::process::id());
     }

@@ -38,7 +38,6 @@ use std::{io, process::ExitCode};
 
 use accede_explain::{escape, text, why};
 use clap::Parser as _;
-use mimalloc::MiMalloc;
 use serde::Serialize;
 
 use crate::{
@@ -50,8 +49,13 @@ use crate::{
 
 /// The daemon allocates and frees millions of small records, for which the system allocator takes
 /// several times as long.
+#[cfg(target_os = "linux")]
 #[global_allocator]
-static ALLOCATOR: MiMalloc = MiMalloc;
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// The stack of each of the runtime's threads. In an unoptimized build for arm64, a write through the
+/// proxy overflows the default of 2 MiB. Only the used part occupies memory.
+const STACK_BYTES: usize = 16 << 20;
 
 /// What `--json` prints when a command failed.
 #[derive(Serialize)]
@@ -92,6 +96,7 @@ fn run(cli: Cli, output: Output) -> Result<(), Failure> {
     let start = |threads| {
         tokio::runtime::Builder::new_multi_thread()
             .worker_threads(threads)
+            .thread_stack_size(STACK_BYTES)
             .enable_all()
             .build()
             .map_err(|error| Failure::failed(format!("cannot start: {error}")))

@@ -205,6 +205,7 @@ impl FsFile for fs::File {
         FileExt::write_at(self, buf, offset)
     }
 
+    #[cfg(target_os = "linux")]
     fn reserve(&self, bytes: u64) -> io::Result<()> {
         if bytes == 0 {
             return Ok(());
@@ -215,7 +216,15 @@ impl FsFile for fs::File {
         }
     }
 
+    /// A full disk is still detected in time, because segments are filled with zeros before use.
+    #[cfg(not(target_os = "linux"))]
+    fn reserve(&self, _bytes: u64) -> io::Result<()> {
+        Ok(())
+    }
+
     fn sync_data(&self) -> io::Result<()> {
+        // On macOS, fsync leaves the data in the drive's cache. The standard library uses
+        // F_FULLFSYNC there, so do not replace this call or `sync_all` with the system call.
         fs::File::sync_data(self)
     }
 }

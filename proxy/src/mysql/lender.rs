@@ -68,10 +68,12 @@ impl Lender {
             Error::rollback(format!("cannot open the proxy's private socket: {error}"))
         };
         let name = format!("accede-{:032x}", rand::random::<u128>());
-        // An abstract name needs no writable directory, which a container may lack.
-        let path = match cfg!(target_os = "linux") {
-            true => PathBuf::from(format!("\0{name}")),
-            false => std::env::temp_dir().join(name),
+        let path = if cfg!(target_os = "linux") {
+            // An abstract name needs no writable directory, which a container may lack.
+            PathBuf::from(format!("\0{name}"))
+        } else {
+            // Not in TMPDIR, which is long on macOS, where a socket's path has at most 103 bytes.
+            PathBuf::from("/tmp").join(name)
         };
         let listener = UnixListener::bind(&path).map_err(|error| failed(&error))?;
         let accept = async { accept_agent(&listener).await.map_err(sqlx::Error::Io) };

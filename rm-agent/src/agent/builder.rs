@@ -525,7 +525,7 @@ impl RmAgentBuilder {
 fn at_host(name: &str) -> String {
     let host = std::env::var("HOSTNAME")
         .ok()
-        .or_else(|| std::fs::read_to_string("/proc/sys/kernel/hostname").ok());
+        .or_else(|| gethostname::gethostname().into_string().ok());
     match host.as_deref().map(str::trim) {
         Some(host) if !host.is_empty() => format!("{name}@{host}"),
         _ => name.to_owned(),

@@ -66,8 +66,8 @@ async fn bind_peer_port(
 /// The address at which other machines most likely reach a listener on `any`: the one that faces the
 /// database or, if that is on this machine (as a sidecar proxy is), the one of the host name.
 async fn own_address(database: &Database, any: IpAddr) -> IpAddr {
-    let this_machine = std::fs::read_to_string("/proc/sys/kernel/hostname").ok();
-    let this_machine = this_machine.map(|name| (name.trim().to_owned(), DEFAULT_PEER_PORT));
+    let this_machine = gethostname::gethostname().into_string().ok();
+    let this_machine = this_machine.map(|name| (name, DEFAULT_PEER_PORT));
     for (host, port) in [database.host(), this_machine].into_iter().flatten() {
         let found = resolve::lookup(host.trim_matches(['[', ']']), port, None).await;
         let usable = (found.into_iter().flatten()).filter(|to| to.is_ipv4() || any.is_ipv6());

@@ -7,7 +7,7 @@
 
 use std::{fmt::Display, sync::LazyLock};
 
-use rustix::process::{Resource, getrlimit, setrlimit};
+use rustix::process::{Resource, getrlimit};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::throttle::Throttle;
@@ -19,9 +19,8 @@ use crate::limits::{
 /// Raises the process's limit on open files as far as the OS allows, and returns the resulting
 /// limit.
 pub fn raise_file_limit() -> usize {
-    let mut limit = getrlimit(Resource::Nofile);
-    limit.current = limit.maximum;
-    if let Err(error) = setrlimit(Resource::Nofile, limit) {
+    // On macOS, the hard limit is usually infinite, and the true one is `kern.maxfilesperproc`.
+    if let Err(error) = rlimit::increase_nofile_limit(u64::MAX) {
         tracing::warn!(%error, "cannot raise the limit on open files");
     }
     let files = getrlimit(Resource::Nofile).current;

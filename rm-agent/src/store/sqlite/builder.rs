@@ -18,6 +18,8 @@ fn own(options: &SqliteConnectOptions) -> SqliteConnectOptions {
     options
         .clone()
         .synchronous(SqliteSynchronous::Full)
+        // Without it, a commit on macOS reaches only the drive's cache.
+        .pragma("fullfsync", "ON")
         .busy_timeout(limits::BUSY_STEP)
 }
 
