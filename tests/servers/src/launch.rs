@@ -39,6 +39,8 @@ impl Kind {
             // MySQL runs as another user, and its data is copied into this directory at startup.
             std::fs::set_permissions(&folder, Permissions::from_mode(0o755))?;
             run(Command::new(script("mysql-server")).args(["install".into(), mysql()]))?;
+        } else if let (Self::Postgres, Some(tls)) = (self, crate::postgres::managed_tls()) {
+            run(self.command("init-managed", folder.path()).arg(tls))?;
         } else {
             run(&mut self.command("init", folder.path()))?;
         }

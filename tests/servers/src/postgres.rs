@@ -4,9 +4,9 @@ mod bouncer;
 mod cleanup;
 mod killable;
 
-use std::sync::OnceLock;
+use std::{path::PathBuf, sync::OnceLock};
 
-use sqlx::PgConnection;
+use sqlx::{Connection as _, PgConnection};
 
 pub use bouncer::Bouncer;
 pub use cleanup::drop_finished_databases;
@@ -16,6 +16,13 @@ use crate::{Server, free_port, launch::Kind, new_database};
 
 const OPTIONS: &str = "-c fsync=off -c max_connections=500 -c max_prepared_transactions=400 \
                        -c shared_buffers=64MB -c deadlock_timeout=200ms";
+
+/// The directory with the servers' certificate and its CA, if `ACCEDE_TEST_MANAGED` asks for servers
+/// like those of a cloud provider. `scripts/database-server` describes them.
+#[must_use]
+pub fn managed_tls() -> Option<PathBuf> {
+    std::env::var_os("ACCEDE_TEST_MANAGED").map(PathBuf::from)
+}
 
 /// Starts a server without waiting for it to accept connections.
 ///
@@ -51,6 +58,27 @@ pub async fn database() -> String {
 pub fn blocking_database() -> String {
     let suffix = cleanup::owner_suffix();
     crate::block_on(|| database_with(suffix))
+}
+
+/// Whether the shared server is PostgreSQL 14, which lacks MERGE and some other syntax.
+///
+/// # Panics
+/// If PostgreSQL is not installed or does not respond.
+#[must_use]
+pub fn is_14() -> bool {
+    static VERSION: OnceLock<Option<u32>> = OnceLock::new();
+    let read = async || {
+        let connection = PgConnection::connect(&database().await).await;
+        connection.expect("a connection").server_version_num()
+    };
+    let version = VERSION.get_or_init(|| crate::block_on(read));
+    version.is_some_and(|version| version / 10_000 == 14)
+}
+
+/// Whether the shared server has this kind of statement.
+#[must_use]
+pub fn has_statement(sql: &str) -> bool {
+    !(sql.starts_with("MERGE") && is_14())
 }
 
 async fn database_with(suffix: String) -> String {

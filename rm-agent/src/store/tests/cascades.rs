@@ -202,14 +202,19 @@ pub(super) async fn cascades_compare_values_as_the_foreign_key_does<DB: TestData
     let types = match DB::ON {
         On::Postgres => {
             "CREATE SCHEMA hidden; CREATE EXTENSION citext SCHEMA hidden;
-             CREATE COLLATION nocase (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
              CREATE TYPE mood AS ENUM ('ok'); CREATE DOMAIN positive AS int CHECK (VALUE > 0)"
         }
         _ => "",
     };
     let f = Fixture::<DB>::new(types).await;
+    // The PostgreSQL 14 of the tests is built without ICU.
+    let has_icu = DB::ON == On::Postgres && !accede_test_servers::postgres::is_14();
+    if has_icu {
+        f.execute("CREATE COLLATION nocase (provider = icu, locale = 'und-u-ks-level2', deterministic = false)").await;
+    }
     let pairs = PAIRS
         .iter()
+        .filter(|(_, [parent, ..])| has_icu || *parent != "text COLLATE nocase")
         .filter(|(on, _)| on.is_none_or(|on| on == DB::ON));
     for (n, (_, [parent, value, child, reference])) in (1..).zip(pairs) {
         f.execute(&format!(

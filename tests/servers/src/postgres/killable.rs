@@ -38,7 +38,22 @@ impl Postgres {
     #[must_use]
     pub fn start_with(settings: &'static str) -> Self {
         let home = Kind::Postgres.init(&std::env::temp_dir());
-        let home = home.expect("a new server");
+        Self::start_in(home.expect("a new server"), settings)
+    }
+
+    /// Like [`Self::start_with`], but always with a superuser and without passwords, for a test that
+    /// sets up logins itself.
+    ///
+    /// # Panics
+    /// If PostgreSQL is not installed or does not start.
+    #[must_use]
+    pub fn start_unmanaged(settings: &'static str) -> Self {
+        let home = TempDir::with_prefix("accede-server-").expect("a directory");
+        run(&mut Kind::Postgres.command("init", home.path()));
+        Self::start_in(home, settings)
+    }
+
+    fn start_in(home: TempDir, settings: &'static str) -> Self {
         let port = free_port();
         let postgres = Self {
             home,

@@ -2,6 +2,7 @@
 
 use accede_proto::v1::Status;
 use accede_proxy_wire::message::frontend::*;
+use accede_test_servers::postgres;
 use anyhow::Result;
 
 use crate::{
@@ -65,7 +66,7 @@ async fn statements_are_undone_exactly_in_each_protocol() -> Result<()> {
     let f = Fixture::new().await?;
     let proxy = f.proxy(&[]).await?;
     let before = f.rows().await?;
-    for statements in UNDONE {
+    for statements in UNDONE.iter().filter(|all| postgres::has_statement(all[0])) {
         for protocol in ["simple", "extended", "pipeline"] {
             let xid = f.begin().await?;
             let mut client = proxy.client_in(xid).await?;

@@ -4,18 +4,29 @@ use std::{collections::BTreeMap, time::Duration};
 
 use accede_proto::Xid;
 use accede_proxy_wire::message::{self, Header, backend, frontend, string};
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use bytes::BytesMut;
+use postgres_protocol::{
+    authentication::sasl::{ChannelBinding, SCRAM_SHA_256, ScramSha256},
+    message::frontend::{sasl_initial_response, sasl_response},
+};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
     time::timeout,
 };
 
-use crate::fixture::SOON;
+use crate::{
+    fixture::SOON,
+    tls::{self, Stream},
+};
+
+/// The password of every role, on a server that asks for one.
+const PASSWORD: &[u8] = b"secret";
 
 pub(crate) struct Client {
-    stream: TcpStream,
+    stream: Box<dyn Stream>,
+    port: u16,
     input: BytesMut,
     output: BytesMut,
     key: Vec<u8>,
@@ -45,7 +56,8 @@ impl Client {
         options: &str,
     ) -> Result<Self> {
         let mut client = Self {
-            stream: TcpStream::connect(("127.0.0.1", port)).await?,
+            stream: tls::connect(port).await?,
+            port,
             input: BytesMut::new(),
             output: BytesMut::new(),
             key: Vec::new(),
@@ -60,9 +72,34 @@ impl Client {
         }
         client.raw(&u32::try_from(startup.len() + 5)?.to_be_bytes());
         client.raw(startup.as_bytes()).raw(b"\0");
+        client.authenticate().await?;
         let answer = client.answer().await?;
         ensure!(answer == "idle", "{answer}: {}", client.error);
         Ok(client)
+    }
+
+    /// Answers the server's challenges until it accepts the login.
+    async fn authenticate(&mut self) -> Result<()> {
+        let mut scram = ScramSha256::new(PASSWORD, ChannelBinding::unsupported());
+        loop {
+            self.send().await?;
+            let (tag, body) = timeout(SOON, self.next()).await?.context("closed")?;
+            match (tag, &body[..]) {
+                (backend::AUTHENTICATION, [0, 0, 0, 0]) => return Ok(()),
+                (backend::AUTHENTICATION, [0, 0, 0, 10, ..]) => {
+                    sasl_initial_response(SCRAM_SHA_256, scram.message(), &mut self.output)?;
+                }
+                (backend::AUTHENTICATION, [0, 0, 0, 11, challenge @ ..]) => {
+                    scram.update(challenge)?;
+                    sasl_response(scram.message(), &mut self.output)?;
+                }
+                (backend::AUTHENTICATION, [0, 0, 0, 12, proof @ ..]) => scram.finish(proof)?,
+                _ => {
+                    let answer = self.describe(tag, &body).unwrap_or_default();
+                    bail!("{answer}: {}", self.error);
+                }
+            }
+        }
     }
 
     pub(crate) fn raw(&mut self, bytes: &[u8]) -> &mut Self {
@@ -121,7 +158,8 @@ impl Client {
     }
 
     pub(crate) async fn send(&mut self) -> Result<()> {
-        Ok(self.stream.write_all(&self.output.split()).await?)
+        self.stream.write_all(&self.output.split()).await?;
+        Ok(self.stream.flush().await?)
     }
 
     /// Runs a simple query.
@@ -170,7 +208,10 @@ impl Client {
 
     /// Whether nothing arrives for this long. It consumes nothing.
     pub(crate) async fn is_silent_for(&mut self, time: Duration) -> bool {
-        self.input.is_empty() && timeout(time, self.stream.peek(&mut [0])).await.is_err()
+        self.input.is_empty()
+            && timeout(time, self.stream.read_buf(&mut self.input))
+                .await
+                .is_err()
     }
 
     fn record(&mut self, tag: u8, body: &[u8]) {
@@ -229,7 +270,7 @@ impl Client {
     }
 
     pub(crate) async fn cancel(&self) -> Result<()> {
-        let mut other = TcpStream::connect(self.stream.peer_addr()?).await?;
+        let mut other = TcpStream::connect(("127.0.0.1", self.port)).await?;
         let length = u32::try_from(8 + self.key.len())?.to_be_bytes();
         other
             .write_all(&[&length[..], &80_877_102_u32.to_be_bytes(), &self.key].concat())

@@ -9,16 +9,11 @@ use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
 };
-use tokio_rustls::{
-    TlsConnector,
-    rustls::{
-        ClientConfig, RootCertStore,
-        crypto::ring,
-        pki_types::{CertificateDer, pem::PemObject as _},
-    },
-};
 
-use crate::fixture::{Fixture, port_and_database};
+use crate::{
+    fixture::{Fixture, port_and_database},
+    tls,
+};
 
 /// Logs in as `app`. Returns whether the server sees TLS, or the error.
 fn psql(host: &str, port: u16, settings: &str) -> Result<String> {
@@ -82,7 +77,7 @@ async fn secure(f: &Fixture, certificate: &str, key: &str) -> Result<()> {
 
 #[tokio::test]
 async fn scram_passes_through_with_and_without_tls() -> Result<()> {
-    let server = Postgres::start();
+    let server = Postgres::start_unmanaged("");
     let f = Fixture::on(server.url("postgres")).await?;
     let [ca, certificate, key] = certificates(&f.home.path().join("server"))?;
     let [other_ca, other_certificate, other_key] = certificates(&f.home.path().join("proxy"))?;
@@ -156,16 +151,8 @@ async fn a_client_may_begin_with_the_tls_handshake() -> Result<()> {
     let proxy = f
         .proxy(&["--tls-certificate", &certificate, "--tls-key", &key])
         .await?;
-    let mut roots = RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_file(ca)?)?;
-    let mut config = ClientConfig::builder_with_provider(ring::default_provider().into())
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    config.alpn_protocols = vec![b"postgresql".to_vec()];
     let stream = TcpStream::connect(("127.0.0.1", proxy.port)).await?;
-    let connector = TlsConnector::from(std::sync::Arc::new(config));
-    let mut stream = connector.connect("localhost".try_into()?, stream).await?;
+    let mut stream = tls::handshake(stream, ca.as_ref()).await?;
     assert_eq!(stream.get_ref().1.alpn_protocol(), Some(&b"postgresql"[..]));
     stream
         .write_all(b"\0\0\0\x17\0\x03\0\0user\0postgres\0\0")

@@ -4,6 +4,7 @@
 use accede_proto::v1::Status;
 use accede_proxy_wire::message::frontend::{BIND, EXECUTE, SYNC};
 use accede_rm_agent::schema;
+use accede_test_servers::postgres;
 use anyhow::Result;
 
 use crate::{client::Client, fixture::Fixture};
@@ -12,7 +13,7 @@ const TABLES: &str = "
 CREATE TABLE request (id serial PRIMARY KEY, key text UNIQUE, day date, UNIQUE (day, key));
 CREATE TABLE login (id serial PRIMARY KEY, name text, folded text GENERATED ALWAYS AS (lower(name)) STORED UNIQUE);
 CREATE TABLE pair (a text, b text, PRIMARY KEY (a, b));
-CREATE TABLE point (id serial PRIMARY KEY, a int, b int, UNIQUE NULLS NOT DISTINCT (a, b));
+CREATE TABLE point (id serial PRIMARY KEY, a int, b int);
 CREATE TABLE seat (id serial PRIMARY KEY, a int UNIQUE DEFERRABLE INITIALLY DEFERRED);
 CREATE TABLE path (id int PRIMARY KEY, twice int GENERATED ALWAYS AS (2 * id) STORED);
 CREATE TABLE event_3 (month int NOT NULL, id int NOT NULL);
@@ -132,6 +133,10 @@ const RESET: &str =
 async fn fixture() -> Result<Fixture> {
     let f = Fixture::new().await?;
     f.client().await?.ok(&[TABLES]).await?;
+    if !postgres::is_14() {
+        let unique = "ALTER TABLE point ADD UNIQUE NULLS NOT DISTINCT (a, b)";
+        f.client().await?.ok(&[unique]).await?;
+    }
     schema::capture(&f.url, &[]).await?;
     Ok(f)
 }
@@ -161,6 +166,9 @@ async fn write_made_a_no_op_by_an_undecided_change_fails_only_if_that_change_is_
     let f = fixture().await?;
     let proxy = f.proxy(&["--lock-wait", "1m"]).await?;
     for (first_sql, sql, if_committed) in CASES {
+        if sql.contains("point") && postgres::is_14() {
+            continue;
+        }
         for commits in [false, true] {
             let (first, second) = (f.begin().await?, f.begin().await?);
             proxy.client_in(first).await?.ok(&[first_sql]).await?;

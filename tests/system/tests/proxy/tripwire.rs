@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
+use accede_proxy_wire::startup::TLS_REQUEST;
 use anyhow::Result;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -118,9 +119,8 @@ impl State {
 }
 
 async fn relay(mut proxy: TcpStream, port: u16, state: Arc<State>) -> Result<()> {
-    let mut server = TcpStream::connect(("127.0.0.1", port)).await?;
+    let mut server = crate::tls::connect(port).await?;
     proxy.set_nodelay(true)?;
-    server.set_nodelay(true)?;
     let mut awaited = None;
     loop {
         let (mut request, mut answer) = (Vec::with_capacity(1 << 16), Vec::with_capacity(1 << 16));
@@ -128,6 +128,11 @@ async fn relay(mut proxy: TcpStream, port: u16, state: Arc<State>) -> Result<()>
             read = proxy.read_buf(&mut request) => read?,
             read = server.read_buf(&mut answer) => read?,
         };
+        // The statements must stay readable here, so TLS covers only the way on to the server.
+        if request == TLS_REQUEST {
+            proxy.write_all(b"N").await?;
+            continue;
+        }
         let mut goes_on = read > 0;
         if state.trips(&request, &answer, &mut awaited) {
             state.reached.notify_one();
@@ -137,6 +142,7 @@ async fn relay(mut proxy: TcpStream, port: u16, state: Arc<State>) -> Result<()>
             return Ok(());
         }
         server.write_all(&request).await?;
+        server.flush().await?;
         proxy.write_all(&answer).await?;
     }
 }

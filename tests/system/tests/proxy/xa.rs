@@ -84,7 +84,7 @@ async fn xa_is_refused_if_the_proxy_could_not_prepare_or_finish_the_branch() -> 
     let refusal = f.spawn(&f.url, &["--mode", "xa"])?.refusal().await?;
     assert!(refusal.contains("max_prepared_transactions"), "{refusal}");
 
-    let role = "CREATE ROLE agent LOGIN; GRANT ALL ON ALL TABLES IN SCHEMA public TO agent";
+    let role = "CREATE ROLE agent LOGIN PASSWORD 'secret'; GRANT ALL ON ALL TABLES IN SCHEMA public TO agent";
     f.client().await?.ok(&[role]).await?;
     server.down();
     server.up_with("-c max_prepared_transactions=5");

@@ -60,7 +60,7 @@ async fn trips(f: &Fixture, statement: fn(u64) -> String) -> usize {
             f.commit_ignoring_locks(first + number, &[&statement(number)])
                 .await;
         }
-        counted.take().await;
+        counted.start().await;
         let keys: Vec<BranchKey> = (1..=40).map(|number| key(first + number)).collect();
         let undone = phase_two::roll_back_batch(&counted.pool, &keys).await;
         let mut undone = undone.expect("the batch succeeds");

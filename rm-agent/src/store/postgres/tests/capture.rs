@@ -1,5 +1,7 @@
 //! Tests the capture: what it records, what it refuses, and its installation.
 
+use accede_test_servers::postgres;
+
 use super::{
     Fixture, captured,
     suite::{
@@ -80,6 +82,13 @@ const NEED_CAPTURE: &[&str] = &[
      UPDATE closed SET euros = 2; INSERT INTO card VALUES (12, 2); SET CONSTRAINTS ALL IMMEDIATE",
 ];
 
+fn need_capture() -> impl Iterator<Item = &'static str> {
+    NEED_CAPTURE
+        .iter()
+        .copied()
+        .filter(|sql| postgres::has_statement(sql))
+}
+
 async fn branch(f: &Fixture, number: u64, sql: &str) -> Result<(), sqlx::Error> {
     let mut tx = f.pool.begin_in(xid(number)).await?;
     let text = sqlx::AssertSqlSafe(sql.to_owned());
@@ -91,7 +100,7 @@ async fn branch(f: &Fixture, number: u64, sql: &str) -> Result<(), sqlx::Error> 
 async fn capture_undoes_writes_not_visible_in_statement_text() {
     let f = captured(BANK, &[]).await;
     let before = f.dumps(BANK_TABLES).await;
-    for (number, sql) in (1..).zip(NEED_CAPTURE) {
+    for (number, sql) in (1..).zip(need_capture()) {
         branch(&f, number, sql).await.expect(sql);
         assert_ne!(f.dumps(BANK_TABLES).await, before, "{sql}");
         f.roll_back(xid(number), 1).await.expect(sql);
@@ -104,7 +113,7 @@ async fn capture_undoes_writes_not_visible_in_statement_text() {
 async fn hidden_writes_without_capture_are_refused_with_install_advice() {
     let f = Fixture::new(BANK).await;
     let before = f.dumps(BANK_TABLES).await;
-    for sql in NEED_CAPTURE {
+    for sql in need_capture() {
         let error = branch(&f, 1, sql).await.expect_err(sql).to_string();
         assert!(error.contains("accede schema capture"), "{sql}: {error}");
     }

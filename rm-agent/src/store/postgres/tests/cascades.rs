@@ -1,5 +1,7 @@
 //! Tests foreign key actions that only PostgreSQL has, as a role that cannot disable triggers.
 
+use accede_test_servers::postgres;
+
 use super::{Fixture, inside, unprivileged, xid};
 use crate::global_lock;
 
@@ -22,9 +24,17 @@ INSERT INTO step VALUES (1, 1, 2020), (2, 1, 2021);";
 
 const TABLES: &[&str] = &["team", "member", "desk", "task", "step"];
 
+fn schema() -> String {
+    if postgres::is_14() {
+        SCHEMA.replace("SET NULL (team)", "CASCADE")
+    } else {
+        SCHEMA.to_owned()
+    }
+}
+
 #[tokio::test]
 async fn cascading_deletes_through_cycles_defaults_and_partitions_are_undone() {
-    let (f, ..) = unprivileged(SCHEMA, |builder| builder).await;
+    let (f, ..) = unprivileged(&schema(), |builder| builder).await;
     let before = f.dumps(TABLES).await;
     for (number, (sql, rows)) in (1..).zip([
         ("DELETE FROM team WHERE id = $1 RETURNING id + $1", 1),
@@ -46,7 +56,7 @@ async fn cascading_deletes_through_cycles_defaults_and_partitions_are_undone() {
 #[tokio::test]
 async fn cascade_into_rows_hidden_by_row_security_needs_capture() {
     let hide = "ALTER TABLE step ENABLE ROW LEVEL SECURITY";
-    let (f, admin, _) = unprivileged(&format!("{SCHEMA} {hide}"), |builder| builder).await;
+    let (f, admin, _) = unprivileged(&format!("{} {hide}", schema()), |builder| builder).await;
     let connect = || Fixture::connect(f.url.clone(), |builder| builder.undo_url(&admin.url));
     let delete = ["DELETE FROM task"];
     let error = connect().await.branch(xid(1), &delete).await;
@@ -63,7 +73,7 @@ async fn cascade_into_rows_hidden_by_row_security_needs_capture() {
 
 #[tokio::test]
 async fn write_under_global_lock_is_refused_if_its_cascade_or_do_block_hits_locked_row() {
-    let f = super::captured(SCHEMA, &[]).await;
+    let f = super::captured(&schema(), &[]).await;
     let change = ["UPDATE step SET id = 9 WHERE id = 1"];
     f.branch(xid(1), &change).await.expect("commits");
     for sql in ["DELETE FROM task", "DO $$ BEGIN DELETE FROM step; END $$"] {

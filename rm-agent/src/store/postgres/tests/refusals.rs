@@ -252,7 +252,7 @@ async fn volatile_built_in_functions_are_refused_unless_listed_as_harmless() {
     .fetch_all(f.pool.plain())
     .await
     .expect("readable");
-    assert!(names.len() > 200, "{}", names.len());
+    assert!(names.len() > 190, "{}", names.len());
     let harmless = crate::store::postgres::catalog::HARMLESS_BUILT_INS;
     for name in &names {
         let sql = format!("SELECT {name}(1)");

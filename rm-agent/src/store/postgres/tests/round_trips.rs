@@ -20,7 +20,14 @@ impl Counted {
         Self { pool, trips }
     }
 
-    /// The round trips since the last call, excluding sqlx's ping of a returned connection.
+    /// Starts to count. It uses the connection first, because the pool pings one that has been idle
+    /// during a slow setup.
+    pub(super) async fn start(&self) {
+        drop(self.pool.phase_two().acquire().await.expect("connects"));
+        self.take().await;
+    }
+
+    /// The round trips since the start, excluding sqlx's ping of a returned connection.
     pub(super) async fn take(&self) -> usize {
         let pool = self.pool.phase_two();
         while pool.num_idle() < pool.size() as usize {
@@ -44,7 +51,7 @@ async fn trips_of_rollback(f: &Fixture, setup: &str, sql: &'static str) -> usize
         f.execute(setup).await;
         f.registrar.release();
         f.branch(xid(round + 1), &[sql]).await.expect("commit");
-        counted.take().await;
+        counted.start().await;
         let xid = xid(round + 1);
         let branch = f.registrar.done_branches(xid).pop().expect("committed");
         roll_back(

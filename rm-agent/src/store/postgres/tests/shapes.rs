@@ -5,6 +5,8 @@ mod list;
 
 use std::fmt::Write as _;
 
+use accede_test_servers::postgres;
+
 use super::{Fixture, captured, xid};
 use crate::Error;
 use list::{
@@ -66,6 +68,10 @@ async fn every_shape_has_expected_result_and_is_documented() {
             Runs => format!("| {name} | runs | – | – |"),
             Refused => String::new(),
         };
+        if !statements.iter().all(|sql| postgres::has_statement(sql)) {
+            let _ = writeln!(table, "{row}");
+            continue;
+        }
         let mut changed = false;
         for sql in *statements {
             number += 1;

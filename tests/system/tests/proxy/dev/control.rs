@@ -128,7 +128,7 @@ async fn a_snapshot_names_the_tables_whose_rows_its_role_cannot_see() -> Result<
     let shop = Database::with_stock().await?;
     let (role, mut direct) = (format!("r{}", shop.name), shop.direct().await?);
     let tables = format!(
-        "CREATE ROLE {role} LOGIN; GRANT ALL ON SCHEMA public TO {role};
+        "CREATE ROLE {role} LOGIN PASSWORD 'secret'; GRANT ALL ON SCHEMA public TO {role};
          ALTER TABLE stock OWNER TO {role}, ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
          CREATE TABLE theirs (id int)"
     );

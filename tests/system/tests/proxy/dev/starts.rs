@@ -121,7 +121,9 @@ async fn a_database_that_a_proxy_serves_for_a_plain_dev_is_refused_while_it_has_
 
 #[tokio::test]
 async fn bad_arguments_are_explained_without_the_password() -> Result<()> {
-    let shop = Database::empty().await?;
+    // This server accepts any password.
+    let server = Postgres::start_unmanaged("");
+    let shop = Database::at(server.url("postgres"))?;
     let url = shop.url.replace("postgres@", "postgres:hunter2@");
     let down = format!("postgres://a:hunter2@127.0.0.1:{}/b", free_port());
     let (no_role, taken) = (
@@ -181,8 +183,15 @@ async fn a_stock_server_works_with_an_ordinary_role_and_across_its_restart() -> 
     let postgres = Database::at(server.url("postgres"))?;
     let mut admin = postgres.direct().await?;
     admin
-        .ok(&["CREATE ROLE app LOGIN", "CREATE DATABASE theirs"])
+        .ok(&[
+            "CREATE ROLE app LOGIN PASSWORD 'secret'",
+            "CREATE DATABASE theirs",
+        ])
         .await?;
+    // The default since PostgreSQL 15.
+    let revoke = "REVOKE CREATE ON SCHEMA public FROM PUBLIC";
+    let theirs = Database::at(server.url("theirs"))?;
+    theirs.direct().await?.ok(&[revoke]).await?;
     let url = |name| server.url(name).replace("postgres@", "app@");
     for (name, expected) in [("shop", "CREATEDB"), ("theirs", "OWNER TO app")] {
         let refusal = Dev::refusal(&["--database", &url(name)]).await?;

@@ -1,6 +1,6 @@
 //! Moves money between two databases, and kills a process at each step of the global commit.
 //!
-//! Recovery takes seconds, so every combination runs only with `ACCEDE_TEST_LONG=1`.
+//! Recovery takes seconds, so every combination runs only with `ACCEDE_TEST_ALL_KILLS=1`.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use futures_util::future::try_join_all;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
-use super::service::{Database, is_long};
+use super::service::Database;
 use crate::{
     client::Client,
     fixture::{Fixture, Proxy},
@@ -240,7 +240,7 @@ async fn survive(
     for &(side, exchange) in steps {
         let points = [Point::Registered, Point::Committed];
         let kills = points.map(|point| VICTIMS.map(|victim| (exchange, point, victim)));
-        let is_chosen = |kill: &_| is_long() || usual.contains(kill);
+        let is_chosen = |kill: &_| setting("ACCEDE_TEST_ALL_KILLS", 0) == 1 || usual.contains(kill);
         for kill @ (_, point, victim) in kills.into_iter().flatten().filter(is_chosen) {
             let (tripwire, arrives) = (&bank.sides[side].tripwire, random.random_bool(0.7));
             #[allow(clippy::print_stdout, reason = "a failed test shows which kill it was")]

@@ -22,7 +22,7 @@ fn resident_megabytes(pid: u32) -> Result<u64> {
 }
 
 #[tokio::test]
-#[ignore = "needs 2,000 database sessions; ./dev test --long runs it"]
+#[ignore = "needs 2,000 database sessions; ./dev test --slow runs it"]
 async fn thousand_open_transactions_fit_into_100_megabytes() -> Result<()> {
     let server = Postgres::start_with(SETTINGS);
     let limit = TRANSACTIONS.to_string();

@@ -32,7 +32,7 @@ async fn put(proxy: &Proxy, password: &str, xid: Xid, id: i32) -> sqlx::Result<(
 
 #[tokio::test]
 async fn held_session_and_relay_need_the_password_of_the_role() -> Result<()> {
-    let server = Postgres::start_with("-c max_prepared_transactions=5");
+    let server = Postgres::start_unmanaged("-c max_prepared_transactions=5");
     let mut database = Database::on(&server, "service").await?;
     database.url = database.url.replace('@', ":s%C3%A9cret%40@");
     let mut s = Service::on(database, &[]).await?;

@@ -19,8 +19,8 @@ pub(super) const ROLE: &str = "held_app";
 /// Tests share a server, so another one may be creating these at the same time.
 const ROLES: &str = "DO $$ BEGIN
     CREATE ROLE held_reader;
-    CREATE ROLE held_app LOGIN IN ROLE held_reader;
-    CREATE ROLE held_stranger LOGIN;
+    CREATE ROLE held_app LOGIN PASSWORD 'secret' IN ROLE held_reader;
+    CREATE ROLE held_stranger LOGIN PASSWORD 'secret';
 EXCEPTION WHEN duplicate_object OR unique_violation THEN END $$";
 
 /// Its locks also show that nothing is held anymore.

@@ -82,8 +82,9 @@ async fn the_check_refuses_exactly_what_the_proxy_refuses() -> Result<()> {
     succeeds(&["capture", owner])?;
     run(&fixture, AFTER_THE_CAPTURE).await?;
     let role = format!("agent_{}", port_and_database(owner)?.1);
-    let grant =
-        format!("CREATE ROLE {role} LOGIN; GRANT ALL ON ALL TABLES IN SCHEMA public TO {role}");
+    let grant = format!(
+        "CREATE ROLE {role} LOGIN PASSWORD 'secret'; GRANT ALL ON ALL TABLES IN SCHEMA public TO {role}"
+    );
     run(&fixture, &grant).await?;
     let agent = owner.replace("postgres@", &format!("{role}@"));
 

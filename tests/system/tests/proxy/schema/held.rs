@@ -1,5 +1,6 @@
 //! Tests `accede schema check --proxy --mode held`.
 
+use accede_test_servers::postgres::Postgres;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
@@ -45,7 +46,9 @@ fn findings(url: &str, flags: &str) -> Result<Vec<String>> {
 
 #[tokio::test]
 async fn code_that_held_sessions_cannot_run_is_reported_until_its_flag_is_given() -> Result<()> {
-    let fixture = Fixture::new().await?;
+    // Only a superuser can create a foreign-data wrapper.
+    let server = Postgres::start_unmanaged("-c max_prepared_transactions=100");
+    let fixture = Fixture::on(server.url("postgres")).await?;
     let url = &*fixture.url;
     ensure!(findings(url, "--max-held-sessions 5")?.is_empty());
     succeeds(&["capture", url, "--remove"])?;
@@ -78,7 +81,7 @@ async fn missing_rights_and_too_few_connections_fail_the_check() -> Result<()> {
     let role = format!("held_{}", port_and_database(&fixture.url)?.1);
     let url = &*fixture.url.replace("postgres@", &format!("{role}@"));
     let create = format!(
-        "CREATE ROLE {role} LOGIN CONNECTION LIMIT 20; GRANT ALL ON undo_log, accede_meta TO {role}"
+        "CREATE ROLE {role} LOGIN PASSWORD 'secret' CONNECTION LIMIT 20; GRANT ALL ON undo_log, accede_meta TO {role}"
     );
     run(&fixture, &create).await?;
     let (code, printed) = schema(&check(url, ""))?;

@@ -34,7 +34,12 @@ CREATE TYPE pair AS (a int, b text);
 CREATE TYPE nest AS (p pair, "Odd name" numeric[], m mood);
 CREATE TYPE spans AS (s int4multirange, t text);
 CREATE TYPE moods AS RANGE (subtype = mood);
-CREATE COLLATION any_case (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
+DO $$ BEGIN
+  CREATE COLLATION any_case (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
+EXCEPTION WHEN feature_not_supported THEN
+  -- The PostgreSQL 14 of the tests is built without ICU.
+  CREATE COLLATION any_case FROM "C";
+END $$;
 "#;
 
 /// All column types. Key types have enough values that rows rarely collide.

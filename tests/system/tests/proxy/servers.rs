@@ -1,0 +1,106 @@
+//! Tests of particular servers. `tests/dev/areas.sh` provides those that the ignored ones need.
+
+use std::process::Command;
+
+use accede_proto::v1::Status;
+use accede_rm_agent::schema;
+use accede_test_servers::{free_port, mariadb, postgres};
+use accede_tests::daemon::{Daemon, binary, without_settings};
+use anyhow::{Result, ensure};
+use sqlx::{Connection as _, MySqlPool, PgConnection};
+
+use crate::fixture::{Fixture, Processes, SOON, TAKE};
+
+const TOO_OLD: &str = "but PostgreSQL 14 or later is required";
+
+/// Keeps the other tests from passing only because the server lets everything through.
+#[tokio::test]
+#[ignore = "needs ACCEDE_TEST_MANAGED"]
+async fn managed_server_requires_tls_and_scram_and_gives_no_superuser() -> Result<()> {
+    let f = Fixture::new().await?;
+    let proxy = f.proxy(&[]).await?;
+    let session = "SELECT concat_ws(' ', system_user, current_setting('is_superuser'), ssl)
+                   FROM pg_stat_ssl WHERE pid = pg_backend_pid()";
+    assert_eq!(
+        proxy.client().await?.run(session).await?,
+        "row scram-sha-256:postgres off t, SELECT 1, idle"
+    );
+    let unencrypted = PgConnection::connect(&format!("{}?sslmode=disable", f.url)).await;
+    let error = unencrypted.expect_err("the login fails");
+    assert!(error.to_string().contains("no encryption"), "{error}");
+    Ok(())
+}
+
+async fn every_command_refuses(f: &Processes, url: &str, reason: &str) -> Result<()> {
+    for words in [
+        "schema create URL",
+        "schema check URL",
+        "schema check URL --proxy",
+        "proxy URL --listen 127.0.0.1:0",
+        "dev --listen 127.0.0.1:0 --proxy-listen 127.0.0.1:0 --database URL",
+        "dev --listen 127.0.0.1:0 --proxy-listen 127.0.0.1:0 --database URL_missing",
+        "serve --listen 127.0.0.1:0 --store URL",
+    ] {
+        let mut command = Command::new(binary());
+        without_settings(&mut command);
+        command.args(["--coordinator", &f.coordinator_url]);
+        command.args(words.replace("URL", url).split(' '));
+        let port = free_port();
+        let log = f.home.path().join(format!("{port}.log"));
+        let mut process = Daemon::run(command, ([127, 0, 0, 1], port).into(), log)?;
+        let has_failed = matches!(process.ended(SOON).await, Ok(false));
+        let output = process.output();
+        ensure!(has_failed && output.contains(reason), "{words}: {output}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "starts a MariaDB that reports an old version; ./dev test --slow runs it"]
+async fn old_mariadb_is_refused_unless_it_is_already_set_up() -> Result<()> {
+    let server = mariadb::start_with("--version=10.6.20-MariaDB");
+    let url = mariadb::database_on(&server.base_url).await;
+    let (f, reason) = (
+        Processes::start().await?,
+        "but MariaDB 10.11 or later is required",
+    );
+    every_command_refuses(&f, &url, reason).await?;
+
+    let released = include_str!("../../../../rm-agent/migrations/mariadb/0001_accede.sql");
+    sqlx::raw_sql(released)
+        .execute(&MySqlPool::connect(&url).await?)
+        .await?;
+    schema::create(&url).await?;
+    let output = f.proxy_to(&url, &[]).await?.process.output();
+    assert!(output.contains(reason), "{output}");
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL 13"]
+async fn old_postgres_is_refused_before_anything_is_set_up() -> Result<()> {
+    let f = Fixture::bare(postgres::database().await).await?;
+    every_command_refuses(&f, &f.url, TOO_OLD).await?;
+    let tables = "SELECT count(*) FROM pg_tables WHERE schemaname = 'public'";
+    assert_eq!(f.number(tables).await?, 0);
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL 13"]
+async fn old_postgres_that_a_release_has_set_up_still_commits_with_a_warning() -> Result<()> {
+    let f = Fixture::bare(postgres::database().await).await?;
+    let setup = [
+        include_str!("../../../../rm-agent/migrations/postgres/0001_accede.sql"),
+        include_str!("../../../../rm-agent/migrations/postgres/0002_accede_fence.sql"),
+        "CREATE TABLE stock (product int PRIMARY KEY, count int); INSERT INTO stock VALUES (1, 100)",
+    ];
+    f.client().await?.ok(&setup).await?;
+    let (proxy, xid) = (f.proxy(&["--mode", "held"]).await?, f.begin().await?);
+    proxy.client_in(xid).await?.ok(&[TAKE]).await?;
+    assert_eq!(f.commit(xid).await?, Status::Committed);
+    assert_eq!(f.count().await?, 99);
+    let output = proxy.process.output();
+    assert!(output.contains(TOO_OLD), "{output}");
+    Ok(())
+}
