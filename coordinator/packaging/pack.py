@@ -1,7 +1,7 @@
 """Packs an accede binary for Linux as an archive, a wheel and an npm package.
 
 Prints the names of the three files. The man pages and shell completions of the archive also stay in
-the directory, for the Debian package. The binary must run on this machine.
+the directory, for the Debian package. The binary must run on this machine, or in the emulator.
 """
 
 import argparse
@@ -47,7 +47,7 @@ class File:
 
 @dataclass(frozen=True)
 class Binary:
-    path: Path
+    command: list[str]
     content: bytes
     version: str
     machine: str
@@ -55,22 +55,23 @@ class Binary:
     is_static: bool
 
 
-def output_of(program: Path, *arguments: str) -> bytes:
-    return subprocess.run([program, *arguments], check=True, stdout=subprocess.PIPE).stdout
+def output_of(command: list[str], *arguments: str) -> bytes:
+    return subprocess.run([*command, *arguments], check=True, stdout=subprocess.PIPE).stdout
 
 
-def read_binary(path: Path) -> Binary:
+def read_binary(path: Path, emulator: list[str]) -> Binary:
     content = path.read_bytes()
     machine = int.from_bytes(content[18:20], "little")
     if not content.startswith(ELF_MAGIC) or machine not in ARCHITECTURES:
         raise PackError(f"{path} is not a Linux program for x86-64 or arm64; name an accede binary")
-    version = output_of(path, "--version").decode(errors="replace").split()
+    command = [*emulator, str(path)]
+    version = output_of(command, "--version").decode(errors="replace").split()
     if len(version) < 2 or version[0] != "accede":
         raise PackError(f"{path} does not report a version of accede; name an accede binary")
     table, entry_size, entries = struct.unpack_from("<Q14xHH", content, 32)
     segments = [struct.unpack_from("<I", content, table + i * entry_size) for i in range(entries)]
     is_static = (PT_INTERP,) not in segments
-    return Binary(path, content, version[1], *ARCHITECTURES[machine], is_static)
+    return Binary(command, content, version[1], *ARCHITECTURES[machine], is_static)
 
 
 def write_tar(path: Path, files: list[File]) -> Path:
@@ -83,10 +84,11 @@ def write_tar(path: Path, files: list[File]) -> Path:
 
 
 def pack_archive(binary: Binary, directory: Path) -> Path:
-    output_of(binary.path, "manual", str(directory / "man"))
+    output_of(binary.command, "manual", str(directory / "man"))
     (directory / "completions").mkdir(exist_ok=True)
     for shell, name in COMPLETIONS.items():
-        (directory / "completions" / name).write_bytes(output_of(binary.path, "completions", shell))
+        script = output_of(binary.command, "completions", shell)
+        (directory / "completions" / name).write_bytes(script)
     files = [File("accede", binary.content, 0o755), File("LICENSE", LICENSE.read_bytes())]
     for folder in ["man", "completions"]:
         paths = sorted((directory / folder).iterdir())
@@ -171,9 +173,10 @@ def main() -> None:
     parser.add_argument("binary", type=Path)
     parser.add_argument("directory", type=Path, help="created if absent")
     parser.add_argument("--only", choices=packers, help="pack just one of the three")
+    parser.add_argument("--emulator", nargs=1, default=[], help="such as qemu-aarch64")
     given = parser.parse_args()
     try:
-        binary = read_binary(given.binary.absolute())
+        binary = read_binary(given.binary.absolute(), given.emulator)
         given.directory.mkdir(parents=True, exist_ok=True)
         for kind in [given.only] if given.only else packers:
             print(packers[kind](binary, given.directory).name)

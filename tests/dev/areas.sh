@@ -1,20 +1,33 @@
 # shellcheck shell=bash
 # Assigns the tests to areas, and lists the dependencies of each area. Sourced by ./dev.
 #
+# A step is one of these, which plan.sh implements:
+#
 #   suite DIR:TARGET [ARGUMENT…]      a test executable; TARGET is lib, a binary name or a test name
 #   demo_run ARGUMENT…                a run of the shop's demo
-#   client_run SCRIPT                 a script in clients/, run beside a database, a proxy and coordinators
+#   client_run SCRIPT [ARGUMENT…]     a script in clients/, run beside a database, a proxy and coordinators
 #   checkout_run ARGUMENT…            a run of the crash test in examples/checkout
 #   chart_run SUITE                   a suite of tests/kubernetes
-#   packaging_run                     the tests in tests/packaging
-#   alone …                           run with no other test in parallel, because its elections depend on timing
-#   slow …                            --all leaves it out, for CI's sake; it runs with its area and with --long
-#   fewer VARIABLE=NUMBER… …          --all runs it with this many generated cases, instead of the test's default
+#   task NAME COMMAND…                anything else
 #
-# Slow tests come first, so that no core is idle at the end.
+# These may come before it:
+#
+#   version=TEXT                      is added to its name, which must be unique
+#   with='NAME…'                      what it needs installed, besides what its area needs
+#   after=NAME                        it tests the files that this earlier task of its area has built
+#   slow                              only --slow and --long run it
+#   not_in_ci                         the same, but it also runs with its area
+#   alone                             no other step runs beside it, because it compiles or depends on timing
+#   fewer VARIABLE=NUMBER…            --all and --slow generate this many cases, instead of the test's default
+#   on_mysql, on_older_mysql VERSION  MySQL replaces MariaDB
+#   on_postgres VERSION               conda-forge's PostgreSQL replaces Debian's
+#   managed                           PostgreSQL requires TLS and SCRAM, and its role is no superuser
+#
+# Long steps come first, so that no core is idle at the end.
 
 core_areas=(agent system coordinator client demo cluster)
-all_areas=(guide packages compat agent system brokers databases adapters browser coordinator client demo matrix kubernetes cluster)
+all_areas=(guide packages compat agent system brokers databases adapters browser coordinator client demo matrix release
+    kubernetes cluster)
 
 declare -A needs=(
     [coordinator]='' [client]='' [cluster]='postgres mariadb curl'
@@ -28,6 +41,7 @@ declare -A needs=(
     [guide]='postgres curl git venv pipx node compose'
     [matrix]='postgres mariadb redis ip faketime java'
     [kubernetes]='postgres ip venv helm'
+    [release]='postgres mariadb curl git jq'
 )
 
 area_coordinator() {
@@ -72,31 +86,43 @@ area_agent() {
     suite proxy/wire:lib
 }
 
-area_system() {
-    # Many of these wait for a lock timeout or an election.
-    RUST_TEST_THREADS=4 suite coordinator/store:store --skip pgbouncer::
-    RUST_TEST_THREADS=3 fewer ACCEDE_TEST_{KILLS=15,POWER_LOSSES=15,OPEN=20000} suite tests/system:system --skip bouncer::
-    suite tests/system:proxy --skip bouncer:: --skip held::
+proxy_suites() {
+    suite tests/system:proxy --skip={bouncer,held,mysql}::
     # The held sessions' tests mostly wait, for timeouts and for processes to restart.
     version=held RUST_TEST_THREADS=4 suite tests/system:proxy held:: --skip held::bank::
     version='held, with kills' RUST_TEST_THREADS=3 suite tests/system:proxy held::bank::
-    if $long; then version=memory alone suite tests/system:proxy held::memory:: --ignored --nocapture; fi
+}
+
+area_system() {
+    # Many of these wait for a lock timeout or an election.
+    RUST_TEST_THREADS=4 suite coordinator/store:store --skip pgbouncer::
+    local system=(fewer ACCEDE_TEST_{KILLS=15,POWER_LOSSES=15,OPEN=20000} suite tests/system:system)
+    RUST_TEST_THREADS=3 "${system[@]}" --skip bouncer::
+    version='on MariaDB' suite tests/system:proxy mysql::
+    version='held, with all kills' ACCEDE_TEST_ALL_KILLS=1 RUST_TEST_THREADS=3 slow suite tests/system:proxy held::bank::
+    # CI runs these on PostgreSQL 18, in the area "databases".
+    not_in_ci proxy_suites
     local raw_frames=(--skip={on_java,on_go,on_python,on_etcd,on_rnacos}:: --skip in_minutes_)
     suite tests/system:compat "${raw_frames[@]}"
-    if $long; then
-        # The same with the daemon's log in a database, except for the tests of its files.
-        local -x ACCEDE_TEST_STORE=postgres ACCEDE_TEST_KILLS=50
-        version='on a store' RUST_TEST_THREADS=3 suite tests/system:system \
-            --skip={archive,bouncer,bounds,moving,power_loss,pressure,secret_variables,services::restore}::
-        version='on a store' suite tests/system:compat "${raw_frames[@]}" --skip a_hundred_thousand_uuids
-    fi
+    # The same with the daemon's log in a database, except for the tests of its files.
+    version='on a store' ACCEDE_TEST_STORE=postgres ACCEDE_TEST_KILLS=50 RUST_TEST_THREADS=3 slow "${system[@]}" \
+        --skip={archive,bouncer,bounds,moving,power_loss,pressure,secret_variables,services::restore}::
+    version='on a store' ACCEDE_TEST_STORE=postgres slow suite tests/system:compat "${raw_frames[@]}" \
+        --skip a_hundred_thousand_uuids
+    version=memory slow alone suite tests/system:proxy held::memory:: --ignored --nocapture
 }
 
 # on_store FILTER…: the cluster's tests with the log in a database. They mostly wait.
 on_store() {
-    local more=()
-    if $long; then more=(--include-ignored); fi
-    version='on a store' RUST_TEST_THREADS=4 suite tests/system:cluster "$@" "${more[@]}"
+    version='on a store' RUST_TEST_THREADS=4 suite tests/system:cluster "$@"
+    version='on a store, the rest' with=mariadb-dump RUST_TEST_THREADS=4 slow suite tests/system:cluster "$@" --ignored
+}
+
+# Simulates Raft and a store on many seeds, and checks that both simulators detect the log's deliberate bugs.
+simulated_clusters() {
+    local run=(cargo test --profile sim --locked -p accede-raft-sim --features planted-bugs)
+    ACCEDE_TEST_RAFT_SEEDS=0..1000 ACCEDE_TEST_STORE_SEEDS=0..1000 "${run[@]}"
+    "${run[@]}" -- --ignored
 }
 
 area_cluster() {
@@ -106,6 +132,8 @@ area_cluster() {
     alone suite tests/system:cluster --skip hosts:: --skip released_cluster \
         --skip=::on_{postgres,mariadb,pgbouncer,mysql}
     alone on_store ::on_postgres ::on_mariadb
+    slow alone task 'planted bugs in the log' simulated_clusters
+    slow alone task 'planted bugs in the simulator' ./dev sim --planted
 }
 
 area_demo() {
@@ -119,65 +147,78 @@ area_demo() {
 }
 
 area_compat() {
+    local seata
     suite tests/system:compat on_java:: on_go:: on_python:: on_etcd:: --skip seata::on_java::on_mariadb
-    version='with the oldest Seata' slow suite tests/system:compat seata::on_java::on_mariadb
-    if $long; then suite tests/system:compat on_rnacos:: in_minutes_; fi
+    for seata in 1.4.2 1.5.2 1.6.1 1.8.0 2.5.0-starter 2.6.0; do
+        version="with Seata $seata" ACCEDE_TEST_SEATA=$seata slow suite tests/system:compat seata::on_java::on_{postgres,mariadb}
+        version="with Seata $seata" ACCEDE_TEST_SEATA=$seata with=mysql slow on_mysql \
+            suite tests/system:compat seata::on_java::on_mariadb
+    done
+    version='with r-nacos' with=rnacos slow suite tests/system:compat on_rnacos::
+    version='with long waits' slow suite tests/system:compat in_minutes_
     slow demo_run --clients seata
     slow demo_run --clients dtm
 }
 
 area_packages() {
-    local language mode
-    if $long; then client_run python/suites; fi
-    slow demo_run --polyglot
-    slow demo_run --polyglot --database mysql
+    local language mode project
     for language in java go node python; do client_run "$language/test"; done
+    slow client_run node/test --slow
+    slow client_run python/test -m slow
     suite clients/rust:hooks
-    if $long; then
-        demo_run --polyglot --mode held
-        for mode in at held; do checkout_run --mode "$mode" --all-kills; done
-    else
-        # The other two take longer to build and to restart. The packages' tests still compile them.
-        if is_ci; then checkout_run --language={python,go}; else checkout_run; fi
-        demo_run --polyglot --mode held --scenario={committed-order,crossing-orders,proxy-killed}
-    fi
+    # The other two take longer to build and to restart. The packages' tests still compile them.
+    checkout_run --language={python,go}
+    version='in part' demo_run --polyglot --mode held --scenario={committed-order,crossing-orders,proxy-killed}
+    for mode in at held; do slow checkout_run --mode "$mode" --all-kills; done
+    for project in $(clients/python/suites --list); do slow client_run python/suites "$project"; done
+    slow demo_run --polyglot
+    slow demo_run --polyglot --mode held
+    slow demo_run --polyglot --database mysql
 }
 
-# All scenarios except the one that waits for an order's timeout, which does not depend on the database.
-short_scenarios() {
-    $long || echo --scenario={committed-order,short-of-money,service-killed,coordinator-killed,hot-product,crossing-orders}
+# Only --long adds the scenario that waits for an order's timeout, which does not depend on the database.
+short_demo_run() {
+    local scenarios=(--scenario={committed-order,short-of-money,service-killed,coordinator-killed,hot-product,crossing-orders})
+    if [ "$scope" = long ]; then scenarios=(); fi
+    demo_run "$@" "${scenarios[@]}"
 }
 
-# Its proof of AT must not overwrite the report from the newest MySQL.
-on_oldest_mysql() {
-    version=8.0 ACCEDE_MYSQL=$oldest_mysql ACCEDE_TEST_SERVER=mysql ACCEDE_TEST_PROOF=$logs/proof-oldest-mysql "$@"
+# The oldest versions that the manual promises, and the one before them.
+older_servers() {
+    local release
+    for release in 8.0.29 8.4; do
+        on_older_mysql "$release" agent_suite mariadb:: --skip galera::
+        on_older_mysql "$release" suite tests/system:proxy mysql::
+        on_older_mysql "$release" suite coordinator/store:store mariadb::
+    done
+    # PostgreSQL 14 has no GRANT SET ON PARAMETER.
+    RUST_TEST_THREADS=3 on_postgres 14 agent_suite postgres:: --skip bouncer:: --skip cannot_disable_triggers
+    on_postgres 14 proxy_suites
+    RUST_TEST_THREADS=4 on_postgres 14 suite coordinator/store:store postgres::
+    on_postgres 13 suite tests/system:proxy servers::old_ --ignored
 }
 
 area_databases() {
-    local mode scenarios
-    read -ra scenarios <<<"$(short_scenarios)"
+    local mode
+    on_postgres 18 managed proxy_suites
+    version='is managed' on_postgres 18 managed suite tests/system:proxy servers::managed_ --ignored
     # The tests of the dialect, and then those that all databases share.
-    ACCEDE_TEST_SERVER=mysql agent_suite mariadb:: --skip galera:: --skip store::tests::
-    version=shared ACCEDE_TEST_SERVER=mysql slow agent_suite store::tests::mariadb::
+    on_mysql agent_suite mariadb:: --skip galera:: --skip store::tests::
+    version=shared slow on_mysql agent_suite store::tests::mariadb::
+    slow older_servers
     # Each test of Galera starts two servers.
     suite rm-agent:lib galera::rollback_waits bouncer::
     version='on Galera' slow suite rm-agent:lib galera:: --skip galera::rollback_waits
-    ACCEDE_TEST_SERVER=mysql suite rm-agent/sea-orm:entities on_mariadb
-    ACCEDE_TEST_SERVER=mysql suite tests/system:proxy mysql::
+    on_mysql suite rm-agent/sea-orm:entities on_mariadb
+    on_mysql suite tests/system:proxy mysql::
     suite tests/system:proxy bouncer::
     suite tests/system:system bouncer::
     RUST_TEST_THREADS=4 suite coordinator/store:store pgbouncer::
-    ACCEDE_TEST_SERVER=mysql RUST_TEST_THREADS=4 suite coordinator/store:store contract::mariadb::
-    version=rest ACCEDE_TEST_SERVER=mysql slow suite coordinator/store:store mariadb:: --skip contract::
+    RUST_TEST_THREADS=4 on_mysql suite coordinator/store:store contract::mariadb::
+    version=rest slow on_mysql suite coordinator/store:store mariadb:: --skip contract::
     on_store ::on_pgbouncer ::on_mysql
-    if $long; then
-        on_oldest_mysql suite rm-agent:lib mariadb:: --skip galera::
-        on_oldest_mysql suite tests/system:proxy mysql::
-        on_oldest_mysql suite coordinator/store:store mariadb::
-        ACCEDE_TEST_SERVER=mysql suite tests/system:compat seata::on_java::on_mariadb
-    fi
-    demo_run --database mysql --mode at "${scenarios[@]}"
-    for mode in xa tcc saga; do slow demo_run --database mysql --mode "$mode" "${scenarios[@]}"; done
+    short_demo_run --database mysql --mode at
+    for mode in xa tcc saga; do slow short_demo_run --database mysql --mode "$mode"; done
     slow demo_run --store --database mysql
 }
 
@@ -194,23 +235,36 @@ area_brokers() {
     slow suite examples/locks:story
 }
 
-area_browser() { suite tests/system:browser; }
+# Reruns the tracing tests against a real OpenTelemetry Collector.
+traces_in_collector() {
+    go build -C tests/system/collector -o "$target/collector" .
+    ACCEDE_TEST_COLLECTOR=$target/collector run_suite tests/system:browser traces::
+}
+
+area_browser() {
+    suite tests/system:browser
+    with=recent-go slow task 'traces in the collector' traces_in_collector
+}
 
 area_guide() {
-    # Each of these compiles its dependencies again, for minutes.
-    slow suite tests/system:guide getting_started:: builds_and_runs
-    slow suite rm-agent/macros:compile_fail
-    slow suite tm-client/macros:compile_fail
+    version='without a build' suite tests/system:guide --skip getting_started:: --skip builds_and_runs \
+        --skip=works_in_{node,go,java}
     suite tm-client/macros:lib
-    version='without a build' suite tests/system:guide --skip getting_started:: --skip builds_and_runs --skip works_in_node
-    version='in Node.js' slow suite tests/system:guide works_in_node
-    packaging_run
+    task packaging tests/packaging/run
+    slow alone task 'quick package' ./dev package --quick
+    version='with the quick package' with='recent-go java' ACCEDE_TEST_PACKAGES=$PWD/target/package-quick \
+        after='quick package' slow alone suite tests/system:guide tutorial_works_in_
+    # Each of these compiles its dependencies again, for minutes.
+    version='in Rust' ACCEDE_TEST_INSTALL=1 slow alone suite tests/system:guide getting_started:: builds_and_runs
+    slow alone suite rm-agent/macros:compile_fail
+    slow alone suite tm-client/macros:compile_fail
 }
 
 area_matrix() {
-    local database mode scenarios
-    read -ra scenarios <<<"$(short_scenarios)"
+    local database mode
     slow suite coordinator/core:stories small_worlds::
+    slow task 'planted bugs in small worlds' \
+        cargo test --profile sim --locked -p accede-core --features planted-bugs --test stories small_worlds::
     suite tests/models:models
     suite tests/models:lib
     suite tests/fuzz:replay
@@ -220,13 +274,13 @@ area_matrix() {
     version=cluster slow suite tests/bench:accede-bench cluster::
     slow suite tests/bench:orders in_rust
     version='in Java' slow suite tests/bench:orders in_java
-    for mode in xa tcc saga 3pc; do demo_run --mode "$mode"; done
-    # CI runs this mode on SQLite.
-    slow demo_run --mode message
+    demo_run --mode xa
+    # CI runs TCC on MariaDB, a saga and 3PC in the mixed mode, and messages on SQLite.
+    for mode in tcc saga 3pc message; do slow demo_run --mode "$mode"; done
     demo_run --gateway
-    for mode in at xa saga; do slow demo_run --database mariadb --mode "$mode" "${scenarios[@]}"; done
-    demo_run --database mariadb --mode tcc "${scenarios[@]}"
-    demo_run --database sqlite "${scenarios[@]}"
+    for mode in at xa saga; do slow short_demo_run --database mariadb --mode "$mode"; done
+    short_demo_run --database mariadb --mode tcc
+    short_demo_run --database sqlite
     slow demo_run --cluster
     demo_run --store --scenario=leader-killed
     for database in postgres mariadb; do slow demo_run --store --database "$database"; done
@@ -237,8 +291,23 @@ area_kubernetes() {
     chart_run chart
     alone chart_run restart
     alone chart_run store
-    if [ "${ACCEDE_TEST_LONG:-}" = 1 ]; then
-        alone chart_run recipes
-        alone chart_run store_recipes
-    fi
+    with=api-server slow alone chart_run recipes
+    with=api-server slow alone chart_run store_recipes
+}
+
+area_release() {
+    local commit languages='venv pipx node recent-go java' native='package for this machine'
+    task 'crates are packed' pack_crates
+    slow alone task 'crates compile' packed_crates_compile
+    with=zig slow alone task 'check for macOS' compiles_for_macos
+    slow alone task "API of $last_release" api_is_compatible
+    for commit in "${releases[@]}"; do slow alone task "upgrade from $commit" upgrade_from "$commit"; done
+    with=$languages slow alone task "starter projects of $last_release" released_starters_work
+    with=$languages slow alone task "examples of $last_release" released_examples_work
+    with='musl perl' slow alone task "$native" ./dev package
+    version='with the packages' with=$languages ACCEDE_TEST_PACKAGES=$PWD/target/package \
+        after=$native slow alone suite tests/system:guide tutorial_works_ --include-ignored
+    with=mmdebstrap after=$native slow task 'package in a clean Debian' tests/packaging/in-clean-debian
+    with='zig cross-aarch64 perl' slow alone task 'package for arm64' ./dev package --target aarch64-unknown-linux-musl
+    with=cross-aarch64 after='package for arm64' slow task 'transactions on arm64' works_on_arm64
 }

@@ -1,6 +1,8 @@
 # shellcheck shell=bash
 # Implements ./dev demo, and runs the demo as a test. Sourced by ./dev.
 
+polyglot_source=examples/shop/polyglot
+
 # option NAME ARGUMENT…: prints the value of --NAME, if it is there.
 option() {
     local pattern=" --$1[= ]([a-z0-9]+)"
@@ -12,7 +14,7 @@ is_polyglot() { [[ " $* " = *' --polyglot '* ]]; }
 # Builds a shop that is not in Rust, if the arguments of the demo ask for one.
 build_other_shop() {
     if is_polyglot "$@"; then
-        need recent-go node venv && examples/shop/polyglot/build "$target/debug/polyglot-shop" >&2
+        need recent-go node venv && "$polyglot_source/build" "$target/debug/polyglot-shop" >&2
         return
     fi
     case $(option clients "$@") in

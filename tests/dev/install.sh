@@ -28,7 +28,7 @@ missing_packages() {
         java) { has mvn && has javac; } || echo maven default-jdk-headless ;;
         go | recent-go) has go || echo golang-go ;;
         node) has node || echo nodejs; has npm || echo npm ;;
-        venv) python3 -c 'import ensurepip' 2>/dev/null || echo python3-venv ;;
+        venv | zig) python3 -c 'import ensurepip' 2>/dev/null || echo python3-venv ;;
         libpq) has pg_config && [ -e "$(pg_config --includedir 2>/dev/null)/libpq-fe.h" ] || echo libpq-dev ;;
         # To build mysqlclient, which has no wheels for Linux.
         libmariadb)
@@ -41,7 +41,15 @@ missing_packages() {
             pkg-config --exists openssl 2>/dev/null || echo libssl-dev pkg-config
             ;;
         python) has python3 || echo python3 ;;
-        curl | git | pgbouncer | pipx | shellcheck) has "$1" || echo "$1" ;;
+        musl) has musl-gcc || echo musl-tools ;;
+        cross-*)
+            local machine=${1#cross-}
+            has "qemu-$machine" || echo qemu-user
+            has "$machine-linux-gnu-objcopy" || echo "binutils-${machine/_/-}-linux-gnu"
+            ;;
+        # OpenSSL's build needs modules that perl-base lacks.
+        perl) perl -MFindBin -MIPC::Cmd -e '' 2>/dev/null || echo perl ;;
+        curl | git | jq | mmdebstrap | pgbouncer | pipx | shellcheck) has "$1" || echo "$1" ;;
     esac
 }
 
@@ -63,9 +71,9 @@ install_linters() {
     cargo install --locked --root "$target/tools" cargo-deny >&2
 }
 
-# from_conda_forge DIRECTORY PACKAGE…: installs exactly these packages in that directory below target/.
+# from_conda_forge DIRECTORY PACKAGE…: installs exactly these packages in that directory.
 from_conda_forge() {
-    local directory=$target/$1 conda
+    local directory=$1 conda
     shift
     [ "$(cat "$directory/contents" 2>/dev/null)" != "$*" ] || return 0
     conda=$(command -v micromamba || command -v mamba || command -v conda) || {
@@ -78,6 +86,31 @@ from_conda_forge() {
     "$conda" create -q -y -p "$directory" --override-channels -c conda-forge "$@" >&2 ||
         { say "error: could not install $* from conda-forge"; return 1; }
     echo "$*" >"$directory/contents"
+}
+
+# from_crates_io NAME VERSION: installs a program in target/NAME, unoptimized because that is several times sooner.
+from_crates_io() {
+    ! grep -qsF "$1 $2 " "$target/$1/.crates.toml" || return 0
+    say "installing $1 $2 …"
+    CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 cargo install --locked --debug --root "$target/$1" "$1@$2" >&2
+}
+
+install_zig() (
+    # shellcheck source=/dev/null # It is checked by itself.
+    . clients/python/tests/environment.sh
+    activate_environment "$target/zig" coordinator/packaging/cross-requirements.txt >&2
+)
+
+with_zig() { PATH=$target/zig/bin:$PATH "$@"; }
+
+# postgres_folder VERSION: root runs PostgreSQL as another user, who may have no access to target/.
+postgres_folder() {
+    if [ "$(id -u)" = 0 ]; then echo "/opt/accede-tests/postgres-$1"; else echo "$target/postgres-$1"; fi
+}
+
+install_mysql() {
+    from_conda_forge "$target/mysql-$1/conda" "mysql-server=$1" &&
+        tests/servers/scripts/mysql-server install "$target/mysql-$1" >&2
 }
 
 # at_least PROGRAM OLDEST FOUND URL: fails if the version that was found is older.
@@ -100,19 +133,20 @@ need_downloads() {
     for name in "$@"; do
         case $name in
             mysql) tests/servers/scripts/mysql-server install "$ACCEDE_MYSQL" >&2 ;;
-            oldest-mysql) tests/servers/scripts/mysql-server install-oldest "$oldest_mysql" >&2 ;;
+            mysql-*) install_mysql "${name#*-}" ;;
+            postgres-*) (umask 022 && from_conda_forge "$(postgres_folder "${name#*-}")" "postgresql=${name#*-}") ;;
             nats | rabbitmq | kafka | redis | prometheus | zookeeper)
                 tests/servers/scripts/broker-server install "$name" >&2
                 ;;
             linters) install_linters ;;
-            helm) from_conda_forge helm kubernetes-helm=4.2.0 ;;
-            compose) from_conda_forge compose docker-compose=5.5.1 ;;
-            etcd) from_conda_forge etcd etcd=3.4.16 ;;
-            rnacos)
-                [ -x "$target/rnacos/bin/rnacos" ] ||
-                    cargo install --locked --debug --root "$target/rnacos" rnacos@0.8.8 >&2
-                ;;
-            api-server) from_conda_forge kubernetes kubernetes-{server,client}=1.34.3 etcd=3.4.16 ;;
+            helm) from_conda_forge "$target/helm" kubernetes-helm=4.2.0 ;;
+            compose) from_conda_forge "$target/compose" docker-compose=5.5.1 ;;
+            etcd) from_conda_forge "$target/etcd" etcd=3.4.16 ;;
+            rnacos) from_crates_io rnacos 0.8.8 ;;
+            cargo-deb) from_crates_io cargo-deb 3.8.0 ;;
+            cargo-semver-checks) from_crates_io cargo-semver-checks 0.51.0 ;;
+            zig) install_zig ;;
+            api-server) from_conda_forge "$target/kubernetes" kubernetes-{server,client}=1.34.3 etcd=3.4.16 ;;
         esac || return
     done
 }

@@ -3,8 +3,6 @@
 
 # How many steps run at a time. Most tests wait more than they compute.
 width=2
-# Each line: result, seconds and name, in the order in which the steps ended.
-results=$logs/results
 # The process groups of the running steps, and of those in the background.
 running=() background=()
 # The names of all steps that were started.
@@ -13,6 +11,8 @@ started=()
 begin_steps() {
     rm -rf "$logs"
     mkdir -p "$logs"
+    # Each line: result, seconds and name, in the order in which the steps ended.
+    results=$logs/results
     : >"$results"
 }
 
@@ -21,7 +21,7 @@ stop_steps() {
     for group in "${running[@]}" "${background[@]}"; do kill -TERM -- "-$group" 2>/dev/null || true; done
 }
 
-log_of() { printf '%s/%s.log' "$logs" "${1//[^a-z0-9]/-}"; }
+log_of() { printf '%s/%s.log' "$logs" "${1//[^a-zA-Z0-9]/-}"; }
 
 # The first failures, wherever they are in the log, and then its end.
 show_failure() {
@@ -38,9 +38,11 @@ show_failure() {
 
 # In seconds.
 time_limit() {
-    if $long; then
+    if [ "$scope" = long ]; then
         echo $((3 * 3600))
-    elif [[ $1 =~ ^(build|downloads|doctests|lints)$|^guide ]]; then
+    elif [ "$scope" = slow ]; then
+        echo $((90 * 60))
+    elif [[ $1 =~ ^(build|downloads|doctests|lints)$|^(guide|packages) ]]; then
         # These compile, which takes long on a small machine.
         echo 3600
     else
@@ -52,7 +54,7 @@ time_limit() {
 show_progress() {
     local last
     last=$(tail -n 1 "$(log_of "$1")" | tr -cd '[:print:]' | sed 's/^ *//; s/ (\/.*//' | cut -c 1-60)
-    say "$(printf '%-8s %-40s %4d s  %s' running "$1" "$2" "$last")"
+    say "$(printf '%-8s %-64s %4d s  %s' running "$1" "$2" "$last")"
 }
 
 # The body of a step, in a process group of its own.
@@ -77,7 +79,8 @@ run_step() {
         wait "$work" || result=FAILED
     fi
     echo "$result $((SECONDS - began)) $name" >>"$results"
-    say "$(printf '%-8s %-40s %4d s' "$result" "$name" $((SECONDS - began)))"
+    record_slow_result "$result" $((SECONDS - began)) "$name"
+    say "$(printf '%-8s %-64s %4d s' "$result" "$name" $((SECONDS - began)))"
     # Whatever the step has left running ends with it.
     kill -TERM 0
 }
@@ -152,7 +155,7 @@ finish() {
     table=$(
         echo 'The ten slowest steps, and all failed steps:'
         { sort -k2,2nr "$results" | awk 'NR <= 10 || $1 == "FAILED"'; echo "$verdict $SECONDS total"; } |
-            while read -r result seconds name; do printf '%-8s %-40s %4d s\n' "$result" "$name" "$seconds"; done
+            while read -r result seconds name; do printf '%-8s %-64s %4d s\n' "$result" "$name" "$seconds"; done
     )
     if $json; then
         say "$table"

@@ -1,9 +1,5 @@
 # shellcheck shell=bash
 # Implements ./dev test and ./dev check. Sourced by ./dev.
-#
-# Each area is evaluated twice: to collect what to build, then to run it. The executables are started
-# directly, because cargo would lock the target directory, and could not pick one crate's unit tests
-# without changing the features.
 
 # Features depend on the packages that are selected. So there are just two selections: the default members
 # for the demo and the core areas, and the whole workspace for the rest.
@@ -16,12 +12,6 @@ test_features=(--test session)
 
 # Build the agent without sqlx's macros and lint it with them, so that both variants are compiled.
 linted=("${everything[@]}" --features accede-rm-agent/check-with-sqlx-macros)
-
-# The built test executables, and those that an area runs, keyed by DIR:TARGET.
-declare -A executables=() planned=()
-# Cargo's flags for the integration tests and programs that are needed, and for the unit tests.
-targets=() unit_targets=()
-planning=true filter=''
 
 shell_scripts() { git grep -lE '^(#!.*[/ ](ba)?sh|# shellcheck shell=.*)$' -- ':!*.md' ':!*.rs'; }
 
@@ -45,7 +35,7 @@ nicely() {
 
 build() {
     local programs=() messages=$logs/artifacts.json cargo=(--message-format=json-render-diagnostics "${selection[@]}")
-    if [ ${#areas[@]} -gt 1 ]; then
+    if [ ${#areas[@]} -gt 1 ] || [ "$scope" != usual ]; then
         cargo build "${cargo[@]}" --bins --tests >"$messages"
         return
     fi
@@ -87,136 +77,9 @@ stop_databases() {
     wait "$pid"
 }
 
-run_suite() {
-    cd "${1%:*}" || return
-    if [ "${ACCEDE_TEST_SERVER:-}" = mysql ]; then unset ACCEDE_TEST_MARIADB_URL; fi
-    # The guide compiles for minutes, so lower its priority: concurrent tests have timeouts.
-    if [ "$area" = guide ]; then renice -n 5 -p "$BASHPID" >/dev/null; fi
-    # After a test is renamed, a filter could select nothing, and the step would pass.
-    if [ $# -gt 1 ] && [[ $("${executables[$1]}" --list "${@:2}") != *': test'* ]]; then
-        echo "error: no test of $1 matches ${*:2}"
-        return 1
-    fi
-    CARGO_MANIFEST_DIR=$PWD "${executables[$1]}" "${@:2}"
-}
-
-suite() {
-    local name=$1 label="$area $1${ACCEDE_TEST_SERVER:+ on $ACCEDE_TEST_SERVER}${version:+ $version}" matches
-    shift
-    if $planning; then
-        planned[$name]=1
-        if [ "${name#*:}" = lib ]; then
-            [[ ${unit_targets[*]} = *--lib* ]] || unit_targets+=(--lib)
-        elif [[ ${name#*:} =~ ^(accede|shop) ]]; then
-            unit_targets+=("--bin=${name#*:}")
-        else
-            targets+=("--test=${name#*:}")
-        fi
-        return
-    fi
-    if [ -n "$filter" ]; then
-        mapfile -t matches < <("${executables[$name]}" --list "$@" | sed -n 's/: test$//p' | grep -F -- "$filter")
-        [ ${#matches[@]} -gt 0 ] || return 0
-        set -- --exact "${matches[@]}"
-    fi
-    "${start:-step}" "$label" run_suite "$name" "$@"
-    ran_any=true
-}
-
-demo_run() {
-    local label="demo ${*//--scenario=*/}"
-    label=$(xargs <<<"${label//--/}")
-    if $planning; then
-        targets+=(--bin=shop-{demo,order,stock,account,front,gateway})
-    elif [[ $label = *"$filter"* ]]; then
-        step "$label" demo_passes "$@"
-        ran_any=true
-    fi
-}
-
-client_run() {
-    if ! $planning && [[ $1 = *"$filter"* ]]; then
-        step "$area $1" clients/testing/with-proxy "clients/$1"
-        ran_any=true
-    fi
-}
-
-checkout_run() {
-    local label="$area checkout${*:+ ${*#--}}"
-    if ! $planning && [[ ${label#"$area"} = *"$filter"* ]]; then
-        step "$label" examples/checkout/run "$@"
-        ran_any=true
-    fi
-}
-
-chart_run() {
-    if ! $planning && [[ $1 = *"$filter"* ]]; then
-        "${start:-step}" "$area $1" tests/kubernetes/run "$1"
-        ran_any=true
-    fi
-}
-
-packaging_run() {
-    if ! $planning && [[ packaging = *"$filter"* ]]; then
-        step "$area packaging" tests/packaging/run
-        ran_any=true
-    fi
-}
-
-alone() { start=step_alone "$@"; }
-
-# Whether this is --all without --long, which has to fit in CI's time.
-is_ci() { $all && ! $long; }
-
-slow() { if $planning || ! is_ci; then "$@"; fi; }
-
-fewer() {
-    while [[ $1 = *=* ]]; do
-        if is_ci && ! printenv "${1%%=*}" >/dev/null; then local -x "${1?}"; fi
-        shift
-    done
-    "$@"
-}
-
-# What only --long runs.
-long_steps() {
-    step_alone 'planted bugs' cargo test --profile sim --locked -p accede-core --features planted-bugs --test stories small_worlds::
-    step_alone 'simulated clusters' simulated_clusters
-    step_alone 'upgrade from 30e0147' upgrade_from 30e0147
-    step_alone 'upgrade from 9a19cc0' upgrade_from 9a19cc0
-    step_alone 'upgrade from 74c5d9c8' upgrade_from 74c5d9c8 released_cluster
-    step_alone 'traces in the collector' traces_in_collector
-    step_alone 'package' coordinator/packaging/build
-    step_alone 'package in a clean Debian' coordinator/packaging/check
-}
-
-# Simulates Raft and a store on many seeds, and checks that both simulators detect the log's deliberate bugs.
-simulated_clusters() {
-    local run=(cargo test --profile sim --locked -p accede-raft-sim --features planted-bugs)
-    ACCEDE_TEST_RAFT_SEEDS=0..1000 ACCEDE_TEST_STORE_SEEDS=0..1000 "${run[@]}"
-    "${run[@]}" -- --ignored
-}
-
-# Builds the daemon of a released commit, puts load on it, upgrades it and grows it to a cluster.
-# Also moves its data directory into a store.
-upgrade_from() {
-    local old=$target/released/$1
-    mkdir -p "$old"
-    git archive "$1" | tar -x -C "$old"
-    cargo build --locked --manifest-path "$old/Cargo.toml" --target-dir "$old/target" -p accede-cli
-    ACCEDE_TEST_OLD_DAEMON=$old/target/debug/accede run_suite tests/system:cluster node_is_upgraded \
-        released_node_moves "${@:2}" --include-ignored
-}
-
-# Reruns the tracing tests against a real OpenTelemetry Collector.
-traces_in_collector() {
-    go build -C tests/system/collector -o "$target/collector" .
-    ACCEDE_TEST_COLLECTOR=$target/collector run_suite tests/system:browser traces::
-}
-
 # More generated cases, and more crashes of the log and the daemon.
 look_harder() {
-    # The slower tests of the client packages, their guide in every language, and the Kubernetes recipes.
+    # More seeds and statements for held sessions.
     export ACCEDE_TEST_LONG=1
     export PROPTEST_CASES=${PROPTEST_CASES:-5000}
     export ACCEDE_TEST_LOG_SEEDS=${ACCEDE_TEST_LOG_SEEDS:-0..2000}
@@ -232,93 +95,129 @@ look_harder() {
     export ACCEDE_TEST_PAIRS=${ACCEDE_TEST_PAIRS:-5000}
     # Transactions per client in the bank test, which mixes in rollbacks and cancellations.
     export ACCEDE_TEST_BANK=${ACCEDE_TEST_BANK:-2000}
-    # The guide's `cargo install`, which takes a release build.
-    export ACCEDE_TEST_INSTALL=${ACCEDE_TEST_INSTALL:-1}
-    export ACCEDE_TEST_SEATA=${ACCEDE_TEST_SEATA:-1.4.2,1.5.2,1.6.1,1.8.0,2.5.0-starter,2.6.0}
 }
 
-# Prints the report of AT's generated-statement test to stderr. With --long --json, a line for each database follows the result.
+# Prints the report of AT's generated-statement test to stderr. With --json, a line for each database follows the result.
 show_proof() {
     compgen -G "$logs/proof/*.txt" >/dev/null || return 0
-    if $long; then cat "$logs"/proof/*.txt >&2; fi
-    if $long && $json; then cat "$logs"/proof/*.json; fi
+    cat "$logs"/proof/*.txt >&2
+    if $json; then cat "$logs"/proof/*.json; fi
 }
 
-# Adds the dependencies of these areas to the array `wanted`.
-want_areas() {
-    local area
-    # shellcheck disable=SC2206 # Several words.
-    for area in "$@"; do wanted+=(${needs[$area]}); done
+# Chooses the steps of `areas`, and adds what they need to `wanted`.
+plan_areas() {
+    local area repeated
+    for area in "${areas[@]}"; do "area_$area"; done
+    planning=false
+    mapfile -t wanted < <(printf '%s\n' "${wanted[@]}" | awk '!seen[$0]++')
+    # Results and logs are kept by name, so one such step could hide the other's failure.
+    repeated=$(printf '%s\n' "${chosen[@]}" | sort | uniq --repeated)
+    [ -z "$repeated" ] || { say "error: two steps in tests/dev/areas.sh have the name $repeated"; return 1; }
 }
 
-run_tests() {
-    local all=false words=() wanted=() argument area areas selection=("${core[@]}") ran_any=false passed=0
+setup() {
+    local areas=("${all_areas[@]}") wanted=(librdkafka linters shellcheck) filter=''
+    plan_areas
+    need "${wanted[@]}"
+    say 'all dependencies are installed'
+}
+
+read_test_arguments() {
+    local argument words=()
     for argument in "$@"; do
         case $argument in
+            --all | --slow | --long) [ "$scope" = usual ] || wrong_use 'choose one of --all, --slow and --long' ;;&
+            --all) scope=ci ;;
+            --slow | --long) scope=${argument#--} ;;
             --json) json=true ;;
-            --all) all=true ;;
-            --long) long=true ;;
+            --list) only_lists=true ;;
+            --keep-passed) keep_passed=true ;;
             -*) wrong_use "unknown option $argument" ;;
             *) words+=("$argument") ;;
         esac
     done
+    if $keep_passed && [ "$scope" != slow ]; then wrong_use '--keep-passed needs --slow'; fi
+    if $only_lists && $json; then wrong_use '--list cannot be combined with --json'; fi
     if [ ${#words[@]} -gt 0 ]; then
-        [[ " ${all_areas[*]} " = *" ${words[0]} "* ]] || wrong_use "unknown area ${words[0]}"
+        [[ -v needs[${words[0]//[^a-z]/-}] ]] || wrong_use "unknown area ${words[0]}"
         [ ${#words[@]} -le 2 ] || wrong_use 'test accepts at most one area and one filter'
-        ! $all || wrong_use '--all cannot be combined with an area'
+        [ "$scope" != ci ] || wrong_use '--all cannot be combined with an area'
         areas=("${words[0]}") filter=${words[1]:-}
-    elif $all || $long; then
-        all=true areas=("${all_areas[@]}")
-        export ACCEDE_TEST_NO_SKIPS=1
-    else
+    elif [ "$scope" = usual ]; then
         areas=("${core_areas[@]}")
-    fi
-    if $long; then look_harder; fi
-    if [[ " ${core_areas[*]} " != *" ${areas[0]} "* ]]; then
-        selection=("${everything[@]}")
-        wanted+=(librdkafka)
-    fi
-    want_areas "${areas[@]}"
-    if $long && [[ " ${areas[*]} " = *' databases '* ]]; then wanted+=(oldest-mysql); fi
-    if $long && [[ " ${areas[*]} " = *' compat '* ]]; then wanted+=(rnacos); fi
-    if $long && [[ " ${areas[*]} " =~ \ (cluster|databases)\  ]]; then wanted+=(mariadb-dump); fi
-    if $long && [[ " ${areas[*]} " = *' guide '* ]]; then wanted+=(recent-go java); fi
-    if [ "${ACCEDE_TEST_LONG:-}" = 1 ] && [[ " ${areas[*]} " = *' kubernetes '* ]]; then wanted+=(api-server); fi
-    if $all; then
-        wanted+=(linters shellcheck)
-        need_packages "${wanted[@]}"
-        need_versions "${wanted[@]}"
     else
-        need "${wanted[@]}"
+        areas=("${all_areas[@]}")
     fi
+    # Keep the logs of one area while the next one runs.
+    if [ "$scope" = slow ]; then logs=$target/slow/${words[0]:-all}; fi
+}
 
-    begin_steps
-    for area in "${areas[@]}"; do "area_$area"; done
-    planning=false
+nothing_matches() {
+    say "error: nothing in ${areas[0]} has \"$filter\" in its name; --list prints the steps, with or without --slow"
+    exit 2
+}
+
+run_steps() {
+    local area ran_any=false
     # The build needs none of them, and they take minutes on a new machine.
-    if $all; then step downloads need_downloads "${wanted[@]}"; fi
+    if $with_lints; then step downloads need_downloads "${wanted[@]}"; fi
     step build build
     wait_for_steps
-    all_passed || { finish; return; }
+    all_passed || return 0
     find_executables
     export ACCEDE_TEST_DAEMON=$target/debug/accede ACCEDE_TEST_PROOF=$logs/proof
     # The unit tests of macros link the standard library dynamically.
     LD_LIBRARY_PATH=$(rustc --print target-libdir)${LD_LIBRARY_PATH:+:$LD_LIBRARY_PATH}
     export LD_LIBRARY_PATH
     # Before the lints, which lock the target directory.
-    if [ ${#areas[@]} -gt 1 ]; then step doctests cargo test "${selection[@]}" --doc --no-fail-fast; fi
-    if $all; then
+    if [ ${#areas[@]} -gt 1 ] && [ "$scope" != slow ]; then
+        step doctests cargo test "${selection[@]}" --doc --no-fail-fast
+    fi
+    if $with_lints; then
         step 'every executable has an area' every_executable_has_an_area
         step_in_background lints nicely 19 lint
     fi
-    if [ ${#areas[@]} -gt 1 ] || [[ ${needs[${areas[0]}]} = *mariadb* ]]; then start_databases; fi
+    if [[ " ${wanted[*]} " = *' mariadb '* ]]; then start_databases; fi
     for area in "${areas[@]}"; do "area_$area"; done
-    $ran_any || { say "error: no test in ${areas[0]} has \"$filter\" in its name"; return 2; }
-    if $all && $long; then long_steps; fi
-    finish || passed=1
+    $ran_any || nothing_matches
+}
+
+run_tests() {
+    local areas filter='' only_lists=false with_lints=false wanted=() selection=("${core[@]}") status=0
+    read_test_arguments "$@"
+    if [ "$scope" = slow ]; then
+        # A result is recorded by its step's name, so the step must run on the servers that the name says.
+        unset ACCEDE_TEST_{SERVER,STORE,POSTGRES,MANAGED}
+        tested_sources=$(working_tree)
+        read_slow_results
+    fi
+    if [ "$scope" = long ]; then look_harder; fi
+    if [ ${#areas[@]} -gt 1 ] && [[ $scope =~ ^(ci|long)$ ]]; then
+        with_lints=true
+        wanted+=(linters shellcheck)
+    fi
+    if $with_lints || [ "$scope" = slow ]; then export ACCEDE_TEST_NO_SKIPS=1; fi
+    if [ "$scope" = slow ] || [[ " ${core_areas[*]} " != *" ${areas[0]} "* ]]; then
+        selection=("${everything[@]}")
+        wanted+=(librdkafka)
+    fi
+    plan_areas
+    if [ -n "$filter" ] && [ -z "${chosen[*]}${passed_before[*]}" ]; then nothing_matches; fi
+    if [ "$scope" = slow ]; then explain_resumption; fi
+    if $only_lists; then
+        [ ${#chosen[@]} = 0 ] || printf '%s\n' "${chosen[@]}"
+        return
+    fi
+    need_packages "${wanted[@]}"
+    $with_lints || need_downloads "${wanted[@]}"
+    need_versions "${wanted[@]}"
+
+    begin_steps
+    if [ ${#chosen[@]} -gt 0 ]; then run_steps; fi
+    finish || status=1
     stop_databases
-    show_proof
-    return "$passed"
+    if [ "$scope" = long ]; then show_proof; fi
+    return "$status"
 }
 
 check() {

@@ -30,7 +30,7 @@ type addresses struct {
 func startProcess(url, mode string) (stop func() error, ready addresses, err error) {
 	binary, err := exec.LookPath(cmp.Or(os.Getenv("ACCEDE_BIN"), "accede"))
 	if err != nil {
-		return nil, ready, fmt.Errorf("cannot find the accede binary: %w; unpack it from the archive that `./dev package` "+
+		return nil, ready, fmt.Errorf("cannot find the accede binary: %w; unpack it from the archive that `./dev package --quick` "+
 			"builds, and put it on PATH or set ACCEDE_BIN", err)
 	}
 	command := exec.Command(binary, "dev", "--database", url, "--listen", "127.0.0.1:0",

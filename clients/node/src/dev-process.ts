@@ -42,7 +42,7 @@ export async function startDev(databaseUrl: string, mode: string): Promise<DevPr
     child.on("error", (error) => {
       resolve(
         `cannot be run (${messageOf(error)}); set ACCEDE_BIN to the binary, or run ./dev package ` +
-          "in a clone of Accede and install target/package/accede-bin-*.tgz",
+          "--quick in a clone of Accede and install target/package-quick/accede-bin-*.tgz",
       );
     });
     child.on("close", (status, signal) => {

@@ -26,7 +26,7 @@ test("a second copy of the package shares the XID", async () => {
   assert.equal(await imported.withXid(XID, copy.currentXid), XID);
 });
 
-const skip = process.env.ACCEDE_TEST_LONG !== "1" && "set ACCEDE_TEST_LONG=1";
+const skip = process.env.ACCEDE_TEST_SLOW !== "1" && "set ACCEDE_TEST_SLOW=1";
 
 test("the package installs from a git clone", { skip }, async () => {
   const [repository, project] = [`${work}/clone/repository`, `${work}/clone/project`];

@@ -28,7 +28,7 @@ import {
   STILL_RUNNING,
 } from "./support.js";
 
-const long = { skip: process.env.ACCEDE_TEST_LONG !== "1" };
+const slow = { skip: process.env.ACCEDE_TEST_SLOW !== "1" };
 const saying = (pattern) => (error) => pattern.test(inspect(error, { depth: 9 }));
 
 for (const [name, open] of Object.entries(LIBRARIES)) {
@@ -117,7 +117,7 @@ for (const [name, open] of Object.entries(LIBRARIES)) {
       assert.deepEqual(await visits(), [0, 0]);
     });
 
-    test("retry also outlasts conflicts at the commit", long, async (t) => {
+    test("retry also outlasts conflicts at the commit", slow, async (t) => {
       const { run, begin } = await open(t, 4);
       const pair = [randomUUID(), randomUUID()];
       for (const email of pair) await rows(insert(email));

@@ -7,8 +7,8 @@ activate_environment() {
     wanted=$(python3 --version && cat "$2")
     export PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_ROOT_USER_ACTION=ignore
     if [ "$wanted" != "$(cat "$1/contents" 2>/dev/null)" ]; then
-        python3 -m venv --clear "$1"
-        "$1/bin/pip" install --quiet --no-compile --no-deps --requirement "$2"
+        python3 -m venv --clear "$1" || return
+        "$1/bin/pip" install --quiet --no-compile --no-deps --requirement "$2" || return
         printf '%s\n' "$wanted" >"$1/contents"
     fi
     PATH=$1/bin:$PATH

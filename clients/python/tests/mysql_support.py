@@ -3,7 +3,6 @@
 import asyncio
 import importlib
 import inspect
-import os
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -25,8 +24,6 @@ from support import (
 import accede.mysql
 
 DRIVERS = ["pymysql", "MySQLdb", "aiomysql", "asyncmy"]
-
-only_in_long_runs = pytest.mark.skipif(os.environ.get("ACCEDE_TEST_LONG") != "1", reason="slow")
 
 
 def kept(prefix):

@@ -19,7 +19,6 @@ from mysql_support import (
     deadlock_with,
     kept,
     kill,
-    only_in_long_runs,
     survive_a_deadlock,
     with_both_retries,
 )
@@ -233,7 +232,7 @@ def test_the_default_database_keeps_results_only_behind_the_proxy(url, rows):
     assert len(direct(query, key, url=MYSQL_DIRECT_URL)) == rows
 
 
-@only_in_long_runs
+@pytest.mark.slow
 def test_the_same_with_pymysql():
     command = [sys.executable, "-m", "pytest", "--quiet", "-p", "no:cacheprovider", __file__]
     others = ["-k", "not with_pymysql and not keeps_results and not atomic_requests"]

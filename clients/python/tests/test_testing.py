@@ -7,7 +7,6 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 import pytest
-from mysql_support import only_in_long_runs
 from support import DIRECT_URL, MYSQL_DIRECT_URL, direct, unique
 
 from accede import UsageError
@@ -58,7 +57,7 @@ def test_manage_py_runs_global_transactions_and_leaves_no_database():
     assert direct("SELECT datname FROM pg_database WHERE strpos(datname, %s) > 0", name) == []
 
 
-@only_in_long_runs
+@pytest.mark.slow
 def test_on_mysql_manage_py_does_the_same():
     name, port = unique(), str(urlsplit(MYSQL_DIRECT_URL).port)
     result = run("shop", "manage.py", "test", SHOP_ENGINE="mysql", SHOP_PORT=port, SHOP_NAME=name)

@@ -3,7 +3,7 @@
 //!
 //! `cargo test -p accede-core --test stories small_worlds -- --nocapture` prints how much was
 //! explored. With `--features planted-bugs`, it checks that planted bugs are found, as
-//! `./dev test --long` does.
+//! `./dev test --slow` does.
 
 mod plot;
 mod search;

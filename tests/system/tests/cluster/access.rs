@@ -158,7 +158,7 @@ async fn changed_access_and_tls_files_apply_without_a_restart(log: Log) -> Resul
         )
         .await
 }
-runs!(changed_access_and_tls_files_apply_without_a_restart: on_raft; long: on_postgres);
+runs!(changed_access_and_tls_files_apply_without_a_restart: on_raft; slow: on_postgres);
 
 async fn member_needs_a_certificate_for_its_name_from_the_cluster_ca(log: Log) -> Result<()> {
     let (mut world, follower) = tls_cluster(log).await?;

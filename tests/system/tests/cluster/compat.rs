@@ -173,4 +173,4 @@ async fn seata_go_uses_all_members_and_gets_its_orders_from_the_next_leader(
         .until_says(&format!("tx why {xid}"), "has rolled back")
         .await
 }
-runs!(seata_go_uses_all_members_and_gets_its_orders_from_the_next_leader: on_raft; long: on_postgres);
+runs!(seata_go_uses_all_members_and_gets_its_orders_from_the_next_leader: on_raft; slow: on_postgres);

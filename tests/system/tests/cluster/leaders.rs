@@ -151,4 +151,4 @@ async fn a_large_snapshot_is_taken_and_sent_without_an_election(log: Log) -> Res
         .until_says(&status, &format!(r#""row_locks":{}"#, count + 1))
         .await
 }
-runs!(a_large_snapshot_is_taken_and_sent_without_an_election: on_raft; long: on_postgres);
+runs!(a_large_snapshot_is_taken_and_sent_without_an_election: on_raft; slow: on_postgres);

@@ -12,12 +12,12 @@ pub(crate) enum Log {
 }
 
 /// Makes a test of `async fn scenario(Log) -> Result<()>` for each log in the list. Those after
-/// `long:` are ignored, except by `./dev test --long`.
+/// `slow:` are ignored, except by `./dev test --slow`.
 macro_rules! runs {
-    ($scenario:ident: $($log:ident),* $(; long: $($long:ident),+)?) => {
+    ($scenario:ident: $($log:ident),* $(; slow: $($slow:ident),+)?) => {
         mod $scenario {
             $(crate::logs::runs!(@test $scenario $log);)*
-            $($(crate::logs::runs!(@test $scenario $long #[ignore = "runs with --long"]);)+)?
+            $($(crate::logs::runs!(@test $scenario $slow #[ignore = "runs with --slow"]);)+)?
         }
     };
     (@test $scenario:ident $log:ident $(#[$attribute:meta])?) => {

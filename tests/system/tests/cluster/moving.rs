@@ -53,7 +53,7 @@ async fn cluster_moves_into_a_store_only_after_it_has_shrunk_to_one_member() -> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the daemon of a release in ACCEDE_TEST_OLD_DAEMON; ./dev test --long builds them"]
+#[ignore = "needs the daemon of a release in ACCEDE_TEST_OLD_DAEMON; ./dev test --slow builds them"]
 async fn released_node_moves_into_a_store_and_refuses_its_retired_directory() -> Result<()> {
     let mut world = World::new()?;
     world.configured.clear();

@@ -23,7 +23,7 @@ async fn wiping_each_member_once_the_previous_is_ready_loses_no_commits(log: Log
     lists.until_progress().await?;
     lists.check(&world).await.map(drop)
 }
-runs!(wiping_each_member_once_the_previous_is_ready_loses_no_commits: on_raft; long: on_postgres);
+runs!(wiping_each_member_once_the_previous_is_ready_loses_no_commits: on_raft; slow: on_postgres);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn status_suggests_recover_only_as_a_last_resort() -> Result<()> {
@@ -163,4 +163,4 @@ async fn certificate_expiry_and_reload_failures_are_reported(log: Log) -> Result
     ensure!((1..5).contains(&world.log(2).matches("refused a login").count()));
     Ok(())
 }
-runs!(certificate_expiry_and_reload_failures_are_reported: on_raft; long: on_postgres);
+runs!(certificate_expiry_and_reload_failures_are_reported: on_raft; slow: on_postgres);

@@ -25,7 +25,7 @@ const SOON: Duration = Duration::from_secs(60);
 const BUILT: Duration = Duration::from_secs(1500);
 /// Commands that get the long timeout, because they download or compile.
 const BUILDS: [&str; 3] = ["cargo build", " install", "/run &"];
-/// An environment variable that `./dev test --long` sets, to install `accede` as the tutorial says.
+/// An environment variable that `./dev test --slow` sets, to install `accede` as the tutorial says.
 /// Otherwise the binary is already on the `PATH`.
 const INSTALL: &str = "ACCEDE_TEST_INSTALL";
 /// The extensions of the files of a starter project that contain ports.
@@ -116,9 +116,7 @@ impl Reader {
                     return self.start_job(&command, &step.shows).await;
                 }
                 self.type_in(&command, &step.shows).await?;
-                if let ["accede", "example", _, project, ..] =
-                    *command.split(' ').collect::<Vec<_>>()
-                {
+                if let [_, "example", _, project, ..] = *command.split(' ').collect::<Vec<_>>() {
                     let project = self.shell.folder(SOON).await?.join(project);
                     self.ports.translate_sources(&project)?;
                 }

@@ -1,5 +1,8 @@
 //! Follows the tutorials for Python, Node.js, Go and Java. Each starts from a package of the binary
 //! under test, with neither Rust nor `accede` on the `PATH`.
+//!
+//! `ACCEDE_TEST_PACKAGES` may name a directory that `./dev package` has filled, to use its packages.
+//! `ACCEDE_TEST_OLD_DAEMON` may name the binary of a release, to use its starter projects.
 
 use std::{
     env, fs,
@@ -15,6 +18,8 @@ use crate::{reader, repository};
 
 /// The programs that a reader does not have.
 const ABSENT: [&str; 4] = ["cargo", "rustc", "rustup", "accede"];
+/// Where the pages expect the packages, in the clone.
+const PACKAGES: &str = "target/package-quick";
 const LANGUAGES: [&str; 4] = ["python", "node", "go", "java"];
 /// What each page says in prose about stopping the services.
 const STOP: &str = "
@@ -42,11 +47,15 @@ fn clone_and_pack(start: &Path, kind: &str) -> Result<()> {
     run(Command::new("git")
         .args(["clone", &repository::URL])
         .arg(&clone))?;
+    if let Some(built) = env::var_os("ACCEDE_TEST_PACKAGES") {
+        fs::create_dir(clone.join("target"))?;
+        return Ok(symlink(built, clone.join(PACKAGES))?);
+    }
     // Without its symbols, a debug build is compressed and installed much sooner.
     let stripped = clone.join("accede");
     run(Command::new("strip").arg("-o").arg(&stripped).arg(binary()))?;
     run(Command::new("python3")
-        .args(["coordinator/packaging/pack.py", "accede", "target/package"])
+        .args(["coordinator/packaging/pack.py", "accede", PACKAGES])
         .args(["--only", kind])
         .current_dir(&clone))
 }
@@ -73,47 +82,52 @@ fn path_without_rust(copies: &Path) -> Result<String> {
     Ok(env::join_paths(kept)?.to_string_lossy().into_owned())
 }
 
-async fn follow(language: &str, package: &str) -> Result<()> {
+async fn follow(page: &str, package: &str) -> Result<()> {
     let (start, copies) = (tempfile::tempdir()?, tempfile::tempdir()?);
     clone_and_pack(start.path(), package)?;
     // Spell out the proxy's default port, so that the reader replaces it with a free one.
     let dev = "$ accede dev --proxy-listen 127.0.0.1:6543 ";
-    let page = page_for(language)?.replace("$ accede dev ", dev);
+    let mut page = page.replace("$ accede dev ", dev);
+    if let Ok(released) = env::var("ACCEDE_TEST_OLD_DAEMON") {
+        page = page.replace("$ accede example ", &format!("$ {released} example "));
+    }
     let before = format!("\n```console\n$ ! command -v {}\n```\n", ABSENT.join(" "));
     let path = path_without_rust(copies.path())?;
     reader::follow(&(before + &page + STOP), start.path(), &path).await
 }
 
-/// Whether this is a run of `./dev test --long`. Only those run the Go and Java tutorials, which
-/// build for a minute.
-fn is_long() -> bool {
-    env::var_os("ACCEDE_TEST_LONG").is_some_and(|value| value == "1")
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn tutorial_works_in_python() -> Result<()> {
-    follow("python", "wheel").await
+    follow(&page_for("python")?, "wheel").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tutorial_works_in_node() -> Result<()> {
-    follow("node", "npm").await
+    follow(&page_for("node")?, "npm").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tutorial_works_in_go_in_long_runs() -> Result<()> {
-    if is_long() {
-        follow("go", "archive").await?;
-    }
-    Ok(())
+async fn tutorial_works_in_go() -> Result<()> {
+    follow(&page_for("go")?, "archive").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tutorial_works_in_java_in_long_runs() -> Result<()> {
-    if is_long() {
-        follow("java", "archive").await?;
-    }
-    Ok(())
+async fn tutorial_works_in_java() -> Result<()> {
+    follow(&page_for("java")?, "archive").await
+}
+
+/// This only unpacks it. `tests/packaging/in-clean-debian` installs and removes it.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a release build in ACCEDE_TEST_PACKAGES; ./dev test --slow release makes one"]
+async fn tutorial_works_with_the_debian_package() -> Result<()> {
+    let page = page_for("go")?;
+    let install = page.lines().find(|line| line.starts_with("$ tar "));
+    let install = install.context("the page unpacks the archive")?;
+    let unpack = format!(
+        "$ dpkg-deb --extract accede-source/{PACKAGES}/accede_*.deb root && \
+         cp root/usr/bin/accede ~/.local/bin"
+    );
+    follow(&page.replace(install, &unpack), "deb").await
 }
 
 #[test]

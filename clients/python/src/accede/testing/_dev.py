@@ -99,6 +99,6 @@ def _binary() -> str:
     if found:
         return found
     raise UsageError(
-        "the program accede was not found; run ./dev package in a clone of its repository and "
-        "install target/package/accede_bin-*.whl, or set ACCEDE_BIN to its path"
+        "the program accede was not found; run ./dev package --quick in a clone of its repository "
+        "and install target/package-quick/accede_bin-*.whl, or set ACCEDE_BIN to its path"
     )

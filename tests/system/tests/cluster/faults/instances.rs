@@ -40,7 +40,7 @@ async fn leader_that_is_killed_paused_or_stopped_is_replaced_without_loss(log: L
     trial.check().await
 }
 runs!(leader_that_is_killed_paused_or_stopped_is_replaced_without_loss:
-    on_postgres, on_pgbouncer; long: on_mariadb, on_mysql);
+    on_postgres, on_pgbouncer; slow: on_mariadb, on_mysql);
 
 async fn leader_that_is_cut_off_is_replaced_and_answers_nothing(log: Log) -> Result<()> {
     let mut trial = Trial::start(Store::shared(log).await?, "").await?;
@@ -52,7 +52,7 @@ async fn leader_that_is_cut_off_is_replaced_and_answers_nothing(log: Log) -> Res
     trial.check().await
 }
 runs!(leader_that_is_cut_off_is_replaced_and_answers_nothing:
-    on_postgres; long: on_pgbouncer, on_mariadb, on_mysql);
+    on_postgres; slow: on_pgbouncer, on_mariadb, on_mysql);
 
 /// With one instance, nobody takes over, so the same leader must find out what became of its row.
 async fn row_whose_connection_breaks_is_applied_once(log: Log) -> Result<()> {
@@ -68,7 +68,7 @@ async fn row_whose_connection_breaks_is_applied_once(log: Log) -> Result<()> {
     trial.check().await
 }
 runs!(row_whose_connection_breaks_is_applied_once:
-    on_postgres; long: on_pgbouncer, on_mariadb, on_mysql);
+    on_postgres; slow: on_pgbouncer, on_mariadb, on_mysql);
 
 async fn newcomer_takes_over_where_instances_cannot_reach_each_other(log: Log) -> Result<()> {
     const BALANCER: u8 = 2;
@@ -95,7 +95,7 @@ async fn newcomer_takes_over_where_instances_cannot_reach_each_other(log: Log) -
     lists.check(&trial.world).await.map(drop)
 }
 runs!(newcomer_takes_over_where_instances_cannot_reach_each_other:
-    ; long: on_postgres, on_mariadb);
+    ; slow: on_postgres, on_mariadb);
 
 /// Seata's frames are the largest requests. One that exceeds a row must be refused before it joins
 /// an entry, where it would fail the other requests too.
@@ -133,4 +133,4 @@ async fn largest_request_is_kept_across_a_takeover(log: Log) -> Result<()> {
     Ok(())
 }
 runs!(largest_request_is_kept_across_a_takeover:
-    on_postgres; long: on_pgbouncer, on_mariadb, on_mysql);
+    on_postgres; slow: on_pgbouncer, on_mariadb, on_mysql);

@@ -29,7 +29,7 @@ async fn instances_outlive_a_restart_of_the_database_and_name_the_cause(log: Log
     trial.check().await
 }
 runs!(instances_outlive_a_restart_of_the_database_and_name_the_cause:
-    on_postgres; long: on_pgbouncer, on_mariadb, on_mysql);
+    on_postgres; slow: on_pgbouncer, on_mariadb, on_mysql);
 
 /// No instance is left to refill the log, and PostgreSQL's default here is `synchronous_commit = off`.
 async fn crash_of_the_database_and_all_instances_loses_nothing(log: Log) -> Result<()> {
@@ -44,7 +44,7 @@ async fn crash_of_the_database_and_all_instances_loses_nothing(log: Log) -> Resu
     trial.check().await
 }
 runs!(crash_of_the_database_and_all_instances_loses_nothing:
-    on_postgres; long: on_pgbouncer, on_mariadb, on_mysql);
+    on_postgres; slow: on_pgbouncer, on_mariadb, on_mysql);
 
 async fn nothing_is_acknowledged_while_the_synchronous_replica_is_down(log: Log) -> Result<()> {
     let mut trial = Trial::start(Store::own(log).await?, "").await?;
@@ -61,7 +61,7 @@ async fn nothing_is_acknowledged_while_the_synchronous_replica_is_down(log: Log)
     trial.check().await
 }
 runs!(nothing_is_acknowledged_while_the_synchronous_replica_is_down:
-    ; long: on_postgres, on_pgbouncer, on_mariadb, on_mysql);
+    ; slow: on_postgres, on_pgbouncer, on_mariadb, on_mysql);
 
 async fn standby_that_can_read_but_not_take_over_names_the_cause(log: Log) -> Result<()> {
     let mut trial = Trial::without_branches(Store::own(log).await?, "").await?;
@@ -70,7 +70,7 @@ async fn standby_that_can_read_but_not_take_over_names_the_cause(log: Log) -> Re
     trial.world.kill(leader);
     trial.until_waits(standby, OUTAGE).await
 }
-runs!(standby_that_can_read_but_not_take_over_names_the_cause: on_postgres; long: on_mariadb);
+runs!(standby_that_can_read_but_not_take_over_names_the_cause: on_postgres; slow: on_mariadb);
 
 async fn instances_leave_a_former_primary_that_stays_reachable(log: Log) -> Result<()> {
     let mut trial = Trial::start(Store::own(log).await?, "").await?;
@@ -87,4 +87,4 @@ async fn instances_leave_a_former_primary_that_stays_reachable(log: Log) -> Resu
     trial.check().await
 }
 runs!(instances_leave_a_former_primary_that_stays_reachable:
-    ; long: on_postgres, on_pgbouncer, on_mariadb, on_mysql);
+    ; slow: on_postgres, on_pgbouncer, on_mariadb, on_mysql);

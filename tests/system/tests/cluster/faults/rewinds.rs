@@ -116,19 +116,19 @@ async fn leader_that_outlives_a_failover_loses_nothing(log: Log) -> Result<()> {
     is_refilled(log, Rewind::Failover).await
 }
 runs!(leader_that_outlives_a_failover_loses_nothing:
-    on_postgres, on_mariadb, on_mysql; long: on_pgbouncer);
+    on_postgres, on_mariadb, on_mysql; slow: on_pgbouncer);
 
 async fn leader_that_outlives_a_loaded_dump_loses_nothing(log: Log) -> Result<()> {
     is_refilled(log, Rewind::Dump).await
 }
 runs!(leader_that_outlives_a_loaded_dump_loses_nothing:
-    ; long: on_postgres, on_mariadb, on_mysql);
+    ; slow: on_postgres, on_mariadb, on_mysql);
 
 async fn leader_that_outlives_a_restored_disk_loses_nothing(log: Log) -> Result<()> {
     is_refilled(log, Rewind::Disk).await
 }
 runs!(leader_that_outlives_a_restored_disk_loses_nothing:
-    ; long: on_postgres, on_mariadb, on_mysql);
+    ; slow: on_postgres, on_mariadb, on_mysql);
 
 async fn waits_for_recovery(log: Log, how: Rewind) -> Result<()> {
     let mut trial = Trial::without_branches(Store::own(log).await?, "").await?;
@@ -150,12 +150,12 @@ async fn failover_without_survivors_waits_for_recover_and_reuses_no_id(log: Log)
     waits_for_recovery(log, Rewind::Failover).await
 }
 runs!(failover_without_survivors_waits_for_recover_and_reuses_no_id:
-    on_postgres; long: on_pgbouncer, on_mariadb, on_mysql);
+    on_postgres; slow: on_pgbouncer, on_mariadb, on_mysql);
 
 async fn loaded_dump_without_survivors_waits_for_recover_and_reuses_no_id(log: Log) -> Result<()> {
     waits_for_recovery(log, Rewind::Dump).await
 }
-runs!(loaded_dump_without_survivors_waits_for_recover_and_reuses_no_id: ; long: on_postgres);
+runs!(loaded_dump_without_survivors_waits_for_recover_and_reuses_no_id: ; slow: on_postgres);
 
 /// The standby may have missed the leader's last rows, so it cannot vouch for the log.
 async fn standby_that_outlives_a_failover_refills_and_waits_for_recover(log: Log) -> Result<()> {
@@ -171,7 +171,7 @@ async fn standby_that_outlives_a_failover_refills_and_waits_for_recover(log: Log
     Ok(())
 }
 runs!(standby_that_outlives_a_failover_refills_and_waits_for_recover:
-    ; long: on_postgres, on_mariadb);
+    ; slow: on_postgres, on_mariadb);
 
 async fn synchronous_failover_without_survivors_continues_if_allowed(log: Log) -> Result<()> {
     let mut trial = Trial::start(Store::own(log).await?, "store_failover = 'continue'\n").await?;
@@ -188,7 +188,7 @@ async fn synchronous_failover_without_survivors_continues_if_allowed(log: Log) -
     trial.check().await
 }
 runs!(synchronous_failover_without_survivors_continues_if_allowed:
-    ; long: on_postgres, on_mariadb, on_mysql);
+    ; slow: on_postgres, on_mariadb, on_mysql);
 
 /// The manual names these cases. They also show that the witness detects a loss.
 async fn goes_unnoticed(log: Log, how: Rewind) -> Result<()> {
@@ -204,12 +204,12 @@ async fn goes_unnoticed(log: Log, how: Rewind) -> Result<()> {
 async fn restored_disk_without_survivors_goes_unnoticed(log: Log) -> Result<()> {
     goes_unnoticed(log, Rewind::Disk).await
 }
-runs!(restored_disk_without_survivors_goes_unnoticed: ; long: on_postgres, on_mariadb, on_mysql);
+runs!(restored_disk_without_survivors_goes_unnoticed: ; slow: on_postgres, on_mariadb, on_mysql);
 
 async fn dump_in_the_same_mysql_without_survivors_goes_unnoticed(log: Log) -> Result<()> {
     goes_unnoticed(log, Rewind::Dump).await
 }
-runs!(dump_in_the_same_mysql_without_survivors_goes_unnoticed: ; long: on_mariadb, on_mysql);
+runs!(dump_in_the_same_mysql_without_survivors_goes_unnoticed: ; slow: on_mariadb, on_mysql);
 
 async fn instance_that_cannot_refill_keeps_its_state_for_a_backup(log: Log) -> Result<()> {
     let mut world = World::with(Store::own(log).await?)?;
@@ -246,7 +246,7 @@ async fn instance_that_cannot_refill_keeps_its_state_for_a_backup(log: Log) -> R
     trial.check().await
 }
 runs!(instance_that_cannot_refill_keeps_its_state_for_a_backup:
-    ; long: on_postgres, on_mariadb);
+    ; slow: on_postgres, on_mariadb);
 
 /// Nothing can prevent this, except synchronous replication.
 async fn two_writable_primaries_have_two_leaders_until_one_reconnects(log: Log) -> Result<()> {
@@ -276,4 +276,4 @@ async fn two_writable_primaries_have_two_leaders_until_one_reconnects(log: Log) 
     trial.check().await
 }
 runs!(two_writable_primaries_have_two_leaders_until_one_reconnects:
-    ; long: on_postgres, on_mariadb, on_mysql);
+    ; slow: on_postgres, on_mariadb, on_mysql);

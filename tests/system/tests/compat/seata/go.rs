@@ -231,7 +231,7 @@ async fn unresponsive_xa_branch_delays_neither_other_branches_nor_the_response()
     silent.read(ROLL_BACK).await.map(drop)
 }
 
-/// Takes two minutes of real time, so only `--long` runs it.
+/// Takes two minutes of real time, so only `--slow` runs it.
 #[tokio::test]
 async fn in_minutes_unanswered_xa_rollback_ends_only_if_its_database_is_up() -> Result<()> {
     let fixture = Fixture::new().await?;

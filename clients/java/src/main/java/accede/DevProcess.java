@@ -30,8 +30,8 @@ record DevProcess(Process process, Answer addresses) {
         try {
             process = command.redirectError(log.toFile()).start();
         } catch (IOException missing) {
-            throw new IOException("put the accede binary on PATH, or set ACCEDE_BIN to it; `./dev package` in a clone"
-                    + " builds an archive with it (" + missing.getMessage() + ")", missing);
+            throw new IOException("put the accede binary on PATH, or set ACCEDE_BIN to it; `./dev package --quick`"
+                    + " in a clone builds an archive with it (" + missing.getMessage() + ")", missing);
         }
         var first = new CompletableFuture<String>();
         OutcomePoller.daemon(() -> {
