@@ -1,6 +1,6 @@
 //! The oldest supported database servers, which are the oldest that the tests run on.
 
-use std::fmt;
+use std::{env, fmt};
 
 /// A server that is older than the oldest supported version.
 #[derive(Debug)]
@@ -8,8 +8,13 @@ pub struct TooOld {
     product: &'static str,
     found: String,
     oldest: &'static str,
-    /// Whether a released agent ran on it, so that it may hold branches that must still finish.
-    pub was_accepted: bool,
+}
+
+impl TooOld {
+    /// Logs that Accede runs on this server anyway.
+    pub fn warn(&self) {
+        tracing::warn!("{self}. Accede continues, but is not tested on this version");
+    }
 }
 
 impl fmt::Display for TooOld {
@@ -30,29 +35,30 @@ impl std::error::Error for TooOld {}
 /// If the server is too old.
 pub fn check_postgres(version: &str) -> Result<(), TooOld> {
     // The first version with CREATE OR REPLACE TRIGGER.
-    check("PostgreSQL", version, "14", true)
+    check("PostgreSQL", version, "14")
 }
 
 /// Checks the result of `VERSION()` on MySQL or MariaDB.
 ///
 /// # Errors
-/// If the server is too old.
+/// If the server is too old. Releases have promised MariaDB 10.6, so the versions from there on
+/// get only a warning, unless the environment has `ACCEDE_CHECKS=all`.
 pub fn check_mysql(version: &str) -> Result<(), TooOld> {
-    if version.contains("MariaDB") {
-        let was_accepted = numbers(version) >= numbers("10.6");
-        check("MariaDB", version, "10.11", was_accepted)
-    } else {
+    if !version.contains("MariaDB") {
         // The first version that detaches a prepared XA transaction from its session.
-        check("MySQL", version, "8.0.29", false)
+        return check("MySQL", version, "8.0.29");
+    }
+    let has_all_checks = env::var_os("ACCEDE_CHECKS").is_some_and(|value| value == "all");
+    match check("MariaDB", version, "10.11") {
+        Err(old) if !has_all_checks && numbers(version) >= numbers("10.6") => {
+            old.warn();
+            Ok(())
+        }
+        checked => checked,
     }
 }
 
-fn check(
-    product: &'static str,
-    found: &str,
-    oldest: &'static str,
-    was_accepted: bool,
-) -> Result<(), TooOld> {
+fn check(product: &'static str, found: &str, oldest: &'static str) -> Result<(), TooOld> {
     if numbers(found) >= numbers(oldest) {
         return Ok(());
     }
@@ -60,7 +66,6 @@ fn check(
         product,
         found: found.to_owned(),
         oldest,
-        was_accepted,
     })
 }
 
@@ -74,46 +79,36 @@ fn numbers(version: &str) -> Vec<u32> {
 mod tests {
     use super::*;
 
-    fn verdict(checked: Result<(), TooOld>) -> &'static str {
-        match checked {
-            Ok(()) => "supported",
-            Err(old) if old.was_accepted => "formerly accepted",
-            Err(_) => "refused",
-        }
-    }
-
     #[test]
     fn mysql_and_mariadb_are_compared_by_number() {
-        for (version, expected) in [
-            ("5.7.44-log", "refused"),
-            ("8.0.4-rc", "refused"),
-            ("8.0.28", "refused"),
-            ("8.0.29", "supported"),
-            ("8.0.36-28", "supported"),
-            ("8.0.42-0ubuntu0.22.04.1", "supported"),
-            ("8.0.40+build1", "supported"),
-            ("8.4.0", "supported"),
-            ("9.7.4-2", "supported"),
-            ("10.5.27-MariaDB", "refused"),
-            ("10.6.0-MariaDB-log", "formerly accepted"),
-            ("10.9.8-MariaDB", "formerly accepted"),
-            ("10.11.2-MariaDB", "supported"),
-            ("11.4.2-MariaDB-ubu2404", "supported"),
-            ("unknown", "refused"),
+        for (version, is_accepted) in [
+            ("5.7.44-log", false),
+            ("8.0.4-rc", false),
+            ("8.0.28", false),
+            ("8.0.29", true),
+            ("8.0.36-28", true),
+            ("8.0.42-0ubuntu0.22.04.1", true),
+            ("8.0.40+build1", true),
+            ("8.4.0", true),
+            ("9.7.4-2", true),
+            ("10.5.27-MariaDB", false),
+            ("10.11.2-MariaDB", true),
+            ("11.4.2-MariaDB-ubu2404", true),
+            ("unknown", false),
         ] {
-            assert_eq!(verdict(check_mysql(version)), expected, "{version}");
+            assert_eq!(check_mysql(version).is_ok(), is_accepted, "{version}");
         }
     }
 
     #[test]
     fn postgres_is_compared_by_number() {
-        for (version, expected) in [
-            ("9.6.24", "formerly accepted"),
-            ("13.22 (Debian 13.22-0+deb11u1)", "formerly accepted"),
-            ("14.0", "supported"),
-            ("19beta1", "supported"),
+        for (version, is_accepted) in [
+            ("9.6.24", false),
+            ("13.22 (Debian 13.22-0+deb11u1)", false),
+            ("14.0", true),
+            ("19beta1", true),
         ] {
-            assert_eq!(verdict(check_postgres(version)), expected, "{version}");
+            assert_eq!(check_postgres(version).is_ok(), is_accepted, "{version}");
         }
     }
 }

@@ -3,6 +3,7 @@
 mod mysql;
 mod postgres;
 
+use accede_proto::server_version::TooOld;
 use uuid::Uuid;
 
 /// A kind of database server. MariaDB counts as MySQL.
@@ -15,6 +16,9 @@ pub(super) enum Kind {
 /// The names and the SQL of a kind of server. Queries answer questions with `t` or `f`.
 pub(super) struct Dialect {
     pub(super) name: &'static str,
+    /// Selects the server's version.
+    pub(super) version: &'static str,
+    pub(super) check_version: fn(&str) -> Result<(), TooOld>,
     /// The databases that clients connect to only in order to create others.
     pub(super) maintenance: &'static [&'static str],
     /// The databases to which this process tries to connect in order to create another. An empty

@@ -2,7 +2,6 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use accede_proto::server_version;
 use accede_proxy::{
     Address, Config, Error, HeldConfig, MySqlConfig,
     server::{MySqlServerProxy, Notice, ServerProxy},
@@ -70,7 +69,6 @@ impl Server {
         notices: mpsc::UnboundedSender<Notice>,
     ) -> Result<Self, Failure> {
         let (kind, mut prepares) = (urls[0].kind, true);
-        refuse_old_server(&urls[0]).await?;
         for url in &urls {
             let mut session = open_or_create(url).await?;
             if kind == Kind::Postgres {
@@ -196,44 +194,35 @@ fn url_of(urls: &[DatabaseUrl], database: &str) -> String {
 }
 
 /// An empty database is set up only at its first transaction, which is too late to say this.
-async fn refuse_old_server(url: &DatabaseUrl) -> Result<(), Failure> {
-    let failed = |error| cannot_connect(url, &error);
-    let [first, second] = url.kind.dialect().creates_from;
-    for name in [&url.name, first, second] {
-        let mut session = match Session::open(&url.own(name), LOCK_TIMEOUT).await {
-            Ok(session) => session,
-            Err(error) if error.cause == Cause::Lost => return Err(failed(error)),
-            // If no database opens, `open_or_create` explains why.
-            Err(_) => continue,
-        };
-        let query = match url.kind {
-            Kind::Postgres => "SHOW server_version",
-            Kind::MySql => "SELECT VERSION()",
-        };
-        let [version] = session.values(query).await.map_err(failed)?;
-        session.close().await;
-        let checked = match url.kind {
-            Kind::Postgres => server_version::check_postgres(&version),
-            Kind::MySql => server_version::check_mysql(&version),
-        };
-        return checked.map_err(|old| Failure::failed(format!("{old} at {}", url.server)));
-    }
-    Ok(())
+async fn refuse_old_server(session: &mut Session, url: &DatabaseUrl) -> Result<(), Failure> {
+    let dialect = url.kind.dialect();
+    let version = session.values(dialect.version).await;
+    let [version] = version.map_err(|error| cannot_connect(url, &error))?;
+    (dialect.check_version)(&version)
+        .map_err(|old| Failure::failed(format!("{old} at {}", url.server)))
 }
 
 async fn open_or_create(url: &DatabaseUrl) -> Result<Session, Failure> {
     let open = async |name: &str| Session::open(&url.own(name), LOCK_TIMEOUT).await;
     match open(&url.name).await {
+        Ok(mut session) => {
+            refuse_old_server(&mut session, url).await?;
+            return Ok(session);
+        }
         Err(error) if error.cause == Cause::NoDatabase => {}
-        opened => return opened.map_err(|error| cannot_connect(url, &error)),
+        Err(error) => return Err(cannot_connect(url, &error)),
     }
     let dialect = url.kind.dialect();
+    let [first, second] = dialect.creates_from;
+    let mut other_database = match open(first).await {
+        Err(_) => open(second).await,
+        opened => opened,
+    };
+    if let Ok(session) = &mut other_database {
+        refuse_old_server(session, url).await?;
+    }
     let create = async {
-        let [first, second] = dialect.creates_from;
-        let mut session = match open(first).await {
-            Err(_) => open(second).await?,
-            Ok(session) => session,
-        };
+        let mut session = other_database?;
         let sql = format!("CREATE DATABASE {}", dialect.identifier(&url.name));
         session.rows(&sql).await?;
         session.close().await;

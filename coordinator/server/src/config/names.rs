@@ -2,9 +2,9 @@
 
 use super::{Place, SETTINGS, Setting, VARIABLE_PREFIX, secrets};
 
-/// Environment variables that start with `ACCEDE_` but belong to CLI commands instead of the
-/// daemon.
-const OF_COMMANDS: [&str; 4] = [
+/// Environment variables that start with `ACCEDE_` but are not among the daemon's settings.
+const OF_COMMANDS: [&str; 5] = [
+    "ACCEDE_CHECKS",
     "ACCEDE_COORDINATOR",
     "ACCEDE_CONFIG",
     "ACCEDE_LOCK",

@@ -52,7 +52,7 @@ async fn connect(url: &str) -> Result<MySqlPool, Error> {
 pub(crate) async fn create(url: &str) -> Result<(), Error> {
     let pool = connect(url).await?;
     let create = async {
-        start_check::check_server_version(&pool).await?;
+        start_check::require_supported_server(&pool).await?;
         let created = sqlx::raw_sql(SQL).execute(&pool).await;
         created.map_err(Error::database("creating the tables"))
     };

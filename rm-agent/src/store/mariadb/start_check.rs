@@ -48,7 +48,6 @@ pub(crate) async fn check_fences(pool: &MySqlPool) -> Result<(), Error> {
 }
 
 async fn check_all(pool: &MySqlPool) -> Result<(), Error> {
-    check_server_version(pool).await?;
     check_server(pool).await?;
     check_columns(pool, COLUMNS).await?;
     check_key(pool, "undo_log").await?;
@@ -133,6 +132,7 @@ async fn check_server(pool: &MySqlPool) -> Result<(), Error> {
     let text = |index: usize| row.try_get::<String, _>(index).map_err(failed());
     let wrong = |what: String| Err(Error::Configuration(what));
     let version = text(0)?;
+    check_server_version(&version)?;
     if Server::read(&version) == Server::MySql && text(4)? != "1" {
         return wrong(
             "performance_schema is off, so the agent cannot see running statements and could \
@@ -165,16 +165,14 @@ async fn check_server(pool: &MySqlPool) -> Result<(), Error> {
     Ok(())
 }
 
-pub(super) async fn check_server_version(pool: &MySqlPool) -> Result<(), Error> {
-    let (version, tables): (String, i64) = sqlx::query_as(
-        "SELECT CAST(VERSION() AS CHAR), COUNT(*) FROM information_schema.tables
-         WHERE table_schema = DATABASE() AND table_name = 'accede_meta'",
-    )
-    .fetch_one(pool)
-    .await
-    .map_err(failed())?;
-    server_version::check_mysql(&version)
-        .or_else(|old| start_check::refuse_unless_in_use(&old, tables > 0))
+/// Refuses an unsupported server before any table is created there.
+pub(super) async fn require_supported_server(pool: &MySqlPool) -> Result<(), Error> {
+    let version = sqlx::query_scalar::<_, String>("SELECT CAST(VERSION() AS CHAR)");
+    check_server_version(&version.fetch_one(pool).await.map_err(failed())?)
+}
+
+fn check_server_version(version: &str) -> Result<(), Error> {
+    server_version::check_mysql(version).map_err(|old| Error::Configuration(old.to_string()))
 }
 
 /// Whether the user has the TRIGGER privilege on the whole database: directly, through an active

@@ -1,7 +1,5 @@
 //! The startup checks that all databases share.
 
-use accede_proto::server_version::TooOld;
-
 use crate::{error::Error, limits};
 
 /// The version of the tables that this library writes.
@@ -44,16 +42,6 @@ pub(in crate::store) fn wrong_type(
         ));
     }
     missing(format!("{table}.{column} has type {found}, not {expected}"))
-}
-
-/// Refuses an unsupported server, unless an earlier release may have run there: upgrading Accede
-/// must not stop a service, or keep its branches from finishing.
-pub(in crate::store) fn refuse_unless_in_use(old: &TooOld, has_tables: bool) -> Result<(), Error> {
-    if !(old.was_accepted && has_tables) {
-        return Err(Error::Configuration(old.to_string()));
-    }
-    tracing::warn!("{old}. Accede continues because it is already set up there, but is untested");
-    Ok(())
 }
 
 /// Checks the highest schema version in `accede_meta`.

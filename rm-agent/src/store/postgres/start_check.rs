@@ -5,9 +5,7 @@ use sqlx::{AssertSqlSafe, PgPool, Row as _};
 
 use crate::{
     error::Error,
-    store::pool::start_check::{
-        check_version, failed, in_time, missing, refuse_unless_in_use, wrong_type,
-    },
+    store::pool::start_check::{check_version, failed, in_time, missing, wrong_type},
 };
 
 /// Every column that this library uses, and its type.
@@ -56,8 +54,11 @@ const PRIVILEGES: &[(&str, &str)] = &[
 pub(crate) async fn check(pool: &PgPool) -> Result<(), Error> {
     in_time(async {
         let (version, has_tables) = read_server(pool).await?;
-        server_version::check_postgres(&version)
-            .or_else(|old| refuse_unless_in_use(&old, has_tables))?;
+        match server_version::check_postgres(&version) {
+            // Upgrading Accede must not stop a service, or keep its branches from finishing.
+            Err(old) if has_tables => old.warn(),
+            checked => checked.map_err(|old| Error::Configuration(old.to_string()))?,
+        }
         check_columns(pool, COLUMNS).await?;
         check_key(pool, "undo_log").await?;
         check_privileges(pool, PRIVILEGES).await?;

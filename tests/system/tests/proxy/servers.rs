@@ -7,11 +7,12 @@ use accede_rm_agent::schema;
 use accede_test_servers::{free_port, mariadb, postgres};
 use accede_tests::daemon::{Daemon, binary, without_settings};
 use anyhow::{Result, ensure};
-use sqlx::{Connection as _, MySqlPool, PgConnection};
+use sqlx::{Connection as _, PgConnection};
 
 use crate::fixture::{Fixture, Processes, SOON, TAKE};
 
-const TOO_OLD: &str = "but PostgreSQL 14 or later is required";
+const POSTGRES_TOO_OLD: &str = "but PostgreSQL 14 or later is required";
+const MARIADB_TOO_OLD: &str = "but MariaDB 10.11 or later is required";
 
 /// Keeps the other tests from passing only because the server lets everything through.
 #[tokio::test]
@@ -31,7 +32,12 @@ async fn managed_server_requires_tls_and_scram_and_gives_no_superuser() -> Resul
     Ok(())
 }
 
-async fn every_command_refuses(f: &Processes, url: &str, reason: &str) -> Result<()> {
+async fn every_command_refuses(
+    f: &Processes,
+    url: &str,
+    variables: &[(&str, &str)],
+    reason: &str,
+) -> Result<()> {
     for words in [
         "schema create URL",
         "schema check URL",
@@ -43,6 +49,7 @@ async fn every_command_refuses(f: &Processes, url: &str, reason: &str) -> Result
     ] {
         let mut command = Command::new(binary());
         without_settings(&mut command);
+        command.envs(variables.iter().copied());
         command.args(["--coordinator", &f.coordinator_url]);
         command.args(words.replace("URL", url).split(' '));
         let port = free_port();
@@ -57,22 +64,23 @@ async fn every_command_refuses(f: &Processes, url: &str, reason: &str) -> Result
 
 #[tokio::test]
 #[ignore = "starts a MariaDB that reports an old version; ./dev test --slow runs it"]
-async fn old_mariadb_is_refused_unless_it_is_already_set_up() -> Result<()> {
+async fn old_mariadb_is_refused() -> Result<()> {
+    let server = mariadb::start_with("--version=10.5.27-MariaDB");
+    let url = mariadb::database_on(&server.base_url).await;
+    every_command_refuses(&Processes::start().await?, &url, &[], MARIADB_TOO_OLD).await
+}
+
+#[tokio::test]
+#[ignore = "starts a MariaDB that reports an old version; ./dev test --slow runs it"]
+async fn old_mariadb_that_a_release_promised_is_refused_only_with_all_checks() -> Result<()> {
     let server = mariadb::start_with("--version=10.6.20-MariaDB");
     let url = mariadb::database_on(&server.base_url).await;
-    let (f, reason) = (
-        Processes::start().await?,
-        "but MariaDB 10.11 or later is required",
-    );
-    every_command_refuses(&f, &url, reason).await?;
+    let f = Processes::start().await?;
+    every_command_refuses(&f, &url, &[("ACCEDE_CHECKS", "all")], MARIADB_TOO_OLD).await?;
 
-    let released = include_str!("../../../../rm-agent/migrations/mariadb/0001_accede.sql");
-    sqlx::raw_sql(released)
-        .execute(&MySqlPool::connect(&url).await?)
-        .await?;
     schema::create(&url).await?;
     let output = f.proxy_to(&url, &[]).await?.process.output();
-    assert!(output.contains(reason), "{output}");
+    assert!(output.contains(MARIADB_TOO_OLD), "{output}");
     Ok(())
 }
 
@@ -80,7 +88,7 @@ async fn old_mariadb_is_refused_unless_it_is_already_set_up() -> Result<()> {
 #[ignore = "needs PostgreSQL 13"]
 async fn old_postgres_is_refused_before_anything_is_set_up() -> Result<()> {
     let f = Fixture::bare(postgres::database().await).await?;
-    every_command_refuses(&f, &f.url, TOO_OLD).await?;
+    every_command_refuses(&f, &f.url, &[], POSTGRES_TOO_OLD).await?;
     let tables = "SELECT count(*) FROM pg_tables WHERE schemaname = 'public'";
     assert_eq!(f.number(tables).await?, 0);
     Ok(())
@@ -101,6 +109,6 @@ async fn old_postgres_that_a_release_has_set_up_still_commits_with_a_warning() -
     assert_eq!(f.commit(xid).await?, Status::Committed);
     assert_eq!(f.count().await?, 99);
     let output = proxy.process.output();
-    assert!(output.contains(TOO_OLD), "{output}");
+    assert!(output.contains(POSTGRES_TOO_OLD), "{output}");
     Ok(())
 }

@@ -1,12 +1,15 @@
 //! The SQL for MySQL and MariaDB. Their tables have no ids, and their named locks belong to the
 //! whole server, so the database's name serves for both.
 
+use accede_proto::server_version;
 use uuid::Uuid;
 
 use super::Dialect;
 
 pub(super) const DIALECT: Dialect = Dialect {
     name: "MySQL",
+    version: "SELECT VERSION()",
+    check_version: server_version::check_mysql,
     maintenance: &["mysql", "sys", "information_schema", "performance_schema"],
     creates_from: ["", "information_schema"],
     allow_creating: "grant the user all privileges on it",

@@ -1,11 +1,14 @@
 //! The SQL for PostgreSQL.
 
+use accede_proto::server_version;
 use uuid::Uuid;
 
 use super::Dialect;
 
 pub(super) const DIALECT: Dialect = Dialect {
     name: "PostgreSQL",
+    version: "SHOW server_version",
+    check_version: server_version::check_postgres,
     maintenance: &["postgres", "template0", "template1"],
     creates_from: ["postgres", "template1"],
     allow_creating: "give the role CREATEDB",
