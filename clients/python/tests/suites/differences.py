@@ -9,7 +9,12 @@ ASYNCPG = {
 
 DJANGO = {}
 
-DJANGO_HELD = {}
+DJANGO_HELD = {
+    "get_or_create.tests.UpdateOrCreateTransactionTests.test_creation_in_transaction": (
+        "one thread waits for another's INSERT after its own SELECT FOR UPDATE, but the local "
+        "transactions of one XID take turns, and one that has run a locking read keeps its turn"
+    ),
+}
 
 DJANGO_MYSQL = {}
 
