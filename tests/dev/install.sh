@@ -92,7 +92,9 @@ from_conda_forge() {
 from_crates_io() {
     ! grep -qsF "$1 $2 " "$target/$1/.crates.toml" || return 0
     say "installing $1 $2 …"
-    CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 cargo install --locked --debug --root "$target/$1" "$1@$2" >&2
+    # A program's own debug profile may optimize its dependencies.
+    CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 cargo install --locked --debug --root "$target/$1" \
+        --config 'profile.dev.package."*".opt-level=0' "$1@$2" >&2
 }
 
 install_zig() (
