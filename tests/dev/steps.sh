@@ -8,7 +8,11 @@ running=() background=()
 # The names of all steps that were started.
 started=()
 
+# pause SECONDS: polling with the program sleep would take a few percent of two cores.
+pause() { read -rt "$1" -u "$silent_pipe" || true; }
+
 begin_steps() {
+    exec {silent_pipe}<> <(:)
     rm -rf "$logs"
     mkdir -p "$logs"
     # Each line: result, seconds and name, in the order in which the steps ended.
@@ -66,7 +70,7 @@ run_step() {
     "$@" >"$(log_of "$name")" 2>&1 </dev/null &
     work=$!
     while kill -0 "$work" 2>/dev/null && [ $((SECONDS - began)) -lt "$limit" ]; do
-        sleep 0.2
+        pause 0.2
         if [ $((SECONDS - shown)) -ge "$interval" ]; then
             shown=$SECONDS
             show_progress "$name" $((SECONDS - began))
@@ -89,7 +93,7 @@ run_step() {
 wait_for_steps() {
     local group alive
     while [ ${#running[@]} -gt "${1:-0}" ]; do
-        sleep 0.1
+        pause 0.1
         alive=()
         for group in "${running[@]}"; do
             if kill -0 "$group" 2>/dev/null; then alive+=("$group"); fi
