@@ -65,7 +65,8 @@ describe_api() {
     # Only for rustdoc: the build scripts of some dependencies would switch to unstable code.
     printf '#!/bin/sh\nRUSTC_BOOTSTRAP=1 exec rustdoc "$@" %s\n' "$flags" >"$released/rustdoc"
     chmod +x "$released/rustdoc"
-    RUSTDOC=$released/rustdoc cargo_in "$released/source" doc "${everything[@]}" --no-deps --lib
+    RUSTDOC=$released/rustdoc cargo_in "$released/source" doc "${everything[@]}" --no-deps --lib \
+        --features accede-proxy-hooks/diesel,accede-proxy-hooks/deadpool-postgres,accede-proxy-hooks/tokio-postgres
     (cd "$released/source" && crates '.name + "/" + (.features | keys[])') | sort >"$released/build/doc/features"
     mv "$released/build/doc" "$2"
 }
