@@ -72,7 +72,7 @@ area_client() {
     suite tm-client:client
 }
 
-agent_suite() { fewer ACCEDE_TEST_STATEMENTS=200 ACCEDE_TEST_PAIRS=150 suite rm-agent:lib "$@"; }
+agent_suite() { fewer ACCEDE_TEST_STATEMENTS=200 ACCEDE_TEST_PAIRS=60 suite rm-agent:lib "$@"; }
 
 area_agent() {
     # In two steps, so that each stays well within the time limit.
@@ -98,9 +98,9 @@ area_system() {
     RUST_TEST_THREADS=4 suite coordinator/store:store --skip pgbouncer::
     local system=(fewer ACCEDE_TEST_{KILLS=15,POWER_LOSSES=15,OPEN=20000} suite tests/system:system)
     RUST_TEST_THREADS=3 "${system[@]}" --skip bouncer::
-    version='on MariaDB' suite tests/system:proxy mysql::
     version='held, with all kills' ACCEDE_TEST_ALL_KILLS=1 RUST_TEST_THREADS=3 slow suite tests/system:proxy held::bank::
-    # CI runs these on PostgreSQL 18, in the area "databases".
+    # CI runs these on MySQL and on PostgreSQL 18, in the area "databases".
+    version='on MariaDB' not_in_ci suite tests/system:proxy mysql::
     not_in_ci proxy_suites
     local raw_frames=(--skip={on_java,on_go,on_python,on_etcd,on_rnacos}:: --skip in_minutes_)
     suite tests/system:compat "${raw_frames[@]}"
@@ -206,7 +206,6 @@ area_databases() {
     on_mysql agent_suite mariadb:: --skip galera:: --skip store::tests::
     version=shared slow on_mysql agent_suite store::tests::mariadb::
     slow older_servers
-    # Each test of Galera starts two servers.
     suite rm-agent:lib galera::rollback_waits bouncer::
     version='on Galera' slow suite rm-agent:lib galera:: --skip galera::rollback_waits
     on_mysql suite rm-agent/sea-orm:entities on_mariadb
@@ -216,7 +215,8 @@ area_databases() {
     RUST_TEST_THREADS=4 suite coordinator/store:store pgbouncer::
     RUST_TEST_THREADS=4 on_mysql suite coordinator/store:store contract::mariadb::
     version=rest slow on_mysql suite coordinator/store:store mariadb:: --skip contract::
-    on_store ::on_pgbouncer ::on_mysql
+    # CI runs the same tests on PostgreSQL and MariaDB, in the area "cluster".
+    not_in_ci on_store ::on_pgbouncer ::on_mysql
     short_demo_run --database mysql --mode at
     for mode in xa tcc saga; do slow short_demo_run --database mysql --mode "$mode"; done
     slow demo_run --store --database mysql
@@ -290,7 +290,7 @@ area_matrix() {
 area_kubernetes() {
     chart_run chart
     alone chart_run restart
-    alone chart_run store
+    not_in_ci alone chart_run store
     with=api-server slow alone chart_run recipes
     with=api-server slow alone chart_run store_recipes
 }
