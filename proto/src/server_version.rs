@@ -1,6 +1,6 @@
 //! The oldest supported database servers, which are the oldest that the tests run on.
 
-use std::{env, fmt};
+use std::{env, fmt, sync::Once};
 
 /// A server that is older than the oldest supported version.
 #[derive(Debug)]
@@ -11,9 +11,19 @@ pub struct TooOld {
 }
 
 impl TooOld {
-    /// Logs that Accede runs on this server anyway.
+    /// Logs that Accede runs on this server anyway. A process does so only once, because every
+    /// readiness probe repeats the check.
     pub fn warn(&self) {
-        tracing::warn!("{self}. Accede continues, but is not tested on this version");
+        static WARNED: Once = Once::new();
+        WARNED.call_once(|| {
+            tracing::warn!(
+                "the database server's version is {}, but Accede is tested only with {} {} or \
+                 later; upgrade the server",
+                self.found,
+                self.product,
+                self.oldest
+            );
+        });
     }
 }
 
@@ -48,6 +58,8 @@ pub fn check_mysql(version: &str) -> Result<(), TooOld> {
         // The first version that detaches a prepared XA transaction from its session.
         return check("MySQL", version, "8.0.29");
     }
+    // MariaDB 10 has this prefix in its handshake, and some proxies repeat it.
+    let version = version.strip_prefix("5.5.5-").unwrap_or(version);
     let has_all_checks = env::var_os("ACCEDE_CHECKS").is_some_and(|value| value == "all");
     match check("MariaDB", version, "10.11") {
         Err(old) if !has_all_checks && numbers(version) >= numbers("10.6") => {
@@ -93,6 +105,7 @@ mod tests {
             ("9.7.4-2", true),
             ("10.5.27-MariaDB", false),
             ("10.11.2-MariaDB", true),
+            ("5.5.5-10.11.6-MariaDB-log", true),
             ("11.4.2-MariaDB-ubu2404", true),
             ("unknown", false),
         ] {

@@ -37,6 +37,7 @@ mod view;
 use std::{io, process::ExitCode};
 
 use accede_explain::{escape, text, why};
+use accede_server::config::LogFormat;
 use clap::Parser as _;
 use serde::Serialize;
 
@@ -138,7 +139,11 @@ fn run(cli: Cli, output: Output) -> Result<(), Failure> {
             Verb::Message(args) => message::run(args, &cli.coordinator, output).await,
             Verb::Proxy(given) => proxy::run(&given, &cli.coordinator.addresses, output).await,
             Verb::Relay(given) => relay::run(&given, &cli.coordinator.addresses, output).await,
-            Verb::Schema(args) => schema::run(&args, &cli.coordinator, output).await,
+            Verb::Schema(args) => {
+                // Of the library's log, only this warning matters to the user of these commands.
+                serve::log_to_stderr("off,accede_proto::server_version=warn", LogFormat::Text)?;
+                schema::run(&args, &cli.coordinator, output).await
+            }
             Verb::Cluster(args) => cluster::run(args, &cli.coordinator, output).await,
             Verb::Backup(given) => backup::take(&given, &cli.coordinator, output).await,
             Verb::Restore(given) => restore::run(&given, output).await,

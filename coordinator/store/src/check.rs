@@ -1,7 +1,7 @@
 //! Creates the tables, and verifies existing ones.
 
 use accede_log::rows::StoreError;
-use accede_proto::server_version;
+use accede_proto::server_version::{self, TooOld};
 
 use crate::error::Cause;
 use crate::statements::Session;
@@ -70,8 +70,8 @@ impl Session {
         }
     }
 
-    /// Only a new log is refused. An existing one must still open, if only to be moved.
-    pub(crate) async fn refuse_old_server(&mut self) -> Result<(), StoreError> {
+    /// Returns why the server is unsupported, if it is.
+    pub(crate) async fn old_version(&mut self) -> Result<Option<TooOld>, StoreError> {
         let checked = if self.is_postgres() {
             let version = self
                 .text("SELECT current_setting('server_version')")
@@ -80,7 +80,7 @@ impl Session {
         } else {
             server_version::check_mysql(&self.text("SELECT VERSION()").await?)
         };
-        checked.map_err(|old| StoreError::refusal(old.to_string()))
+        Ok(checked.err())
     }
 
     /// Another role, as after a rotation of credentials, would otherwise begin a log of its own.

@@ -126,7 +126,9 @@ impl Tables for Session {
     }
 
     async fn create(&mut self, header: &[u8], first: &Row) -> Result<(), StoreError> {
-        self.refuse_old_server().await?;
+        if let Some(old) = self.old_version().await? {
+            return Err(StoreError::refusal(old.to_string()));
+        }
         self.create_tables().await?;
         let Dialect {
             begin,
@@ -150,6 +152,10 @@ impl Tables for Session {
     }
 
     async fn check(&mut self) -> Result<(), StoreError> {
+        // An existing log must still open, if only to be moved.
+        if let Some(old) = self.old_version().await? {
+            old.warn();
+        }
         self.check_tables().await
     }
 

@@ -133,7 +133,15 @@ async fn check_server(pool: &MySqlPool) -> Result<(), Error> {
     let wrong = |what: String| Err(Error::Configuration(what));
     let version = text(0)?;
     check_server_version(&version)?;
-    if Server::read(&version) == Server::MySql && text(4)? != "1" {
+    let is_mysql = Server::read(&version) == Server::MySql;
+    // MariaDB skips the last column.
+    if is_mysql && row.len() < 5 {
+        return wrong(format!(
+            "the server is MariaDB, but reports the version {version}, so the agent would take it \
+             for MySQL; remove the server's setting `version`, or add \"-MariaDB\" to it"
+        ));
+    }
+    if is_mysql && text(4)? != "1" {
         return wrong(
             "performance_schema is off, so the agent cannot see running statements and could \
              purge a marker that a delayed branch still needs; set performance_schema = ON and \

@@ -50,12 +50,16 @@ pub const CAPTURE_FUNCTIONS: &str = install::SQL;
 /// Selects the `id` of each of Accede's tables.
 pub const OWN_TABLES: &str = include_str!("own_tables.sql");
 
-async fn connect(url: &str) -> Result<PgPool, Error> {
+async fn connect_to_any_version(url: &str) -> Result<PgPool, Error> {
     let options: PgConnectOptions = url::read(url).map_err(Error::Configuration)?;
     tls::prepare_postgres(&options);
     // Poolers refuse `extra_float_digits`, and may not support prepared statements.
     let options = options.extra_float_digits(None).statement_cache_capacity(0);
-    let pool = url::connect(options).await?;
+    url::connect(options).await
+}
+
+async fn connect(url: &str) -> Result<PgPool, Error> {
+    let pool = connect_to_any_version(url).await?;
     if let Err(error) = start_check::require_supported_server(&pool).await {
         pool.close().await;
         return Err(error);
@@ -80,7 +84,8 @@ pub(crate) async fn create(url: &str) -> Result<(), Error> {
 
 /// Checks that this library's tables exist and have the expected definitions.
 pub(crate) async fn check(url: &str) -> Result<(), Error> {
-    let pool = connect(url).await?;
+    // Services call this when they start, so it accepts the same servers as an agent.
+    let pool = connect_to_any_version(url).await?;
     let check = async {
         start_check::check(&pool).await?;
         start_check::check_fences(&pool).await?;

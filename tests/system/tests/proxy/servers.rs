@@ -12,6 +12,7 @@ use sqlx::{Connection as _, PgConnection};
 use crate::fixture::{Fixture, Processes, SOON, TAKE};
 
 const POSTGRES_TOO_OLD: &str = "but PostgreSQL 14 or later is required";
+const UNTESTED: &str = "but Accede is tested only with";
 const MARIADB_TOO_OLD: &str = "but MariaDB 10.11 or later is required";
 
 /// Keeps the other tests from passing only because the server lets everything through.
@@ -32,6 +33,17 @@ async fn managed_server_requires_tls_and_scram_and_gives_no_superuser() -> Resul
     Ok(())
 }
 
+fn start(f: &Processes, words: &str, variables: &[(&str, &str)]) -> Result<Daemon> {
+    let mut command = Command::new(binary());
+    without_settings(&mut command);
+    command.envs(variables.iter().copied());
+    command.args(["--coordinator", &f.coordinator_url]);
+    command.args(words.split(' '));
+    let port = free_port();
+    let log = f.home.path().join(format!("{port}.log"));
+    Daemon::run(command, ([127, 0, 0, 1], port).into(), log)
+}
+
 async fn every_command_refuses(
     f: &Processes,
     url: &str,
@@ -47,14 +59,7 @@ async fn every_command_refuses(
         "dev --listen 127.0.0.1:0 --proxy-listen 127.0.0.1:0 --database URL_missing",
         "serve --listen 127.0.0.1:0 --store URL",
     ] {
-        let mut command = Command::new(binary());
-        without_settings(&mut command);
-        command.envs(variables.iter().copied());
-        command.args(["--coordinator", &f.coordinator_url]);
-        command.args(words.replace("URL", url).split(' '));
-        let port = free_port();
-        let log = f.home.path().join(format!("{port}.log"));
-        let mut process = Daemon::run(command, ([127, 0, 0, 1], port).into(), log)?;
+        let mut process = start(f, &words.replace("URL", url), variables)?;
         let has_failed = matches!(process.ended(SOON).await, Ok(false));
         let output = process.output();
         ensure!(has_failed && output.contains(reason), "{words}: {output}");
@@ -78,9 +83,22 @@ async fn old_mariadb_that_a_release_promised_is_refused_only_with_all_checks() -
     let f = Processes::start().await?;
     every_command_refuses(&f, &url, &[("ACCEDE_CHECKS", "all")], MARIADB_TOO_OLD).await?;
 
-    schema::create(&url).await?;
-    let output = f.proxy_to(&url, &[]).await?.process.output();
-    assert!(output.contains(MARIADB_TOO_OLD), "{output}");
+    let mut create = start(&f, &format!("schema create {url}"), &[])?;
+    assert!(create.ended(SOON).await?, "{}", create.output());
+    let proxy = f.proxy_to(&url, &[]).await?;
+    for output in [create.output(), proxy.process.output()] {
+        assert_eq!(output.matches(UNTESTED).count(), 1, "{output}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn mariadb_that_poses_as_mysql_is_refused() -> Result<()> {
+    let server = mariadb::start_with("--version=8.0.32");
+    let url = mariadb::database_on(&server.base_url).await;
+    let error = schema::check(&url).await.expect_err("it is refused");
+    let error = error.to_string();
+    assert!(error.contains("the server is MariaDB, but"), "{error}");
     Ok(())
 }
 
@@ -104,11 +122,12 @@ async fn old_postgres_that_a_release_has_set_up_still_commits_with_a_warning() -
         "CREATE TABLE stock (product int PRIMARY KEY, count int); INSERT INTO stock VALUES (1, 100)",
     ];
     f.client().await?.ok(&setup).await?;
+    schema::check(&f.url).await?;
     let (proxy, xid) = (f.proxy(&["--mode", "held"]).await?, f.begin().await?);
     proxy.client_in(xid).await?.ok(&[TAKE]).await?;
     assert_eq!(f.commit(xid).await?, Status::Committed);
     assert_eq!(f.count().await?, 99);
     let output = proxy.process.output();
-    assert!(output.contains(POSTGRES_TOO_OLD), "{output}");
+    assert!(output.contains(UNTESTED), "{output}");
     Ok(())
 }
