@@ -168,11 +168,10 @@ area_packages() {
     suite clients/rust:hooks
     # The other two take longer to build and to restart. The packages' tests still compile them.
     checkout_run --language={python,go}
-    version='in part' demo_run --polyglot --mode held --scenario={committed-order,crossing-orders,proxy-killed}
     for mode in at held; do slow checkout_run --mode "$mode" --all-kills; done
     for project in $(clients/python/suites --list); do slow client_run python/suites "$project"; done
     slow demo_run --polyglot
-    slow demo_run --polyglot --mode held
+    not_in_ci demo_run --polyglot --mode held
     slow demo_run --polyglot --database mysql
 }
 
@@ -202,8 +201,8 @@ area_databases() {
     local mode
     on_postgres 18 managed proxy_suites
     version='is managed' on_postgres 18 managed suite tests/system:proxy servers::managed_ --ignored
-    # The tests of the dialect, and then those that all databases share.
-    on_mysql agent_suite mariadb:: --skip galera:: --skip store::tests::
+    # The tests of the dialect, and then those that all databases share. CI runs both on MariaDB.
+    not_in_ci on_mysql agent_suite mariadb:: --skip galera:: --skip store::tests::
     version=shared slow on_mysql agent_suite store::tests::mariadb::
     slow older_servers
     suite rm-agent:lib galera::rollback_waits bouncer::
