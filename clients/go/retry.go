@@ -27,6 +27,7 @@ const (
 // [AfterCommit] hooks of each attempt that fails. A conflict in an attempt that has called an action,
 // or another service through a strict client, is not retried, and makes the transaction rollback-only.
 // GET, HEAD, OPTIONS and TRACE do not count as such a call.
+// On MySQL, a text with several statements is not repeated if one of its writes may have committed.
 func Retry(ctx context.Context, work func(context.Context) error) error {
 	s, end := scope.From(ctx), time.Now().Add(defaultRetryTime)
 	isLive := s.IsLive()
@@ -50,6 +51,9 @@ func Retry(ctx context.Context, work func(context.Context) error) error {
 			return err
 		case attempt.Enclosed.Load():
 			return enclosed(err)
+		case attempt.IsPartial.Load():
+			return fmt.Errorf("%w (not repeated, because the text's earlier statements may have committed; "+
+				"put it in a local transaction)", err)
 		case attempt.HasActed.Load():
 			err = fmt.Errorf("%w (not repeated, because its action or its call to another service would take effect twice; "+
 				"call that outside Retry)", err)

@@ -333,3 +333,37 @@ func TestEnvironmentOnMySQL(t *testing.T) {
 		env.RolledBack(failing, func(context.Context) error { return sell(t.Context()) })
 	}), ".sale")
 }
+
+func TestRetryRepeatsATextUnlessItHasCommittedAWrite(t *testing.T) {
+	db := openHooked(t, mySQLDSN("ACCEDE_TEST_MYSQL_PROXY_URL", "multiStatements=true"), 1)
+	// A bar separates the calls.
+	for script, want := range map[string]int{
+		"WRITE; FAIL":                             1,
+		"BEGIN; WRITE; COMMIT; FAIL":              1,
+		"BEGIN; WRITE; FAIL; COMMIT":              2,
+		"START TRANSACTION|WRITE; FAIL|COMMIT":    2,
+		"SELECT '; DELETE;'; FAIL; WRITE; -- end": 2,
+	} {
+		t.Run(script, func(t *testing.T) {
+			rows, attempts := newItems(t, "ACCEDE_TEST_MYSQL_DIRECT_URL"), 0
+			work := func(ctx context.Context) error {
+				defer db.ExecContext(ctx, "ROLLBACK")
+				fail := "DO 1"
+				if attempts++; attempts == 1 {
+					fail = "SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213"
+				}
+				words := strings.NewReplacer("WRITE", rows.sql("INSERT INTO item (name) VALUES (uuid())"), "FAIL", fail)
+				for text := range strings.SplitSeq(words.Replace(script), "|") {
+					if _, err := db.ExecContext(ctx, text); err != nil {
+						return err
+					}
+				}
+				return nil
+			}
+			err := accede.Retry(t.Context(), func(ctx context.Context) error { return accede.Retry(ctx, work) })
+			equal(t, rows.value("SELECT count(*) FROM item"), "1")
+			equal(t, attempts, want)
+			equal(t, err == nil, want == 2)
+		})
+	}
+}

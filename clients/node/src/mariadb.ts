@@ -52,13 +52,18 @@ export function hookMariaDb(connection: Connection): void {
       sessions.get(connection.info) ?? new MysqlSession(connection.query.bind(connection));
     sessions.set(connection.info, session);
     noteBeginning(connection, session);
-    const hook = (name: string, describe: (first: unknown) => Partial<Command>): void => {
+    const hook = (name: string, describe: (...args: unknown[]) => Partial<Command>): void => {
       if (!connection[name]) return;
       wrap(connection, name, (_, args, call) =>
-        submit(session, connection, describe(args[0]), () => call(...args) as Promise<unknown>),
+        submit(session, connection, describe(...args), () => call(...args) as Promise<unknown>),
       );
     };
-    for (const name of STATEMENTS) hook(name, (query) => ({ text: textOf(query) }));
+    for (const name of STATEMENTS) {
+      hook(name, (query, values) => {
+        const text = textOf(query);
+        return { text, isBatch: name === "batch" && !isOneRow(text, values) };
+      });
+    }
     for (const [name, text] of Object.entries(CONTROLS)) hook(name, () => ({ text }));
     for (const name of RESETS) hook(name, () => ({ isReset: true }));
     for (const name of UNSUPPORTED) {
@@ -106,6 +111,12 @@ function submit(
 
 function textOf(query: unknown): string {
   return String(typeof query === "object" ? (query as { sql?: unknown } | null)?.sql : query);
+}
+
+/** A flat list is one row, unless the text has only one parameter. */
+function isOneRow(text: string, values: unknown): boolean {
+  if (!Array.isArray(values)) return values !== undefined;
+  return values.length === 1 || (!Array.isArray(values[0]) && text.split("?").length > 2);
 }
 
 /** Several statements give an array of results. */

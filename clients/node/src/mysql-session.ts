@@ -1,5 +1,6 @@
-import { runIn } from "./context.js";
-import { type Kind, kindOf } from "./mysql-sql.js";
+import { currentScope, runIn } from "./context.js";
+import { commitsMidway, type Kind, kindOf } from "./mysql-sql.js";
+import { notePartialBatch } from "./retry.js";
 import { Session, type Statement } from "./session.js";
 
 /** Flags of the server's status. */
@@ -33,6 +34,8 @@ export interface Command {
   /** Whether it discards the local transaction in some other way than by SQL, as a reset. */
   readonly isReset?: boolean;
   readonly isCursor?: boolean;
+  /** Whether it runs `text` several times. */
+  readonly isBatch?: boolean;
   /** Calls `report` before the application gets the result. Later calls of it are ignored. */
   send(report: (answer: Answer) => void): void;
   /** Gives the application an error for a command that was not sent. */
@@ -48,6 +51,7 @@ export interface Command {
  */
 export class MysqlSession extends Session {
   protected readonly run: (sql: string) => Promise<unknown>;
+  #autocommits = true;
   #hasWritten = false;
   #isLost = false;
   /** Started after the conflict. Earlier ones share its error, because theirs may arrive first. */
@@ -69,10 +73,13 @@ export class MysqlSession extends Session {
         ? runIn(undefined, () => this.start(isReset ? "ROLLBACK" : undefined, false))
         : this.start(text, isCursor && kind === "other");
     if (this.#isLost) this.#startedLate.add(statement);
+    const scope = currentScope();
     const send = (): Promise<void> =>
       new Promise((proceed) => {
         let isReported = false;
         command.send((answer) => {
+          if (!isReported && answer.error && this.#commitsInParts(command, !!scope))
+            notePartialBatch(answer.error, scope);
           if (!isReported) this.#end(statement, kind, answer);
           isReported = true;
           proceed();
@@ -122,11 +129,20 @@ export class MysqlSession extends Session {
     }
   }
 
+  /** Assumes the worst, because the drivers do not say which statement has failed. */
+  #commitsInParts({ text = "", isBatch }: Command, hasXid: boolean): boolean {
+    const isOpen = this.beganAt !== undefined;
+    if (isBatch) return this.#autocommits && !isOpen;
+    // Under an XID, the proxy reports no conflict once a part of a text has committed.
+    return !hasXid && commitsMidway(text, isOpen, this.#autocommits);
+  }
+
   #end(statement: Statement, kind: Kind, { error, status, hasAffectedRows }: Answer): void {
     // First, because an error belongs to the transaction that it ends.
     if (error) statement.end(error);
     if (kind === "commit" || kind === "rollback" || (kind === "begin" && !error))
       this.setStatus(false);
+    if (status !== undefined) this.#autocommits = (status & AUTOCOMMIT) !== 0;
     if (status !== undefined && !this.#isLost) this.setStatus((status & IN_TRANSACTION) !== 0);
     this.#isLost ||= this.beganAt !== undefined && errnoOf(error) === DEADLOCK.errno;
     if (this.beganAt !== undefined && (kind === "write" || hasAffectedRows))

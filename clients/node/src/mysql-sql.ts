@@ -12,6 +12,8 @@ const CONTROLS: [Kind, RegExp][] = [
   ["rollback to", /^rollback(\s+work)?\s+to\s+(savepoint\s+)?(`[^`]+`|"[^"]+"|[\w$]+)/i],
 ];
 const WRITE = /^(insert|replace|update|delete|call|load)\b/i;
+const QUOTED = /'[^'\\]*(?:\\.[^'\\]*)*'|"[^"\\]*(?:\\.[^"\\]*)*"|`[^`]*`/;
+const INERT = new RegExp(`${QUOTED.source}|${GAP}`, "gs");
 
 export type Kind = "begin" | "commit" | "rollback" | "rollback to" | "write" | "other";
 
@@ -24,4 +26,18 @@ export function kindOf(text: string): Kind {
     if (match && TRAILING.test(sql.slice(match[0].length))) return kind;
   }
   return "other";
+}
+
+/** Whether a text commits one of its writes before its last statement. */
+export function commitsMidway(text: string, isOpen: boolean, autocommits: boolean): boolean {
+  const statements = text.replace(INERT, " ").split(";");
+  const kinds = statements.filter((sql) => sql.trim()).map(kindOf);
+  let hasWritten = false;
+  for (const kind of kinds.slice(0, -1)) {
+    hasWritten = kind === "write" || (hasWritten && kind !== "rollback");
+    const ends = kind === "begin" || kind === "commit" || kind === "rollback";
+    if (hasWritten && (ends || (autocommits && !isOpen))) return true;
+    if (ends) isOpen = kind === "begin";
+  }
+  return false;
 }

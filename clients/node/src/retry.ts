@@ -19,6 +19,10 @@ type Failure = Partial<Record<string, unknown>>;
 
 /** For a driver's error, when the local transaction in which it occurred began. */
 const beginnings = new WeakMap<object, number>();
+/** The errors of calls of which a part may have committed, and the scope of each call. */
+const partialBatches = new WeakMap<object, Scope | undefined>();
+const PARTIAL =
+  "retry cannot repeat a batch of which a part may have committed; put it in a local transaction";
 
 /** An attempt as the transactions that begin inside it see it. They replace its context. */
 interface Enclosing {
@@ -33,11 +37,15 @@ export function noteFailure(error: unknown, transactionBeganAt: number | undefin
     beginnings.set(error, transactionBeganAt);
 }
 
+export function notePartialBatch(error: unknown, scope: Scope | undefined): void {
+  if (isObject(error)) partialBatches.set(error, scope);
+}
+
 /**
  * Runs `work`, and again after SQLSTATE 40001 or 40P01, until the global transaction's deadline or
  * for 10 s without one. `work` must contain its whole local transaction. The commit hooks of a
  * failed attempt are discarded. An attempt that has called an action, or another service through a
- * strict client other than to read, is not repeated.
+ * strict client other than to read, is not repeated. Neither is a batch that has partly committed.
  */
 export async function retry<T>(work: () => T): Promise<Awaited<T>> {
   const scope = currentScope();
@@ -57,6 +65,11 @@ export async function retry<T>(work: () => T): Promise<Awaited<T>> {
       const pause = Math.random() * longest;
       const isRepeatable = isConflict(error) && !failedInEnclosing(error, startedAt);
       if (!isRepeatable || performance.now() + pause >= deadline) throw error;
+      if (leavesPartialBatch(error)) {
+        scope?.requestRollback(PARTIAL);
+        warn(PARTIAL);
+        throw error;
+      }
       if (own.committed) {
         warn(
           `retry cannot repeat ${own.committed}, which may have committed; move that out of retry`,
@@ -95,6 +108,12 @@ function refuseRepeat(scope: Scope, what: string): void {
   const reason = `retry cannot repeat ${what}; move that out of retry`;
   scope.requestRollback(reason);
   warn(`transaction ${scope.xid} rolls back after a conflict, because ${reason}`);
+}
+
+function leavesPartialBatch(error: unknown): boolean {
+  return chainOf(error).some(
+    (link) => partialBatches.has(link) && !partialBatches.get(link)?.isUndone,
+  );
 }
 
 export function isConflict(error: unknown): boolean {

@@ -16,6 +16,8 @@ type Attempt struct {
 	HasActed atomic.Bool
 	// HasConflicted is set before HasActed is read, so Retry or a goroutine left over from the attempt sees the other.
 	HasConflicted atomic.Bool
+	// IsPartial is set when a text fails after one of its writes may have committed.
+	IsPartial atomic.Bool
 
 	scope *Scope
 	outer *Attempt
@@ -53,6 +55,13 @@ func (a *Attempt) ActIn(s *Scope) {
 func (a *Attempt) Act() {
 	for ; a != nil; a = a.outer {
 		a.HasActed.Store(true)
+	}
+}
+
+// MarkPartial sets IsPartial in the attempt and all around it.
+func (a *Attempt) MarkPartial() {
+	for ; a != nil; a = a.outer {
+		a.IsPartial.Store(true)
 	}
 }
 

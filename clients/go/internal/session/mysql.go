@@ -15,6 +15,7 @@ const deadlock = "40001"
 // so the session refuses by itself what PostgreSQL would.
 type mySQL struct {
 	isDirect bool
+	begunIn  *scope.Attempt  // that has begun a local transaction, perhaps without database/sql
 	mayWrite map[string]bool // by the name of a function
 }
 
@@ -81,6 +82,7 @@ func (st *Statement) Admit(ctx context.Context, query string) error {
 	if st == nil || !st.session.IsMySQL() || st.kind == RollBack {
 		return nil
 	}
+	st.followText(query)
 	s := st.session
 	if err := s.Failure(); err != nil || st.writeError == nil || st.kind == Prepare {
 		return err
@@ -97,6 +99,27 @@ func (st *Statement) Admit(ctx context.Context, query string) error {
 		}
 	}
 	return nil
+}
+
+// followText assumes the worst for Retry, because the driver does not say which statement of a text has failed.
+func (st *Statement) followText(query string) {
+	s := st.session
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if st.kind == Prepare {
+		return
+	}
+	// Under an XID, the proxy reports no conflict once a part of a text has committed.
+	if st.attempt == nil || isGlobal(s.told) {
+		s.mySQL.begunIn = nil
+		return
+	}
+	var isOpen bool
+	st.commitsMidway, isOpen = commitsMidway(query, s.tx != nil || s.mySQL.begunIn == st.attempt)
+	s.mySQL.begunIn = nil
+	if isOpen && s.tx == nil {
+		s.mySQL.begunIn = st.attempt
+	}
 }
 
 func (s *Session) functionMayWrite(ctx context.Context, name string) (mayWrite bool, err error) {

@@ -12,6 +12,9 @@ var (
 		"`[^`]*`" + `|[\w$@\x{80}-\x{10ffff}]+|[(;]`)
 	harmless = strings.Fields("select with table values show describe desc explain set use " +
 		"begin start commit rollback savepoint release")
+	writing   = regexp.MustCompile(`^(insert|replace|update|delete|call|load|with .* (update|delete)) \S`)
+	beginning = regexp.MustCompile(`^(begin( work)?$|start transaction)`)
+	ending    = regexp.MustCompile(`^(commit|rollback)( work)?$`)
 )
 
 // readsOnly reports whether a text for MySQL cannot write, unless one of the functions that it calls does.
@@ -44,4 +47,27 @@ func readsOnly(query string) (functions []string, isRead bool) {
 		}
 	}
 	return functions, true
+}
+
+// commitsMidway reports whether a text commits one of its writes before its last statement, and whether
+// it leaves a local transaction open.
+func commitsMidway(query string, wasOpen bool) (commits, isOpen bool) {
+	tokens := slices.DeleteFunc(mySQLToken.FindAllString(strings.ToLower(query), -1), func(token string) bool {
+		return strings.ContainsAny(token[:1], "/-#'\"`")
+	})
+	isOpen = wasOpen
+	var hasWritten, hasCommitted bool
+	for statement := range strings.SplitSeq(strings.Join(tokens, " "), ";") {
+		if statement = strings.TrimSpace(statement); statement == "" {
+			continue
+		}
+		commits = hasCommitted
+		begins := beginning.MatchString(statement)
+		if begins || ending.MatchString(statement) {
+			isOpen, hasWritten = begins, hasWritten && !strings.HasPrefix(statement, "rollback")
+		}
+		hasWritten = hasWritten || writing.MatchString(statement)
+		hasCommitted = hasCommitted || (hasWritten && (begins || !isOpen))
+	}
+	return commits, isOpen
 }

@@ -44,14 +44,15 @@ func KindOf(query string) Kind {
 
 // Statement is one use of the connection. A nil *Statement is a use that an outer hook has started.
 type Statement struct {
-	session    *Session
-	kind       Kind
-	scope      *scope.Scope
-	began      scope.Tick // of its local transaction, if it has one
-	attempt    *scope.Attempt
-	mayBeRead  bool
-	isReadOnly bool
-	writeError error // what Admit returns for a write
+	session       *Session
+	kind          Kind
+	scope         *scope.Scope
+	began         scope.Tick // of its local transaction, if it has one
+	attempt       *scope.Attempt
+	mayBeRead     bool
+	isReadOnly    bool
+	writeError    error // what Admit returns for a write
+	commitsMidway bool  // its text commits a write before its last statement
 }
 
 type statementKey struct{}
@@ -138,6 +139,12 @@ func (st *Statement) End(err error) {
 	}
 	if err != nil && st.attempt != nil && st.began < st.attempt.Began {
 		st.attempt.Enclosed.Store(true)
+	}
+	if s.IsMySQL() && (st.kind == Commit || st.kind == RollBack) {
+		s.mySQL.begunIn = nil
+	}
+	if st.commitsMidway && SQLState(err) == deadlock {
+		st.attempt.MarkPartial()
 	}
 
 	if st.kind != Prepare {

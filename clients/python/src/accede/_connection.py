@@ -75,6 +75,8 @@ class Link:
         self.told: str | None = None
         """The value that the proxy holds, if known. A connection may have been used before."""
         self.local: LocalTransaction | None = None
+        self.commits = 0
+        """Grows as the statements of a batch commit, if the driver commits them one by one."""
         self._may_bypass_proxy = True
 
     def state(self) -> State:

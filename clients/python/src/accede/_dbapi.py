@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager
 from typing import Any
 
+from ._batches import batch
 from ._connection import ENDING, LIBPQ_STATES, PROBE, Link, Query, State, links
 from ._context import current_scope
 
@@ -65,7 +66,7 @@ class DbApiLink(Link):
         self._has_begun = False
 
     def run(self, statement: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-        with self.stopping():
+        with self.stopping(), batch(self._driver()):
             text = _text_of(statement, args)
             ending = ENDING.fullmatch(text) if isinstance(text, str) else None
             if ending:
@@ -74,7 +75,15 @@ class DbApiLink(Link):
                 self._send(self.start(text))
             stays_open = not ending or ending[2] is not None
             self._has_begun = stays_open and not getattr(self._driver(), "autocommit", False)
-            return statement(*args, **kwargs)
+            result = statement(*args, **kwargs)
+            self._count_commit()
+            return result
+
+    def counting_commits(self, rows: Iterable[object]) -> Iterator[object]:
+        """psycopg2 takes the next row of `executemany` when the previous one has succeeded."""
+        for row in rows:
+            yield row
+            self._count_commit()
 
     def tell_now(self) -> None:
         """For statements that bypass the hook, which would otherwise run under the last XID."""
@@ -85,6 +94,11 @@ class DbApiLink(Link):
             self._send(self.tell(setting))
             # After an error the pool discards the connection.
             driver.autocommit = autocommit
+
+    def _count_commit(self) -> None:
+        # Only pg8000 itself knows of a BEGIN in autocommit mode.
+        if self.state() is State.IDLE and not getattr(self._driver(), "_in_transaction", False):
+            self.commits += 1
 
     def _send(self, queries: Iterable[Query]) -> None:
         for query in queries:
@@ -154,6 +168,15 @@ def _hooked(cursor_class: Any) -> type:
 
         return run
 
+    def executemany(cursor: Any, query: object, vars_list: Iterable[object]) -> Any:
+        link: Any = links[cursor.connection]
+        return base.executemany(cursor, query, link.counting_commits(vars_list))
+
+    base = _psycopg2().cursor
+    counting = type("cursor", (base,), {"executemany": executemany})
+    # Last, because the application's class may expect a list.
+    bases = (counting,) if cursor_class is base else (cursor_class, counting)
+    cursor_class = type(cursor_class.__name__, bases, {})
     methods = {name: wrap(getattr(cursor_class, name)) for name in _STATEMENTS}
     return type(cursor_class.__name__, (cursor_class,), {**methods, "_accede_hooked": True})
 

@@ -6,10 +6,12 @@ Their cursors all send through the connection's `query`, so a subclass sees ever
 from __future__ import annotations
 
 import functools
+import importlib
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any
 
+from ._batches import batch
 from ._connection import links
 from ._mysql_link import MySqlLink
 from ._mysql_text import Effect, effects_of
@@ -89,13 +91,53 @@ def _hooked(base: Any, package: str) -> type:
         **dict.fromkeys(("query", "send_query"), _with_text),
         **dict.fromkeys(("connect", "_connect"), _reconnecting),
         "prepare": _preparing,
+        "next_result": _reading_next,
     }
     if package == "MySQLdb":
         # Its `begin` calls `query`.
         del arounds["begin"]
         arounds["ping"] = _pinging
     methods = {name: method(name, it) for name, it in arounds.items() if hasattr(base, name)}
+    if package == "asyncmy":
+        methods["cursor"] = _with_hooked_cursors(base.cursor)
+    else:
+        _watch_batches(package)
     return type(base.__name__, (base,), {**methods, "__slots__": ()})
+
+
+@functools.cache
+def _watch_batches(package: str) -> None:
+    """The connection sees each statement of `executemany`, but not that they are one call."""
+    cursors = importlib.import_module(f"{package}.cursors")
+    base = cursors.BaseCursor if package == "MySQLdb" else cursors.Cursor
+    base.executemany = _as_batch(base.executemany, package)
+
+
+def _with_hooked_cursors(new_cursor: Any) -> Callable[..., Any]:
+    """asyncmy's cursors are compiled, so only a subclass can replace `executemany`."""
+
+    def hooked(driver: Any, cursor: Any = None) -> Any:
+        given = cursor or driver._cursor_cls
+        return new_cursor(driver, _hooked_cursor(given) if isinstance(given, type) else given)
+
+    return hooked
+
+
+@functools.lru_cache(maxsize=32)
+def _hooked_cursor(base: Any) -> type:
+    return type(base.__name__, (base,), {"executemany": _as_batch(base.executemany, "asyncmy")})
+
+
+def _as_batch(executemany: Any, package: str) -> Callable[..., Any]:
+    def run(cursor: Any, *args: Any, **kwargs: Any) -> Any:
+        with batch(cursor.connection):
+            return executemany(cursor, *args, **kwargs)
+
+    async def run_async(cursor: Any, *args: Any, **kwargs: Any) -> Any:
+        with batch(cursor.connection):
+            return await executemany(cursor, *args, **kwargs)
+
+    return functools.wraps(executemany)(run_async if package in _ASYNCHRONOUS else run)
 
 
 async def _with_effects(effects: list[Effect], link: MySqlLink, call: Any, *_: object) -> Any:
@@ -104,6 +146,10 @@ async def _with_effects(effects: list[Effect], link: MySqlLink, call: Any, *_: o
 
 async def _with_text(link: MySqlLink, call: Any, text: object, *_: object) -> Any:
     return await link.run(effects_of(text) or [Effect.NONE], call)
+
+
+async def _reading_next(link: MySqlLink, call: Any, *_: object) -> Any:
+    return await link.next_result(call)
 
 
 async def _reconnecting(link: MySqlLink, call: Any, *_: object) -> Any:

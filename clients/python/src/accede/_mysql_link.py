@@ -12,10 +12,11 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
+from ._batches import note_partial_batch
 from ._connection import Found, Link, State
 from ._context import Scope, current_xid
 from ._databases import note_connection
-from ._mysql_text import Effect, writes
+from ._mysql_text import Effect, count_until_commit, writes
 from ._sql import is_mysql_conflict, mysql_number
 
 # These need no XID, and the proxy would refuse another one in the transaction that they end.
@@ -45,6 +46,8 @@ class MySqlLink(Link):
         """Until the local transaction ends, code outside all scopes runs under `local`."""
         self._lost: Found | None = None
         """What a conflict has rolled back, if the rest of that transaction must be refused."""
+        self._results_until_commit: int | None = None
+        """Of the last text. At 0, one of its writes has committed."""
 
     def state(self) -> State:
         driver = self._driver()
@@ -107,6 +110,17 @@ class MySqlLink(Link):
                     await self._start_statement()
                 return await self._followed(effects, call)
 
+    async def next_result(self, call: Callable[[], Any]) -> Any:
+        """Reads the result of a text's next statement."""
+        try:
+            result = await _result_of(call)
+        except Exception:
+            if self._results_until_commit == 0:
+                note_partial_batch()
+            raise
+        self._count_result()
+        return result
+
     async def reconnect(self, call: Callable[[], Any]) -> Any:
         """The driver keeps its object, but the new session has no XID and no transaction."""
         with self._alone():
@@ -135,12 +149,20 @@ class MySqlLink(Link):
         except BaseException as error:
             self._follow_failure(effects, error, was_automatic)
             raise
+        self._results_until_commit = count_until_commit(effects, was_automatic, self._has_begun)
+        self._count_result()
         is_automatic = self._is_automatic()
         for effect in effects:
             self._follow(effect, is_automatic)
         if is_automatic and not was_automatic:
             self._follow(Effect.COMMIT, is_automatic)
         return result
+
+    def _count_result(self) -> None:
+        if self._results_until_commit:
+            self._results_until_commit -= 1
+            if self._results_until_commit == 0:
+                self.commits += 1
 
     def _follow(self, effect: Effect, is_automatic: bool) -> None:
         if effect in _FOUND:

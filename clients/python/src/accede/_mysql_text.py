@@ -69,5 +69,18 @@ def writes(effects: list[Effect]) -> bool:
     return Effect.WRITE in effects or Effect.DEFINE in effects
 
 
+def count_until_commit(effects: list[Effect], is_automatic: bool, has_begun: bool) -> int | None:
+    """How many statements of a text have run once one of its writes has committed, if any does."""
+    has_written = False
+    for count, effect in enumerate(effects, 1):
+        has_written = writes([effect]) or (has_written and effect is not Effect.ROLLBACK)
+        ends = effect in (Effect.BEGIN, Effect.COMMIT, Effect.ROLLBACK, Effect.DEFINE)
+        if has_written and (ends or (is_automatic and not has_begun)):
+            return count
+        if ends:
+            has_begun = effect is Effect.BEGIN
+    return None
+
+
 def _effects_of_one(statement: str) -> list[Effect]:
     return next((effects for rule, effects in _RULES if rule.match(statement)), [Effect.WRITE])

@@ -33,7 +33,8 @@ def retry(work: Callable[[], Any]) -> Any:
     at the global transaction's deadline, or after 10 seconds without one. If `work` is
     asynchronous, await the result.
     The `after_commit` hooks of a failed attempt are dropped. One that has called an action, or
-    another service through a strict client other than to read, is not repeated.
+    another service through a strict client other than to read, is not repeated. Neither is one
+    whose `executemany` has failed after committing some of its rows.
     """
     retries = _LocalRetries()
     result = repeat(work, retries)

@@ -6,8 +6,11 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from sqlalchemy import Connection, Engine, event
+from sqlalchemy.engine import ExceptionContext
 from sqlalchemy.pool import ConnectionPoolEntry
 
+from ._batches import batch, note_partial_batch
+from ._connection import State, link_of
 from ._databases import note_database
 from ._dbapi import DbApiLink, ending, hook_all_cursors
 from ._drivers import hook
@@ -47,9 +50,12 @@ def install(engine: _Engine) -> _Engine:
     if not event.contains(target, "before_execute", _before_statement):
         event.listen(target, "checkout", _on_checkout)
         event.listen(target, "before_execute", _before_statement)
+        event.listen(target, "after_cursor_execute", _after_page, named=True)
+        event.listen(target, "handle_error", _on_error)
+        dialect: Any = target.dialect
         if target.driver == "psycopg2":
             event.listen(target, "do_connect", _before_connect)
-        dialect: Any = target.dialect
+            dialect.do_executemany = _as_batch(dialect.do_executemany)
         dialect.do_commit = _observed(dialect.do_commit, commits=True)
         dialect.do_rollback = _observed(dialect.do_rollback, commits=False)
         watch_sessions(dialect)
@@ -87,6 +93,28 @@ def _before_statement(connection: Connection, *statement: object) -> None:
     # A connection that was detached from its pool no longer names the driver's.
     if (driver := connection.connection.driver_connection) is not None:
         hook(driver)
+
+
+def _after_page(conn: Connection, context: Any, executemany: bool, **_: object) -> None:
+    """SQLAlchemy splits a long INSERT into pages, which the driver sees as separate calls."""
+    link = link_of(conn.connection.driver_connection) if executemany else None
+    if link and link.state() is State.IDLE:
+        context._accede_has_committed = True
+
+
+def _on_error(failure: ExceptionContext) -> None:
+    if hasattr(failure.execution_context, "_accede_has_committed"):
+        note_partial_batch()
+
+
+def _as_batch(executemany: Callable[..., None]) -> Callable[..., None]:
+    """With `executemany_mode`, psycopg2 gets pages of other statements too."""
+
+    def run(cursor: Any, *args: Any, **kwargs: Any) -> None:
+        with batch(cursor.connection):
+            executemany(cursor, *args, **kwargs)
+
+    return run
 
 
 def _observed(end: Callable[[Any], None], commits: bool) -> Callable[[Any], None]:
