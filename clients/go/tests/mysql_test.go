@@ -367,3 +367,30 @@ func TestRetryRepeatsATextUnlessItHasCommittedAWrite(t *testing.T) {
 		})
 	}
 }
+
+// loseDeadlock makes the open local transaction, which has added the named item, the victim of a deadlock.
+func (i items) loseDeadlock(ctx context.Context, victim accede.Tx, name string) {
+	rival := must(i.direct.Begin())
+	defer rival.Rollback()
+	// InnoDB rolls back the transaction that has written less, whichever closes the cycle.
+	for n := range 50 {
+		check(i.t, i.add(ctx, rival, fmt.Sprint("rival ", n)))
+	}
+	ended := make(chan error, 1)
+	go func() { ended <- cmp.Or(i.add(ctx, rival, name), rival.Rollback()) }()
+	equal(i.t, as[*mysql.MySQLError](i.t, i.add(ctx, victim, "rival 0")).Number, 1213)
+	check(i.t, <-ended)
+}
+
+func TestConnectionToMySQLReleasedAfterADeadlockNeedsNoRollback(t *testing.T) {
+	db, rows := openMySQL(t, 1), newItems(t, "ACCEDE_TEST_MYSQL_DIRECT_URL")
+	check(t, accede.Transaction(t.Context(), "released", func(ctx context.Context) error {
+		conn := must(db.Conn(ctx))
+		must(conn.ExecContext(ctx, "BEGIN"))
+		check(t, rows.add(ctx, conn, "before"))
+		rows.loseDeadlock(ctx, conn, "before")
+		check(t, conn.Close())
+		return rows.add(ctx, db, "next")
+	}))
+	rows.expect("next")
+}

@@ -46,8 +46,9 @@ export interface Command {
  * A connection to MySQL or MariaDB, for any driver.
  *
  * After a conflict, the server rolls the local transaction back and goes on in autocommit mode. Its
- * remaining statements would then commit by themselves, and once more in a retry. So commands are
- * sent one at a time, and are refused after a conflict until the application ends the transaction.
+ * remaining statements would then commit by themselves, and once more in a retry. The proxy
+ * prevents that only under an XID. So commands are sent one at a time, and are refused after a
+ * conflict until the application ends the transaction.
  */
 export class MysqlSession extends Session {
   protected readonly run: (sql: string) => Promise<unknown>;
@@ -101,8 +102,11 @@ export class MysqlSession extends Session {
   /** For a connection that returns to its pool without a ROLLBACK. */
   forgetLostTransaction(): void {
     const send: Command["send"] = (report) => {
-      if (this.#isLost) this.setStatus(false);
-      report({});
+      const proceed = report.bind(undefined, {});
+      if (this.#isLost) {
+        this.setStatus(false);
+        void this.#rollBack().then(proceed);
+      } else proceed();
     };
     if (this.beganAt !== undefined) this.submit({ send, fail: () => undefined });
   }
@@ -115,7 +119,10 @@ export class MysqlSession extends Session {
     const { text, setting } = statement;
     if (typeof text !== "string") return;
     const kind = kindOf(text);
-    if (this.#isLost && kind === "commit") throw refusal(DEADLOCK, LOST);
+    if (this.#isLost && kind === "commit") {
+      await this.#rollBack();
+      throw refusal(DEADLOCK, LOST);
+    }
     // BEGIN, COMMIT and ROLLBACK end work under its own XID, which the proxy would not change.
     if (kind !== "write" && kind !== "other") return;
     if (this.#isLost) throw refusal(this.#startedLate.has(statement) ? FAILED : DEADLOCK, LOST);
@@ -127,6 +134,11 @@ export class MysqlSession extends Session {
       if (!isRejection(error)) throw error;
       if (setting !== "") throw refusal(UNSUPPORTED, BYPASS, error);
     }
+  }
+
+  /** Ends a lost transaction in the proxy too. The next command reports a broken connection. */
+  async #rollBack(): Promise<void> {
+    await this.run("ROLLBACK").catch(() => undefined);
   }
 
   /** Assumes the worst, because the drivers do not say which statement has failed. */

@@ -237,6 +237,20 @@ test("a connection that is released after a deadlock needs no ROLLBACK", async (
   assert.deepEqual(await visits(), [0, 1]);
 });
 
+test("a COMMIT that is refused after a deadlock ends the local transaction", async (t) => {
+  const connection = newConnection(t).promise();
+  const { first, second, isFirstDone, visits } = await deadlock(t);
+  await transaction("test", async () => {
+    await connection.beginTransaction();
+    await connection.query(first);
+    isFirstDone();
+    await assert.rejects(connection.query(second), { errno: 1213 });
+    await assert.rejects(connection.commit(), { errno: 1213 });
+    await connection.query(second);
+  });
+  assert.deepEqual(await visits(), [0, 1]);
+});
+
 test("a write waits for an undecided row, and builds on its rollback", async (t) => {
   const pool = newPool(t);
   const id = randomUUID();

@@ -158,7 +158,7 @@ def run_atomically(statements):
     with atomic("mysql"), connections["mysql"].cursor() as cursor:
         cursor.execute(next(statements))
         for statement in statements:
-            # A deadlock also takes this savepoint, so the error that arrives is 1305.
+            # A deadlock also takes this savepoint, so the error is 1305, or 1180 under an XID.
             with atomic("mysql"):
                 cursor.execute(statement)
 

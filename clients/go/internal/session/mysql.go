@@ -17,6 +17,8 @@ type mySQL struct {
 	isDirect bool
 	begunIn  *scope.Attempt  // that has begun a local transaction, perhaps without database/sql
 	mayWrite map[string]bool // by the name of a function
+	// Whether a statement outside a sql.Tx has met a deadlock under an XID since the last Release.
+	mayBeAborted bool
 }
 
 // UseMySQL tells a new session that its server is MySQL or MariaDB, and finds out whether the proxy is between.
@@ -35,7 +37,7 @@ func (s *Session) IsMySQL() bool { return s.mySQL != nil }
 func (s *Session) isDirect() bool { return s.mySQL != nil && s.mySQL.isDirect }
 
 // Failure returns the deadlock that has rolled back the open local transaction, or nil. MySQL would
-// commit each later statement on its own.
+// commit each later statement on its own, which the proxy prevents only under an XID.
 func (s *Session) Failure() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -55,6 +57,19 @@ func (st *Statement) failInMySQL(err error) {
 		tx.deadlock = err
 	}
 	st.lose(err)
+}
+
+// endAborted ends a local transaction that was begun without database/sql and lost to a deadlock. The
+// proxy would otherwise refuse the connection's next user under the same XID.
+func (s *Session) endAborted() {
+	if !s.IsMySQL() || !s.mySQL.mayBeAborted {
+		return
+	}
+	s.mySQL.mayBeAborted = false
+	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	defer cancel()
+	// This fails only if the connection is broken, which the driver reports to the pool.
+	_ = s.conn.Exec(ctx, "ROLLBACK")
 }
 
 // refusesChange asks the proxy whether the local transaction has written, which MySQL cannot be asked.

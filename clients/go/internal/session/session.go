@@ -131,6 +131,7 @@ func (s *Session) Release() {
 	if s.tx != nil {
 		s.discard(s.tx.joined, s.tx.began, s.tx.attempt)
 	}
+	s.endAborted()
 	s.bound, s.status, s.tx, s.running = nil, Idle, nil, nil
 	s.mayHaveBegun = false
 	s.leaveAll()

@@ -143,6 +143,9 @@ func (st *Statement) End(err error) {
 	if s.IsMySQL() && (st.kind == Commit || st.kind == RollBack) {
 		s.mySQL.begunIn = nil
 	}
+	if s.IsMySQL() && s.tx == nil && isGlobal(s.told) && SQLState(err) == deadlock {
+		s.mySQL.mayBeAborted = true
+	}
 	if st.commitsMidway && SQLState(err) == deadlock {
 		st.attempt.MarkPartial()
 	}

@@ -103,7 +103,7 @@ class MySqlLink(Link):
                 self._refuse_write(effects)
                 return await self._followed(effects, call)
             with self.stopping():
-                self._refuse_rest(effects)
+                await self._refuse_rest(effects)
                 if _CONTROL.issuperset(effects):
                     self.start_ending(commits=False)
                 else:
@@ -136,7 +136,7 @@ class MySqlLink(Link):
                 self._is_connecting = False
 
     async def _start_statement(self) -> None:
-        # Unlike PostgreSQL, MySQL has rolled back already, and takes statements again at once.
+        # Unlike on PostgreSQL, a conflict needs no ROLLBACK unless it took a BEGIN or a write.
         if self._state is State.FAILED and self._lost is None:
             self._state = State.IDLE
         for query in self.start(None):
@@ -197,13 +197,15 @@ class MySqlLink(Link):
         self._has_begun = self._is_local = False
         self._lost = None
 
-    def _refuse_rest(self, effects: list[Effect]) -> None:
+    async def _refuse_rest(self, effects: list[Effect]) -> None:
         """After a conflict, MySQL would commit the rest of a transaction without its beginning."""
         first = next((it for it in effects if it not in _AFTER_A_CONFLICT), Effect.ROLLBACK)
         if self._lost is None or first in (Effect.BEGIN, Effect.ROLLBACK):
             return
         if first is Effect.COMMIT:
             self._reset()
+            # Under an XID, the proxy also refuses statements until the transaction is ended.
+            await self._send("ROLLBACK")
         raise self._driver().OperationalError(
             _DEADLOCK,
             "accede: a conflict has rolled back this local transaction; end it, and repeat it all",
