@@ -8,7 +8,7 @@ use std::{
 use crate::{read, root};
 
 /// All Markdown files below `directory`, except hidden ones and build output.
-pub(crate) fn pages(directory: &Path) -> Vec<PathBuf> {
+fn pages(directory: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(directory).expect("readable") {
         let entry = entry.expect("readable");

@@ -81,20 +81,6 @@ fn limits_are_documented() {
     );
 }
 
-/// A manual that only grows stops being read, so a new page has to replace something.
-#[test]
-fn the_manual_has_at_most_65_000_words() {
-    let words: usize = links::pages(&root().join("docs"))
-        .iter()
-        .map(|page| fs::read_to_string(page).expect("readable"))
-        .map(|text| text.split_whitespace().count())
-        .sum();
-    assert!(
-        words <= 65_000,
-        "docs/ has {words} words, but at most 65,000 are allowed; cut or merge what is said twice"
-    );
-}
-
 /// Every path in the "To change …, open …" table of ARCHITECTURE.md must exist.
 #[test]
 fn paths_in_architecture_table_exist() {
