@@ -17,6 +17,7 @@ use std::{pin::Pin, sync::Arc};
 use accede_proxy_wire::mysql::Error as ClientError;
 use accede_rm_agent::{mariadb::AtPool, proxied::mysql::forget_tables};
 use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
 
 use self::{failure::Failure, link::Link, session::Session, upstream::Upstream};
 use crate::{
@@ -25,6 +26,7 @@ use crate::{
     connection::STARTUP_TIMEOUT,
     relay::CLOSE_TIMEOUT,
     stream::Stream,
+    tls,
 };
 
 /// The future of a method of [`Databases`]. An error is a message for the client.
@@ -35,6 +37,9 @@ pub(crate) trait Databases: Send + Sync {
     /// The pool of the database's agent. Asked for after each change of `accede.xid` or of the
     /// session's database.
     fn pool<'a>(&'a self, database: &'a str) -> Reply<'a, AtPool>;
+
+    /// The same, if the agent is running already.
+    fn attached(&self, database: &str) -> Option<AtPool>;
 
     /// Precedes each text that a session sends or prepares without an XID.
     fn before<'a>(&'a self, database: Option<&'a str>, sql: &'a str) -> Reply<'a, ()>;
@@ -63,6 +68,8 @@ pub(crate) struct Shared {
     pub(crate) clients: Clients,
     served: Served,
     upstream: Upstream,
+    /// For a TCP listener that was given no certificate.
+    generated_tls: Option<TlsAcceptor>,
     is_on_unix_socket: bool,
     requires_transaction: bool,
 }
@@ -70,11 +77,16 @@ pub(crate) struct Shared {
 impl Shared {
     pub(crate) fn new(config: &Config, mysql: &MySqlConfig, served: Served) -> Result<Self, Error> {
         let clients = Clients::new(config, None)?;
+        let is_on_unix_socket = matches!(config.listen, Address::Unix(_));
+        let needs_certificate = clients.tls.is_none() && !is_on_unix_socket;
         Ok(Self {
             upstream: Upstream::new(&config.url, clients.is_local)?,
             clients,
             served,
-            is_on_unix_socket: matches!(config.listen, Address::Unix(_)),
+            generated_tls: needs_certificate
+                .then(tls::generated_acceptor)
+                .transpose()?,
+            is_on_unix_socket,
             requires_transaction: mysql.requires_transaction,
         })
     }

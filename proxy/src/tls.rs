@@ -52,11 +52,29 @@ pub(crate) fn acceptor((certificate, key): &(PathBuf, PathBuf)) -> Result<TlsAcc
     let no_key = "it contains no unencrypted private key in PEM format";
     let secret = PrivateKeyDer::from_pem_slice(&read("--tls-key", key)?)
         .map_err(|_| unusable("--tls-key", key, no_key))?;
-    let config = rustls::ServerConfig::builder_with_provider(ring::default_provider().into())
-        .with_safe_default_protocol_versions()
-        .and_then(|config| config.with_no_client_auth().with_single_cert(chain, secret));
     let mismatch = |error| format!("it does not match --tls-certificate: {error}");
-    let mut config = config.map_err(|error| unusable("--tls-key", key, mismatch(error)))?;
+    acceptor_for(chain, secret).map_err(|error| unusable("--tls-key", key, mismatch(error)))
+}
+
+/// Builds an acceptor with a new, self-signed certificate.
+pub(crate) fn generated_acceptor() -> Result<TlsAcceptor, Error> {
+    let failed = |why: &dyn std::fmt::Display| {
+        Error::Setting(format!("cannot generate a TLS certificate: {why}"))
+    };
+    let new = rcgen::generate_simple_self_signed(["localhost".to_owned()]);
+    let new = new.map_err(|error| failed(&error))?;
+    let secret = PrivateKeyDer::Pkcs8(new.signing_key.serialize_der().into());
+    acceptor_for(vec![new.cert.into()], secret).map_err(|error| failed(&error))
+}
+
+fn acceptor_for(
+    chain: Vec<CertificateDer<'static>>,
+    secret: PrivateKeyDer<'static>,
+) -> Result<TlsAcceptor, rustls::Error> {
+    let mut config = rustls::ServerConfig::builder_with_provider(ring::default_provider().into())
+        .with_safe_default_protocol_versions()?
+        .with_no_client_auth()
+        .with_single_cert(chain, secret)?;
     // libpq requires ALPN with sslnegotiation=direct.
     config.alpn_protocols = vec![b"postgresql".to_vec()];
     Ok(Arc::new(config).into())

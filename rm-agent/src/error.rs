@@ -145,11 +145,11 @@ pub enum Error {
         limit: usize,
     },
 
-    /// The table's columns changed while the statement was in flight. The local transaction must be
+    /// The table's definition changed after the agent had read it. The local transaction must be
     /// rolled back.
     ///
     /// Remedy: Retry the local transaction. `AtPool::run` does this automatically.
-    #[error("the columns of table {table} changed concurrently; retry the local transaction")]
+    #[error("the definition of table {table} changed concurrently; retry the local transaction")]
     TableChanged {
         /// The table.
         table: String,

@@ -41,9 +41,32 @@ pub const MAX_REMEMBERED_FUNCTIONS: usize = 2_000;
 pub const MAX_REMEMBERED_NAMES: usize = 200;
 
 /// Maximum age of a table's cached metadata. New triggers, unique indexes and foreign keys are
-/// detected within this time. Changed columns are detected immediately, because every statement
-/// compares them.
+/// detected within this time, and changed columns immediately. On MariaDB and MySQL, each branch
+/// checks all of these before it commits.
 pub const METADATA_RECHECK: Duration = Duration::from_secs(5);
+
+/// How long the agent holds the metadata lock of a busy table on MariaDB and MySQL, during which its
+/// branches need not read its definition. DDL may wait this long, and reading takes a millisecond.
+pub(crate) const PINNED_FOR: Duration = Duration::from_millis(50);
+
+/// How many branches in quick succession make a table busy. Fewer would not pay for the lock.
+pub(crate) const PIN_AFTER: u32 = 16;
+
+/// How long the proxy on MySQL reuses a count of the undos for transactions without an XID. An old
+/// count is safe, but can cost a retry if such a transaction joins a global one.
+pub(crate) const UNDO_COUNT_KEPT: Duration = Duration::from_millis(100);
+
+/// How long after a branch has written a table its ordinary writes lock their rows in advance. It
+/// exceeds the life of nearly all branches.
+pub(crate) const CONTENDED_FOR: Duration = Duration::from_secs(10);
+
+/// How long an ordinary write that holds locks waits for a rollback that may not need them. An undo
+/// that nothing blocks takes milliseconds.
+pub(crate) const UNDO_GRACE: Duration = Duration::from_secs(1);
+
+/// The most rows of an ordinary write whose given keys the database converts to lock keys. The query
+/// has a SELECT for each.
+pub(crate) const MAX_NAMED_ROWS: usize = 1_000;
 
 /// Maximum number of rows that one branch can change or lock. With more rows, the undo record and
 /// the list of locks would become large. Split the work into several branches instead.

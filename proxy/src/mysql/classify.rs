@@ -59,8 +59,6 @@ pub(super) struct Piece {
     pub(super) start: usize,
     /// The variables and values of that prefix.
     pub(super) limits: Vec<Limit>,
-    /// The name of the temporary table that it creates.
-    pub(super) temporary_table: Option<String>,
     pub(super) kind: Kind,
 }
 
@@ -220,29 +218,8 @@ fn piece(items: &[Item<'_>], end: usize) -> Option<Piece> {
         span,
         start: items[0].span.start,
         limits,
-        temporary_table: temporary_table(items),
         kind,
     })
-}
-
-fn temporary_table(items: &[Item<'_>]) -> Option<String> {
-    let keywords = [
-        "create",
-        "or",
-        "replace",
-        "temporary",
-        "table",
-        "if",
-        "not",
-        "exists",
-    ];
-    let (start, name) = items.split_at(items.iter().position(|item| !item.is(&keywords))?);
-    let name = match name {
-        [_, dot, name, ..] if dot.text() == "." => name,
-        name => name.first()?,
-    };
-    let is_temporary = start.iter().any(|item| item.is(&["temporary"]));
-    is_temporary.then(|| name.text().trim_matches('`').to_owned())
 }
 
 /// Splits off the prefix by which MariaDB's drivers give a statement a timeout or a row limit.

@@ -103,8 +103,7 @@ impl Lender {
     /// Ends the loan, and frees the agent's prepared statements.
     pub(super) async fn close(self, server: &mut Server) -> io::Result<()> {
         for id in self.pipe.statements {
-            let close = [&[command::STMT_CLOSE][..], &id.to_le_bytes()].concat();
-            server.start(&close).await?;
+            server.close_statement(id).await?;
         }
         Ok(())
     }

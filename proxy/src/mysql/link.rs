@@ -18,7 +18,7 @@ use crate::stream::Stream;
 const IDLE_BYTES: usize = 4 << 10;
 
 /// How much is read at once from a peer that has much to send.
-const CHUNK_BYTES: usize = 64 << 10;
+pub(super) const CHUNK_BYTES: usize = 64 << 10;
 
 pub(super) struct Link {
     pub(super) stream: Stream,
@@ -163,6 +163,12 @@ impl Server {
         }
         self.note(&response);
         Error::of(&parts).map_or(Ok(parts), |error| Err(error.into()))
+    }
+
+    /// Frees a prepared statement. The server does not respond.
+    pub(super) async fn close_statement(&mut self, id: u32) -> io::Result<()> {
+        self.start(&[&[command::STMT_CLOSE][..], &id.to_le_bytes()].concat())
+            .await
     }
 
     /// Runs one of the proxy's own texts.

@@ -9,6 +9,7 @@ use accede_proxy_wire::mysql::{
 };
 use bytes::Bytes;
 use tokio::{io::AsyncReadExt as _, time::timeout};
+use tokio_rustls::TlsAcceptor;
 
 use super::{
     Shared,
@@ -54,8 +55,13 @@ pub(super) async fn log_in(
         return Err(Failure::Lost);
     }
     let not_mysql = |Malformed| unreachable(io::Error::other("it is neither MySQL nor MariaDB"));
-    let greeting = Greeting::read(&first, shared.clients.tls.is_some()).map_err(not_mysql)?;
-    let login = timeout(LOGIN_TIMEOUT, read_login(client, shared, &greeting)).await;
+    let acceptor = acceptor(shared, &Greeting::read(&first, false).map_err(not_mysql)?);
+    let greeting = Greeting::read(&first, acceptor.is_some()).map_err(not_mysql)?;
+    let login = timeout(
+        LOGIN_TIMEOUT,
+        read_login(client, shared, &greeting, acceptor),
+    )
+    .await;
     let (login, uses_tls, is_secure) = match login.unwrap_or(Err(Failure::Lost)) {
         Ok(login) => login,
         Err(failure) => {
@@ -89,16 +95,34 @@ pub(super) async fn log_in(
     }
 }
 
+/// The TLS to offer a client.
+///
+/// Once a restart has emptied the cache of `caching_sha2_password`, drivers such as Connector/J log in
+/// only over TLS. MySQL generates a certificate for that, and so does the proxy in front of it, provided
+/// that its own connection to the server can be secure too.
+fn acceptor<'a>(shared: &'a Shared, greeting: &Greeting) -> Option<&'a TlsAcceptor> {
+    let upstream = &shared.upstream;
+    let is_secure = upstream.is_unix_socket()
+        || upstream
+            .uses_tls(true, greeting.offers_tls)
+            .unwrap_or(false);
+    let generated = shared
+        .generated_tls
+        .as_ref()
+        .filter(|_| is_secure && !greeting.is_mariadb);
+    shared.clients.tls.as_ref().or(generated)
+}
+
 /// Greets the client. Returns its login, whether the server gets it over TLS, and whether the client
 /// takes its own connection to be secure.
 async fn read_login(
     client: &mut Link,
     shared: &Shared,
     greeting: &Greeting,
+    acceptor: Option<&TlsAcceptor>,
 ) -> Result<(Login, bool, bool), Failure> {
     client.send([&greeting.packet]).await?;
     let mut packet = read_exactly(client).await?;
-    let acceptor = shared.clients.tls.as_ref();
     let acceptor = acceptor.filter(|_| handshake::asks_for_tls(&packet));
     if let Some(acceptor) = acceptor {
         let closed: Stream = Box::new(tokio::io::empty());
@@ -172,8 +196,8 @@ pub(super) async fn authenticate(
                 }
                 false => {
                     "caching_sha2_password needs a secure connection to the proxy if the proxy \
-                          has one to the database; let the proxy --listen on a Unix socket, or give \
-                          it --tls-certificate and connect with TLS"
+                          has one to the database; connect with TLS, or let the proxy --listen on a Unix \
+                          socket"
                 }
             }));
         }

@@ -98,9 +98,13 @@ impl Databases for Announced {
         Box::pin(async move {
             self.visit(database).await;
             Notice::send(&self.notices, database, Event::Joins).await?;
-            let pool = self.pools.lock().get(database).cloned();
+            let pool = self.attached(database);
             pool.ok_or_else(|| format!("the database {database:?} is being dropped"))
         })
+    }
+
+    fn attached(&self, database: &str) -> Option<AtPool> {
+        self.pools.lock().get(database).cloned()
     }
 
     fn before<'a>(&'a self, database: Option<&'a str>, sql: &'a str) -> Reply<'a, ()> {

@@ -1,9 +1,12 @@
 //! A client's commands after its login. Without an XID they are relayed, and only their first bytes
 //! are looked at.
 
+mod aborted;
 mod branch;
+mod ordinary;
 mod prepared;
 mod remnants;
+mod row_count;
 mod statement;
 
 use std::collections::HashMap;
@@ -18,7 +21,7 @@ use accede_proxy_wire::{
 };
 use bytes::{Buf as _, Bytes};
 
-use self::{remnants::Remnants, statement::Request};
+use self::{remnants::Remnants, row_count::RowCount, statement::Request};
 use super::{
     Shared,
     failure::Failure,
@@ -49,10 +52,9 @@ pub(super) struct Session<'a> {
     has_plain_work: bool,
     /// Why the transaction was rolled back, if the client was told only of a failed statement. What
     /// it sends next must not commit without the rest, so it fails until the client's own ROLLBACK.
-    aborted: Option<String>,
-    /// The agent has run the latest statement, and others after it.
-    follows_agent: bool,
-    /// The response to SHOW WARNINGS, if the agent has run the latest statement.
+    aborted: Option<Error>,
+    row_count: RowCount,
+    /// The response to SHOW WARNINGS, if the proxy has sent others after the client's latest statement.
     warnings: Vec<(Part, Bytes)>,
 }
 
@@ -76,7 +78,7 @@ impl<'a> Session<'a> {
             remnants: Remnants::default(),
             has_plain_work: false,
             aborted: None,
-            follows_agent: false,
+            row_count: RowCount::default(),
             warnings: Vec::new(),
         }
     }
@@ -257,6 +259,7 @@ impl<'a> Session<'a> {
             }
         }
         self.has_plain_work = true;
+        self.remnants.distrust_tables();
         self.forget_settings();
         self.server.link.sequence = 0;
         loop {
@@ -271,6 +274,12 @@ impl<'a> Session<'a> {
 
     /// Passes a command to the server, and its response to the client, with the flags `added`.
     async fn relay(&mut self, request: &[u8], added: u16) -> Result<Response, Failure> {
+        let shape = self.send_command(request).await?;
+        self.relay_outcome(shape, added).await
+    }
+
+    /// Passes a command to the server, and returns the shape of its response.
+    async fn send_command(&mut self, request: &[u8]) -> Result<Shape, Failure> {
         let unknown = || Error::new(1047, "08S01", "the proxy does not relay this command");
         let shape = Shape::of(request).ok_or_else(unknown)?;
         let wanted = self.server.capabilities.has_multi_statements;
@@ -282,6 +291,11 @@ impl<'a> Session<'a> {
         }
         // A server that refuses the packet says why before it closes the connection.
         let _ = self.server.start(request).await;
+        Ok(shape)
+    }
+
+    /// Passes a response on, and notices if its error has rolled the branch back.
+    async fn relay_outcome(&mut self, shape: Shape, added: u16) -> Result<Response, Failure> {
         let response = self.relay_response(shape, added).await?;
         if let Some(number) = response.error.filter(|_| self.has_branch()) {
             let error = Error::new(

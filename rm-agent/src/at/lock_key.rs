@@ -97,8 +97,12 @@ impl LockKeys {
 
     /// Removes the keys of `others`.
     pub(crate) fn remove(&mut self, others: &Self) {
-        self.exclusive.retain(|key| !others.exclusive.contains(key));
-        self.shared.retain(|key| !others.shared.contains(key));
+        for key in &others.exclusive {
+            self.exclusive.remove(key);
+        }
+        for key in &others.shared {
+            self.shared.remove(key);
+        }
     }
 }
 
@@ -189,7 +193,8 @@ fn referenced_key(table: &Table, foreign: &OutgoingKey, image: &RowImage) -> Opt
     Some(key)
 }
 
-fn start(schema: &str, table: &str, index: &str) -> Vec<u8> {
+/// The bytes with which all lock keys of an index begin. The primary key has the empty name.
+pub(crate) fn start(schema: &str, table: &str, index: &str) -> Vec<u8> {
     let mut key = vec![VERSION];
     for part in [schema, table, index] {
         // The length fits: identifiers have at most 63 bytes in a default PostgreSQL build.

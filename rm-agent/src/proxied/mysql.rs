@@ -4,7 +4,7 @@ use std::{borrow::Cow, ops::Range};
 
 use super::Token;
 pub use crate::store::{
-    mariadb::lent::{Loan, Parameter, ROLLBACK, Work, forget_tables},
+    mariadb::lent::{Loan, Ordinary, Parameter, ROLLBACK, Work, count_undos, forget_tables},
     transaction::answer::{Answer, AnswerNotes},
 };
 use crate::{

@@ -111,21 +111,6 @@ fn text_is_split_at_semicolons_and_limits_are_split_off() {
 }
 
 #[test]
-fn temporary_tables_are_named() {
-    for (sql, name) in [
-        ("CREATE TEMPORARY TABLE a(b int)", Some("a")),
-        (
-            "create or replace temporary table if not exists d.`a b` LIKE c",
-            Some("a b"),
-        ),
-        ("CREATE TABLE a (temporary int)", None),
-    ] {
-        let pieces = classify(sql).expect("it is well formed");
-        assert_eq!(pieces[0].temporary_table.as_deref(), name, "{sql}");
-    }
-}
-
-#[test]
 fn first_word_skips_comments_and_enters_executable_ones() {
     assert_eq!(
         first_word(b"/* select */ # select\n -- a\n(/*!40101 Insert \xff"),

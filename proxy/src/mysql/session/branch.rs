@@ -7,7 +7,7 @@ use accede_proxy_wire::{
 };
 use accede_rm_agent::proxied::mysql::{Parameter, ROLLBACK, Work};
 
-use super::{Session, statement::Request};
+use super::{Session, row_count::RowCount, statement::Request};
 use crate::{
     monitoring::Commit,
     mysql::{
@@ -22,11 +22,12 @@ use crate::{
 macro_rules! lend {
     ($session:ident, $loan:ident => $call:expr) => {{
         let lender = $session.lender.as_deref_mut().expect("`lend` was called");
-        let Lender { loan: $loan, pipe } = lender;
+        let crate::mysql::lender::Lender { loan: $loan, pipe } = lender;
         let ends = (&mut $session.server, &*$session.shared.clients.cancels);
         pipe.drive(ends, $call).await
     }};
 }
+pub(super) use lend;
 
 impl Session<'_> {
     pub(super) fn has_branch(&self) -> bool {
@@ -42,14 +43,6 @@ impl Session<'_> {
         }
     }
 
-    pub(super) fn check_not_aborted(&self) -> Result<(), Error> {
-        self.aborted.as_ref().map_or(Ok(()), |reason| {
-            Err(Error::rollback(format!(
-                "the local transaction can only roll back: {reason}"
-            )))
-        })
-    }
-
     pub(super) async fn current_database(&mut self) -> Result<Option<String>, Failure> {
         if self.database.is_none() {
             self.database = Some(self.server.value("DATABASE()").await?);
@@ -58,7 +51,7 @@ impl Session<'_> {
     }
 
     /// Lends the session to the agent of its database, unless it is lent already.
-    async fn lend(&mut self) -> Result<(), Failure> {
+    pub(super) async fn lend(&mut self) -> Result<(), Failure> {
         if self.has_branch() || self.lender.is_some() && self.ansi_quotes.is_some() {
             return Ok(());
         }
@@ -90,13 +83,14 @@ impl Session<'_> {
             return Ok(ansi_quotes);
         }
         let is_open = self.is_open().await?;
+        self.row_count.overwrite();
         let checked = lend!(self, loan => loan.check_settings());
         let ansi_quotes = self.settle(checked, is_open).await?;
         Ok(*self.ansi_quotes.insert(ansi_quotes))
     }
 
     /// Whether the client takes itself to be in a transaction.
-    async fn is_open(&mut self) -> Result<bool, Failure> {
+    pub(super) async fn is_open(&mut self) -> Result<bool, Failure> {
         let flags = self.server.flags().await?;
         Ok(flags & status::IN_TRANSACTION != 0 || flags & status::AUTOCOMMIT == 0)
     }
@@ -112,7 +106,7 @@ impl Session<'_> {
         Ok(flags & status::IN_TRANSACTION == 0 && (has_written || flags & status::AUTOCOMMIT != 0))
     }
 
-    async fn work<'w>(
+    pub(super) async fn work<'w>(
         &mut self,
         sql: &'w str,
         parameters: Option<&'w [Parameter]>,
@@ -124,6 +118,13 @@ impl Session<'_> {
             return Err(fatal("the database has ended the branch's transaction"));
         }
         let flags = self.server.flags().await?;
+        self.expire_snapshot();
+        if let (Some(xid), Some(snapshot), Some(lender)) =
+            (self.scope.xid(), self.remnants.snapshot, &mut self.lender)
+            && snapshot.recorded_for != Some(xid)
+        {
+            lender.loan.inherit_snapshot(xid, snapshot.undos).await?;
+        }
         Ok(Work {
             xid: self.scope.xid(),
             sql,
@@ -133,7 +134,7 @@ impl Session<'_> {
         })
     }
 
-    /// Whether a query neither writes nor locks. Under `local`, so does whatever the agent refuses.
+    /// Whether a query neither writes nor locks. Under `local`, nothing is refused.
     pub(super) async fn only_reads(
         &mut self,
         sql: &str,
@@ -142,8 +143,12 @@ impl Session<'_> {
         let work = self.work(sql, request.id.map(|_| &[][..])).await?;
         let lender = self.lender.as_mut().expect("`lend` was called");
         match lender.loan.only_reads(work).await.map_err(Failure::from) {
-            Err(Failure::Statement(_)) if self.scope == Scope::Local => Ok(true),
-            Err(failure) => self.settle(Err(failure), false).await,
+            // What the agent refuses may write, except for `ROW_COUNT()`. Its other failures must not
+            // stop reads.
+            Err(Failure::Statement(error)) if self.scope == Scope::Local => {
+                Ok(error.state != "0A000" || error.message.contains("ROW_COUNT()"))
+            }
+            Err(failure) => self.settle(Err(failure), work.is_in_transaction).await,
             only_reads => only_reads,
         }
     }
@@ -161,14 +166,13 @@ impl Session<'_> {
         self.settle(ready, work.is_in_transaction).await
     }
 
-    /// Runs a write, a locking read or a savepoint command, and answers it. Returns `false` if the
-    /// statement is to be relayed instead.
+    /// Runs a write, a locking read or a savepoint command, and answers it.
     pub(super) async fn run_in_agent(
         &mut self,
         sql: &str,
         piece: &Piece,
         request: &Request,
-    ) -> Result<bool, Failure> {
+    ) -> Result<(), Failure> {
         if self.scope == Scope::Closed {
             return Err(Error::unsupported(
                 "this statement writes or locks rows, but accede.xid is 'closed', because its \
@@ -176,27 +180,18 @@ impl Session<'_> {
             )
             .into());
         }
-        match self.check_temporary_tables(sql).await {
-            Err(Failure::Statement(_)) if self.scope == Scope::Local => {
-                self.has_plain_work = true;
-                return Ok(false);
-            }
-            checked => checked?,
-        }
         let parameters = self.parameters(request)?;
         let work = self.work(sql, parameters.as_deref()).await?;
         let is_open = work.is_in_transaction || !work.autocommits;
+        let checked = self.check_temporary_tables(work).await;
+        self.settle(checked, is_open).await?;
         self.apply_limits(piece, |name, value| {
             format!("@accede_{name} = @@{name}, {name} = {value}")
         })
         .await?;
         let ran = lend!(self, loan => loan.run(work));
-        let is_refused =
-            |error: &Error| error.is_own() && ["0A000", "42S02"].contains(&&*error.state);
-        let is_relayed = self.scope == Scope::Local
-            && matches!(&ran, Err(Failure::Statement(e)) if is_refused(e));
         let has_run = !matches!(&ran, Err(Failure::Statement(error)) if !error.is_own());
-        if work.xid.is_some() && !is_open && piece.kind == Kind::Write && has_run {
+        if !is_open && piece.kind == Kind::Write && has_run {
             self.count_commit(&ran);
         }
         let ran = self.settle(ran, is_open).await;
@@ -205,10 +200,6 @@ impl Session<'_> {
             let _ = self
                 .apply_limits(piece, |name, _| format!("{name} = @accede_{name}"))
                 .await;
-        }
-        self.has_plain_work |= work.xid.is_none() && is_open && piece.kind == Kind::Write;
-        if is_relayed && self.aborted.is_none() {
-            return Ok(false);
         }
         let answer = ran?;
         let pipe = &mut self.lender.as_mut().expect("`lend` was called").pipe;
@@ -220,13 +211,16 @@ impl Session<'_> {
             warnings: pipe.warning_count,
             ..Correction::default()
         };
-        (self.warnings, self.follows_agent) = (std::mem::take(&mut pipe.warnings), true);
+        self.warnings = std::mem::take(&mut pipe.warnings);
+        self.row_count = RowCount::Lost;
         let response = pipe.take_kept();
-        self.answer(&response, correction, request).await?;
-        Ok(true)
+        self.answer(&response, correction, request).await
     }
 
-    fn parameters(&mut self, request: &Request) -> Result<Option<Vec<Parameter>>, Error> {
+    pub(super) fn parameters(
+        &mut self,
+        request: &Request,
+    ) -> Result<Option<Vec<Parameter>>, Error> {
         let Some(statement) = request.id.and_then(|id| self.prepared.get_mut(&id)) else {
             return Ok(None);
         };
@@ -309,7 +303,7 @@ impl Session<'_> {
     }
 
     /// Runs a text without which the transaction's state is unknown.
-    async fn must_run(&mut self, sql: &str) -> Result<(), Failure> {
+    pub(super) async fn must_run(&mut self, sql: &str) -> Result<(), Failure> {
         match self.server.query(sql).await {
             Err(Failure::Statement(error)) => {
                 Err(fatal(format!("cannot roll back: {}", error.message)))
@@ -319,7 +313,7 @@ impl Session<'_> {
     }
 
     /// Passes on the result of a call on the loan, once the session is in order again.
-    async fn settle<T>(
+    pub(super) async fn settle<T>(
         &mut self,
         result: Result<T, Failure>,
         was_open: bool,
@@ -345,13 +339,7 @@ impl Session<'_> {
         if !is_deadlock && !is_unusable && !is_lost {
             return Ok(());
         }
-        self.roll_back().await?;
-        if was_open && !is_deadlock {
-            // Drivers skip their ROLLBACK if the session reports no transaction.
-            self.must_run("START TRANSACTION READ ONLY").await?;
-            self.aborted = Some(error.message.trim_start_matches("accede: ").to_owned());
-        }
-        Ok(())
+        self.abort(error, was_open).await
     }
 
     /// Ends a branch that has not written, and keeps its transaction with its locks and savepoints.
@@ -375,6 +363,7 @@ impl Session<'_> {
         if scope == self.scope {
             return Ok(());
         }
+        self.suspend_deadlock().await?;
         let is_checked = |scope| matches!(scope, Scope::Global(_) | Scope::Closed);
         if self.has_plain_work && is_checked(scope) && self.server.is_in_transaction().await? {
             return Err(has_written("its XID").into());
@@ -388,7 +377,7 @@ impl Session<'_> {
             self.forget_settings();
         }
         self.scope = scope;
-        Ok(())
+        self.resume_deadlock().await
     }
 }
 

@@ -2,7 +2,7 @@
 
 use accede_proxy_wire::{
     limits::MAX_STATEMENT_BYTES,
-    mysql::{Error, Malformed, Prepared, command},
+    mysql::{Error, Malformed, Prepared, Shape, command},
 };
 use bytes::{Buf as _, Bytes};
 
@@ -10,7 +10,10 @@ use super::{
     Scope, Session,
     statement::{self, Request},
 };
-use crate::mysql::{classify::Kind, failure::Failure};
+use crate::mysql::{
+    classify::{Kind, first_word},
+    failure::Failure,
+};
 
 /// The id by which MariaDB's drivers execute the statement that they have just asked to prepare.
 const LAST_PREPARED: u32 = u32::MAX;
@@ -39,6 +42,8 @@ impl Session<'_> {
         match statement::own_kind(&sql) {
             Some(Kind::SetScope(scope)) => request = scope.map(|_| Bytes::from("\x16DO 0"))?,
             Some(_) => return Err(Error::new(1295, "HY000", "send SHOW accede.xid as text").into()),
+            // The server would reject it for being in a read-only transaction.
+            None if Kind::of_word(first_word(&sql)) == Kind::Write => self.check_not_aborted()?,
             None => {}
         }
         if let Some((id, parameters)) = self.relay(&request, 0).await?.prepared {
@@ -46,6 +51,33 @@ impl Session<'_> {
             self.last_prepared = Some(id);
         }
         Ok(())
+    }
+
+    /// Sends an execution of the client's statement, or of the text that substitutes for it.
+    pub(super) async fn send_execution(
+        &mut self,
+        execute: &Bytes,
+        substitute: Option<String>,
+    ) -> Result<Shape, Failure> {
+        let Some(text) = substitute else {
+            let (id, statement) = self.statement_of(execute)?;
+            let mut commands = statement.for_server(id, execute)?;
+            let execute = commands.pop().ok_or(Malformed)?;
+            for long_data in commands {
+                self.server.start(&long_data).await?;
+            }
+            return self.send_command(&execute).await;
+        };
+        let prepare = [&[command::STMT_PREPARE], text.as_bytes()].concat();
+        let parts = self.server.request(&prepare).await?;
+        let id = parts.first().and_then(|(_, packet)| packet.get(1..5));
+        let id = id.ok_or(Malformed)?.get_u32_le();
+        let sent = match self.statement_of(execute)?.1.for_substitute(id, execute) {
+            Ok(execute) => self.send_command(&execute).await,
+            Err(error) => Err(error.into()),
+        };
+        self.server.close_statement(id).await?;
+        sent
     }
 
     /// The prepared statement that a command names.

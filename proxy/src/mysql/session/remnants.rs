@@ -1,19 +1,19 @@
 //! What a client's earlier statements have left in its session, and the agent cannot see: locked
-//! tables, temporary tables, and statements that were prepared under other settings.
+//! tables, temporary tables, a snapshot, and statements that were prepared under other settings.
 
-use std::collections::VecDeque;
+use std::collections::HashSet;
 
-use accede_proxy_wire::mysql::Error;
+use accede_proto::Xid;
+use accede_proxy_wire::mysql::{Error, status};
+use accede_rm_agent::proxied::mysql::{Work, count_undos};
 use bytes::Bytes;
 
 use super::{Session, statement::Request};
 use crate::mysql::{
+    Served,
     classify::{Kind, first_word},
     failure::Failure,
 };
-
-/// How many names of temporary tables are remembered, newest first.
-const TEMPORARY_TABLES: usize = 256;
 
 /// What the server binds a statement to when it is prepared.
 const ORIGIN: &str = "CONCAT_WS(' ', @@session.sql_mode, DATABASE())";
@@ -22,8 +22,20 @@ const ORIGIN: &str = "CONCAT_WS(' ', @@session.sql_mode, DATABASE())";
 pub(super) struct Remnants {
     /// LOCK TABLES is in force. A branch would release the locks when it starts its transaction.
     pub(super) has_locked_tables: bool,
-    /// The temporary tables that the client has created, and may have dropped since.
-    temporary_tables: VecDeque<String>,
+    /// Present once the session may have temporary tables. Has the names that none of them hides.
+    permanent_tables: Option<HashSet<String>>,
+    pub(super) snapshot: Option<Snapshot>,
+    /// A deadlock whose transaction the client had not ended when it left this XID.
+    pub(super) deadlock: Option<(Xid, Error)>,
+}
+
+/// What was known when the open transaction may first have read.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Snapshot {
+    /// The transaction sees at least this many undos.
+    pub(super) undos: i64,
+    /// The XID under which the agent has recorded that read itself.
+    pub(super) recorded_for: Option<Xid>,
 }
 
 impl Remnants {
@@ -37,14 +49,13 @@ impl Remnants {
         }
     }
 
-    pub(super) fn note_temporary_table(&mut self, name: String) {
-        self.temporary_tables.retain(|known| *known != name);
-        self.temporary_tables.push_front(name);
-        self.temporary_tables.truncate(TEMPORARY_TABLES);
+    /// Precedes a statement that may create or rename a temporary table, such as CALL.
+    pub(super) fn distrust_tables(&mut self) {
+        self.permanent_tables = Some(HashSet::new());
     }
 }
 
-fn mentions(sql: &[u8], word: &str) -> bool {
+pub(super) fn mentions(sql: &[u8], word: &str) -> bool {
     let is_in_word = |at: Option<&u8>| at.is_some_and(|b| b.is_ascii_alphanumeric() || *b == b'_');
     let mut places = sql.windows(word.len().max(1)).enumerate();
     places.any(|(at, text)| {
@@ -55,15 +66,31 @@ fn mentions(sql: &[u8], word: &str) -> bool {
 }
 
 impl Session<'_> {
-    /// Refuses a statement that names a temporary table. The agent would take it for the table that
-    /// it hides, and undo the changes there.
-    pub(super) async fn check_temporary_tables(&mut self, sql: &str) -> Result<(), Failure> {
-        let is_named = |name: &String| mentions(sql.as_bytes(), name);
-        while let Some(at) = self.remnants.temporary_tables.iter().position(is_named) {
-            let name = &self.remnants.temporary_tables[at];
-            let show = format!("SHOW CREATE TABLE `{name}`");
-            let shown = match self.server.query(&show).await {
-                Err(Failure::Statement(_)) => Vec::new(),
+    /// Refuses a statement that writes or locks a temporary table. The agent would take it for the
+    /// table that it hides, and undo the changes there.
+    pub(super) async fn check_temporary_tables(&mut self, work: Work<'_>) -> Result<(), Failure> {
+        let (Some(permanent), Some(lender)) = (&mut self.remnants.permanent_tables, &self.lender)
+        else {
+            return Ok(());
+        };
+        let mut tables = match lender.loan.tables(work).await.map_err(Failure::from) {
+            // The agent refuses it too, unless it is a savepoint command or a message.
+            Err(Failure::Statement(error)) if error.state == "0A000" => Vec::new(),
+            Err(Failure::Statement(mut error)) if error.state == "42S02" => {
+                error.message += "; a global transaction cannot write or lock a temporary table";
+                return Err(error.into());
+            }
+            tables => tables?,
+        };
+        tables.retain(|name| !permanent.contains(name));
+        for name in tables {
+            let shown = match self
+                .server
+                .query(&format!("SHOW CREATE TABLE {name}"))
+                .await
+            {
+                // A temporary table needs no privilege.
+                Err(Failure::Statement(error)) if error.state == "42000" => Vec::new(),
                 shown => shown?,
             };
             if shown
@@ -71,13 +98,65 @@ impl Session<'_> {
                 .any(|(_, row)| row.windows(16).any(|text| text == b"CREATE TEMPORARY"))
             {
                 return Err(Error::unsupported(format!(
-                    "the statement names the temporary table {name}, which a global transaction \
-                     cannot write, lock or copy from; use a permanent table"
+                    "the temporary table {name} hides a permanent one, and a global transaction \
+                     cannot write or lock it; drop it, or give it another name"
                 ))
                 .into());
             }
-            self.remnants.temporary_tables.remove(at);
+            permanent.insert(name);
         }
+        Ok(())
+    }
+
+    /// Forgets the snapshot of a transaction that has ended.
+    pub(super) fn expire_snapshot(&mut self) {
+        if self
+            .server
+            .status
+            .is_some_and(|flags| flags & status::IN_TRANSACTION == 0)
+        {
+            self.remnants.snapshot = None;
+        }
+    }
+
+    /// Precedes a relayed statement, which may fix what its transaction reads from now on. If that
+    /// gets an XID later, it can still see values that have been undone by then.
+    pub(super) async fn note_snapshot(&mut self, request: &Request) -> Result<(), Failure> {
+        self.expire_snapshot();
+        if self.remnants.snapshot.is_some() {
+            return Ok(());
+        }
+        let both = status::IN_TRANSACTION | status::AUTOCOMMIT;
+        let is_lone = self
+            .server
+            .status
+            .is_some_and(|flags| flags & both == status::AUTOCOMMIT);
+        let (sql, kind) = (&request.sql, Kind::of_word(first_word(&request.sql)));
+        let may_read = match kind {
+            Kind::Query => !is_lone,
+            // A transaction that has written cannot join.
+            Kind::Write => false,
+            _ => sql.contains(&b'(') || mentions(sql, "snapshot"),
+        };
+        if !may_read && !self.may_be_several(request) {
+            return Ok(());
+        }
+        let pool = match &self.shared.served {
+            Served::One(pool) => Some(pool.clone()),
+            Served::Many(databases) => self
+                .current_database()
+                .await?
+                .and_then(|name| databases.attached(&name)),
+        };
+        let undos = match pool {
+            Some(pool) => Box::pin(count_undos(&pool)).await,
+            None => 0,
+        };
+        let recorded_for = self.scope.xid().filter(|_| kind == Kind::Query);
+        self.remnants.snapshot = Some(Snapshot {
+            undos,
+            recorded_for,
+        });
         Ok(())
     }
 

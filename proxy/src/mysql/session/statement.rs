@@ -3,19 +3,19 @@
 //! | The statement | Without an XID | Under an XID | `local` | `closed` |
 //! |---|---|---|---|---|
 //! | only reads | relayed | relayed | relayed | relayed |
-//! | writes or locks rows | relayed | run by the agent | run by the agent if it can | refused |
+//! | writes or locks rows | relayed | run by the agent | relayed after a wait | refused |
 //! | commits | relayed | commits the branch | relayed | relayed |
-//! | is anything else | relayed | refused | relayed | refused |
+//! | is anything else | relayed | refused | relayed, after a wait if it may write | refused |
 
 use accede_proxy_wire::{
     Scope,
-    mysql::{Error, Part, Response, answer::Correction, status},
+    mysql::{Error, Part, Response, Shape, answer::Correction, status},
 };
 use accede_rm_agent::proxied::mysql::normalize;
 use bytes::Bytes;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-use super::Session;
+use super::{Session, ordinary::Known};
 use crate::mysql::{
     Served,
     classify::{Kind, Piece, Set, classify, first_word},
@@ -71,11 +71,6 @@ fn read(sql: &[u8], ansi_quotes: bool) -> Result<(String, Vec<Piece>), accede_rm
     }
 }
 
-fn calls_row_count(sql: &[u8]) -> bool {
-    let mut places = sql.windows("row_count(".len());
-    places.any(|text| text.eq_ignore_ascii_case(b"row_count("))
-}
-
 /// The kind of a text that sets or shows `accede.xid`.
 pub(super) fn own_kind(sql: &[u8]) -> Option<Kind> {
     let word = first_word(sql);
@@ -91,13 +86,21 @@ impl Session<'_> {
         if let Some(kind) = own_kind(&request.sql) {
             return Box::pin(self.answer_own(kind, request)).await;
         }
+        if self.remnants.deadlock.is_some() {
+            Box::pin(self.check_suspended_deadlock(request)).await?;
+        }
         if request.id.is_none() {
             self.announce(&request.sql).await?;
         }
         if !self.prepared.is_empty() {
             self.before_switch(request).await?;
         }
-        let is_unchecked = self.scope == Scope::Plain || self.remnants.has_locked_tables;
+        // A write may still be narrowed down to its rows, which starts no transaction.
+        let is_write = || {
+            Kind::of_word(first_word(&request.sql)) == Kind::Write && !self.may_be_several(request)
+        };
+        let is_unchecked =
+            self.scope == Scope::Plain || self.remnants.has_locked_tables && !is_write();
         if is_unchecked && self.aborted.is_none() {
             self.warnings.clear();
             return self.unchecked(request).await;
@@ -153,27 +156,23 @@ impl Session<'_> {
 
     /// Sends a request to the server as the client sent it, and relays the response.
     pub(super) async fn pass(&mut self, request: &mut Request) -> Result<Response, Failure> {
-        if std::mem::take(&mut self.follows_agent) && calls_row_count(&request.sql) {
-            let message = "ROW_COUNT() would count the rows of the proxy's own statements; use the \
-                           row count that the driver reports";
-            return Err(Error::unsupported(message).into());
-        }
+        let shape = self.send_request(request).await?;
+        self.relay_outcome(shape, request.added).await
+    }
+
+    pub(super) async fn send_request(&mut self, request: &mut Request) -> Result<Shape, Failure> {
+        self.note_snapshot(request).await?;
+        let substitute = std::mem::take(&mut self.row_count).substitute(&request.sql)?;
         if let (Some(lender), None) = (&mut self.lender, self.scope.xid()) {
             lender.loan.distrust_settings();
         }
-        let mut command = request.command.clone();
-        if let Some((id, statement)) = request
-            .id
-            .and_then(|id| Some((id, self.prepared.get_mut(&id)?)))
-        {
-            let mut commands = statement.for_server(id, &command)?;
-            command = commands.pop().unwrap_or(command);
-            for long_data in commands {
-                self.server.start(&long_data).await?;
-            }
-        }
+        let shape = match (request.id, substitute) {
+            (Some(_), substitute) => self.send_execution(&request.command, substitute).await?,
+            (None, Some(text)) => self.send_command(&query_command(&text)).await?,
+            (None, None) => self.send_command(&request.command).await?,
+        };
         request.is_sent = true;
-        self.relay(&command, request.added).await
+        Ok(shape)
     }
 
     pub(super) fn may_be_several(&self, request: &Request) -> bool {
@@ -194,15 +193,7 @@ impl Session<'_> {
         let is_worth_reading = !is_enough && (requires || sql.len() < LONG_TEXT_BYTES);
         let pieces = is_worth_reading.then(|| read(sql, self.ansi_quotes.unwrap_or_default()));
         let kinds = match pieces {
-            Some(Ok((_, mut pieces))) => {
-                for name in pieces
-                    .iter_mut()
-                    .filter_map(|piece| piece.temporary_table.take())
-                {
-                    self.remnants.note_temporary_table(name);
-                }
-                pieces.into_iter().map(|piece| piece.kind).collect()
-            }
+            Some(Ok((_, pieces))) => pieces.into_iter().map(|piece| piece.kind).collect(),
             // What follows the first statement is unknown.
             _ if may_be_several => vec![first, Kind::Other("EXECUTE".to_owned())],
             _ => vec![first],
@@ -223,12 +214,18 @@ impl Session<'_> {
                 Kind::Set(set) if set.changes_settings => self.forget_settings(),
                 Kind::Other(_) => {
                     self.has_plain_work = true;
+                    self.remnants.distrust_tables();
                     self.forget_settings();
                 }
                 _ => {}
             }
         }
-        let response = self.pass(request).await?;
+        let response = if self.scope == Scope::Local && kinds.iter().any(Kind::writes_rows) {
+            let known = Known::of_kinds(&kinds, &request.sql);
+            Box::pin(self.ordinary(known, request)).await?
+        } else {
+            self.pass(request).await?
+        };
         if response.error.is_some() {
             // It is unknown how far the text ran.
             self.has_plain_work |= had_plain_work || kinds.len() > 1;
@@ -264,6 +261,13 @@ impl Session<'_> {
             Err(_) if is_local => return self.unchecked(request).await,
             read => read?,
         };
+        let asks_for_warnings = matches!(&pieces[..], [piece] if piece.kind == Kind::ShowWarnings);
+        if asks_for_warnings && !warnings.is_empty() && request.id.is_none() {
+            self.answer(&warnings, Correction::default(), request)
+                .await?;
+            self.warnings = warnings;
+            return Ok(());
+        }
         let is_other = |piece: &&Piece| matches!(piece.kind, Kind::Other(_));
         let other = pieces.iter().find(is_other);
         if pieces.is_empty() || is_local && (other.is_some() || unfit.is_some()) {
@@ -298,16 +302,6 @@ impl Session<'_> {
             }
         }
         match &pieces[..] {
-            [piece]
-                if piece.kind == Kind::ShowWarnings
-                    && !warnings.is_empty()
-                    && request.id.is_none() =>
-            {
-                self.answer(&warnings, Correction::default(), request)
-                    .await?;
-                self.warnings = warnings;
-                Ok(())
-            }
             [piece] => self.piece(&sql, piece, request).await.map(drop),
             _ => self.pieces(&sql, &pieces, request).await,
         }
@@ -338,7 +332,7 @@ impl Session<'_> {
                 Err(Failure::Statement(error))
                     if has_committed && error.number == Error::DEADLOCK =>
                 {
-                    let conflict = error.message.trim_start_matches("accede: ");
+                    let conflict = error.reason();
                     let message = format!(
                         "the text's earlier statements have committed, so do not send it again; \
                          statement {number} failed: {conflict}"
@@ -348,8 +342,9 @@ impl Session<'_> {
                 Err(failure) => return Err(failure),
             }
             has_written |= piece.kind == Kind::Write;
-            has_committed |= has_written && piece.kind != Kind::Rollback && !self.has_branch();
-            has_written &= self.has_branch();
+            let is_pending = self.has_branch() || self.has_plain_work;
+            has_committed |= has_written && piece.kind != Kind::Rollback && !is_pending;
+            has_written &= is_pending;
             // The rest was split under the old settings.
             if number < pieces.len() && self.ansi_quotes.is_none() {
                 let is_same = Some(self.check_settings().await?) == read_as;
@@ -380,16 +375,25 @@ impl Session<'_> {
                 self.answer(&[], Correction::default(), request).await?;
                 return Ok(true);
             }
-            Kind::Commit { .. } | Kind::Begin => self.commit().await?,
-            Kind::Set(set) => self.before_set(sql, set, request).await?,
+            Kind::Commit { .. } => self.commit().await?,
+            Kind::Begin => {
+                self.forget_deadlock().await?;
+                self.commit().await?;
+            }
+            Kind::Set(set) => {
+                if !self.before_set(sql, set, request).await? {
+                    return Box::pin(self.local_piece(text, piece, request)).await;
+                }
+            }
             Kind::Savepoint if !self.has_branch() => self.check_not_aborted()?,
             Kind::Query if self.only_reads(text, request).await? => {
                 self.before_read(text, request).await?;
             }
+            Kind::Query | Kind::Write if self.scope == Scope::Local => {
+                return Box::pin(self.local_piece(text, piece, request)).await;
+            }
             Kind::Query | Kind::Write | Kind::Savepoint => {
-                if self.run_in_agent(text, piece, request).await? {
-                    return Ok(true);
-                }
+                return self.run_in_agent(text, piece, request).await.map(|()| true);
             }
             Kind::SetScope(_) | Kind::ShowScope => {
                 let message =
@@ -411,14 +415,23 @@ impl Session<'_> {
         Ok(response.error.is_none())
     }
 
-    async fn before_set(&mut self, sql: &str, set: &Set, request: &Request) -> Result<(), Failure> {
-        if !set.expressions.is_empty() && self.scope != Scope::Local {
-            let values = set.expressions.iter().map(|span| &sql[span.clone()]);
-            let query = format!("SELECT {}", values.collect::<Vec<_>>().join(", "));
-            if !self.only_reads(&query, request).await? {
-                let message = "a SET cannot lock rows inside a global transaction; use SELECT";
-                return Err(Error::unsupported(message).into());
-            }
+    /// Returns whether the statement only reads. Anything else is allowed only under `local`.
+    async fn before_set(
+        &mut self,
+        sql: &str,
+        set: &Set,
+        request: &Request,
+    ) -> Result<bool, Failure> {
+        let values: Vec<&str> = set
+            .expressions
+            .iter()
+            .map(|span| &sql[span.clone()])
+            .collect();
+        let query = format!("SELECT {}", values.join(", "));
+        let only_reads = values.is_empty() || self.only_reads(&query, request).await?;
+        if !only_reads && self.scope != Scope::Local {
+            let message = "a SET cannot lock rows inside a global transaction; use SELECT";
+            return Err(Error::unsupported(message).into());
         }
         if set.autocommits && self.server.flags().await? & status::AUTOCOMMIT == 0 {
             if set.has_several {
@@ -431,6 +444,6 @@ impl Session<'_> {
             self.leave_branch("the session's settings").await?;
             self.forget_settings();
         }
-        Ok(())
+        Ok(only_reads)
     }
 }

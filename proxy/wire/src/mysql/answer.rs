@@ -21,6 +21,21 @@ pub(super) fn eof(flags: u16, warnings: u16) -> Vec<u8> {
     [&[0xfe], &warnings.to_le_bytes()[..], &flags.to_le_bytes()].concat()
 }
 
+/// The row count of an OK packet.
+#[must_use]
+pub fn affected_rows(packet: &[u8]) -> Option<u64> {
+    Fields(packet.strip_prefix(&[0])?).number().ok()
+}
+
+/// An OK or EOF packet with other status flags.
+///
+/// # Errors
+/// If it is no such packet.
+pub fn with_flags(packet: &[u8], deprecates_eof: bool, flags: u16) -> Result<Vec<u8>, Malformed> {
+    let at = status_offset(packet, deprecates_eof)?;
+    Ok([&packet[..at], &flags.to_le_bytes(), &packet[at + 2..]].concat())
+}
+
 /// The values of a text row.
 ///
 /// # Errors

@@ -37,6 +37,12 @@ impl Error {
         self.message.starts_with("accede: ")
     }
 
+    /// The message without the proxy's prefix, for use in another one.
+    #[must_use]
+    pub fn reason(&self) -> &str {
+        self.message.trim_start_matches("accede: ")
+    }
+
     /// The statement cannot run here.
     #[must_use]
     pub fn unsupported(message: impl std::fmt::Display) -> Self {

@@ -29,6 +29,8 @@ pub struct Greeting {
     pub connection_id: u32,
     /// The server offers TLS.
     pub offers_tls: bool,
+    /// The server is MariaDB, and not MySQL.
+    pub is_mariadb: bool,
     /// The capabilities that the client is shown.
     shown: u32,
     offers_extended_types: bool,
@@ -62,6 +64,7 @@ impl Greeting {
             packet,
             connection_id,
             offers_tls: offered & SSL != 0,
+            is_mariadb: offered & LONG_PASSWORD == 0,
             shown: u32::from_le_bytes(shown),
             offers_extended_types: offered & LONG_PASSWORD == 0 && extended != 0,
         })

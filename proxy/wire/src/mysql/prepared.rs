@@ -137,6 +137,22 @@ impl Prepared {
         Ok(commands)
     }
 
+    /// Returns the command that runs this execution on another statement with the same parameters.
+    ///
+    /// # Errors
+    /// If the execution is malformed or has long data.
+    pub fn for_substitute(&mut self, id: u32, execute: &Bytes) -> Result<Bytes, Error> {
+        let mut substitute = self.clone();
+        substitute.are_types_new = self.parameters > 0;
+        self.skip(execute);
+        match <[Bytes; 1]>::try_from(substitute.for_server(id, execute)?) {
+            Ok([command]) => Ok(command),
+            Err(_) => Err(Error::unsupported(
+                "this statement cannot take long data; bind the value as a whole",
+            )),
+        }
+    }
+
     /// Returns the parameters of an execution, with the long data in its place.
     ///
     /// # Errors

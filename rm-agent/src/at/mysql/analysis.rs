@@ -15,6 +15,7 @@ use super::{
     insert::{NewRow, OnConflict, OwnValue, insert_parts, own_value},
     lexer::tokenize,
     quote,
+    search::Search,
     statement::{Analysis, Clause, Write, refused_by_name, xa},
     uses::Uses,
 };
@@ -215,16 +216,22 @@ impl Reader<'_> {
         let all = self.clause(0..self.end());
         write.parameters = all.parameters;
         write.expected = Expected::of(&statement);
+        write.search = self.search(&write)?;
         let own = write.insert.as_ref().map_or(&[][..], |insert| &insert.own);
         for own in own {
             if let OwnValue::LastInsertId(column) | OwnValue::Kept(column) = own {
                 write.assigned.retain(|name| name != column);
             }
-            // `id = LAST_INSERT_ID(id)` changes only the insert id that the driver receives.
-            if let OwnValue::LastInsertId(_) = own {
-                uses.functions
-                    .retain(|call| call.to_string() != "last_insert_id");
-            }
+        }
+        // In an assignment, `LAST_INSERT_ID(value)` runs once for each row, as it does without the
+        // agent, and changes only the id that the client receives.
+        let is_assigned = own
+            .iter()
+            .any(|own| matches!(own, OwnValue::LastInsertId(_)))
+            || write.kind == WriteKind::Update && !write.search.has_effects;
+        if is_assigned {
+            uses.functions
+                .retain(|call| call.to_string() != "last_insert_id");
         }
         uses.tables.insert(write.table.clone());
         write.uses = uses;
@@ -271,6 +278,7 @@ impl Reader<'_> {
             uses: Uses::default(),
             target: Clause::default(),
             joins: false,
+            search: Search::default(),
             head: self.clause(0..end),
             condition: None,
             order: None,

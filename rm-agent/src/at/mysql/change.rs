@@ -11,6 +11,7 @@ use sqlparser::{
 use super::{
     analysis::{Reader, assigned, parsable, plain_tables, several, single_table, table_name},
     quote,
+    search::Search,
     statement::{Assigned, Clause, Unqualified, Write, xa},
     uses::Uses,
 };
@@ -267,6 +268,7 @@ impl<'a> Reader<'a> {
             uses: Uses::default(),
             target: Clause::default(),
             joins: false,
+            search: Search::default(),
             head: self.clause(0..head_end),
             condition: clause(condition, 0, after_condition),
             order: clause(order, 1, after_order),

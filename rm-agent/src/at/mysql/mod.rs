@@ -9,6 +9,7 @@ pub(crate) mod lexer;
 mod locking;
 pub(crate) mod merged;
 pub(crate) mod routine;
+pub(crate) mod search;
 pub(crate) mod statement;
 pub(crate) mod text;
 pub(crate) mod types;

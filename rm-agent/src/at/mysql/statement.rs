@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::{insert::InsertParts, merged::MergedRows, uses::Uses};
+use super::{insert::InsertParts, merged::MergedRows, search::Search, uses::Uses};
 use crate::at::{
     escrow::Deltas,
     named::Expected,
@@ -89,6 +89,7 @@ pub(crate) struct Write {
     pub(crate) target: Clause,
     /// Whether an UPDATE or DELETE joins several tables, of which it writes one.
     pub(crate) joins: bool,
+    pub(crate) search: Search,
     /// The statement's text before its WHERE, ORDER BY, LIMIT or RETURNING clause.
     pub(crate) head: Clause,
     pub(crate) condition: Option<Clause>,

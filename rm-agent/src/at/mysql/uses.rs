@@ -8,7 +8,10 @@ use std::{collections::BTreeSet, fmt};
 
 use super::{
     analysis::Reader,
-    functions::{is_for_named_locks, is_harmless, is_reserved},
+    functions::{
+        is_built_in_with_effects, is_for_named_locks, is_harmless, is_harmless_on_server,
+        is_harmless_unless_stored, is_reserved,
+    },
 };
 use crate::at::{
     statement::{TableName, Unsupported},
@@ -46,13 +49,23 @@ pub(crate) enum Spelling {
     Qualified,
 }
 
-/// Formats the name as `allow_function` takes it.
 impl Call {
+    /// Whether either server has a built-in function of this name.
+    pub(crate) fn is_built_in(&self) -> bool {
+        let name = &self.name;
+        self.spelling == Spelling::Bare
+            && (is_harmless_unless_stored(name)
+                || is_built_in_with_effects(name)
+                || is_harmless_on_server(name, true)
+                || is_harmless_on_server(name, false))
+    }
+
     pub(crate) fn is_for_named_locks(&self) -> bool {
         self.spelling == Spelling::Bare && is_for_named_locks(&self.name)
     }
 }
 
+/// Formats the name as `allow_function` takes it.
 impl fmt::Display for Call {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.schema {

@@ -38,7 +38,8 @@ pub(crate) struct NamedImages {
 
 /// Builds the query for the key values that the statement `sql` gives. `visible` lists the columns
 /// that an INSERT without a column list fills, and `row` the image columns that form a row's own
-/// lock key. Returns `None` if the statement gives no complete primary key or unique value.
+/// lock key; without those, the query reads no row. Returns `None` if the statement gives no
+/// complete primary key or unique value.
 pub(crate) fn named_images(
     sql: &str,
     which: RowSelection,
@@ -84,7 +85,7 @@ fn read(
             });
         }
         // Also find the row that has the unique value now: an undo may change which row has it.
-        if which == RowSelection::Searched {
+        if which == RowSelection::Searched && !row.is_empty() {
             found = row.to_vec();
             query.find(table, &indexes, row);
         }
@@ -148,7 +149,7 @@ impl Query {
 }
 
 /// Whether this column is part of any lock key.
-fn is_locked(table: &Table, position: usize) -> bool {
+pub(crate) fn is_locked(table: &Table, position: usize) -> bool {
     let unique = table.unique.iter().map(|index| &index.columns);
     let outgoing = table.outgoing.iter().map(|key| &key.columns);
     let mut others = unique.chain(outgoing);
@@ -157,7 +158,7 @@ fn is_locked(table: &Table, position: usize) -> bool {
 
 /// Returns the position of the real column behind a value in a row image: the column itself, or the
 /// one whose collation weight the value is.
-fn base(table: &Table, position: usize) -> Option<usize> {
+pub(crate) fn base(table: &Table, position: usize) -> Option<usize> {
     let column = &table.columns[position];
     if column.type_oid != Class::Weight as u32 {
         return Some(position);

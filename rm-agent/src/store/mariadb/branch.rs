@@ -8,7 +8,9 @@ use sqlx::{Executor as _, MySqlConnection, Row as _};
 use tokio::time::timeout;
 
 use super::{
-    AtConnection, Branch, codes, error_number,
+    AtConnection, Branch, codes,
+    definitions::Assumed,
+    error_number,
     lent::Extent,
     record,
     session::{self, NOW, Session},
@@ -40,6 +42,8 @@ pub(in crate::store) struct MariaDbBranchState {
     pub(super) captures: bool,
     /// The database has migration 0008, so the undo record is stored with its keys.
     pub(super) tracks_undos: bool,
+    /// The metadata by which the branch has written.
+    pub(super) assumed: Assumed,
     /// The value for `undo_log.row_keys`, once the branch has an undo record.
     row_keys: Option<Vec<u8>>,
 }
@@ -64,10 +68,16 @@ impl AtConnection {
     pub(super) async fn written(&mut self, branch: &mut Branch) -> Result<Written, Error> {
         let locks = branch.changes.locks();
         branch.check_undone(&self.pool, &locks).await?;
-        if branch.xid.is_none() || branch.changes.is_empty() {
+        if branch.xid.is_none() {
             return Written::new(locks, None);
         }
+        let is_unchanged = branch.changes.is_empty();
         let record = branch.changes.take_record();
+        // A write to a column that the agent does not know looks like no change.
+        Box::pin(self.pool.check_definitions(&branch.own.assumed, &record)).await?;
+        if is_unchanged {
+            return Written::new(locks, None);
+        }
         self.pool.planner().check_undo(&record)?;
         branch.own.row_keys = branch.own.tracks_undos.then(|| undone::row_keys(&locks));
         let written = Written::new(locks, Some(&record))?;

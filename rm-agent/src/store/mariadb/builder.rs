@@ -5,6 +5,7 @@ use std::time::Duration;
 use sqlx::{MySql, MySqlConnection, Row as _, mysql::MySqlConnectOptions};
 
 use super::{
+    definitions::Definitions,
     plan::Planner,
     pool,
     session::{self, AUTOCOMMIT, NEUTRAL_SETTINGS},
@@ -92,12 +93,14 @@ pub(super) fn connect(
                 .map(drop)
         })
     });
+    let pinning = undos.clone().max_connections(1);
+    let definitions = Definitions::new(pinning.connect_lazy_with(options.clone()));
     let undos = Undos::new(undos.connect_lazy_with(options.clone()));
     let planner = Planner::new(
         std::mem::take(&mut settings.allowed),
         Some(phase_two.clone()),
     );
-    let own = pool::MariaDbPoolState::new(database, planner, phase_two.clone(), undos);
+    let own = pool::MariaDbPoolState::new(database, planner, phase_two.clone(), undos, definitions);
     Ok(Connections {
         application: settings.application(options.clone()),
         steps: settings.steps(options),

@@ -2,6 +2,7 @@
 
 pub(super) mod columns;
 pub(super) mod functions;
+pub(super) mod objects;
 mod query;
 pub(super) mod references;
 mod time_zone;
@@ -16,7 +17,7 @@ use sqlx::{MySqlConnection, Row as _, mysql::MySqlRow};
 
 pub(super) use self::query::query;
 use self::{
-    columns::{ColumnDescription, Generated},
+    columns::{ColumnDefault, ColumnDescription, Generated},
     references::References,
 };
 use super::{server::Server, triggers::Trigger};
@@ -40,7 +41,7 @@ const PRIMARY: &str = "PRIMARY";
 type Obstacle = (String, &'static str);
 
 /// A table's metadata, including features such as triggers that the application may have to allow.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub(super) struct TableInfo {
     pub(super) table: Arc<Table>,
     pub(super) server: Server,
@@ -52,6 +53,8 @@ pub(super) struct TableInfo {
     pub(super) auto_increment: Option<usize>,
     /// Key columns whose default is computed for each row.
     pub(super) computed_defaults: Vec<usize>,
+    /// Columns that an INSERT treats alike whether it leaves them out or gives them NULL.
+    pub(super) null_by_default: Vec<usize>,
     /// Columns that every UPDATE sets automatically (`ON UPDATE`).
     pub(super) set_on_update: Vec<usize>,
     /// All unique indexes, including the primary key.
@@ -59,7 +62,7 @@ pub(super) struct TableInfo {
 }
 
 /// A unique index, as it is declared.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub(super) struct UniqueKey {
     /// Each column's position and prefix length. `None` means the whole column.
     pub(super) parts: Vec<(usize, Option<u64>)>,
@@ -140,6 +143,7 @@ pub(super) async fn read_table(
         visible: Vec::new(),
         auto_increment: None,
         computed_defaults: Vec::new(),
+        null_by_default: Vec::new(),
         set_on_update: Vec::new(),
         unique_keys: Vec::new(),
     };
@@ -161,18 +165,7 @@ pub(super) async fn read_table(
     lock_references(connection, &mut table, &columns, obstacle).await?;
     table.recorded = always_recorded(&table, &info);
     table.needs_utc = time_zone::dependent_part(connection, &table, &described).await?;
-    let triggers = query(
-        "SELECT TRIGGER_NAME, EVENT_MANIPULATION FROM information_schema.TRIGGERS
-         WHERE EVENT_OBJECT_SCHEMA = ? AND EVENT_OBJECT_TABLE = ?",
-    )
-    .bind(&*schema)
-    .bind(&*table_name)
-    .fetch_all(connection)
-    .await?;
-    for row in &triggers {
-        let trigger = Trigger::new(required(row, 0)?, &required(row, 1)?);
-        info.triggers.push(trigger);
-    }
+    info.triggers = read_triggers(connection, &schema, &table_name).await?;
     if table.key.is_empty() {
         let part = "it has no primary key or unique index over whole NOT NULL columns";
         let advice = "add a primary key, or use XA mode";
@@ -183,6 +176,23 @@ pub(super) async fn read_table(
         .collect();
     info.table = Arc::new(table);
     Ok(info)
+}
+
+async fn read_triggers(
+    connection: &mut MySqlConnection,
+    schema: &str,
+    table: &str,
+) -> Result<Vec<Trigger>, sqlx::Error> {
+    let rows = query(
+        "SELECT TRIGGER_NAME, EVENT_MANIPULATION FROM information_schema.TRIGGERS
+         WHERE EVENT_OBJECT_SCHEMA = ? AND EVENT_OBJECT_TABLE = ?",
+    );
+    let mut triggers = Vec::new();
+    for row in rows.bind(schema).bind(table).fetch_all(connection).await? {
+        triggers.push(Trigger::new(required(&row, 0)?, &required(&row, 1)?));
+    }
+    triggers.sort_by(|one, other| one.name.cmp(&other.name));
+    Ok(triggers)
 }
 
 /// The columns that an undo record holds even if the branch did not change them: the columns of
@@ -260,12 +270,15 @@ async fn read_columns(
         if described.auto_increment {
             info.auto_increment = Some(table.columns.len());
         }
+        if described.auto_increment || described.default == ColumnDefault::Null {
+            info.null_by_default.push(table.columns.len());
+        }
         if described.set_on_update {
             info.set_on_update.push(table.columns.len());
         }
         known.push(IndexedColumn {
             class: Class::from_number(column.type_oid).unwrap_or(Class::Bytes),
-            computed_default: described.computed_default,
+            computed_default: described.default.is_computed(),
             in_key: described.in_key,
         });
         table.columns.push(column);

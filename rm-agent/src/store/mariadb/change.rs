@@ -3,27 +3,30 @@
 //! The rows are locked and read, then exactly those rows are changed and read again. The statement
 //! therefore cannot touch a row that has no image, whatever other transactions commit meanwhile.
 
-mod strict;
+mod nested;
+mod search;
 mod text;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use sqlx::{Either, MySql, MySqlConnection};
 
-use self::text::{Text, skip_parameters};
+use self::{
+    search::{Found, SearchPlan, Views},
+    text::{Restricted, Text, skip_parameters},
+};
 use super::{
-    Statement, Step,
+    Branch, Statement, Step,
     cascade::lock_cascade,
+    catalog::TableInfo,
+    definitions::Assumed,
     images,
     keys::{MAX_PARAMETERS, RowKeys},
     missed::Misses,
     plan::refuse,
     run::{Progress, key, read_by_key, row_error},
-    undone::{self, Dependence},
-    view::{SimpleView, whole_rows},
+    undone::Dependence,
+    view::SimpleView,
 };
 use crate::{
     at::{
@@ -45,23 +48,11 @@ pub(in crate::store) struct ChangePlan {
     pub(super) table: Arc<Table>,
     /// The view that the statement names, if it does not name the table.
     pub(super) view: Option<Arc<SimpleView>>,
-    /// What `locking_sql` returns: the table's rows, or only their keys from the view.
-    locked: Arc<Table>,
-    /// The query that locks and reads the rows. It takes all the user's parameters.
-    locking_sql: String,
-    /// The key columns that an UPDATE assigns, each with the output column that holds its new
-    /// value.
-    new_keys: Vec<(usize, usize)>,
-    /// The text of the user's statement before and after the place where the agent inserts a
-    /// condition on the locked rows' keys.
-    before_keys: String,
-    after_keys: String,
-    /// The statement joins other tables, so the same row may be returned several times.
-    joins: bool,
+    search: SearchPlan,
+    /// The user's statement, restricted to the locked rows.
+    writing: Restricted,
     /// How the statement refers to the table, if it joins other tables.
     reference: Option<String>,
-    /// The statement has a condition, and no IGNORE.
-    may_be_strict: bool,
     /// Whether the user's statement returns rows.
     returns: bool,
     /// Set if the statement only adds to escrow columns, provided these parameter pairs are equal.
@@ -70,17 +61,20 @@ pub(in crate::store) struct ChangePlan {
     parameters: usize,
     pub(super) misses: Misses,
     pub(super) dependence: Dependence,
+    pub(super) assumed: Assumed,
     /// The foreign key cascade that a DELETE triggers.
     cascade: Option<Cascade>,
 }
 
 impl ChangePlan {
+    /// `has_view` says that the statement names a view anywhere.
     pub(super) fn new(
         sql: &str,
         write: &Write,
-        table: &Arc<Table>,
+        info: &TableInfo,
         view: Option<Arc<SimpleView>>,
         cascade: Option<Cascade>,
+        has_view: bool,
     ) -> Result<Self, Error> {
         if write.joins && write.returning.is_some() {
             return Err(refuse(
@@ -89,29 +83,30 @@ impl ChangePlan {
             ));
         }
         let text = Text { sql, write };
-        let locked = view
-            .as_ref()
-            .map_or_else(|| Arc::clone(table), |view| view.keys(table));
-        let (locking_sql, new_keys) = text.locking(&locked)?;
-        let (before_keys, after_keys) = text.restricted_to_keys(&locked);
+        let table = &info.table;
+        let views = match view {
+            Some(_) => Views::Written,
+            None if has_view => Views::Read,
+            None => Views::None,
+        };
+        let writing = match &view {
+            _ if write.search.is_repeatable() => text.filtered(),
+            Some(view) => text.by_keys(&quote_qualified(&view.schema, &view.name)),
+            None => text.by_keys(&quote_qualified(&table.schema, &table.name)),
+        };
         let keeps_joins = write.joins && write.kind == WriteKind::Update;
         Ok(Self {
             kind: write.kind,
             table: Arc::clone(table),
             view,
-            locked,
-            locking_sql,
-            new_keys,
-            before_keys,
-            after_keys,
-            joins: write.joins,
+            search: SearchPlan::new(&text, info, views)?,
+            writing,
             reference: keeps_joins.then(|| write.reference.clone()),
-            may_be_strict: write.condition.is_some()
-                && undone::occurrences(&sql[write.head.span.clone()], "IGNORE") == 0,
             returns: write.returning.is_some(),
             adds_only: adds_only(write, table),
             parameters: write.parameters,
             misses: Misses::new(write.expected),
+            assumed: Assumed::default(),
             dependence: Dependence::of(sql, write),
             cascade,
         })
@@ -125,7 +120,7 @@ impl ChangePlan {
     ) -> Result<Statement, sqlx::Error> {
         let (keys, reference) = (RowKeys::of(&self.table, rows), self.reference.as_deref());
         let mut arguments = statement.arguments();
-        let condition = if statement.has_arguments() {
+        let condition = if statement.has_arguments() && self.writing.can_bind_keys {
             let parameters = sqlx::Arguments::len(&arguments) + keys.parameters();
             if parameters > MAX_PARAMETERS {
                 return Err(Error::TooLarge {
@@ -139,27 +134,26 @@ impl ChangePlan {
         } else {
             keys.literal_condition(reference)
         };
-        let sql = format!("{}{condition}{}", self.before_keys, self.after_keys);
-        Ok(statement.with_text(sql, arguments))
+        let writing = statement.with_text(self.writing.to(&condition), arguments);
+        Ok(match self.writing.can_bind_keys {
+            true => writing,
+            false => writing.cached(false),
+        })
     }
 
     pub(super) async fn run(
         &self,
         connection: &mut MySqlConnection,
         statement: &Statement,
-        changes: &mut Changes,
+        branch: &mut Branch,
         progress: &mut Progress,
     ) -> Result<Vec<Step>, sqlx::Error> {
         let table = &self.table;
-        let reading = statement.with_text(self.locking_sql.clone(), statement.arguments());
-        let (mut before, moved) = self.lock(connection, reading).await?;
-        // A single row is not worth the round trip.
-        if self.may_be_strict && before.len() > 1 {
-            strict::check(connection, self.kind).await?;
-        }
-        if self.view.is_some() && !before.is_empty() {
-            before = whole_rows(connection, table, before).await?;
-        }
+        let Found { before, moved, .. } = self
+            .search
+            .run(connection, statement, branch.session())
+            .await?;
+        let changes = &mut branch.changes;
         for row in &before {
             progress.found.add(table, Some(row));
         }
@@ -253,39 +247,6 @@ impl ChangePlan {
         Ok((found, adds_only))
     }
 
-    /// Locks and reads each row once. Returns the current rows and, if the statement assigns key
-    /// columns, the same rows with their new keys.
-    async fn lock(
-        &self,
-        connection: &mut MySqlConnection,
-        reading: Statement,
-    ) -> Result<(Vec<RowImage>, Vec<RowImage>), sqlx::Error> {
-        let table = &self.locked;
-        let mut found: BTreeSet<Vec<Value>> = BTreeSet::new();
-        let (mut before, mut moved) = (Vec::new(), Vec::new());
-        reading
-            .run(connection, false, |row| {
-                let image = images::image_or_none(row, 0, table)?;
-                // An outer join returns NULLs where it found no row of the table being changed.
-                let Some(image) = image else { return Ok(()) };
-                if self.joins && !found.insert(key(table, &image)) {
-                    return Ok(());
-                }
-                if !self.new_keys.is_empty() {
-                    let mut new = image.clone();
-                    for &(position, output) in &self.new_keys {
-                        let value = images::value(row, output)?;
-                        new.values[position] = with_zerofill(&image.values[position], value);
-                    }
-                    moved.push(new);
-                }
-                before.push(image);
-                Ok(())
-            })
-            .await?;
-        Ok((before, moved))
-    }
-
     fn deleted(
         &self,
         steps: &[Step],
@@ -319,21 +280,4 @@ fn adds_only(write: &Write, table: &Table) -> Option<Vec<(usize, usize)>> {
     let deltas = &write.deltas;
     (!deltas.columns.is_empty() && deltas.columns.iter().all(in_escrow))
         .then(|| deltas.equal.clone())
-}
-
-/// Pads a new key value with zeros if the old one was padded (`ZEROFILL`), as it would be in a row
-/// image.
-fn with_zerofill(old: &Value, new: Value) -> Value {
-    match (old, &new) {
-        (Some(old), Some(digits))
-            if old.len() > digits.len()
-                && old.starts_with(b"0")
-                && digits.iter().all(u8::is_ascii_digit) =>
-        {
-            let mut filled = vec![b'0'; old.len() - digits.len()];
-            filled.extend_from_slice(digits);
-            Some(filled.into())
-        }
-        _ => new,
-    }
 }

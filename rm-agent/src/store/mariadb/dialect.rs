@@ -1,6 +1,6 @@
 //! The implementation of `Dialect` for MariaDB and MySQL.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 use accede_proto::Xid;
 use futures_util::future::BoxFuture;
@@ -12,7 +12,7 @@ use super::{
     connection::PooledConnection,
     failure, lent,
     plan::Plan,
-    pool, quotes,
+    pool, privileges, quotes,
     server::Server,
     session, start_check, undone,
 };
@@ -55,7 +55,18 @@ impl Dialect for MySql {
     }
 
     fn check(pool: &AtPool) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(start_check::check(pool.phase_two()))
+        Box::pin(async move {
+            start_check::check(pool.phase_two()).await?;
+            // Every readiness probe repeats this check.
+            if !pool
+                .own()
+                .has_checked_privileges
+                .swap(true, Ordering::Relaxed)
+            {
+                privileges::warn_if_missing(pool.phase_two()).await;
+            }
+            Ok(())
+        })
     }
 
     fn check_fences(pool: &AtPool) -> BoxFuture<'_, Result<(), Error>> {

@@ -18,6 +18,11 @@ pub(super) fn is_statement_level_error(error: &sqlx::Error) -> bool {
     }
 }
 
+/// Whether a query has failed alone, because of what it says.
+pub(super) fn is_caused_by_values(error: &sqlx::Error) -> bool {
+    is_statement_level_error(error) && !was_interrupted(error)
+}
+
 /// Whether a resource limit or KILL QUERY stopped the statement, rather than its own values.
 pub(super) fn was_interrupted(error: &sqlx::Error) -> bool {
     matches!(

@@ -146,19 +146,6 @@ pub(super) fn image(row: &MySqlRow, first: usize, table: &Table) -> Result<RowIm
     Ok(RowImage { values })
 }
 
-/// Like [`image`], but returns `None` for the NULL row of an outer join.
-pub(super) fn image_or_none(
-    row: &MySqlRow,
-    first: usize,
-    table: &Table,
-) -> Result<Option<RowImage>, sqlx::Error> {
-    let key = table.key.first().copied().unwrap_or_default();
-    if value(row, first + key)?.is_none() {
-        return Ok(None);
-    }
-    image(row, first, table).map(Some)
-}
-
 /// Reads one value of a row image.
 pub(super) fn value(row: &MySqlRow, index: usize) -> Result<Value, sqlx::Error> {
     let bytes: Option<Vec<u8>> = row.try_get_unchecked(index)?;
@@ -190,4 +177,16 @@ pub(super) fn bind(
         Class::Text | Class::Bytes | Class::Weight => arguments.add(&bytes[..]),
     };
     added.map_err(sqlx::Error::Encode)
+}
+
+/// Decodes a value that the server has encoded with `HEX`.
+pub(super) fn unhex(digits: &[u8]) -> Option<Bytes> {
+    let digit = |byte: u8| char::from(byte).to_digit(16);
+    if !digits.len().is_multiple_of(2) {
+        return None;
+    }
+    digits
+        .chunks_exact(2)
+        .map(|pair| u8::try_from(digit(pair[0])? * 16 + digit(pair[1])?).ok())
+        .collect()
 }

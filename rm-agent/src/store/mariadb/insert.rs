@@ -8,8 +8,10 @@
 
 mod by_key;
 mod conflicting;
+mod lookup;
 mod replace;
 mod returned;
+mod serials;
 mod tally;
 
 use std::{collections::BTreeSet, sync::Arc};
@@ -18,11 +20,14 @@ use sqlx::{MySqlConnection, mysql::MySqlQueryResult};
 
 use self::{
     by_key::ByKey, conflicting::ConflictingInsert, replace::ReplacePlan, returned::Returned,
+    serials::UnclearSerials,
 };
 use super::{
     Branch, Statement, Step,
     catalog::TableInfo,
-    codes, error_number,
+    codes,
+    definitions::Assumed,
+    error_number,
     keys::MAX_PARAMETERS,
     missed::Misses,
     plan::refuse,
@@ -71,9 +76,11 @@ pub(in crate::store) struct InsertPlan {
     pub(super) visible: Vec<String>,
     pub(super) misses: Misses,
     pub(super) dependence: Dependence,
+    pub(super) assumed: Assumed,
     /// For REPLACE: deletes the conflicting rows, after which the statement runs as an INSERT.
     replace_plan: Option<ReplacePlan>,
     images: Images,
+    unclear_serials: Option<Box<UnclearSerials>>,
 }
 
 #[derive(Debug)]
@@ -84,6 +91,18 @@ enum Images {
 }
 
 impl Images {
+    fn new(sql: &str, write: &Write, info: &TableInfo, has_view: bool) -> Result<Self, Error> {
+        let parts = write.insert.as_ref().expect("only called for an INSERT");
+        match info.server {
+            // RETURNING would show only the view's columns.
+            _ if has_view => ByKey::new(sql, write, parts, info)?
+                .for_view()
+                .map(Self::ByKey),
+            Server::MariaDb => Self::on_mariadb(sql, write, parts, info),
+            Server::MySql => Self::on_mysql(sql, write, parts, info),
+        }
+    }
+
     fn on_mariadb(
         sql: &str,
         write: &Write,
@@ -139,7 +158,7 @@ impl InsertPlan {
         sql: &str,
         write: &Write,
         parts: &InsertParts,
-        info: &TableInfo,
+        info: &Arc<TableInfo>,
         view: Option<Arc<SimpleView>>,
         cascade: Option<Cascade>,
     ) -> Result<Self, Error> {
@@ -152,12 +171,7 @@ impl InsertPlan {
             // into the SQL stay valid.
             sql.replace_range(word.clone(), "INSERT ");
         }
-        let images = match info.server {
-            // RETURNING would show only the view's columns.
-            _ if view.is_some() => Images::ByKey(ByKey::new(&sql, write, parts, info)?.for_view()?),
-            Server::MariaDb => Images::on_mariadb(&sql, write, parts, info)?,
-            Server::MySql => Images::on_mysql(&sql, write, parts, info)?,
-        };
+        let images = Images::new(&sql, write, info, view.is_some())?;
         Ok(Self {
             table,
             visible: view
@@ -166,9 +180,11 @@ impl InsertPlan {
                 .clone(),
             view,
             misses: Misses::new(write.expected),
+            assumed: Assumed::default(),
             dependence: Dependence::of(&sql, write),
             replace_plan,
             images,
+            unclear_serials: UnclearSerials::of(&sql, write, info).map(Box::new),
         })
     }
 
@@ -221,7 +237,17 @@ impl InsertPlan {
         progress: &mut Progress,
         keys: Option<&mut Keys>,
     ) -> Result<Vec<Step>, sqlx::Error> {
-        match &self.images {
+        let mut resolved = None;
+        if let Some(unclear) = &self.unclear_serials
+            && let Some(write) = unclear.resolve(connection, statement).await?
+        {
+            resolved = match Images::new(&unclear.sql, &write, &unclear.info, self.view.is_some()) {
+                // RETURNING shows the rows, whoever has chosen their keys.
+                Err(_) if matches!(self.images, Images::Returned(_)) => None,
+                images => Some(images?),
+            };
+        }
+        match resolved.as_ref().unwrap_or(&self.images) {
             Images::Returned(plan) => {
                 plan.run(connection, statement, branch, progress, keys)
                     .await

@@ -8,7 +8,11 @@ use super::{
     images::{bind, qualified},
     record,
 };
-use crate::at::{image::RowImage, mysql::types::Class, table::Table};
+use crate::at::{
+    image::RowImage,
+    mysql::types::Class,
+    table::{Column, Table},
+};
 
 /// The most parameters of one statement in MariaDB's protocol.
 pub(super) const MAX_PARAMETERS: usize = 65_535;
@@ -19,6 +23,42 @@ const MIN_KEYS_FOR_RUNS: usize = 16;
 /// The minimum average length of a run of consecutive keys. The database looks up two index ranges
 /// for a run, and one for a single key.
 const KEYS_PER_RUN: usize = 4;
+
+/// The most alternatives that a condition joins with OR. The server tests each row that it finds
+/// against all of them, whereas it searches an IN list by bisection.
+pub(super) const MAX_ALTERNATIVES: usize = 256;
+
+/// The most values in one IN list. MariaDB turns a longer list into a subquery, and if that has
+/// parameters inside expressions, it finds wrong rows or even crashes.
+pub(super) const MAX_LIST_VALUES: usize = 999;
+
+/// Whether to find so many rows by these columns with [`in_list`]. Otherwise it takes [`any_of`], for
+/// which the servers use an index in more cases.
+pub(super) fn needs_list<'a>(rows: usize, mut columns: impl Iterator<Item = &'a Column>) -> bool {
+    // In a list of rows, MySQL does not compare an ENUM or a SET by its number.
+    rows > MAX_ALTERNATIVES && columns.all(|column| column.type_oid != Class::Number as u32)
+}
+
+/// The condition that `columns` have one of these lists of values.
+pub(super) fn in_list(columns: &[String], rows: &[Vec<String>]) -> String {
+    let rows: Vec<String> = rows.iter().map(|row| row.join(", ")).collect();
+    let lists = rows
+        .chunks(MAX_LIST_VALUES / columns.len())
+        .map(|rows| match columns {
+            [column] => format!("{column} IN ({})", rows.join(", ")),
+            _ => format!("({}) IN (({}))", columns.join(", "), rows.join("), (")),
+        });
+    match &lists.collect::<Vec<_>>()[..] {
+        [list] => list.clone(),
+        lists => format!("({})", lists.join(" OR ")),
+    }
+}
+
+/// The condition that all terms of one of the alternatives hold.
+pub(super) fn any_of(alternatives: impl Iterator<Item = Vec<String>>) -> String {
+    let alternatives: Vec<String> = alternatives.map(|terms| terms.join(" AND ")).collect();
+    format!("(({}))", alternatives.join(") OR ("))
+}
 
 /// Rounds up a number of keys or of runs of consecutive keys, so that there are few distinct
 /// statement texts. The last key or run is repeated as padding.
@@ -58,67 +98,80 @@ impl<'a, R: Borrow<RowImage>> RowKeys<'a, R> {
     /// Builds the condition. `reference` is the quoted name by which the statement refers to the
     /// table, needed if other tables have columns of the same names.
     pub(super) fn condition(&self, reference: Option<&str>) -> String {
-        if self.rows.is_empty() {
-            return "FALSE".to_owned();
+        let names = self.names(reference);
+        if let ([name], [_, ..]) = (&names[..], &self.runs[..]) {
+            let run = format!("{name} BETWEEN ? AND ? OR {name} = ?");
+            return format!("({})", vec![run; padded(self.runs.len())].join(" OR "));
         }
-        let column = |&position: &usize| {
-            let column = &self.table.columns[position];
-            let class = Class::from_number(column.type_oid).unwrap_or(Class::Bytes);
-            let name = qualified(reference, &column.name);
-            (name, class.comparison(&column.type_name))
-        };
-        let key: Vec<(String, String)> = self.table.key.iter().map(column).collect();
-        let (term, count) = match &key[..] {
-            [(name, value)] if self.runs.is_empty() => {
-                let values = vec![value.as_str(); padded(self.rows.len())];
-                return format!("{name} IN ({})", values.join(", "));
-            }
-            [(name, _)] => (
-                format!("{name} BETWEEN ? AND ? OR {name} = ?"),
-                padded(self.runs.len()),
-            ),
-            columns => {
-                let terms = columns
-                    .iter()
-                    .map(|(name, value)| format!("{name} = {value}"));
-                let terms: Vec<String> = terms.collect();
-                (
-                    format!("({})", terms.join(" AND ")),
-                    padded(self.rows.len()),
-                )
-            }
-        };
-        format!("({})", vec![term; count].join(" OR "))
+        let row = self
+            .table
+            .key
+            .iter()
+            .map(|&position| self.comparison(position).1);
+        self.having(
+            &names,
+            &vec![row.collect(); self.parameters() / names.len()],
+        )
     }
 
     /// Like [`condition`](Self::condition), with the keys as literals, for a text statement.
     pub(super) fn literal_condition(&self, reference: Option<&str>) -> String {
         let value = |row: &R, position: usize| {
-            let column = &self.table.columns[position];
-            let class = Class::from_number(column.type_oid).unwrap_or(Class::Bytes);
-            let literal = literal(class, row.borrow().values[position].as_deref());
-            class
-                .comparison(&column.type_name)
-                .replacen('?', &literal, 1)
+            let (class, comparison) = self.comparison(position);
+            comparison.replacen(
+                '?',
+                &literal(class, row.borrow().values[position].as_deref()),
+                1,
+            )
         };
-        let name = |position: usize| qualified(reference, &self.table.columns[position].name);
-        match &self.table.key[..] {
-            _ if self.rows.is_empty() => "FALSE".to_owned(),
-            &[position] => {
-                let values: Vec<String> = self.rows.iter().map(|r| value(r, position)).collect();
-                format!("{} IN ({})", name(position), values.join(", "))
-            }
-            key => {
-                let of_row = |row| {
-                    let terms = key
-                        .iter()
-                        .map(|&p| format!("{} = {}", name(p), value(row, p)));
-                    terms.collect::<Vec<_>>().join(" AND ")
-                };
-                let rows: Vec<String> = self.rows.iter().map(of_row).collect();
-                format!("({})", rows.join(" OR "))
-            }
+        let key = |row| {
+            self.table
+                .key
+                .iter()
+                .map(|&position| value(row, position))
+                .collect()
+        };
+        self.having(
+            &self.names(reference),
+            &self.rows.iter().map(key).collect::<Vec<_>>(),
+        )
+    }
+
+    fn having(&self, names: &[String], rows: &[Vec<String>]) -> String {
+        let columns = self
+            .table
+            .key
+            .iter()
+            .map(|&position| &self.table.columns[position]);
+        if rows.is_empty() {
+            "FALSE".to_owned()
+        } else if names.len() == 1 || needs_list(rows.len(), columns) {
+            in_list(names, rows)
+        } else {
+            let equal = |(name, value)| format!("{name} = {value}");
+            any_of(
+                rows.iter()
+                    .map(|row| names.iter().zip(row).map(equal).collect()),
+            )
         }
+    }
+
+    fn names(&self, reference: Option<&str>) -> Vec<String> {
+        let columns = self
+            .table
+            .key
+            .iter()
+            .map(|&position| &self.table.columns[position]);
+        columns
+            .map(|column| qualified(reference, &column.name))
+            .collect()
+    }
+
+    /// A column's class, and the expression by which a parameter is compared with it.
+    fn comparison(&self, position: usize) -> (Class, String) {
+        let column = &self.table.columns[position];
+        let class = Class::from_number(column.type_oid).unwrap_or(Class::Bytes);
+        (class, class.comparison(&column.type_name))
     }
 
     /// Adds the condition's parameters.
@@ -195,13 +248,13 @@ fn runs<R: Borrow<RowImage>>(table: &Table, rows: &[R]) -> Option<Vec<(i128, i12
             _ => runs.push((number, number)),
         }
     }
-    (runs.len() * KEYS_PER_RUN <= rows.len()).then_some(runs)
+    (runs.len() * KEYS_PER_RUN <= rows.len() && 2 * runs.len() <= MAX_ALTERNATIVES).then_some(runs)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::at::table::{Column, Equality};
+    use crate::at::table::Equality;
 
     fn table(class: Class, columns: usize) -> Table {
         let column = |number: usize| Column {

@@ -4,6 +4,7 @@
 //! plans, row images, lock waits and commits are those of any other branch.
 
 mod extent;
+mod ordinary;
 mod outbox;
 mod parameter;
 mod reads;
@@ -13,16 +14,19 @@ use std::{path::Path, sync::Arc};
 
 use accede_link::context::TransactionContext;
 use accede_proto::Xid;
-use futures_util::TryStreamExt as _;
+use futures_util::{TryStreamExt as _, future::BoxFuture};
 use sqlx::{
-    ConnectOptions as _, Connection as _,
+    ConnectOptions as _, Connection as _, MySqlConnection,
     mysql::{MySqlConnectOptions, MySqlPoolOptions, MySqlSslMode},
 };
 
 pub(super) use self::extent::Extent;
-pub use self::{extent::ROLLBACK, parameter::Parameter};
+pub use self::{extent::ROLLBACK, ordinary::Ordinary, parameter::Parameter, reads::count_undos};
 use super::{
-    AtConnection, AtPool, Statement, Step, connection::PooledConnection, plan::Plan, session,
+    AtConnection, AtPool, Statement, Step,
+    connection::PooledConnection,
+    plan::{Plan, Planner},
+    session,
 };
 use crate::{
     at::{mysql::quote, savepoint::SavepointCommand},
@@ -127,6 +131,12 @@ impl Loan {
         Arc::ptr_eq(self.pool.planner(), pool.planner())
     }
 
+    /// The database on which the agent runs global transactions.
+    #[must_use]
+    pub fn database(&self) -> &str {
+        self.pool.database()
+    }
+
     /// Says which responses the proxy must keep.
     #[must_use]
     pub fn notes(&self) -> Arc<AnswerNotes> {
@@ -190,6 +200,23 @@ impl Loan {
     pub async fn only_reads(&mut self, work: Work<'_>) -> Result<bool, sqlx::Error> {
         let plan = plan(&self.pool, work.sql, work.parameters.is_some()).await?;
         Ok(matches!(*plan, Plan::Read))
+    }
+
+    /// The quoted names of the tables whose rows a statement writes or locks.
+    ///
+    /// # Errors
+    /// If the statement cannot run in a branch.
+    pub async fn tables(&self, work: Work<'_>) -> Result<Vec<String>, sqlx::Error> {
+        Ok(
+            match &*plan(&self.pool, work.sql, work.parameters.is_some()).await? {
+                Plan::Read => Vec::new(),
+                Plan::Locking(read) => read.tables.iter().map(|table| quote(&table.name)).collect(),
+                Plan::Write(write) | Plan::WriteReferenced(write, _) => {
+                    let view = write.view().map(|view| &*view.name);
+                    write.assumed().names().chain(view).map(quote).collect()
+                }
+            },
+        )
     }
 
     /// Runs a write, a locking read or a savepoint command. Outside a transaction, it is committed
@@ -378,9 +405,8 @@ async fn run_statement(
     }
 }
 
-/// Plans a client's statement. The catalog is read on one of the agent's own connections, so that
-/// the client needs no privilege for it, and its session does not change. A text with its values
-/// in it seldom comes again, so only the plans of prepared statements are cached.
+/// Plans a client's statement. A text with its values in it seldom comes again, so only the plans of
+/// prepared statements are cached.
 pub(super) async fn plan(
     pool: &AtPool,
     sql: &str,
@@ -392,29 +418,41 @@ pub(super) async fn plan(
     {
         return Ok(plan);
     }
+    with_catalog(pool, sql, move |planner, sql, connection| {
+        Box::pin(async move {
+            match is_prepared {
+                true => planner.plan(&sql, connection).await,
+                false => Ok(planner.plan_once(&sql, connection).await?.0),
+            }
+        })
+    })
+    .await
+}
+
+/// Analyzes a client's text. The catalog is read on one of the agent's own connections, so that the
+/// client needs no privilege for it, and its session does not change.
+async fn with_catalog<T: Send + 'static>(
+    pool: &AtPool,
+    sql: &str,
+    analyze: impl Fn(Arc<Planner>, Arc<str>, &mut MySqlConnection) -> BoxFuture<'_, Result<T, Error>>
+    + Send
+    + Sync
+    + 'static,
+) -> Result<T, sqlx::Error> {
     let (pool, sql) = (pool.clone(), Arc::<str>::from(sql));
     let is_long = sql.len() >= LONG_TEXT_BYTES;
     let planning = async move {
         let mut own = pool.acquire_connection().await?;
-        let plan = own.first(pool.sqlx_pool(), |connection, _| {
-            let (planner, sql) = (Arc::clone(pool.planner()), Arc::clone(&sql));
-            Box::pin(async move {
-                Ok(match is_prepared {
-                    true => planner.plan(&sql, connection).await?,
-                    false => planner.plan_once(&sql, connection).await?.0,
-                })
-            })
+        let result = own.first(pool.sqlx_pool(), |connection, _| {
+            let analysis = analyze(Arc::clone(pool.planner()), Arc::clone(&sql), connection);
+            Box::pin(async move { Ok(analysis.await?) })
         });
-        let plan = plan.await;
-        if plan
-            .as_ref()
-            .err()
-            .is_none_or(|e| Error::from_sqlx(e).is_some())
-            && !own.is_closed()
-        {
+        let result = result.await;
+        let error = result.as_ref().err();
+        if error.is_none_or(|e| Error::from_sqlx(e).is_some()) && !own.is_closed() {
             own.clean();
         }
-        plan
+        result
     };
     if !is_long {
         return planning.await;

@@ -3,10 +3,12 @@
 
 use std::sync::Arc;
 
+use sqlx::MySqlConnection;
+
 use super::{
     AtConnection, Statement, Step,
     codes::{self, error_number},
-    failure::{is_statement_level_error, was_interrupted},
+    failure::{is_caused_by_values, is_statement_level_error},
     images,
     locking::{LockingPlan, lock_columns},
     plan::{Plan, WritePlan},
@@ -187,7 +189,8 @@ impl AtConnection {
             branch,
             progress,
         );
-        watch.over(writing).await
+        // Unboxed, it would take a quarter of a thread's stack in a debug build.
+        watch.over(Box::pin(writing)).await
     }
 
     /// The row locks of each row that a statement names by its key values, whether or not the row
@@ -198,37 +201,49 @@ impl AtConnection {
         query: &NamedImages,
         table: &Table,
     ) -> Result<Vec<LockKeys>, sqlx::Error> {
-        let mut named = Vec::new();
-        let arguments = statement.arguments();
-        if sqlx::Arguments::len(&arguments) != query.parameters {
-            return Ok(named);
-        }
-        let naming = statement.with_text(query.sql.clone(), arguments);
         let watch = self.watch();
-        let run = naming.run(self.pooled.get(), false, |row| {
-            let mut keys = LockKeys::default();
-            let mut add = |columns: &[usize], first: usize| {
-                let mut values = vec![None; table.columns.len()];
-                for (index, &position) in columns.iter().enumerate() {
-                    values[position] = images::value(row, first + index)?;
-                }
-                keys.merge(named_keys(table, &RowImage { values }));
-                Ok::<_, sqlx::Error>(())
-            };
-            add(&query.shown, 0)?;
-            add(&query.found, query.shown.len())?;
-            named.push(keys);
-            Ok(())
-        });
-        match watch.over(run).await {
-            Ok(_) => Ok(named),
-            // The statement's values do not fit the columns, so they name no row.
-            Err(error) if is_statement_level_error(&error) && !was_interrupted(&error) => {
-                tracing::debug!(%error, query = query.sql, "cannot determine the rows that a statement names");
-                Ok(Vec::new())
+        watch
+            .over(read_named(self.pooled.get(), statement, query, table))
+            .await
+    }
+}
+
+/// Runs the query for the rows that a statement names. Returns no rows if that is impossible.
+pub(super) async fn read_named(
+    connection: &mut MySqlConnection,
+    statement: &Statement,
+    query: &NamedImages,
+    table: &Table,
+) -> Result<Vec<LockKeys>, sqlx::Error> {
+    let mut named = Vec::new();
+    let arguments = statement.arguments();
+    if sqlx::Arguments::len(&arguments) != query.parameters {
+        return Ok(named);
+    }
+    let naming = statement.with_text(query.sql.clone(), arguments);
+    let run = naming.run(connection, false, |row| {
+        let mut keys = LockKeys::default();
+        let mut add = |columns: &[usize], first: usize| {
+            let mut values = vec![None; table.columns.len()];
+            for (index, &position) in columns.iter().enumerate() {
+                values[position] = images::value(row, first + index)?;
             }
-            Err(error) => Err(error),
+            keys.merge(named_keys(table, &RowImage { values }));
+            Ok::<_, sqlx::Error>(())
+        };
+        add(&query.shown, 0)?;
+        add(&query.found, query.shown.len())?;
+        named.push(keys);
+        Ok(())
+    });
+    match run.await {
+        Ok(_) => Ok(named),
+        // The statement's values do not fit the columns, so they name no row.
+        Err(error) if is_caused_by_values(&error) => {
+            tracing::debug!(%error, query = query.sql, "cannot determine the rows that a statement names");
+            Ok(Vec::new())
         }
+        Err(error) => Err(error),
     }
 }
 

@@ -4,6 +4,7 @@
 //! Everything here is idempotent and may run in two processes concurrently. The lock on the undo
 //! row lets one of them proceed, and the other then sees the result.
 
+mod added;
 mod apply;
 mod batch;
 mod references;
@@ -170,6 +171,7 @@ pub(crate) async fn roll_back(
         },
         Err(error) => Err(error),
     };
+    pool.undos().expire_count();
     if result.is_ok() {
         pooled.clean();
     } else {

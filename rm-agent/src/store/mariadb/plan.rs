@@ -3,6 +3,7 @@
 
 mod checks;
 mod joins;
+mod outline;
 mod reads;
 mod tables;
 mod views;
@@ -18,8 +19,9 @@ use parking_lot::Mutex;
 use sqlx::{MySqlConnection, MySqlPool};
 
 use super::{
-    catalog::{TableInfo, references::References},
+    catalog::{TableInfo, objects::Objects, references::References},
     change::ChangePlan,
+    definitions::Assumed,
     images,
     insert::InsertPlan,
     locking::LockingPlan,
@@ -48,7 +50,8 @@ use crate::{
     },
 };
 
-use checks::{check_obstacle, check_reached, check_write, deletes, update_of};
+pub(super) use checks::deletes;
+use checks::{check_obstacle, check_reached, check_write, update_of};
 
 /// How a statement is run.
 #[derive(Debug)]
@@ -67,11 +70,25 @@ pub(in crate::store) enum Plan {
 /// The plan for a write and the capture of its row images.
 #[derive(Debug)]
 pub(in crate::store) enum WritePlan {
-    Change(ChangePlan),
-    Insert(InsertPlan),
+    Change(Box<ChangePlan>),
+    Insert(Box<InsertPlan>),
 }
 
 impl WritePlan {
+    pub(super) fn table(&self) -> &Table {
+        match self {
+            Self::Change(plan) => &plan.table,
+            Self::Insert(plan) => &plan.table,
+        }
+    }
+
+    pub(super) fn assumed(&self) -> &Assumed {
+        match self {
+            Self::Change(plan) => &plan.assumed,
+            Self::Insert(plan) => &plan.assumed,
+        }
+    }
+
     /// The view through which the statement writes.
     pub(super) fn view(&self) -> Option<&SimpleView> {
         match self {
@@ -90,9 +107,12 @@ pub(super) struct Planner {
     /// The views that statements write or lock.
     views: MetadataCache<TableName, Arc<SimpleView>>,
     /// The names that are known to be safe to use: tables, and views and functions that cannot write.
-    harmless: MetadataCache<reads::Used, ()>,
+    /// The value says whether the name is a view.
+    harmless: MetadataCache<reads::Used, bool>,
     /// Foreign keys, by the schema that they reference.
     references: MetadataCache<String, Arc<References>>,
+    /// All tables, views, triggers and routines, for ordinary statements.
+    objects: MetadataCache<(), Arc<Objects>>,
     /// The pool on which `tables`, `harmless` and `references` are renewed in the background.
     background: Option<MySqlPool>,
     renewal: Renewal,
@@ -111,6 +131,9 @@ struct Age {
     began: Instant,
     /// When the oldest metadata that the plan relies on was read.
     oldest: Instant,
+    /// Tables are read again, even if they are cached.
+    distrusts_cache: bool,
+    assumed: Assumed,
 }
 
 impl Age {
@@ -119,6 +142,8 @@ impl Age {
         Self {
             began,
             oldest: began,
+            distrusts_cache: false,
+            assumed: Assumed::default(),
         }
     }
 
@@ -149,6 +174,7 @@ impl Planner {
             views: MetadataCache::new(limits::MAX_REMEMBERED_TABLES),
             harmless: MetadataCache::new(limits::MAX_REMEMBERED_TABLES),
             references: MetadataCache::new(limits::MAX_REMEMBERED_TABLES),
+            objects: MetadataCache::new(1),
             guarded: Mutex::default(),
             numbers: Mutex::default(),
             server: OnceLock::new(),
@@ -212,20 +238,47 @@ impl Planner {
     ) -> Result<(Arc<Plan>, Instant), Error> {
         self.renewal.start(self);
         let mut age = Age::now();
+        let mut plan = Box::pin(self.analyze(sql, connection, &mut age)).await;
+        // The statement may be written for a definition that is newer than the cached one.
+        if matches!(plan, Err(Error::Statement { .. } | Error::Table { .. }))
+            && age.oldest < age.began
+        {
+            age = Age {
+                distrusts_cache: true,
+                ..Age::now()
+            };
+            plan = Box::pin(self.analyze(sql, connection, &mut age)).await;
+        }
+        let mut plan = plan?;
+        if let Plan::Write(write) | Plan::WriteReferenced(write, _) = &mut plan {
+            match write {
+                WritePlan::Change(change) => change.assumed = age.assumed,
+                WritePlan::Insert(insert) => insert.assumed = age.assumed,
+            }
+        }
+        Ok((Arc::new(plan), age.oldest))
+    }
+
+    async fn analyze(
+        &self,
+        sql: &str,
+        connection: &mut MySqlConnection,
+        age: &mut Age,
+    ) -> Result<Plan, Error> {
         let mut sql = Cow::from(sql);
         let plan = loop {
             match analysis::analyse(&sql).map_err(|found| refuse(found.part, found.advice))? {
                 Analysis::Read(mut uses) => {
                     // Only a plain read runs exactly once, and as it was written.
                     uses.functions.retain(|call| !call.is_for_named_locks());
-                    self.check_uses(&uses, connection, &mut age).await?;
+                    self.check_uses(&uses, connection, age).await?;
                     break Plan::Read;
                 }
                 Analysis::Locking(read) => {
-                    self.check_uses(&read.uses, connection, &mut age).await?;
+                    self.check_uses(&read.uses, connection, age).await?;
                     let (mut tables, mut has_view) = (Vec::new(), false);
                     for locked in &read.tables {
-                        let (info, view) = self.target(&locked.table, connection, &mut age).await?;
+                        let (info, view) = self.target(&locked.table, connection, age).await?;
                         check_obstacle(&info)?;
                         has_view |= view.is_some();
                         tables.push(Arc::clone(&info.table));
@@ -233,18 +286,14 @@ impl Planner {
                     break Plan::Locking(LockingPlan::new(&sql, &read, tables, has_view));
                 }
                 Analysis::Write(write) => {
-                    self.check_uses(&write.uses, connection, &mut age).await?;
-                    break self.plan_write(&sql, write, connection, &mut age).await?;
+                    break self.plan_write(&sql, write, connection, age).await?;
                 }
                 Analysis::Unqualified(update) => {
-                    sql = self
-                        .qualify(&sql, &update, connection, &mut age)
-                        .await?
-                        .into();
+                    sql = self.qualify(&sql, &update, connection, age).await?.into();
                 }
             }
         };
-        Ok((Arc::new(plan), age.oldest))
+        Ok(plan)
     }
 
     async fn plan_write(
@@ -254,13 +303,15 @@ impl Planner {
         connection: &mut MySqlConnection,
         age: &mut Age,
     ) -> Result<Plan, Error> {
+        let has_view = self.check_uses(&write.uses, connection, age).await?;
         let (info, view) = self.target(&write.table, connection, age).await?;
         if let Some(view) = &view {
             view.translate(&mut write, &info.table)?;
         }
-        let (write, info) = (&*write, &*info);
+        let (write, info) = (&*write, &info);
         check_write(&self.allowed, write, info)?;
         let table = &info.table;
+        age.assumed.deletes = deletes(write);
         let deleted = if deletes(write) {
             self.cascade(table, &Effect::Delete, connection, age)
                 .await?
@@ -277,9 +328,11 @@ impl Planner {
         }
         let plan = match &write.insert {
             Some(parts) => {
-                WritePlan::Insert(InsertPlan::new(sql, write, parts, info, view, deleted)?)
+                WritePlan::Insert(InsertPlan::new(sql, write, parts, info, view, deleted)?.into())
             }
-            None => WritePlan::Change(ChangePlan::new(sql, write, table, view, deleted)?),
+            None => WritePlan::Change(
+                ChangePlan::new(sql, write, info, view, deleted, has_view)?.into(),
+            ),
         };
         let Some(effect) = update_of(write, table) else {
             return Ok(Plan::Write(plan));

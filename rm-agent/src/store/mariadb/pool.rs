@@ -1,11 +1,13 @@
 //! The MariaDB-specific state of a connection pool.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::AtomicBool};
 
 use sqlx::{Either, MySql, MySqlPool};
 
 use super::{
     AtPool, Statement,
+    definitions::Definitions,
+    ordinary::records::OpenRecords,
     plan::{Plan, Planner},
     quotes,
     undone::Undos,
@@ -25,6 +27,9 @@ pub(in crate::store) struct MariaDbPoolState {
     xa: XaState<MySql>,
     parked: Parked,
     undos: Undos,
+    open_records: OpenRecords,
+    definitions: Definitions,
+    pub(super) has_checked_privileges: AtomicBool,
 }
 
 impl MariaDbPoolState {
@@ -33,6 +38,7 @@ impl MariaDbPoolState {
         planner: Arc<Planner>,
         phase_two: MySqlPool,
         undos: Undos,
+        definitions: Definitions,
     ) -> Self {
         Self {
             database,
@@ -41,6 +47,9 @@ impl MariaDbPoolState {
             xa: XaState::default(),
             parked: Parked::default(),
             undos,
+            definitions,
+            has_checked_privileges: AtomicBool::new(false),
+            open_records: OpenRecords::default(),
         }
     }
 }
@@ -70,6 +79,14 @@ impl AtPool {
 
     pub(super) fn undos(&self) -> &Undos {
         &self.own().undos
+    }
+
+    pub(super) fn definitions(&self) -> &Definitions {
+        &self.own().definitions
+    }
+
+    pub(super) fn open_records(&self) -> &OpenRecords {
+        &self.own().open_records
     }
 
     pub(super) async fn run_direct(

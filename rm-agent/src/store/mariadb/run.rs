@@ -4,9 +4,13 @@ use std::collections::BTreeMap;
 
 use sqlx::{MySqlConnection, mysql::MySqlArguments};
 
-use super::{AtPool, Branch, Statement, Step, images, keys::RowKeys, plan::WritePlan};
+use super::{
+    AtPool, Branch, Statement, Step, codes, error_number, failure::is_caused_by_values, images,
+    keys::RowKeys, plan::WritePlan,
+};
 use crate::{
     at::{
+        codec::UndoRecord,
         image::{RowImage, Value},
         table::Table,
     },
@@ -56,12 +60,10 @@ pub(super) async fn write(
     branch: &mut Branch,
     progress: &mut Progress,
 ) -> Result<Vec<Step>, sqlx::Error> {
+    pool.open_records().note_write(&plan.table().name);
     let mark = branch.changes.mark();
     let mut done = match plan {
-        WritePlan::Change(plan) => {
-            let changes = &mut branch.changes;
-            plan.run(connection, statement, changes, progress).await
-        }
+        WritePlan::Change(plan) => plan.run(connection, statement, branch, progress).await,
         WritePlan::Insert(plan) => plan.run(connection, statement, branch, progress).await,
     };
     // A redefined view also explains rows that were not found after the write.
@@ -73,7 +75,28 @@ pub(super) async fn write(
         branch.changes.roll_back_to_mark(mark);
     }
     branch.changes.release(1);
+    if progress.wrote {
+        branch.own.assumed.extend(plan.assumed());
+    }
+    if done.as_ref().is_err_and(may_be_from_old_definition) {
+        Box::pin(pool.check_definitions(plan.assumed(), &UndoRecord::default())).await?;
+    }
     done
+}
+
+/// Whether the agent's own queries may have caused an error, because they do not fit the table.
+fn may_be_from_old_definition(error: &sqlx::Error) -> bool {
+    match error_number(error) {
+        Some(codes::DUP_ENTRY) => false,
+        Some(_) => is_caused_by_values(error),
+        None => {
+            matches!(error, sqlx::Error::Encode(_))
+                || matches!(
+                    Error::from_sqlx(error),
+                    Some(Error::Row { .. } | Error::RowsMoved { .. })
+                )
+        }
+    }
 }
 
 /// The values of a row's key.

@@ -6,13 +6,14 @@ use std::sync::Arc;
 
 use sqlx::{MySqlPool, mysql::MySqlConnectOptions};
 
-use super::{AtPool, plan::Planner, session::NEUTRAL_SETTINGS, start_check};
+use super::{AtPool, plan::Planner, privileges, session::NEUTRAL_SETTINGS, start_check};
 use crate::{
     error::Error,
-    schema::{OtherRole, TableSupport},
+    schema::{OtherRole, Refusal, TableSupport},
     store::{
         planning::{allowed::Allowed, samples::Samples},
         pool::{tls, url},
+        tables::own_tables,
     },
 };
 
@@ -96,6 +97,7 @@ async fn plan_samples(
     planner: &Arc<Planner>,
 ) -> Result<Vec<TableSupport>, Error> {
     let tables = Samples::read(pool, COLUMNS).await?;
+    let missing = privileges::missing(pool).await?;
     let mut connection = pool
         .acquire()
         .await
@@ -108,7 +110,50 @@ async fn plan_samples(
         }
         all.push(samples.judge(planned)?);
     }
+    for (table, missing) in missing
+        .iter()
+        .filter(|(table, _)| !own_tables::is_own(table))
+    {
+        refuse_without_privileges(&mut all, table, missing);
+    }
     Ok(all)
+}
+
+/// Refuses the writes to a table whose undo needs one of the `missing` privileges.
+fn refuse_without_privileges(all: &mut Vec<TableSupport>, table: &str, missing: &[&str]) {
+    let place = all.partition_point(|support| *support.table < *table);
+    // There are no samples for a table whose columns are all hidden from the user.
+    if all.get(place).is_none_or(|support| support.table != table) {
+        let (table, insert, update, delete) = (table.to_owned(), None, None, None);
+        all.insert(
+            place,
+            TableSupport {
+                table,
+                insert,
+                update,
+                delete,
+            },
+        );
+    }
+    let (
+        TableSupport {
+            insert,
+            update,
+            delete,
+            ..
+        },
+        list,
+    ) = (&mut all[place], missing.join(", "));
+    for (write, undo) in [(insert, "DELETE"), (update, "UPDATE"), (delete, "INSERT")] {
+        if missing.contains(&undo) || missing.contains(&"SELECT") {
+            write.get_or_insert_with(|| Refusal {
+                reason: format!(
+                    "the database user lacks {list} on it, so a rollback would be stuck"
+                ),
+                advice: format!("run GRANT {list} ON <database>.* TO <user>"),
+            });
+        }
+    }
 }
 
 /// The query that lists the writable columns of each table, for [`Samples::read`].

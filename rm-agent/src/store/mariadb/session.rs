@@ -40,6 +40,8 @@ pub(in crate::store) struct Session {
     pub(super) increment: u64,
     /// Double quotes enclose names.
     pub(super) has_ansi_quotes: bool,
+    /// The session's isolation level is READ COMMITTED. A single transaction can have another.
+    pub(super) reads_committed: bool,
 }
 
 impl Session {
@@ -249,6 +251,7 @@ pub(super) fn read(row: &MySqlRow, database: &str) -> Result<Session, Error> {
         began: format!("'{}'", value(5)?).into(),
         backend: value(8)?.parse().ok(),
         increment: value(6)?.parse().unwrap_or(1),
+        reads_committed: isolation.eq_ignore_ascii_case("READ-COMMITTED"),
         has_ansi_quotes: modes.contains("ANSI_QUOTES"),
     })
 }
@@ -292,6 +295,7 @@ pub(super) fn read_xa(row: &MySqlRow) -> Result<Session, Error> {
         began: format!("'{}'", value(2)?).into(),
         backend: value(3)?.parse().ok(),
         increment: 1,
+        reads_committed: false,
         has_ansi_quotes: modes.contains("ANSI_QUOTES"),
     })
 }

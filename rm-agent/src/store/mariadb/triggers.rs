@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// A trigger of the application.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub(super) struct Trigger {
     pub(super) name: String,
     events: Events,

@@ -5,10 +5,11 @@
 //! in the order of their numbers, and the counter's value is a snapshot: a later read sees all undos up
 //! to it. The branch holds its rows' locks when it looks for higher numbers, so no undo can slip past.
 
-use std::{collections::HashSet, sync::Arc};
+use std::{collections::HashSet, sync::Arc, time::Instant};
 
 use accede_proto::Xid;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use sqlx::{MySql, MySqlConnection, MySqlPool, Row as _, SqlStr, mysql::MySqlRow};
 
 use super::{
@@ -22,7 +23,9 @@ use crate::{
         mysql::{insert::OnConflict, statement::Write},
         statement::WriteKind,
     },
+    clock,
     error::Error,
+    limits,
     registrar::RowLocks,
     store::{
         dialect::Driver as _,
@@ -42,6 +45,8 @@ pub(super) struct Undos {
     /// lack the privileges. Those of phase two may all be waiting for the branch that asks.
     connections: Arc<ConnectionCache<MySql>>,
     migration: OptionalPart,
+    /// A past value of the counter, and until when it is reused.
+    recent: Mutex<(i64, Instant)>,
 }
 
 impl Undos {
@@ -49,6 +54,7 @@ impl Undos {
         Self {
             connections: ConnectionCache::private(pool, true),
             migration: OptionalPart::new(NO_UNDO_TRACKING),
+            recent: Mutex::new((0, clock::now())),
         }
     }
 
@@ -65,7 +71,7 @@ impl Undos {
         Ok(found)
     }
 
-    async fn query(&self, sql: &str) -> Result<Vec<MySqlRow>, sqlx::Error> {
+    pub(super) async fn query(&self, sql: &str) -> Result<Vec<MySqlRow>, sqlx::Error> {
         self.read(|connection| Box::pin(answered(MySql::fetch_rows(connection, sql.to_owned()))))
             .await
     }
@@ -100,13 +106,30 @@ impl Undos {
     /// The undos that every later read sees; `None` without migration 0008.
     async fn snapshot(&self) -> Result<Option<Snapshot>, Error> {
         let count = self.count().await;
-        let Some(undos) = count.map_err(Error::database("counting the undos"))? else {
-            return Ok(None);
+        Ok(count
+            .map_err(Error::database("counting the undos"))?
+            .map(snapshot_after))
+    }
+
+    /// A number of undos that every later read sees, and seldom fewer than there are.
+    pub(super) async fn recent_count(&self) -> i64 {
+        let ((known, until), now) = (*self.recent.lock(), clock::now());
+        if now < until {
+            return known;
+        }
+        // Traffic without an XID must not depend on the agent's own connections.
+        let counted = tokio::time::timeout(limits::CONNECT_PROBE, self.count()).await;
+        let recent = match counted {
+            Ok(Ok(Some(count))) => (count, now + limits::UNDO_COUNT_KEPT),
+            _ => (known, now + limits::DATABASE_SILENCE),
         };
-        Ok(Some(Snapshot {
-            unassigned: undos + 1,
-            running: Vec::new(),
-        }))
+        *self.recent.lock() = recent;
+        recent.0
+    }
+
+    /// Follows an undo, or a sign of one.
+    pub(super) fn expire_count(&self) {
+        self.recent.lock().1 = clock::now();
     }
 
     async fn count(&self) -> Result<Option<i64>, sqlx::Error> {
@@ -124,14 +147,21 @@ impl Undos {
              WHERE undone_by >= {} AND row_keys IS NOT NULL",
             snapshot.unassigned
         );
-        let keys: HashSet<[u8; 8]> = keys.into_iter().map(i64::to_be_bytes).collect();
+        let keys: HashSet<i64> = keys.into_iter().collect();
         for row in self.query(&query).await? {
-            let mut undone = row.try_get::<&[u8], _>(1)?.chunks_exact(8);
-            if undone.any(|key| key.first_chunk().is_some_and(|key| keys.contains(key))) {
+            if hashes(row.try_get(1)?).any(|key| keys.contains(&key)) {
                 return Ok(Xid::from_u64(row.try_get::<i64, _>(0)?.cast_unsigned()));
             }
         }
         Ok(None)
+    }
+}
+
+/// The snapshot that sees this many undos.
+pub(super) fn snapshot_after(undos: i64) -> Snapshot {
+    Snapshot {
+        unassigned: undos + 1,
+        running: Vec::new(),
     }
 }
 
@@ -241,6 +271,7 @@ impl Branch {
         for (snapshot, keys) in pool.first_reads().checks(self.xid, &mut self.basis, locks) {
             let undone = pool.undos().after(&snapshot, keys).await;
             if let Some(undone) = undone.map_err(Error::database("checking for undone rows"))? {
+                pool.undos().expire_count();
                 return Err(self.basis.stale_read(undone));
             }
         }
@@ -253,4 +284,13 @@ pub(super) fn row_keys(locks: &RowLocks) -> Vec<u8> {
     let escrow = locks.escrow.iter().map(|lock| &lock.key);
     let keys = locks.exclusive.iter().chain(escrow);
     keys.flat_map(|key| hash(key).to_be_bytes()).collect()
+}
+
+/// Reads a value of `undo_log.row_keys`.
+pub(super) fn hashes(row_keys: &[u8]) -> impl Iterator<Item = i64> {
+    row_keys
+        .as_chunks()
+        .0
+        .iter()
+        .map(|key| i64::from_be_bytes(*key))
 }

@@ -3,21 +3,20 @@
 //! The user's statement still names the view, so that its condition, its CHECK OPTION and its
 //! privileges apply. The view shows the primary key, by which the images are read from the table.
 
-use std::sync::Arc;
-
-use sqlx::MySqlConnection;
-
 use super::{
     AtPool,
     catalog::{TableInfo, views},
     plan::refuse,
-    run::{key, read_by_key, row_error},
 };
 use crate::{
     at::{
         escrow::Deltas,
-        image::RowImage,
-        mysql::{insert::OnConflict, quote, statement::Write, view::Projection},
+        mysql::{
+            insert::OnConflict,
+            quote,
+            statement::Write,
+            view::{self, Projection},
+        },
         statement::TableName,
         table::{Table, is_same_column},
     },
@@ -108,6 +107,9 @@ impl SimpleView {
         }
         // The view's own condition may depend on an escrow column's undecided value.
         write.deltas = Deltas::default();
+        // It may also read other rows, in a stored function.
+        let calls = view::uses(&self.definition).unwrap_or_default().functions;
+        write.search.reads_others |= calls.iter().any(|call| !call.is_built_in());
         for name in &mut write.assigned {
             let shown = in_table(name);
             let mut key = table.key.iter().map(|&position| &table.columns[position]);
@@ -117,18 +119,6 @@ impl SimpleView {
             *name = shown;
         }
         Ok(())
-    }
-
-    /// The view as a table that has only the primary key's columns.
-    pub(super) fn keys(&self, table: &Table) -> Arc<Table> {
-        let columns = table.key.iter().map(|&p| table.columns[p].clone());
-        Arc::new(Table {
-            schema: self.schema.as_str().into(),
-            name: self.name.as_str().into(),
-            columns: columns.collect(),
-            key: (0..table.key.len()).collect(),
-            ..Table::default()
-        })
     }
 
     /// Fails if the view was redefined since the plan was made, so that the statement may have written
@@ -148,24 +138,4 @@ impl SimpleView {
             .into()),
         }
     }
-}
-
-/// Reads the whole rows for images of [`SimpleView::keys`], in the same order.
-pub(super) async fn whole_rows(
-    connection: &mut MySqlConnection,
-    table: &Table,
-    keys: Vec<RowImage>,
-) -> Result<Vec<RowImage>, sqlx::Error> {
-    let widen = |keys: RowImage| {
-        let mut values = vec![None; table.columns.len()];
-        for (&position, value) in table.key.iter().zip(keys.values) {
-            values[position] = value;
-        }
-        RowImage { values }
-    };
-    let rows: Vec<RowImage> = keys.into_iter().map(widen).collect();
-    let mut found = read_by_key(connection, table, &rows).await?;
-    let whole = rows.iter().map(|row| found.remove(&key(table, row)));
-    let whole: Option<Vec<RowImage>> = whole.collect();
-    whole.ok_or_else(|| row_error(table, "its view shows a row that it does not have"))
 }

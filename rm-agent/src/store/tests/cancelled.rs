@@ -146,7 +146,11 @@ pub(super) async fn a_commit_dropped_while_it_registers_is_withdrawn<DB: TestDat
 
 pub(super) async fn branch_is_doomed_if_its_commit_response_is_lost<DB: Server>() {
     let f = Fixture::<DB>::new(STOCK).await;
-    let (url, trips) = proxy::start(&f.url).await;
+    let (mut url, trips) = proxy::start(&f.url).await;
+    if DB::ON == super::On::MariaDb {
+        url += "?ssl-mode=disabled";
+        trips.spare_readers();
+    }
     let pool = f.another(&url, |builder| builder);
     let mut tx = pool.begin_in(xid(1)).await.expect("begins");
     run(

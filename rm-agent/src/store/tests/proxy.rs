@@ -18,12 +18,19 @@ pub(in crate::store) struct RoundTrips {
     drops_responses: AtomicBool,
     final_response: Mutex<Option<Vec<u8>>>,
     stays_open: AtomicBool,
+    spares_readers: AtomicBool,
 }
 
 impl RoundTrips {
     /// Returns the number of round trips since the last call.
     pub(in crate::store) fn take(&self) -> usize {
         self.count.swap(0, Ordering::SeqCst)
+    }
+
+    /// Keeps the faults for connections that have sent an UPDATE, without TLS. On MariaDB, a commit
+    /// first reads the catalog on another one.
+    pub(in crate::store) fn spare_readers(&self) {
+        self.spares_readers.store(true, Ordering::SeqCst);
     }
 
     /// While enabled, the proxy closes a connection instead of forwarding the server's response.
@@ -44,7 +51,10 @@ impl RoundTrips {
     }
 
     /// The final bytes to send to the client instead of the server's response, if a fault is set.
-    fn final_response(&self, in_background: bool) -> Option<Vec<u8>> {
+    fn final_response(&self, in_background: bool, has_written: bool) -> Option<Vec<u8>> {
+        if !has_written && self.spares_readers.load(Ordering::SeqCst) {
+            return None;
+        }
         let loses = self.drops_responses.load(Ordering::SeqCst);
         let scripted = self.final_response.lock().take_if(|_| !in_background);
         scripted.or(loses.then(Vec::new))
@@ -70,8 +80,14 @@ pub(in crate::store) async fn start(url: &str) -> (String, Arc<RoundTrips>) {
             let trips = Arc::clone(&counted);
             let in_background = Arc::new(AtomicBool::new(false));
             let noted = Arc::clone(&in_background);
+            let has_written = Arc::new(AtomicBool::new(false));
+            let writes = Arc::clone(&has_written);
             let to_server = pump(client_read, server_write, move |request| {
                 noted.store(is_background(request), Ordering::SeqCst);
+                writes.fetch_or(
+                    request.windows(7).any(|text| text == b"UPDATE "),
+                    Ordering::SeqCst,
+                );
                 if spoke.swap(false, Ordering::SeqCst) {
                     trips.count.fetch_add(1, Ordering::SeqCst);
                 }
@@ -82,7 +98,10 @@ pub(in crate::store) async fn start(url: &str) -> (String, Arc<RoundTrips>) {
             tokio::spawn(async move {
                 let to_client = pump(server_read, client_write, |_| {
                     server_spoke.store(true, Ordering::SeqCst);
-                    trips.final_response(in_background.load(Ordering::SeqCst))
+                    trips.final_response(
+                        in_background.load(Ordering::SeqCst),
+                        has_written.load(Ordering::SeqCst),
+                    )
                 });
                 let _open = to_client.await;
                 if trips.stays_open.swap(false, Ordering::SeqCst) {

@@ -118,11 +118,11 @@ async fn round_trips_and_statements_per_branch_are_as_expected_on_postgres() {
 #[tokio::test(flavor = "multi_thread")]
 async fn round_trips_per_branch_are_as_expected_on_mariadb() {
     // The agent locks and reads the rows before an UPDATE, and reads them after an UPDATE or an
-    // INSERT. If an UPDATE matches several rows, it also reads the warnings about the condition.
+    // INSERT.
     let expected = [
         (Work::Random, 4.0, 5.0),
         (Work::Insert1000, 4.0, 4.0),
-        (Work::Update1000, 4.0, 6.0),
+        (Work::Update1000, 4.0, 5.0),
     ];
     assert_counts(Kind::MariaDb, expected).await;
 }

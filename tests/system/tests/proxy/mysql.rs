@@ -5,6 +5,7 @@ mod client;
 mod isolation;
 mod kills;
 mod login;
+mod ordinary;
 mod relay;
 mod remnants;
 mod transactions;

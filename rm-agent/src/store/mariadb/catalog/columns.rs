@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use sqlx::MySqlConnection;
+use sqlx::{MySqlConnection, mysql::MySqlRow};
 
 use super::{query, required, text};
 use crate::at::{
@@ -17,11 +17,52 @@ pub(in crate::store::mariadb) enum Generated {
     Virtual,
 }
 
+/// What a column holds in a row that has given it no value.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::store::mariadb) enum ColumnDefault {
+    Null,
+    /// The column is NOT NULL and has no default. ALTER TABLE fills in its type's zero value.
+    Implicit,
+    Constant,
+    CurrentTime,
+    /// Any other expression, which is computed for each row.
+    Expression(String),
+}
+
+impl ColumnDefault {
+    /// Reads the default from a row of [`read`]'s query.
+    fn of(row: &MySqlRow, extra: &str) -> Result<Self, sqlx::Error> {
+        let (is_nullable, is_mariadb) = (required(row, 9)? == "YES", required(row, 10)? == "1");
+        let Some(sql) = text(row, 6)?.filter(|sql| !is_mariadb || sql != "NULL") else {
+            return Ok(if is_nullable {
+                Self::Null
+            } else {
+                Self::Implicit
+            });
+        };
+        let is_computed = match is_mariadb {
+            true => sql.contains('(') && !sql.starts_with('\''),
+            false => extra.contains("DEFAULT_GENERATED"),
+        };
+        Ok(match sql {
+            _ if !is_computed => Self::Constant,
+            _ if sql.to_ascii_uppercase().starts_with("CURRENT_TIMESTAMP") => Self::CurrentTime,
+            _ if is_mariadb => Self::Expression(sql),
+            // MySQL escapes the expression's text once more.
+            _ => Self::Expression(sql.replace(r"\'", "'").replace(r"\\", r"\")),
+        })
+    }
+
+    pub(super) fn is_computed(&self) -> bool {
+        matches!(self, Self::CurrentTime | Self::Expression(_))
+    }
+}
+
 /// A column as the catalog describes it.
 #[derive(Debug)]
 pub(in crate::store::mariadb) struct ColumnDescription {
     pub(in crate::store::mariadb) name: Arc<str>,
-    pub(super) data_type: String,
+    pub(in crate::store::mariadb) data_type: String,
     /// How the column's values are read and written; `None` for types that are not supported.
     pub(super) class: Option<Class>,
     pub(super) signature: String,
@@ -33,8 +74,7 @@ pub(in crate::store::mariadb) struct ColumnDescription {
     pub(super) auto_increment: bool,
     /// Every UPDATE of a row sets the column automatically, unless the statement assigns it.
     pub(in crate::store::mariadb) set_on_update: bool,
-    /// The column's default is computed for each row.
-    pub(super) computed_default: bool,
+    pub(in crate::store::mariadb) default: ColumnDefault,
     /// The column is the first of some index.
     pub(in crate::store::mariadb) leads_index: bool,
     /// The column is part of the primary key, or of the unique index that replaces it.
@@ -55,7 +95,7 @@ impl ColumnDescription {
             hidden: false,
             auto_increment: false,
             set_on_update: false,
-            computed_default: false,
+            default: ColumnDefault::Null,
             leads_index: false,
             in_key: false,
         }
@@ -76,7 +116,7 @@ pub(in crate::store::mariadb) async fn read(
 ) -> Result<Vec<ColumnDescription>, sqlx::Error> {
     let rows = query(
         "SELECT COLUMN_NAME, DATA_TYPE, COLUMN_TYPE, CHARACTER_SET_NAME, COLLATION_NAME,
-                EXTRA, COLUMN_DEFAULT, COLUMN_KEY, GENERATION_EXPRESSION
+                EXTRA, COLUMN_DEFAULT, COLUMN_KEY, GENERATION_EXPRESSION, IS_NULLABLE, /*M!1 OR*/ 0
          FROM information_schema.COLUMNS
          WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ? ORDER BY ORDINAL_POSITION",
     )
@@ -107,8 +147,7 @@ pub(in crate::store::mariadb) async fn read(
             hidden: extra.contains("INVISIBLE"),
             auto_increment: extra.contains("AUTO_INCREMENT"),
             set_on_update: extra.contains("ON UPDATE"),
-            computed_default: extra.contains("DEFAULT_GENERATED")
-                || text(row, 6)?.is_some_and(|default| default.contains('(')),
+            default: ColumnDefault::of(row, &extra)?,
             leads_index: !required(row, 7)?.is_empty(),
             in_key: required(row, 7)? == "PRI",
         });

@@ -3,7 +3,6 @@
 use crate::{
     at::{
         mysql::{
-            NO_LIMIT, quote_qualified,
             statement::{Clause, Write},
             types::Class,
         },
@@ -11,6 +10,7 @@ use crate::{
         table::Table,
     },
     error::Error,
+    limits,
     store::mariadb::{
         images,
         plan::{consume_parameters, refuse},
@@ -23,15 +23,55 @@ pub(super) struct Text<'a> {
     pub(super) write: &'a Write,
 }
 
+/// The query that locks and reads a statement's rows. It takes all the user's parameters.
+#[derive(Debug)]
+pub(super) struct Locking {
+    pub(super) outputs: Vec<String>,
+    /// From the tables to the order.
+    search: String,
+    limit: Option<String>,
+    /// The key columns that an UPDATE assigns, each with the output that holds its new value.
+    pub(super) new_keys: Vec<(usize, usize)>,
+}
+
+impl Locking {
+    pub(super) fn sql(&self, outputs: &[String], default_limit: &str) -> String {
+        let limit = self.limit.as_deref().unwrap_or(default_limit);
+        format!(
+            "SELECT {} FROM {} {limit} FOR UPDATE",
+            outputs.join(", "),
+            self.search
+        )
+    }
+}
+
+/// A write with a place for a condition on the keys of its rows.
+#[derive(Debug)]
+pub(super) struct Restricted {
+    before_keys: String,
+    after_keys: String,
+    /// None of the user's parameters follows that place, so the keys can be further parameters.
+    pub(super) can_bind_keys: bool,
+}
+
+impl Restricted {
+    pub(super) fn to(&self, keys: &str) -> String {
+        format!("{}{keys}{}", self.before_keys, self.after_keys)
+    }
+}
+
 impl Text<'_> {
     /// The text of a clause, with a newline so that a trailing comment cannot swallow what follows.
     fn of(&self, clause: &Clause) -> String {
         format!("{}\n", self.sql[clause.span.clone()].trim())
     }
 
-    /// Builds the query that locks and reads the rows. Also returns the key columns that get new
-    /// values, each with the output column that holds the value.
-    pub(super) fn locking(&self, table: &Table) -> Result<(String, Vec<(usize, usize)>), Error> {
+    /// A clause with its keyword, if the statement has it.
+    fn optional(&self, keyword: &str, clause: Option<&Clause>) -> Option<String> {
+        clause.map(|clause| format!(" {keyword} {}", self.of(clause)))
+    }
+
+    pub(super) fn locking(&self, table: &Table) -> Result<Locking, Error> {
         let write = self.write;
         let reference = write.joins.then_some(write.reference.as_str());
         let mut outputs = images::outputs_as(table, reference);
@@ -57,13 +97,12 @@ impl Text<'_> {
             }
             outputs.extend(skip_parameters(left));
         }
-        let (outputs, target) = (outputs.join(", "), self.of(&write.target));
-        let mut sql = format!("SELECT {outputs} FROM {target}");
+        let mut search = self.of(&write.target);
         if let Some(condition) = &write.condition {
             conditions.push(format!("({})", self.of(condition)));
         }
         if !conditions.is_empty() {
-            sql += &format!(" WHERE {}", conditions.join(" AND "));
+            search += &format!(" WHERE {}", conditions.join(" AND "));
         }
         if let Some(order) = &write.order {
             if order.parameters > 0 {
@@ -72,29 +111,95 @@ impl Text<'_> {
                     "order by columns and constants only",
                 ));
             }
-            sql += &format!(" ORDER BY {}", self.of(order));
+            search += &format!(" ORDER BY {}", self.of(order));
         }
-        sql += &match &write.limit {
-            Some(limit) => format!(" LIMIT {} FOR UPDATE", self.of(limit)),
-            None => format!(" {NO_LIMIT} FOR UPDATE"),
-        };
-        Ok((sql, new_keys))
+        Ok(Locking {
+            outputs,
+            search,
+            limit: self.optional("LIMIT", write.limit.as_ref()),
+            new_keys,
+        })
     }
 
-    /// Builds the text before and after the condition that restricts the user's statement to the
-    /// locked rows.
-    pub(super) fn restricted_to_keys(&self, table: &Table) -> (String, String) {
+    /// The user's whole statement, with the keys as a last filter. `RAND()` is always between false
+    /// and true, and hides the filter from the optimizer. The server therefore searches as it would
+    /// without the filter, and raises the same errors, also for rows that do not match.
+    pub(super) fn filtered(&self) -> Restricted {
+        let write = self.write;
+        let condition = write
+            .condition
+            .as_ref()
+            .map(|clause| format!("({}) AND ", self.of(clause)));
+        let limit = self.optional("LIMIT", write.limit.as_ref());
+        Restricted {
+            before_keys: format!(
+                "{} WHERE {}(",
+                self.of(&write.head),
+                condition.unwrap_or_default()
+            ),
+            after_keys: format!(") > RAND(){}", self.ending(limit)),
+            can_bind_keys: write
+                .limit
+                .as_ref()
+                .is_none_or(|limit| limit.parameters == 0),
+        }
+    }
+
+    /// The user's statement in a form that the server checks and plans as usual, but in which it
+    /// evaluates the condition for no row.
+    pub(super) fn without_values(&self) -> String {
+        let write = self.write;
+        let mut conditions = vec![
+            if write.limit.is_some() {
+                "TRUE"
+            } else {
+                "FALSE > RAND()"
+            }
+            .to_owned(),
+        ];
+        conditions.extend(
+            write
+                .condition
+                .iter()
+                .map(|clause| format!("({})", self.of(clause))),
+        );
+        conditions.extend(
+            write
+                .limit
+                .iter()
+                .flat_map(|limit| skip_parameters(limit.parameters)),
+        );
+        let ending = self.ending(write.limit.as_ref().map(|_| " LIMIT 0".to_owned()));
+        format!(
+            "{} WHERE {}{ending}",
+            self.of(&write.head),
+            conditions.join(" AND ")
+        )
+    }
+
+    /// The clauses after the condition.
+    fn ending(&self, limit: Option<String>) -> String {
+        let returning = self.write.returning.clone();
+        let returning = returning.map(|list| format!(" RETURNING {}", self.sql[list].trim()));
+        let order = self.optional("ORDER BY", self.write.order.as_ref());
+        [order, limit, returning].into_iter().flatten().collect()
+    }
+
+    /// The user's statement with the keys in place of its search. `name` is what it writes.
+    pub(super) fn by_keys(&self, name: &str) -> Restricted {
+        // `sql_safe_updates` would reject a write without a LIMIT if the server used no index for it.
+        let limit = format!(" LIMIT {}", limits::MAX_ROWS_PER_BRANCH);
         let write = self.write;
         if write.joins && write.kind == WriteKind::Delete {
             // The rows are already known, so the joined tables need not be read again.
             let mut conditions: Vec<String> = skip_parameters(write.parameters).collect();
             conditions.push(String::new());
-            let name = quote_qualified(&table.schema, &table.name);
             let conditions = conditions.join(" AND ");
-            return (
-                format!("DELETE FROM {name} WHERE {conditions}"),
-                String::new(),
-            );
+            return Restricted {
+                before_keys: format!("DELETE FROM {name} WHERE {conditions}"),
+                after_keys: limit,
+                can_bind_keys: true,
+            };
         }
         let mut conditions = Vec::new();
         match &write.condition {
@@ -108,23 +213,20 @@ impl Text<'_> {
             Some(condition) => conditions.extend(skip_parameters(condition.parameters)),
             None => {}
         }
-        let mut after_keys = String::new();
-        if let Some(order) = &write.order {
-            after_keys += &format!(" ORDER BY {}", self.of(order));
-        }
         if let Some(limit) = &write.limit {
             // Drop the LIMIT: the locking query has already applied it.
             conditions.extend(skip_parameters(limit.parameters));
         }
-        if let Some(returning) = &write.returning {
-            after_keys += &format!(" RETURNING {}", self.sql[returning.clone()].trim());
-        }
         conditions.push(String::new());
-        let head = self.of(&write.head);
-        (
-            format!("{head} WHERE {}", conditions.join(" AND ")),
-            after_keys,
-        )
+        Restricted {
+            before_keys: format!(
+                "{} WHERE {}",
+                self.of(&write.head),
+                conditions.join(" AND ")
+            ),
+            after_keys: self.ending((!write.joins).then_some(limit)),
+            can_bind_keys: true,
+        }
     }
 }
 

@@ -4,7 +4,10 @@ use std::{ops::Range, sync::Arc};
 
 use sqlx::{Arguments as _, MySqlConnection, mysql::MySqlQueryResult};
 
-use super::{ADD_RETURNING, Branch, Keys, add_keys, key_advice};
+use super::{
+    ADD_RETURNING, Branch, Keys, add_keys, key_advice,
+    lookup::{Lookup, Term, compared, exact_number},
+};
 use crate::{
     at::{
         image::RowImage,
@@ -21,7 +24,7 @@ use crate::{
         Statement, Step,
         catalog::TableInfo,
         keys::{self, MAX_PARAMETERS},
-        plan::{consume_parameters, read_sql, refuse},
+        plan::{read_sql, refuse},
         run::{Progress, read_images, row_error},
         server::Server,
     },
@@ -32,10 +35,9 @@ use crate::{
 pub(super) struct NamedRows {
     table: Arc<Table>,
     server: Server,
-    /// The condition that selects the rows; empty if the generated key alone identifies them.
+    /// The condition that selects the rows, which takes the user's parameters. Empty if the generated
+    /// key alone identifies them.
     condition: String,
-    /// Whether the condition that selects the new rows takes the user's parameters.
-    parameters: bool,
     /// The key expressions whose values are saved in variables, to find the new rows afterward: their
     /// positions in the SQL, and the values to save.
     kept: Vec<(Range<usize>, String)>,
@@ -110,33 +112,27 @@ impl NamedRows {
             column,
             generated: generating,
         });
-        let mut alternatives = Vec::with_capacity(rows.len());
-        let mut parameters = false;
         let mut kept = Vec::new();
-        let others: Vec<usize> = table
-            .key
-            .iter()
-            .copied()
-            .filter(|position| Some(*position) != generated)
-            .collect();
-        // The parameters that the alternatives use, and those after them that they must still skip.
-        let (mut taken, mut unused) = (0, 0);
-        if !others.is_empty() {
-            parameters = rows.iter().flatten().any(|cell| cell.parameters > 0);
-            for row in rows {
-                let own: usize = row.iter().map(|cell| cell.parameters).sum();
-                if mixed.is_some() && generates(&row) {
-                    unused += own;
-                    continue;
-                }
-                let mut terms = consume_parameters(unused);
-                let by_key = row_condition(sql, row, &others, &place, info, &mut kept)?;
-                terms.push(&by_key);
-                alternatives.push(terms.join(" AND "));
-                taken += std::mem::take(&mut unused) + own;
-            }
+        let mut others = table.key.clone();
+        others.retain(|position| Some(*position) != generated);
+        others.sort_by_key(|&position| place(position));
+        let columns = others.iter().map(|&position| &table.columns[position]);
+        let mut lookup = Lookup::new(
+            columns
+                .map(|column| (column, quote(&column.name)))
+                .collect(),
+        );
+        for row in rows {
+            let given = others
+                .iter()
+                .filter(|_| mixed.is_none() || !generates(&row));
+            let terms =
+                given.map(|&position| term(sql, row, place(position), position, info, &mut kept));
+            lookup.add(row, terms.collect::<Result<_, _>>()?);
         }
-        let mut condition = alternatives.join(" OR ");
+        let mut condition = lookup
+            .condition(write.parameters, info.server)
+            .unwrap_or_default();
         if let Some(serial) = serial.filter(|_| generated.is_none()) {
             // A given key of 0 has one generated, so a row that has it is not the statement's.
             let name = quote(&table.columns[serial].name);
@@ -144,15 +140,10 @@ impl NamedRows {
                 "({condition}) AND ({name} <> 0 OR @@session.sql_mode LIKE '%NO_AUTO_VALUE_ON_ZERO%')"
             );
         }
-        if parameters && write.parameters > taken {
-            let rest = consume_parameters(write.parameters - taken).join(" AND ");
-            condition = format!("({condition}) AND {rest}");
-        }
         Ok(Self {
             table: Arc::clone(&info.table),
             server: info.server,
             condition,
-            parameters,
             kept,
             generated,
             mixed,
@@ -162,11 +153,17 @@ impl NamedRows {
 
     /// Rewrites the INSERT to save its key expressions in variables, by which the new rows are
     /// found afterward. The text after the VALUES list may already have been rewritten.
-    pub(super) fn keep(&self, mut sql: String) -> String {
-        for (number, (span, value)) in self.kept.iter().enumerate().rev() {
-            sql.replace_range(span.clone(), &format!("({} := {value})", variable(number)));
+    pub(super) fn keep(&self, sql: &str) -> String {
+        let (mut keeping, mut copied) = (String::with_capacity(sql.len()), 0);
+        for (number, (span, value)) in self.kept.iter().enumerate() {
+            keeping += &format!(
+                "{}({} := {value})",
+                &sql[copied..span.start],
+                variable(number)
+            );
+            copied = span.end;
         }
-        sql
+        keeping + &sql[copied..]
     }
 
     /// Reads and locks the new rows. `inserted` holds the first generated key, the number of keys
@@ -210,13 +207,10 @@ impl NamedRows {
         statement: &Statement,
         (first, inserted, increment): (u64, usize, u64),
     ) -> Result<Statement, sqlx::Error> {
-        let mut arguments = if self.parameters {
-            statement.arguments()
-        } else {
-            sqlx::mysql::MySqlArguments::default()
-        };
+        let mut arguments = sqlx::mysql::MySqlArguments::default();
         let mut conditions: Vec<String> = Vec::new();
         if !self.condition.is_empty() {
+            arguments = statement.arguments();
             conditions.push(format!("({})", self.condition));
         }
         let mixed = self.mixed.filter(|_| inserted > 0);
@@ -271,7 +265,7 @@ impl ByKey {
     ) -> Result<Self, Error> {
         let rows = NamedRows::new(sql, write, parts, info, false)?;
         Ok(Self {
-            sql: rows.keep(sql.to_owned()),
+            sql: rows.keep(sql),
             rows,
         })
     }
@@ -337,74 +331,43 @@ fn is_generated(row: &[Cell], place: Option<usize>) -> bool {
     cell.is_none_or(|cell| cell.kind == CellKind::Absent)
 }
 
-/// The condition that selects one row by its key. It takes all the row's parameters, in order.
-fn row_condition(
+/// The value of a row's key column, which is at `place` in the row and at `position` in the table.
+fn term(
     sql: &str,
     row: &[Cell],
-    key: &[usize],
-    place: &impl Fn(usize) -> Option<usize>,
+    place: Option<usize>,
+    position: usize,
     info: &TableInfo,
     kept: &mut Vec<(Range<usize>, String)>,
-) -> Result<String, Error> {
-    let table = &*info.table;
-    let mut terms: Vec<String> = Vec::new();
-    for &position in key {
-        let cell = place(position).and_then(|place| row.get(place));
-        if cell.is_none_or(|cell| cell.kind == CellKind::Absent) {
-            let name = &table.columns[position].name;
-            if info.computed_defaults.contains(&position) || info.auto_increment == Some(position) {
-                return Err(refuse(
-                    format!("the database generates the value of the key column {name}"),
-                    key_advice(info.server, "supply a value in every row"),
-                ));
-            }
-            terms.push(format!("{0} = DEFAULT({0})", quote(name)));
+) -> Result<Term, Error> {
+    let column = &info.table.columns[position];
+    let name = &column.name;
+    let cell = place.and_then(|place| row.get(place));
+    let Some(cell) = cell.filter(|cell| cell.kind != CellKind::Absent) else {
+        if info.computed_defaults.contains(&position) || info.auto_increment == Some(position) {
+            return Err(refuse(
+                format!("the database generates the value of the key column {name}"),
+                key_advice(info.server, "supply a value in every row"),
+            ));
         }
+        let value = format!("DEFAULT({})", quote(name));
+        return Ok(Term { value, cell: None });
+    };
+    if cell.kind == CellKind::Other && info.server == Server::MariaDb {
+        return Err(refuse(
+            format!("the value of the key column {name} is an expression"),
+            format!("pass it as a constant or a parameter, or {ADD_RETURNING}"),
+        ));
     }
-    for (number, cell) in row.iter().enumerate() {
-        let column = key
-            .iter()
-            .find(|&&position| place(position) == Some(number));
-        let Some(column) = column.map(|&position| &table.columns[position]) else {
-            terms.extend(skipped(cell));
-            continue;
-        };
-        let (name, text) = (quote(&column.name), &sql[cell.span.clone()]);
-        match cell.kind {
-            CellKind::Absent => terms.extend(skipped(cell)),
-            CellKind::Plain => {
-                check_exact(column, info.server)?;
-                let value = match info.server {
-                    Server::MariaDb => stored_as(&column.type_name, text),
-                    Server::MySql => compared(column, text),
-                };
-                terms.push(format!("{name} = {value}"));
-            }
-            CellKind::Other if info.server == Server::MySql => {
-                check_exact(column, info.server)?;
-                terms.extend(skipped(cell));
-                let value = compared(column, &variable(kept.len()));
-                terms.push(format!("{name} = {value}"));
-                kept.push((cell.span.clone(), saved(column, text)));
-            }
-            CellKind::Other => {
-                return Err(refuse(
-                    format!(
-                        "the value of the key column {} is an expression",
-                        column.name
-                    ),
-                    format!("pass it as a constant or a parameter, or {ADD_RETURNING}"),
-                ));
-            }
-        }
+    check_exact(column, info.server)?;
+    let text = &sql[cell.span.clone()];
+    if cell.kind == CellKind::Plain {
+        let value = compared(column, text);
+        return Ok(Term { value, cell: place });
     }
-    Ok(format!("({})", terms.join(" AND ")))
-}
-
-fn skipped(cell: &Cell) -> impl Iterator<Item = String> {
-    consume_parameters(cell.parameters)
-        .into_iter()
-        .map(str::to_owned)
+    let value = compared(column, &variable(kept.len()));
+    kept.push((cell.span.clone(), saved(column, text)));
+    Ok(Term { value, cell: None })
 }
 
 /// The variable that saves a key expression's value, which may differ on each evaluation.
@@ -416,7 +379,7 @@ fn variable(number: usize) -> String {
 /// column would convert differently.
 fn saved(column: &Column, value: &str) -> String {
     match Class::from_number(column.type_oid) {
-        Some(Class::Signed | Class::Unsigned) => format!("CAST({value} AS DECIMAL(65, 30))"),
+        Some(Class::Signed | Class::Unsigned) => exact_number(value),
         Some(Class::Decimal) => compared(column, value),
         _ => value.to_owned(),
     }
@@ -438,23 +401,5 @@ fn check_exact(column: &Column, server: Server) -> Result<(), Error> {
             key_advice(server, "use XA mode"),
         )),
         Some(_) => Ok(()),
-    }
-}
-
-/// Converts a value to the form in which the column stores it, for a comparison.
-pub(super) fn compared(column: &Column, value: &str) -> String {
-    let class = Class::from_number(column.type_oid).unwrap_or(Class::Bytes);
-    match class.comparison(&column.type_name) {
-        form if form == "?" => stored_as(&column.type_name, value),
-        form => form.replacen('?', &format!("({value})"), 1),
-    }
-}
-
-/// Pads a value for a `BINARY(n)` column with zero bytes, as storing it does.
-fn stored_as(type_name: &str, value: &str) -> String {
-    if type_name.starts_with("binary(") {
-        format!("CAST(({value}) AS {type_name})")
-    } else {
-        format!("({value})")
     }
 }

@@ -121,7 +121,7 @@ impl ConflictingInsert {
             false
         };
         Ok(Self {
-            sql: rows.keep(text),
+            sql: rows.keep(&text),
             table,
             rows,
             updates,

@@ -6,7 +6,6 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use bytes::Bytes;
 use sqlx::{MySqlConnection, Row as _, mysql::MySqlRow};
 
 use super::{
@@ -307,7 +306,7 @@ pub(super) fn read_image(text: &[u8], table: &Table) -> Result<RowImage, sqlx::E
                 }
                 .into());
             }
-            digits => Some(unhex(digits).ok_or_else(malformed)?),
+            digits => Some(images::unhex(digits).ok_or_else(malformed)?),
         });
     }
     if values.len() == table.columns.len() {
@@ -315,15 +314,4 @@ pub(super) fn read_image(text: &[u8], table: &Table) -> Result<RowImage, sqlx::E
     } else {
         Err(malformed())
     }
-}
-
-fn unhex(digits: &[u8]) -> Option<Bytes> {
-    let digit = |byte: u8| char::from(byte).to_digit(16);
-    if !digits.len().is_multiple_of(2) {
-        return None;
-    }
-    digits
-        .chunks_exact(2)
-        .map(|pair| u8::try_from(digit(pair[0])? * 16 + digit(pair[1])?).ok())
-        .collect()
 }

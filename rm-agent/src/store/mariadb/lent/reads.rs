@@ -4,7 +4,10 @@ use accede_proto::Xid;
 use sqlx::{AssertSqlSafe, SqlSafeStr as _};
 
 use super::{Loan, Work};
-use crate::store::reads::Basis;
+use crate::store::{
+    mariadb::{AtPool, undone::snapshot_after},
+    reads::{Basis, Snapshot},
+};
 
 /// The reads of the client's open transaction, until its first write makes it a branch.
 #[derive(Debug, Default)]
@@ -18,7 +21,33 @@ impl EarlyReads {
     }
 }
 
+/// Precedes the first read of a transaction that may get an XID later. Returns what to pass to
+/// [`Loan::inherit_snapshot`] then.
+pub async fn count_undos(pool: &AtPool) -> i64 {
+    pool.undos().recent_count().await
+}
+
 impl Loan {
+    /// Notes that the open transaction's snapshot is older than its first read under `xid`. It sees
+    /// at least this many undos.
+    ///
+    /// # Errors
+    /// If the agent's own connection fails.
+    pub async fn inherit_snapshot(&mut self, xid: Xid, undos: i64) -> Result<(), sqlx::Error> {
+        if self.branch.is_none() && self.pool.undos().are_tracked().await? {
+            let earlier = self.reads.take(Some(xid));
+            let mut basis = earlier.unwrap_or_else(|| self.pool.first_reads().new_basis(Some(xid)));
+            let both = basis
+                .snapshot
+                .take()
+                .into_iter()
+                .chain([snapshot_after(undos)]);
+            basis.snapshot = both.reduce(Snapshot::earlier);
+            self.reads = EarlyReads(Some((xid, basis)));
+        }
+        Ok(())
+    }
+
     /// Precedes each read that the proxy relays under an XID. It sends nothing to the client's
     /// session.
     ///

@@ -3,15 +3,12 @@
 use sqlx::{MySqlConnection, Row as _};
 
 use super::super::{plan::refuse, session};
-use crate::{
-    at::{mysql::lexer::tokenize, token::Token},
-    error::Error,
-};
+use crate::error::Error;
 
 const QUERY: &str = "SELECT CAST(@@session.sql_mode AS BINARY), \
      CAST(@@session.character_set_client AS BINARY), CAST(@@session.character_set_results AS BINARY), \
      CAST(@@session.completion_type AS BINARY), CAST(DATABASE() AS BINARY), \
-     CAST(@@session.sql_safe_updates + 0 AS BINARY), CAST(@@max_allowed_packet AS BINARY) LIMIT 1";
+     CAST(@@max_allowed_packet AS BINARY) LIMIT 1";
 
 /// Room for what the agent adds to a statement.
 const ADDED_BYTES: usize = 64 << 10;
@@ -19,12 +16,11 @@ const ADDED_BYTES: usize = 64 << 10;
 #[derive(Debug, Default)]
 pub(super) struct Settings {
     pub(super) sql_mode: String,
-    has_safe_updates: bool,
     max_packet: Option<usize>,
 }
 
 impl Settings {
-    /// Refuses a statement that the server would treat differently once the agent has rewritten it.
+    /// Refuses a statement that would be too long for the server once the agent has rewritten it.
     pub(super) fn admit(&self, sql: &str) -> Result<(), Error> {
         // The server would close the connection.
         if let Some(limit) = self.max_packet
@@ -39,29 +35,8 @@ impl Settings {
                 "raise that setting, or use a prepared statement",
             ));
         }
-        // The agent adds a condition on the key, which satisfies the server.
-        if self.has_safe_updates && changes_all_rows(sql) {
-            return Err(refuse(
-                "it has neither WHERE nor LIMIT, and sql_safe_updates is on",
-                "add one of them",
-            ));
-        }
         Ok(())
     }
-}
-
-fn changes_all_rows(sql: &str) -> bool {
-    let tokens = tokenize(sql).unwrap_or_default();
-    let is_one_of = |token: &Token, words: [&str; 2]| {
-        let text = &sql[token.span.clone()];
-        token.depth == 0 && words.iter().any(|word| word.eq_ignore_ascii_case(text))
-    };
-    tokens
-        .first()
-        .is_some_and(|first| is_one_of(first, ["UPDATE", "DELETE"]))
-        && !tokens
-            .iter()
-            .any(|token| is_one_of(token, ["WHERE", "LIMIT"]))
 }
 
 /// Reads the session's settings. Fails if the agent could misread a statement.
@@ -71,11 +46,10 @@ pub(super) async fn check(
 ) -> Result<Settings, sqlx::Error> {
     let row = session::send(connection, QUERY.to_owned()).await?;
     let row = row.ok_or(sqlx::Error::RowNotFound)?;
-    let [modes, client, results, completion, database, safe, packet] =
-        std::array::from_fn(|index| {
-            let value: Option<Vec<u8>> = row.try_get_unchecked(index).ok().flatten();
-            String::from_utf8_lossy(&value.unwrap_or_default()).into_owned()
-        });
+    let [modes, client, results, completion, database, packet] = std::array::from_fn(|index| {
+        let value: Option<Vec<u8>> = row.try_get_unchecked(index).ok().flatten();
+        String::from_utf8_lossy(&value.unwrap_or_default()).into_owned()
+    });
     let is_misread = |mode: &&str| ["NO_BACKSLASH_ESCAPES", "ORACLE", "MSSQL"].contains(mode);
     let is_utf8 = |charset: &str| charset.starts_with("utf8") || charset == "ascii";
     let wrong = if let Some(mode) = modes.split(',').find(is_misread) {
@@ -98,7 +72,6 @@ pub(super) async fn check(
     } else {
         return Ok(Settings {
             sql_mode: modes,
-            has_safe_updates: safe == "1",
             max_packet: packet.parse().ok(),
         });
     };

@@ -43,6 +43,7 @@ pub(super) async fn roll_back_batch(
         pooled.close().await;
         return undone.and(Err(failure(&error)));
     }
+    pool.undos().expire_count();
     pooled.clean();
     undone
 }

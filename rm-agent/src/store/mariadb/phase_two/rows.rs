@@ -9,7 +9,7 @@ use sqlx::MySqlConnection;
 
 use super::{
     super::{catalog::columns, plan::Planner},
-    PhaseTwoError,
+    PhaseTwoError, added,
     apply::apply_all,
     failure, renamed, report,
     table::{CurrentRow, CurrentTable, OnLocked},
@@ -70,12 +70,12 @@ pub(super) async fn undo(
             .iter()
             .map(|image| table.undo.key_of(image))
             .collect();
+        let has_more = added::hold_values(connection, &table, &columns, &rows).await?;
         let mut vanished = Vec::new();
         for (row, key) in rows.into_iter().zip(keys) {
             let current = found.remove(&key);
             let now = current.as_ref().map(|found| &found.image);
-            let undo_target =
-                UndoTarget::of(&table.undo.columns, &row, now, table.has_more(), forced);
+            let undo_target = UndoTarget::of(&table.undo.columns, &row, now, has_more, forced);
             let Some(UndoTarget { target, clean }) = undo_target else {
                 vanished.extend(row.after.filter(|_| row.before.is_none() && !forced));
                 continue;

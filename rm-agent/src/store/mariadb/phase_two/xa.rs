@@ -412,22 +412,18 @@ async fn is_listed(
     pool: &AtPool,
     name: &XaName,
 ) -> Result<bool, PhaseTwoError> {
-    let listed = listed(pooled).await?;
+    let listed = listed(pooled).await.map_err(|error| failure(&error))?;
     let names = names(pool).await?;
     let is_it = |row: &Listed| row.name(names).is_some_and(|(_, found)| found == *name);
     Ok(listed.iter().any(is_it))
 }
 
 /// All prepared transactions of the server.
-async fn listed(pooled: &mut PooledConnection) -> Result<Vec<Listed>, PhaseTwoError> {
+async fn listed(pooled: &mut PooledConnection) -> Result<Vec<Listed>, sqlx::Error> {
     pooled.mark_dirty();
-    let rows = sqlx::raw_sql("XA RECOVER")
-        .fetch_all(pooled.get())
-        .await
-        .map_err(|error| failure(&error))?;
+    let rows = sqlx::raw_sql("XA RECOVER").fetch_all(pooled.get()).await?;
     pooled.clean();
-    let listed = rows.iter().map(Listed::read).collect::<Result<_, _>>();
-    listed.map_err(|error| failure(&error))
+    rows.iter().map(Listed::read).collect()
 }
 
 /// Ensures that a branch which is not prepared never will be. Returns the status of its fence row,
@@ -498,7 +494,11 @@ pub(crate) async fn prepared(
         _ => self::names(pool).await?,
     };
     let mut pooled = acquire_connection(pool).await?;
-    let listed = listed(&mut pooled).await?;
+    let listed = match listed(&mut pooled).await {
+        // MySQL's answer to a user without XA_RECOVER_ADMIN, for whom the agent prepares nothing.
+        Err(error) if error_number(&error) == Some(codes::XAER_RMERR) => Vec::new(),
+        listed => listed.map_err(|error| failure(&error))?,
+    };
     let ours: Vec<_> = listed.iter().filter_map(|row| row.name(names)).collect();
     let texts: Vec<String> = ours.iter().map(|(_, name)| name.to_string()).collect();
     let ages = pool.xa_known().ages(&texts);

@@ -98,7 +98,7 @@ pub(super) fn check_reached(
 }
 
 /// Whether the write is a DELETE or a REPLACE.
-pub(super) fn deletes(write: &Write) -> bool {
+pub(in crate::store::mariadb) fn deletes(write: &Write) -> bool {
     let conflict = write.insert.as_ref().map(|insert| &insert.conflict);
     write.kind == WriteKind::Delete || matches!(conflict, Some(OnConflict::Replace(_)))
 }

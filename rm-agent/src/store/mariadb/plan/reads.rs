@@ -43,33 +43,38 @@ pub(super) enum Used {
 type Pending = (Used, Option<String>);
 
 impl Planner {
+    /// Returns whether the statement names a view.
     pub(super) async fn check_uses(
         &self,
         uses: &Uses,
         connection: &mut MySqlConnection,
         age: &mut Age,
-    ) -> Result<(), Error> {
+    ) -> Result<bool, Error> {
         let server = self.server(connection).await?;
         let functions = uses.functions.iter().cloned().map(Used::Function);
+        let mut has_view = false;
         for used in functions.chain(uses.tables.iter().cloned().map(Used::Relation)) {
-            if let Some(((), read)) = self.harmless.get(&used) {
+            if let Some((is_view, read)) = self.harmless.get(&used) {
+                has_view |= is_view;
                 age.rely_on(read);
                 continue;
             }
             let read = clock::now();
-            self.check_used(&used, server, connection).await?;
-            self.harmless.insert(used, (), read);
+            let is_view = self.check_used(&used, server, connection).await?;
+            has_view |= is_view;
+            self.harmless.insert(used, is_view, read);
         }
-        Ok(())
+        Ok(has_view)
     }
 
-    /// Checks a view or a function, and all views and functions that it uses in turn.
+    /// Checks a view or a function, and all views and functions that it uses in turn. Returns whether
+    /// it is a view of other relations.
     pub(super) async fn check_used(
         &self,
         used: &Used,
         server: Server,
         connection: &mut MySqlConnection,
-    ) -> Result<(), Error> {
+    ) -> Result<bool, Error> {
         let mut seen = HashSet::new();
         let mut pending: Vec<Pending> = vec![(used.clone(), None)];
         while let Some((used, user)) = pending.pop() {
@@ -80,7 +85,7 @@ impl Planner {
             };
             pending.extend(inner.into_iter().filter(|next| seen.insert(next.clone())));
         }
-        Ok(())
+        Ok(matches!(used, Used::Relation(_)) && !seen.is_empty())
     }
 
     fn trusts(&self, call: &Call, server: Server) -> bool {

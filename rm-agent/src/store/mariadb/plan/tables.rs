@@ -20,9 +20,10 @@ impl Planner {
         self.views.forget();
         self.harmless.forget();
         self.references.forget();
+        self.objects.forget();
     }
 
-    /// The foreign keys that reference a schema's tables, for an undo. Keys declared in the same
+    /// The foreign keys that reference a schema's tables. Keys declared in the same
     /// schema are current. Keys from other schemas are at most
     /// [`METADATA_RECHECK`](crate::limits::METADATA_RECHECK) old.
     pub(in crate::store::mariadb) async fn references(
@@ -36,7 +37,7 @@ impl Planner {
             }
             self.forget();
         }
-        let scanned = self.scan(connection, schema, clock::now()).await?;
+        let scanned = self.scan(connection, schema, Some(clock::now())).await?;
         Ok(scanned.0)
     }
 
@@ -45,11 +46,11 @@ impl Planner {
         &self,
         connection: &mut MySqlConnection,
         schema: &str,
-        since: Instant,
+        since: Option<Instant>,
     ) -> Result<(Arc<References>, Instant), sqlx::Error> {
         // A planner without a background pool checks each table only once, so any earlier scan of
         // the foreign keys is recent enough.
-        let is_recent = |read: Instant| read >= since || self.background.is_none();
+        let is_recent = |read: Instant| Some(read) >= since || self.background.is_none();
         if let Some(known) = self
             .references
             .get(schema)
@@ -64,21 +65,46 @@ impl Planner {
         Ok((found, read))
     }
 
+    /// A table's metadata, for a caller that makes no plan.
+    pub(in crate::store::mariadb) async fn cached_table(
+        &self,
+        name: &TableName,
+        connection: &mut MySqlConnection,
+    ) -> Result<Arc<TableInfo>, Error> {
+        self.table(name, connection, &mut Age::now()).await
+    }
+
     pub(super) async fn table(
         &self,
         name: &TableName,
         connection: &mut MySqlConnection,
         age: &mut Age,
     ) -> Result<Arc<TableInfo>, Error> {
-        if let Some((info, read)) = self.tables.get(name) {
-            age.rely_on(read);
-            return Ok(info);
-        }
-        let (info, read) = self.read_table(name, connection, age.began).await?;
-        self.guard(&info);
-        self.tables.insert(name.clone(), Arc::clone(&info), read);
+        let (info, read) = match self.tables.get(name) {
+            Some(cached) if !age.distrusts_cache => cached,
+            cached => {
+                let since = cached.is_none().then_some(age.began);
+                let (info, read) = self.read_table(name, connection, since).await?;
+                self.guard(&info);
+                self.tables.insert(name.clone(), Arc::clone(&info), read);
+                (info, read)
+            }
+        };
         age.rely_on(read);
+        age.assumed.add(&info);
         Ok(info)
+    }
+
+    /// Reads a table's metadata, if it exists. Only the foreign keys to it may come from the cache.
+    pub(in crate::store::mariadb) async fn current_table(
+        &self,
+        name: &TableName,
+        connection: &mut MySqlConnection,
+    ) -> Result<Option<Arc<TableInfo>>, sqlx::Error> {
+        match self.read_table(name, connection, None).await {
+            Err(Error::Database { source, .. }) => Err(source),
+            read => Ok(read.ok().map(|(info, _)| info)),
+        }
     }
 
     /// Reads a table's metadata, and also returns the time at which its oldest part was read. The
@@ -88,7 +114,7 @@ impl Planner {
         &self,
         name: &TableName,
         connection: &mut MySqlConnection,
-        since: Instant,
+        since: Option<Instant>,
     ) -> Result<(Arc<TableInfo>, Instant), Error> {
         let failed = || Error::database("reading the catalog");
         let began = clock::now();
@@ -123,7 +149,7 @@ impl Planner {
         let mut connection = acquired.map_err(Error::database("acquiring a connection"))?;
         let server = self.server(&mut connection).await?;
         for name in self.tables.in_use() {
-            match self.read_table(&name, &mut connection, since).await {
+            match self.read_table(&name, &mut connection, Some(since)).await {
                 Ok((info, read)) if self.tables.renew(&name, Arc::clone(&info), read) => {
                     self.guard(&info);
                 }
@@ -134,8 +160,8 @@ impl Planner {
         for name in self.harmless.in_use() {
             let read = clock::now();
             match self.check_used(&name, server, &mut connection).await {
-                Ok(()) => {
-                    self.harmless.renew(&name, (), read);
+                Ok(is_view) => {
+                    self.harmless.renew(&name, is_view, read);
                 }
                 Err(error @ Error::Database { .. }) => return Err(error),
                 Err(_) => {}

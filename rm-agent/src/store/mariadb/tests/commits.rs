@@ -36,6 +36,7 @@ async fn proxy_error_during_commit_makes_outcome_unknown() {
     const SERVER_LOST: u16 = 2013;
     let g = XaFixture::<MySql>::new().await;
     let (url, trips) = proxy::start(&format!("{}?ssl-mode=disabled", g.f.url)).await;
+    trips.spare_readers();
     let pool = g.f.another(&url, |builder| builder);
     let errors = [
         SERVER_LOST,
@@ -75,6 +76,7 @@ async fn a_commit_whose_response_stops_halfway_ends_as_unknown() {
     const OK_AND_MORE_RESULTS: [u8; 11] = [7, 0, 0, 1, 0, 0, 0, 0x09, 0, 0, 0];
     let g = XaFixture::<MySql>::new().await;
     let (url, trips) = proxy::start(&format!("{}?ssl-mode=disabled", g.f.url)).await;
+    trips.spare_readers();
     let pool = g.f.another(&url, |builder| builder);
     let mut tx = pool.begin_in(xid(1)).await.expect("begin");
     run(&mut tx, TAKE).await.expect("update");

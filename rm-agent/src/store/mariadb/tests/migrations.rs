@@ -1,6 +1,7 @@
-//! Tests schema changes between a branch and its undo.
+//! Tests schema changes just before a branch, and between a branch and its undo.
 
 use super::{Fixture, UndoPolicy, suite::stuck, xid};
+use crate::limits::PIN_AFTER;
 
 const ACCOUNT: &str = "
 CREATE TABLE account (id INT PRIMARY KEY, balance INT NOT NULL); INSERT INTO account VALUES (1, 100);";
@@ -91,5 +92,62 @@ async fn a_column_is_restored_exactly_after_each_change_of_its_type() {
         fresh.branch(xid(number), &TAKE).await.expect(kind);
         f.roll_back(xid(number), 1).await.expect(kind);
         assert_eq!(f.dump("account").await, before, "{kind}");
+    }
+}
+
+#[tokio::test]
+async fn inserted_row_is_undone_unless_an_added_column_has_been_written() {
+    for kind in [
+        "INT",
+        "INT DEFAULT 1",
+        "VARCHAR(9) NOT NULL DEFAULT 'a'",
+        "VARCHAR(9) NOT NULL",
+        "DECIMAL(5, 2) NOT NULL",
+        "ENUM('a', '5') NOT NULL",
+        "VARCHAR(9) DEFAULT 'a (b)'",
+        "JSON DEFAULT (JSON_ARRAY('a'))",
+    ] {
+        let f = Fixture::new(ACCOUNT).await;
+        f.branch(xid(1), &INSERT).await.expect("commit");
+        f.branch(xid(2), &["INSERT INTO account VALUES (4, 1)"])
+            .await
+            .expect("commit");
+        f.execute(&format!(
+            "ALTER TABLE account ADD c {kind}, ADD created DATETIME DEFAULT CURRENT_TIMESTAMP;
+             UPDATE account SET c = '5' WHERE id = 4"
+        ))
+        .await;
+        f.roll_back(xid(1), 1).await.expect(kind);
+        stuck(f.roll_back(xid(2), 1).await);
+        assert_eq!(f.numbers("SELECT id FROM account").await, [1, 4]);
+    }
+}
+
+#[tokio::test]
+async fn branch_on_a_busy_table_fails_once_after_ddl_that_matters() {
+    let f = Fixture::new(ACCOUNT).await;
+    for (number, ddl, matters) in [
+        (1, "ALTER TABLE account COMMENT 'savings'", false),
+        (2, "ALTER TABLE account ADD c INT", true),
+        (3, "ALTER TABLE account ADD UNIQUE (c)", true),
+    ] {
+        for _ in 0..2 * PIN_AFTER {
+            f.branch(xid(number), &TAKE).await.expect("commit");
+        }
+        f.execute(ddl).await;
+        // The cache may also have been renewed meanwhile.
+        if let Err(error) = f.branch(xid(number), &TAKE).await {
+            assert!(matters && crate::is_retryable(&error), "{ddl}: {error}");
+        }
+        f.registrar.release();
+        if matters {
+            let set = f
+                .branch(xid(10 + number), &["UPDATE account SET c = 9"])
+                .await;
+            set.expect("the new definition is known");
+            f.roll_back(xid(10 + number), 1).await.expect("undone");
+            assert_eq!(f.number("SELECT COUNT(c) FROM account").await, 0);
+            f.registrar.release();
+        }
     }
 }

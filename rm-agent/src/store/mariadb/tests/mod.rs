@@ -10,6 +10,7 @@ mod escrow;
 mod fence;
 mod functions;
 mod galera;
+mod given_keys;
 mod idioms;
 mod locking;
 mod migrations;

@@ -68,8 +68,8 @@ async fn branch_adds_the_expected_round_trips_for_each_kind_of_statement() {
     let expected = [
         ("INSERT IGNORE INTO t (id) VALUES (9), (? + 10)", 1, Some(2)),
         // One more round trip finds the row lock of the duplicate key. On MySQL the statement runs
-        // twice, because only some of its rows exist.
-        ("INSERT IGNORE INTO t (id) VALUES (9), (?)", 2, Some(6)),
+        // twice, because only some of its rows exist. Another one asks whether the key is NULL.
+        ("INSERT IGNORE INTO t (id) VALUES (9), (?)", 3, Some(7)),
         // A statement that reads other rows counts the undos before, and looks for later ones after.
         ("INSERT INTO t (v) SELECT v FROM t WHERE id = ?", 3, None),
         (
@@ -110,7 +110,12 @@ async fn branch_adds_the_expected_round_trips_for_each_kind_of_statement() {
         if more.is_some() {
             let (plain, branch) = trips(&f, setup, sql).await;
             assert_eq!(plain, 3, "{sql}");
-            *more = Some(branch - plain);
+            // A write also reads its table's definition, and if it removes a key, the foreign keys.
+            let removes = ["REPLACE", "DELETE", "SET id"]
+                .iter()
+                .any(|part| sql.contains(part));
+            let checks = usize::from(!sql.starts_with("SELECT")) + usize::from(removes);
+            *more = Some(branch - plain - checks);
         }
     }
     assert_eq!(counted, expected);

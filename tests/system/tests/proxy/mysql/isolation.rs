@@ -25,8 +25,9 @@ async fn locking_read_waits_and_rolls_back_like_a_deadlock_if_the_row_is_undone(
         .error
         .map(|error| (error.number, error.state));
     assert_eq!(error, Some((1213, "40001".to_owned())));
+    client.run("BEGIN").await?;
     let after = client.run("SELECT * FROM part").await?;
-    assert_eq!((after.rows.len(), after.status), (2, Some(2)));
+    assert_eq!((after.rows.len(), after.status), (2, Some(3)));
     Ok(())
 }
 
@@ -161,8 +162,7 @@ async fn kill_query_ends_a_wait_for_the_coordinator_and_nothing_after_it_commits
 }
 
 #[tokio::test]
-async fn deadlock_in_the_database_ends_the_branch_and_later_writes_are_branches_again() -> Result<()>
-{
+async fn deadlock_in_the_database_fails_the_rest_of_its_transaction() -> Result<()> {
     let f = Fixture::new(&[]).await?;
     let (before, xid) = (f.rows().await?, f.begin().await?);
     let (mut client, mut other) = (f.client_in(xid).await?, f.direct().await?);
@@ -181,6 +181,13 @@ async fn deadlock_in_the_database_ends_the_branch_and_later_writes_are_branches_
         .await?;
     other.finish().await?;
     other.run("ROLLBACK").await?;
+    client.fails(TAKE, 1180).await?;
+    client.ok(&["SET accede.xid = 'local'", "SELECT 1"]).await?;
+    client.set(xid).await?;
+    client.fails(TAKE, 1180).await?;
+    client.set("").await?;
+    client.fails("COMMIT", 1180).await?;
+    client.set(xid).await?;
     assert_eq!(client.run(TAKE).await?.status, Some(2));
     f.roll_back(xid).await?;
     assert_eq!(f.rows().await?, before);

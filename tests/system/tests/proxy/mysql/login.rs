@@ -108,13 +108,26 @@ async fn clients_log_in_as_themselves_over_tcp_tls_and_unix_sockets() -> Result<
     );
 
     let proxy = processes.proxy_to(&verified, &[]).await?;
-    let plain = mariadb(&format!("-h127.0.0.1 -P{} {app}", proxy.port), CIPHER)?;
+    let plain = mariadb(
+        &format!("-h127.0.0.1 -P{} --skip-ssl {app}", proxy.port),
+        CIPHER,
+    )?;
     let expected = if mariadb::is_mysql() {
         "--listen on a Unix socket"
     } else {
         "TLSv1.3"
     };
     assert!(plain.contains(expected), "{plain}");
+
+    // With MySQL's password cache empty, Connector/J needs TLS, also from a proxy without a certificate.
+    let proxy = processes.proxy_to(&url, &[]).await?;
+    root.run("FLUSH PRIVILEGES").await?;
+    let preferred = mariadb(&format!("-h127.0.0.1 -P{} {app}", proxy.port), CIPHER)?;
+    assert_eq!(
+        preferred.contains("TLSv1.3"),
+        mariadb::is_mysql(),
+        "{preferred}"
+    );
     Ok(())
 }
 

@@ -54,12 +54,57 @@ async fn temporary_table_is_not_taken_for_the_table_that_it_hides() -> Result<()
         .await?;
     client.set(xid).await?;
     let message = client.fails("DELETE FROM stock", 1235).await?;
-    assert!(message.contains("temporary table stock"), "{message}");
+    assert!(message.contains("temporary table `stock`"), "{message}");
     client.set("").await?;
     client.run("DROP TEMPORARY TABLE stock").await?;
     client.set(xid).await?;
     client.run(TAKE).await?;
     assert_eq!(f.count().await?, "99");
+    f.direct()
+        .await?
+        .run(&format!("CREATE PROCEDURE hide() {create}"))
+        .await?;
+    client.set("").await?;
+    client.run("CALL hide()").await?;
+    client.set(xid).await?;
+    client.fails(TAKE, 1235).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn snapshot_from_before_the_xid_cannot_bring_an_undone_value_back() -> Result<()> {
+    let f = Fixture::new(&[]).await?;
+    let openings: [&[&str]; 3] = [
+        &["BEGIN", "SELECT * FROM part"],
+        &[
+            "SET accede.xid = 'local'",
+            "SET autocommit = 0",
+            "SELECT * FROM part",
+        ],
+        &["START TRANSACTION WITH CONSISTENT SNAPSHOT"],
+    ];
+    for opening in openings {
+        for is_stale in [true, false] {
+            let (holder, mut client) = (f.undecided().await?, f.client_with(0).await?);
+            // Where it exists, MariaDB's snapshot isolation would notice the undo by itself.
+            client.query("SET innodb_snapshot_isolation = OFF").await?;
+            client.ok(if is_stale { opening } else { &[] }).await?;
+            f.roll_back(holder).await?;
+            client.ok(if is_stale { &[] } else { opening }).await?;
+            let xid = f.begin().await?;
+            client.set(xid).await?;
+            client
+                .ok(&["SELECT * FROM stock", "UPDATE stock SET count = 5"])
+                .await?;
+            let error = client
+                .query("COMMIT")
+                .await?
+                .error
+                .map(|error| error.number);
+            assert_eq!(error, is_stale.then_some(1213), "{opening:?}");
+            f.roll_back(xid).await?;
+        }
+    }
     Ok(())
 }
 
@@ -83,7 +128,7 @@ async fn setting_that_a_function_changes_between_branches_is_noticed() -> Result
 #[tokio::test]
 async fn row_count_is_refused_rather_than_wrong() -> Result<()> {
     let f = Fixture::new(&[]).await?;
-    let mut client = f.client_in("local").await?;
+    let mut client = f.client_in(f.begin().await?).await?;
     client.run(TAKE).await?;
     client.fails("SELECT ROW_COUNT()", 1235).await?;
     client.set("").await?;
@@ -99,7 +144,9 @@ async fn guards_of_the_session_apply_to_rewritten_statements() -> Result<()> {
     client
         .ok(&["SET sql_safe_updates = 1", "BEGIN", TAKE])
         .await?;
-    client.fails("UPDATE stock SET count = 0", 1235).await?;
+    client
+        .fails("UPDATE stock SET count = 0 WHERE 1 = 1", 1175)
+        .await?;
     let limit: usize = client.value("SELECT @@max_allowed_packet").await?.parse()?;
     let blob = vec![0xff; limit / 2];
     let insert = [b"INSERT INTO item (data) VALUES ('", &blob[..], b"')"].concat();

@@ -157,7 +157,7 @@ async fn transaction_changes_its_xid_until_it_writes_and_keeps_its_savepoints() 
 #[tokio::test]
 async fn savepoint_before_any_table_is_used_survives_without_autocommit() -> Result<()> {
     let f = Fixture::new(&[]).await?;
-    for (value, left) in [(f.begin().await?.to_string(), "1"), ("local".into(), "0")] {
+    for (value, left) in [("local".into(), "1"), (f.begin().await?.to_string(), "0")] {
         let mut client = f.client_in(value).await?;
         client.ok(&["SET autocommit = 0", "SAVEPOINT a"]).await?;
         client.fails("UPDATE item SET name = nothing", 1054).await?;

@@ -32,3 +32,32 @@ async fn check_advises_the_flags_that_make_it_pass() -> Result<()> {
     assert!(code == Some(2) && printed.contains("--proxy"), "{printed}");
     Ok(())
 }
+
+#[tokio::test]
+async fn check_names_a_privilege_that_an_undo_would_lack() -> Result<()> {
+    let url = mariadb::database().await;
+    succeeds(&["create", &url])?;
+    let (_, name) = crate::fixture::port_and_database(&url)?;
+    let (direct, user) = (
+        MySqlPool::connect(&url).await?,
+        format!("u{:.30}", &name[1..]),
+    );
+    let run = async |sql: String| {
+        sqlx::raw_sql(sqlx::AssertSqlSafe(sql))
+            .execute(&direct)
+            .await
+    };
+    run(format!(
+        "CREATE TABLE t (id int PRIMARY KEY, n int); CREATE USER {user}@'127.0.0.1'"
+    ))
+    .await?;
+    let limited = url.replace("root@", &format!("{user}@"));
+    let check = ["check", &limited, "--proxy"];
+    run(format!(
+        "GRANT SELECT, INSERT, UPDATE, TRIGGER ON {name}.* TO {user}@'127.0.0.1'"
+    ))
+    .await?;
+    fails(&check, &["lacks DELETE", "GRANT DELETE"])?;
+    run(format!("GRANT DELETE ON {name}.* TO {user}@'127.0.0.1'")).await?;
+    succeeds(&check).map(drop)
+}

@@ -194,11 +194,6 @@ pub(super) const SHAPES: &[Shape] = &[
         &["REPLACE INTO stock (product) SELECT id FROM orders"],
     ),
     (
-        "REPLACE whose parameters for several unique indexes overlap or interleave",
-        Refused,
-        &["REPLACE INTO pairs (a, c, b) VALUES (?, ?, ?)"],
-    ),
-    (
         "INSERT … SELECT that supplies AUTO_INCREMENT keys, without RETURNING",
         Refused,
         &["INSERT INTO orders (id, note) SELECT product, code FROM stock"],
@@ -217,6 +212,16 @@ pub(super) const SHAPES: &[Shape] = &[
             "UPDATE stock SET count = 8, product = count WHERE product = 1",
             "UPDATE moods SET mood = 'ok'",
         ],
+    ),
+    (
+        "UPDATE whose condition reads a variable that it assigns",
+        Refused,
+        &["UPDATE stock SET count = (@n := @n + 1) WHERE @n < 2"],
+    ),
+    (
+        "FOUND_ROWS() in an UPDATE or DELETE",
+        Refused,
+        &["UPDATE stock SET count = FOUND_ROWS()"],
     ),
     (
         "UPDATE … ORDER BY with a parameter",

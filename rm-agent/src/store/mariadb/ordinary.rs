@@ -1,0 +1,74 @@
+//! Keeps a write that belongs to no global transaction from making a rollback stuck.
+//!
+//! The statement itself runs unchanged, so its rows are not known. Its [`Footprint`] covers all that
+//! it may touch, and is compared with the open undo records. The coordinator is asked only about
+//! records that overlap it.
+
+pub(super) mod footprint;
+mod marks;
+pub(super) mod records;
+pub(super) mod rows;
+
+use std::{collections::BTreeSet, sync::Arc, time::Instant};
+
+use self::{footprint::Footprint, records::OpenRecord};
+use super::AtPool;
+use crate::{
+    clock,
+    error::Error,
+    limits,
+    registrar::{LockKey, RowCheck},
+};
+
+/// The undecided branches that a statement must wait for.
+#[derive(Default)]
+pub(super) struct Conflicts {
+    records: Vec<Arc<OpenRecord>>,
+    /// One row lock of each branch.
+    locks: BTreeSet<LockKey>,
+    /// The statement is known to touch a row of one of them.
+    pub(super) is_certain: bool,
+}
+
+impl Conflicts {
+    /// Adds the branches among `records` that overlap the footprint.
+    pub(super) async fn add(
+        &mut self,
+        pool: &AtPool,
+        footprint: &Footprint,
+        records: Vec<Arc<OpenRecord>>,
+    ) -> Result<(), sqlx::Error> {
+        for record in records {
+            if let Some(overlap) = record.overlap(pool, footprint).await? {
+                self.locks.insert(overlap.lock);
+                self.is_certain |= overlap.is_certain;
+                self.records.push(record);
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until none of the branches can be undone. The error is retryable if one of them is
+    /// rolling back or blocked, because it may need the caller's locks.
+    pub(super) async fn wait(&self, pool: &AtPool, deadline: Instant) -> Result<(), Error> {
+        let locks: Vec<LockKey> = self.locks.iter().cloned().collect();
+        for locks in locks.chunks(limits::MAX_ROW_LOCKS) {
+            let check = pool.registrar().check_locks(RowCheck {
+                xid: None,
+                resource: pool.resource().into(),
+                row_locks: locks.to_vec(),
+                wait_limit: deadline.saturating_duration_since(clock::now()),
+            });
+            check.await.map_err(|mut refused| {
+                if !self.is_certain {
+                    refused.message += "; the statement's rows are not known in advance, so it \
+                        waits for all undecided changes of the tables that it may reach; retry it, \
+                        or give its keys as plain values";
+                }
+                refused
+            })?;
+        }
+        self.records.iter().for_each(|record| record.settle());
+        Ok(())
+    }
+}
