@@ -77,7 +77,9 @@ agent_suite() { fewer ACCEDE_TEST_STATEMENTS=200 ACCEDE_TEST_PAIRS=60 suite rm-a
 area_agent() {
     # In two steps, so that each stays well within the time limit.
     version='on postgres' RUST_TEST_THREADS=3 agent_suite postgres:: --skip bouncer::
-    RUST_TEST_THREADS=3 agent_suite --skip postgres:: --skip galera:: --skip bouncer::
+    RUST_TEST_THREADS=3 agent_suite --skip postgres:: --skip galera:: --skip bouncer:: --skip random_prepared_
+    # In CI, the same statements go through the proxy as text, and those of the test with two sessions as prepared ones.
+    version='prepared, through the proxy' not_in_ci agent_suite random_prepared_
     suite rm-agent:agent
     suite rm-agent:sqlite_statements
     suite rm-agent/testkit:lib

@@ -20,6 +20,7 @@ mod escrow;
 mod failover;
 mod fixture;
 mod global_lock;
+pub(super) mod interleaved;
 pub(super) mod large;
 mod leases;
 mod messages;
@@ -171,6 +172,7 @@ macro_rules! everywhere {
             }
             altered { undo_tolerates_altered_columns_unless_it_needs_them }
             constraints { transactions_wait_only_if_constraints_link_their_rows }
+            interleaved { random_writes_beside_a_second_session_match_a_direct_connection }
             large { insert_update_and_delete_of_a_large_row_are_undone }
             pairs { random_transaction_pairs_match_serial_execution }
             saga {

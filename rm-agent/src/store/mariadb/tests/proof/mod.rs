@@ -1,5 +1,6 @@
 //! Generates schemas and statements for the randomized test of AT's undo on MariaDB and MySQL.
 
+mod interleaved;
 mod joins;
 mod kinds;
 mod processes;
