@@ -39,6 +39,8 @@ On PostgreSQL only:
 
 On MariaDB and MySQL only:
   plain_text   like plain, as text
+  local        a prepared UPDATE of one row under accede.xid = 'local', while no undo record is open;
+               the baseline is a direct connection
   result       the proxy's peak memory while a result of 1 GB passes; the baseline is its peak before
   idle_branch  like idle, after each connection has run a branch
 

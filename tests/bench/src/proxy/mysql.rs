@@ -21,11 +21,13 @@ use crate::{child::Running, repeat};
 const UPDATE: &str = "UPDATE stock SET count = count - 1 WHERE product = ?";
 const RELAY_START_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How a client sends a statement.
+/// The statement that a client repeats.
 #[derive(Clone, Copy)]
-enum Protocol {
-    Prepared,
-    Text,
+enum Statement {
+    PreparedRead,
+    TextRead,
+    Write,
+    LocalWrite,
 }
 
 pub(super) async fn measure(bench: &Bench<'_>) -> anyhow::Result<Vec<Figures>> {
@@ -36,15 +38,17 @@ pub(super) async fn measure(bench: &Bench<'_>) -> anyhow::Result<Vec<Figures>> {
     let start_proxy = async || bench.start_proxy(&url, &[], connect).await;
 
     let (relay, proxy) = (start_relay(bench).await?, start_proxy().await?);
-    let (urls, time) = ([&relay.url, &proxy.url], bench.options.time());
-    let mut rows = Vec::new();
-    for (workload, protocol) in [
-        ("plain", Protocol::Prepared),
-        ("plain_text", Protocol::Text),
+    let (time, mut rows) = (bench.options.time(), Vec::new());
+    for (workload, baseline, statements) in [
+        ("plain", &relay.url, [Statement::PreparedRead; 2]),
+        ("plain_text", &relay.url, [Statement::TextRead; 2]),
+        ("local", &url, [Statement::Write, Statement::LocalWrite]),
     ] {
+        let urls = [baseline, &proxy.url];
         for &clients in &bench.options.clients {
-            let measure =
-                async |variant: usize| reads(urls[variant], protocol, clients, time).await;
+            let measure = async |variant: usize| {
+                rate(urls[variant], statements[variant], clients, time).await
+            };
             rows.push(bench.alternate(workload, clients, measure).await?);
         }
     }
@@ -81,19 +85,30 @@ async fn start_relay(bench: &Bench<'_>) -> anyhow::Result<Proxy> {
     Ok(Proxy { running, url })
 }
 
-/// Returns the rate at which `clients` read single rows.
-async fn reads(url: &str, protocol: Protocol, clients: u32, time: Duration) -> anyhow::Result<f64> {
-    // sqlx's pool would add a ping to each read.
+/// Returns the rate at which `clients` run a statement.
+async fn rate(
+    url: &str,
+    statement: Statement,
+    clients: u32,
+    time: Duration,
+) -> anyhow::Result<f64> {
+    // sqlx's pool would add a ping to each statement.
     let mut connections = Vec::new();
     for _ in 0..clients {
-        connections.push(connect(url).await?);
+        let mut connection = connect(url).await?;
+        if let Statement::LocalWrite = statement {
+            raw_sql("SET accede.xid = 'local'")
+                .execute(&mut connection)
+                .await?;
+        }
+        connections.push(connection);
     }
     let connections = Arc::new(Mutex::new(connections));
     let work = move || {
         let connections = Arc::clone(&connections);
         async move {
             let mut connection = connections.lock().pop().context("no idle connection")?;
-            read(&mut connection, protocol).await?;
+            run(&mut connection, statement).await?;
             connections.lock().push(connection);
             Ok(())
         }
@@ -101,14 +116,21 @@ async fn reads(url: &str, protocol: Protocol, clients: u32, time: Duration) -> a
     repeat::per_second(clients, time, work).await
 }
 
-async fn read(connection: &mut MySqlConnection, protocol: Protocol) -> anyhow::Result<()> {
+async fn run(connection: &mut MySqlConnection, statement: Statement) -> anyhow::Result<()> {
     let product = random_product();
-    let rows = match protocol {
-        Protocol::Prepared => {
+    let rows = match statement {
+        Statement::Write | Statement::LocalWrite => {
+            sqlx::query(UPDATE)
+                .bind(product)
+                .execute(connection)
+                .await?;
+            return Ok(());
+        }
+        Statement::PreparedRead => {
             let select = sqlx::query("SELECT count FROM stock WHERE product = ?");
             select.bind(product).fetch_all(connection).await?
         }
-        Protocol::Text => {
+        Statement::TextRead => {
             let select = format!("SELECT count FROM stock WHERE product = {product}");
             raw_sql(AssertSqlSafe(select)).fetch_all(connection).await?
         }
@@ -186,7 +208,7 @@ async fn idle_after_branches(bench: &Bench<'_>, proxy: &Proxy) -> anyhow::Result
 
 async fn connect_and_read(url: &str) -> anyhow::Result<MySqlConnection> {
     let mut connection = connect(url).await?;
-    read(&mut connection, Protocol::Text).await?;
+    run(&mut connection, Statement::TextRead).await?;
     Ok(connection)
 }
 
@@ -194,7 +216,7 @@ async fn connect(url: &str) -> anyhow::Result<MySqlConnection> {
     Ok(MySqlConnection::connect(&without_tls(url)).await?)
 }
 
-/// MySQL offers TLS by default and the proxy does not, so only the baselines would pay for it.
+/// MySQL offers TLS by default, and MariaDB does not.
 fn without_tls(url: &str) -> String {
     format!("{url}?ssl-mode=disabled")
 }
