@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"accede/internal/gate"
 	"accede/internal/hooks"
 	"accede/internal/scope"
 )
@@ -18,7 +19,8 @@ var owned sync.Map
 func newScope(kind scope.Kind, xid XID, deadline time.Time, client *Client) *scope.Scope {
 	ask := func() (hooks.Decision, error) { return askDecision(client, xid) }
 	list := &hooks.List{XID: xid.String(), Deadline: deadline, Ask: ask}
-	return &scope.Scope{Kind: kind, XID: uint64(xid), Deadline: deadline, Hooks: list, Client: client}
+	user := &gate.User{XID: uint64(xid), Deadline: deadline, Ask: client.reportPool, IsEndless: kind == scope.Named}
+	return &scope.Scope{Kind: kind, XID: uint64(xid), Deadline: deadline, Hooks: list, PoolUser: user, Client: client}
 }
 
 // clientOf returns nil if the scope uses the default client.

@@ -30,7 +30,7 @@ func Handler(next http.Handler) http.Handler { return Middleware{}.Handler(next)
 func StrictHandler(next http.Handler) http.Handler { return Middleware{Strict: true}.Handler(next) }
 
 // Handler wraps a handler of net/http. It responds with 400 if the headers are malformed or name two
-// transactions.
+// transactions, and with 503 if the time runs out at the gate of a connection pool.
 //
 // Under an XID, it holds the response until next has returned. It replaces a success by 424 if work is
 // still pending, a write was lost after the response was written, the transaction is rollback-only,
@@ -59,7 +59,11 @@ func (m Middleware) Handler(next http.Handler) http.Handler {
 		// Without recover, so that a panic keeps its stack.
 		returned := false
 		defer func() { held.end(returned) }()
-		next.ServeHTTP(held, r.WithContext(ctx))
+		if err := s.PoolUser.Reserve(ctx); err != nil {
+			http.Error(held, err.Error(), http.StatusServiceUnavailable)
+		} else {
+			next.ServeHTTP(held, r.WithContext(ctx))
+		}
 		returned = true
 	})
 }
@@ -81,6 +85,9 @@ func (m Middleware) Serve(ctx context.Context, headers http.Header, handle func(
 	}
 	defer s.Hooks.Watch()
 	defer s.Finish()
+	if err := s.PoolUser.Reserve(ctx); err != nil {
+		return &IncompleteError{XID(s.XID), err.Error()}
+	}
 	if err = handle(scope.With(ctx, s)); err == nil {
 		return conclude(s, false)
 	}

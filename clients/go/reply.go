@@ -23,6 +23,7 @@ const (
 	methodRenewLock      = "Locks/Renew"
 	methodReleaseLock    = "Locks/Release"
 	methodBeginUnderLock = "Locks/Begin"
+	methodReportPool     = "Pools/Report"
 )
 
 // reply has the fields of all responses that this package reads.
@@ -49,6 +50,9 @@ type reply struct {
 		Result []byte
 	}
 
+	Holders   []string
+	Contended *bool
+
 	Refusal string
 	Message string
 }
@@ -60,6 +64,8 @@ func (r reply) answers(method string) bool {
 		return true
 	case methodAddAction:
 		return r.Branch != 0
+	case methodReportPool:
+		return r.Contended != nil
 	case methodClaimKey:
 		return r.State != ""
 	case methodTakeLock, methodRenewLock:

@@ -113,6 +113,7 @@ func (c *Client) run(ctx context.Context, name string, work func(context.Context
 	if err != nil {
 		return &BeginError{name, err}
 	}
+	defer s.PoolUser.Close()
 	var result []byte
 	if key != nil {
 		if isFresh, err := key.claim(scope.With(ctx, s), c); !isFresh {
@@ -125,6 +126,10 @@ func (c *Client) run(ctx context.Context, name string, work func(context.Context
 			return err
 		}
 	}
+	if err := s.PoolUser.Reserve(ctx); err != nil {
+		c.abandon(ctx, XID(s.XID), err.Error())
+		return &BeginError{name, err}
+	}
 	owned.Store(s.XID, s)
 	defer owned.Delete(s.XID)
 
@@ -136,6 +141,8 @@ func (c *Client) run(ctx context.Context, name string, work func(context.Context
 		if !commits {
 			end.answer = c.abandon(ctx, XID(s.XID), reason)
 		}
+		// Before the wait for the undo, and before the hooks, which may begin transactions.
+		s.PoolUser.Close()
 		if objection != nil {
 			objection.Retryable = end.answer.Retryable
 		}

@@ -50,6 +50,7 @@ func (t transport) send(r *http.Request) (*http.Response, error) {
 		r = clone(r)
 		SetHeaders(r.Context(), r.Header)
 	}
+	defer scope.YieldPools(r.Context())()
 	return t.base.RoundTrip(r)
 }
 

@@ -43,6 +43,7 @@ func (c Client) Unary(
 	if err != nil {
 		return err
 	}
+	defer scope.YieldPools(ctx)()
 	var trailer metadata.MD
 	err = invoke(c.withMetadata(ctx), method, request, response, conn, append(slices.Clip(opts), grpc.Trailer(&trailer))...)
 	end(err, trailer)

@@ -110,4 +110,5 @@ func (tracer) TracePrepareEnd(ctx context.Context, _ *pgx.Conn, data pgx.TracePr
 
 func (tracer) TraceRelease(_ *pgxpool.Pool, data pgxpool.TraceReleaseData) {
 	sessionOf(data.Conn).Release()
+	releaseTicket(data.Conn)
 }

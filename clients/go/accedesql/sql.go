@@ -16,6 +16,8 @@ import (
 
 	"accede"
 	"accede/internal/database"
+	"accede/internal/gate"
+	"accede/internal/scope"
 	"accede/internal/session"
 	"accede/internal/sqlconn"
 )
@@ -35,25 +37,32 @@ func Open(driverName, dataSourceName string) (*sql.DB, error) {
 	if err != nil {
 		return nil, err
 	}
-	pool := new(database.Pool)
-	db := sql.OpenDB(connector{inner, pool})
-	pool.DB = Database(db)
-	database.Register(pool)
-	return db, nil
+	return OpenDB(inner), nil
+}
+
+// OpenDB is like [sql.OpenDB].
+func OpenDB(inner driver.Connector) *sql.DB {
+	hooked := &connector{Connector: inner, pool: new(database.Pool)}
+	db := sql.OpenDB(hooked)
+	hooked.pool.DB, hooked.gate = Database(db), gate.NewSQL(db)
+	database.Register(hooked.pool)
+	return db
 }
 
 // Database returns the argument of [accede.WithDatabase] for a database that this package or
 // accedepgx has opened.
 func Database(db *sql.DB) accede.Database { return database.SQL{DB: db} }
 
-// Connector wraps a connector, for [sql.OpenDB].
+// Connector wraps a connector, for [sql.OpenDB]. Prefer [OpenDB]: a connector cannot see the size of its
+// pool, so it has no pool gate.
 func Connector(inner driver.Connector) driver.Connector {
 	pool := new(database.Pool)
 	database.Register(pool)
-	return connector{inner, pool}
+	return connector{Connector: inner, pool: pool}
 }
 
 // Driver wraps a driver, for [sql.Register]. Use it for a library that takes a driver's name.
+// Like [Connector], it has no pool gate.
 func Driver(inner driver.Driver) driver.Driver {
 	database.NoteHook()
 	return wrappedDriver{inner}
@@ -93,9 +102,26 @@ func (n named) Driver() driver.Driver { return n.driver }
 type connector struct {
 	driver.Connector
 	pool *database.Pool
+	gate *gate.SQL // nil if the application has made the pool itself
 }
 
-func (c connector) Connect(ctx context.Context) (driver.Conn, error) {
+func (c connector) Connect(ctx context.Context) (_ driver.Conn, err error) {
+	var ticket *gate.Ticket
+	if c.gate.IsInDriver() {
+		if ticket, err = c.gate.Enter(ctx, scope.PoolUserOf(ctx)); err != nil {
+			return nil, err
+		}
+	}
+	conn, err := c.open(ctx)
+	if err != nil {
+		ticket.Release()
+		return nil, err
+	}
+	sqlconn.SetGate(conn, c.gate, ticket)
+	return conn, nil
+}
+
+func (c connector) open(ctx context.Context) (*sqlconn.Conn, error) {
 	inner, err := c.Connector.Connect(ctx)
 	if err != nil {
 		return nil, err
@@ -134,6 +160,7 @@ func sessionOf(ctx context.Context, raw *sqlconn.Raw) (*session.Session, error) 
 // Close is called by [sql.DB.Close].
 func (c connector) Close() error {
 	database.Unregister(c.pool)
+	c.gate.Close()
 	if inner, ok := c.Connector.(io.Closer); ok {
 		return inner.Close()
 	}

@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"accede/internal/gate"
 	"accede/internal/hooks"
 )
 
@@ -44,6 +45,7 @@ type Scope struct {
 	XID      uint64
 	Deadline time.Time // zero if unknown
 	Hooks    *hooks.List
+	PoolUser *gate.User
 	Client   any // the *accede.Client, which this package cannot import
 
 	// The transactions that a request of the kind LocalByDefault is running.
@@ -182,8 +184,11 @@ func (s *Scope) IsRollBackOnly() bool {
 	return s.reason != ""
 }
 
-// Finish keeps new work out of the scope.
+// Finish keeps new work out of the scope. A request then leaves the pool gates; an owner does after its decision.
 func (s *Scope) Finish() {
+	if s.Kind == Request {
+		defer s.PoolUser.Close()
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.finished = true

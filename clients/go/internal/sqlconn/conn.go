@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 
+	"accede/internal/gate"
 	"accede/internal/scope"
 	"accede/internal/session"
 )
@@ -18,6 +19,8 @@ type Conn struct {
 	session  *session.Session
 	acquirer *scope.Scope // of the context that took it from the pool, if database/sql has said so
 	broken   bool
+	gate     *gate.SQL // may be nil
+	ticket   *gate.Ticket
 }
 
 // ShareSession lets the hooks for one driver find the session of a wrapped connection. Only an init
@@ -31,6 +34,9 @@ func New(ctx context.Context, raw *Raw, s *session.Session) *Conn {
 	ShareSession(raw.Inner, s)
 	return &Conn{raw: raw, session: s, acquirer: scope.From(ctx)}
 }
+
+// SetGate gives a new connection its pool's gate, and the ticket with which it was opened.
+func SetGate(c *Conn, g *gate.SQL, ticket *gate.Ticket) { c.gate, c.ticket = g, ticket }
 
 // Unwrap returns the driver's own connection, for [database/sql.Conn.Raw].
 func (c *Conn) Unwrap() driver.Conn {
@@ -147,6 +153,14 @@ func (c *Conn) CheckNamedValue(value *driver.NamedValue) error {
 
 // ResetSession is called with the context of the next user.
 func (c *Conn) ResetSession(ctx context.Context) error {
+	if user := scope.PoolUserOf(ctx); user != nil && c.gate.IsInDriver() {
+		var mayGo bool
+		if c.ticket, mayGo = c.gate.TryEnter(user); !mayGo {
+			// A waiter must not keep a connection to the server. The last try of database/sql opens a new
+			// one, and waits before it does.
+			return driver.ErrBadConn
+		}
+	}
 	c.acquirer = scope.From(ctx)
 	if inner, ok := c.raw.Inner.(driver.SessionResetter); ok {
 		return inner.ResetSession(ctx)
@@ -157,13 +171,15 @@ func (c *Conn) ResetSession(ctx context.Context) error {
 // IsValid is called whenever the connection returns to the pool of database/sql.
 func (c *Conn) IsValid() bool {
 	c.session.Release()
-	c.acquirer = nil
+	c.ticket.Release()
+	c.acquirer, c.ticket = nil, nil
 	inner, ok := c.raw.Inner.(driver.Validator)
 	return !c.broken && (!ok || inner.IsValid())
 }
 
 func (c *Conn) Close() error {
 	c.session.Release()
+	defer c.ticket.Release()
 	return c.raw.Inner.Close()
 }
 

@@ -1,5 +1,5 @@
 // The service that plays the scenarios of clients/testing/scenarios, with net/http and database/sql.
-// Its argument chooses the driver: pq, which is the default, or pgx.
+// Its argument chooses the pool: pq, which is the default, limited, which is pq with ten connections, or pgx.
 package main
 
 import (
@@ -123,7 +123,7 @@ func open(url string) (*sql.DB, error) {
 	if !slices.Contains(os.Args, "pgx") {
 		return accedesql.Open("postgres", url)
 	}
-	pool, err := accedepgx.NewPool(context.Background(), url+"&pool_max_conns=20")
+	pool, err := accedepgx.NewPool(context.Background(), url)
 	if err != nil {
 		return nil, err
 	}
@@ -134,6 +134,9 @@ func main() {
 	var err error
 	if db, err = open(os.Getenv("DATABASE_URL") + "?sslmode=disable&options=-c%20accede.xid%3Drequired"); err != nil {
 		log.Fatal(err)
+	}
+	if slices.Contains(os.Args, "limited") {
+		db.SetMaxOpenConns(10)
 	}
 	if verifier, err = accede.NewVerifier(os.Getenv("WEBHOOK_SECRET")); err != nil {
 		log.Fatal(err)

@@ -78,11 +78,15 @@ func (r *run) steps(ctx context.Context, steps []any) error {
 }
 
 func (r *run) step(ctx context.Context, name string, args []any) error {
-	inner := func(ctx context.Context) error { return r.steps(ctx, args[0].([]any)) }
+	inner := func(ctx context.Context) error { return r.steps(ctx, args[len(args)-1].([]any)) }
 	hook := func(ctx context.Context) error { return save(ctx, args[0].(string)) }
+	timeout := accede.WithTimeout(30 * time.Second)
 	switch name {
 	case "transaction":
-		return accede.Transaction(ctx, "scenario", inner, accede.WithTimeout(30*time.Second))
+		return accede.Transaction(ctx, "scenario", inner, timeout)
+	case "keyed":
+		key := args[0].(string)
+		return accede.Transaction(ctx, "scenario", inner, timeout, accede.WithKey(key), accede.WithRequest(key))
 	case "local":
 		return inner(accede.Local(ctx))
 	case "retry":

@@ -1,0 +1,171 @@
+package tests
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"database/sql"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httputil"
+	"net/url"
+	"os"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"accede"
+)
+
+// gatedPool runs statements on a pool whose gate admits base transactions.
+type gatedPool struct {
+	base int
+	exec func(ctx context.Context, query string) error
+}
+
+func gatedSQL(db *sql.DB, size, base int) gatedPool {
+	db.SetMaxOpenConns(size)
+	return gatedPool{base, func(ctx context.Context, query string) error { return errorOf(db.ExecContext(ctx, query)) }}
+}
+
+var gatedPools = map[string]func(*testing.T) gatedPool{
+	"pgxpool": func(t *testing.T) gatedPool {
+		pool := openPool(t, poolConfig(4))
+		return gatedPool{2, func(ctx context.Context, query string) error { return errorOf(pool.Exec(ctx, query)) }}
+	},
+	"limited":       func(t *testing.T) gatedPool { return gatedSQL(openWrapped(t, "postgres"), 4, 2) },
+	"unlimited":     func(t *testing.T) gatedPool { return gatedSQL(openWrapped(t, "postgres"), 0, 16) },
+	"limited MySQL": func(t *testing.T) gatedPool { return gatedSQL(openMySQL(t, 0), 4, 2) },
+}
+
+// advisedClient passes the coordinator's advice on pools through a function.
+func advisedClient(t *testing.T, advise func(string) string) *accede.Client {
+	relay := httputil.NewSingleHostReverseProxy(must(url.Parse(os.Getenv("ACCEDE_COORDINATOR"))))
+	relay.ModifyResponse = func(response *http.Response) error {
+		if !strings.HasSuffix(response.Request.URL.Path, "Pools/Report") {
+			return nil
+		}
+		defer response.Body.Close()
+		advice, err := io.ReadAll(response.Body)
+		response.Header.Del("Content-Length")
+		response.Body = io.NopCloser(strings.NewReader(advise(string(advice))))
+		return err
+	}
+	return must(accede.NewClient(accede.Config{Coordinator: startServer(t, relay)}))
+}
+
+// startOrders begins transactions at once. The result waits for them.
+func startOrders(t *testing.T, client *accede.Client, count int, order func(context.Context) error) (wait func()) {
+	var all sync.WaitGroup
+	for range count {
+		all.Go(func() {
+			if err := client.Transaction(t.Context(), "order", order); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	t.Cleanup(all.Wait)
+	return all.Wait
+}
+
+func TestGateLetsARushForOneRowThrough(t *testing.T) {
+	// The shared scenarios have the rush on an unlimited pool.
+	for _, name := range []string{"pgxpool", "limited", "limited MySQL"} {
+		t.Run(name, func(t *testing.T) {
+			pool, id := gatedPools[name](t), rand.Text()
+			check(t, pool.exec(accede.Local(t.Context()), "INSERT INTO balance VALUES ('"+id+"', 0)"))
+			take := func(ctx context.Context) error {
+				return pool.exec(ctx, "UPDATE balance SET version = version + 1 WHERE id = '"+id+"'")
+			}
+			var isContended atomic.Bool
+			client := advisedClient(t, func(advice string) string {
+				isContended.CompareAndSwap(false, strings.Contains(advice, "true"))
+				return advice
+			})
+			var wait func()
+			check(t, client.Transaction(t.Context(), "first", func(ctx context.Context) error {
+				check(t, take(ctx))
+				wait = startOrders(t, client, pool.base+4, func(ctx context.Context) error {
+					return cmp.Or(accede.Retry(ctx, take), pool.exec(ctx, "SELECT 1"))
+				})
+				await(t, "orders wait for the row and at the gate", isContended.Load)
+				return cmp.Or(pool.exec(t.Context(), "SELECT 1"), pool.exec(ctx, "SELECT 1"))
+			}))
+			wait()
+		})
+	}
+}
+
+func TestGateExplainsAWaitAndEndsItAtTheDeadline(t *testing.T) {
+	for _, name := range []string{"pgxpool", "limited", "unlimited"} {
+		t.Run(name, func(t *testing.T) {
+			client := advisedClient(t, func(string) string { return `{"contended": true}` })
+			check(t, client.Transaction(t.Context(), "waits", func(ctx context.Context) error {
+				// Opened only now, so that this transaction has no reservation.
+				pool, xid := gatedPools[name](t), accede.CurrentXID(ctx)
+				read := func(ctx context.Context) error { return pool.exec(ctx, "SELECT 1") }
+				request := func(ctx context.Context, milliseconds string) error {
+					headers := http.Header{accede.Header: {xid.String()}, accede.DeadlineHeader: {milliseconds}}
+					return accede.Middleware{Client: client}.Serve(ctx, headers, read)
+				}
+				full, free := context.WithCancel(t.Context())
+				defer free()
+				var admitted atomic.Int32
+				wait := startOrders(t, client, pool.base, func(ctx context.Context) error {
+					err := read(ctx)
+					admitted.Add(1)
+					<-full.Done()
+					return err
+				})
+				await(t, "the gate is full", func() bool { return int(admitted.Load()) == pool.base })
+
+				failure := fmt.Sprint(request(t.Context(), "1"))
+				contains(t, failure, "connections of the pool")
+				contains(t, failure, "`accede tx why "+xid.String()+"`")
+				contains(t, fmt.Sprint(request(canceled(t.Context()), "60000")), "canceled")
+
+				served := make(chan error, 1)
+				go func() { served <- request(t.Context(), "60000") }()
+				await(t, "tx why names the pool", func() bool { return strings.Contains(why(xid), fmt.Sprint("of process ", os.Getpid())) })
+				free()
+				wait()
+				return <-served
+			}))
+		})
+	}
+}
+
+func TestGateAdmitsMoreWhileNobodyWaitsForALock(t *testing.T) {
+	for _, test := range []struct {
+		pool     string
+		isHooked bool
+		count    int32
+	}{{"pgxpool", false, 8}, {"limited", true, 8}, {"limited", false, 6}} {
+		t.Run(fmt.Sprint(test), func(t *testing.T) {
+			pool, together := gatedPools[test.pool](t), make(chan struct{})
+			var arrived, reports atomic.Int32
+			service := startServer(t, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+				if arrived.Add(1) == test.count {
+					close(together)
+				}
+				select {
+				case <-together:
+				case <-r.Context().Done():
+				}
+			}))
+			caller, maxReports := http.DefaultClient, int32(120)
+			if test.isHooked {
+				caller, maxReports = strictClient, 60
+			}
+			client := advisedClient(t, func(advice string) string { reports.Add(1); return advice })
+			startOrders(t, client, int(test.count), func(ctx context.Context) error {
+				return errors.Join(pool.exec(ctx, "SELECT 1"), errorOf(post(ctx, caller, service)))
+			})()
+			// There are at most 40 a second, and fewer on a slow machine. The rule for a stall would need more.
+			equal(t, reports.Load() < maxReports, true)
+		})
+	}
+}
