@@ -14,11 +14,14 @@ import com.zaxxer.hikari.HikariDataSource;
 import io.github.resilience4j.circuitbreaker.CircuitBreaker;
 import io.github.resilience4j.circuitbreaker.CircuitBreakerRegistry;
 import jakarta.persistence.EntityManager;
+import jakarta.persistence.EntityManagerFactory;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.FutureTask;
 import java.util.function.UnaryOperator;
 import java.util.stream.Stream;
 import javax.sql.DataSource;
@@ -32,6 +35,7 @@ import org.springframework.cloud.client.circuitbreaker.CircuitBreakerFactory;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.dao.DuplicateKeyException;
 import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.orm.jpa.EntityManagerHolder;
 import org.springframework.samples.Reminder;
 import org.springframework.transaction.interceptor.TransactionAspectSupport;
 import org.springframework.transaction.support.TransactionSynchronization;
@@ -109,6 +113,31 @@ class StarterTest {
             throw Support.SOLD_OUT;
         })));
         rows.expect("kept");
+    }
+
+    @Test
+    void ordersThatTakeTheirConnectionFirstGoThroughARush() throws Exception {
+        XidContext.local(() -> insert("hot"));
+        var factory = app.getBean(EntityManagerFactory.class);
+        Action<Exception> take = () -> inLocalTransaction(() -> app.getBean(JdbcTemplate.class)
+                .update("UPDATE customer SET email = email WHERE email = ?", rows.email("hot")));
+        Callable<Object> order = () -> {
+            // As open-in-view does, whose session keeps the connection of its first query.
+            try (var session = factory.createEntityManager()) {
+                TransactionSynchronizationManager.bindResource(factory, new EntityManagerHolder(session));
+                session.createNativeQuery("SELECT 1").getSingleResult();
+                Support.ACCEDE.transaction("order", () -> {
+                    XidContext.retry(take);
+                    XidContext.retry(take);
+                });
+                return TransactionSynchronizationManager.unbindResource(factory);
+            }
+        };
+        var rush = Stream.generate(() -> new FutureTask<>(order)).limit(12).toList();
+        rush.forEach(each -> new Thread(each).start());
+        for (var each : rush) {
+            each.get();
+        }
     }
 
     @Test

@@ -2,6 +2,7 @@ package scenarios;
 
 import accede.Accede;
 import accede.AccedeException;
+import accede.Key;
 import accede.Message;
 import accede.MessageException;
 import accede.Messages;
@@ -35,6 +36,8 @@ import org.springframework.web.client.RestClient;
 /** The route that runs a scenario's steps. */
 @RestController
 class Steps {
+    private static final Duration TIMEOUT = Duration.ofSeconds(30);
+
     private final Verifier verifier = new Verifier(System.getenv("WEBHOOK_SECRET"));
     private final Accede accede;
     private final Entries entries;
@@ -113,7 +116,8 @@ class Steps {
                 case "outcome" -> notes.add(accede.outcome(Xid.parse(id)).name());
                 case "roll_back_only" -> XidContext.rollBackOnly("asked");
                 case "fail" -> throw new IllegalStateException("the scenario asked for it");
-                case "transaction" -> accede.transaction("scenario", Duration.ofSeconds(30), () -> all(first));
+                case "transaction" -> accede.transaction("scenario", TIMEOUT, () -> all(first));
+                case "keyed" -> accede.transaction("scenario", TIMEOUT, Key.of(id, id), () -> all(step.get(2)));
                 case "local" -> XidContext.local(() -> all(first));
                 case "retry" -> XidContext.retry(() -> all(first));
                 case "catch" -> catching(first);

@@ -27,6 +27,11 @@ record Answer(Map<?, ?> fields) {
         return fields.get(name) instanceof List<?> items ? items.stream().map(Answer::part).toList() : List.of();
     }
 
+    List<Xid> xids(String name) {
+        return fields.get(name) instanceof List<?> items
+                ? items.stream().map(item -> new Xid(Long.parseLong(item.toString()))).toList() : List.of();
+    }
+
     private static Answer part(Object tree) {
         return new Answer(tree instanceof Map<?, ?> part ? part : Map.of());
     }

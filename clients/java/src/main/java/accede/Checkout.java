@@ -24,6 +24,7 @@ final class Checkout implements PendingWork {
     private final KeyAllocation keys = new KeyAllocation();
     /** Null if other code may use the same pool without the wrapper. */
     private final XidDataSource.Container container;
+    private final Runnable leaveGate;
     /** Held during each call, so that a finishing scope sees the call and never asks the database in its middle. */
     private final ReentrantLock busy = new ReentrantLock();
     /** The state after the last call. A closed connection's own state may already be that of its next user. */
@@ -46,9 +47,10 @@ final class Checkout implements PendingWork {
     /** See {@link #allowPlainWrites}. */
     private volatile boolean allowsPlainWrites;
 
-    Checkout(Connection connection, XidDataSource.Container container) throws SQLException {
+    Checkout(Connection connection, XidDataSource.Container container, Runnable leaveGate) throws SQLException {
         this.connection = connection;
         this.container = container;
+        this.leaveGate = leaveGate;
         proxy = ProxySession.of(connection);
     }
 
@@ -181,8 +183,17 @@ final class Checkout implements PendingWork {
             noteRollBack();
             leave();
             moveTo(Scope.NONE);
-            return call.run();
+            return giveBack(call);
         });
+    }
+
+    /** Makes a call that returns the connection to its pool, or discards it. */
+    Object giveBack(Call call) throws Throwable {
+        try {
+            return call.run();
+        } finally {
+            leaveGate.run();
+        }
     }
 
     private void endBacking(boolean isLost) {

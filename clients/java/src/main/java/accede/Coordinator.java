@@ -99,7 +99,8 @@ final class Coordinator {
                 current.compareAndSet(at, next);
                 at = next;
                 long wait = attempt % count == 0 ? pause : 0;
-                if (end - nowMs() <= wait + FIRST_PAUSE_MS) {
+                // A pool's next report is more useful than a repeat of this one.
+                if (end - nowMs() <= wait + FIRST_PAUSE_MS || rpc == Rpc.REPORT_POOL && attempt == count) {
                     throw failure;
                 }
                 pause(wait);

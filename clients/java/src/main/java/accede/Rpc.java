@@ -14,7 +14,8 @@ enum Rpc {
     TAKE("Locks/Take", "lock"),
     RENEW("Locks/Renew", "lock"),
     RELEASE("Locks/Release", null),
-    BEGIN_UNDER_LOCK("Locks/Begin", "xid");
+    BEGIN_UNDER_LOCK("Locks/Begin", "xid"),
+    REPORT_POOL("Pools/Report", "contended");
 
     final String path;
     private final String field;

@@ -29,6 +29,7 @@ final class Scope {
     private final boolean closesWhenFinished;
     private final Set<PendingWork> work = new LinkedHashSet<>();
     private final List<Hook> hooks = new ArrayList<>();
+    private final List<Runnable> endListeners = new ArrayList<>();
     private volatile List<OrmSessions.Session> changedEarlier = List.of();
     private volatile boolean isFinished;
     private volatile boolean isRequestRunning;
@@ -79,6 +80,11 @@ final class Scope {
     /** Whether work that starts now belongs to this scope's transaction, or is too late for it but must not escape. */
     boolean isJoinable() {
         return xid != null && (!isClosed() || isRequestRunning);
+    }
+
+    /** Whether this open scope serves a transaction that was begun elsewhere. */
+    boolean isCalled() {
+        return Transaction.scopeOf(xid) != this;
     }
 
     void endRequest() {
@@ -180,6 +186,7 @@ final class Scope {
         if (objection.isPresent()) {
             work().forEach(PendingWork::abandon);
         }
+        end();
         OutcomePoller.watch(this);
         return objection;
     }
@@ -187,6 +194,21 @@ final class Scope {
     /** Finishes the scope without asking its work, for a transaction that fails anyway. */
     synchronized void finishUnchecked() {
         isFinished = true;
+    }
+
+    /** Keeps the listener until {@link #end}. Returns false if the scope is finished, so that it may be too late. */
+    synchronized boolean whenEnded(Runnable listener) {
+        return !isFinished && endListeners.add(listener);
+    }
+
+    /** Ends a finished scope, once its transaction is decided or its request is done. It is safe to repeat. */
+    void end() {
+        List<Runnable> listeners;
+        synchronized (this) {
+            listeners = List.copyOf(endListeners);
+            endListeners.clear();
+        }
+        listeners.forEach(Runnable::run);
     }
 
     /** Keeps the hook until {@link #takeHooks}. Returns false if the scope is finished, so that it may be too late. */

@@ -44,6 +44,14 @@ final class Transaction {
     }
 
     <T, E extends Exception> T run(Work<T, E> work, Supplier<Answer> requestCommit) throws E {
+        try {
+            return runAndDecide(work, requestCommit);
+        } finally {
+            scope.end();
+        }
+    }
+
+    private <T, E extends Exception> T runAndDecide(Work<T, E> work, Supplier<Answer> requestCommit) throws E {
         T value;
         Optional<String> objection;
         RUNNING.put(xid, scope);
@@ -99,6 +107,8 @@ final class Transaction {
     }
 
     private void settle(Answer answer, boolean isCancelled) {
+        // Before the hooks, whose own transactions may need its place in a pool.
+        scope.end();
         if (answer.isHidden()) {
             OutcomePoller.watch(scope);
             return;

@@ -26,9 +26,10 @@ final class XidConnection extends Forwarder {
                 && statement.getResultSetConcurrency() == ResultSet.CONCUR_UPDATABLE;
     }
 
-    static Connection wrap(Connection connection, XidDataSource.Container container) throws SQLException {
+    static Connection wrap(Connection connection, XidDataSource.Container container, Runnable leaveGate)
+            throws SQLException {
         try {
-            var checkout = new Checkout(connection, container);
+            var checkout = new Checkout(connection, container, leaveGate);
             // For what bypasses the wrapper, such as metadata queries and large objects.
             checkout.join();
             return new XidConnection(connection, checkout, null, null).as(Connection.class);
@@ -76,6 +77,7 @@ final class XidConnection extends Forwarder {
             case "rollback" -> arguments == null ? checkout.rollBack(call) : call.run();
             case "setSavepoint" -> checkout.setSavepoint(call);
             case "close" -> checkout.close(call);
+            case "abort" -> checkout.giveBack(call);
             default -> call.run();
         };
     }

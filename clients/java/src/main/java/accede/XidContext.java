@@ -45,6 +45,7 @@ public final class XidContext {
             value = in(scope, work);
         } finally {
             scope.finishUnchecked();
+            scope.end();
             OutcomePoller.watch(scope);
         }
         if (scope.rollBackReason() != null) {

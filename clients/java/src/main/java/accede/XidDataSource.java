@@ -43,12 +43,22 @@ public final class XidDataSource implements DataSource, Closeable {
 
     @Override
     public Connection getConnection() throws SQLException {
-        return XidConnection.wrap(source.getConnection(), container);
+        return checkOut(source::getConnection);
     }
 
     @Override
     public Connection getConnection(String user, String password) throws SQLException {
-        return XidConnection.wrap(source.getConnection(user, password), container);
+        return checkOut(() -> source.getConnection(user, password));
+    }
+
+    private Connection checkOut(Work<Connection, SQLException> connect) throws SQLException {
+        Runnable leaveGate = Pools.enter(source);
+        try {
+            return XidConnection.wrap(connect.run(), container, leaveGate);
+        } catch (Throwable failure) {
+            leaveGate.run();
+            throw failure;
+        }
     }
 
     /**
