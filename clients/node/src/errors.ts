@@ -116,3 +116,11 @@ export function messageOf(error: unknown): string {
 export function warn(message: string): void {
   process.emitWarning(message, "AccedeWarning");
 }
+
+const warnedTopics = new Set<string>();
+
+/** Like {@link warn}, for a problem that every request would report again. */
+export function warnOnce(topic: string, message: string): void {
+  if (!warnedTopics.has(topic)) warn(message);
+  warnedTopics.add(topic);
+}

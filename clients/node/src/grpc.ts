@@ -155,6 +155,7 @@ function joinCall(call: ServerCall, method: Method, options: MiddlewareOptions):
         onReceiveHalfClose: forward("onReceiveHalfClose"),
         onCancel(value) {
           if (isOrdinary(context)) endOrdinary(context, false);
+          else context?.end();
           forward("onCancel")(value);
         },
       });

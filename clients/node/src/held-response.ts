@@ -57,6 +57,9 @@ export class HeldResponse {
       this.fail(args[0] ?? "it destroyed the response");
       return destroy(...args);
     });
+    // A handler may never respond once its caller has left.
+    response.once("close", scope.end.bind(scope));
+    if (response.destroyed) scope.end();
     scope.isResponding = true;
     scope.onRollbackOnly = () => {
       if (this.#phase === "streaming" && !this.#isMarked) response.destroy();

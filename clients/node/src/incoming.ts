@@ -68,6 +68,7 @@ export function scopeOf(context: RequestContext): Scope | undefined {
 export async function objectionTo(scope: Scope, isStream = false): Promise<string | undefined> {
   const until = Math.min(scope.deadline ?? Infinity, performance.now() + LONGEST_HOLD_MS);
   const pending = await scope.work.closeWhenDone(until, isStream);
+  scope.end();
   return scope.rollbackReason ?? pending;
 }
 

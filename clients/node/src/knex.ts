@@ -1,15 +1,22 @@
-import { acquireHooked } from "./acquire.js";
+import { acquireHooked, type Gate, gateOf, noteReturn } from "./acquire.js";
 import { runIn } from "./context.js";
 import { once, wrap } from "./hook.js";
 import { notePool } from "./key-database.js";
 import { hookMysql2 } from "./mysql2-connection.js";
-import { hookClient } from "./pg.js";
+import { gateOfMysql2 } from "./mysql2.js";
+import { gateOfPg, hookClient } from "./pg.js";
 
 interface Client {
   readonly dialect: string;
   readonly driverName: string;
   acquireConnection(): unknown;
   releaseConnection(connection: unknown): unknown;
+}
+
+interface Pooled {
+  readonly pool?: { readonly max?: number };
+  /** `connectionPool` is a driver's pool that replaces that of Knex. */
+  readonly config?: { readonly connectionPool?: { readonly pool?: object } };
 }
 
 /** Makes every query of a Knex instance run under the XID of the task that awaits it. */
@@ -23,16 +30,24 @@ export function instrumentKnex<T extends { readonly client: Client }>(knex: T): 
   }
   once(client, () => {
     wrap(client, "acquireConnection", (_, args, acquire) =>
-      acquireHooked(() => acquire(...args), isPostgres ? hookClient : hookMysql2),
+      acquireHooked(gateOfKnex(client), () => acquire(...args), isPostgres ? hookClient : hookMysql2),
     );
     // A release can make the pool open a connection too.
-    wrap(client, "releaseConnection", (_, args, release) =>
-      runIn(undefined, () => release(...args)),
-    );
+    wrap(client, "releaseConnection", (_, args, release) => {
+      noteReturn(args[0]);
+      return runIn(undefined, () => release(...args));
+    });
     // `withUserParams` copies the client's enumerable properties.
     const copied = { enumerable: true };
     Object.defineProperties(client, { acquireConnection: copied, releaseConnection: copied });
   });
   notePool(knex);
   return knex;
+}
+
+function gateOfKnex(client: object): Gate {
+  const { pool, config } = client as Pooled;
+  const given = config?.connectionPool;
+  const ofDriver = given && (gateOfPg(given) ?? gateOfMysql2(given.pool ?? given));
+  return ofDriver ?? gateOf(pool, "Knex's pool", pool?.max);
 }

@@ -1,6 +1,8 @@
 // Hooks the promise API of the driver `mariadb`, which Prisma and Sequelize use.
 
-import { acquireHooked } from "./acquire.js";
+import { EventEmitter } from "node:events";
+
+import { acquireHooked, type Gate, gateOf, noteReturn } from "./acquire.js";
 import { once, wrap } from "./hook.js";
 import { noteBeginning } from "./local-transaction.js";
 import { type Command, MysqlSession } from "./mysql-session.js";
@@ -24,14 +26,35 @@ const STATEMENTS = ["query", "execute", "batch"];
 const CONTROLS = { beginTransaction: "BEGIN", commit: "COMMIT", rollback: "ROLLBACK" };
 /** A pool rolls back at a release. */
 const RESETS = ["release", "end", "reset", "changeUser"];
+const RETURNS = ["release", "end", "close", "destroy"];
 /** These would run under the XID of an earlier statement. */
 const UNSUPPORTED = ["prepare", "queryStream", "importFile"];
 
 const sessions = new WeakMap<object, MysqlSession>();
 
-export function hookMariaDbPool(pool: Pool): void {
+/**
+ * Runs `create`, and also returns the size of the pool that it creates at once, if any. The driver
+ * keeps that on a private emitter, which shows itself only when its listeners are added.
+ */
+export function withMariaDbPoolSize<T>(create: () => T): [T, unknown] {
+  const { prototype } = EventEmitter;
+  const original = Object.getOwnPropertyDescriptor(prototype, "on") ?? {};
+  let size: unknown;
+  wrap(prototype, "on", (emitter, args, on) => {
+    size ??= (emitter as { opts?: { connectionLimit?: unknown } }).opts?.connectionLimit;
+    return on(...args);
+  });
+  try {
+    return [create(), size];
+  } finally {
+    Object.defineProperty(prototype, "on", original);
+  }
+}
+
+export function hookMariaDbPool(pool: Pool, size: unknown): Gate {
+  const gate = gateOf(pool, "mariadb's pool", size);
   once(pool, () => {
-    wrap(pool, "getConnection", (_, __, get) => acquireHooked(get, hookMariaDb));
+    wrap(pool, "getConnection", (_, __, get) => acquireHooked(gate, get, hookLoan));
     // The pool's own methods do not show their connection.
     for (const name of [...STATEMENTS, "importFile"]) {
       wrap(pool, name, async (_, args) => {
@@ -44,6 +67,17 @@ export function hookMariaDbPool(pool: Pool): void {
       });
     }
   });
+  return gate;
+}
+
+function hookLoan(connection: Connection): void {
+  hookMariaDb(connection);
+  for (const name of RETURNS) {
+    wrap(connection, name, (_, args, giveBack) => {
+      noteReturn(connection);
+      return giveBack(...args);
+    });
+  }
 }
 
 export function hookMariaDb(connection: Connection): void {

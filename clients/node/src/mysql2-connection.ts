@@ -1,5 +1,6 @@
 // Hooks the queue of a mysql2 connection, which every query, execution and stream passes.
 
+import { noteReturn } from "./acquire.js";
 import { bound, boundToCaller, currentContext } from "./context.js";
 import { once, wrap } from "./hook.js";
 import { noteBeginning } from "./local-transaction.js";
@@ -72,6 +73,7 @@ export function hookMysql2(connection: Connection): void {
       wrap(connection, name, (_, args, close) => {
         close(...args);
         session.reportClose(name === "destroy");
+        noteReturn(connection);
         line.abandon();
       });
     }
@@ -79,7 +81,7 @@ export function hookMysql2(connection: Connection): void {
     // TypeORM's pool has no hook, and it sends no ROLLBACK once a savepoint is lost.
     if (connection.release) {
       wrap(connection, "release", (_, args, release) => {
-        session.forgetLostTransaction();
+        noteRelease(connection);
         return release(...args);
       });
     }
@@ -87,6 +89,7 @@ export function hookMysql2(connection: Connection): void {
 }
 
 export function noteRelease(connection: Connection): void {
+  noteReturn(connection);
   sessions.get(connection)?.forgetLostTransaction();
 }
 

@@ -1,4 +1,4 @@
-import { afterWait } from "./acquire.js";
+import { acquireByCallback, type Gate, gateOf } from "./acquire.js";
 import { runIn } from "./context.js";
 import { once, wrap } from "./hook.js";
 import { noteBareConnections, notePool } from "./key-database.js";
@@ -35,7 +35,7 @@ export function instrumentMysql2<T extends Pool | { beginTransaction(...args: ne
   const { pool, poolCluster, connection } = Object(target) as Wrapper;
   const core = Object(pool ?? poolCluster ?? connection ?? target) as object;
   if ("_allConnections" in core) {
-    hookPool(core as unknown as CorePool);
+    hookPool(core as unknown as CorePool, gateOfMysql2(core));
     notePool(core);
   } else if ("_getConnection" in core) {
     hookCluster(core);
@@ -52,18 +52,22 @@ export function instrumentMysql2<T extends Pool | { beginTransaction(...args: ne
   return target;
 }
 
+export function gateOfMysql2(pool: object | undefined): Gate {
+  const { config } = Object(pool) as { config?: { connectionLimit?: unknown } };
+  return gateOf(pool, "mysql2's pool", config?.connectionLimit);
+}
+
+/** A cluster removes a node whose checkouts fail, so a wait that times out goes on to the pool. */
+function gateOfNode(pool: CorePool): Gate {
+  const gate = gateOfMysql2(pool);
+  return gate && { enter: (scope) => Promise.resolve(gate.enter(scope)).catch(() => undefined) };
+}
+
 /** `pool.query` and `pool.execute` also get their connection in this way. */
-function hookPool(pool: CorePool): void {
+function hookPool(pool: CorePool, gate: Gate): void {
   once(pool, () => {
-    wrap(pool, "getConnection", (_, [given], getConnection) => {
-      const callback = afterWait(given);
-      // A socket's events keep the context in which it was opened, for as long as it lives.
-      return runIn(undefined, () =>
-        getConnection((error: unknown, connection?: Connection) => {
-          if (connection) hookMysql2(connection);
-          callback(error, connection);
-        }),
-      );
+    wrap(pool, "getConnection", (_, [callback], getConnection) => {
+      acquireByCallback(gate, getConnection, callback, hookMysql2);
     });
     wrap(pool, "releaseConnection", (_, args, release) => {
       noteRelease(args[0] as Connection);
@@ -76,7 +80,8 @@ function hookPool(pool: CorePool): void {
 function hookCluster(cluster: Cluster): void {
   once(cluster, () => {
     wrap(cluster, "_getConnection", (_, args, getConnection) => {
-      hookPool((args[0] as { pool: CorePool }).pool);
+      const { pool } = args[0] as { pool: CorePool };
+      hookPool(pool, gateOfNode(pool));
       return getConnection(...args);
     });
   });

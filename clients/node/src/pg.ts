@@ -1,9 +1,8 @@
-import { afterWait } from "./acquire.js";
+import { acquireByCallback, acquireHooked, type Gate, gateOf, noteReturn } from "./acquire.js";
 import { bound, boundToCaller, currentContext, currentScope, runIn } from "./context.js";
 import { once, wrap } from "./hook.js";
 import { noteBareConnections, notePool } from "./key-database.js";
 import { noteBeginning } from "./local-transaction.js";
-import { CONNECTION_WAIT, tracked } from "./pending-work.js";
 import { deferQuery, observeQuery, type Query } from "./pg-query.js";
 import { PostgresSession } from "./postgres-session.js";
 import type { Scope } from "./scope.js";
@@ -59,17 +58,28 @@ export function instrumentPg<T extends Pool | Client | Module>(target: T): T {
 }
 
 /** For the pool inside an ORM, which the application does not see. */
-export function hookPoolAndClients(pool: Pool): void {
+export function hookPoolAndClients(pool: Pool): Gate {
   hookPool(pool, () => pool.on("acquire", hookClient));
+  return gateOfPg(pool);
+}
+
+export function gateOfPg(pool: object): Gate {
+  return gateOf(pool, "pg.Pool", (pool as { options?: { max?: unknown } }).options?.max);
 }
 
 function hookPool(pool: Pool, hookItsClients?: () => void): void {
   once(pool, () => {
     hookItsClients?.();
     // `pool.query` passes a callback.
-    wrap(pool, "connect", (_, args, connect) =>
-      args[0] ? connect(afterWait(args[0])) : tracked(CONNECTION_WAIT, connect),
-    );
+    wrap(pool, "connect", (self, [callback], connect) => {
+      if (!callback) return acquireHooked(gateOfPg(self), connect);
+      acquireByCallback(gateOfPg(self), connect, callback);
+      return undefined;
+    });
+    wrap(pool as Pool & { _release: unknown }, "_release", (_, args, release) => {
+      noteReturn(args[0]);
+      return release(...args);
+    });
     // A socket's events keep the context in which it was opened, for as long as it lives.
     wrap(pool as Pool & { newClient: unknown }, "newClient", (_, args, newClient) =>
       runIn(undefined, () => newClient(...args)),

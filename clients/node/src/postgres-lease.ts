@@ -1,6 +1,7 @@
 // Takes a connection out of a postgres.js pool, which would otherwise pipeline the queries of other
 // tasks between a SET and its statement.
 
+import { type Gate, throughGate } from "./acquire.js";
 import { runIn } from "./context.js";
 import { type Handler, type Query, type Sql, undiverted } from "./postgres-query.js";
 
@@ -14,6 +15,7 @@ export interface Reserved extends Sql {
 }
 
 export interface Pool extends Sql {
+  readonly options?: { readonly max?: number };
   reserve(): Promise<Reserved>;
 }
 
@@ -27,12 +29,20 @@ interface Connection {
 /** Resolves once the connection has run `first`. */
 export type Leaser = (first: string) => Promise<Lease>;
 
-export function leaserOf(pool: Pool): Leaser {
+export function leaserOf(pool: Pool, gate: Gate): Leaser {
   const reserve = pool.reserve.bind(pool);
   const lease: Leaser =
     "stats" in pool ? (first) => byReserving(reserve, first) : (first) => byHolding(pool, first);
-  // A socket's events keep the context in which it was opened, for as long as it lives.
-  return (first) => runIn(undefined, () => lease(first));
+  return (first) =>
+    throughGate(gate, async (permit) => {
+      // A socket's events keep the context in which it was opened, for as long as it lives.
+      const leased = await runIn(undefined, () => lease(first));
+      const release = (): void => {
+        permit();
+        leased.release();
+      };
+      return { ...leased, release };
+    });
 }
 
 /** Runs a statement of this package on a leased connection. */

@@ -1,5 +1,6 @@
 import { readFile } from "node:fs/promises";
 
+import { type Gate, gateOf, throughGate } from "./acquire.js";
 import type { Route } from "./bypass.js";
 import { currentWork, runIn } from "./context.js";
 import { messageOf } from "./errors.js";
@@ -7,6 +8,7 @@ import { once, wrap } from "./hook.js";
 import { notePool } from "./key-database.js";
 import { noteBeginning } from "./local-transaction.js";
 import { CONNECTION_WAIT, tracked } from "./pending-work.js";
+import type { Permit } from "./pool-gate.js";
 import {
   type Lease,
   type Leaser,
@@ -20,6 +22,7 @@ import { PostgresSession } from "./postgres-session.js";
 import { currentSetting, type Session, settingStatement } from "./session.js";
 
 type Callback = (sql: Sql) => unknown;
+type Cancelable = Promise<unknown> & { signal?: (signal?: AbortSignal) => unknown };
 
 /** Version 3 would still send their queries, under the XID of the connection's next user. */
 const released = new WeakSet<Session>();
@@ -36,17 +39,24 @@ export function instrumentPostgres<T extends { reserve(): unknown; unsafe: unkno
   }
   const pool = sql as unknown as Pool;
   once(pool, () => {
-    const leaser = leaserOf(pool);
+    const gate = gateOf(pool, "postgres.js's pool", pool.options?.max);
+    const leaser = leaserOf(pool, gate);
     const route = { isChecked: false };
     divertAll(pool, (query) => {
       runAlone(pool, leaser, route, query);
     });
     wrap(pool, "reserve", (_, __, reserve) =>
       tracked(CONNECTION_WAIT, () =>
-        runIn(undefined, reserve as Pool["reserve"]).then((sql) => hookReserved(sql, route)),
+        throughGate(gate, async (permit) =>
+          hookReserved(await runIn(undefined, reserve as Pool["reserve"]), route, permit),
+        ),
       ),
     );
-    wrap(pool, "begin", (_, args, begin) => runTransaction(args, begin, route));
+    wrap(pool, "begin", (_, args, begin) => {
+      const canceler = "stats" in pool ? new AbortController() : undefined;
+      const ended = runTransaction(args, begin, route, gate, canceler?.signal);
+      return canceler ? cancelable(ended, canceler) : ended;
+    });
   });
   notePool(pool);
   return sql;
@@ -118,12 +128,13 @@ function runAlone(pool: Pool, leaser: Leaser, route: Route, query: Query): void 
   leaser(settingStatement(setting)).then(run).catch(query.reject);
 }
 
-function hookReserved(reserved: Reserved, route: Route): Reserved {
+function hookReserved(reserved: Reserved, route: Route, permit: Permit): Reserved {
   const session = sessionOn(reserved, route);
   session.setStatusUnknown();
   hookConnection(reserved, session);
   wrap(reserved, "release", (_, args, release) => {
     endSession(session);
+    permit();
     return release(...args);
   });
   // Version 4 has captured the original `release` for `using`.
@@ -181,7 +192,9 @@ function runTransaction(
   args: unknown[],
   begin: (...args: unknown[]) => unknown,
   route: Route,
-): unknown {
+  gate: Gate,
+  signal: AbortSignal | undefined,
+): Promise<unknown> {
   const endWait = currentWork()?.start(CONNECTION_WAIT);
   let session: PostgresSession | undefined;
   const callback = async (sql: Sql): Promise<unknown> => {
@@ -193,8 +206,12 @@ function runTransaction(
     endWait?.();
     return runCallback(args.at(-1) as Callback, sql, session);
   };
-  const begun = begin(...args.with(-1, callback));
-  const ended = (begun as Promise<unknown>)
+  const checkOut = (permit: Permit): Promise<unknown> => {
+    const begun = begin(...args.with(-1, callback)) as Cancelable;
+    begun.signal?.(signal);
+    return begun.finally(permit);
+  };
+  return throughGate(gate, checkOut, signal)
     .catch((error: unknown) => {
       endWait?.(error);
       session?.reportLoss(`a local transaction failed: ${messageOf(error)}`);
@@ -203,11 +220,21 @@ function runTransaction(
     .finally(() => {
       if (session) endSession(session);
     });
-  // Version 4 adds `cancel` and `signal` to its promise.
-  const { cancel, signal } = begun as { cancel?: unknown; signal?: (signal: unknown) => unknown };
-  const withSignal = (given: unknown): unknown => {
-    signal?.(given);
+}
+
+/** Adds the `cancel` and `signal` of version 4, which must also end a wait at the gate. */
+function cancelable(ended: Promise<unknown>, canceler: AbortController): Cancelable {
+  const abort = canceler.abort.bind(canceler);
+  const cancel = (): Promise<void> => {
+    abort();
+    return Promise.resolve();
+  };
+  const signal = (given?: AbortSignal): unknown => {
+    if (given?.aborted) abort();
+    given?.addEventListener("abort", abort);
+    const forget = (): void => given?.removeEventListener("abort", abort);
+    ended.then(forget, forget);
     return ended;
   };
-  return Object.assign(ended, signal && { cancel, signal: withSignal });
+  return Object.assign(ended, { cancel, signal });
 }

@@ -1,12 +1,13 @@
-import { currentContext } from "./context.js";
+import { type Gate, passEarly } from "./acquire.js";
+import { currentContext, currentScope } from "./context.js";
 import { once, wrap } from "./hook.js";
 import { notePool } from "./key-database.js";
 import { noteBeginning } from "./local-transaction.js";
-import { hookMariaDbPool } from "./mariadb.js";
+import { hookMariaDbPool, withMariaDbPoolSize } from "./mariadb.js";
 import { tracked } from "./pending-work.js";
 import { hookPoolAndClients } from "./pg.js";
 
-const POOL_HOOKS: Partial<Record<string, (pool: never) => void>> = {
+const POOL_HOOKS: Partial<Record<string, (pool: never, size: unknown) => Gate>> = {
   "@prisma/adapter-pg": hookPoolAndClients,
   "@prisma/adapter-mariadb": hookMariaDbPool,
 };
@@ -21,10 +22,18 @@ interface Adapter {
   underlyingDriver(): unknown;
 }
 
+interface Engine {
+  transaction: unknown;
+  start(): Promise<void>;
+}
+
+/** The gate of the pool that each adapter factory has connected last. */
+const gates = new WeakMap<object, Gate>();
+
 /** Prisma has no public way to reach these. */
 interface Internals {
   _clientVersion?: string;
-  _engine?: { transaction: unknown };
+  _engine?: Engine;
   _engineConfig?: { adapter?: { adapterName?: string; connect(): Promise<Adapter> } };
   _requestHandler?: { dataloader?: Loader };
 }
@@ -51,8 +60,10 @@ export function instrumentPrisma<T extends { $connect(): unknown }>(client: T): 
   }
   once(factory, () => {
     wrap(factory, "connect", async (_, args, connect) => {
-      const adapter = (await connect(...args)) as Adapter;
-      hookPool(adapter.underlyingDriver() as never);
+      const open = (): unknown => connect(...args);
+      const [opened, size] = hookPool === hookMariaDbPool ? withMariaDbPoolSize(open) : [open()];
+      const adapter = (await opened) as Adapter;
+      gates.set(factory, hookPool(adapter.underlyingDriver() as never, size));
       return adapter;
     });
   });
@@ -61,7 +72,13 @@ export function instrumentPrisma<T extends { $connect(): unknown }>(client: T): 
     // Prisma may load its query compiler first, so the pool learns of this work too late.
     wrap(loader, "request", (_, args, request) => tracked("a query", () => request(...args)));
     wrap(_engine, "transaction", (_, args, step) =>
-      tracked("the start or end of a local transaction", () => step(...args)),
+      tracked("the start or end of a local transaction", async () => {
+        const isNested = Boolean((Object(args[2]) as { newTxId?: string }).newTxId);
+        if (args[0] !== "start" || isNested || !currentScope()) return step(...args);
+        // `maxWait` must not run at the gate, which exists only once Prisma has connected.
+        await _engine.start();
+        return passEarly(gates.get(factory), () => step(...args));
+      }),
     );
     noteTransactions(client);
     notePool(client);

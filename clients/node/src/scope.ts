@@ -23,6 +23,7 @@ export class Scope {
   remoteWork: string | undefined;
   onRollbackOnly: (() => void) | undefined;
   #rollbackReason: string | undefined;
+  #endListeners: (() => void)[] | undefined = [];
 
   constructor(
     readonly xid: string,
@@ -40,9 +41,24 @@ export class Scope {
     return this.isFinished && !this.isResponding;
   }
 
+  /** Whether its transaction is decided, its request is done, or its `withXid` has returned. */
+  get hasEnded(): boolean {
+    return this.#endListeners === undefined;
+  }
+
   /** Why the transaction must not commit. */
   get rollbackReason(): string | undefined {
     return this.#rollbackReason;
+  }
+
+  onEnd(listener: () => void): void {
+    this.#endListeners?.push(listener);
+  }
+
+  end(): void {
+    const listeners = this.#endListeners ?? [];
+    this.#endListeners = undefined;
+    for (const listener of listeners) listener();
   }
 
   markRollbackOnly(reason: string): void {

@@ -1,4 +1,4 @@
-import { acquireHooked, type ConnectionHook } from "./acquire.js";
+import { acquireHooked, type ConnectionHook, type Gate, gateOf, noteReturn } from "./acquire.js";
 import { once, wrap } from "./hook.js";
 import { notePool } from "./key-database.js";
 import { hookMariaDb } from "./mariadb.js";
@@ -16,6 +16,13 @@ interface Sequelize {
   readonly connectionManager: { getConnection(options: never): unknown };
 }
 
+/** With replication, it only passes each call on to `read` or `write`. */
+interface Pool extends Record<"release" | "destroy", unknown> {
+  readonly maxSize?: number;
+  readonly read?: Pool;
+  readonly write?: Pool;
+}
+
 /** Makes every query of a Sequelize 6 instance run under the XID of the task that sends it. */
 export function instrumentSequelize<T extends Sequelize>(sequelize: T): T {
   const dialect = sequelize.getDialect();
@@ -30,11 +37,28 @@ export function instrumentSequelize<T extends Sequelize>(sequelize: T): T {
   once(manager, () => {
     wrap(manager, "getConnection", (_, args, get) => {
       const { type, useMaster } = Object(args[0]) as { type?: string; useMaster?: boolean };
+      const isRead = Boolean(replication) && type === "SELECT" && !useMaster;
       // A replica has no proxy, and MySQL itself rejects the setting.
-      const isReplica = dialect !== "postgres" && replication && type === "SELECT" && !useMaster;
-      return acquireHooked(() => get(...args), isReplica ? () => undefined : hook);
+      const isReplica = dialect !== "postgres" && isRead;
+      const gate = isReplica ? undefined : hookPool(manager, isRead);
+      return acquireHooked(gate, () => get(...args), isReplica ? undefined : hook);
     });
   });
   notePool(sequelize);
   return sequelize;
+}
+
+/** At each use, because `initPools` replaces the pool. */
+function hookPool(manager: object, isRead: boolean): Gate {
+  const { pool } = manager as { pool: Pool };
+  once(pool, () => {
+    for (const name of ["release", "destroy"] as const) {
+      wrap(pool, name, (_, args, takeBack) => {
+        noteReturn(args[0]);
+        return takeBack(...args);
+      });
+    }
+  });
+  const used = (isRead ? pool.read : pool.write) ?? pool;
+  return gateOf(used, "Sequelize's pool", used.maxSize);
 }

@@ -111,6 +111,7 @@ async function runAndDecide<T>(
     if (scope.decision.outcome !== Outcome.COMMITTED) throw rolledBackError(scope.decision);
     return result;
   } finally {
+    scope.end();
     const { decision } = scope;
     // The undo would wait for the locks of a local transaction that ends only after this function.
     if (decision && !scope.work.mayHoldLocks && !signal?.aborted)
@@ -158,7 +159,10 @@ async function runToEnd<T>(scope: Scope, run: (scope: Scope) => Promise<T>, key?
   const pending = await scope.work.closeAndCheck();
   if (key && (scope.rollbackReason ?? pending) === undefined) {
     // In a scope of its own, because the work's takes no more writes.
-    await awaitIn(new Scope(scope.xid, scope.deadline), () => key.store());
+    const storing = new Scope(scope.xid, scope.deadline);
+    storing.calls = scope.calls;
+    scope.onEnd(storing.end.bind(storing));
+    await awaitIn(storing, () => key.store());
   }
   const reason = scope.rollbackReason ?? pending;
   if (reason !== undefined) throw new RolledBackError(scope.xid, "REQUESTED", reason);
@@ -177,6 +181,7 @@ export async function withXid<T>(xid: string, work: () => T): Promise<Awaited<T>
   if (outer?.xid === checked && !outer.isOver) return await work();
   const scope = new Scope(checked);
   const result = await awaitIn(scope, work).finally(async () => {
+    scope.end();
     const rollBack = (): unknown => defaultCalls().tryRollBack(checked, scope.rollbackReason);
     // Tasks that `work` has started keep the XID, and may set the mark later.
     scope.onRollbackOnly = rollBack;

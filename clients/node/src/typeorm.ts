@@ -2,11 +2,17 @@ import { acquireHooked } from "./acquire.js";
 import { once, wrap } from "./hook.js";
 import { notePool } from "./key-database.js";
 import { hookMysql2 } from "./mysql2-connection.js";
+import { gateOfMysql2 } from "./mysql2.js";
 import { hookPoolAndClients, type Pool } from "./pg.js";
 
 interface DataSource {
   readonly options: { readonly type: string };
   readonly driver: { obtainMasterConnection(): unknown; master?: unknown };
+}
+
+interface MysqlDriver {
+  readonly pool?: object;
+  readonly poolCluster?: { readonly _nodes?: { readonly MASTER?: { readonly pool: object } } };
 }
 
 /**
@@ -23,7 +29,11 @@ export function instrumentTypeOrm<T extends DataSource>(dataSource: T): T {
   }
   once(driver, () => {
     wrap(driver, "obtainMasterConnection", ({ master }, args, obtain) => {
-      if (isMysql) return acquireHooked(() => obtain(...args), hookMysql2);
+      if (isMysql) {
+        const { pool, poolCluster } = driver as MysqlDriver;
+        const gate = gateOfMysql2(poolCluster?._nodes?.MASTER?.pool ?? pool);
+        return acquireHooked(gate, () => obtain(...args), hookMysql2);
+      }
       // Each `initialize` creates a new pool.
       if (master) hookPoolAndClients(master as Pool);
       return obtain(...args);

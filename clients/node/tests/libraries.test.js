@@ -6,6 +6,7 @@ import { middleware, publish, record, retry, transaction } from "accede";
 import express from "express";
 
 import { LIBRARIES } from "./libraries.js";
+import { checkRush } from "./rush.js";
 import {
   checkXidsStayApart,
   direct,
@@ -42,6 +43,10 @@ for (const [name, open] of Object.entries(LIBRARIES)) {
         (email) => begin((tx) => run(insert(email), tx)),
       ]);
     });
+
+    // Drizzle has no pool of its own.
+    if (!name.startsWith("Drizzle"))
+      test("a rush for one row goes through", async (t) => checkRush(await open(t, 3), "customer"));
 
     test("a response inside a local transaction depends on how that ends", async (t) => {
       const { run, begin } = await open(t, 2);

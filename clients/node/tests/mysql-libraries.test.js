@@ -17,6 +17,7 @@ import {
   rows,
   visit,
 } from "./mysql.js";
+import { checkRush } from "./rush.js";
 import {
   detached,
   eventually,
@@ -44,6 +45,10 @@ for (const [name, open] of Object.entries(LIBRARIES)) {
         },
       ]);
     });
+
+    // Drizzle has no pool of its own.
+    if (name !== "Drizzle")
+      test("a rush for one row goes through", async (t) => checkRush(await open(t, 3), "buyer"));
 
     test("pending work rolls back, and an enclosing read does not", async (t) => {
       const { run, begin } = await open(t, 1);

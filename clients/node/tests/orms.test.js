@@ -20,6 +20,7 @@ import pg from "pg";
 import { DataSource, EntitySchema } from "typeorm";
 
 import { newPrisma } from "./libraries.js";
+import { occupyGate } from "./rush.js";
 import {
   awaitEmails,
   barrier,
@@ -125,4 +126,20 @@ test("what cannot be instrumented is refused", () => {
   assert.throws(() => instrumentSequelize({ getDialect: () => "sqlite" }), /not "sqlite"/);
   assert.throws(() => instrumentMysql2(new pg.Pool()), /of mysql2/);
   assert.throws(() => instrumentPostgres(new pg.Pool()), /result of postgres/);
+});
+
+test("Prisma's maxWait does not run at the pool gate", async (t) => {
+  const prisma = newPrisma(t, 3);
+  const read = (tx = prisma) => tx.$executeRaw`SELECT 1`;
+  const { coordinator, reported, leave } = await occupyGate(t, read);
+  const maxWait = 54_321;
+  const timers = t.mock.method(globalThis, "setTimeout");
+  const started = () => timers.mock.calls.filter((call) => call.arguments[1] === maxWait).length;
+  const order = coordinator.transaction("test", () =>
+    Promise.all([read, [read(), read()]].map((work) => prisma.$transaction(work, { maxWait }))),
+  );
+  await reported;
+  const early = started();
+  await Promise.all([leave(), order]);
+  assert.deepEqual([early, started()], [0, 2]);
 });

@@ -6,6 +6,7 @@ import { test } from "node:test";
 import { currentXid, local, transaction } from "accede";
 
 import { newPostgres, POSTGRES_JS } from "./libraries.js";
+import { occupyGate } from "./rush.js";
 import {
   checkXidsStayApart,
   direct,
@@ -116,3 +117,11 @@ for (const version of Object.keys(POSTGRES_JS)) {
     }
   });
 }
+
+test("postgres.js 4 can cancel a local transaction that waits at the pool gate", async (t) => {
+  const sql = newPostgres(t, 4, 3);
+  const { coordinator, leave } = await occupyGate(t, () => reserved(sql, () => {}));
+  const work = () => sql.begin(assert.fail).signal(AbortSignal.abort());
+  await assert.rejects(coordinator.transaction("test", work), { code: "57014" });
+  await leave();
+});

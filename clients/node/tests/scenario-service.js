@@ -59,6 +59,8 @@ function interpreter(request, notes, unfinished) {
     roll_back_only: () => accede.rollBackOnly("asked"),
     fail: () => Promise.reject(new Error("the application failed")),
     transaction: (steps) => accede.transaction("scenario", () => run(steps), { timeoutMs: 30_000 }),
+    keyed: (key, steps) =>
+      accede.transaction("scenario", () => run(steps), { key, request: key, timeoutMs: 30_000 }),
     local: (steps) => accede.local(() => run(steps)),
     retry: (steps) => accede.retry(() => run(steps)),
     catch: (steps) => run(steps).catch((error) => notes.push(nameOf(error))),
