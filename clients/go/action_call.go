@@ -60,7 +60,7 @@ type actionBranch[I, R any] struct {
 func (d *Defined[I, R]) add(ctx context.Context, s *scope.Scope, input I) (*actionBranch[I, R], error) {
 	encoded, inputErr := encode("input", input, maxInputBytes)
 	client, clientErr := cmp.Or(clientOf(s), d.actions.Client).orDefault()
-	if err := cmp.Or(inputErr, clientErr, ctx.Err()); err != nil {
+	if err := cmp.Or(inputErr, clientErr, ctx.Err(), scope.CheckEnclosing(ctx, s.Began)); err != nil {
 		return nil, err
 	}
 	base, verifier := d.actions.endpoint()

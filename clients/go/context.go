@@ -20,7 +20,9 @@ func newScope(kind scope.Kind, xid XID, deadline time.Time, client *Client) *sco
 	ask := func() (hooks.Decision, error) { return askDecision(client, xid) }
 	list := &hooks.List{XID: xid.String(), Deadline: deadline, Ask: ask}
 	user := &gate.User{XID: uint64(xid), Deadline: deadline, Ask: client.reportPool, IsEndless: kind == scope.Named}
-	return &scope.Scope{Kind: kind, XID: uint64(xid), Deadline: deadline, Hooks: list, PoolUser: user, Client: client}
+	return &scope.Scope{
+		Kind: kind, XID: uint64(xid), Began: scope.Now(), Deadline: deadline, Hooks: list, PoolUser: user, Client: client,
+	}
 }
 
 // clientOf returns nil if the scope uses the default client.

@@ -20,6 +20,8 @@ const (
 	// RollBackOnlyHeader has the value 1 in an error response whose transaction must roll back, even if
 	// the caller expects that status.
 	RollBackOnlyHeader = "x-accede-rollback-only"
+	// JoinedHeader has the XID in each response to a request that has joined its transaction.
+	JoinedHeader = scope.JoinedHeader
 	// Seata's clients send this header instead. It is accepted, but never sent.
 	seataHeader = "tx_xid"
 )

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 
+	"accede/internal/checks"
 	"accede/internal/database"
 	"accede/internal/exactjson"
 	"accede/internal/scope"
@@ -31,7 +32,7 @@ func WithKey(key string) Option {
 // WithRequest sets what the key of [WithKey] stands for. The same key with a request whose JSON differs
 // gets a [*KeyReusedError].
 func WithRequest(request any) Option {
-	return func(o *options) { o.key.request = request }
+	return func(o *options) { o.key.request, o.key.hasRequest = request, true }
 }
 
 // WithResult names the variable that the function sets, so that a duplicate under [WithKey] gets the same
@@ -63,6 +64,7 @@ func WithoutDatabase() Option {
 type keyOptions struct {
 	text         *string
 	request      any
+	hasRequest   bool
 	result       any // a pointer, or nil
 	encodeResult func() ([]byte, error)
 	db           database.DB
@@ -87,6 +89,13 @@ func (o keyOptions) resolve(name string) (*key, error) {
 	}
 	if err := checkSize("key", len(*o.text), maxIdempotencyKeyBytes, "use an id or a hash"); err != nil {
 		return nil, err
+	}
+	if !o.hasRequest {
+		mistake := fmt.Sprintf("the key of %q has no request, so a different request with the same key would pass "+
+			"for a duplicate; pass WithRequest", name)
+		if err := checks.KeyWithoutRequest.Trip(mistake); err != nil {
+			return nil, err
+		}
 	}
 	request, err := exactjson.Export(o.request)
 	if err == nil {

@@ -45,7 +45,7 @@ func (m Middleware) Handler(next http.Handler) http.Handler {
 			http.Error(w, err.Error(), http.StatusBadRequest)
 			return
 		}
-		ctx := scope.With(r.Context(), s)
+		ctx := scope.With(scope.WithLocals(r.Context()), s)
 		if isNew {
 			s.IsServing.Store(true)
 			defer s.IsServing.Store(false)
@@ -71,7 +71,9 @@ func (m Middleware) Handler(next http.Handler) http.Handler {
 // Serve runs one request or message of a server that does not use net/http. Respond after it has
 // returned. The error is that of handle, a [*HeaderError] or an [*IncompleteError]. If handle
 // fails and the transaction must roll back whatever the caller makes of that, both errors are joined.
+// If the context of handle has an XID, put that into the [JoinedHeader] of the response.
 func (m Middleware) Serve(ctx context.Context, headers http.Header, handle func(context.Context) error) error {
+	ctx = scope.WithLocals(ctx)
 	s, isNew, err := m.scopeFor(ctx, headers, false)
 	if err != nil {
 		return err

@@ -39,6 +39,7 @@ type heldResponse struct {
 
 func holdResponse(ctx context.Context, w http.ResponseWriter, r *http.Request, s *scope.Scope) (context.Context, *heldResponse) {
 	ctx, cancel := context.WithCancelCause(ctx)
+	w.Header().Set(JoinedHeader, s.Hex())
 	return ctx, &heldResponse{outer: w, request: r, scope: s, cancel: cancel, before: w.Header().Clone()}
 }
 
@@ -62,13 +63,19 @@ func (h *heldResponse) WriteHeader(status int) {
 		h.outer.WriteHeader(status)
 	default:
 		h.status, h.header = status, h.Header().Clone()
+		// Again, because a handler that forwards the request adds the header of the next service.
+		h.header.Set(JoinedHeader, h.scope.Hex())
 		if status < http.StatusBadRequest {
 			h.scope.Promise(scope.Forever)
 		}
-		if strings.HasPrefix(strings.ToLower(h.header.Get("Content-Type")), "text/event-stream") {
+		if isEventStream(h.header) {
 			h.release(true)
 		}
 	}
+}
+
+func isEventStream(header http.Header) bool {
+	return strings.HasPrefix(strings.ToLower(header.Get("Content-Type")), "text/event-stream")
 }
 
 func (h *heldResponse) Write(data []byte) (int, error) {

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"accede/internal/checks"
 	"accede/internal/scope"
 	"accede/internal/session"
 )
@@ -17,6 +18,8 @@ const (
 	defaultRetryTime  = 10 * time.Second
 
 	inFailedTransaction = "25P02"
+
+	repeatsCall = "Retry repeats an attempt whose call through a lenient client may take effect twice; call that outside Retry"
 )
 
 // Retry runs work, and runs it again after an error with SQLSTATE 40001 or 40P01. work must be one
@@ -26,7 +29,7 @@ const (
 // also stops when ctx ends or the transaction is rollback-only. Inside a transaction, it drops the
 // [AfterCommit] hooks of each attempt that fails. A conflict in an attempt that has called an action,
 // or another service through a strict client, is not retried, and makes the transaction rollback-only.
-// GET, HEAD, OPTIONS and TRACE do not count as such a call.
+// GET, HEAD, OPTIONS and TRACE do not count as such a call. With ACCEDE_CHECKS=all, a lenient client's does.
 // On MySQL, a text with several statements is not repeated if one of its writes may have committed.
 func Retry(ctx context.Context, work func(context.Context) error) error {
 	s, end := scope.From(ctx), time.Now().Add(defaultRetryTime)
@@ -54,7 +57,7 @@ func Retry(ctx context.Context, work func(context.Context) error) error {
 		case attempt.IsPartial.Load():
 			return fmt.Errorf("%w (not repeated, because the text's earlier statements may have committed; "+
 				"put it in a local transaction)", err)
-		case attempt.HasActed.Load():
+		case attempt.HasActed.Load(), attempt.HasCalledLeniently.Load() && checks.RepeatedCall.Trip(repeatsCall) != nil:
 			err = fmt.Errorf("%w (not repeated, because its action or its call to another service would take effect twice; "+
 				"call that outside Retry)", err)
 			if s.HasXID() {

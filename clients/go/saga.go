@@ -1,6 +1,7 @@
 package accede
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -35,7 +36,7 @@ func (c *Client) RunSaga(ctx context.Context, name string, steps []Step, opts ..
 		return c.joinSaga(ctx, outer, name, steps, chosen)
 	}
 	plan, err := planSaga(steps, chosen)
-	if err != nil {
+	if err := cmp.Or(err, scope.CheckEnclosing(ctx, scope.Now())); err != nil {
 		return nil, &ActionError{name, err}
 	}
 	s, err := c.begin(ctx, name, chosen.timeout)
@@ -72,7 +73,7 @@ func (c *Client) joinSaga(ctx context.Context, s *scope.Scope, name string, step
 		work.End()
 	}()
 	plan, err := planSaga(steps, chosen)
-	if err != nil {
+	if err := cmp.Or(err, scope.CheckEnclosing(ctx, s.Began)); err != nil {
 		return nil, &ActionError{name, err}
 	}
 	deadline := s.Deadline

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"accede/internal/checks"
 	"accede/internal/scope"
 	"accede/internal/testenv"
 )
@@ -183,6 +184,8 @@ func runIn(ctx context.Context, s *scope.Scope, work func(context.Context) error
 }
 
 func join(ctx context.Context, outer *scope.Scope, name string, work func(context.Context) error) (err error) {
+	// Between two statements, nothing else shows that a goroutine has done only half of this work.
+	defer outer.StartChecked(&checks.UnawaitedTransaction, fmt.Sprintf("the inner transaction %q", name)).End()
 	failure := panicked
 	defer func() {
 		if failure != "" {

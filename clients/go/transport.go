@@ -3,11 +3,9 @@ package accede
 import (
 	"cmp"
 	"fmt"
-	"io"
 	"net/http"
 	"net/url"
 	"slices"
-	"sync/atomic"
 
 	"accede/internal/scope"
 )
@@ -25,12 +23,13 @@ func Transport(base http.RoundTripper) http.RoundTripper {
 // StrictTransport is like [Transport], but a failed call makes the transaction roll back, even if the
 // application ignores it. A call has failed if its status is 400 or more and not among the allowed
 // ones, if its response has the [RollBackOnlyHeader], if there is no response, or if the body breaks off.
-// Responses and errors are not changed.
+// Responses and errors are not changed, except that with ACCEDE_CHECKS=all, a call that may write returns
+// an error if its success lacks the [JoinedHeader].
 //
 // Once the transaction has ended or the request has been answered, it refuses every method except GET,
 // HEAD, OPTIONS and TRACE.
 //
-// Put a RoundTripper that retries into base, so that only its last attempt counts.
+// base must not retry: the writes of a failed attempt would commit together with those of the next.
 func StrictTransport(base http.RoundTripper, allow ...int) http.RoundTripper {
 	return strictTransport{Transport(base).(transport), slices.Clone(allow)}
 }
@@ -38,8 +37,12 @@ func StrictTransport(base http.RoundTripper, allow ...int) http.RoundTripper {
 type transport struct{ base http.RoundTripper }
 
 func (t transport) RoundTrip(r *http.Request) (*http.Response, error) {
+	s := scope.From(r.Context())
+	if s.HasXID() && !isSafe(methodOf(r)) {
+		scope.AttemptOf(r.Context()).CallLenientlyIn(s)
+	}
 	response, err := t.send(r)
-	if s := scope.From(r.Context()); err == nil && s.HasXID() {
+	if err == nil && s.HasXID() {
 		answer(s.LenientCall(callName(r)), response, true)
 	}
 	return response, err
@@ -117,29 +120,22 @@ func (t strictTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 		status := response.StatusCode
 		isAcceptable := status < http.StatusBadRequest || slices.Contains(t.allow, status)
 		answer(call, response, isAcceptable)
+		if isSuccess(status) && !isSafe(methodOf(r)) {
+			if err := call.CheckJoined(response.Header.Values(JoinedHeader)); err != nil {
+				if response.Body != nil {
+					response.Body.Close()
+				}
+				return nil, err
+			}
+		}
 		if isAcceptable && status != http.StatusSwitchingProtocols && response.Body != nil && response.Body != http.NoBody {
-			response.Body = &strictBody{ReadCloser: response.Body, call: call}
+			watchBody(s, call, r, response)
 		}
 	}
 	return response, err
 }
 
-// strictBody notices a streaming service that fails, which can only say so by breaking the body off.
-type strictBody struct {
-	io.ReadCloser
-	call   *scope.Call
-	isOver atomic.Bool
-}
-
-func (b *strictBody) Read(buffer []byte) (int, error) {
-	n, err := b.ReadCloser.Read(buffer)
-	if err != nil && !b.isOver.Swap(true) && err != io.EOF {
-		b.call.Fail("broke off in the body of its response")
-	}
-	return n, err
-}
-
-func (b *strictBody) Close() error {
-	b.isOver.Store(true)
-	return b.ReadCloser.Close()
+// isSuccess includes the redirects after which a client does not send its request again.
+func isSuccess(status int) bool {
+	return status < http.StatusBadRequest && status != http.StatusTemporaryRedirect && status != http.StatusPermanentRedirect
 }

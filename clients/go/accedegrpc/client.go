@@ -1,6 +1,7 @@
 package accedegrpc
 
 import (
+	"cmp"
 	"context"
 	"io"
 	"net/http"
@@ -22,7 +23,9 @@ import (
 // its error. So does a stream that has not been read to its end. Once the transaction has ended or the
 // request has been answered, they refuse every call with FAILED_PRECONDITION.
 //
-// Put an interceptor that retries after these, so that only its last attempt counts.
+// With ACCEDE_CHECKS=all, a success without the [accede.JoinedHeader] becomes FAILED_PRECONDITION too.
+//
+// No later interceptor may retry: the writes of a failed attempt would commit together with those of the next.
 type Client struct {
 	// Allow lists the codes that do not make the transaction roll back, unless the server requests that.
 	// It has no effect on CANCELED, DEADLINE_EXCEEDED and UNAVAILABLE.
@@ -44,10 +47,10 @@ func (c Client) Unary(
 		return err
 	}
 	defer scope.YieldPools(ctx)()
-	var trailer metadata.MD
-	err = invoke(c.withMetadata(ctx), method, request, response, conn, append(slices.Clip(opts), grpc.Trailer(&trailer))...)
-	end(err, trailer)
-	return err
+	var header, trailer metadata.MD
+	opts = append(slices.Clip(opts), grpc.Header(&header), grpc.Trailer(&trailer))
+	err = invoke(c.withMetadata(ctx), method, request, response, conn, opts...)
+	return cmp.Or(end(err, header, trailer), err)
 }
 
 // Stream is a [grpc.StreamClientInterceptor].
@@ -60,27 +63,29 @@ func (c Client) Stream(
 	}
 	stream, err := open(c.withMetadata(ctx), desc, conn, method, opts...)
 	if err != nil {
-		end(err, nil)
+		end(err, nil, nil)
 		return nil, err
 	}
-	stop := context.AfterFunc(ctx, func() { end(status.FromContextError(ctx.Err()).Err(), nil) })
-	return clientStream{stream, desc.ServerStreams, func(err error, trailer metadata.MD) {
+	stop := context.AfterFunc(ctx, func() { end(status.FromContextError(ctx.Err()).Err(), nil, nil) })
+	return clientStream{stream, desc.ServerStreams, func(err error, header, trailer metadata.MD) error {
 		stop()
-		end(err, trailer)
+		return end(err, header, trailer)
 	}}, nil
 }
 
-// ender takes the result of a call. Only the first result counts.
-type ender func(err error, trailer metadata.MD)
+// ender takes the result of a call, and returns an error if it refuses a success. Only the first result counts.
+type ender func(err error, header, trailer metadata.MD) error
 
 func (c Client) start(ctx context.Context, method string) (ender, error) {
 	s := scope.From(ctx)
 	if !s.HasXID() {
-		return func(error, metadata.MD) {}, nil
+		return func(error, metadata.MD, metadata.MD) error { return nil }, nil
 	}
 	name := "the gRPC call " + method
 	call := s.LenientCall(name)
-	if !c.Lenient {
+	if c.Lenient {
+		scope.AttemptOf(ctx).CallLenientlyIn(s)
+	} else {
 		var err error
 		if call, err = s.StartCall(name, true); err != nil {
 			return nil, status.Error(codes.FailedPrecondition, err.Error())
@@ -88,13 +93,19 @@ func (c Client) start(ctx context.Context, method string) (ender, error) {
 		scope.AttemptOf(ctx).ActIn(s)
 	}
 	var once sync.Once
-	return func(err error, trailer metadata.MD) {
+	return func(err error, header, trailer metadata.MD) (refusal error) {
 		once.Do(func() {
 			code := status.Code(err)
 			isAcceptable := c.Lenient || code == codes.OK || (slices.Contains(c.Allow, code) && !slices.Contains(unanswered, code))
 			call.Answered("ended with "+code.String(), isAcceptable, len(trailer.Get(accede.RollBackOnlyHeader)) > 0)
+			if code == codes.OK && !c.Lenient {
+				if err := call.CheckJoined(header.Get(accede.JoinedHeader)); err != nil {
+					refusal = status.Error(codes.FailedPrecondition, err.Error())
+				}
+			}
 			call.End()
 		})
+		return refusal
 	}, nil
 }
 
@@ -125,17 +136,20 @@ func (s clientStream) SendMsg(message any) error {
 	err := s.ClientStream.SendMsg(message)
 	// After io.EOF, RecvMsg has the status.
 	if err != nil && err != io.EOF {
-		s.end(err, nil)
+		s.end(err, nil, nil)
 	}
 	return err
 }
 
 func (s clientStream) RecvMsg(message any) error {
 	err := s.ClientStream.RecvMsg(message)
-	if err == io.EOF {
-		s.end(nil, s.Trailer())
-	} else if err != nil || !s.hasManyResponses {
-		s.end(err, s.Trailer())
+	if err == io.EOF || (err == nil && !s.hasManyResponses) {
+		// The call has succeeded, so this neither blocks nor fails.
+		header, _ := s.Header()
+		return cmp.Or(s.end(nil, header, s.Trailer()), err)
+	}
+	if err != nil {
+		s.end(err, nil, s.Trailer())
 	}
 	return err
 }

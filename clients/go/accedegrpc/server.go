@@ -67,6 +67,10 @@ func (s Server) serve(ctx context.Context, method string, handle func(context.Co
 	}()
 	var failure error
 	err := accede.Middleware(s).Serve(ctx, http.Header(incoming), func(ctx context.Context) error {
+		if xid := accede.CurrentXID(ctx); xid != 0 {
+			// This only fails if an outer interceptor has sent the header.
+			_ = grpc.SetHeader(ctx, metadata.Pairs(accede.JoinedHeader, xid.String()))
+		}
 		failure = handle(ctx)
 		return failure
 	})

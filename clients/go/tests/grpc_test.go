@@ -37,15 +37,18 @@ func (s grpcService) FullDuplexCall(stream pb.TestService_FullDuplexCallServer) 
 	return s.handle(stream.Context(), func() { stream.Send(&pb.StreamingOutputCallResponse{}) })
 }
 
-func dial(t *testing.T, inbound accedegrpc.Server, outbound accedegrpc.Client, handle func(context.Context, func()) error) *grpc.ClientConn {
+func dial(
+	t *testing.T, inbound accedegrpc.Server, outbound accedegrpc.Client, handle func(context.Context, func()) error, more ...grpc.DialOption,
+) *grpc.ClientConn {
 	server := grpc.NewServer(grpc.ChainUnaryInterceptor(inbound.Unary), grpc.ChainStreamInterceptor(inbound.Stream))
 	pb.RegisterTestServiceServer(server, grpcService{handle: handle})
 	grpc_health_v1.RegisterHealthServer(server, health.NewServer())
 	listener := must(net.Listen("tcp", "127.0.0.1:0"))
 	go server.Serve(listener)
 	t.Cleanup(server.Stop)
-	conn := must(grpc.NewClient("passthrough:///"+listener.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithChainUnaryInterceptor(outbound.Unary), grpc.WithChainStreamInterceptor(outbound.Stream)))
+	opts := []grpc.DialOption{grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithChainUnaryInterceptor(outbound.Unary), grpc.WithChainStreamInterceptor(outbound.Stream)}
+	conn := must(grpc.NewClient("passthrough:///"+listener.Addr().String(), append(opts, more...)...))
 	t.Cleanup(func() { conn.Close() })
 	return conn
 }

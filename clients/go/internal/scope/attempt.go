@@ -14,6 +14,8 @@ type Attempt struct {
 	HasFailed atomic.Bool
 	// HasActed is set by an action or a strict call that may write, whose effect another attempt would add to.
 	HasActed atomic.Bool
+	// HasCalledLeniently is set by a call that may write, through a lenient client.
+	HasCalledLeniently atomic.Bool
 	// HasConflicted is set before HasActed is read, so Retry or a goroutine left over from the attempt sees the other.
 	HasConflicted atomic.Bool
 	// IsPartial is set when a text fails after one of its writes may have committed.
@@ -41,7 +43,7 @@ func AttemptOf(ctx context.Context) *Attempt {
 func (a *Attempt) ActIn(s *Scope) {
 	s.HasActed.Store(true)
 	for ; a != nil; a = a.outer {
-		if a.scope.HasXID() && a.scope.XID == s.XID {
+		if a.runsIn(s) {
 			a.HasActed.Store(true)
 			if a.HasConflicted.Load() {
 				s.RollBackOnly("a goroutine left over from a failed attempt of Retry called an action or another service, " +
@@ -50,6 +52,17 @@ func (a *Attempt) ActIn(s *Scope) {
 		}
 	}
 }
+
+// CallLenientlyIn sets HasCalledLeniently in the same attempts as [Attempt.ActIn].
+func (a *Attempt) CallLenientlyIn(s *Scope) {
+	for ; a != nil; a = a.outer {
+		if a.runsIn(s) {
+			a.HasCalledLeniently.Store(true)
+		}
+	}
+}
+
+func (a *Attempt) runsIn(s *Scope) bool { return a.scope.HasXID() && a.scope.XID == s.XID }
 
 // Act records an action in the attempt and all around it, because the action's own transaction may commit.
 func (a *Attempt) Act() {

@@ -3,6 +3,9 @@ package scope
 import (
 	"errors"
 	"fmt"
+	"slices"
+
+	"accede/internal/checks"
 )
 
 // A strict client sends this header if its context is in no scope, so that the callee does not take
@@ -12,6 +15,9 @@ const (
 	LostValue  = "none"
 )
 
+// JoinedHeader is how a response confirms the XID.
+const JoinedHeader = "x-accede-joined"
+
 // ErrFinished is the reason for refusing work in a finished scope.
 var ErrFinished = errors.New("the context's global transaction has ended, or its request has been answered; " +
 	"use AfterCommit or Local for work that outlives it")
@@ -20,6 +26,7 @@ var ErrFinished = errors.New("the context's global transaction has ended, or its
 type Call struct {
 	scope *Scope
 	name  string
+	check *checks.Check // see StartChecked
 }
 
 // StartCall adds a call to a scope that has an XID. The name must not contain secrets.
@@ -31,6 +38,13 @@ func (s *Scope) StartCall(name string, mayWrite bool) (*Call, error) {
 		return nil, fmt.Errorf("%s was not sent: %w", name, ErrFinished)
 	}
 	return call, nil
+}
+
+// StartChecked adds work that only trips a check if it is still pending at the end of the scope.
+func (s *Scope) StartChecked(check *checks.Check, name string) *Call {
+	call := &Call{scope: s, name: name, check: check}
+	s.Enter(call)
+	return call
 }
 
 // LenientCall returns a call that is not pending work, and is never refused.
@@ -46,6 +60,20 @@ func (c *Call) Answered(how string, isAcceptable, isRollBackOnly bool) {
 	}
 }
 
+// CheckJoined takes the values of [JoinedHeader] in a success. An error has made the scope rollback-only.
+func (c *Call) CheckJoined(values []string) error {
+	if slices.Contains(values, c.scope.Hex()) {
+		return nil
+	}
+	err := checks.UnconfirmedCall.Trip(c.name + " succeeded without confirming the XID in " + JoinedHeader +
+		", so a rollback may not undo its writes; add the middleware to that service, let gateways pass the " +
+		"x-accede headers, or make the call under Local")
+	if err != nil {
+		c.scope.RollBackOnly(err.Error())
+	}
+	return err
+}
+
 // Fail makes the scope rollback-only. Call it before End, so that no check falls between the two.
 func (c *Call) Fail(how string) { c.scope.RollBackOnly(c.name + " " + how) }
 
@@ -53,8 +81,13 @@ func (c *Call) Fail(how string) { c.scope.RollBackOnly(c.name + " " + how) }
 func (c *Call) End() { c.scope.Leave(c) }
 
 // Pending implements [Work].
-func (c *Call) Pending(*Scope, bool) string {
-	return c.name + " was still in flight; wait for each call, and read each stream to its end"
+func (c *Call) Pending(_ *Scope, streaming bool) string {
+	reason := c.name + " was still in flight; wait for each call, and read each stream to its end"
+	// A streaming response may come from this very work, and is checked again when its handler returns.
+	if c.check != nil && (streaming || c.check.Trip(reason) == nil) {
+		return ""
+	}
+	return reason
 }
 
 // MayHoldLocks implements [Work].

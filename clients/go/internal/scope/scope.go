@@ -43,6 +43,7 @@ var (
 type Scope struct {
 	Kind     Kind
 	XID      uint64
+	Began    Tick
 	Deadline time.Time // zero if unknown
 	Hooks    *hooks.List
 	PoolUser *gate.User

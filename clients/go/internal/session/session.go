@@ -60,6 +60,7 @@ const unsure = "?"
 type transaction struct {
 	began   scope.Tick
 	attempt *scope.Attempt
+	locals  *scope.Locals
 	base    *scope.Scope // where it began
 	joined  *scope.Scope // the last scope with an XID that it served
 	// Whether it has a statement that the application may count on. This replaces the database's
@@ -132,9 +133,17 @@ func (s *Session) Release() {
 		s.discard(s.tx.joined, s.tx.began, s.tx.attempt)
 	}
 	s.endAborted()
-	s.bound, s.status, s.tx, s.running = nil, Idle, nil, nil
+	s.forgetTransaction()
+	s.bound, s.status, s.running = nil, Idle, nil
 	s.mayHaveBegun = false
 	s.leaveAll()
+}
+
+func (s *Session) forgetTransaction() {
+	if s.tx != nil {
+		s.tx.locals.Remove(s.tx.began)
+		s.tx = nil
+	}
 }
 
 // Chore runs a use of the connection that cannot write. The end of a scope waits for it.

@@ -49,6 +49,7 @@ type Statement struct {
 	scope         *scope.Scope
 	began         scope.Tick // of its local transaction, if it has one
 	attempt       *scope.Attempt
+	locals        *scope.Locals
 	mayBeRead     bool
 	isReadOnly    bool
 	writeError    error // what Admit returns for a write
@@ -65,7 +66,7 @@ func (s *Session) Start(ctx context.Context, kind Kind) (context.Context, *State
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	st := &Statement{session: s, kind: kind, began: scope.Now(), attempt: scope.AttemptOf(ctx)}
+	st := &Statement{session: s, kind: kind, began: scope.Now(), attempt: scope.AttemptOf(ctx), locals: scope.LocalsOf(ctx)}
 	if s.tx != nil {
 		st.began, st.attempt = s.tx.began, cmp.Or(st.attempt, s.tx.attempt)
 	}
@@ -158,7 +159,7 @@ func (st *Statement) End(err error) {
 		st.endInTransaction(err)
 		return
 	}
-	s.tx = nil
+	s.forgetTransaction()
 	if err != nil && st.kind != RollBack {
 		st.lose(err)
 	}
@@ -174,7 +175,8 @@ func (st *Statement) endInTransaction(err error) {
 		s.status = Failed
 	}
 	if s.tx == nil {
-		s.tx = &transaction{began: st.began, attempt: st.attempt, base: st.scope}
+		s.tx = &transaction{began: st.began, attempt: st.attempt, locals: st.locals, base: st.scope}
+		st.locals.Add(st.began)
 		s.tx.serve(st.scope)
 		s.tx.hasWork = st.kind != Begin
 		return
