@@ -65,6 +65,7 @@ def _joined(xid: str) -> Iterator[None]:
         with nullcontext() if is_inside else entered(scope):
             yield
     finally:
+        scope.end()
         if scope.rollback_reason is not None:
             default_coordinator().roll_back(xid, scope.rollback_reason)
     if scope.rollback_reason is not None:

@@ -16,6 +16,7 @@ from ._errors import UsageError
 if TYPE_CHECKING:
     from ._commit_hooks import OwnHooks
     from ._held_lock import HeldLock
+    from ._pool_gate import PoolGate
     from ._work import Attempt, Work
 
 Function = TypeVar("Function", bound=Callable[..., Any])
@@ -55,6 +56,7 @@ class Scope:
     """Set where the transaction began."""
     undecided: set[OwnHooks] | None = None
     """The open transactions that began in this request, if its middleware watches them."""
+    pool_gates: set[PoolGate] = field(default_factory=set)
 
     remote_work: str | None = None
     """An action, a saga or a call that it has made, which must not commit twice."""
@@ -72,6 +74,13 @@ class Scope:
     def end(self) -> None:
         """Ends a transaction's or request's scope, including the `local` of `local_by_default`."""
         self.is_finished, self.is_over, self.is_local = self.xid is not None, True, False
+        # A transaction that began here stays admitted until it is decided.
+        if self.hooks is None:
+            self.leave_pools()
+
+    def leave_pools(self) -> None:
+        for gate in list(self.pool_gates):
+            gate.end_scope(self)
 
     @property
     def setting(self) -> str:

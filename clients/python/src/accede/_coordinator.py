@@ -193,6 +193,16 @@ class Coordinator:
         except CallError as error:
             raise OutcomeUnknownError(xid, str(error)) from None
 
+    def _call_once(self, method: str, request: dict[str, Any], timeout: float) -> dict[str, Any]:
+        """For a caller that soon calls again, and then gets the next member if this one failed."""
+        at = self._preferred
+        try:
+            return self._members[at].call(method, request, timeout)
+        except CallError as error:
+            if error.passing:
+                self._preferred = (at + 1) % len(self._members)
+            raise
+
     def _call(
         self,
         method: str,

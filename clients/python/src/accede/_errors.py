@@ -97,6 +97,10 @@ class LockLostError(AccedeError):
     """A named lock was lost while its code ran, so another holder may have run meanwhile."""
 
 
+class PoolTimeoutError(AccedeError):
+    """A transaction reached its deadline while it waited for its turn at a connection pool."""
+
+
 def describe(error: BaseException) -> str:
     with suppress(Exception):
         if text := str(error):

@@ -32,6 +32,7 @@ _FIELDS = {
     "Keys/Claim": "state",
     "Locks/Take": "lock",
     "Locks/Renew": "lock",
+    "Pools/Report": "contended",
 }
 
 

@@ -206,7 +206,7 @@ class Transaction:
         if reason is None and self._scope.remote_work:
             forbid_enclosing_retries(self._scope.remote_work)
 
-        def end() -> None:
+        def decide() -> None:
             if reason is None:
                 verdict = coordinator._commit(xid, undo_wait, self._scope.result)
                 self._note(hooks, verdict)
@@ -218,6 +218,12 @@ class Transaction:
             if error is None:
                 is_retryable = confirmed is not None and confirmed.is_retryable
                 raise rolled_back(xid, "REQUESTED", reason, is_retryable)
+
+        def end() -> None:
+            try:
+                decide()
+            finally:
+                self._scope.leave_pools()
 
         return end
 

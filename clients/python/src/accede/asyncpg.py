@@ -11,6 +11,7 @@ from asyncpg import Connection, InterfaceError, Pool
 from ._connection import ENDING, PROBE, Found, Link, State, links
 from ._context import current_scope
 from ._databases import note_connection, note_database
+from ._pool_gate import PoolGate
 
 __all__ = ["install"]
 
@@ -34,6 +35,8 @@ def install(target: _Target) -> _Target:
 
 
 def _hook_pool(pool: Any) -> None:
+    if not hasattr(pool, "_accede_gate"):
+        _add_gate(pool)
     own_init = pool._init
 
     async def init(connection: Any) -> None:
@@ -45,6 +48,25 @@ def _hook_pool(pool: Any) -> None:
     for holder in pool._holders:
         if holder._con is not None:
             _hook_connection(holder._con)
+
+
+def _add_gate(pool: Any) -> None:
+    base, size = type(pool), pool.get_max_size()
+    gate = PoolGate("asyncpg.Pool", lambda: size)
+
+    async def acquire(pool: Any, timeout: float | None) -> Any:
+        with gate.leaving_on_error(checkout := await gate.enter_async()):
+            connection = await base._acquire(pool, timeout)
+        # Unlike `release`, this future also tells of a connection that was closed.
+        if checkout and (in_use := connection._holder._in_use):
+            in_use.add_done_callback(lambda _: gate.leave(checkout))
+        else:
+            gate.leave(checkout)
+        return connection
+
+    # A pool has slots, so only a subclass can replace a method.
+    members = {"__slots__": (), "_acquire": acquire, "_accede_gate": gate}
+    pool.__class__ = type(base.__name__, (base,), members)
 
 
 def _hook_connection(connection: Any) -> None:

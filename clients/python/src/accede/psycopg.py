@@ -12,6 +12,7 @@ from psycopg import AsyncConnection, AsyncCursor, Connection, Cursor
 
 from ._connection import LIBPQ_STATES, PROBE, Found, Link, State, links
 from ._databases import note_connection, note_database
+from ._psycopg_pool import add_gate
 
 __all__ = ["install"]
 
@@ -36,6 +37,7 @@ def install(target: _Target) -> _Target:
 
 
 def _hook_pool(pool: Any) -> None:
+    add_gate(pool)
     take = pool.getconn
 
     def getconn(*args: Any, **kwargs: Any) -> Any:

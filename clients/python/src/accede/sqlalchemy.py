@@ -23,6 +23,7 @@ from ._sqlalchemy_messages import (
     record,
     record_async,
 )
+from ._sqlalchemy_pool import add_gate
 from ._sqlalchemy_sessions import watch_sessions
 
 if TYPE_CHECKING:
@@ -59,6 +60,7 @@ def install(engine: _Engine) -> _Engine:
         dialect.do_commit = _observed(dialect.do_commit, commits=True)
         dialect.do_rollback = _observed(dialect.do_rollback, commits=False)
         watch_sessions(dialect)
+    add_gate(target.pool)
     note_database(engine)
     return engine
 

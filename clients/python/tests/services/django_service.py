@@ -156,6 +156,9 @@ class Steps:
     def transaction(self, steps):
         self.run(steps)
 
+    def keyed(self, key, steps):
+        accede.transaction("scenario", timeout=30, key=key, request=key)(self.run)(steps)
+
     @accede.local
     def local(self, steps):
         self.run(steps)

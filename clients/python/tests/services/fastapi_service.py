@@ -169,6 +169,9 @@ class Steps:
     async def transaction(self, steps):
         await self.run(steps)
 
+    async def keyed(self, key, steps):
+        await accede.transaction("scenario", timeout=30, key=key, request=key)(self.run)(steps)
+
     @accede.local
     async def local(self, steps):
         await self.run(steps)

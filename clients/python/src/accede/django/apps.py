@@ -20,6 +20,7 @@ from .._dbapi import ending, hook_all_cursors
 from .._drivers import hook
 from .._hook import thread_cleanups
 from .._mysql_drivers import hook_if_proxied
+from .._psycopg_pool import add_gate
 from .._remote_work import enclosing_write_checks
 from .._sql import mysql_package
 from ._aliases import check_settings, joins, may_join
@@ -40,7 +41,7 @@ class AccedeConfig(AppConfig):
         notice_hidden_conflicts()
         # Django raises this if neither driver for PostgreSQL is installed.
         with suppress(ImproperlyConfigured):
-            _hook_psycopg2_cursors()
+            _hook_postgresql_backend()
         thread_cleanups.add(connections.close_all)
         handler_contexts.add(outside_atomic)
         enclosing_write_checks.add(has_written_before)
@@ -69,17 +70,18 @@ def _discover_default() -> None:
 
 
 @functools.cache
-def _hook_psycopg2_cursors() -> None:
+def _hook_postgresql_backend() -> None:
     from django.db.backends.postgresql import base
 
     wrapper_class: Any = base.DatabaseWrapper
-    if wrapper_class.Database.__name__ != "psycopg2":
-        return
     connect = wrapper_class.get_new_connection
 
     @functools.wraps(connect)
     def get_new_connection(connection: BaseDatabaseWrapper, conn_params: dict[str, Any]) -> Any:
-        hook_all_cursors(conn_params)
+        if wrapper_class.Database.__name__ == "psycopg2":
+            hook_all_cursors(conn_params)
+        elif joins(connection) and (pool := getattr(connection, "pool", None)):
+            add_gate(pool)
         return connect(connection, conn_params)
 
     wrapper_class.get_new_connection = get_new_connection

@@ -1,0 +1,13 @@
+"""Problems that a process reports only once."""
+
+from __future__ import annotations
+
+import logging
+
+_warned: dict[str, object] = {}
+
+
+def warn_once(topic: str, text: str) -> None:
+    # Of several threads, only one gets its own object back.
+    if _warned.setdefault(topic, own := object()) is own:
+        logging.getLogger("accede").warning("%s", text)

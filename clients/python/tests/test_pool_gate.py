@@ -1,0 +1,237 @@
+"""More transactions than a pool has connections."""
+
+import asyncio
+import os
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager, closing
+from functools import partial
+
+import asyncpg
+import django_project  # noqa: F401
+import psycopg_pool
+import pytest
+from django.db import connections
+from engines import make_engine
+from support import (
+    DIRECT_URL,
+    MYSQL_DIRECT_URL,
+    OTHER_XID,
+    PROXY_URL,
+    XID,
+    direct,
+    relay,
+    unique,
+    wait_for,
+)
+
+import accede.asyncpg
+import accede.psycopg
+from accede import _checks, _pool_queue
+
+SIZE, ORDERS = 4, 6
+
+
+@asynccontextmanager
+async def sqlalchemy_sync(driver):
+    def run(statement):
+        with engine.begin() as connection:
+            connection.exec_driver_sql(statement)
+
+    engine = make_engine(driver, size=SIZE)
+    # The pool that replaces the first needs a gate too.
+    engine.dispose()
+    yield partial(asyncio.to_thread, run)
+    engine.dispose()
+
+
+@asynccontextmanager
+async def sqlalchemy_async(driver):
+    async def run(statement):
+        async with engine.begin() as connection:
+            await connection.exec_driver_sql(statement)
+
+    engine = make_engine(driver, size=SIZE)
+    yield run
+    await engine.dispose()
+
+
+@asynccontextmanager
+async def psycopg_sync():
+    def run(statement):
+        with pool.connection() as connection:
+            connection.execute(statement)
+
+    with accede.psycopg.install(psycopg_pool.ConnectionPool(PROXY_URL, open=False)) as pool:
+        yield partial(asyncio.to_thread, run)
+
+
+@asynccontextmanager
+async def psycopg_async():
+    async def run(statement):
+        async with pool.connection() as connection:
+            await connection.execute(statement)
+
+    async with psycopg_pool.AsyncConnectionPool(PROXY_URL, open=False) as pool:
+        accede.psycopg.install(pool)
+        yield run
+
+
+@asynccontextmanager
+async def asyncpg_pool():
+    async with asyncpg.create_pool(PROXY_URL, min_size=0, max_size=SIZE) as pool:
+        yield accede.asyncpg.install(pool).execute
+
+
+@asynccontextmanager
+async def django_pool():
+    def run(statement):
+        with closing(connections["default"]) as connection, connection.cursor() as cursor:
+            cursor.execute(statement)
+
+    pool = connections["default"].pool
+    pool.open()
+    pool.resize(2, SIZE)
+    yield partial(asyncio.to_thread, run)
+    connections["default"].close_pool()
+
+
+POOLS = {
+    "sqlalchemy": partial(sqlalchemy_sync, "psycopg"),
+    "sqlalchemy-async": partial(sqlalchemy_async, "asyncpg"),
+    "sqlalchemy-mysql": partial(sqlalchemy_sync, "mysqldb"),
+    "sqlalchemy-async-mysql": partial(sqlalchemy_async, "aiomysql"),
+    "psycopg": psycopg_sync,
+    "psycopg-async": psycopg_async,
+    "asyncpg": asyncpg_pool,
+    "django": django_pool,
+}
+
+
+@pytest.fixture(autouse=True)
+def no_last_resort(monkeypatch):
+    """Otherwise a stalled gate would let a waiter pass, and hide a leak."""
+    monkeypatch.setattr(_pool_queue, "_STALL_SECONDS", 3600)
+
+
+@pytest.fixture
+def engine():
+    """Its gate admits one transaction."""
+    engine = make_engine("psycopg", size=3)
+    yield engine
+    engine.dispose()
+
+
+def await_pool_wait(xid, size):
+    why = [os.environ["ACCEDE_TEST_DAEMON"], "tx", "why", xid]
+    named = f"one of the {size} connections"
+    wait_for(lambda: named in " ".join(subprocess.check_output(why, text=True).split()))
+
+
+@pytest.mark.parametrize("kind", POOLS)
+def test_the_holder_of_a_row_gets_a_connection_during_a_rush(kind):
+    id_, coordinator, xids = unique(), accede.Coordinator(), []
+    take = f"UPDATE balance SET version = version + 1 WHERE id = '{id_}'"
+
+    @accede.transaction("order")
+    async def order(run, begun):
+        xids.append(accede.current_xid())
+        begun.set()
+        await accede.retry(lambda: run(take))
+        await run("SELECT 1")
+
+    async def main():
+        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(2 * ORDERS))
+        async with POOLS[kind]() as run:
+            with accede.local():
+                await run(f"INSERT INTO balance VALUES ('{id_}', 0)")
+            with accede.use_xid(holder := coordinator.begin("called twice")):
+                await run(take)
+            orders = []
+            for _ in range(ORDERS):
+                orders.append(asyncio.create_task(order(run, begun := asyncio.Event())))
+                await begun.wait()
+            await asyncio.to_thread(await_pool_wait, xids[-1], SIZE)
+            await run("SELECT 1")
+            with accede.use_xid(holder):
+                await run("SELECT 1")
+            coordinator.commit(holder)
+            await asyncio.gather(*orders)
+
+    asyncio.run(main())
+    url = MYSQL_DIRECT_URL if "mysql" in kind else DIRECT_URL
+    assert direct("SELECT version FROM balance WHERE id = %s", id_, url=url) == [(ORDERS + 1,)]
+
+
+def test_a_wait_ends_at_the_deadline(engine):
+    with accede.use_xid(XID), engine.connect(), accede.local():
+        late = accede.transaction("late", timeout=0.1)
+        with pytest.raises(accede.PoolTimeoutError, match="3 connections") as raised, late as xid:
+            engine.connect()
+    assert f"accede tx why {xid}" in str(raised.value)
+
+
+def test_uncontended_transactions_get_past_the_limit():
+    @accede.transaction("slow")
+    async def order(run, everyone):
+        await run("SELECT 1")
+        await everyone.wait()
+
+    async def main():
+        async with asyncpg_pool() as run:
+            everyone = asyncio.Barrier(ORDERS)
+            await asyncio.gather(*(order(run, everyone) for _ in range(ORDERS)))
+
+    asyncio.run(main())
+
+
+def test_a_stalled_gate_opens_without_the_coordinator(engine, monkeypatch, caplog):
+    monkeypatch.setattr(_pool_queue, "_STALL_SECONDS", 0.1)
+    monkeypatch.setattr(_checks, "_warned", {})
+    with (
+        relay(lambda method, forward: (404, {}, "") if method == "Report" else forward()) as older,
+        accede.use_xid(XID),
+        engine.connect(),
+        accede.local(),
+        accede.transaction("stalled", coordinator=older),
+    ):
+        engine.connect().close()
+    assert caplog.text.count("ACCEDE_COORDINATOR") == 1
+
+
+def test_a_synchronous_pool_does_not_wait_on_an_event_loop(engine):
+    async def main():
+        with accede.use_xid(XID), engine.connect(), accede.use_xid(OTHER_XID):
+            engine.connect().close()
+
+    asyncio.run(main())
+
+
+def test_failed_discarded_and_abandoned_checkouts_free_their_places():
+    failures = [OSError(), OSError()]
+
+    async def set_up(connection):
+        if failures:
+            raise failures.pop()
+
+    async def main():
+        async with asyncpg.create_pool(PROXY_URL, min_size=0, max_size=3, setup=set_up) as pool:
+            accede.asyncpg.install(pool)
+            with accede.use_xid(XID):
+                for _ in range(2):
+                    with pytest.raises(OSError):  # noqa: PT011
+                        await pool.acquire()
+                for _ in range(2):
+                    (await pool.acquire()).terminate()
+                kept = await pool.acquire()
+                with accede.use_xid(OTHER_XID):
+                    canceled, outliving = (asyncio.ensure_future(pool.acquire()) for _ in range(2))
+                    await asyncio.sleep(0)
+                    canceled.cancel()
+                    await asyncio.wait([canceled])
+                await pool.release(await outliving)
+            with accede.use_xid(OTHER_XID):
+                await pool.execute("SELECT 1")
+            await pool.release(kept)
+
+    asyncio.run(main())
