@@ -31,3 +31,8 @@ def receiver():
 def impatient(monkeypatch):
     """Shortens the retries of the named call, for tests in which it never succeeds."""
     return lambda method: monkeypatch.setitem(accede._coordinator._PATIENCE, method, 0.3)
+
+
+@pytest.fixture
+def all_checks(monkeypatch):
+    monkeypatch.setenv("ACCEDE_CHECKS", "all")

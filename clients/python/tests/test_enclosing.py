@@ -1,10 +1,14 @@
-"""Actions and sagas inside an atomic() that began before their transaction."""
+"""Actions and sagas inside a local transaction that began before their transaction."""
+
+import asyncio
 
 import pytest
 from action_support import Recorder
 from django.db import connections
 from django.db.transaction import atomic
 from django_project import Customer, create
+from engines import make_engine
+from sqlalchemy.ext.asyncio import AsyncSession
 from support import DIRECT_URL, HELD_DIRECT_URL, emails, ended, unique
 
 import accede
@@ -79,3 +83,31 @@ def test_action_after_a_write_inside_its_transaction_runs_without_a_query(alias,
         recorder.action()
     ended(xid)
     assert (recorder.handlers, stored(email, alias)) == (["run"], {"order"})
+
+
+@each_call
+def test_the_checks_refuse_a_call_in_an_unused_atomic(call, all_checks):
+    recorder = Recorder(confirms=False)
+    with atomic(), pytest.raises(accede.UsageError, match="began before"):
+        call(recorder.action)
+    in_transaction(atomic(recorder.action))
+    connections.close_all()
+    assert recorder.handlers == ["run"]
+
+
+def test_the_checks_refuse_a_call_in_an_older_transaction_of_sqlalchemy(all_checks):
+    recorder, engine = Recorder(confirms=False), make_engine("asyncpg")
+
+    async def main():
+        async with AsyncSession(engine) as session, session.begin():
+            with pytest.raises(accede.UsageError, match="began before"):
+                in_transaction(recorder.action)
+        async with engine.connect() as connection:
+            await connection.exec_driver_sql("SELECT 1")
+            with pytest.raises(accede.UsageError, match="began before"):
+                in_transaction(recorder.action)
+        in_transaction(recorder.action)
+        await engine.dispose()
+
+    asyncio.run(main())
+    assert recorder.handlers == ["run"]

@@ -26,6 +26,8 @@ def act(request, context):
     if action == "leave-open":
         left_open.append(connection := connect())
         connection.execute(insert(argument))
+    if action == "greet":
+        return context.send_initial_metadata([("own", "header")]) or b""
     if action == "doom":
         accede.roll_back_only("asked")
         context.set_trailing_metadata([("own", "kept")])
@@ -53,7 +55,7 @@ def sync_behavior(kind):
 def async_behavior(kind):
     async def respond(request, context):
         result = act(await context.read() if kind.startswith("stream") else request, context)
-        return result if isinstance(result, bytes) else await result
+        return result if isinstance(result, bytes) else await result or b""
 
     async def stream(request, context):
         yield await respond(request, context)
@@ -124,12 +126,13 @@ def call(request, address, run):
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_call_joins_and_its_failure_prevents_the_commit(call, kind):
+def test_a_call_joins_and_its_failure_prevents_the_commit(call, kind, all_checks):
     prefix = unique()
     with rolled_back():
         call(kind, f"write {prefix}undone")
     with accede.transaction("test") as xid:
         assert call(kind, f"write {prefix}kept").decode() == xid
+        call(kind, "greet")
         with suppress(grpc.RpcError):
             call(kind, "code NOT_FOUND")
     assert emails(prefix) == {"kept"}
@@ -140,6 +143,17 @@ def test_a_call_joins_and_its_failure_prevents_the_commit(call, kind):
             suppress(grpc.RpcError),
         ):
             call(kind, text)
+
+
+def test_the_checks_refuse_a_success_that_does_not_confirm_the_xid(call, all_checks, monkeypatch):
+    monkeypatch.setattr("accede.grpc._status.JOINED", "renamed")
+    for kind, failing in [("unary_unary", pytest.raises), ("stream_stream", suppress)]:
+        with (
+            pytest.raises(accede.RolledBackError, match="without confirming"),
+            accede.transaction("test"),
+            failing(accede.UsageError),
+        ):
+            call(kind, "")
 
 
 def test_pending_work_and_bad_metadata_are_refused(call):

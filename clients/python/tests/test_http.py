@@ -13,6 +13,7 @@ from wsgiref.util import FileWrapper
 
 import aiohttp
 import httpx
+import psycopg
 import pytest
 import requests
 from django_project import asgi_app, wsgi_app, xid_stream
@@ -62,6 +63,8 @@ def call(request):
             connection.putheader(name, value)
         connection.endheaders()
         response = connection.getresponse()
+        joined = XID if headers and response.status == 200 else None
+        assert response.getheader("x-accede-joined") == joined
         return response.status, response.read().decode()
 
     with SERVERS[request.param]() as url, closing(HTTPConnection(url[7:])) as connection:
@@ -193,6 +196,8 @@ def peer():
             return 200, {"content-length": 99, "connection": "close"}, ""
         if name == "marked":
             return 404, {"x-accede-rollback-only": "1"}, ""
+        if name in ("joined", "other"):
+            return 200, {"x-accede-joined": headers[HEADER] if name == "joined" else XID}, ""
         if name == "moved":
             return 307, {"location": "/409"}, ""
         return next(flaky) if name == "flaky" else int(name), {}, ""
@@ -269,6 +274,34 @@ def test_a_strict_client_prevents_the_commit_after_a_failure(post, peer):
             swallow(post, f"{peer.replace('//', '//ann:hunter@')}/{path}?key=hunter")
         assert f"POST {peer}/" in raised.value.detail
         assert "hunter" not in raised.value.detail
+
+
+@pytest.mark.parametrize("post", STRICT)
+def test_the_checks_refuse_a_success_that_does_not_confirm_the_xid(post, peer, all_checks):
+    with accede.transaction("test"):
+        complete(post(f"{peer}/joined"))
+        swallow(post, f"{peer}/404")
+    for path in ("200", "other"):
+        with (
+            pytest.raises(accede.RolledBackError, match="without confirming"),
+            accede.transaction("test"),
+            pytest.raises(accede.UsageError, match="middleware"),
+        ):
+            complete(post(f"{peer}/{path}"))
+
+
+@pytest.mark.parametrize("post", [with_requests, with_httpx, with_aiohttp])
+def test_the_checks_keep_retry_from_repeating_a_lenient_call(post, peer, all_checks):
+    def attempt():
+        complete(post(f"{peer}/200", strict=False))
+        raise psycopg.errors.SerializationFailure
+
+    with (
+        pytest.raises(accede.RolledBackError, match="cannot repeat the call"),
+        accede.transaction("test"),
+        pytest.raises(psycopg.errors.SerializationFailure),
+    ):
+        accede.retry(attempt)
 
 
 def test_a_failure_that_urllib3_retries_still_counts(peer):

@@ -9,7 +9,7 @@ from datetime import timedelta
 from pathlib import Path
 
 import pytest
-from support import OTHER_XID, XID, AbortError, ended, relay, wait_for
+from support import OTHER_XID, XID, AbortError, ended, relay, unique, wait_for
 
 import accede
 
@@ -259,3 +259,15 @@ def test_misuse_is_named():
     shared = accede.transaction("test")
     with shared, pytest.raises(RuntimeError, match="entered twice"), shared:
         pass
+
+
+def test_a_key_without_a_request_warns_once_or_is_refused(monkeypatch, caplog):
+    keyed = accede.transaction("test", key=lambda *_: unique(), database=False)
+    monkeypatch.setattr("accede._checks._warned", {})
+    monkeypatch.setenv("ACCEDE_CHECKS", "1")
+    assert [keyed(lambda: 1)() for _ in range(2)] == [1, 1]
+    assert caplog.text.count("ACCEDE_CHECKS=all") == 1
+    monkeypatch.setenv("ACCEDE_CHECKS", "all")
+    assert keyed(lambda order: order)(2) == 2
+    with pytest.raises(accede.UsageError, match="no request"):
+        keyed(lambda: 1)()

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container, Iterator
+from collections.abc import Collection, Container, Iterator, Mapping
 from contextlib import contextmanager
 from urllib.parse import urlsplit
 
-from ._context import Scope, current_scope
+from ._checks import refuses
+from ._context import Scope, attempts, current_scope
 from ._errors import UsageError
-from ._headers import ROLLBACK_ONLY, SAFE_METHODS
+from ._headers import JOINED, ROLLBACK_ONLY, SAFE_METHODS
 from ._work import Work
 
 _MARKED = "got the status {}, marked rollback-only"
+# These redirects ask for the same request elsewhere, so nothing was done.
+_NOT_HANDLED = (307, 308)
 
 
 class Call(Work):
@@ -48,6 +51,19 @@ class Call(Work):
         # Only the type, because the message may have the URL's credentials or query.
         self.fail(f"failed with {type(error).__name__}")
 
+    def check_joined(self, confirmed: str) -> None:
+        """Takes the header of a success, which a service that relays a response may repeat."""
+        if self._scope.xid in map(str.strip, confirmed.split(",")):
+            return
+        problem = (
+            f"the call {self._name} succeeded without confirming transaction {self._scope.xid}, "
+            "so its writes may survive a rollback; add the middleware to that service, let "
+            f"gateways pass x-accede-xid and {JOINED}, or make the call in accede.local"
+        )
+        if refuses("unconfirmed call", problem):
+            self._scope.roll_back_only(problem)
+            raise UsageError(problem)
+
     @contextmanager
     def reading(self) -> Iterator[None]:
         """Watches a body, since a service that fails after its status cuts the body short."""
@@ -64,12 +80,19 @@ class HttpCall(Call):
     """A strict client's call. As a context manager, it ends the call."""
 
     def __init__(self, method: object, url: object, allow: Collection[int]) -> None:
-        super().__init__(_http_name(method, url), may_be_late=str(method).upper() in SAFE_METHODS)
+        self._may_write = _may_write(method)
+        super().__init__(_http_name(method, url), may_be_late=not self._may_write)
         self._allow = allow
 
     def check(self, status: int) -> None:
         if status >= 400 and status not in self._allow:
             self.fail(f"got the status {status}")
+
+    def check_response(self, status: int, headers: Mapping[str, str]) -> None:
+        """If this raises UsageError, the client must close the response."""
+        self.check(status)
+        if self._may_write and status < 400 and status not in _NOT_HANDLED:
+            self.check_joined(headers.get(JOINED, ""))
 
     def __enter__(self) -> HttpCall:
         return self
@@ -78,6 +101,18 @@ class HttpCall(Call):
         if error is not None:
             self.fail_with(error)
         self.end(committed=True)
+
+
+def note_lenient_call(name: str) -> None:
+    """Tells each enclosing `retry` of a call that may write."""
+    for attempt in attempts.get():
+        if attempt.xid and attempt.xid == current_scope().xid:
+            attempt.lenient_call = f"the call {name}"
+
+
+def note_lenient_request(method: object, url: object) -> None:
+    if attempts.get() and _may_write(method):
+        note_lenient_call(_http_name(method, url))
 
 
 def heed_mark(method: object, url: object, status: int, headers: Container[str]) -> None:
@@ -89,6 +124,10 @@ def heed_mark(method: object, url: object, status: int, headers: Container[str])
 def _fail(scope: Scope, name: str, how: str) -> None:
     if scope.xid and scope.rollback_reason is None:
         scope.roll_back_only(f"the call {name} {how}")
+
+
+def _may_write(method: object) -> bool:
+    return str(method).upper() not in SAFE_METHODS
 
 
 def _http_name(method: object, url: object) -> str:

@@ -13,6 +13,7 @@ from weakref import WeakKeyDictionary
 
 from . import _bypass
 from ._context import Scope, attempts, current_scope
+from ._enclosing import note_local_transaction
 from ._waiting import in_thread
 from ._work import Work
 
@@ -111,6 +112,7 @@ class Link:
         if local is None or (state is State.IDLE and not local.is_running):
             self._end(committed=False)
             local = self.local = LocalTransaction(self, commits=state is State.IDLE)
+            note_local_transaction(local, lambda it: it._state() is not State.IDLE)
         local.is_running = True
         local.statements += 1
         # Before the setting is read: a scope that is finishing either sees this or refuses it.

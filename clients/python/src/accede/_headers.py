@@ -19,6 +19,7 @@ _MAX_DEADLINE_MS = 2**32 - 1
 
 HEADERS = (_XID, _SEATA_XID, _DEADLINE, _CONTEXT)
 ROLLBACK_ONLY = "x-accede-rollback-only"
+JOINED = "x-accede-joined"
 SAFE_METHODS = ("GET", "HEAD", "OPTIONS", "TRACE")
 REFUSAL_TYPE = "text/plain; charset=utf-8"
 CALLBACK_ID = re.compile(r"[0-9a-f]{16}-[0-9]+-\w+")

@@ -13,6 +13,7 @@ from typing import Any, Union, cast
 from uuid import UUID
 
 from . import _answers
+from ._checks import refuses
 from ._context import Function, Scope, carry, current_scope
 from ._coordinator import about
 from ._errors import BeginError, InProgressError, KeyReusedError, UsageError
@@ -67,6 +68,13 @@ def keyed(function: Function, options: KeyOptions, around: Callable[[Any], Any])
                 del request[first]
         elif callable(request):
             request = request(*args, **kwargs)
+        if options.request is None or (options.request is ARGUMENTS and not request):
+            problem = (
+                f"transaction {options.name!r} has a key but no request, so a different request "
+                "with that key would get the first result; pass its data as `request`"
+            )
+            if refuses("key without request", problem):
+                raise UsageError(problem)
         return _Request(options, key, request, results, is_async)
 
     def run(*args: Any, **kwargs: Any) -> Any:

@@ -6,7 +6,9 @@ import re
 from collections.abc import Callable
 from urllib.parse import urlsplit
 
+from ._checks import refuses
 from ._context import Scope, current_scope
+from ._enclosing import is_any_open_from_before
 from ._errors import ActionError, UsageError, describe
 from ._json import NotJsonError, encode
 from ._work import Work
@@ -49,7 +51,7 @@ class RemoteWork(Work):
 
 
 def refuse_enclosing_writes(title: str, began: int) -> None:
-    """Refuses remote work inside a local transaction that wrote, and is older than its own."""
+    """Refuses remote work inside a local transaction that is older than its global one."""
     if any(check(began) for check in enclosing_write_checks):
         raise UsageError(
             f"{title} did not run, because an atomic() that began before its global transaction "
@@ -57,6 +59,14 @@ def refuse_enclosing_writes(title: str, began: int) -> None:
             "accede.transaction, or commit it first in accede.local (under ATOMIC_REQUESTS, both "
             "need a view with non_atomic_requests)"
         )
+    if is_any_open_from_before(began):
+        problem = (
+            f"{title} was called inside a local transaction that began before its global one, and "
+            "could fail after that has committed; end the local transaction first, or begin it "
+            "inside accede.transaction (under ATOMIC_REQUESTS, use non_atomic_requests)"
+        )
+        if refuses("enclosing transaction", problem):
+            raise UsageError(problem)
 
 
 def encoded(what: str, name: str, value: object) -> bytes:

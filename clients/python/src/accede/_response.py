@@ -9,6 +9,7 @@ from collections.abc import Iterable
 
 from ._context import Scope, log
 from ._errors import AccedeError
+from ._headers import JOINED, ROLLBACK_ONLY
 from ._waiting import pauses
 from ._work import Work, ask, ask_async, obstacle, pending
 
@@ -139,6 +140,12 @@ class HeldResponse(Verdict):
     def _can_refuse(self) -> bool:
         # An error that has left without the mark can only be cut short.
         return self.is_success or (self.is_released and not self.is_marked)
+
+    @property
+    def own_headers(self) -> list[tuple[str, str]]:
+        """What the middleware adds to the response, or to its replacement."""
+        marks = [(ROLLBACK_ONLY, "1")] if self.is_marked else []
+        return [(JOINED, str(self.scope.xid)), *marks]
 
     @property
     def is_complete(self) -> bool:

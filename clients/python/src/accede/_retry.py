@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from typing import Any, TypeVar, overload
 
+from ._checks import refuses
 from ._context import attempts, current_scope, log
 from ._sql import is_mysql_conflict, sqlstate
 from ._waiting import pauses
@@ -124,6 +125,10 @@ class _LocalRetries(Retries):
             return None
         # First, so that another thread's call is either seen here or refused.
         self._attempt.is_repeated = True
+        if call := self._attempt.lenient_call:
+            problem = f"accede.retry repeats {call}, which may write twice; move it outside retry"
+            if refuses("repeated call", problem):
+                self._attempt.forbid(call)
         if reason := self._attempt.unrepeatable:
             if self._scope.xid:
                 self._scope.roll_back_only(reason)

@@ -8,10 +8,17 @@ from typing import Any
 from weakref import WeakKeyDictionary, WeakSet, ref
 
 from sqlalchemy import Dialect, event
-from sqlalchemy.orm import InstanceState, Session, SessionTransaction, object_mapper
+from sqlalchemy.orm import (
+    InstanceState,
+    Session,
+    SessionTransaction,
+    SessionTransactionOrigin,
+    object_mapper,
+)
 from sqlalchemy.orm.attributes import instance_state
 
 from ._context import Scope, current_scope, current_xid
+from ._enclosing import note_local_transaction
 from ._errors import UsageError
 from ._work import Work
 
@@ -91,6 +98,7 @@ def _listen() -> None:
         return result
 
     state_class._modified_event, session_class._before_attach = modified_event, before_attach
+    event.listen(Session, "after_transaction_create", _after_transaction_create)
     event.listen(Session, "before_flush", _before_flush)
     event.listen(Session, "after_commit", _after_commit)
     event.listen(Session, "after_transaction_end", _after_transaction_end)
@@ -99,12 +107,19 @@ def _listen() -> None:
 def _note_change(session: Session, state: InstanceState[Any]) -> None:
     if _KEY not in session.info:
         session.info[_KEY] = _Changes(session)
+        note_local_transaction(session.info[_KEY], lambda it: not it.has_ended)
     changes, scope = session.info[_KEY], current_scope()
     changes.join(scope)
     if changes.xids.get(state, scope.xid) != scope.xid and not _is_unflushed(session, state):
         del changes.xids[state]
     if scope.xid:
         changes.xids.setdefault(state, scope.xid)
+
+
+def _after_transaction_create(session: Session, transaction: SessionTransaction) -> None:
+    """`session.begin()` takes no connection before its first statement."""
+    if transaction.origin is SessionTransactionOrigin.BEGIN:
+        note_local_transaction(transaction, lambda it: it.is_active)
 
 
 def _before_flush(session: Session, context: object, instances: object) -> None:

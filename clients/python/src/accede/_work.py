@@ -81,6 +81,7 @@ class Attempt:
         self.is_repeated = False
         self.unrepeatable: str | None = None
         """What it has done that the rollback of a local transaction does not take back."""
+        self.lenient_call: str | None = None
         self.failed: set[Work] = set()
         self.had_written: dict[Work, bool] = {}
         """For older local transactions, whether they had written when this first used them."""

@@ -8,8 +8,9 @@ from typing import Any
 
 from aiohttp import ClientPayloadError, ClientResponseError, ClientSession, TraceConfig
 
-from ._calls import HttpCall, heed_mark
+from ._calls import HttpCall, heed_mark, note_lenient_request
 from ._context import Scope, current_scope
+from ._errors import UsageError
 from ._headers import write_headers
 from ._work import Work
 
@@ -27,6 +28,8 @@ def install(
 
     async def start(session: object, trace: Any, request: Any) -> None:
         trace.call = None
+        if not strict:
+            note_lenient_request(request.method, request.url)
         if write_headers(request.headers, strict) and strict:
             trace.call = HttpCall(request.method, request.url, allow)
 
@@ -56,7 +59,11 @@ async def _end(session: object, trace: Any, result: Any) -> None:
     heed_mark(result.method, result.url, result.response.status, result.response.headers)
     if trace.call:
         with trace.call:
-            trace.call.check(result.response.status)
+            try:
+                trace.call.check_response(result.response.status, result.response.headers)
+            except UsageError:
+                result.response.close()
+                raise
             if not result.response.content.is_eof():
                 _Body(result.response.content, trace.call).join(current_scope())
 

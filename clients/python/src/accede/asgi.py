@@ -10,14 +10,13 @@ from ._commit_hooks import OwnHooks
 from ._context import Scope, current_scope, entered
 from ._coordinator import Outcome
 from ._errors import InvalidXidError
-from ._headers import REFUSAL_TYPE, ROLLBACK_ONLY, read_headers
+from ._headers import REFUSAL_TYPE, read_headers
 from ._response import HeldResponse, ResponseAbortedError
 
 __all__ = ["XidMiddleware"]
 
 _Send = Callable[[Any], Awaitable[None]]
 _BODY_TYPES = ("http.response.body", "http.response.pathsend", "http.response.zerocopysend")
-_MARK = (ROLLBACK_ONLY.encode(), b"1")
 
 
 class XidMiddleware:
@@ -138,7 +137,7 @@ class _Exchange:
                 await response.finish_async(wait=False)
                 if response.is_marked and not response.is_started:
                     # The error page of whatever encloses this middleware would lack the mark.
-                    await _refuse(self._send, 500, "Internal Server Error", _MARK)
+                    await _refuse(self._send, 500, "Internal Server Error", *self._own_headers())
                 await self._release(None)
             raise
 
@@ -162,15 +161,18 @@ class _Exchange:
         elif not response.is_complete:
             await self._release(None)
 
+    def _own_headers(self) -> list[tuple[bytes, bytes]]:
+        return [(name.encode(), value.encode()) for name, value in self._response.own_headers]
+
     async def _release(self, refusal: str | None) -> None:
         if refusal is not None and self._response.is_released:
             raise ResponseAbortedError(refusal)
-        if self._response.is_marked and self._held and not self._response.is_released:
-            self._held[0]["headers"].append(_MARK)
+        if self._held and not self._response.is_released:
+            self._held[0]["headers"].extend(self._own_headers())
         self._response.is_released = self._response.scope.is_finished = True
         if refusal is not None:
             self._refusal = refusal
-            await _refuse(self._send, 424, refusal, _MARK)
+            await _refuse(self._send, 424, refusal, *self._own_headers())
             return
         while self._held:
             await self._send(self._held.popleft())

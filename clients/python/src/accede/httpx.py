@@ -15,8 +15,9 @@ from httpx import (
     SyncByteStream,
 )
 
-from ._calls import HttpCall, heed_mark
+from ._calls import HttpCall, heed_mark, note_lenient_request
 from ._context import current_xid
+from ._errors import UsageError
 from ._headers import remove_headers, write_headers
 
 __all__ = ["install"]
@@ -53,6 +54,8 @@ def _hook_each_request(client: Any, strict: bool) -> None:
 
 
 def _write(request: Request, strict: bool) -> None:
+    if not strict:
+        note_lenient_request(request.method, request.url)
     # A request that is sent again must not keep the transaction of its first time.
     if request.extensions.get("accede"):
         remove_headers(request.headers)
@@ -72,13 +75,23 @@ def _make_strict(client: Any, allow: Collection[int]) -> None:
         if current_xid() is None:
             return send(request, **options)
         with _HttpxCall(request.method, request.url, allow) as call:
-            return _checked(send(request, **options), call)
+            response = send(request, **options)
+            try:
+                return _checked(response, call)
+            except UsageError:
+                response.close()
+                raise
 
     async def send_strictly_async(request: Request, **options: Any) -> Any:
         if current_xid() is None:
             return await send(request, **options)
         with _HttpxCall(request.method, request.url, allow) as call:
-            return _checked(await send(request, **options), call)
+            response = await send(request, **options)
+            try:
+                return _checked(response, call)
+            except UsageError:
+                await response.aclose()
+                raise
 
     client.send = send_strictly_async if isinstance(client, AsyncClient) else send_strictly
 
@@ -93,7 +106,7 @@ class _HttpxCall(HttpCall):
 
 
 def _checked(response: Response, call: HttpCall) -> Response:
-    call.check(response.status_code)
+    call.check_response(response.status_code, response.headers)
     if not response.is_closed:
         response.stream = _WatchedStream(response.stream, call)
     return response

@@ -8,7 +8,8 @@ from typing import Any, TypeVar
 from requests import PreparedRequest, Response, Session
 from urllib3.exceptions import ConnectTimeoutError
 
-from ._calls import HttpCall, heed_mark
+from ._calls import HttpCall, heed_mark, note_lenient_request
+from ._errors import UsageError
 from ._headers import write_headers
 
 __all__ = ["install"]
@@ -30,12 +31,18 @@ def install(session: _Session, *, strict: bool = False, allow: Collection[int] =
         # On both sides of the application's hooks, which may raise or replace the response.
         hooks = [hook for hook in request.hooks.get("response", ()) if hook is not _heed]
         request.hooks = {**request.hooks, "response": [_heed, *hooks, _heed]}
+        if not strict:
+            note_lenient_request(request.method, request.url)
         if not write_headers(request.headers, strict) or not strict:
             return send(request, **options)
         with HttpCall(request.method, request.url, allow) as call:
             response = send(request, **options)
             _check_retries(response, call)
-            call.check(response.status_code)
+            try:
+                call.check_response(response.status_code, response.headers)
+            except UsageError:
+                response.close()
+                raise
         if options.get("stream", session.stream):
             _watch_body(response, call)
         return response

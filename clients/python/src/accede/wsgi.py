@@ -9,13 +9,12 @@ from typing import Any
 from ._body import HeldBody
 from ._context import Resumable, Scope, log
 from ._errors import InvalidXidError
-from ._headers import REFUSAL_TYPE, ROLLBACK_ONLY, read_environ
+from ._headers import REFUSAL_TYPE, read_environ
 from ._response import HeldResponse, ResponseAbortedError
 
 __all__ = ["XidMiddleware"]
 
 _App = Callable[..., Iterable[bytes]]
-_MARK = (ROLLBACK_ONLY, "1")
 
 
 class XidMiddleware:
@@ -97,19 +96,22 @@ class _Exchange:
                     # The server's own error page would lack the mark.
                     log.exception("a request in transaction %s failed", self._response.scope.xid)
                     text = "Internal Server Error"
-                    return _refuse(self._start_response, f"500 {text}", text, _MARK)
+                    return self._replace(f"500 {text}", text)
                 self._refusal = self._response.fail(error)
         if self._refusal is None:
             return body
         with suppress(Exception):
             self.close()
-        return _refuse(self._start_response, "424 Failed Dependency", self._refusal, _MARK)
+        return self._replace("424 Failed Dependency", self._refusal)
 
     def __iter__(self) -> Iterator[bytes]:
         return self._held.stream(self._rest)
 
     def close(self) -> None:
         self._body.close()
+
+    def _replace(self, status: str, text: str) -> list[bytes]:
+        return _refuse(self._start_response, status, text, *self._response.own_headers)
 
     def _must_mark_error(self) -> bool:
         if self._response.is_released:
@@ -161,8 +163,8 @@ class _Exchange:
         if self._refusal is None and self._head:
             self._response.is_released = True
             status, headers = self._head
-            marks = [_MARK] if self._response.is_marked else []
-            self._write_through = self._start_response(status, [*headers, *marks])
+            headers = [*headers, *self._response.own_headers]
+            self._write_through = self._start_response(status, headers)
 
 
 def _refuse(

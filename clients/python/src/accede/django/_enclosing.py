@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from django.db import connections
 
 from .._connection import link_of
+from .._enclosing import note_local_transaction
+from .._work import Work
 
 
 def has_written_before(moment: int) -> bool:
@@ -12,3 +16,23 @@ def has_written_before(moment: int) -> bool:
     drivers = [it.connection for it in connections.all(initialized_only=True)]
     hooked = [link.local for link in map(link_of, drivers) if link]
     return any(local and local.began < moment and local.may_have_open_write() for local in hooked)
+
+
+def watch_atomic(connection: Any) -> None:
+    """An atomic() sends nothing before its first statement, but it turns autocommit off."""
+    if "set_autocommit" in vars(connection):
+        return
+    set_autocommit, block = connection.set_autocommit, Work()
+
+    def watched(autocommit: bool, *args: Any, **kwargs: Any) -> None:
+        nonlocal block
+        set_autocommit(autocommit, *args, **kwargs)
+        block.has_ended = True
+        if not autocommit and connection.settings_dict["AUTOCOMMIT"]:
+            block = Work()
+            note_local_transaction(block, is_open)
+
+    def is_open(it: Work) -> bool:
+        return not it.has_ended and connection.in_atomic_block
+
+    connection.set_autocommit = watched

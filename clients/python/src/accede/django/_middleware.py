@@ -15,7 +15,7 @@ from django.http import HttpRequest, HttpResponseBadRequest
 from .._body import HeldBody
 from .._context import Resumable, Scope
 from .._errors import InvalidXidError
-from .._headers import REFUSAL_TYPE, ROLLBACK_ONLY, read_environ
+from .._headers import REFUSAL_TYPE, read_environ
 from .._response import HeldResponse
 
 
@@ -137,8 +137,8 @@ class _Exchange:
         self._held.is_released, response = True, self._response
         if refusal is not None:
             self._replace(refusal)
-        if self._held.is_marked:
-            response[ROLLBACK_ONLY] = "1"
+        for name, value in self._held.own_headers:
+            response[name] = value
 
     def _replace(self, refusal: str) -> None:
         response = self._response

@@ -25,7 +25,7 @@ from .._remote_work import enclosing_write_checks
 from .._sql import mysql_package
 from ._aliases import check_settings, joins, may_join
 from ._conflicts import notice_hidden_conflicts
-from ._enclosing import has_written_before
+from ._enclosing import has_written_before, watch_atomic
 from ._on_commit import defer_on_commit
 from ._sql import is_database, outside_atomic
 from ._unjoined import refuse_writes
@@ -88,6 +88,7 @@ def _hook_postgresql_backend() -> None:
 
 
 def _hook(connection: BaseDatabaseWrapper, **signal: object) -> None:
+    watch_atomic(connection)
     if not joins(connection):
         if not (may_join(connection) and hook_if_proxied(connection.connection)):
             refuse_writes(connection)

@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Collection
+from contextlib import suppress
 from types import SimpleNamespace
 from typing import Any
 
 import grpc
 from grpc import aio
 
-from .._calls import Call
+from .. import _checks
+from .._calls import Call, note_lenient_call
 from .._context import Scope, current_xid
-from .._headers import HEADERS, ROLLBACK_ONLY, context_headers, outgoing_headers
+from .._errors import UsageError
+from .._headers import HEADERS, JOINED, ROLLBACK_ONLY, context_headers, outgoing_headers
+from .._work import Work
 
 _Codes = Collection[grpc.StatusCode]
 _DETAILS = ("method", "timeout", "credentials", "wait_for_ready", "compression")
@@ -44,10 +48,16 @@ class _GrpcCall(Call):
         super().__init__(
             method if isinstance(method, str) else method.decode(), may_be_late=not strict
         )
+        if not strict:
+            note_lenient_call(self._name)
 
     def follow(self, call: Any) -> None:
         self._call = call
         call.add_done_callback(lambda _: self._settle())
+        if self._strict:
+            confirmation = _Confirmation(call, self)
+            confirmation.join(self._scope)
+            confirmation.check()
 
     def abandon(self, error: BaseException) -> None:
         if self._strict:
@@ -71,6 +81,31 @@ class _GrpcCall(Call):
             elif self._strict and code not in self._allow:
                 self.fail(f"got the status {code.name}")
         self.end(committed=True)
+
+
+class _Confirmation(Work):
+    """Checks that a successful call has joined, at the latest when the scope ends.
+
+    The call's callback cannot: it may run on the thread that has yet to deliver the headers.
+    """
+
+    def __init__(self, call: Any, work: Call) -> None:
+        super().__init__()
+        self._call, self._work = call, work
+
+    def check(self) -> None:
+        if not self._call.done():
+            return
+        self.end(committed=True)
+        if _result_now(self._call.code()) is grpc.StatusCode.OK:
+            headers = _result_now(self._call.initial_metadata()) or ()
+            self._work.check_joined(",".join(value for name, value in headers if name == JOINED))
+
+    def problem(self, scope: Scope) -> str | None:
+        # A refusal has made the scope rollback-only.
+        with suppress(UsageError):
+            self.check()
+        return None
 
 
 def _result_now(result: Any) -> Any:
@@ -134,7 +169,12 @@ class _AioInterceptor(_Settings):
             return await continuation(details, request)
         work = _GrpcCall(details.method, self._strict, self._allow)
         try:
-            work.follow(call := await continuation(details, request))
+            call = await continuation(details, request)
+            if self._strict and isinstance(self, _AioUnaryUnary) and _checks.are_on():
+                # Only an interceptor that is still running can make the call fail.
+                with suppress(grpc.RpcError):
+                    await call
+            work.follow(call)
         except BaseException as error:
             work.abandon(error)
             raise

@@ -92,7 +92,10 @@ class _Served:
         with self._serving(context) as given:
             with self._steps:
                 responses = self._behavior(request, given)
-            yield from self._steps.iterate(responses)
+            for response in self._steps.iterate(responses):
+                if self._scope.xid:
+                    given.confirm()
+                yield response
 
     async def respond_async(self, request: Any, context: Any) -> Any:
         async with self._serving_async(context) as given:
@@ -102,6 +105,8 @@ class _Served:
     async def stream_async(self, request: Any, context: Any) -> AsyncIterator[Any]:
         async with self._serving_async(context) as given:
             async for response in self._steps.iterate_async(self._behavior(request, given)):
+                if self._scope.xid:
+                    await given.confirm_async()
                 yield response
 
     @contextmanager
@@ -116,6 +121,8 @@ class _Served:
                 yield ending.status
             if abortion := ending.conclude(ending.finish()):
                 context.abort(*abortion)
+            elif ending.is_success:
+                ending.status.confirm()
         finally:
             self._scope.end()
 
@@ -131,6 +138,8 @@ class _Served:
                 yield ending.status
             if abortion := ending.conclude(await ending.finish_async(wait=True)):
                 await context.abort(*abortion)
+            elif ending.is_success:
+                await ending.status.confirm_async()
         finally:
             self._scope.end()
 
@@ -140,7 +149,7 @@ class _Ending(Verdict):
 
     def __init__(self, scope: Scope, context: Any) -> None:
         super().__init__(scope)
-        self.status = HeldStatus(context)
+        self.status = HeldStatus(context, str(scope.xid))
         self._error: Exception | None = None
 
     def __enter__(self) -> None:

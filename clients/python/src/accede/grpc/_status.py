@@ -1,13 +1,14 @@
-"""Holds back a call's status until its verdict is known."""
+"""Holds back a call's status until its verdict is known, and confirms its XID."""
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any, NoReturn
 
 import grpc
 from grpc import aio
 
-from .._headers import ROLLBACK_ONLY
+from .._headers import JOINED, ROLLBACK_ONLY
 
 
 class HeldStatus:
@@ -17,14 +18,35 @@ class HeldStatus:
     handler cannot be asked.
     """
 
-    def __init__(self, context: Any) -> None:
-        self._context = context
+    def __init__(self, context: Any, xid: str) -> None:
+        self._context, self._xid = context, xid
+        self._has_confirmed = False
         self._code: grpc.StatusCode | None = None
         self._trailers: Any = ()
         self.aborted_with: tuple[grpc.StatusCode, str] | None = None
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._context, name)
+
+    def send_initial_metadata(self, initial_metadata: Any) -> Any:
+        self._has_confirmed = True
+        return self._context.send_initial_metadata((*(initial_metadata or ()), (JOINED, self._xid)))
+
+    def confirm(self) -> None:
+        """Call this just before a message or a success, because headers can be sent only once."""
+        if not self._has_confirmed:
+            # An outer interceptor may have sent them, or the caller may be gone.
+            with suppress(Exception):
+                self.send_initial_metadata(())
+
+    async def confirm_async(self) -> None:
+        if not self._has_confirmed:
+            with suppress(Exception):
+                await self.send_initial_metadata(())
+
+    async def write(self, message: Any) -> None:
+        await self.confirm_async()
+        await self._context.write(message)
 
     def set_code(self, code: grpc.StatusCode) -> None:
         self._context.set_code(code)
