@@ -17,6 +17,9 @@ import io.grpc.Metadata;
 import io.grpc.MethodDescriptor;
 import io.grpc.MethodDescriptor.MethodType;
 import io.grpc.Server;
+import io.grpc.ServerCall;
+import io.grpc.ServerCallHandler;
+import io.grpc.ServerInterceptor;
 import io.grpc.ServerInterceptors;
 import io.grpc.ServerServiceDefinition;
 import io.grpc.Status;
@@ -38,6 +41,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 
 class GrpcTest {
@@ -68,7 +72,7 @@ class GrpcTest {
         return MethodDescriptor.newBuilder(TEXT, TEXT).setFullMethodName("Stock/" + name).setType(type).build();
     }
 
-    private void serve(XidServerInterceptor interceptor, Handler handler) throws Exception {
+    private void serve(ServerInterceptor interceptor, Handler handler) throws Exception {
         ServerCalls.ServerStreamingMethod<String, String> method = (request, response) -> {
             try {
                 handler.handle(request, response);
@@ -221,5 +225,30 @@ class GrpcTest {
         Support.assertRollsBack("another service", () -> Support.assertSqlState("40001", () -> XidContext.retry(() -> {
             throw new SQLException("a conflict", call(STRICT, "tea").equals("call 1") ? "40001" : "23505");
         })));
+    }
+
+    @Test
+    @Tag("checks")
+    void successMustConfirmTheXid() throws Exception {
+        serve(new ServerInterceptor() {
+            @Override
+            public <Q, R> ServerCall.Listener<Q> interceptCall(
+                    ServerCall<Q, R> call, Metadata headers, ServerCallHandler<Q, R> next) {
+                return call.getMethodDescriptor().getType() == MethodType.UNARY ? next.startCall(call, headers)
+                        : new XidServerInterceptor().interceptCall(call, headers, next);
+            }
+        }, (request, response) -> {
+            if (!request.equals("empty")) {
+                response.onNext(request);
+            }
+            response.onCompleted();
+        });
+        for (String request : new String[] {"tea", "empty"}) {
+            Support.ACCEDE.transaction("joins", () -> ClientCalls
+                    .blockingServerStreamingCall(through(STRICT), STREAM, CallOptions.DEFAULT, request)
+                    .forEachRemaining(message -> { }));
+        }
+        Support.assertCheckedInTransaction("without confirming",
+                () -> Support.assertChecked("ABORTED", () -> call(STRICT, "tea")));
     }
 }

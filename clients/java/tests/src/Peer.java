@@ -12,6 +12,7 @@ import java.util.concurrent.atomic.AtomicInteger;
  * Stands for another service. It answers {@code /STATUS} with the XID that it has received. {@code /hang-up} and
  * {@code /silent} get no response, {@code /cut} gets half of one, and {@code /busy} gets 503 every other time.
  * {@code /marked} gets a 404 that is rollback-only, and {@code /context} gets the request's header of that name.
+ * {@code /unjoined} does not confirm the XID, and {@code /events} is a stream that never ends.
  */
 final class Peer implements AutoCloseable {
     final AtomicInteger requests = new AtomicInteger();
@@ -53,6 +54,12 @@ final class Peer implements AutoCloseable {
             exchange.getResponseHeaders().set("x-accede-rollback-only", "1");
             status = 404;
         }
+        if (!answer.equals("unjoined")) {
+            exchange.getResponseHeaders().set("x-accede-joined", new String(xid, StandardCharsets.UTF_8));
+        }
+        if (answer.equals("events")) {
+            exchange.getResponseHeaders().set("Content-Type", "text/event-stream");
+        }
         exchange.getResponseHeaders().set("Connection", "close");
         exchange.sendResponseHeaders(status, 0);
         exchange.getResponseBody().write(xid);
@@ -60,7 +67,9 @@ final class Peer implements AutoCloseable {
         if (answer.equals("cut")) {
             throw new IOException("hanging up before the last chunk");
         }
-        exchange.close();
+        if (!answer.equals("events")) {
+            exchange.close();
+        }
     }
 
     @Override

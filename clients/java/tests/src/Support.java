@@ -1,3 +1,4 @@
+import static org.junit.jupiter.api.Assertions.assertDoesNotThrow;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertSame;
 import static org.junit.jupiter.api.Assertions.assertThrows;
@@ -24,6 +25,8 @@ import org.junit.jupiter.api.function.Executable;
 final class Support {
     static final Accede ACCEDE = Accede.builder().coordinator(variable("ACCEDE_COORDINATOR")).build();
     static final Exception SOLD_OUT = new Exception("sold out");
+    /** The tests with the tag "checks" run both with and without the switch. */
+    static final boolean CHECKS = "all".equals(System.getenv("ACCEDE_CHECKS"));
 
     private Support() {
     }
@@ -83,6 +86,19 @@ final class Support {
         assertContains(reason, error.detail());
         assertEquals(Outcome.ROLLED_BACK, ACCEDE.outcome(error.xid()));
         return error.detail();
+    }
+
+    /** The code must fail under the switch, and succeed without it. */
+    static void assertChecked(String complaint, Executable code) {
+        if (CHECKS) {
+            assertContains(complaint, assertThrows(Exception.class, code).getMessage());
+        } else {
+            assertDoesNotThrow(code);
+        }
+    }
+
+    static void assertCheckedInTransaction(String complaint, Action<Exception> action) {
+        assertChecked(complaint, () -> ACCEDE.transaction("checked", action));
     }
 
     static void assertContains(String part, String text) {

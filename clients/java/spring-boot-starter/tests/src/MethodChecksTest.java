@@ -8,6 +8,8 @@ import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.Consumer;
 import java.util.stream.Stream;
+import kotlin.coroutines.Continuation;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.Arguments;
@@ -18,7 +20,7 @@ import org.springframework.http.ResponseEntity;
 import org.springframework.scheduling.annotation.Async;
 import org.springframework.security.access.prepost.PreAuthorize;
 
-/** Beans on which Spring would silently lose an action or a key must not start. */
+/** Beans on which Spring would silently lose a transaction, an action or a key must not start. */
 class MethodChecksTest {
     private static final Map<String, Object> SETTINGS = Map.of(
             "accede.actions.url", "http://127.0.0.1:1/accede", "accede.actions.secret", "whsec_" + "A".repeat(32));
@@ -72,6 +74,35 @@ class MethodChecksTest {
 
         Runnable order() {
             return () -> place("1");
+        }
+    }
+
+    static class Placing {
+        @GlobalTransaction
+        void place() {
+        }
+
+        @GlobalTransaction
+        void placeAll() {
+            Stream.of(1, 2).forEach(each -> place());
+        }
+    }
+
+    static class CheckingOut extends Placing {
+        void checkOut() {
+            place();
+        }
+    }
+
+    static class Hiding {
+        @GlobalTransaction
+        private void place() {
+        }
+    }
+
+    static class Suspending {
+        @GlobalTransaction
+        void place(Continuation rest) {
         }
     }
 
@@ -132,7 +163,7 @@ class MethodChecksTest {
                 Arguments.of(Final.class, "final"), Arguments.of(InTheBackground.class, "synchronous"),
                 Arguments.of(Promising.class, "synchronous"), Arguments.of(Misspelled.class, "relaese"),
                 Arguments.of(TwoInputs.class, "one input"), Arguments.of(Guarded.class, "logged-in user"),
-                Arguments.of(Responding.class, "make it void"));
+                Arguments.of(Responding.class, "make it void"), Arguments.of(Suspending.class, "coroutines"));
     }
 
     @ParameterizedTest
@@ -147,5 +178,13 @@ class MethodChecksTest {
         start(Exempt.class, SETTINGS);
         Support.assertContains("accede.actions.url",
                 assertThrows(IllegalStateException.class, () -> start(Card.class, Map.of())).getMessage());
+    }
+
+    @Test
+    @Tag("checks")
+    void transactionMustNotBypassTheProxy() {
+        start(Placing.class, Map.of());
+        Support.assertChecked("Placing.place is called by checkOut", () -> start(CheckingOut.class, Map.of()));
+        Support.assertChecked("must not be private", () -> start(Hiding.class, Map.of()));
     }
 }

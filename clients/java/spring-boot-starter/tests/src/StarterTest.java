@@ -193,6 +193,15 @@ class StarterTest {
     }
 
     @Test
+    void everyResponseConfirmsTheXid() {
+        String url = "http://127.0.0.1:" + app.getEnvironment().getProperty("local.server.port");
+        for (String path : List.of("/fail/200", "/fail/404", "/fail/unhandled", "/missing")) {
+            Support.rollBack(() -> assertEquals(Support.xid().toString(), app.getBean(RestClient.class).post()
+                    .uri(url + path).exchange((sent, response) -> response.getHeaders().getFirst("x-accede-joined"))));
+        }
+    }
+
+    @Test
     void fallbackMethodRollsBack() {
         Support.ACCEDE.transaction("passes", () -> assertEquals("called", orders.limited()));
         Support.assertRollsBack("RequestNotPermitted", () -> assertEquals("skipped", orders.limited()));

@@ -105,7 +105,8 @@ public final class Accede {
      * @throws CancellationException if the thread is interrupted when the work returns, which rolls back
      */
     public <T, E extends Exception> T transaction(String name, Duration timeout, Work<T, E> work) throws E {
-        return run(name, timeout, transaction -> transaction.run(work), work);
+        Work<T, E> checked = ReturnedWork.checking(name, work);
+        return run(name, timeout, transaction -> transaction.run(checked), checked);
     }
 
     /** Runs the action in a transaction with an idempotency key and a timeout of one minute. */
@@ -135,7 +136,7 @@ public final class Accede {
         if (key.text == null) {
             return transaction(name, timeout, work);
         }
-        var keyed = new KeyedCall<>(name, key, work, this);
+        var keyed = new KeyedCall<>(name, key, ReturnedWork.checking(name, work), this);
         return run(name, timeout, keyed::own, keyed::join);
     }
 

@@ -32,6 +32,8 @@ final class Checkout implements PendingWork {
     private final BooleanSupplier isInTransaction = () -> wasInTransaction;
     /** When the latest local transaction began, on the clock of {@link System#nanoTime}. */
     private volatile long beganAt;
+    /** When auto-commit was turned or found off, until the next commit or rollback. Drivers send BEGIN only later. */
+    private volatile Long announcedAt;
     /** The thread of the latest statement. */
     private volatile Thread user;
     /** The scope that last used the connection, or whose writes its local transaction holds. */
@@ -57,8 +59,7 @@ final class Checkout implements PendingWork {
     /** Passes the current thread's XID to the proxy, and then makes the call. Its text is null if unknown. */
     Object execute(String sql, Call call) throws Throwable {
         Retry.noteUse(isInTransaction);
-        EnclosingWrites.noteUse(this);
-        user = Thread.currentThread();
+        noteUse();
         return locked(() -> {
             boolean allocatesKeys = proxy instanceof MySqlSession && keys.includes(sql, !proxy.isInTransaction());
             Scope current = allocatesKeys ? Scope.LOCAL : XidContext.scope();
@@ -75,6 +76,26 @@ final class Checkout implements PendingWork {
                 throw error;
             }
         });
+    }
+
+    private void noteUse() {
+        EnclosingWrites.noteUse(this);
+        user = Thread.currentThread();
+    }
+
+    /** Notes that the application has begun a local transaction, if auto-commit is off. */
+    void noteBegin() throws SQLException {
+        if (announcedAt == null && !connection.getAutoCommit()) {
+            announcedAt = System.nanoTime();
+            noteUse();
+        }
+    }
+
+    Object setAutoCommit(boolean isOn, Call call) throws Throwable {
+        // Turning auto-commit on commits.
+        Object result = isOn && !connection.getAutoCommit() ? commit(call) : call.run();
+        noteBegin();
+        return result;
     }
 
     /** The proxy for MySQL can only roll back to a savepoint that was set under the XID. */
@@ -158,6 +179,7 @@ final class Checkout implements PendingWork {
                 isVouchedFor = false;
                 hasFailedMidway = false;
                 allowsPlainWrites = false;
+                announcedAt = null;
             }
         });
         if (container != null) {
@@ -211,6 +233,7 @@ final class Checkout implements PendingWork {
         isVouchedFor = false;
         hasFailedMidway = false;
         allowsPlainWrites = false;
+        announcedAt = null;
         wasInTransaction = false;
     }
 
@@ -249,6 +272,17 @@ final class Checkout implements PendingWork {
     /** Whether the current local transaction began before this value of {@link System#nanoTime}. */
     boolean wasOpenAt(long moment) {
         return wasInTransaction && beganAt - moment < 0;
+    }
+
+    /** Whether a local transaction is open, even if it has run no statement yet. */
+    boolean hasBegun() {
+        return wasInTransaction || announcedAt != null;
+    }
+
+    /** Whether this thread's local transaction had begun at that moment. */
+    boolean encloses(long moment) {
+        Long announced = announcedAt;
+        return user == Thread.currentThread() && (wasOpenAt(moment) || announced != null && announced - moment < 0);
     }
 
     /** Whether this thread's local transaction was open at that moment, and has written. */

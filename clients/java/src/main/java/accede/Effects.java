@@ -14,6 +14,8 @@ final class Effects {
 
     private final Effects outer = CURRENT.get();
     private final Set<Xid> transactions = ConcurrentHashMap.newKeySet();
+    /** Those in which it has made such a call through a client that is not strict. */
+    private final Set<Xid> lenient = ConcurrentHashMap.newKeySet();
     /** The transaction in which another attempt may follow this one, once this has ended in a conflict. */
     private volatile Xid repeatedIn;
 
@@ -46,9 +48,16 @@ final class Effects {
         }
     }
 
+    static void noteLenientCall(Scope scope) {
+        for (Effects attempt = CURRENT.get(); scope.xid != null && attempt != null; attempt = attempt.outer) {
+            attempt.lenient.add(scope.xid);
+        }
+    }
+
     static void noteRollBack(Xid xid) {
         for (Effects attempt = CURRENT.get(); attempt != null; attempt = attempt.outer) {
             attempt.transactions.remove(xid);
+            attempt.lenient.remove(xid);
         }
     }
 
@@ -56,6 +65,7 @@ final class Effects {
     boolean endEmpty(Xid xid) {
         // First, so that a task either sees this or is seen.
         repeatedIn = xid;
-        return transactions.isEmpty();
+        return transactions.isEmpty() && (lenient.isEmpty() || !Checks.refuses("lenient call", "retry repeats an"
+                + " attempt that has called another service, whose writes then happen twice; call it outside retry"));
     }
 }

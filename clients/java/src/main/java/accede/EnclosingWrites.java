@@ -6,8 +6,8 @@ import java.util.Set;
 import java.util.WeakHashMap;
 
 /**
- * Keeps actions and sagas from running inside an older local transaction that has written. That is no part of their
- * global transaction, so it could still roll back after they have taken effect.
+ * Keeps actions and sagas from running inside an older local transaction. That is no part of their global
+ * transaction, so it could still roll back after they have taken effect.
  */
 final class EnclosingWrites {
     private static final ThreadLocal<Set<Checkout>> USED =
@@ -16,10 +16,10 @@ final class EnclosingWrites {
     private EnclosingWrites() {
     }
 
-    /** Called before each statement. */
+    /** Called before each statement, and when auto-commit is turned off. */
     static void noteUse(Checkout checkout) {
         Set<Checkout> used = USED.get();
-        used.removeIf(other -> other != checkout && !other.isInTransaction());
+        used.removeIf(other -> other != checkout && !other.hasBegun());
         used.add(checkout);
     }
 
@@ -33,6 +33,12 @@ final class EnclosingWrites {
             throw new IllegalStateException(subject + " did not run, because a local transaction that began before its"
                     + " global one has written, and could still roll back afterwards; put @GlobalTransaction outside"
                     + " @Transactional, or commit that write first, inside XidContext.local");
+        }
+        // It may write later, or a library may be holding its writes back, as MyBatis's batch executor does.
+        if (USED.get().stream().anyMatch(checkout -> checkout.encloses(beganAt))) {
+            Checks.trip("enclosing transaction", subject + " was called inside a local transaction that began before"
+                    + " its global one, and could still fail afterwards; put @GlobalTransaction outside"
+                    + " @Transactional");
         }
     }
 }

@@ -15,6 +15,8 @@ final class Headers {
     /** With the value {@link #NO_CONTEXT}, it says that a strict client's thread may have lost its XID. */
     static final String CONTEXT = "x-accede-context";
     static final String NO_CONTEXT = "none";
+    /** The response header with which a service confirms the XID that its request has joined. */
+    static final String JOINED = "x-accede-joined";
     static final Set<String> SAFE_METHODS = Set.of("GET", "HEAD", "OPTIONS", "TRACE");
     private static final long MAX_DEADLINE_MS = 0xffff_ffffL;
 

@@ -22,10 +22,17 @@ final class HeldCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
     private Status status;
     private Metadata trailers;
     private boolean hasEnded;
+    private volatile boolean hasSentHeaders;
 
     HeldCall(Scope scope, ServerCall<Q, R> call) {
         super(call);
         this.scope = scope;
+    }
+
+    @Override
+    public void sendHeaders(Metadata headers) {
+        hasSentHeaders = true;
+        super.sendHeaders(confirming(headers));
     }
 
     @Override
@@ -102,18 +109,29 @@ final class HeldCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
         scope.endRequest();
         String objection = scope.finishRequest().orElse(null);
         if (objection != null && status.isOk()) {
-            super.close(Status.ABORTED.withDescription(Admission.objection(scope, objection)), marked(new Metadata()));
-        } else {
-            messages.forEach(super::sendMessage);
-            super.close(status, objection == null ? trailers : marked(trailers));
+            status = Status.ABORTED.withDescription(Admission.objection(scope, objection));
+            trailers = new Metadata();
+            messages.clear();
         }
+        if (status.isOk() && !hasSentHeaders) {
+            sendHeaders(new Metadata());
+        }
+        messages.forEach(super::sendMessage);
+        // An error may consist of trailers alone, and headers would keep its client from retrying.
+        Metadata last = hasSentHeaders ? trailers : confirming(trailers);
+        super.close(status, objection == null ? last : with(last, StrictCall.ROLLBACK_ONLY_HEADER, "1"));
     }
 
-    /** Returns a copy that says rollback-only, because a handler may reuse its trailers. */
-    private static Metadata marked(Metadata trailers) {
+    private Metadata confirming(Metadata metadata) {
+        return with(metadata, Headers.JOINED, scope.xid.toString());
+    }
+
+    /** Returns a copy, because a handler may reuse its metadata. */
+    private static Metadata with(Metadata metadata, String name, String value) {
         var copy = new Metadata();
-        copy.merge(trailers);
-        copy.put(XidClientInterceptor.key(StrictCall.ROLLBACK_ONLY_HEADER), "1");
+        copy.merge(metadata);
+        copy.discardAll(XidClientInterceptor.key(name));
+        copy.put(XidClientInterceptor.key(name), value);
         return copy;
     }
 }

@@ -20,7 +20,6 @@ import java.util.function.BooleanSupplier;
  */
 final class HeldResponse extends HttpServletResponseWrapper {
     private static final int FAILED_DEPENDENCY = 424;
-    private static final int MAX_HELD = 1 << 20;
 
     private enum State {
         HELD,
@@ -107,7 +106,7 @@ final class HeldResponse extends HttpServletResponseWrapper {
         try {
             scope.endRequest();
             scope.finishRequest();
-            markIfRollbackOnly();
+            mark();
             body.clear();
             ending = null;
             if (state == State.HELD && !container.isCommitted()) {
@@ -129,11 +128,11 @@ final class HeldResponse extends HttpServletResponseWrapper {
                 container.setHeader(name, values.get(0));
                 values.stream().skip(1).forEach(value -> container.addHeader(name, value));
             });
-            markIfRollbackOnly();
+            mark();
             sendText(container, FAILED_DEPENDENCY, Admission.objection(scope, objection));
             return;
         }
-        markIfRollbackOnly();
+        mark();
         // An error's body is complete whatever becomes of the scope.
         state = container.getStatus() < SC_BAD_REQUEST ? next : State.ENDED;
         if (state == State.STREAMING) {
@@ -152,15 +151,16 @@ final class HeldResponse extends HttpServletResponseWrapper {
         lock.lock();
         try {
             if (state == State.HELD) {
-                markIfRollbackOnly();
+                mark();
             }
         } finally {
             lock.unlock();
         }
     }
 
-    /** Keeps the caller from allowing an error's status. */
-    private void markIfRollbackOnly() {
+    /** Confirms the XID, and keeps the caller from allowing an error's status if the scope is rollback-only. */
+    private void mark() {
+        container.setHeader(Headers.JOINED, scope.xid.toString());
         if (scope.rollBackReason() != null) {
             container.setHeader(StrictCall.ROLLBACK_ONLY_HEADER, "1");
         }
@@ -175,7 +175,7 @@ final class HeldResponse extends HttpServletResponseWrapper {
                     return;
                 }
                 noteProduced();
-                if (body.size() + (long) length <= MAX_HELD && !isEventStream()) {
+                if (body.size() + (long) length <= StrictCall.MAX_HELD_BYTES && !isEventStream()) {
                     hold.run();
                     return;
                 }

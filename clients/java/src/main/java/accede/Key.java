@@ -43,6 +43,7 @@ public final class Key<T> {
      * @param key 1 to 255 bytes, or null to run without a key
      * @param request what tells two requests apart, by the values of its fields
      * @throws IllegalArgumentException if the key is empty or too long, or the request is not plain data
+     * @throws IllegalStateException if the request is null, with {@code ACCEDE_CHECKS=all}
      */
     public static <T> Key<T> of(String key, Object request, Class<T> result) {
         return of(key, request, (Type) result);
@@ -56,6 +57,10 @@ public final class Key<T> {
         if (key.isEmpty() || key.getBytes(UTF_8).length > MAX_BYTES || !UTF_8.newEncoder().canEncode(key)) {
             throw new IllegalArgumentException("an idempotency key must have 1 to " + MAX_BYTES + " bytes of UTF-8;"
                     + " pass null to run without one");
+        }
+        if (request == null) {
+            Checks.trip("key without request", "an idempotency key has no request, so a different request with the"
+                    + " same key would get the first one's result; pass the values that tell two requests apart");
         }
         try {
             String content = Long.toUnsignedString(Digests.sha256(Contents.canonical(request)).getLong());

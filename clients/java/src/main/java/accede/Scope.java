@@ -54,7 +54,7 @@ final class Scope {
         return scope;
     }
 
-    /** Returns a scope for {@link XidContext#with}, whose tasks may still write after that call has returned. */
+    /** Returns a scope for {@link XidContext#with}, which closes only under the switch of {@link Checks}. */
     static Scope borrowing(Xid xid, Accede client) {
         return new Scope(xid, null, client, false);
     }
@@ -97,7 +97,9 @@ final class Scope {
 
     /** Whether writes are refused, because they would come too late for the decision. */
     boolean isClosed() {
-        return isFinished && closesWhenFinished;
+        return isFinished && (closesWhenFinished || Checks.refuses("leaked task", "a task used transaction " + xid
+                + " after XidContext.with had returned, which may be too late for the decision; wait for the task"
+                + " inside that call"));
     }
 
     /** Returns null unless the scope is rollback-only. */

@@ -3,6 +3,7 @@ package accede;
 import java.net.URI;
 import java.util.Map;
 import java.util.Set;
+import java.util.function.UnaryOperator;
 
 /**
  * A call to another service whose failure makes the current transaction roll back. The strict clients are built on
@@ -12,10 +13,15 @@ import java.util.Set;
 public final class StrictCall {
     /** The response header of a service that must roll back. No status is allowed with it. */
     public static final String ROLLBACK_ONLY_HEADER = "x-accede-rollback-only";
+    /** A service releases a longer body before it is done, and then reports a failure only by breaking that off. */
+    public static final int MAX_HELD_BYTES = 1 << 20;
 
     private final Scope scope;
     private final String name;
     private final PendingWork inFlight = this::describeInFlight;
+    private final PendingWork unread = this::describeUnread;
+    private volatile boolean mayBeStreaming;
+    private volatile boolean hasBodyEnded;
 
     StrictCall(Scope scope, String name) {
         this.scope = scope;
@@ -56,6 +62,60 @@ public final class StrictCall {
 
     private String describeInFlight() {
         return "the call " + name + " was still in flight; wait for its response";
+    }
+
+    private String describeUnread() {
+        String complaint = "the response to the call " + name + " was not read to its end, so its service may still"
+                + " fail; read all of it inside the transaction";
+        return awaitsBody() && Checks.refuses("unread body", complaint) ? complaint : null;
+    }
+
+    /**
+     * Applies the {@link Checks} to an HTTP response, before the call is ended. If the call may write, its success must
+     * confirm the XID, and a body that may be a stream is pending work until {@link #bodyEnded}.
+     *
+     * @param headers returns the first value of a response header, or null
+     * @throws IllegalStateException if the response is refused, which makes the transaction roll back
+     */
+    public void check(String method, int status, UnaryOperator<String> headers) {
+        if (status >= 400 || Headers.SAFE_METHODS.contains(method)) {
+            return;
+        }
+        String refusal = confirm(headers.apply(Headers.JOINED));
+        if (refusal != null) {
+            throw new IllegalStateException(refusal);
+        }
+        String length = String.valueOf(headers.apply("content-length"));
+        mayBeStreaming = status != 204 && !(length.matches("[0-9]{1,9}") && Integer.parseInt(length) <= MAX_HELD_BYTES);
+        if (awaitsBody()) {
+            scope.track(unread);
+        }
+    }
+
+    /** Takes the XID that a success confirms, or null. Returns why the transaction now rolls back, or null. */
+    String confirm(String joined) {
+        if (scope.xid == null || scope.xid.toString().equals(joined)) {
+            return null;
+        }
+        String complaint = "the call " + name + " succeeded without confirming transaction " + scope.xid + " in "
+                + Headers.JOINED + ", so a rollback may not undo its writes; add the middleware to that service, let"
+                + " gateways pass the x-accede headers, or make the call inside XidContext.local";
+        if (!Checks.refuses("unconfirmed call", complaint)) {
+            return null;
+        }
+        XidContext.rollBackOnly(scope, complaint);
+        return complaint;
+    }
+
+    /** Whether {@link #check} has found a body that has yet to be read to its end. */
+    public boolean awaitsBody() {
+        return mayBeStreaming && !hasBodyEnded;
+    }
+
+    /** Notes that all of the response's body has arrived. */
+    public void bodyEnded() {
+        hasBodyEnded = true;
+        scope.untrack(unread);
     }
 
     /**

@@ -36,6 +36,7 @@ record WatchedBody<T>(BodySubscriber<T> body, StrictCall call) implements BodySu
 
     @Override
     public void onComplete() {
+        call.bodyEnded();
         body.onComplete();
     }
 }

@@ -44,6 +44,8 @@ public final class XidClientInterceptor implements ClientInterceptor {
         Map<String, String> own = allowed == null ? Headers.write(scope) : Headers.writeStrict(scope, method.isSafe());
         if (allowed != null) {
             Effects.note(scope);
+        } else {
+            Effects.noteLenientCall(scope);
         }
         return own.isEmpty() ? call : new SimpleForwardingClientCall<>(call) {
             @Override
@@ -82,8 +84,20 @@ public final class XidClientInterceptor implements ClientInterceptor {
 
     private <R> ClientCall.Listener<R> ending(StrictCall call, ClientCall.Listener<R> listener) {
         return new SimpleForwardingClientCallListener<>(listener) {
+            private String joined;
+
             @Override
-            public void onClose(Status status, Metadata trailers) {
+            public void onHeaders(Metadata headers) {
+                joined = headers.get(key(Headers.JOINED));
+                super.onHeaders(headers);
+            }
+
+            @Override
+            public void onClose(Status received, Metadata trailers) {
+                // A response without messages may have its headers among the trailers.
+                String refusal = !received.isOk() ? null
+                        : call.confirm(joined != null ? joined : trailers.get(key(Headers.JOINED)));
+                Status status = refusal == null ? received : Status.ABORTED.withDescription(refusal);
                 boolean isRollbackOnly = trailers.containsKey(key(StrictCall.ROLLBACK_ONLY_HEADER));
                 if (!isRollbackOnly && (status.isOk() || allowed.contains(status.getCode()))) {
                     call.succeeded();

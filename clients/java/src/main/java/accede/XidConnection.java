@@ -32,6 +32,7 @@ final class XidConnection extends Forwarder {
             var checkout = new Checkout(connection, container, leaveGate);
             // For what bypasses the wrapper, such as metadata queries and large objects.
             checkout.join();
+            checkout.noteBegin();
             return new XidConnection(connection, checkout, null, null).as(Connection.class);
         } catch (SQLException error) {
             try (connection) {
@@ -49,7 +50,7 @@ final class XidConnection extends Forwarder {
         if ((name.equals("isWrapperFor") || name.equals("unwrap")) && arguments[0] == Checkout.class) {
             return name.equals("unwrap") ? checkout : Boolean.TRUE;
         }
-        Object result = route(name, arguments, () -> forward(method, arguments), wrapper);
+        Object result = route(name, arguments, () -> forward(method, arguments));
         Class<?> type = method.getReturnType();
         if (Statement.class.isAssignableFrom(type) || type == DatabaseMetaData.class) {
             String sql = name.startsWith("prepare") ? (String) arguments[0] : null;
@@ -58,7 +59,7 @@ final class XidConnection extends Forwarder {
         return name.equals("getConnection") ? owner : result;
     }
 
-    private Object route(String name, Object[] arguments, Checkout.Call call, Object wrapper) throws Throwable {
+    private Object route(String name, Object[] arguments, Checkout.Call call) throws Throwable {
         // The driver's own interfaces can write too, for example with COPY.
         if (name.equals("unwrap")) {
             return checkout.execute(null, call);
@@ -71,9 +72,7 @@ final class XidConnection extends Forwarder {
         }
         return switch (name) {
             case "commit" -> checkout.commit(call);
-            // Turning auto-commit on commits.
-            case "setAutoCommit" -> (boolean) arguments[0] && !((Connection) wrapper).getAutoCommit()
-                    ? checkout.commit(call) : call.run();
+            case "setAutoCommit" -> checkout.setAutoCommit((boolean) arguments[0], call);
             case "rollback" -> arguments == null ? checkout.rollBack(call) : call.run();
             case "setSavepoint" -> checkout.setSavepoint(call);
             case "close" -> checkout.close(call);

@@ -55,6 +55,9 @@ public final class XidHttpClient extends HttpClient {
         if (own.isEmpty()) {
             return request;
         }
+        if (allowed == null && !Headers.SAFE_METHODS.contains(request.method())) {
+            Effects.noteLenientCall(XidContext.scope());
+        }
         boolean hasXid = own.containsKey(Xid.HEADER);
         var copy = HttpRequest.newBuilder(
                 request, (name, value) -> !hasXid || Headers.NAMES.stream().noneMatch(name::equalsIgnoreCase));
@@ -77,7 +80,21 @@ public final class XidHttpClient extends HttpClient {
         };
     }
 
-    private void end(StrictCall call, HttpResponse<?> response) {
+    private void end(StrictCall call, HttpRequest request, HttpResponse<?> response) {
+        try {
+            call.check(request.method(), response.statusCode(),
+                    name -> response.headers().firstValue(name).orElse(null));
+        } catch (IllegalStateException refused) {
+            // The caller never gets the body, which may be a stream.
+            if (response.body() instanceof AutoCloseable stream) {
+                try {
+                    stream.close();
+                } catch (Exception error) {
+                    refused.addSuppressed(error);
+                }
+            }
+            throw refused;
+        }
         call.responded(response.statusCode(), allowed,
                 response.headers().firstValue(StrictCall.ROLLBACK_ONLY_HEADER).isPresent());
     }
@@ -90,7 +107,7 @@ public final class XidHttpClient extends HttpClient {
         var call = StrictCall.begin(request.method(), request.uri());
         try {
             HttpResponse<T> response = client.send(withXid(request), WatchedBody.of(body, call));
-            end(call, response);
+            end(call, request, response);
             return response;
         } catch (Throwable error) {
             call.failed(error);
@@ -112,7 +129,7 @@ public final class XidHttpClient extends HttpClient {
         var call = StrictCall.begin(request.method(), request.uri());
         try {
             var result = client.sendAsync(withXid(request), WatchedBody.of(body, call), pushes).thenApply(response -> {
-                end(call, response);
+                end(call, request, response);
                 return response;
             });
             // On the caller's own future, which it may also cancel or let time out. A caller that wakes before this

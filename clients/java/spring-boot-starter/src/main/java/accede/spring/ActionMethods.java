@@ -61,11 +61,9 @@ public final class ActionMethods implements SmartInitializingSingleton {
             Class<?> found = beans.getBeanDefinition(bean).isAbstract() ? null
                     : AutoProxyUtils.determineTargetClass(beans, bean);
             Class<?> type = found == null ? Object.class : ClassUtils.getUserClass(found);
-            for (Method method : methodsOf(type)) {
-                GlobalTransaction global = AnnotatedElementUtils.findMergedAnnotation(method, GlobalTransaction.class);
-                if (global != null && !global.key().isEmpty()) {
-                    MethodChecks.requireIntercepted(type, method, "its idempotency key");
-                }
+            List<Method> methods = methodsOf(type);
+            MethodChecks.checkTransactions(type, methods);
+            for (Method method : methods) {
                 AccedeAction action = AnnotatedElementUtils.findMergedAnnotation(method, AccedeAction.class);
                 if (action != null) {
                     define(bean, type, method, action);

@@ -10,7 +10,8 @@ import java.lang.annotation.Target;
 /**
  * Runs a bean's method, or each method of a bean, in {@link accede.Accede#transaction}. It applies outside
  * {@code @Transactional}, so the local transaction commits first. Any exception rolls back, checked or not. As with
- * {@code @Transactional}, a call from the same bean bypasses it.
+ * {@code @Transactional}, a call from the same bean bypasses it. The start warns of such a call, or fails with
+ * {@code ACCEDE_CHECKS=all}.
  */
 @Documented
 @Inherited

@@ -1,15 +1,12 @@
 package accede.spring;
 
 import accede.Accede;
+import accede.ReturnedWork;
 import accede.XidContext;
 import java.lang.reflect.Method;
 import java.time.Duration;
-import java.util.Set;
-import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.Future;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Supplier;
-import java.util.stream.Stream;
 import org.aopalliance.intercept.MethodInterceptor;
 import org.aopalliance.intercept.MethodInvocation;
 import org.springframework.aop.ProxyMethodInvocation;
@@ -26,9 +23,6 @@ import org.springframework.util.ReflectionUtils;
 final class GlobalTransactionAdvisor implements MethodInterceptor {
     /** Outside {@code @Transactional}, also where an application has moved that to order 0. */
     static final int ORDER = -1000;
-    /** Results that Spring runs after the method has returned. By name, because a service may lack their jars. */
-    private static final Set<String> FOR_LATER = Set.of("java.util.concurrent.Callable",
-            "org.reactivestreams.Publisher", "org.springframework.web.context.request.async.WebAsyncTask");
     private static final Object NOTHING = new Object();
 
     private final Supplier<Accede> accede;
@@ -56,6 +50,7 @@ final class GlobalTransactionAdvisor implements MethodInterceptor {
         if (ReflectionUtils.isObjectMethod(method)) {
             return invocation.proceed();
         }
+        MethodChecks.refuseCoroutine(method);
         GlobalTransaction found = AnnotatedElementUtils.findMergedAnnotation(method, GlobalTransaction.class);
         if (found == null) {
             found = AnnotatedElementUtils.findMergedAnnotation(type, GlobalTransaction.class);
@@ -75,17 +70,7 @@ final class GlobalTransactionAdvisor implements MethodInterceptor {
 
     private static Object proceed(String name, MethodInvocation invocation) {
         Object result = Proxies.proceed(invocation);
-        if (result instanceof Future<?> future && (!future.isDone() || future.isCancelled())
-                || result instanceof CompletableFuture<?> stage && stage.isCompletedExceptionally()) {
-            XidContext.rollBackOnly(name + " returned a future that had failed or was not done; wait for it");
-        } else if (result != null && isForLater(result.getClass())) {
-            XidContext.rollBackOnly(name + " returned work that would run after its transaction; do it in the method");
-        }
+        ReturnedWork.unfinished(name, result).ifPresent(XidContext::rollBackOnly);
         return result;
-    }
-
-    static boolean isForLater(Class<?> type) {
-        return type != null && (FOR_LATER.contains(type.getName()) || isForLater(type.getSuperclass())
-                || Stream.of(type.getInterfaces()).anyMatch(GlobalTransactionAdvisor::isForLater));
     }
 }

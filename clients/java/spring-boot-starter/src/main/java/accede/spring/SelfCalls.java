@@ -6,7 +6,6 @@ import java.lang.reflect.Method;
 import java.lang.reflect.Modifier;
 import java.util.ArrayList;
 import java.util.List;
-import java.util.Optional;
 import java.util.stream.Stream;
 import org.springframework.asm.ClassReader;
 import org.springframework.asm.ClassVisitor;
@@ -21,7 +20,7 @@ final class SelfCalls extends ClassVisitor {
     private final Method target;
     /** The internal names of the bean's class and its superclasses. */
     private final List<String> owners;
-    private String caller;
+    private final List<String> callers = new ArrayList<>();
 
     private SelfCalls(Method target, List<String> owners) {
         super(SpringAsmInfo.ASM_VERSION);
@@ -29,7 +28,7 @@ final class SelfCalls extends ClassVisitor {
         this.owners = owners;
     }
 
-    static Optional<String> callerOf(Class<?> type, Method target) {
+    static List<String> callersOf(Class<?> type, Method target) {
         var classes = new ArrayList<Class<?>>();
         for (Class<?> each = type; each != Object.class && each != null; each = each.getSuperclass()) {
             classes.add(each);
@@ -38,7 +37,7 @@ final class SelfCalls extends ClassVisitor {
         classes.stream().flatMap(each -> Stream.of(each.getNestMembers()).filter(member -> member == each
                 || member.getEnclosingClass() == each && !Modifier.isStatic(member.getModifiers())))
                 .forEach(finder::read);
-        return Optional.ofNullable(finder.caller);
+        return finder.callers;
     }
 
     private void read(Class<?> type) {
@@ -62,7 +61,7 @@ final class SelfCalls extends ClassVisitor {
             @Override
             public void visitMethodInsn(int opcode, String owner, String called, String type, boolean isInterface) {
                 if (owners.contains(owner) && isTarget(called, type)) {
-                    caller = name;
+                    callers.add(name);
                 }
             }
 

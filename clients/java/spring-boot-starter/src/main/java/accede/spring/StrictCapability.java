@@ -9,6 +9,7 @@ import feign.InvocationHandlerFactory;
 import feign.InvocationHandlerFactory.MethodHandler;
 import feign.Request;
 import feign.Response;
+import java.io.IOException;
 import java.lang.reflect.Method;
 import java.util.Arrays;
 import java.util.Collection;
@@ -17,6 +18,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.TreeMap;
+import java.util.function.UnaryOperator;
 import java.util.stream.Collectors;
 
 /**
@@ -45,8 +47,27 @@ public final class StrictCapability implements Capability {
             Response response = client.execute(withXid(request), options);
             attempt.status = response.status();
             attempt.isRollbackOnly = response.headers().containsKey(StrictCall.ROLLBACK_ONLY_HEADER);
-            return response;
+            return checked(attempt.call, request, response);
         };
+    }
+
+    private static Response checked(StrictCall call, Request request, Response response) throws IOException {
+        UnaryOperator<String> headers =
+                name -> response.headers().getOrDefault(name, List.of()).stream().findFirst().orElse(null);
+        try {
+            call.check(request.httpMethod().name(), response.status(), headers);
+        } catch (IllegalStateException refused) {
+            response.close();
+            throw refused;
+        }
+        Response.Body body = response.body();
+        // Such a body is already in memory.
+        if (call.awaitsBody() && (body == null || body.isRepeatable())) {
+            call.bodyEnded();
+        }
+        return !call.awaitsBody() ? response : response.toBuilder()
+                .body(new WatchedStream(body::asInputStream, headers.apply("content-type"), call), body.length())
+                .build();
     }
 
     private static Request withXid(Request request) {
@@ -76,7 +97,7 @@ public final class StrictCapability implements Capability {
             var call = StrictCall.begin(name);
             // An interceptor may call another client, for example for a token.
             Attempt outer = LAST.get();
-            var attempt = new Attempt();
+            var attempt = new Attempt(call);
             LAST.set(attempt);
             Throwable failure = null;
             try {
@@ -104,9 +125,14 @@ public final class StrictCapability implements Capability {
 
     /** The latest request of a call, and its status or 0. */
     private static final class Attempt {
+        private final StrictCall call;
         private Request request;
         private int status;
         private boolean isRollbackOnly;
+
+        Attempt(StrictCall call) {
+            this.call = call;
+        }
 
         String where() {
             return request == null ? "" : " for " + StrictCall.name(request.httpMethod().name(), request.url());

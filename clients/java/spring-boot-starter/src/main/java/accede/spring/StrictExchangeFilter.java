@@ -56,11 +56,18 @@ final class StrictExchangeFilter implements ExchangeFilterFunction {
         var call = StrictCall.begin(request.method().name(), request.url());
         var hasResponded = new AtomicBoolean();
         return Mono.defer(() -> next.exchange(sent))
-                .map(response -> {
+                .flatMap(response -> {
                     hasResponded.set(true);
+                    try {
+                        call.check(request.method().name(), response.statusCode().value(),
+                                response.headers().asHttpHeaders()::getFirst);
+                    } catch (IllegalStateException refused) {
+                        return response.releaseBody().then(Mono.<ClientResponse>error(refused));
+                    }
                     call.responded(response.statusCode().value(), allowed,
                             !response.headers().header(StrictCall.ROLLBACK_ONLY_HEADER).isEmpty());
-                    return response.mutate().body(body -> body.doOnError(call::failed)).build();
+                    return Mono.just(response.mutate()
+                            .body(body -> body.doOnError(call::failed).doOnComplete(call::bodyEnded)).build());
                 })
                 .doOnError(call::failed)
                 .doOnCancel(() -> {

@@ -1,9 +1,7 @@
 package accede.spring;
 
 import accede.StrictCall;
-import accede.Work;
 import accede.XidContext;
-import java.io.FilterInputStream;
 import java.io.IOException;
 import java.io.InputStream;
 import java.util.Arrays;
@@ -52,7 +50,14 @@ public final class StrictInterceptor implements ClientHttpRequestInterceptor, Or
         var call = StrictCall.begin(request.getMethod().name(), request.getURI());
         try {
             ClientHttpResponse response = execution.execute(request, body);
-            call.responded(response.getStatusCode().value(), allowedFor(request),
+            int status = response.getStatusCode().value();
+            try {
+                call.check(request.getMethod().name(), status, response.getHeaders()::getFirst);
+            } catch (IllegalStateException refused) {
+                response.close();
+                throw refused;
+            }
+            call.responded(status, allowedFor(request),
                     response.getHeaders().getFirst(StrictCall.ROLLBACK_ONLY_HEADER) != null);
             return new Response(response, call);
         } catch (Throwable error) {
@@ -88,32 +93,13 @@ public final class StrictInterceptor implements ClientHttpRequestInterceptor, Or
 
         @Override
         public void close() {
+            WatchedStream.skipRest(response::getBody, getHeaders().getFirst(HttpHeaders.CONTENT_TYPE), call);
             response.close();
         }
 
         @Override
         public InputStream getBody() throws IOException {
-            return new FilterInputStream(watching(response::getBody)) {
-                @Override
-                public int read() throws IOException {
-                    return watching(in::read);
-                }
-
-                @Override
-                public int read(byte[] buffer, int start, int length) throws IOException {
-                    return watching(() -> in.read(buffer, start, length));
-                }
-            };
-        }
-
-        private <T> T watching(Work<T, IOException> read) throws IOException {
-            try {
-                return read.run();
-            } catch (IOException | RuntimeException error) {
-                // With Reactor Netty, the error is unchecked.
-                call.failed(error);
-                throw error;
-            }
+            return new WatchedStream(response::getBody, getHeaders().getFirst(HttpHeaders.CONTENT_TYPE), call);
         }
     }
 }

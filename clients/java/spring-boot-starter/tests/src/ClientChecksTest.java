@@ -1,0 +1,53 @@
+import accede.spring.AccedeAutoConfiguration;
+import accede.spring.StrictCapability;
+import feign.Feign;
+import feign.Param;
+import feign.RequestLine;
+import feign.Response;
+import java.util.List;
+import java.util.function.Consumer;
+import org.junit.jupiter.api.Tag;
+import org.junit.jupiter.api.Test;
+import org.springframework.context.annotation.AnnotationConfigApplicationContext;
+import org.springframework.http.client.SimpleClientHttpRequestFactory;
+import org.springframework.http.client.reactive.JdkClientHttpConnector;
+import org.springframework.web.client.RestClient;
+import org.springframework.web.reactive.function.client.WebClient;
+
+@Tag("checks")
+class ClientChecksTest {
+    interface Remote {
+        @RequestLine("POST /{answer}")
+        void post(@Param("answer") String answer);
+
+        @RequestLine("POST /events")
+        Response events();
+    }
+
+    @Test
+    void responseMustConfirmTheXidAndBeReadToItsEnd() {
+        try (var peer = new Peer(); var app = new AnnotationConfigApplicationContext()) {
+            app.register(AccedeAutoConfiguration.class);
+            app.registerBean(RestClient.class,
+                    () -> RestClient.builder().requestFactory(new SimpleClientHttpRequestFactory()).build());
+            app.registerBean(WebClient.class,
+                    () -> WebClient.builder().clientConnector(new JdkClientHttpConnector()).build());
+            app.refresh();
+            var rest = app.getBean(RestClient.class);
+            var web = app.getBean(WebClient.class);
+            Remote feign = Feign.builder().addCapability(new StrictCapability()).target(Remote.class, peer.url(""));
+            for (var client : List.<Consumer<String>>of(feign::post,
+                    answer -> rest.post().uri(peer.url(answer)).retrieve().toBodilessEntity(),
+                    answer -> web.post().uri(peer.url(answer)).retrieve().toBodilessEntity().block())) {
+                Support.ACCEDE.transaction("ignores a short body", () -> client.accept("200"));
+                Support.assertCheckedInTransaction("without confirming",
+                        () -> Support.assertChecked("add the middleware", () -> client.accept("unjoined")));
+            }
+            for (var stream : List.<Runnable>of(feign::events,
+                    () -> rest.post().uri(peer.url("events")).exchange((request, response) -> response, false),
+                    () -> web.post().uri(peer.url("events")).retrieve().toEntityFlux(String.class).block())) {
+                Support.assertCheckedInTransaction("not read to its end", stream::run);
+            }
+        }
+    }
+}

@@ -1,0 +1,5 @@
+package kotlin.coroutines;
+
+/** Stands for the last parameter that Kotlin's compiler gives a suspend function. */
+public interface Continuation {
+}

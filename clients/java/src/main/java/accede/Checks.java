@@ -1,0 +1,35 @@
+package accede;
+
+import java.lang.System.Logger.Level;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+
+/** The switch {@code ACCEDE_CHECKS=all}, for checks that could refuse a program that is right. For integrations. */
+public final class Checks {
+    private static final System.Logger LOG = System.getLogger(Checks.class.getName());
+    private static final Set<String> WARNED = ConcurrentHashMap.newKeySet();
+
+    private Checks() {
+    }
+
+    /** Whether the switch is on. */
+    public static boolean areOn() {
+        return "all".equals(System.getenv("ACCEDE_CHECKS"));
+    }
+
+    /** Returns whether the switch is on. Otherwise it logs the complaint, once for each check. */
+    public static boolean refuses(String check, String complaint) {
+        boolean isOn = areOn();
+        if (!isOn && WARNED.add(check)) {
+            LOG.log(Level.WARNING, complaint + ". With ACCEDE_CHECKS=all, this is refused");
+        }
+        return isOn;
+    }
+
+    /** Throws an {@link IllegalStateException} if the switch {@link #refuses}. */
+    public static void trip(String check, String complaint) {
+        if (refuses(check, complaint)) {
+            throw new IllegalStateException(complaint);
+        }
+    }
+}

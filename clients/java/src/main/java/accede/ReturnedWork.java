@@ -1,0 +1,69 @@
+package accede;
+
+import java.util.Optional;
+import java.util.Set;
+import java.util.concurrent.CancellationException;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.Future;
+import java.util.stream.Stream;
+
+/** Recognizes a transaction's result that stands for work which has failed or is yet to be done. For integrations. */
+public final class ReturnedWork {
+    /** Results that a framework runs later. By name, because a service may lack their jars. */
+    private static final Set<String> FOR_LATER = Set.of("java.util.concurrent.Callable",
+            "org.reactivestreams.Publisher", "org.springframework.web.context.request.async.WebAsyncTask");
+
+    private ReturnedWork() {
+    }
+
+    /** Whether a value of this type is work that has not been started. */
+    public static boolean isForLater(Class<?> type) {
+        return type != null && (FOR_LATER.contains(type.getName()) || isForLater(type.getSuperclass())
+                || Stream.of(type.getInterfaces()).anyMatch(ReturnedWork::isForLater));
+    }
+
+    /** Returns why the named transaction should not commit, if its result is work that is yet to be done. */
+    public static Optional<String> unfinished(String name, Object result) {
+        if (result instanceof Future<?> future && !readable(future).isDone()) {
+            return Optional.of(name + " returned a future that was not done; wait for it inside the transaction");
+        }
+        return result == null || !isForLater(result.getClass()) ? Optional.empty()
+                : Optional.of(name + " returned work that would run after its transaction; do it inside");
+    }
+
+    /** Returns the work with a check of its result. Unfinished work may deliberately be outside the transaction. */
+    static <T, E extends Exception> Work<T, E> checking(String name, Work<T, E> work) {
+        return () -> {
+            T result = work.run();
+            if (XidContext.scope().rollBackReason() == null) {
+                // In this order, so that a future which fails in between is seen by one of them.
+                unfinished(name, result).filter(complaint -> Checks.refuses("returned work", complaint))
+                        .ifPresent(XidContext::rollBackOnly);
+                if (result instanceof Future<?> future && hasFailed(readable(future))) {
+                    XidContext.rollBackOnly(name + " returned a future that had failed; wait for it to get its error");
+                }
+            }
+            return result;
+        };
+    }
+
+    /** A minimal completion stage refuses the methods of {@link Future}. */
+    private static Future<?> readable(Future<?> future) {
+        return future instanceof CompletableFuture<?> stage ? stage.toCompletableFuture() : future;
+    }
+
+    private static boolean hasFailed(Future<?> future) {
+        try {
+            if (future.isDone()) {
+                future.get();
+            }
+            return false;
+        } catch (InterruptedException interrupted) {
+            Thread.currentThread().interrupt();
+            return true;
+        } catch (ExecutionException | CancellationException failed) {
+            return true;
+        }
+    }
+}

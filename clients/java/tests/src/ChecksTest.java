@@ -1,0 +1,135 @@
+import static org.junit.jupiter.api.Assertions.assertEquals;
+
+import accede.Accede;
+import accede.Action;
+import accede.Actions;
+import accede.Checks;
+import accede.Key;
+import accede.Xid;
+import accede.XidContext;
+import accede.XidHttpClient;
+import java.net.URI;
+import java.net.http.HttpClient;
+import java.net.http.HttpRequest;
+import java.net.http.HttpResponse.BodyHandlers;
+import java.sql.SQLException;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.concurrent.Callable;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.FutureTask;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.logging.Logger;
+import org.junit.jupiter.api.AfterAll;
+import org.junit.jupiter.api.Tag;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
+
+@Tag("checks")
+class ChecksTest {
+    private static final Accede ACCEDE = Support.ACCEDE;
+    private static final Peer PEER = new Peer();
+    private static final HttpClient PLAIN = HttpClient.newBuilder().version(HttpClient.Version.HTTP_1_1).build();
+    private static final HttpClient STRICT = XidHttpClient.strict(PLAIN);
+
+    @AfterAll
+    static void stop() {
+        PEER.close();
+    }
+
+    private static HttpRequest request(String method, String answer) {
+        return HttpRequest.newBuilder(URI.create(PEER.url(answer))).method(method, HttpRequest.BodyPublishers.noBody())
+                .build();
+    }
+
+    @Test
+    void checkWarnsOnceWithoutTheSwitch() {
+        var warnings = new ArrayList<String>();
+        Logger log = Logger.getLogger(Checks.class.getName());
+        log.setFilter(record -> !warnings.add(record.getMessage()));
+        Checks.refuses("test", "first");
+        Checks.refuses("test", "second");
+        log.setFilter(null);
+        assertEquals(Support.CHECKS ? List.of() : List.of("first. With ACCEDE_CHECKS=all, this is refused"), warnings);
+    }
+
+    @Test
+    void callThatMayWriteMustConfirmTheXid() throws Exception {
+        ACCEDE.transaction("passes", () -> {
+            STRICT.send(request("POST", "200"), BodyHandlers.discarding());
+            STRICT.send(request("GET", "unjoined"), BodyHandlers.discarding());
+            XidContext.local(() -> STRICT.send(request("POST", "unjoined"), BodyHandlers.discarding()));
+        });
+        Support.assertCheckedInTransaction("without confirming", () -> Support.assertChecked("add the middleware",
+                () -> STRICT.send(request("POST", "unjoined"), BodyHandlers.ofInputStream())));
+    }
+
+    @Test
+    void streamMustBeReadToItsEnd() throws Exception {
+        ACCEDE.transaction("reads",
+                () -> STRICT.send(request("POST", "200"), BodyHandlers.ofInputStream()).body().readAllBytes());
+        Support.assertCheckedInTransaction("not read to its end",
+                () -> STRICT.send(request("POST", "events"), BodyHandlers.ofInputStream()));
+    }
+
+    @Test
+    void keyNeedsItsRequest() {
+        Key.of(null, null);
+        Support.assertChecked("has no request", () -> Key.of("17", null));
+    }
+
+    private static void callAndConflictOnce(String method) throws Exception {
+        var isRepeat = new AtomicBoolean();
+        XidContext.retry(() -> {
+            new XidHttpClient(PLAIN).send(request(method, "200"), BodyHandlers.discarding());
+            if (!isRepeat.getAndSet(true)) {
+                throw new SQLException("a conflict", "40001");
+            }
+        });
+    }
+
+    @Test
+    void retryMustNotRepeatALenientCallThatMayWrite() throws Exception {
+        ACCEDE.transaction("reads", () -> callAndConflictOnce("GET"));
+        Support.assertCheckedInTransaction("a conflict", () -> callAndConflictOnce("POST"));
+    }
+
+    @ParameterizedTest
+    @ValueSource(booleans = {true, false})
+    void actionMustNotRunInAnOlderLocalTransaction(boolean autoCommit) throws Exception {
+        var book = new Actions(ACCEDE, Receiver.URL, Receiver.SECRETS).define("seat.book", Integer.class, Integer.class)
+                .cancel((call, seat) -> { }).run((call, seat) -> seat);
+        Action<Exception> order = () -> book.call(1);
+        try (var rows = new Customers(1, autoCommit); var connection = rows.source.getConnection()) {
+            if (autoCommit) {
+                ACCEDE.transaction("before", order);
+                connection.setAutoCommit(false);
+            }
+            Support.assertCheckedInTransaction("began before its global one", order);
+            connection.commit();
+            ACCEDE.transaction("after", order);
+        }
+    }
+
+    @Test
+    void returnedFutureMustHaveSucceeded() {
+        ACCEDE.transaction("done", () -> CompletableFuture.completedStage(1));
+        var task = new FutureTask<>(() -> {
+            throw Support.SOLD_OUT;
+        });
+        Support.assertChecked("was not done", () -> ACCEDE.transaction("early", () -> task));
+        task.run();
+        for (Object failed : List.of(task, CompletableFuture.failedFuture(Support.SOLD_OUT))) {
+            Support.assertRolledBack("had failed", () -> ACCEDE.transaction("failed", () -> failed));
+        }
+    }
+
+    @Test
+    void taskMustNotOutliveABorrowedTransaction() throws Exception {
+        Xid borrowed = Support.begin();
+        Callable<Xid> begin = () -> ACCEDE.transaction("next", Support::xid);
+        assertEquals(!Support.CHECKS, borrowed.equals(XidContext.with(borrowed, () -> XidContext.carry(begin)).call()));
+        ACCEDE.commit(borrowed);
+    }
+}
