@@ -33,7 +33,8 @@ public final class Booking {
 
     /** A global transaction: returning commits in both databases, an exception undoes both. */
     static void book(Stay stay) throws Exception {
-        ACCEDE.transaction("book", Duration.ofMinutes(2), () -> {
+        // If this service dies, its rows stay locked until the timeout, so keep that short.
+        ACCEDE.transaction("book", Duration.ofSeconds(15L + stay.seconds()), () -> {
             try (var connection = POOL.getConnection();
                     var insert = connection.prepareStatement("INSERT INTO booking (room, guest) VALUES (?, ?)")) {
                 insert.setString(1, stay.room());
