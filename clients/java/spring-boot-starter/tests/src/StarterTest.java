@@ -33,6 +33,7 @@ import org.junit.jupiter.params.provider.MethodSource;
 import org.springframework.boot.restclient.RestTemplateBuilder;
 import org.springframework.cloud.client.circuitbreaker.CircuitBreakerFactory;
 import org.springframework.context.ConfigurableApplicationContext;
+import org.springframework.dao.DataAccessException;
 import org.springframework.dao.DuplicateKeyException;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.orm.jpa.EntityManagerHolder;
@@ -170,10 +171,11 @@ class StarterTest {
 
     @Test
     void commitThatTheDatabaseTurnsIntoARollbackRollsBack() throws Exception {
-        Support.assertRolledBack("failed statement", () -> orders.place(() -> {
+        var refused = assertThrows(DataAccessException.class, () -> orders.place(() -> {
             insert("lost");
             assertThrows(DuplicateKeyException.class, () -> insert("lost"));
         }));
+        Support.assertContains("an earlier statement failed", refused.getMessage());
         // A local transaction that has only tried to write loses nothing.
         Support.ACCEDE.transaction("tries", () -> {
             inLocalTransaction(() -> insert("kept"));
