@@ -304,6 +304,36 @@ def test_the_checks_keep_retry_from_repeating_a_lenient_call(post, peer, all_che
         accede.retry(attempt)
 
 
+def test_the_checks_refuse_a_stream_that_is_not_read(all_checks):
+    def app(environ, start_response):
+        start_response("200 OK", [])
+        yield bytes(2 << 20)
+
+    def by_requests(url, reads):
+        with accede.requests.install(requests.Session(), strict=True) as session:
+            session.trust_env = False
+            with session.post(url, stream=True) as response:
+                return reads and response.content
+
+    def by_httpx(url, reads):
+        client = accede.httpx.install(httpx.Client(trust_env=False), strict=True)
+        with client, client.stream("POST", url) as response:
+            return reads and response.read()
+
+    async def by_aiohttp(url, reads):
+        session = accede.aiohttp.install(aiohttp.ClientSession())
+        async with session, session.post(url) as response:
+            return reads and await response.read()
+
+    with wsgi_server(accede.wsgi.XidMiddleware(app)) as url:
+        for post in (by_requests, by_httpx, by_aiohttp):
+            with accede.transaction("test"):
+                complete(post(url, reads=True))
+            refused = pytest.raises(accede.RolledBackError, match="not read")
+            with refused, accede.transaction("test"):
+                complete(post(url, reads=False))
+
+
 def test_a_failure_that_urllib3_retries_still_counts(peer):
     with pytest.raises(accede.RolledBackError, match="500"), accede.transaction("test"):
         with_requests(f"{peer}/flaky")

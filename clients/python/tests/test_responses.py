@@ -155,6 +155,11 @@ def test_background_tasks_and_detached_commits_are_part_of_the_request(client):
         await connection.execute(insert(email))
         tasks.add((asyncio.create_task(end_later()), connection))
 
+    @app.post("/inner")
+    async def inner():
+        tasks.add(asyncio.create_task(accede.transaction("inner")(asyncio.Event().wait)()))
+        await asyncio.sleep(0)
+
     def post(path, deadline_ms=60_000, **query):
         with called() as headers:
             headers["x-accede-deadline-ms"] = str(deadline_ms)
@@ -167,6 +172,7 @@ def test_background_tasks_and_detached_commits_are_part_of_the_request(client):
         assert post("/detached", email=f"{prefix}2", ending="COMMIT") == 200
         assert post("/detached", email=f"{prefix}3", ending="ROLLBACK") == 424
         assert post("/detached", 300, email=f"{prefix}4", ending="") == 424
+        assert post("/inner", 50) == 424
     assert emails(prefix) == {"1", "2"}
 
 

@@ -5,6 +5,7 @@ import pickle
 import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from datetime import timedelta
 from pathlib import Path
 
@@ -271,3 +272,44 @@ def test_a_key_without_a_request_warns_once_or_is_refused(monkeypatch, caplog):
     assert keyed(lambda order: order)(2) == 2
     with pytest.raises(accede.UsageError, match="no request"):
         keyed(lambda: 1)()
+
+
+def test_a_context_that_outlives_use_xid_begins_its_own_transaction():
+    with accede.use_xid(XID):
+        leaked = contextvars.copy_context()
+    assert leaked.run(with_block, accede.current_xid) != XID
+
+
+@pytest.mark.parametrize(
+    "outer", [accede.transaction, lambda name: accede.use_xid(accede.Coordinator().begin(name))]
+)
+def test_an_unawaited_inner_transaction_prevents_the_commit(outer):
+    async def main():
+        with outer("outer"):
+            task = asyncio.create_task(accede.transaction("inner")(asyncio.Event().wait)())
+            await asyncio.sleep(0)
+        await task
+
+    with pytest.raises(accede.RolledBackError, match="'inner' was still running"):
+        asyncio.run(asyncio.wait_for(main(), 60))
+
+
+def test_a_wrapper_that_would_do_nothing_says_so(monkeypatch):
+    def rows():
+        yield
+
+    with pytest.raises(TypeError, match="generator"):
+        accede.after_commit(rows)
+    for run in (decorator, accede.retry, lambda work: accede.carry(work)()):
+        monkeypatch.delenv("ACCEDE_CHECKS", raising=False)
+        with pytest.raises(TypeError, match="generator"):
+            run(contextmanager(rows))
+        run(lambda: rows())
+        monkeypatch.setenv("ACCEDE_CHECKS", "all")
+        run(lambda: (row for row in ()))
+        with pytest.raises(TypeError, match="generator"):
+            run(lambda: rows())
+    with pytest.raises(TypeError, match="coroutine"):
+        accede.carry(asyncio.sleep)(0)
+    with pytest.raises(TypeError, match="constructor"):
+        accede.transaction("test")(AbortError)

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from ._blocks import Local
+from ._deferred import is_generator_function, refuse_deferred
 from ._errors import UsageError
 from ._fence import Fence
 from ._hook import off_loop
@@ -76,7 +77,7 @@ class Handler:
     """A function of the call and the input, or of the call alone. It runs under `local`."""
 
     def __init__(self, function: Callable[..., Any]) -> None:
-        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        if is_generator_function(function):
             raise TypeError(f"the handler {function!r} is a generator, so a call would not run it")
         self._function = function
         self.is_async = inspect.iscoroutinefunction(function)
@@ -101,7 +102,7 @@ class Handler:
                     "define it, and the wrappers of its decorators, with `async def`"
                 )
             call._fence.check_committed()
-            return result
+            return refuse_deferred(result, self._function, "its action")
 
     async def run_async(self, call: Call, input_: object) -> Any:
         if not self.is_async:
@@ -109,7 +110,7 @@ class Handler:
         with Local():
             result = await self._start(call, input_)
             call._fence.check_committed()
-            return result
+            return refuse_deferred(result, self._function, "its action")
 
     def _start(self, call: Call, input_: object) -> Any:
         return self._function(call, input_) if self.takes_input else self._function(call)

@@ -8,8 +8,11 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any, cast, overload
 
+from ._checks import refuses
 from ._context import Function, Scope, current_scope, entered
 from ._coordinator import default_coordinator, rolled_back
+from ._deferred import is_generator_function, refuse_deferred
+from ._work import refuse_abandoned_work
 from ._xid import parse_xid
 
 
@@ -65,6 +68,7 @@ def _joined(xid: str) -> Iterator[None]:
         with nullcontext() if is_inside else entered(scope):
             yield
     finally:
+        refuse_abandoned_work(scope)
         scope.end()
         if scope.rollback_reason is not None:
             default_coordinator().roll_back(xid, scope.rollback_reason)
@@ -74,15 +78,19 @@ def _joined(xid: str) -> Iterator[None]:
 
 def decorate(function: Function, block: Callable[[], Any], name: str) -> Function:
     """Runs each call of a function, synchronous or not, in a new `block()`."""
-    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+    if is_generator_function(function):
         raise TypeError(
             f"{name} cannot decorate a generator, which runs after the call has returned; use it "
             "in a `with` statement"
         )
+    if inspect.isclass(function):
+        problem = f"{name} covers only the constructor of {function!r}; decorate its methods"
+        if refuses("decorated class", problem):
+            raise TypeError(problem)
 
     async def run_async(*args: Any, **kwargs: Any) -> Any:
         async with block():
-            return await function(*args, **kwargs)
+            return refuse_deferred(await function(*args, **kwargs), function, name)
 
     def run(*args: Any, **kwargs: Any) -> Any:
         with block():
@@ -93,7 +101,7 @@ def decorate(function: Function, block: Callable[[], Any], name: str) -> Functio
                     f"the function returned a coroutine, which would run after {name} has ended; "
                     f"put @{name} directly above `async def`"
                 )
-            return result
+            return refuse_deferred(result, function, name)
 
     wrapper = run_async if inspect.iscoroutinefunction(function) else run
     return cast(Function, functools.wraps(function)(wrapper))

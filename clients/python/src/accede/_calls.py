@@ -10,6 +10,7 @@ from ._checks import refuses
 from ._context import Scope, attempts, current_scope
 from ._errors import UsageError
 from ._headers import JOINED, ROLLBACK_ONLY, SAFE_METHODS
+from ._response import may_start_early
 from ._work import Work
 
 _MARKED = "got the status {}, marked rollback-only"
@@ -53,7 +54,7 @@ class Call(Work):
 
     def check_joined(self, confirmed: str) -> None:
         """Takes the header of a success, which a service that relays a response may repeat."""
-        if self._scope.xid in map(str.strip, confirmed.split(",")):
+        if self._scope.xid in [xid.strip() for xid in confirmed.split(",")]:
             return
         problem = (
             f"the call {self._name} succeeded without confirming transaction {self._scope.xid}, "
@@ -82,7 +83,7 @@ class HttpCall(Call):
     def __init__(self, method: object, url: object, allow: Collection[int]) -> None:
         self._may_write = _may_write(method)
         super().__init__(_http_name(method, url), may_be_late=not self._may_write)
-        self._allow = allow
+        self._allow, self._may_fail_late = allow, False
 
     def check(self, status: int) -> None:
         if status >= 400 and status not in self._allow:
@@ -93,6 +94,14 @@ class HttpCall(Call):
         self.check(status)
         if self._may_write and status < 400 and status not in _NOT_HANDLED:
             self.check_joined(headers.get(JOINED, ""))
+            self._may_fail_late = status != 204 and may_start_early(headers)
+
+    def expect_body(self) -> Work:
+        """Returns what the client must end when the rest of the response has arrived."""
+        body = _UnreadBody(self._name)
+        if self._may_fail_late:
+            body.join(self._scope)
+        return body
 
     def __enter__(self) -> HttpCall:
         return self
@@ -101,6 +110,21 @@ class HttpCall(Call):
         if error is not None:
             self.fail_with(error)
         self.end(committed=True)
+
+
+class _UnreadBody(Work):
+    counts_only_at_end = True
+
+    def __init__(self, call: str) -> None:
+        super().__init__()
+        self._call = call
+
+    def problem(self, scope: Scope) -> str | None:
+        problem = (
+            f"the response to the call {self._call} was not read to its end, so that service may "
+            "have failed unnoticed; read it inside the transaction, or call in accede.local"
+        )
+        return problem if refuses("unread response", problem) else None
 
 
 def note_lenient_call(name: str) -> None:

@@ -11,6 +11,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
+from ._deferred import refuse_deferred
 from ._errors import UsageError
 
 if TYPE_CHECKING:
@@ -150,7 +151,7 @@ def carry(function: Function) -> Function:
         outer, earlier = innermost_lock.set(lock), attempts.set((*attempts.get(), *during))
         try:
             with Resumable(scope):
-                return function(*args, **kwargs)
+                return refuse_deferred(function(*args, **kwargs), function, "accede.carry")
         finally:
             innermost_lock.reset(outer)
             attempts.reset(earlier)

@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 from ._blocks import Local
 from ._context import log
 from ._coordinator import Outcome
+from ._deferred import is_generator_function
 from ._waiting import in_thread, run_on, running_loop
 from ._work import Attempt
 
@@ -58,6 +59,8 @@ class Hook:
     ) -> None:
         if not callable(function):
             raise TypeError(f"a hook must be a function, not {type(function).__name__}")
+        if is_generator_function(function):
+            raise TypeError(f"the hook {function!r} is a generator, so a call would not run it")
         self._outcome = outcome
         # A transaction that began inside an attempt may commit even if the attempt fails.
         self._attempts = [attempt for attempt in during if attempt.xid == xid]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from ._context import Scope, log
 from ._errors import AccedeError
@@ -70,6 +70,11 @@ class Verdict:
         return self._text(f"it raised {type(error).__name__} after it had produced its response")
 
     @property
+    def is_due(self) -> bool:
+        """Whether the response must start while the application goes on."""
+        return False
+
+    @property
     def _can_refuse(self) -> bool:
         return self.is_success
 
@@ -78,7 +83,7 @@ class Verdict:
         give_up = min(scope.deadline or math.inf, last_active + _MAX_WAIT_SECONDS)
         for pause in pauses(0.002, 0.1):
             await ask_async(scope)
-            works, now = pending(scope), time.monotonic()
+            works, now = pending(scope, at_end=True), time.monotonic()
             self._promised.update(works if self.is_success else ())
             if scope.rollback_reason or not works:
                 return
@@ -90,7 +95,7 @@ class Verdict:
             await asyncio.sleep(pause)
 
     def _refusal(self) -> str | None:
-        reason = obstacle(self.scope)
+        reason = obstacle(self.scope, at_end=not self.is_due)
         if (
             reason is None
             and self.is_success
@@ -125,9 +130,7 @@ class HeldResponse(Verdict):
     def start(self, status: int, headers: Iterable[tuple[str, str]]) -> None:
         fields = {name.lower(): value.strip().lower() for name, value in headers}
         self.is_started, self.is_success = True, status < 400
-        self._is_event_stream = fields.get("content-type", "").startswith("text/event-stream")
-        length = fields.get("content-length", "")
-        self._length = int(length) if length.isdecimal() else math.inf
+        self._is_event_stream, self._length = _is_event_stream(fields), _length(fields)
 
     def add(self, size: int, is_last: bool = False) -> None:
         self._size += size
@@ -159,3 +162,17 @@ class HeldResponse(Verdict):
     @property
     def is_replaceable(self) -> bool:
         return self.is_started and self.is_success and not self.is_released
+
+
+def may_start_early(headers: Mapping[str, str]) -> bool:
+    """Whether a called service may have released this response before it was done."""
+    return _is_event_stream(headers) or _length(headers) > _MAX_HELD_BYTES
+
+
+def _is_event_stream(headers: Mapping[str, str]) -> bool:
+    return headers.get("content-type", "").startswith("text/event-stream")
+
+
+def _length(headers: Mapping[str, str]) -> float:
+    length = headers.get("content-length", "")
+    return int(length) if length.isdecimal() else math.inf

@@ -13,6 +13,7 @@ from typing import Any, TypeVar, overload
 
 from ._checks import refuses
 from ._context import attempts, current_scope, log
+from ._deferred import refuse_deferred
 from ._sql import is_mysql_conflict, sqlstate
 from ._waiting import pauses
 from ._work import Attempt
@@ -39,7 +40,9 @@ def retry(work: Callable[[], Any]) -> Any:
     """
     retries = _LocalRetries()
     result = repeat(work, retries)
-    return repeat_async(work, retries, result) if inspect.isawaitable(result) else result
+    if inspect.isawaitable(result):
+        return repeat_async(work, retries, result)
+    return refuse_deferred(result, work, "accede.retry")
 
 
 def repeat(work: Callable[[], Any], retries: Retries) -> Any:

@@ -20,7 +20,14 @@ from ._held_lock import begin, enclosing_coordinator
 from ._keys import ARGUMENTS, Key, KeyOptions, keyed
 from ._rerun import rerunning
 from ._waiting import in_thread, seconds
-from ._work import ask, ask_async, could_block_undo, forbid_enclosing_retries, obstacle
+from ._work import (
+    InnerTransaction,
+    ask,
+    ask_async,
+    could_block_undo,
+    forbid_enclosing_retries,
+    obstacle,
+)
 
 
 def transaction(
@@ -87,6 +94,7 @@ class Transaction:
         self._hooks: OwnHooks | None = None
         """None if this has joined another transaction."""
         self._verdict: Verdict | None = None
+        self._inner = InnerTransaction(name)
         self._exits = ExitStack()
         self._undecided: set[OwnHooks] = set()
 
@@ -170,7 +178,11 @@ class Transaction:
                 "`with` statement"
             )
         self._scope = current_scope()
-        return self._scope.live_xid
+        # First, so that a scope that is ending either sees this or is not joined.
+        self._inner.join(self._scope)
+        if not (xid := self._scope.live_xid):
+            self._inner.end(committed=True)
+        return xid
 
     def _begin(self) -> str:
         return begin(self._coordinator, self._name, self._timeout)
@@ -194,6 +206,7 @@ class Transaction:
             self._hooks.is_ending = True
         elif error is not None:
             self._scope.roll_back_only(f"transaction {self._name!r} failed: {describe(error)}")
+        self._inner.end(committed=True)
         return self._hooks
 
     def _ending(self, hooks: OwnHooks, error: BaseException | None) -> Callable[[], None]:

@@ -14,6 +14,9 @@ class Work:
     Only `ask` and `ask_async` do I/O. The other methods answer from what is known.
     """
 
+    counts_only_at_end = False
+    """It may enclose or feed a streaming response, so it is pending only once the code is done."""
+
     def __init__(self) -> None:
         self.began = tick()
         self.has_ended = False
@@ -72,6 +75,22 @@ class Work:
         raise NotImplementedError
 
 
+class InnerTransaction(Work):
+    """A `transaction` that has joined another. Between its statements, nothing else is pending."""
+
+    counts_only_at_end = True
+
+    def __init__(self, name: str) -> None:
+        super().__init__()
+        self._name = name
+
+    def problem(self, scope: Scope) -> str | None:
+        return (
+            f"the inner transaction {self._name!r} was still running at the end; await it, or "
+            "start it in accede.local to make it independent"
+        )
+
+
 class Attempt:
     """One run of the function that `retry` or `transaction(retries=…)` repeats."""
 
@@ -119,15 +138,23 @@ async def ask_async(scope: Scope) -> None:
             await work.ask_async(scope)
 
 
-def pending(scope: Scope) -> dict[Work, str]:
-    return {work: problem for work in list(scope.work) if (problem := work.problem(scope))}
+def pending(scope: Scope, at_end: bool = False) -> dict[Work, str]:
+    works = [work for work in list(scope.work) if at_end or not work.counts_only_at_end]
+    return {work: problem for work in works if (problem := work.problem(scope))}
 
 
-def obstacle(scope: Scope) -> str | None:
+def obstacle(scope: Scope, at_end: bool = True) -> str | None:
     """Says why the scope must not succeed. Call `ask` first."""
     # First, because looking at a call that has just failed sets the rollback reason.
-    problems = pending(scope)
+    problems = pending(scope, at_end)
     return scope.rollback_reason or next(iter(problems.values()), None)
+
+
+def refuse_abandoned_work(scope: Scope) -> None:
+    """For `use_xid`, whose local transactions may still commit after its end."""
+    for work, problem in pending(scope, at_end=True).items():
+        if work.counts_only_at_end:
+            scope.roll_back_only(problem)
 
 
 def could_block_undo(scope: Scope) -> bool:

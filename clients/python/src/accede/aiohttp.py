@@ -87,6 +87,8 @@ class _Body(Work):
     def __init__(self, content: Any, call: HttpCall) -> None:
         super().__init__()
         self._content, self._call = content, call
+        unread = call.expect_body()
+        content.on_eof(lambda: unread.end(committed=True))
         content.on_eof(lambda: self.end(committed=True))
 
     def problem(self, scope: Scope) -> str | None:

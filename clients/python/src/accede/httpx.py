@@ -114,16 +114,18 @@ def _checked(response: Response, call: HttpCall) -> Response:
 
 class _WatchedStream(SyncByteStream, AsyncByteStream):
     def __init__(self, stream: Any, call: HttpCall) -> None:
-        self._stream, self._call = stream, call
+        self._stream, self._call, self._body = stream, call, call.expect_body()
 
     def __iter__(self) -> Iterator[bytes]:
         with self._call.reading():
             yield from self._stream
+        self._body.end(committed=True)
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
         with self._call.reading():
             async for chunk in self._stream:
                 yield chunk
+        self._body.end(committed=True)
 
     def close(self) -> None:
         self._stream.close()

@@ -66,10 +66,14 @@ def _check_retries(response: Response, call: HttpCall) -> None:
 
 
 def _watch_body(response: Any, call: HttpCall) -> None:
-    iter_content = response.iter_content
+    # One of the application's hooks may have read it.
+    if response._content_consumed:
+        return
+    iter_content, body = response.iter_content, call.expect_body()
 
     def watched(*args: Any, **kwargs: Any) -> Iterator[Any]:
         with call.reading():
             yield from iter_content(*args, **kwargs)
+        body.end(committed=True)
 
     response.iter_content = watched
