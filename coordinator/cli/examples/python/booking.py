@@ -27,7 +27,7 @@ app = Flask(__name__)
 app.response_class.default_mimetype = "text/plain"
 
 
-@accede.transaction("book", timeout=120)
+@accede.transaction("book", timeout=30)
 def book(guest: str, room: str, euros: int, seconds: int = 0) -> None:
     """A global transaction: returning commits in both databases, an exception undoes both."""
     with engine.begin() as database:
