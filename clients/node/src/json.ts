@@ -1,5 +1,3 @@
-import { isDate } from "node:util/types";
-
 /** The coordinator does not parse much deeper. */
 const MAX_DEPTH = 100;
 
@@ -18,11 +16,14 @@ export function toJson(value: unknown, maxBytes: number = Infinity): string {
   );
 }
 
-/** Like {@link toJson}, for comparisons: it takes dates, and ignores the order of properties. */
+/**
+ * Like {@link toJson}, for comparisons: it takes dates and other instances that show their data,
+ * and ignores the order of properties.
+ */
 export function toSortedJson(value: unknown): string {
   check(value, "it", [], true);
   return JSON.stringify(value, (_, part: unknown) =>
-    isPlainObject(part)
+    isRecord(part)
       ? Object.fromEntries(Object.entries(part).sort(([a], [b]) => (a < b ? -1 : 1)))
       : part,
   );
@@ -41,12 +42,12 @@ export function fromBase64(field: unknown): string {
 }
 
 function check(
-  value: unknown,
+  given: unknown,
   path: string,
   ancestors: readonly unknown[],
-  takesDates = false,
+  takesInstances = false,
 ): void {
-  if (takesDates && isDate(value) && !Number.isNaN(value.getTime())) return;
+  const value = takesInstances && !ancestors.includes(given) ? dataOf(given) : given;
   const problem = problemOf(value, ancestors);
   if (problem) {
     throw new Error(
@@ -55,13 +56,27 @@ function check(
     );
   }
   if (typeof value !== "object" || value === null) return;
-  const inner = [...ancestors, value];
+  const inner = [...ancestors, given];
   const prefix = ancestors.length === 0 ? "its field " : `${path}.`;
   const isArray = Array.isArray(value);
   for (const [name, part] of isArray ? value.entries() : Object.entries(value)) {
     check(name, `a name in ${path}`, []);
-    if (isArray || part !== undefined) check(part, prefix + String(name), inner, takesDates);
+    if (isArray || part !== undefined) check(part, prefix + String(name), inner, takesInstances);
   }
+}
+
+/** What JSON shows of an instance. One that hides its data stays, as it would equal any other. */
+function dataOf(value: unknown): unknown {
+  if (!isRecord(value) || isPlainObject(value)) return value;
+  const { toJSON } = value as { toJSON?: unknown };
+  if (typeof toJSON === "function") return (toJSON.call(value) as unknown) ?? value;
+  const isBuiltIn = Object.prototype.toString.call(value) !== "[object Object]";
+  const hasMethods = Reflect.ownKeys(Object.getPrototypeOf(value) as object).length > 1;
+  return isBuiltIn || (hasMethods && Object.keys(value).length === 0) ? value : { ...value };
+}
+
+function isRecord(value: unknown): value is object {
+  return typeof value === "object" && value !== null && !Array.isArray(value);
 }
 
 function problemOf(value: unknown, ancestors: readonly unknown[]): string | undefined {

@@ -83,6 +83,23 @@ for (const [name, open] of Object.entries(DATABASES)) {
   });
 }
 
+test("a request may be an instance of a class, unless that hides its data", async () => {
+  class Dto {}
+  class Hidden {
+    #id = 1;
+    get id() {
+      return this.#id;
+    }
+  }
+  const dto = (fields) => Object.assign(new Dto(), fields);
+  const key = randomUUID();
+  const order = (work, request) => transaction("order", work, { key, request, database: false });
+  await order(() => 1, dto({ lines: [dto({ units: 2 })], extras: dto() }));
+  assert.equal(await order(never, { extras: {}, lines: [{ units: 2 }] }), 1);
+  await assert.rejects(order(never, dto({ lines: [dto({ units: 3 })], extras: dto() })), REUSED);
+  await assert.rejects(order(never, dto({ card: new Hidden() })), /card is an instance of Hidden/);
+});
+
 test("a request may have dates", async () => {
   const key = randomUUID();
   const order = (work, at) => transaction("order", work, { key, request: { at }, database: false });
