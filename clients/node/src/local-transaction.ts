@@ -1,5 +1,6 @@
 import { type AccedeError, messageOf } from "./errors.js";
 import { isHooked } from "./hook.js";
+import { kyselyExecutor, type KyselyTransaction } from "./kysely.js";
 import { isInTransaction, isMysqlConnection, mysqlDriverOf } from "./mysql-driver.js";
 import { hasCode } from "./retry.js";
 
@@ -63,8 +64,8 @@ interface PostgresTransaction {
 
 /**
  * An open local transaction: a connection of pg or mysql2 after BEGIN, TypeORM's transactional
- * `EntityManager` or `QueryRunner`, or what Prisma, Knex, Sequelize, Drizzle or postgres.js pass to
- * a transaction's callback.
+ * `EntityManager` or `QueryRunner`, or what Prisma, Knex, Kysely, Sequelize, Drizzle or postgres.js
+ * pass to a transaction's callback.
  */
 export type LocalTransaction =
   | PgClient
@@ -73,6 +74,7 @@ export type LocalTransaction =
   | QueryRunner
   | PrismaTransaction
   | KnexTransaction
+  | KyselyTransaction
   | SequelizeTransaction
   | DrizzleTransaction
   | DrizzleMysqlTransaction
@@ -116,6 +118,7 @@ export async function executorOf(given: LocalTransaction, purpose: Purpose): Pro
   if ("setTransaction" in local || "nestedIndex" in local) {
     return driverExecutor((local as { session?: { client?: unknown } }).session?.client, purpose);
   }
+  if ("executeQuery" in local && "isTransaction" in local) return checkedKysely(local, purpose);
   if ("LOCK" in local) {
     const { finished, connection } = local as { finished?: string; connection?: unknown };
     if (finished)
@@ -141,6 +144,17 @@ export async function executorOf(given: LocalTransaction, purpose: Purpose): Pro
     run: async (sql, values) => (await runner.query(sql, values, true)).affected,
     rows: async (sql) => (await runner.query(sql, [], true)).records,
   };
+}
+
+async function checkedKysely(local: KyselyTransaction, purpose: Purpose): Promise<Executor> {
+  const remedy = "pass the trx of db.transaction().execute(async (trx) => …) before that ends";
+  if (!local.isTransaction) throw noTransaction(purpose, remedy);
+  const executor = await kyselyExecutor(local);
+  if (!executor) {
+    throw new purpose.Failure(`with Kysely, ${purpose.what} needs PostgreSQL, MySQL or MariaDB`);
+  }
+  if (executor.isHooked && executor.beganAt === undefined) throw noTransaction(purpose, remedy);
+  return executor;
 }
 
 function prismaExecutor(local: PrismaTransaction, purpose: Purpose): Executor {

@@ -1,3 +1,5 @@
+import { randomUUID } from "node:crypto";
+
 import { currentPlace, currentScope, currentWork } from "./context.js";
 import { messageOf } from "./errors.js";
 import type { OpenTransaction, PendingWork } from "./pending-work.js";
@@ -6,6 +8,9 @@ import type { Scope } from "./scope.js";
 
 /** Only says when to ask the database. A rollback that this misses is taken to have lost writes. */
 const ROLLBACK = /^\s*(rollback|abort)\b/i;
+
+/** The texts that {@link sessionBehind} is sending, and the session that each has reached. */
+const probes = new Map<unknown, Session | undefined>();
 
 /** A statement, from the application's call until its result. */
 export interface Statement {
@@ -101,6 +106,7 @@ export abstract class Session implements OpenTransaction {
 
   /** Registers a statement of the running task. */
   start(text: unknown, isCursor: boolean): Statement {
+    if (probes.size > 0 && probes.has(text)) probes.set(text, this);
     const scope = currentScope();
     const work = currentWork();
     this.#use(work);
@@ -187,6 +193,18 @@ export abstract class Session implements OpenTransaction {
       }
       this.#waiting.shift();
     }
+  }
+}
+
+/** Finds the hooked connection, if any, to which a library passes its statements. */
+export async function sessionBehind(run: (sql: string) => unknown): Promise<Session | undefined> {
+  const text = `SELECT '${randomUUID()}'`;
+  probes.set(text, undefined);
+  try {
+    await run(text);
+    return probes.get(text);
+  } finally {
+    probes.delete(text);
   }
 }
 

@@ -12,8 +12,8 @@ import {
   direct,
   emails,
   eventually,
+  fetchAndCommit,
   gate,
-  heedlessFetch as fetch,
   installCommitFaults,
   rolledBack,
   serve,
@@ -31,7 +31,7 @@ async function statusOf(t, handler) {
   // It ignores an error after the response, as many applications do.
   app.use((error, _request, response, next) => response.headersSent || next(error));
   const url = await serve(t, app);
-  return (await transaction("test", () => fetch(url))).status;
+  return (await fetchAndCommit(url)).status;
 }
 
 for (const [name, open] of Object.entries(LIBRARIES)) {
@@ -46,7 +46,8 @@ for (const [name, open] of Object.entries(LIBRARIES)) {
 
     // Drizzle has no pool of its own.
     if (!name.startsWith("Drizzle"))
-      test("a rush for one row goes through", async (t) => checkRush(await open(t, 3), "customer"));
+      test("a rush for one row goes through", async (t) =>
+        checkRush(t, await open(t, 3), "customer"));
 
     test("a response inside a local transaction depends on how that ends", async (t) => {
       const { run, begin } = await open(t, 2);

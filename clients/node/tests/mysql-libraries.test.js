@@ -5,24 +5,29 @@ import { inspect } from "node:util";
 
 import { local, middleware, publish, record, retry, transaction } from "accede";
 import express from "express";
+import { Kysely, MysqlDialect, PostgresDialect } from "kysely";
 
 import {
   awaitEmails,
   checkXids,
   deadlock,
   DIRECT,
+  direct,
   emails,
   insert,
   LIBRARIES,
+  newPool,
   rows,
   visit,
 } from "./mysql.js";
 import { checkRush } from "./rush.js";
 import {
   detached,
+  direct as directPg,
   eventually,
   gate,
   heedlessFetch as fetch,
+  newPool as newPgPool,
   rolledBack,
   serve,
   STILL_OPEN,
@@ -48,7 +53,8 @@ for (const [name, open] of Object.entries(LIBRARIES)) {
 
     // Drizzle has no pool of its own.
     if (name !== "Drizzle")
-      test("a rush for one row goes through", async (t) => checkRush(await open(t, 3), "buyer"));
+      test("a rush for one row goes through", async (t) =>
+        checkRush(t, await open(t, 3), "buyer"));
 
     test("pending work rolls back, and an enclosing read does not", async (t) => {
       const { run, begin } = await open(t, 1);
@@ -210,3 +216,27 @@ for (const [name, open] of Object.entries(LIBRARIES)) {
     });
   });
 }
+
+test("Kysely's messages are part of a global transaction, on both databases", async (t) => {
+  for (const [Dialect, ...pools] of [
+    [MysqlDialect, newPool(t).pool, direct.pool],
+    [PostgresDialect, newPgPool(t), directPg],
+  ]) {
+    const [db, unhooked] = pools.map((pool) => new Kysely({ dialect: new Dialect({ pool }) }));
+    const id = randomUUID();
+    const outbox = unhooked.selectFrom("accede_outbox").select("body").where("topic", "=", id);
+    const send = (trx) => publish(trx, id, "text");
+    await rolledBack(async () => {
+      const ended = await db.transaction().execute(async (trx) => {
+        assert.deepEqual([await record(trx, id, "s"), await record(trx, id, "s")], [true, false]);
+        await send(trx);
+        return trx;
+      });
+      await assert.rejects(send(ended), /not in a transaction|already committed/);
+      await assert.rejects(send(db), /pass the trx/);
+      await assert.rejects(unhooked.transaction().execute(send), /cannot join/);
+      assert.deepEqual(await outbox.execute(), [{ body: Buffer.from("text") }]);
+    });
+    await eventually(async () => assert.deepEqual(await outbox.execute(), []));
+  }
+});

@@ -22,6 +22,7 @@ import QueryStream from "pg-query-stream";
 
 import {
   emails,
+  fetchAndCommit,
   gate,
   heedlessFetch as fetch,
   INSERT,
@@ -41,9 +42,8 @@ const newApp = (...layers) => express().set("env", "test").use(layers);
 
 before(installCommitFaults);
 
-/** Commits as soon as the status arrives. */
 async function ask(url, options) {
-  const response = await transaction("test", () => fetch(url, options));
+  const response = await fetchAndCommit(url, options);
   return `${response.status} ${await response.text()}`;
 }
 
@@ -68,7 +68,7 @@ for (const [order, layers] of Object.entries(ORDERS)) {
     );
     const url = await serve(t, app);
     assert.equal(await ask(`${url}/slow`), `201 ${TEXT}`);
-    const refusal = await transaction("test", () => fetch(`${url}/bad`));
+    const refusal = await fetchAndCommit(`${url}/bad`);
     assert.match(await refusal.text(), /must roll back: .*a bad customer/);
     const { status, headers } = refusal;
     assert.deepEqual([status, headers.get("set-cookie"), headers.get("etag")], [424, null, null]);

@@ -1,3 +1,4 @@
+import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 
 import { Coordinator, local, transaction } from "accede";
@@ -10,7 +11,7 @@ const RIVALS = 3;
  * For a library with a pool of three. One order holds a row, and needs more connections after three
  * others have asked for that row. Without the pool gate, it gets none until their waits fail.
  */
-export async function checkRush({ run, begin }, table) {
+export async function checkRush(t, { run, begin }, table) {
   const id = -Math.ceil(Math.random() * 1e9);
   const take = (tx) => run(`UPDATE ${table} SET email = '${randomUUID()}' WHERE id = ${id}`, tx);
   await local(() => run(`INSERT INTO ${table} (id, email) VALUES (${id}, '${randomUUID()}')`));
@@ -24,6 +25,17 @@ export async function checkRush({ run, begin }, table) {
   });
   const rival = () => taken.then(() => Promise.all([begin(take), asked()]));
   await Promise.all([holder, ...Array.from({ length: RIVALS }, () => transaction("rival", rival))]);
+
+  // A holder can also be lucky. This shows that the gate knows the size, and sees each return.
+  const read = (tx) => run("SELECT 1", tx);
+  const { coordinator, reported, leave } = await occupyGate(t, async () => {
+    for (const use of [read, () => begin(read)]) await use().then(() => use());
+    await read();
+  });
+  const waiter = coordinator.transaction("waiter", () => read());
+  const hasWaited = await Promise.race([reported.then(() => true), waiter.then(() => false)]);
+  await Promise.all([leave(), waiter]);
+  assert.ok(hasWaited);
 }
 
 /**

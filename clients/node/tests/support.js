@@ -142,6 +142,17 @@ export function heedlessFetch(url, options) {
   return fetch(url, { ...options, headers: { ...xidHeaders(), ...options?.headers } });
 }
 
+/** Commits as soon as the status arrives. After a 424, the proxy may have forbidden that too. */
+export async function fetchAndCommit(url, options) {
+  let response;
+  await transaction("test", async () => (response = await heedlessFetch(url, options))).catch(
+    (error) => {
+      if (response?.status !== 424 || error.code !== "BRANCH_FAILED") throw error;
+    },
+  );
+  return response;
+}
+
 /** Like `serve`, behind the middleware. */
 export function serveJoined(t, listener, options) {
   const join = middleware(options);
@@ -154,6 +165,12 @@ export function serveJoined(t, listener, options) {
 export function gate() {
   let open;
   return Object.assign(new Promise((resolve) => (open = resolve)), { open });
+}
+
+/** Sets `ACCEDE_CHECKS=all` until the test ends. */
+export function turnChecksOn(t) {
+  process.env.ACCEDE_CHECKS = "all";
+  t.after(() => delete process.env.ACCEDE_CHECKS);
 }
 
 /** Resolves to the next warning that matches. */

@@ -11,6 +11,7 @@ import { drizzle } from "drizzle-orm/node-postgres";
 import express from "express";
 import fastify from "fastify";
 import knex from "knex";
+import type { Kysely } from "kysely";
 import mysql from "mysql2";
 import mysqlPromise from "mysql2/promise";
 import pg from "pg";
@@ -39,6 +40,8 @@ await accede.instrumentKnex(knex({})).transaction((tx) => accede.publish(tx, "t"
 await accede.instrumentSequelize(new Sequelize()).transaction((tx) => accede.publish(tx, "t", ""));
 await accede.instrumentPostgres(postgres()).begin((tx) => accede.publish(tx, "t", ""));
 await drizzle(pool).transaction((tx) => accede.publish(tx, "t", ""));
+declare const kysely: Kysely<object>;
+await kysely.transaction().execute((trx) => accede.publish(trx, "t", ""));
 
 const store: mysqlPromise.Pool = accede.instrumentMysql2(mysqlPromise.createPool(""));
 const callbacks: mysql.Pool = accede.instrumentMysql2(mysql.createPool(""));
