@@ -2,7 +2,8 @@
 
 import { type Definition, encode, type Invocation } from "./action.js";
 import { type Calls, newRequestId } from "./calls.js";
-import { currentScope } from "./context.js";
+import { mustRefuse } from "./checks.js";
+import { currentScope, currentWork } from "./context.js";
 import { ActionError, messageOf, warn } from "./errors.js";
 import { toBase64 } from "./json.js";
 import { forbidRetry } from "./retry.js";
@@ -48,6 +49,7 @@ export async function callAction(
     if (more.length > 0 && !(typeof more[0] === "number" && Array.isArray(more[1]))) {
       throw new TypeError(`${what} takes one input; pass several values as one object`);
     }
+    checkNotEnclosed(scope, what);
     forbidRetry(what);
     const branch = await add(action, target, scope, encode(action.name, "input", input));
     let value: unknown;
@@ -77,6 +79,17 @@ export function checkOpen(scope: Scope, what: string): void {
     `${what} did not run, because this task has outlived its part of the global transaction ` +
       `${scope.xid}; await it there`,
   );
+}
+
+/** `scope` is absent for a saga that is about to begin its own transaction. */
+export function checkNotEnclosed(scope: Scope | undefined, what: string): void {
+  const beganAt = scope?.beganAt ?? performance.now();
+  const works = [currentWork(), scope?.enclosingWork];
+  if (!works.some((work) => work?.hasTransactionBefore(beganAt))) return;
+  const problem =
+    `${what} is called while a local transaction is open that began before the global one, and ` +
+    "could fail after that has committed; begin the local transaction inside the global one";
+  if (mustRefuse("older local transaction", problem)) throw new ActionError(problem);
 }
 
 async function add(

@@ -72,8 +72,8 @@ function prepend(
 function joinRequest(axios: Axios, scope: Scope, isStrict: boolean): Interceptor {
   return {
     fulfilled: (config: Config) => {
-      if (isStrict && !isSafeMethod(config.method)) {
-        admitWrite(scope, nameOfRequest(config.method, axios.getUri(config as never)));
+      if (!isSafeMethod(config.method)) {
+        admitWrite(scope, nameOfRequest(config.method, axios.getUri(config as never)), isStrict);
       }
       setHeaders(scope, config.headers, (name) => config.headers.delete(name));
       return config;
@@ -95,8 +95,10 @@ function judge(axios: Axios, call: OutgoingCall): Interceptor {
   return {
     fulfilled: (response: Response) => {
       nameAfter(response.config);
-      call.watchBody(response.data, () => true);
+      const header = (name: string): unknown => response.headers?.[name];
+      call.watchBody({ stream: response.data, isRead: () => true }, header);
       respond(response);
+      if (response.status < 400 && !isSafeMethod(response.config?.method)) call.checkJoined(header);
       return response;
     },
     rejected: (error) => {

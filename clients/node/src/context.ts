@@ -16,6 +16,8 @@ export interface Attempt {
   isRepeated?: boolean;
   /** What it has done that a failed local transaction does not take back. */
   unrepeatable?: string;
+  /** A call that may write, through a client that is not strict. */
+  lenientCall?: string;
 }
 
 /** The named lock whose work has started the running task. */

@@ -2,7 +2,12 @@
 
 import { bound, currentContext, currentScope, isOrdinary, runIn } from "./context.js";
 import { messageOf } from "./errors.js";
-import { CONTEXT_HEADER, ROLLBACK_ONLY_HEADER, TRANSACTION_HEADERS } from "./headers.js";
+import {
+  CONTEXT_HEADER,
+  JOINED_HEADER,
+  ROLLBACK_ONLY_HEADER,
+  TRANSACTION_HEADERS,
+} from "./headers.js";
 import { wrap } from "./hook.js";
 import {
   contextOf,
@@ -14,9 +19,8 @@ import {
   scopeOf,
   XidMissing,
 } from "./incoming.js";
-import { type ClientOptions, OutgoingCall, refuseLateCall } from "./outgoing-call.js";
+import { admitWrite, type ClientOptions, OutgoingCall, refuseLateCall } from "./outgoing-call.js";
 import { hasNoContext, setHeaders } from "./outgoing.js";
-import { forbidRetry } from "./retry.js";
 import type { Scope } from "./scope.js";
 
 const OK = 0;
@@ -53,6 +57,7 @@ interface ClientCall {
 
 interface ServerCall {
   start(listener: Listener<ServerEvent>): void;
+  sendMetadata(metadata: Metadata): void;
   sendMessage(message: unknown, callback: () => void): void;
   sendStatus(status: Status): void;
 }
@@ -91,23 +96,37 @@ export function grpcClientInterceptor(options: ClientOptions = {}): GrpcClientIn
         process.nextTick(forward("onReceiveStatus"), status);
         return undefined;
       }
-      if (isStrict)
+      if (scope)
         runIn(context, () => {
-          forbidRetry(name);
+          admitWrite(scope, name, isStrict);
         });
       const outgoing = scope && new OutgoingCall(scope, name, options);
+      let head: Metadata | undefined;
       return start(metadata, {
-        onReceiveMetadata: forward("onReceiveMetadata"),
+        onReceiveMetadata: (received: Metadata) => {
+          head = received.clone();
+          forward("onReceiveMetadata")(received);
+        },
         onReceiveMessage: forward("onReceiveMessage"),
         onReceiveStatus: (status: Status) => {
-          const isMarked = Boolean(status.metadata?.get(ROLLBACK_ONLY_HEADER).length);
-          outgoing?.respond(status.code, isMarked, status.code !== OK);
-          forward("onReceiveStatus")(status);
+          forward("onReceiveStatus")(outgoing ? judged(outgoing, status, head) : status);
         },
       });
     });
     return call as never;
   };
+}
+
+/** Ends a call, and returns the status for its caller. An empty stream may have no `head`. */
+function judged(call: OutgoingCall, status: Status, head: Metadata | undefined): Status {
+  const isMarked = Boolean(status.metadata?.get(ROLLBACK_ONLY_HEADER).length);
+  call.respond(status.code, isMarked, status.code !== OK);
+  try {
+    if (status.code === OK) call.checkJoined((name) => (head ?? status.metadata)?.get(name));
+    return status;
+  } catch (error) {
+    return { ...status, code: FAILED_PRECONDITION, details: messageOf(error) };
+  }
 }
 
 /**
@@ -132,7 +151,18 @@ function joinCall(call: ServerCall, method: Method, options: MiddlewareOptions):
   const isSafe = /^\/grpc\.(health|reflection)\./.test(method.path);
   let context: RequestContext;
   let received: Metadata;
+  let hasSentHead = false;
+  const confirming = (given?: Metadata | null): Metadata => {
+    const [metadata, scope] = [given?.clone() ?? emptyLike(received), scopeOf(context)];
+    if (scope) metadata.set(JOINED_HEADER, scope.xid);
+    return metadata;
+  };
+  const sendMetadata = (metadata?: Metadata): void => {
+    if (!hasSentHead) call.sendMetadata(confirming(metadata));
+    hasSentHead = true;
+  };
   return {
+    sendMetadata,
     start(listener) {
       const forward = (event: ServerEvent) => (value: unknown) => {
         runIn(context, () => {
@@ -162,6 +192,7 @@ function joinCall(call: ServerCall, method: Method, options: MiddlewareOptions):
     },
     sendMessage(message, callback) {
       if (!method.responseStream) scopeOf(context)?.work.seal();
+      if (scopeOf(context)) sendMetadata();
       call.sendMessage(message, bound(context, callback));
     },
     sendStatus(status) {
@@ -172,8 +203,10 @@ function joinCall(call: ServerCall, method: Method, options: MiddlewareOptions):
         return;
       }
       void objectionTo(scope).then((objection) => {
-        const isSound = objection === undefined;
-        call.sendStatus(isSound ? status : marked(status, scope, objection, received));
+        const last = objection === undefined ? status : marked(status, scope, objection, received);
+        // A head before an error would turn off the client's retry policy.
+        if (last.code === OK) sendMetadata();
+        call.sendStatus(hasSentHead ? last : { ...last, metadata: confirming(last.metadata) });
       });
     },
   };

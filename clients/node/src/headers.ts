@@ -5,6 +5,8 @@ import { Scope } from "./scope.js";
 import { parseXid, quoted } from "./xid.js";
 
 export const XID_HEADER = "x-accede-xid";
+/** Confirms in a response that its request has joined this XID. */
+export const JOINED_HEADER = "x-accede-joined";
 /** Marks an error response that no caller may allow, because the transaction must roll back. */
 export const ROLLBACK_ONLY_HEADER = "x-accede-rollback-only";
 /** Has the value `none` if the caller may have lost its XID, so `localByDefault` does not apply. */
@@ -19,6 +21,12 @@ const SAFE_METHODS = new Set(["GET", "HEAD", "OPTIONS", "TRACE"]);
 export const CALLBACK_ID: RegExp = /^[0-9a-f]{16}-[0-9]{1,9}-[a-z]+$/;
 export const TRANSACTION_HEADERS: readonly string[] = [XID_HEADER, SEATA_HEADER, DEADLINE_HEADER];
 
+/** A longer response is released before its end, as an event stream is. */
+export const MAX_HELD_BYTES: number = 1024 * 1024;
+
+/** Returns a header of a response, or else `null` or `undefined`. */
+export type HeaderReader = (name: string) => unknown;
+
 interface ActionPaths {
   readonly bases: Set<string>;
   readonly names: Set<string>;
@@ -27,6 +35,10 @@ interface ActionPaths {
 /** Whether a request with this method promises not to write. */
 export function isSafeMethod(method = "GET"): boolean {
   return SAFE_METHODS.has(method.toUpperCase());
+}
+
+export function isEventStream(contentType: unknown): boolean {
+  return /^\s*text\/event-stream/i.test(String(contentType));
 }
 
 /** Whether a request claims to be the callback of an action. Only its handler can tell. */

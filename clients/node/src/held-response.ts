@@ -1,12 +1,11 @@
 import type { OutgoingHttpHeader, OutgoingHttpHeaders, ServerResponse } from "node:http";
 
 import { messageOf, warn } from "./errors.js";
-import { ROLLBACK_ONLY_HEADER } from "./headers.js";
+import { isEventStream, JOINED_HEADER, MAX_HELD_BYTES, ROLLBACK_ONLY_HEADER } from "./headers.js";
 import { wrap } from "./hook.js";
 import { objectionTo, refusalOf } from "./incoming.js";
 import type { Scope } from "./scope.js";
 
-const MAX_HELD_BYTES = 1024 * 1024;
 const FAILED_DEPENDENCY = 424;
 
 type Method = (...args: unknown[]) => unknown;
@@ -130,7 +129,8 @@ export class HeldResponse {
     const hasRoom = this.#bytes <= MAX_HELD_BYTES;
     if (name === "writeHead") this.#held.push([name, [response.statusCode]]);
     else this.#held.push([name, name === "write" && hasRoom ? acknowledged(args) : args]);
-    if (this.#hasEnded || !hasRoom || isEventStream(response)) void this.#check();
+    if (this.#hasEnded || !hasRoom || isEventStream(response.getHeader("content-type")))
+      void this.#check();
     return name === "write" ? hasRoom : response;
   }
 
@@ -171,6 +171,7 @@ export class HeldResponse {
   }
 
   #adjustHeaders(): void {
+    if (!this.#response.headersSent) this.#response.setHeader(JOINED_HEADER, this.#scope.xid);
     if (this.#isMarked) this.#response.setHeader(ROLLBACK_ONLY_HEADER, "1");
     // With a length, the caller would take the body for complete before its end has been checked.
     if (!this.#hasEnded && this.#response.hasHeader("content-length")) {
@@ -195,6 +196,7 @@ export class HeldResponse {
     response.statusMessage = "";
     this.#next.writeHead(FAILED_DEPENDENCY, {
       ...this.#earlierHeaders,
+      [JOINED_HEADER]: this.#scope.xid,
       [ROLLBACK_ONLY_HEADER]: "1",
       "content-type": "text/plain; charset=utf-8",
       "content-length": Buffer.byteLength(text),
@@ -240,10 +242,6 @@ function acknowledged(args: unknown[]): unknown[] {
 function drop(args: unknown[]): void {
   const callback = args.at(-1);
   if (typeof callback === "function") process.nextTick(callback);
-}
-
-function isEventStream(response: ServerResponse): boolean {
-  return /^\s*text\/event-stream/i.test(String(response.getHeader("content-type")));
 }
 
 function headersSentError(): Error {

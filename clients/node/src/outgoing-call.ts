@@ -1,8 +1,11 @@
 import { finished } from "node:stream";
 
+import { mustRefuse } from "./checks.js";
 import { AccedeError, messageOf } from "./errors.js";
-import { forbidRetry } from "./retry.js";
+import { type HeaderReader, JOINED_HEADER } from "./headers.js";
+import { forbidRetry, noteLenientCall } from "./retry.js";
 import type { Scope } from "./scope.js";
+import { type Body, isStillStreaming } from "./unread-body.js";
 
 export interface ClientOptions {
   /** Roll the transaction back after a failed call, even if the application catches the error. */
@@ -40,6 +43,18 @@ export class OutgoingCall {
     this.#end();
   }
 
+  /** For the success of a call that may write. Throws if the call must fail. */
+  checkJoined(header: HeaderReader): void {
+    if (!this.#isStrict || this.#hasJoined(header)) return;
+    const problem =
+      `the response to ${this.name} does not confirm transaction ${this.#scope.xid} in ` +
+      `${JOINED_HEADER}, so a rollback might not undo the call; add the middleware to that ` +
+      "service, let gateways pass the x-accede headers, or make the call inside local";
+    if (!mustRefuse("unconfirmed call", problem)) return;
+    this.#scope.requestRollback(problem);
+    throw new AccedeError(problem);
+  }
+
   /** The callee may or may not have done its work. */
   fail(error: unknown): void {
     if (!this.#isStrict) return;
@@ -52,21 +67,32 @@ export class OutgoingCall {
   }
 
   /** A callee that fails in the middle of a stream can only break the connection. */
-  watchBody(body: unknown, isRead: () => boolean): void {
+  watchBody(body: Body, header: HeaderReader): void {
     if (!this.#isStrict) return;
-    const isNodeStream = typeof (Object(body) as { pipe?: unknown }).pipe === "function";
-    if (!isNodeStream && !(body instanceof ReadableStream)) return;
-    finished(body as NodeJS.ReadableStream, (error) => {
+    const { stream } = body;
+    const isNodeStream = typeof (Object(stream) as { pipe?: unknown }).pipe === "function";
+    if (!isNodeStream && !(stream instanceof ReadableStream)) return;
+    const open = { call: this.name, isStillStreaming: () => isStillStreaming(body, header) };
+    const end = this.#hasJoined(header) ? this.#scope.work.addBody(open) : undefined;
+    finished(stream as NodeJS.ReadableStream, (error) => {
       const isDiscarded = error?.code === "ERR_STREAM_PREMATURE_CLOSE";
-      if (error && !isDiscarded && isRead()) this.fail(error);
+      if (!error || isDiscarded) end?.();
+      else if (body.isRead()) this.fail(error);
     });
+  }
+
+  #hasJoined(header: HeaderReader): boolean {
+    // A gateway that has joined may add its own header to that of the service behind it.
+    const xids = String(header(JOINED_HEADER)).split(",");
+    return xids.every((xid) => xid.trim() === this.#scope.xid);
   }
 }
 
-/** Precedes a strict client's call that may write. */
-export function admitWrite(scope: Scope, name: string): void {
-  if (scope.isFinished) throw refuseLateCall(scope, name);
-  forbidRetry(name);
+/** Precedes a call that may write. */
+export function admitWrite(scope: Scope, name: string, isStrict: boolean): void {
+  if (!isStrict) noteLenientCall(name);
+  else if (scope.isFinished) throw refuseLateCall(scope, name);
+  else forbidRetry(name);
 }
 
 /**

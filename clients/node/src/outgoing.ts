@@ -59,13 +59,16 @@ export function instrumentFetch(
     const address = request.url ?? request.href ?? (input as string);
     const method = init?.method ?? request.method;
     const name = nameOfRequest(method, address);
-    if (strict && !isSafeMethod(method)) admitWrite(scope, name);
+    if (!isSafeMethod(method)) admitWrite(scope, name, strict);
     const call = new OutgoingCall(scope, name, { ...options, strict });
     try {
       const response = await send(input, { ...init, headers });
+      const header = (name: string): unknown => response.headers.get(name);
+      const copy = (): ReadableStream<Uint8Array> | null => response.clone().body;
       // A timeout also aborts a body that nobody wanted to read.
-      call.watchBody(response.body, () => response.bodyUsed);
+      call.watchBody({ stream: response.body, isRead: () => response.bodyUsed, copy }, header);
       call.respond(response.status, response.headers.has(ROLLBACK_ONLY_HEADER));
+      if (response.status < 400 && !isSafeMethod(method)) call.checkJoined(header);
       return response;
     } catch (error) {
       call.fail(error);

@@ -1,5 +1,6 @@
 import { setImmediate as nextTurn } from "node:timers/promises";
 
+import { mustRefuse } from "./checks.js";
 import { currentWork } from "./context.js";
 import { messageOf } from "./errors.js";
 
@@ -27,8 +28,15 @@ interface Task {
 }
 
 export interface OpenTransaction {
+  readonly beganAt: number | undefined;
   /** Also true if it has failed, or cannot be asked. */
   hasWritten(): Promise<boolean>;
+}
+
+/** The body of a call's response, until it has been read to its end. */
+interface OpenBody {
+  readonly call: string;
+  isStillStreaming(): Promise<boolean>;
 }
 
 /**
@@ -43,6 +51,7 @@ export class PendingWork {
   readonly #transactions = new Set<OpenTransaction>();
   /** The open local transactions that may have the work behind a key's stored result. */
   readonly #needed = new Set<OpenTransaction>();
+  readonly #bodies = new Set<OpenBody>();
   readonly #onLateFailure: (reason: string) => void;
   readonly #waiters = new Set<() => void>();
   #changes = 0;
@@ -76,6 +85,16 @@ export class PendingWork {
       if (error) this.reportFailure(`${what} failed: ${messageOf(error)}`);
       this.#notify();
     };
+  }
+
+  /** Returns the function to call at the body's end. */
+  addBody(body: OpenBody): () => void {
+    this.#bodies.add(body);
+    return () => void this.#bodies.delete(body);
+  }
+
+  hasTransactionBefore(time: number): boolean {
+    return [...this.#transactions].some(({ beganAt = Infinity }) => beganAt < time);
   }
 
   addTransaction(transaction: OpenTransaction): void {
@@ -123,7 +142,7 @@ export class PendingWork {
       await nextTurn();
     }
     this.close();
-    return this.#running(false) ?? (await this.#openWrite());
+    return this.#running(false) ?? (await this.#openWrite()) ?? (await this.#unreadStream());
   }
 
   /** Waits for the work to end, closes, and describes what was still pending at `until`. */
@@ -136,14 +155,13 @@ export class PendingWork {
       if (performance.now() >= until) break;
       const changes = this.#changes;
       const isGrace = performance.now() < graceEnd;
-      if (!isGrace) for (const task of enclosing) this.#tasks.delete(task);
       const isPending =
-        this.#running(isStream) !== undefined ||
+        this.#running(isStream, isGrace ? [] : enclosing) !== undefined ||
         (this.#transactions.size > 0 && (isGrace || (await this.#openWrite()) !== undefined));
       if (changes !== this.#changes) continue;
       if (!isPending) {
         this.close();
-        return undefined;
+        return isStream ? undefined : (this.#unawaitedInner() ?? (await this.#unreadStream()));
       }
       await this.#nextChange(isGrace ? graceEnd : until);
     }
@@ -151,10 +169,32 @@ export class PendingWork {
     return this.#running(isStream) ?? (await this.#openWrite());
   }
 
-  #running(isStream: boolean): string | undefined {
+  #running(isStream: boolean, ignored: Task[] = []): string | undefined {
     const feedsStream = ({ kind }: Task): boolean => kind === "cursor" || kind === "inner";
-    const task = [...this.#tasks].find((task) => !isStream || !feedsStream(task));
+    const counts = (task: Task): boolean => !(isStream ? feedsStream(task) : ignored.includes(task));
+    const task = [...this.#tasks].find(counts);
     return task && `${task.what} was still running; await it`;
+  }
+
+  /** It may only be waiting for the response, or it may have half of its writes ahead of it. */
+  #unawaitedInner(): string | undefined {
+    const task = [...this.#tasks].find(({ kind }) => kind === "inner");
+    if (!task) return undefined;
+    const problem =
+      `${task.what} was still running after the response, so only a part of it might commit; ` +
+      "await it, and respond afterwards";
+    return mustRefuse("unawaited inner transaction", problem) ? problem : undefined;
+  }
+
+  async #unreadStream(): Promise<string | undefined> {
+    for (const body of this.#bodies) {
+      if (!(await body.isStillStreaming())) continue;
+      const problem =
+        `the response to ${body.call} was still streaming, so the called service could yet fail; ` +
+        "read the body to its end inside the transaction";
+      if (mustRefuse("unread stream", problem)) return problem;
+    }
+    return undefined;
   }
 
   async #openWrite(): Promise<string | undefined> {

@@ -1,6 +1,7 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import { setTimeout as sleep } from "node:timers/promises";
 
+import { checksAreOn, mustRefuse } from "./checks.js";
 import { type Attempt, awaitIn, currentAttempt, currentScope } from "./context.js";
 import { warn } from "./errors.js";
 import { tracked } from "./pending-work.js";
@@ -76,8 +77,9 @@ export async function retry<T>(work: () => T): Promise<Awaited<T>> {
         );
         throw error;
       }
-      if (attempt?.unrepeatable) {
-        refuseRepeat(attempt.scope, attempt.unrepeatable);
+      const unrepeatable = attempt && unrepeatableOf(attempt);
+      if (unrepeatable) {
+        refuseRepeat(attempt.scope, unrepeatable);
         throw error;
       }
       if (attempt) attempt.isRepeated = true;
@@ -102,6 +104,18 @@ export function forbidRetry(what: string): void {
 export function forbidEnclosingRetries(what: string): void {
   for (let attempt = enclosing.getStore(); attempt; attempt = attempt.outer)
     attempt.committed = what;
+}
+
+/** Precedes a call that may write, through a client that is not strict. */
+export function noteLenientCall(what: string): void {
+  if (checksAreOn()) forbidRetry(what);
+  for (let attempt = currentAttempt(); attempt; attempt = attempt.outer) attempt.lenientCall = what;
+}
+
+function unrepeatableOf({ unrepeatable, lenientCall }: Attempt): string | undefined {
+  if (unrepeatable !== undefined || lenientCall === undefined) return unrepeatable;
+  const problem = `retry repeats ${lenientCall}, which may then write twice; move that out of retry`;
+  return mustRefuse("repeated lenient call", problem) ? lenientCall : undefined;
 }
 
 function refuseRepeat(scope: Scope, what: string): void {

@@ -1,4 +1,4 @@
-import { checkOpen } from "./action-call.js";
+import { checkNotEnclosed, checkOpen } from "./action-call.js";
 import { baseUrlOf, checkActionName, encode } from "./action.js";
 import {
   type Calls,
@@ -116,6 +116,7 @@ export async function runSagaAt(
   if (scope && !scope.isOver) return runJoined(scope.calls ?? calls, scope, name, steps, timeoutMs);
 
   const plan = planOf(steps);
+  checkNotEnclosed(undefined, `the saga "${name}"`);
   forbidEnclosingRetries(`the saga "${name}"`);
   const xid = await calls.begin(name, timeoutMs);
   const { state, results } = await start(calls, xid, plan, true, timeoutMs).catch(
@@ -141,6 +142,7 @@ function runJoined(
   const what = `the saga "${name}"`;
   return scope.require(what, async () => {
     checkOpen(scope, what);
+    checkNotEnclosed(scope, what);
     forbidRetry(what);
     const leftMs = scope.deadline ? Math.max(0, scope.deadline - performance.now()) : timeoutMs;
     const { state, results } = await start(calls, scope.xid, planOf(steps), false, leftMs).catch(

@@ -9,6 +9,11 @@ export class Scope {
   readonly work: PendingWork = new PendingWork((reason) => {
     this.markRollbackOnly(reason);
   });
+  readonly beganAt: number = performance.now();
+  /** The work of the request in which `transaction` began it, where that is known. */
+  enclosingWork: PendingWork | undefined;
+  /** Whether its `withXid` has returned, and has left it open for the tasks that it started. */
+  isLeftOpen = false;
   /** The hooks that `transaction` will run. Unset where the decision is made elsewhere. */
   hooks: Hook[] | undefined;
   /** The coordinator that began the transaction. Unset where it was begun elsewhere. */

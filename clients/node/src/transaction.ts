@@ -11,7 +11,8 @@ import {
   rolledBackError,
   UNDO_WAIT_MS,
 } from "./calls.js";
-import { awaitIn, type Context, currentContext, currentScope } from "./context.js";
+import { checksAreOn, mustRefuse } from "./checks.js";
+import { awaitIn, type Context, currentContext, currentScope, currentWork } from "./context.js";
 import { messageOf, OutcomeUnknownError, RolledBackError, warn } from "./errors.js";
 import { Key, type KeyOptions } from "./key.js";
 import { runHooks, runHooksLater } from "./outcome-hooks.js";
@@ -72,11 +73,13 @@ export async function runTransaction<T>(
     unlessAborted(signal, () => awaitIn(context, () => body(scope.xid)));
 
   const [outer, context] = [currentScope(), currentContext()];
-  if (outer && !outer.isOver) return await runJoined(outer, name, () => run(outer, context), key);
+  if (outer && mayJoin(outer, name))
+    return await runJoined(outer, name, () => run(outer, context), key);
 
   for (let retried = 0; ; retried++) {
     const startedAt = performance.now();
     const scope = new Scope(await calls.begin(name, timeoutMs), startedAt + timeoutMs);
+    scope.enclosingWork = currentWork();
     const first = await key?.claim(calls, scope.xid);
     if (first) return first.result as Awaited<T>;
     try {
@@ -87,6 +90,15 @@ export async function runTransaction<T>(
       await unlessAborted(signal, () => sleep(Math.random() * longest));
     }
   }
+}
+
+function mayJoin(outer: Scope, name: string): boolean {
+  if (!outer.isLeftOpen) return !outer.isOver;
+  return !mustRefuse(
+    "leak from withXid",
+    `transaction "${name}" joins ${outer.xid} after its withXid has returned, and may be undone ` +
+      "with that; await the task inside withXid, or start it inside local",
+  );
 }
 
 async function runAndDecide<T>(
@@ -172,6 +184,7 @@ async function runToEnd<T>(scope: Scope, run: (scope: Scope) => Promise<T>, key?
 /**
  * Runs `work` in a transaction that was begun elsewhere, and leaves the decision to that place.
  * There is no response to carry a rollback-only mark, so the mark rolls the transaction back.
+ * With `ACCEDE_CHECKS=all`, so does pending work, and tasks that outlive `work` cannot write.
  *
  * @throws {RolledBackError} if `work` returns after such a mark.
  */
@@ -180,7 +193,12 @@ export async function withXid<T>(xid: string, work: () => T): Promise<Awaited<T>
   const outer = currentScope();
   if (outer?.xid === checked && !outer.isOver) return await work();
   const scope = new Scope(checked);
+  scope.enclosingWork = currentWork();
   const result = await awaitIn(scope, work).finally(async () => {
+    // Closing would break `withXid(xid, next)`, which returns before the handler has run.
+    scope.isLeftOpen = !checksAreOn();
+    const pending = scope.isLeftOpen ? undefined : await scope.work.closeAndCheck();
+    if (pending !== undefined) scope.markRollbackOnly(pending);
     scope.end();
     const rollBack = (): unknown => defaultCalls().tryRollBack(checked, scope.rollbackReason);
     // Tasks that `work` has started keep the XID, and may set the mark later.

@@ -22,6 +22,7 @@ import {
   locally,
   newPool,
   STILL_RUNNING,
+  turnChecksOn,
 } from "./support.js";
 
 const { ABORTED, FAILED_PRECONDITION, INVALID_ARGUMENT, NOT_FOUND } = grpc.status;
@@ -44,7 +45,8 @@ const SERVICE = {
 before(installCommitFaults);
 
 async function connect(t, handlers, { server: serverOptions, client: clientOptions } = {}) {
-  const server = new grpc.Server({ interceptors: [grpcServerInterceptor(serverOptions)] });
+  const interceptors = serverOptions === false ? [] : [grpcServerInterceptor(serverOptions)];
+  const server = new grpc.Server({ interceptors });
   server.addService(SERVICE, handlers);
   const bind = promisify(server.bindAsync.bind(server));
   const port = await bind("127.0.0.1:0", grpc.ServerCredentials.createInsecure());
@@ -191,4 +193,19 @@ test("localByDefault does not cover a caller that has lost its context", async (
   const shop = await connect(t, { unary }, { server: { localByDefault: true } });
   assert.equal(await shop.unary("by default, lost"), "0A000");
   assert.equal(await local(() => shop.unary("by default")), "written");
+});
+
+test("with the checks on, a success must confirm the XID", async (t) => {
+  turnChecksOn(t);
+  const unary = (call, respond) => {
+    if (call.request === "own head") call.sendMetadata(new grpc.Metadata());
+    respond(null, "");
+  };
+  const shop = await connect(t, { unary, stream: (call) => call.end() });
+  await transaction("test", () =>
+    Promise.all([shop.unary("x"), shop.unary("own head"), shop.stream("x")]),
+  );
+  const bare = await connect(t, { unary }, { server: false });
+  const swallowed = () => assert.rejects(bare.unary("x"), { code: FAILED_PRECONDITION });
+  await assert.rejects(transaction("test", swallowed), { detail: /does not confirm/ });
 });

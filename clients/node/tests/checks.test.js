@@ -1,0 +1,128 @@
+import assert from "node:assert/strict";
+import { randomUUID } from "node:crypto";
+import { test } from "node:test";
+
+import {
+  instrumentAxios,
+  instrumentFetch,
+  local,
+  retry,
+  runSaga,
+  transaction,
+  withXid,
+} from "accede";
+import axios from "axios";
+
+import { recorded } from "./callbacks.js";
+import {
+  gate,
+  locally,
+  newPool,
+  serve,
+  serveJoined,
+  STILL_RUNNING,
+  turnChecksOn,
+  XID,
+} from "./support.js";
+
+const strictFetch = instrumentFetch({ strict: true });
+const post = (url, send = strictFetch) => send(url, { method: "POST" });
+const newAxios = (options) => instrumentAxios(axios.create({ proxy: false }), options);
+const order = (work, options) => transaction("order", work, options);
+const respond = (_, response) => response.end();
+
+/** Without the switch, the slips pass with one warning in all. With it, each is refused. */
+async function checkSwitch(t, problem, slips) {
+  const { mock } = t.mock.method(process, "emitWarning", () => {});
+  for (const slip of slips) await slip();
+  const warnings = mock.calls.map((call) => call.arguments[0]).filter((it) => problem.test(it));
+  assert.equal(warnings.length, 1);
+  assert.match(warnings[0], /ACCEDE_CHECKS=all/);
+  turnChecksOn(t);
+  for (const slip of slips) await assert.rejects(slip, problem);
+}
+
+test("a strict call that may write must be confirmed", async (t) => {
+  const bare = await serve(t, respond);
+  const other = await serve(t, (_, response) => response.setHeader("x-accede-joined", XID).end());
+  await checkSwitch(t, /does not confirm/, [
+    () => order(() => post(bare).catch(() => {})),
+    () => order(() => post(other, newAxios())),
+  ]);
+  const joined = await serveJoined(t, respond);
+  await order(async () => {
+    for (const send of [strictFetch, newAxios()])
+      await Promise.all([post(joined, send), send(bare), local(() => post(bare, send))]);
+    await post(bare, instrumentFetch());
+  });
+});
+
+test("an action or a saga must not run inside an older local transaction", async (t) => {
+  const [pool, charge] = [newPool(t), recorded()];
+  const enclosed = async (work) => {
+    const done = gate();
+    const handler = (_, response) => done.open(locally(pool, work).finally(() => response.end()));
+    await Promise.all([done, fetch(await serveJoined(t, handler, { localByDefault: true }))]);
+  };
+  await checkSwitch(t, /began before the global one/, [
+    () => enclosed(() => order(() => charge())),
+    () => enclosed(() => runSaga("trip", [charge.step()])),
+    () => locally(pool, (client) => order(() => client.query("SELECT 1").then(() => charge()))),
+  ]);
+  await order(() => locally(pool, () => charge()));
+});
+
+test("a key must have its request", async (t) => {
+  const keyed = (request) => order(() => 1, { key: randomUUID(), request, database: false });
+  await checkSwitch(t, /has no request/, [keyed]);
+  await keyed(null);
+});
+
+test("retry must not repeat a lenient call that may write", async (t) => {
+  const url = await serve(t, respond);
+  const slip = (send) => () => {
+    const ends = [() => Promise.reject({ code: "40001" }), () => {}];
+    return order(() => retry(() => post(url, send).then(ends.shift())).catch(() => {}));
+  };
+  await checkSwitch(t, /repeats? POST/, [instrumentFetch(), newAxios({ strict: false })].map(slip));
+});
+
+test("a task that outlives withXid must not join its transaction", async (t) => {
+  const leak = async () => {
+    const returned = gate();
+    const [xid] = await withXid(XID, () => [returned.then(() => order((xid) => xid))]);
+    returned.open();
+    return xid;
+  };
+  const { mock } = t.mock.method(process, "emitWarning", () => {});
+  assert.equal(await leak(), XID);
+  assert.match(mock.calls[0].arguments[0], /withXid has returned/);
+  turnChecksOn(t);
+  assert.notEqual(await leak(), XID);
+  const unawaited = (xid) => local(() => withXid(xid, () => void order(gate)));
+  await assert.rejects(order(unawaited), STILL_RUNNING);
+});
+
+test("an inner transaction must not outlast the response", async (t) => {
+  const url = await serveJoined(t, (_, response) => response.end(void order(gate)));
+  const call = async () => {
+    const response = await post(url);
+    if (response.status === 424) throw new Error(await response.text());
+  };
+  await checkSwitch(t, /still running after the response/, [() => order(call)]);
+});
+
+test("a released stream must be read to its end, but a short body need not", async (t) => {
+  const url = await serveJoined(t, ({ url }, response) => {
+    if (url === "/events") response.setHeader("content-type", "text/event-stream");
+    response.write(url.startsWith("/long") ? Buffer.alloc(2 ** 21) : "text");
+    if (url.endsWith("/ended")) response.end();
+  });
+  await checkSwitch(t, /still streaming/, [
+    () => order(() => post(`${url}/events`)),
+    () => order(() => post(`${url}/long`)),
+    () => order(() => newAxios().post(`${url}/long`, "", { responseType: "stream" })),
+  ]);
+  await order(async () => (await post(`${url}/long/ended`)).text());
+  assert.equal(await (await order(() => post(`${url}/short/ended`))).text(), "text");
+});
