@@ -112,6 +112,7 @@ func (c connector) Connect(ctx context.Context) (_ driver.Conn, err error) {
 			return nil, err
 		}
 	}
+	defer c.gate.MarkBusy()()
 	conn, err := c.open(ctx)
 	if err != nil {
 		ticket.Release()

@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/rand"
 	"database/sql"
+	"database/sql/driver"
 	"errors"
 	"fmt"
 	"io"
@@ -18,6 +19,7 @@ import (
 	"testing"
 
 	"accede"
+	"accede/accedesql"
 )
 
 // gatedPool runs statements on a pool whose gate admits base transactions.
@@ -37,7 +39,7 @@ var gatedPools = map[string]func(*testing.T) gatedPool{
 		return gatedPool{2, func(ctx context.Context, query string) error { return errorOf(pool.Exec(ctx, query)) }}
 	},
 	"limited":       func(t *testing.T) gatedPool { return gatedSQL(openWrapped(t, "postgres"), 4, 2) },
-	"unlimited":     func(t *testing.T) gatedPool { return gatedSQL(openWrapped(t, "postgres"), 0, 16) },
+	"unlimited":     func(t *testing.T) gatedPool { return gatedSQL(openWrapped(t, "postgres"), 0, 8) },
 	"limited MySQL": func(t *testing.T) gatedPool { return gatedSQL(openMySQL(t, 0), 4, 2) },
 }
 
@@ -136,6 +138,30 @@ func TestGateExplainsAWaitAndEndsItAtTheDeadline(t *testing.T) {
 			}))
 		})
 	}
+}
+
+// hangingConnector counts the attempts to connect, which end only with their contexts.
+type hangingConnector struct {
+	driver.Connector
+	attempts atomic.Int32
+}
+
+func (c *hangingConnector) Connect(ctx context.Context) (driver.Conn, error) {
+	c.attempts.Add(1)
+	<-ctx.Done()
+	return nil, ctx.Err()
+}
+
+func TestGateSendsNoBurstToASlowDatabase(t *testing.T) {
+	t.Parallel()
+	slow := new(hangingConnector)
+	db := accedesql.OpenDB(slow)
+	defer db.Close()
+	for xid := range accede.XID(40) {
+		go db.PingContext(accede.WithXID(t.Context(), xid+1))
+	}
+	await(t, "the stalled gate lets a waiter in", func() bool { return slow.attempts.Load() > 8 })
+	equal(t, slow.attempts.Load() < 16, true)
 }
 
 func TestGateAdmitsMoreWhileNobodyWaitsForALock(t *testing.T) {

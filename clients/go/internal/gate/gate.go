@@ -17,12 +17,14 @@ import (
 const (
 	// A smaller pool has no connection to spare.
 	minSize = 3
-	// The size assumed for a pool without a limit. Several of these fit into a server's default of 100.
-	unlimitedSize = 20
+	// The size assumed for a pool without a limit. A few replicas and a proxy's 50 held sessions must
+	// fit into a server's default of 100 connections.
+	unlimitedSize = 10
 	defaultWait   = time.Minute
 )
 
 // Stats returns a pool's maximum size, or zero if it has none, and how many connections are out.
+// Without a maximum, only those count that wait for the database.
 type Stats func() (size, inUse int)
 
 // Gate stands before one pool.

@@ -93,7 +93,7 @@ func oldest(xids []uint64) []uint64 {
 }
 
 func (g *Gate) follow(advice Advice, since *clocks) {
-	size, reallyInUse := g.stats()
+	_, reallyInUse := g.stats()
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, xid := range advice.Holders {
@@ -108,7 +108,7 @@ func (g *Gate) follow(advice Advice, since *clocks) {
 	if g.hasPassed {
 		g.hasPassed, since.stall = false, time.Now()
 	}
-	if size > 0 && reallyInUse > baseOf(size)/2 {
+	if reallyInUse > baseOf(g.poolSize)/2 {
 		since.stretch = time.Now()
 	}
 	looksIdle := g.inUse <= g.base()/2
@@ -116,7 +116,7 @@ func (g *Gate) follow(advice Advice, since *clocks) {
 	if isDue(&since.raise, raiseAfter) && looksIdle && g.admitted >= g.limit() {
 		g.raisedLimit = 2 * g.limit()
 	}
-	// The gate is full but the pool is not: it has no limit, or its reservations go unused. This rule is slow,
+	// The gate is full of unused reservations, or of idle connections of an unlimited pool. This rule is slow,
 	// because a reservation cannot be taken back if the transactions later meet at one row.
 	if isDue(&since.stretch, stretchAfter) && !looksIdle {
 		g.stretches++

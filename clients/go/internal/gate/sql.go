@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"slices"
 	"sync"
+	"sync/atomic"
 )
 
 // SQL is the gate of a [sql.DB], which calls its driver only after it has given the caller a slot.
@@ -12,7 +13,10 @@ import (
 // Without SetMaxOpenConns the slots never run out, so a transaction waits in the driver. With it, the
 // waiters would take all slots. A scope then reserves a connection before its code runs, and counts as
 // using it except while it calls an action or a service.
-type SQL struct{ *Gate }
+type SQL struct {
+	*Gate
+	busy atomic.Int32
+}
 
 // All users reserve in this order, so that they do not wait for each other. The slice is copied on change.
 var open struct {
@@ -22,10 +26,14 @@ var open struct {
 
 // NewSQL returns a gate, which must be closed with its database.
 func NewSQL(db *sql.DB) *SQL {
-	g := &SQL{New("sql.DB", func() (int, int) {
+	g := new(SQL)
+	g.Gate = New("sql.DB", func() (int, int) {
 		stats := db.Stats()
+		if stats.MaxOpenConnections == 0 {
+			return 0, int(g.busy.Load())
+		}
 		return stats.MaxOpenConnections, stats.InUse
-	})}
+	})
 	open.Lock()
 	defer open.Unlock()
 	open.gates = append(slices.Clip(open.gates), g)
@@ -46,6 +54,16 @@ func (g *SQL) IsInDriver() bool {
 	}
 	size, _ := g.stats()
 	return size == 0
+}
+
+// MarkBusy records that a connection waits for the database, until the result is called. A slow
+// database must not get more connections. g may be nil.
+func (g *SQL) MarkBusy() (done func()) {
+	if g == nil {
+		return func() {}
+	}
+	g.busy.Add(1)
+	return func() { g.busy.Add(-1) }
 }
 
 // Reserve waits for a place at each [SQL] gate that is not in the driver, unless the user has them.

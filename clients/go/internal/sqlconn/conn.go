@@ -70,6 +70,7 @@ func (c *Conn) start(ctx context.Context, kind session.Kind, text string) (conte
 
 // run sends a statement that is over when send returns.
 func run[T any](ctx context.Context, c *Conn, kind session.Kind, text string, send func(context.Context) (T, error)) (result T, err error) {
+	defer c.gate.MarkBusy()()
 	ctx, statement, err := c.start(ctx, kind, text)
 	if err != nil {
 		return result, err
@@ -80,6 +81,7 @@ func run[T any](ctx context.Context, c *Conn, kind session.Kind, text string, se
 
 // query sends a statement that is over when its rows are closed.
 func (c *Conn) query(ctx context.Context, text string, send func(context.Context) (driver.Rows, error)) (driver.Rows, error) {
+	defer c.gate.MarkBusy()()
 	ctx, statement, err := c.start(ctx, session.Other, text)
 	if err != nil {
 		return nil, err
@@ -205,6 +207,7 @@ func (t tx) Rollback() error {
 }
 
 func (t tx) end(kind session.Kind, send func() error) error {
+	defer t.conn.gate.MarkBusy()()
 	_, statement, err := t.conn.session.Start(context.Background(), kind)
 	if err != nil {
 		t.conn.broken = true
