@@ -19,7 +19,10 @@ var owned sync.Map
 func newScope(kind scope.Kind, xid XID, deadline time.Time, client *Client) *scope.Scope {
 	ask := func() (hooks.Decision, error) { return askDecision(client, xid) }
 	list := &hooks.List{XID: xid.String(), Deadline: deadline, Ask: ask}
-	user := &gate.User{XID: uint64(xid), Deadline: deadline, Ask: client.reportPool, IsEndless: kind == scope.Named}
+	user := &gate.User{
+		XID: uint64(xid), Deadline: deadline, Ask: client.reportPool,
+		IsEndless: kind == scope.Named, IsCalled: kind == scope.Request,
+	}
 	return &scope.Scope{
 		Kind: kind, XID: uint64(xid), Began: scope.Now(), Deadline: deadline, Hooks: list, PoolUser: user, Client: client,
 	}

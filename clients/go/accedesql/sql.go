@@ -106,13 +106,15 @@ type connector struct {
 }
 
 func (c connector) Connect(ctx context.Context) (_ driver.Conn, err error) {
+	user := scope.PoolUserOf(ctx)
+	c.gate.NoteUse(user)
 	var ticket *gate.Ticket
 	if c.gate.IsInDriver() {
-		if ticket, err = c.gate.Enter(ctx, scope.PoolUserOf(ctx)); err != nil {
+		if ticket, err = c.gate.Enter(ctx, user); err != nil {
 			return nil, err
 		}
 	}
-	defer c.gate.MarkBusy()()
+	defer c.gate.MarkOpening()()
 	conn, err := c.open(ctx)
 	if err != nil {
 		ticket.Release()

@@ -47,6 +47,14 @@ func TestChecksRefuseACallThatDidNotJoin(t *testing.T) {
 	})())
 }
 
+func TestChecksFindTheXIDInAFoldedHeader(t *testing.T) {
+	t.Setenv("ACCEDE_CHECKS", "all")
+	gateway := startServer(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header()[accede.JoinedHeader] = []string{"other", "another, " + r.Header.Get(accede.Header)}
+	}))
+	check(t, inTransaction(t, func(ctx context.Context) error { return errorOf(post(ctx, strictClient, gateway)) })())
+}
+
 func TestChecksRefuseAGRPCCallThatDidNotJoin(t *testing.T) {
 	respond := func(_ context.Context, send func()) error { send(); return nil }
 	joining := pb.NewTestServiceClient(dial(t, accedegrpc.Server{}, accedegrpc.Client{}, respond))

@@ -116,13 +116,16 @@ func TestGateExplainsAWaitAndEndsItAtTheDeadline(t *testing.T) {
 				full, free := context.WithCancel(t.Context())
 				defer free()
 				var admitted atomic.Int32
-				wait := startOrders(t, client, pool.base, func(ctx context.Context) error {
+				occupy := func(ctx context.Context) error {
 					err := read(ctx)
 					admitted.Add(1)
 					<-full.Done()
 					return err
-				})
+				}
+				wait := startOrders(t, client, pool.base, occupy)
 				await(t, "the gate is full", func() bool { return int(admitted.Load()) == pool.base })
+				go accede.Middleware{Client: client}.Serve(t.Context(), http.Header{accede.Header: {accede.XID(1).String()}}, occupy)
+				await(t, "one call gets into the reserve", func() bool { return int(admitted.Load()) > pool.base })
 
 				failure := fmt.Sprint(request(t.Context(), "1"))
 				contains(t, failure, "connections of the pool")
@@ -138,6 +141,54 @@ func TestGateExplainsAWaitAndEndsItAtTheDeadline(t *testing.T) {
 			}))
 		})
 	}
+}
+
+func TestGateHoldsNobodyUpForARarelyUsedPool(t *testing.T) {
+	pool := gatedSQL(openWrapped(t, "postgres"), 3, 1)
+	read := func(ctx context.Context) error { return pool.exec(ctx, "SELECT 1") }
+	var last accede.XID
+	serve := func(ctx context.Context, handle func(context.Context) error) error {
+		last++
+		return accede.Middleware{}.Serve(ctx, http.Header{accede.Header: {last.String()}}, handle)
+	}
+	// A canceled request fails only if it has to wait.
+	admitsTwo := func() bool {
+		return serve(t.Context(), func(context.Context) error { return serve(canceled(t.Context()), nothing) }) == nil
+	}
+	equal(t, admitsTwo(), false)
+	for range 8 {
+		check(t, serve(t.Context(), nothing))
+	}
+	check(t, serve(t.Context(), read))
+	equal(t, admitsTwo(), true)
+	check(t, serve(t.Context(), read))
+	equal(t, admitsTwo(), false)
+}
+
+func TestGateStretchesABusyUnlimitedPool(t *testing.T) {
+	const base, count = 8, 12
+	db := openWrapped(t, "postgres")
+	var connected, reports atomic.Int32
+	client := advisedClient(t, func(advice string) string {
+		if connected.Load() >= base {
+			reports.Add(1)
+		}
+		return advice
+	})
+	startOrders(t, client, count, func(ctx context.Context) error {
+		conn, err := db.Conn(ctx)
+		if err != nil {
+			return err
+		}
+		defer conn.Close()
+		connected.Add(1)
+		for err == nil && connected.Load() < count {
+			_, err = conn.ExecContext(ctx, "SELECT pg_sleep(0.2)")
+		}
+		return err
+	})()
+	// There are at most 40 a second. The rule for a stall would need 8 seconds.
+	equal(t, reports.Load() < 60, true)
 }
 
 // hangingConnector counts the attempts to connect, which end only with their contexts.

@@ -17,14 +17,14 @@ import (
 const (
 	// A smaller pool has no connection to spare.
 	minSize = 3
-	// The size assumed for a pool without a limit. A few replicas and a proxy's 50 held sessions must
+	// The initial size of a pool without a limit. A few replicas and a proxy's 50 held sessions must
 	// fit into a server's default of 100 connections.
 	unlimitedSize = 10
 	defaultWait   = time.Minute
 )
 
 // Stats returns a pool's maximum size, or zero if it has none, and how many connections are out.
-// Without a maximum, only those count that wait for the database.
+// Without a maximum, only those count that are still being opened.
 type Stats func() (size, inUse int)
 
 // Gate stands before one pool.
@@ -38,9 +38,12 @@ type Gate struct {
 	raisedLimit int
 	inUse       int
 	admitted    int
+	calls       int // the admitted members that came as called requests
+	misses      int // see isRarelyUsed
 	members     map[uint64]*member
 	waiters     []*Ticket // by XID, so the oldest come first
 	isReporting bool
+	isContended bool // by the last answer, while anybody waits
 	hasPassed   bool // since the last report
 }
 
@@ -49,6 +52,8 @@ type member struct {
 	tickets              map[*User][]*Ticket // those that wait or have passed, for each open scope
 	inUse                int
 	isAdmitted, isHolder bool
+	isCalled             bool
+	hasReserved, hasUsed bool // only at a [SQL] gate
 }
 
 // Ticket stands for one checkout. It is nil if the gate does not count that checkout.
@@ -114,7 +119,7 @@ func (g *Gate) arrive(user *User) (ticket *Ticket, mayGo bool) {
 	g.poolSize = size
 	m := g.members[user.XID]
 	if m == nil {
-		m = &member{tickets: map[*User][]*Ticket{}}
+		m = &member{tickets: map[*User][]*Ticket{}, isCalled: user.IsCalled}
 		g.members[user.XID] = m
 	}
 	ticket = &Ticket{gate: g, user: user, member: m, ready: make(chan struct{})}
@@ -142,13 +147,23 @@ func (g *Gate) limit() int { return max(g.base(), g.raisedLimit) }
 
 func (g *Gate) resetLimit() { g.raisedLimit, g.stretches = 0, 0 }
 
-func (g *Gate) tryPass(ticket *Ticket) bool {
-	m, room := ticket.member, g.base()
-	if m.inUse > 0 {
-		// It may not return its first connection before it has had this one.
-		room = g.size() - 1
+func (g *Gate) mayPass(m *member) bool {
+	// Unless one call can always get in, two services that call each other while they hold their
+	// connections would advance only when their gates stall.
+	isOnlyCall := m.isCalled && (g.calls == 0 || (g.calls == 1 && m.isAdmitted))
+	switch {
+	case m.isHolder || g.isRarelyUsed():
+		return true
+	// A member may not return its first connection before it has had a second one.
+	case m.inUse > 0 || isOnlyCall:
+		return g.inUse < g.size()-1
 	}
-	if !m.isHolder && (g.inUse >= room || (!m.isAdmitted && g.admitted >= g.limit())) {
+	return g.inUse < g.base() && (m.isAdmitted || g.admitted < g.limit())
+}
+
+func (g *Gate) tryPass(ticket *Ticket) bool {
+	m := ticket.member
+	if !g.mayPass(m) {
 		return false
 	}
 	g.admit(m)
@@ -163,15 +178,16 @@ func (g *Gate) admit(m *member) {
 	if !m.isAdmitted {
 		m.isAdmitted = true
 		g.admitted++
+		if m.isCalled {
+			g.calls++
+		}
 	}
 }
 
 // wake lets the waiters pass that now can, the admitted ones first.
 func (g *Gate) wake() {
 	g.waiters = slices.DeleteFunc(g.waiters, func(t *Ticket) bool { return t.member.isAdmitted && g.tryPass(t) })
-	if g.admitted < g.limit() {
-		g.waiters = slices.DeleteFunc(g.waiters, g.tryPass)
-	}
+	g.waiters = slices.DeleteFunc(g.waiters, g.tryPass)
 	if g.admitted == 0 && len(g.waiters) == 0 {
 		g.resetLimit()
 	}
@@ -219,6 +235,10 @@ func (g *Gate) forget(user *User) {
 		delete(g.members, user.XID)
 		if m.isAdmitted {
 			g.admitted--
+			if m.isCalled {
+				g.calls--
+			}
+			g.countMiss(m)
 		}
 	}
 }

@@ -13,6 +13,10 @@ const (
 	stretchAfter = 2 * time.Second
 	stallAfter   = 2 * time.Second
 	maxReported  = 10_000
+
+	// For a pool without a limit. Held sessions need up to 400 ms to report a lock wait.
+	firstGrowthAfter = time.Second
+	nextGrowthAfter  = 500 * time.Millisecond
 )
 
 // Report tells the coordinator who waits for a pool.
@@ -29,11 +33,14 @@ type Advice struct {
 }
 
 // clocks has the start of the current period for each rule that lets more transactions in.
-type clocks struct{ raise, stretch, stall time.Time }
+type clocks struct {
+	raise, stretch, stall time.Time
+	answer                time.Time // when the last one came
+}
 
 func newClocks() clocks {
 	now := time.Now()
-	return clocks{now, now, now}
+	return clocks{now, now, now, now}
 }
 
 // isDue restarts a clock whose period is over.
@@ -72,6 +79,7 @@ func (g *Gate) nextReport() (_ Report, sender *User) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.isReporting = len(g.waiters) > 0; !g.isReporting {
+		g.isContended = false
 		return Report{}, nil
 	}
 	var waiting, admitted []uint64
@@ -93,7 +101,7 @@ func oldest(xids []uint64) []uint64 {
 }
 
 func (g *Gate) follow(advice Advice, since *clocks) {
-	_, reallyInUse := g.stats()
+	maxSize, reallyInUse := g.stats()
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, xid := range advice.Holders {
@@ -101,24 +109,19 @@ func (g *Gate) follow(advice Advice, since *clocks) {
 			g.promote(m)
 		}
 	}
-	if advice.IsContended {
+	if g.isContended = advice.IsContended; g.isContended {
 		g.resetLimit()
 		*since = newClocks()
 	}
 	if g.hasPassed {
 		g.hasPassed, since.stall = false, time.Now()
 	}
-	if reallyInUse > baseOf(g.poolSize)/2 {
-		since.stretch = time.Now()
-	}
 	looksIdle := g.inUse <= g.base()/2
 	// The admitted transactions are in slow calls, perhaps to a service that waits for this one.
 	if isDue(&since.raise, raiseAfter) && looksIdle && g.admitted >= g.limit() {
 		g.raisedLimit = 2 * g.limit()
 	}
-	// The gate is full of unused reservations, or of idle connections of an unlimited pool. This rule is slow,
-	// because a reservation cannot be taken back if the transactions later meet at one row.
-	if isDue(&since.stretch, stretchAfter) && !looksIdle {
+	if g.isStretchDue(since, maxSize, reallyInUse) && !looksIdle {
 		g.stretches++
 	}
 	// The admitted transactions may depend on a waiter in a way that the coordinator cannot see.
@@ -126,7 +129,29 @@ func (g *Gate) follow(advice Advice, since *clocks) {
 		first := slices.IndexFunc(g.waiters, func(t *Ticket) bool { return t.member.isAdmitted })
 		g.promote(g.waiters[max(0, first)].member)
 	}
+	since.answer = time.Now()
 	g.wake()
+}
+
+// isStretchDue takes the pool's [Stats].
+func (g *Gate) isStretchDue(since *clocks, maxSize, inUse int) bool {
+	if maxSize > 0 {
+		if inUse > baseOf(g.poolSize)/2 {
+			since.stretch = time.Now()
+		}
+		// The reservations are unused. This rule is slow, because they cannot be taken back if the
+		// transactions later meet at one row.
+		return isDue(&since.stretch, stretchAfter)
+	}
+	if inUse >= g.base()/2 {
+		// The clock only pauses, because each wave of waiters opens connections.
+		since.stretch = since.stretch.Add(time.Since(since.answer))
+		return false
+	}
+	if g.stretches == 0 {
+		return isDue(&since.stretch, firstGrowthAfter)
+	}
+	return isDue(&since.stretch, nextGrowthAfter)
 }
 
 func (g *Gate) promote(m *member) {

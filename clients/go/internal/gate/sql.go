@@ -15,7 +15,7 @@ import (
 // using it except while it calls an action or a service.
 type SQL struct {
 	*Gate
-	busy atomic.Int32
+	opening atomic.Int32
 }
 
 // All users reserve in this order, so that they do not wait for each other. The slice is copied on change.
@@ -30,7 +30,7 @@ func NewSQL(db *sql.DB) *SQL {
 	g.Gate = New("sql.DB", func() (int, int) {
 		stats := db.Stats()
 		if stats.MaxOpenConnections == 0 {
-			return 0, int(g.busy.Load())
+			return 0, int(g.opening.Load())
 		}
 		return stats.MaxOpenConnections, stats.InUse
 	})
@@ -56,14 +56,14 @@ func (g *SQL) IsInDriver() bool {
 	return size == 0
 }
 
-// MarkBusy records that a connection waits for the database, until the result is called. A slow
-// database must not get more connections. g may be nil.
-func (g *SQL) MarkBusy() (done func()) {
+// MarkOpening records that a connection is being opened, until the result is called. A database that
+// is slow to accept connections must not get more. g may be nil.
+func (g *SQL) MarkOpening() (done func()) {
 	if g == nil {
 		return func() {}
 	}
-	g.busy.Add(1)
-	return func() { g.busy.Add(-1) }
+	g.opening.Add(1)
+	return func() { g.opening.Add(-1) }
 }
 
 // Reserve waits for a place at each [SQL] gate that is not in the driver, unless the user has them.
@@ -86,6 +86,7 @@ func (u *User) Reserve(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+		ticket.markReserved()
 		u.mu.Lock()
 		u.reservations = append(u.reservations, ticket)
 		u.mu.Unlock()

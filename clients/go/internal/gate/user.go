@@ -13,6 +13,7 @@ type User struct {
 	Ask      func(Report) (Advice, error)
 	// An endless user is never closed, so it stays admitted only while it has a connection.
 	IsEndless bool
+	IsCalled  bool // whether the scope is a request from another service
 
 	mu           sync.Mutex // taken after that of a gate
 	isClosed     bool

@@ -3,7 +3,7 @@ package scope
 import (
 	"errors"
 	"fmt"
-	"slices"
+	"strings"
 
 	"accede/internal/checks"
 )
@@ -62,8 +62,11 @@ func (c *Call) Answered(how string, isAcceptable, isRollBackOnly bool) {
 
 // CheckJoined takes the values of [JoinedHeader] in a success. An error has made the scope rollback-only.
 func (c *Call) CheckJoined(values []string) error {
-	if slices.Contains(values, c.scope.Hex()) {
-		return nil
+	// A gateway may fold several header lines into one.
+	for value := range strings.SplitSeq(strings.Join(values, ","), ",") {
+		if strings.TrimSpace(value) == c.scope.Hex() {
+			return nil
+		}
 	}
 	err := checks.UnconfirmedCall.Trip(c.name + " succeeded without confirming the XID in " + JoinedHeader +
 		", so a rollback may not undo its writes; add the middleware to that service, let gateways pass the " +

@@ -70,7 +70,6 @@ func (c *Conn) start(ctx context.Context, kind session.Kind, text string) (conte
 
 // run sends a statement that is over when send returns.
 func run[T any](ctx context.Context, c *Conn, kind session.Kind, text string, send func(context.Context) (T, error)) (result T, err error) {
-	defer c.gate.MarkBusy()()
 	ctx, statement, err := c.start(ctx, kind, text)
 	if err != nil {
 		return result, err
@@ -81,7 +80,6 @@ func run[T any](ctx context.Context, c *Conn, kind session.Kind, text string, se
 
 // query sends a statement that is over when its rows are closed.
 func (c *Conn) query(ctx context.Context, text string, send func(context.Context) (driver.Rows, error)) (driver.Rows, error) {
-	defer c.gate.MarkBusy()()
 	ctx, statement, err := c.start(ctx, session.Other, text)
 	if err != nil {
 		return nil, err
@@ -155,7 +153,9 @@ func (c *Conn) CheckNamedValue(value *driver.NamedValue) error {
 
 // ResetSession is called with the context of the next user.
 func (c *Conn) ResetSession(ctx context.Context) error {
-	if user := scope.PoolUserOf(ctx); user != nil && c.gate.IsInDriver() {
+	user := scope.PoolUserOf(ctx)
+	c.gate.NoteUse(user)
+	if user != nil && c.gate.IsInDriver() {
 		var mayGo bool
 		if c.ticket, mayGo = c.gate.TryEnter(user); !mayGo {
 			// A waiter must not keep a connection to the server. The last try of database/sql opens a new
@@ -207,7 +207,6 @@ func (t tx) Rollback() error {
 }
 
 func (t tx) end(kind session.Kind, send func() error) error {
-	defer t.conn.gate.MarkBusy()()
 	_, statement, err := t.conn.session.Start(context.Background(), kind)
 	if err != nil {
 		t.conn.broken = true
