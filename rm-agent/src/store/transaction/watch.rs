@@ -17,7 +17,7 @@ use tokio::{
 use crate::{limits, registrar::Registrar};
 
 /// A pool whose branches are reported to the coordinator when they are blocked in the database.
-pub(crate) trait Watched: Clone + Send + Sync {
+pub(crate) trait Watched: Clone + Send + Sync + 'static {
     fn registrar(&self) -> &Arc<dyn Registrar>;
     fn resource(&self) -> &str;
     /// Limits concurrent queries about whether a statement is waiting for a lock.
@@ -104,15 +104,65 @@ impl<P: Watched> Watch<P> {
         let Some(backend) = self.backend else {
             return true;
         };
-        let query = async {
+        let pool = self.pool.clone();
+        // A task of its own outlives this wait. Dropping the query would close the connection that
+        // it is testing or opening, so a slow database would be flooded with logins.
+        let query = tokio::spawn(async move {
             // Ask about one branch at a time, because the query uses the few connections that phase
             // two needs.
-            let _permit = self.pool.questions().acquire().await.ok()?;
-            self.pool.waits(backend).await
-        };
+            let turn = timeout(limits::BLOCKED_QUESTION, pool.questions().acquire());
+            let _permit = turn.await.ok()?.ok()?;
+            let answer = timeout(limits::PHASE_TWO_ACQUIRE_TIMEOUT, pool.waits(backend));
+            answer.await.ok()?
+        });
         !matches!(
             timeout(limits::BLOCKED_QUESTION, query).await,
-            Ok(Some(false))
+            Ok(Ok(Some(false)))
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A database that answers as many queries as `answers` has permits.
+    #[derive(Clone)]
+    struct Slow {
+        questions: Arc<Semaphore>,
+        answers: Arc<Semaphore>,
+    }
+
+    impl Watched for Slow {
+        fn registrar(&self) -> &Arc<dyn Registrar> {
+            unreachable!("the test reports nothing")
+        }
+
+        fn resource(&self) -> &'static str {
+            "slow"
+        }
+
+        fn questions(&self) -> &Semaphore {
+            &self.questions
+        }
+
+        fn waits(&self, _: i64) -> BoxFuture<'_, Option<bool>> {
+            Box::pin(async {
+                self.answers.acquire().await.ok()?.forget();
+                Some(false)
+            })
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_query_is_neither_dropped_nor_repeated() {
+        let [questions, answers] = [1, 0].map(|permits| Arc::new(Semaphore::new(permits)));
+        let pool = Slow { questions, answers };
+        let watch = Watch::new(&pool, None, Some(1));
+        assert!(watch.is_blocked().await && watch.is_blocked().await);
+        sleep(limits::BLOCKED_AGAIN).await;
+        pool.answers.add_permits(2);
+        drop(pool.questions.acquire().await);
+        assert_eq!(pool.answers.available_permits(), 1);
     }
 }
