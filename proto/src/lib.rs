@@ -5,6 +5,8 @@
 //! changing those files, run `./dev bless` to regenerate the code.
 
 pub mod callback;
+#[doc(hidden)]
+pub mod checks;
 pub mod cloud_event;
 pub mod header;
 pub mod message;

@@ -1,6 +1,6 @@
 //! The oldest supported database servers, which are the oldest that the tests run on.
 
-use std::{env, fmt, sync::Once};
+use std::{fmt, sync::Once};
 
 /// A server that is older than the oldest supported version.
 #[derive(Debug)]
@@ -60,9 +60,8 @@ pub fn check_mysql(version: &str) -> Result<(), TooOld> {
     }
     // MariaDB 10 has this prefix in its handshake, and some proxies repeat it.
     let version = version.strip_prefix("5.5.5-").unwrap_or(version);
-    let has_all_checks = env::var_os("ACCEDE_CHECKS").is_some_and(|value| value == "all");
     match check("MariaDB", version, "10.11") {
-        Err(old) if !has_all_checks && numbers(version) >= numbers("10.6") => {
+        Err(old) if !crate::checks::are_on() && numbers(version) >= numbers("10.6") => {
             old.warn();
             Ok(())
         }

@@ -45,8 +45,10 @@ const NEUTRAL: &[&str] = &[
 pub fn classify(sql: &[u8], mode: Mode) -> Statement {
     let sql = String::from_utf8_lossy(sql);
     let (mut whole, mut current) = (None, Start::default());
+    let mut writes = false;
     let mut add = |start: Start<'_>| {
         if start.length > 0 {
+            writes |= start.markers.writes || start.is(0, &["call", "do"]);
             let next = start.classify(mode);
             whole = Some(match whole.take() {
                 Some(earlier) => combine(earlier, next),
@@ -68,6 +70,8 @@ pub fn classify(sql: &[u8], mode: Mode) -> Statement {
             ))
         }
         Some(Statement::Isolated(_, rest)) if *rest == Statement::Neutral => Statement::Neutral,
+        Some(Statement::Work) if writes => Statement::Write,
+        Some(Statement::Search(search)) if !writes => Statement::Search(search.only_locking()),
         Some(statement) => statement,
         None if is_readable => Statement::Neutral,
         None => Statement::Work,

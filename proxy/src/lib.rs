@@ -17,6 +17,7 @@ mod connection;
 mod error;
 mod held;
 mod listener;
+mod loss;
 mod monitoring;
 mod mysql;
 mod pipe;

@@ -126,6 +126,7 @@ async fn converse(client: &mut Link, shared: &Shared) -> Result<(), Failure> {
     let mut session = Session::new(shared, client, server?);
     clients.metrics.connections.increment(1);
     let ended = session.run().await;
+    session.note_end(ended.as_ref().err()).await;
     clients.metrics.connections.decrement(1);
     // The server logs a connection that ends without this as aborted.
     let _ = timeout(CLOSE_TIMEOUT, session.quit()).await;

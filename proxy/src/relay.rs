@@ -18,7 +18,7 @@ use accede_rm_agent::{
 use tokio::time::timeout;
 
 use self::pipes::Pipes;
-use crate::{Shared, classify, sqlstate, stream::Stream};
+use crate::{Shared, classify, loss, sqlstate, stream::Stream};
 
 /// How long a closing connection may take to write its remaining output.
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -119,7 +119,11 @@ impl<'a> Relay<'a> {
 
     /// Relays until either side disconnects. The server then rolls back any open transaction.
     pub(crate) async fn run(mut self) {
-        if let Err(error) = self.relay().await {
+        let error = self.relay().await.err();
+        let lost = self.pipes.is_server_gone().then(sqlstate::server_lost);
+        self.session.note_end(error.as_ref().or(lost.as_ref()));
+        self.doom_after_losses().await;
+        if let Some(error) = error {
             if error.code() != codes::ADMIN_SHUTDOWN {
                 tracing::warn!(%error, "closed a client's connection");
             }
@@ -137,6 +141,7 @@ impl<'a> Relay<'a> {
         let mut xid = None;
         loop {
             self.session.advance()?;
+            self.doom_after_losses().await;
             if let Some(branch) = self.session.commit_wanted() {
                 let scope = Scope::Global(branch.xid);
                 Box::pin(self.commit(scope, branch.has_changes, branch.is_reported)).await?;
@@ -166,6 +171,18 @@ impl<'a> Relay<'a> {
                     return Err(ErrorResponse::fatal(codes::ADMIN_SHUTDOWN, "the proxy is stopping"));
                 }
             }
+        }
+    }
+
+    async fn doom_after_losses(&mut self) {
+        for loss in self.session.take_losses().into_iter().filter(loss::dooms) {
+            let branches = self.shared.branches();
+            Box::pin(async move {
+                let never = std::pin::pin!(std::future::pending());
+                let mut local = branches.local(proxied::Scope::Global(loss.xid), None, never);
+                local.doom(loss.why).await;
+            })
+            .await;
         }
     }
 

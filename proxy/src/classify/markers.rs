@@ -81,7 +81,7 @@ impl<'a> Markers<'a> {
             let is_level = |level: &&str| is(&[level.trim_start_matches("READ ")]);
             self.isolation = levels.into_iter().find(is_level);
         }
-        self.writes |= is(&["insert", "update", "delete"]);
+        self.writes |= is(&["insert", "update", "delete"]) && !self.follows(0, &["for", "key"]);
         self.has_exists |= is(&["exists"]);
         self.is_concurrent |= is(&["concurrently"]);
         self.has_list |= is(&["in", "any", "or"]);

@@ -216,7 +216,7 @@ mod tests {
                 "SELECT s.inner(), set_config('a.c', '', false)",
             ],
             ["audit", "t", "BEGIN PERFORM outer(); END"],
-            ["other", "f", "UPDATE t SET n = 1"],
+            ["other", "f", "SELECT n FROM t"],
         ];
         let catalog = from_functions(&rows.map(|row| row.map(String::from).to_vec()).to_vec());
         assert!(catalog.triggers.notifies && !catalog.functions.contains_key("other"));

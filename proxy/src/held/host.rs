@@ -12,6 +12,7 @@ use accede_proto::Xid;
 use accede_proxy_wire::{
     ErrorResponse, codes,
     held::{Catalog, Entry, Event, Host, Kind, Pipe, Sql, Wait},
+    loss::Loss,
 };
 use accede_rm_agent::proxied::held::Deadlock;
 use tokio::time::{sleep, timeout};
@@ -22,7 +23,7 @@ use super::{
     holding::{Holding, Stage, Turn},
     link::{self, Link},
 };
-use crate::{Shared, cancel::Cancelable, clock, upstream::CONNECT_TIMEOUT};
+use crate::{Shared, cancel::Cancelable, clock, loss, upstream::CONNECT_TIMEOUT};
 
 /// How long a local transaction that has only read is idle before it gives way to another.
 const PATIENCE: Duration = Duration::from_millis(50);
@@ -304,5 +305,13 @@ impl Host for ClientHost<'_> {
     fn doom(&mut self, turn: Turn, why: &str, is_retryable: bool) {
         turn.holding.doom(why, is_retryable);
         self.has_doomed = is_retryable;
+    }
+
+    fn report_loss(&mut self, loss: Loss) {
+        if loss::dooms(&loss)
+            && let Ok(holding) = self.holder.holding(self.shared, loss.xid, self.id)
+        {
+            holding.doom(&loss.why, false);
+        }
     }
 }

@@ -27,6 +27,8 @@ pub(super) struct Link {
     pub(super) sequence: u8,
     /// The input buffer has grown beyond [`IDLE_BYTES`].
     is_large: bool,
+    /// A read has shown that the peer has disconnected.
+    pub(super) is_gone: bool,
 }
 
 impl Link {
@@ -36,6 +38,7 @@ impl Link {
             input: BytesMut::new(),
             sequence: 0,
             is_large: false,
+            is_gone: false,
         }
     }
 
@@ -46,7 +49,9 @@ impl Link {
             false => IDLE_BYTES / 2,
         });
         let room = self.input.capacity() - self.input.len();
-        match self.stream.read_buf(&mut self.input).await? {
+        let read = self.stream.read_buf(&mut self.input).await;
+        self.is_gone = !matches!(read, Ok(1..));
+        match read? {
             0 => return Err(io::ErrorKind::UnexpectedEof.into()),
             count => self.is_large |= count == room,
         }

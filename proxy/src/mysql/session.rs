@@ -3,6 +3,7 @@
 
 mod aborted;
 mod branch;
+mod losses;
 mod ordinary;
 mod prepared;
 mod remnants;
@@ -14,11 +15,13 @@ use std::collections::HashMap;
 use accede_proxy_wire::{
     Scope,
     limits::MAX_STATEMENT_BYTES,
+    loss::Writes,
     mysql::{
         Error, Malformed, Part, Prepared, Response, Shape, command, handshake, packet::FULL_FRAME,
         status,
     },
 };
+use accede_rm_agent::mariadb::AtPool;
 use bytes::{Buf as _, Bytes};
 
 use self::{remnants::Remnants, row_count::RowCount, statement::Request};
@@ -42,6 +45,8 @@ pub(super) struct Session<'a> {
     last_prepared: Option<u32>,
     /// Present from the first statement that needs the agent.
     lender: Option<Box<Lender>>,
+    /// The pool to which the session was last lent.
+    pool: Option<AtPool>,
     /// Whether the session has `ANSI_QUOTES`. `None` until its settings are checked, and again after
     /// any statement that may have changed one.
     ansi_quotes: Option<bool>,
@@ -53,6 +58,9 @@ pub(super) struct Session<'a> {
     /// Why the transaction was rolled back, if the client was told only of a failed statement. What
     /// it sends next must not commit without the rest, so it fails until the client's own ROLLBACK.
     aborted: Option<Error>,
+    writes: Writes,
+    /// The current command is a write.
+    is_writing: bool,
     row_count: RowCount,
     /// The response to SHOW WARNINGS, if the proxy has sent others after the client's latest statement.
     warnings: Vec<(Part, Bytes)>,
@@ -73,11 +81,14 @@ impl<'a> Session<'a> {
             prepared: HashMap::new(),
             last_prepared: None,
             lender: None,
+            pool: None,
             ansi_quotes: None,
             database: None,
             remnants: Remnants::default(),
             has_plain_work: false,
             aborted: None,
+            writes: Writes::default(),
+            is_writing: false,
             row_count: RowCount::default(),
             warnings: Vec::new(),
         }
@@ -103,6 +114,7 @@ impl<'a> Session<'a> {
                 first = self.client.frame() => first?,
                 // The server ends an idle session, and may say why.
                 last = self.server.link.frame() => {
+                    self.note_server_lost().await;
                     self.client.sequence = self.server.link.sequence.wrapping_sub(1);
                     return Ok(self.client.send([last?]).await?);
                 }
@@ -114,9 +126,13 @@ impl<'a> Session<'a> {
                 return Ok(());
             }
             match self.dispatch(first).await {
-                Err(Failure::Statement(error)) => self.client.send([error.packet()]).await?,
+                Err(Failure::Statement(error)) => {
+                    self.note_error(error.number).await;
+                    self.client.send([error.packet()]).await?;
+                }
                 result => result?,
             }
+            self.is_writing = false;
         }
     }
 
@@ -199,6 +215,7 @@ impl<'a> Session<'a> {
     /// Precedes a command that resets the session. The transaction is rolled back first, because
     /// that command may fail and leave it open.
     async fn forget(&mut self) -> Result<(), Failure> {
+        self.judge(Writes::end).await;
         if self.has_branch() || self.aborted.is_some() {
             self.roll_back().await?;
         }
@@ -304,6 +321,9 @@ impl<'a> Session<'a> {
                 format!("error {number} has rolled it back"),
             );
             Box::pin(self.recover(&error, true)).await?;
+        }
+        if let Some(number) = response.error {
+            self.note_error(number).await;
         }
         Ok(response)
     }

@@ -22,6 +22,8 @@ pub enum Doubt {
 pub struct Search {
     /// The statement may match several rows, so it can miss one even if it affects another.
     is_plural: bool,
+    /// The statement is a locking read, and no write.
+    pub(crate) only_locks: bool,
     sql: Bytes,
     /// The parameter types, as Parse and ParameterDescription list them.
     pub(crate) types: Bytes,
@@ -40,6 +42,15 @@ impl Search {
         Self {
             is_plural,
             ..Self::default()
+        }
+    }
+
+    /// Marks the statement as a locking read.
+    #[must_use]
+    pub fn only_locking(self) -> Self {
+        Self {
+            only_locks: true,
+            ..self
         }
     }
 

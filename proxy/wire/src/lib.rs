@@ -16,6 +16,7 @@ mod error;
 pub mod held;
 pub mod limits;
 mod login;
+pub mod loss;
 pub mod message;
 pub mod mysql;
 mod names;

@@ -49,7 +49,9 @@ impl Names {
     pub(crate) fn change(&self, space: Space, name: &[u8], to: &Statement) -> Option<Change> {
         let is_full = self.confirmed[space as usize].len() >= limits::MAX_NAMES;
         let to = match to {
-            Statement::Search(_) | Statement::Read if is_full => &Statement::Work,
+            Statement::Search(_) | Statement::Read | Statement::Write if is_full => {
+                &Statement::Work
+            }
             _ => to,
         };
         let is_change = *to != Statement::Work || self.find(space, name).is_some();

@@ -84,6 +84,11 @@ impl Sent {
         }
     }
 
+    /// Whether this message runs a statement whose text shows that it writes.
+    pub(crate) fn is_write(&self) -> bool {
+        matches!(&self.effect, Effect::Ran(statement) if statement.is_write())
+    }
+
     /// Whether this message runs a COMMIT or a ROLLBACK.
     pub(crate) fn ends_transaction(&self) -> bool {
         matches!(

@@ -3,6 +3,7 @@
 mod client;
 mod commit;
 mod held;
+mod losses;
 mod output;
 mod server;
 
@@ -15,7 +16,11 @@ pub use self::commit::Rows;
 pub(crate) use self::{client::large_objects, output::REFUSED};
 use self::{commit::Commit, held::Held};
 use crate::{
-    Client, Doubt, ErrorResponse, Rules, Scope, limits, login::Login, names::Names, queue::Sent,
+    Client, Doubt, ErrorResponse, Rules, Scope, limits,
+    login::Login,
+    loss::{Loss, Writes},
+    names::Names,
+    queue::Sent,
 };
 
 /// The input and output buffers of a session.
@@ -89,6 +94,7 @@ struct Transaction {
     /// The responses that another global transaction's rollback could invalidate, and that have not
     /// been rechecked yet.
     doubts: Vec<Doubt>,
+    writes: Writes,
 }
 
 /// The state of the client's next message, if that is a LOCK TABLE under an XID.
@@ -124,7 +130,7 @@ impl Rest {
 ///
 /// The caller repeats these steps:
 ///
-/// 1. Call [`advance`](Self::advance).
+/// 1. Call [`advance`](Self::advance), and act on [`take_losses`](Self::take_losses).
 /// 2. If [`commit_wanted`](Self::commit_wanted) returns a branch, confirm the answers in
 ///    [`take_doubts`](Self::take_doubts), and commit it unless [`only_checks`](Self::only_checks).
 ///    Use [`ask`](Self::ask) and [`answer`](Self::answer), then call [`end_commit`](Self::end_commit).
@@ -153,6 +159,11 @@ pub struct Session<R> {
     held: Held,
     commit: Option<Commit>,
     lock: Lock,
+    losses: Vec<Loss>,
+    /// The client has sent a write since the last ReadyForQuery, so an error fails that write.
+    has_sent_write: bool,
+    /// The client has sent Terminate.
+    has_terminated: bool,
     /// After an error, everything up to the next Sync is ignored.
     is_skipping: bool,
     /// The client has sent a message of the extended protocol since its last Sync.
@@ -187,6 +198,9 @@ impl<R: Rules> Session<R> {
             held: Held::default(),
             commit: None,
             lock: Lock::None,
+            losses: Vec::new(),
+            has_sent_write: false,
+            has_terminated: false,
             is_skipping: false,
             is_unsynced: false,
             is_copying: false,

@@ -11,6 +11,8 @@ pub enum Statement {
     /// A statement that may read or write rows.
     #[default]
     Work,
+    /// `Work` whose text shows that it writes, so that its failure loses a write.
+    Write,
     /// A query that calls no function which could write. Used only in [`Scope::Local`].
     Read,
     /// A statement that may read or write rows, and may switch the connection to COPY FROM STDIN.
@@ -57,6 +59,16 @@ pub enum Statement {
     HiddenEnd(ErrorResponse),
     /// A statement that is always refused, with this error.
     Invalid(ErrorResponse),
+}
+
+impl Statement {
+    pub(crate) fn is_write(&self) -> bool {
+        match self {
+            Self::Write | Self::Copy | Self::Irreversible(_) | Self::HiddenEnd(_) => true,
+            Self::Search(search) => !search.only_locks,
+            _ => false,
+        }
+    }
 }
 
 /// A statement of the proxy's own: its text, and its parameters in text format.

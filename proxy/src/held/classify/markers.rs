@@ -71,6 +71,10 @@ impl Markers {
             if starts {
                 self.statement(tokens.from(index));
             }
+            // A name follows the verb, unlike in `TG_OP = 'UPDATE'`.
+            self.effects.writes_rows |= tokens.is(index, "insert update delete merge")
+                && (starts || !tokens.is(index - 1, "for key"))
+                && tokens.name(index + 1).is_some();
             if nesting < MAX_NESTING
                 && let Some(text) = content(*token)
             {

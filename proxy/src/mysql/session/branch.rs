@@ -3,6 +3,7 @@
 
 use accede_proxy_wire::{
     Scope,
+    loss::Writes,
     mysql::{Error, answer::Correction, status},
 };
 use accede_rm_agent::proxied::mysql::{Parameter, ROLLBACK, Work};
@@ -71,6 +72,7 @@ impl Session<'_> {
             other.close(&mut self.server).await?;
         }
         if self.lender.is_none() {
+            self.pool = Some(pool.clone());
             self.lender = Some(Box::new(Lender::connect(pool, &self.server).await?));
         }
         Ok(())
@@ -202,6 +204,10 @@ impl Session<'_> {
                 .await;
         }
         let answer = ran?;
+        let has_written = self.lender.as_ref().is_some_and(|it| it.loan.has_written());
+        if has_written && piece.kind != Kind::Savepoint {
+            self.writes.note_change();
+        }
         let pipe = &mut self.lender.as_mut().expect("`lend` was called").pipe;
         let correction = Correction {
             added_columns: answer.added_columns,
@@ -251,16 +257,22 @@ impl Session<'_> {
     /// Commits the branch, if there is one. After an error the transaction is rolled back.
     pub(super) async fn commit(&mut self) -> Result<(), Failure> {
         if let Err(error) = self.check_not_aborted() {
+            self.judge(Writes::commit_aborted).await;
             self.roll_back().await?;
             return Err(error.into());
         }
+        self.judge(Writes::go_on).await;
         if !self.has_branch() {
+            self.writes = Writes::default();
             return Ok(());
         }
+        self.writes.note_commit();
         let committed = lend!(self, loan => loan.commit());
         self.count_commit(&committed);
-        if let Err(Failure::Statement(_)) = committed {
-            self.roll_back().await?;
+        match committed {
+            Ok(()) => self.writes = Writes::default(),
+            Err(Failure::Statement(_)) => self.roll_back().await?,
+            Err(_) => {}
         }
         committed
     }
@@ -373,6 +385,9 @@ impl Session<'_> {
             return Err(Error::unsupported(message).into());
         }
         self.leave_branch("its XID").await?;
+        if self.aborted.is_none() {
+            self.judge(Writes::end).await;
+        }
         if let Served::Many(_) = self.shared.served {
             self.forget_settings();
         }

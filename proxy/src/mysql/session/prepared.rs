@@ -43,7 +43,10 @@ impl Session<'_> {
             Some(Kind::SetScope(scope)) => request = scope.map(|_| Bytes::from("\x16DO 0"))?,
             Some(_) => return Err(Error::new(1295, "HY000", "send SHOW accede.xid as text").into()),
             // The server would reject it for being in a read-only transaction.
-            None if Kind::of_word(first_word(&sql)) == Kind::Write => self.check_not_aborted()?,
+            None if Kind::of_word(first_word(&sql)) == Kind::Write => {
+                self.check_not_aborted()?;
+                self.is_writing = true;
+            }
             None => {}
         }
         if let Some((id, parameters)) = self.relay(&request, 0).await?.prepared {

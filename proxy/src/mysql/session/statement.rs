@@ -9,6 +9,7 @@
 
 use accede_proxy_wire::{
     Scope,
+    loss::Writes,
     mysql::{Error, Part, Response, Shape, answer::Correction, status},
 };
 use accede_rm_agent::proxied::mysql::normalize;
@@ -105,6 +106,7 @@ impl Session<'_> {
             self.warnings.clear();
             return self.unchecked(request).await;
         }
+        self.is_writing = Kind::of_word(first_word(&request.sql)).writes_rows();
         let result = Box::pin(self.checked(request)).await;
         if let Err(Failure::Statement(error)) = &result {
             let xid = self.scope.xid().map(tracing::field::display);
@@ -366,6 +368,16 @@ impl Session<'_> {
         request: &mut Request,
     ) -> Result<bool, Failure> {
         let text = &sql[piece.start..piece.span.end];
+        self.is_writing = piece.kind == Kind::Write;
+        match piece.kind {
+            Kind::Rollback => self.judge(Writes::end).await,
+            _ if self.aborted.is_some() => {}
+            Kind::Savepoint if first_word(text.as_bytes()).eq_ignore_ascii_case("rollback") => {
+                self.writes.note_recovery();
+            }
+            Kind::Savepoint | Kind::Write => self.judge(Writes::go_on).await,
+            _ => {}
+        }
         match &piece.kind {
             Kind::Rollback if self.has_branch() || self.aborted.is_some() => {
                 self.roll_back().await?;

@@ -18,7 +18,7 @@ pub struct Catalog {
     pub has_immediate_constraints: bool,
 }
 
-/// What a statement or a function may do beyond reading and writing rows.
+/// What a statement or a function may do beyond reading rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Effects {
     /// The settings that a function changes for the session.
@@ -37,6 +37,8 @@ pub struct Effects {
     pub releases: Option<Advisory>,
     /// It has FOR UPDATE or a weaker locking clause.
     pub locks_rows: bool,
+    /// A function has an INSERT, UPDATE or DELETE.
+    pub writes_rows: bool,
     /// It has NOTIFY or `pg_notify`.
     pub notifies: bool,
     /// A function with which it runs SQL in another database.
@@ -58,6 +60,7 @@ impl Effects {
         self.takes = self.takes.max(other.takes);
         self.releases = self.releases.max(other.releases);
         self.locks_rows |= other.locks_rows;
+        self.writes_rows |= other.writes_rows;
         self.notifies |= other.notifies;
         self.remote = self.remote.take().or_else(|| other.remote.clone());
     }

@@ -4,6 +4,7 @@ mod checks;
 mod control;
 mod held;
 mod local;
+mod losses;
 mod messages;
 mod output;
 mod place;
@@ -29,6 +30,7 @@ use super::{
 use crate::{
     Client, ErrorResponse, Scope, limits,
     login::Login,
+    loss::Writes,
     message::{self, Header, backend, frontend},
 };
 
@@ -149,6 +151,8 @@ struct Batch {
     is_copying: bool,
     /// The batch reads on the client's own session, beside its local transaction.
     is_aside: bool,
+    /// The batch has a write, so an error fails that write.
+    has_write: bool,
     /// The first error. From then on, the client's messages are skipped.
     error: Option<ErrorResponse>,
     /// The last row of the proxy's own statements.
@@ -211,12 +215,16 @@ impl<'a, H: Host> Connection<'a, H> {
         while step.is_ok() {
             step = self.serve_batch().await;
         }
-        let _ = self.leave_held().await;
         let error = match step {
             Err(Stop::Close(error)) => error,
             Err(Stop::Refuse(error)) => Some(error),
             Err(Stop::Skip) | Ok(()) => None,
         };
+        if let Some(error) = &error {
+            self.note_error(error);
+        }
+        self.judge(Writes::end);
+        let _ = self.leave_held().await;
         if let Some(error) = &error {
             error.write(&mut self.client.output);
         }

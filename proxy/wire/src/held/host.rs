@@ -5,7 +5,7 @@ use std::{ops::DerefMut, sync::Arc, time::Instant};
 use accede_proto::Xid;
 
 use super::{Branch, Catalog, Pipe, Server, Sql};
-use crate::ErrorResponse;
+use crate::{ErrorResponse, loss::Loss};
 
 /// The surroundings of one client's [`Connection`](super::Connection).
 pub trait Host: Send {
@@ -54,6 +54,9 @@ pub trait Host: Send {
 
     /// Ends a held session at once, and rolls its global transaction back.
     fn doom(&mut self, turn: Self::Turn, why: &str, is_retryable: bool);
+
+    /// Rolls a global transaction back, if this loss of its writes calls for that.
+    fn report_loss(&mut self, loss: Loss);
 }
 
 /// Where the statements of an XID run.

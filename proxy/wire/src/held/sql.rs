@@ -35,6 +35,13 @@ pub struct Sql {
     pub cursor: Option<Cursor>,
 }
 
+impl Sql {
+    /// Whether the text of the statement, or of a function that it calls, shows that it writes.
+    pub(super) fn is_write(&self) -> bool {
+        self.access >= Access::Write || self.kind == Kind::Procedure || self.effects.writes_rows
+    }
+}
+
 /// What a statement does to the connection or its transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Kind {

@@ -78,7 +78,8 @@ impl<R: Rules> Session<R> {
                 (self.is_skipping, self.is_unsynced) = (false, false);
                 self.expect(tag, Owner::Client, Effect::None);
             }
-            TERMINATE | FLUSH => {}
+            TERMINATE => self.has_terminated = true,
+            FLUSH => {}
             // Drop COPY messages that the client sent before it learned that its COPY had failed.
             COPY_DATA | COPY_DONE | COPY_FAIL => return Ok(Verdict::Drop),
             _ if self.is_skipping => return Ok(Verdict::Drop),
@@ -143,6 +144,7 @@ impl<R: Rules> Session<R> {
             Statement::Isolated(level, statement) => (Some(level), *statement),
             statement => (None, statement),
         };
+        self.has_sent_write |= statement.is_write();
         let statement = match statement {
             Statement::SetXid(xid) => Statement::SetScope(xid.into()),
             // Wrapping a read in a transaction would cost a round trip.
@@ -154,7 +156,7 @@ impl<R: Rules> Session<R> {
         match &statement {
             // Preparing a statement takes table locks, which the proxy would later mistake for
             // writes made without the XID. So set the XID on the server before the Parse.
-            Statement::Work | Statement::Copy | Statement::Search(_)
+            Statement::Work | Statement::Write | Statement::Copy | Statement::Search(_)
                 if tag == PARSE && self.is_in_block() =>
             {
                 self.join(tag, None);
@@ -170,6 +172,7 @@ impl<R: Rules> Session<R> {
                 return Ok(self.refuse(tag, error));
             }
             Statement::Work
+            | Statement::Write
             | Statement::Copy
             | Statement::Search(_)
             | Statement::Irreversible(_) => self.join(tag, isolation),
@@ -189,11 +192,11 @@ impl<R: Rules> Session<R> {
                 if !self.is_up_to_date() {
                     return Ok(Verdict::Wait);
                 }
-                if self.start_commit(if tag == QUERY {
-                    Trigger::Query
-                } else {
-                    Trigger::Execute
-                }) {
+                let trigger = match tag {
+                    QUERY => Trigger::Query,
+                    _ => Trigger::Execute,
+                };
+                if self.start_commit(trigger) || self.refuse_commit(trigger, header) {
                     return Ok(Verdict::Drop);
                 }
             }
@@ -316,7 +319,7 @@ impl<R: Rules> Session<R> {
         Some(bound.map_or(Statement::Work, Statement::Search))
     }
 
-    fn is_in_block(&self) -> bool {
+    pub(super) fn is_in_block(&self) -> bool {
         self.transaction.status != Status::Idle || self.transaction.is_opening
     }
 

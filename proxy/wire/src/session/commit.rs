@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::{Branch, Session, Status, output::NAME};
 use crate::{
     Doubt, ErrorResponse, Request, Rules, Scope, Search, Statement,
+    loss::{Failed, Writes},
     message::frontend,
     queue::{Effect, Owner},
 };
@@ -34,6 +35,8 @@ pub(super) struct Commit {
     is_taken: bool,
     /// The branch to commit, or `None` for a transaction without an XID.
     branch: Option<Branch>,
+    /// Kept here, because the server may end the transaction before the commit does.
+    pub(super) writes: Writes,
     pub(super) rows: Rows,
     /// The parameter types of the last statement that was described.
     pub(super) types: Bytes,
@@ -49,6 +52,7 @@ impl<R: Rules> Session<R> {
             trigger,
             is_taken: false,
             branch: self.branch(),
+            writes: std::mem::take(&mut self.transaction.writes),
             rows: Rows::new(),
             types: Bytes::new(),
             error: None,
@@ -144,9 +148,27 @@ impl<R: Rules> Session<R> {
     /// as after a failed COMMIT. A transaction that was only checked is aborted, as after a failed
     /// statement.
     pub fn end_commit(&mut self, result: Result<(), ErrorResponse>) {
-        let Some(Commit { trigger, .. }) = self.commit.take() else {
+        let Some(Commit {
+            trigger,
+            branch,
+            mut writes,
+            ..
+        }) = self.commit.take()
+        else {
             return;
         };
+        if trigger == Trigger::Doubts {
+            self.transaction.writes = writes;
+        } else if let (Some(branch), Err(error)) = (branch, &result) {
+            match trigger {
+                // The client sees only a failed statement.
+                Trigger::Autocommit => writes = Writes::default(),
+                _ => writes.note_commit(),
+            }
+            let is_write = self.has_sent_write || branch.has_changes;
+            let failed = Failed::on_postgres(branch.xid, error, is_write);
+            self.losses.extend(writes.fail(failed, true));
+        }
         let Err(error) = result else {
             self.release_held();
             match trigger {
@@ -158,6 +180,10 @@ impl<R: Rules> Session<R> {
             }
             return;
         };
+        self.fail_commit(trigger, error);
+    }
+
+    pub(super) fn fail_commit(&mut self, trigger: Trigger, error: ErrorResponse) {
         self.discard_held();
         if trigger == Trigger::Doubts {
             self.send_refusal(error);

@@ -91,6 +91,7 @@ impl<R> Session<R> {
     }
 
     pub(super) fn reply_ready(&mut self) {
+        self.has_sent_write = false;
         self.release_held();
         let status = match self.transaction.status {
             Status::Idle => b"I",

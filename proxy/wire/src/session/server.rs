@@ -48,13 +48,16 @@ impl<R: Rules> Session<R> {
             return self.handle(tag, body).map(|()| header.size());
         }
         let mut is_dropped = false;
-        if tag == NOTICE_RESPONSE {
-            // A notice may be long because it quotes a statement. Its SQLSTATE comes first, so read
+        if matches!(tag, NOTICE_RESPONSE | ERROR_RESPONSE) {
+            // Either may be long because it quotes a statement. Its SQLSTATE comes first, so read
             // only the start.
             let Some(head) = header.body(input, limits::HEAD_BYTES) else {
                 return Ok(0);
             };
-            is_dropped = self.is_first_change(head);
+            match tag {
+                NOTICE_RESPONSE => is_dropped = self.is_first_change(head),
+                _ => self.note_error(&ErrorResponse::read(head)),
+            }
         }
         self.transaction.has_rows |= tag == DATA_ROW;
         if tag == PORTAL_SUSPENDED && self.is_checked() {
@@ -140,6 +143,7 @@ impl<R: Rules> Session<R> {
             }
             (Owner::Refusal(error), ERROR_RESPONSE) => {
                 let error = error.clone();
+                self.note_error(&error);
                 self.release_held();
                 error.write(&mut self.io.to_client);
             }
@@ -161,11 +165,24 @@ impl<R: Rules> Session<R> {
         if matches!(body, b"DEALLOCATE ALL\0" | b"DISCARD ALL\0") {
             self.prepared.clear();
         }
+        if tag == ERROR_RESPONSE {
+            self.note_error(&ErrorResponse::read(body));
+        }
         if !self.is_checked() {
             return;
         }
         let sent = self.unanswered.front();
         let doubt = if tag == COMMAND_COMPLETE {
+            if self.transaction.joined.xid().is_some() {
+                let Transaction {
+                    writes,
+                    has_changes,
+                    ..
+                } = &mut self.transaction;
+                // Only the capture knows of a write inside a function.
+                let is_first_change = *has_changes && !writes.has_written();
+                writes.note_tag(body, is_first_change || sent.is_some_and(Sent::is_write));
+            }
             let has_rows = std::mem::take(&mut self.transaction.has_rows);
             if has_rows || READS.iter().any(|read| body.starts_with(read)) {
                 self.note_read();
@@ -267,7 +284,10 @@ impl<R: Rules> Session<R> {
                 transaction.is_wrapped = false;
                 transaction.status = Status::Open;
             }
-            Effect::Ran(Statement::RollbackTo) => transaction.status = Status::Open,
+            Effect::Ran(Statement::RollbackTo) => {
+                transaction.status = Status::Open;
+                transaction.writes.note_recovery();
+            }
             Effect::Ran(Statement::Commit | Statement::Rollback) => {
                 self.release_held();
                 self.end_transaction();
@@ -278,6 +298,7 @@ impl<R: Rules> Session<R> {
     }
 
     fn end_transaction(&mut self) {
+        self.losses.extend(self.transaction.writes.end());
         self.transaction = Transaction::default();
         self.names.end_transaction();
     }

@@ -35,6 +35,7 @@ use crate::{
     store::{
         transaction::{
             answer::{Answer, AnswerNotes},
+            branch::Branch,
             retry::Retry,
             state::State,
         },
@@ -123,6 +124,11 @@ impl Loan {
             notes: Arc::new(AnswerNotes::new(counts_found_rows)),
             settings: settings::Settings::default(),
         })
+    }
+
+    /// Makes a global transaction roll back. This takes no loan, because the session may be gone.
+    pub async fn doom(pool: &AtPool, xid: Xid, detail: String) {
+        Branch::doom(pool, Ending::Recorded, xid, detail).await;
     }
 
     /// Whether the session is lent to this pool.

@@ -5,6 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use accede_link::context::TransactionContext;
 use accede_proto::{Xid, v1::Mode};
 use bytes::Bytes;
 
@@ -131,6 +132,23 @@ impl<DB: Dialect> Branch<DB> {
             record,
         };
         Ok((joined, outcome))
+    }
+
+    /// Makes a global transaction roll back, by registering a branch and reporting its outcome as
+    /// unknown. The registration alone already prevents a commit.
+    pub(in crate::store) async fn doom(
+        pool: &AtPool<DB>,
+        ending: Ending,
+        xid: Xid,
+        detail: String,
+    ) {
+        let branch = Self::new(Kind::Branch(TransactionContext::new(xid)), pool, ending);
+        let branch = branch.expect("a branch with an XID is not plain");
+        let registered = branch.register(pool, xid, RowLocks::default(), Vec::new());
+        match registered.await {
+            Ok((_, outcome)) => outcome.doomed(detail),
+            Err(error) => tracing::info!(%xid, %error, "could not make the transaction roll back"),
+        }
     }
 
     /// The commit deadline, `give_up` after `sent`, as a duration since the branch's BEGIN.

@@ -282,8 +282,8 @@ const REFUSED: &[(&[&str], &str, &str)] = &[
     ),
     (
         &["BEGIN", TAKE, "SELECT 1 / 0", "COMMIT"],
-        "ROLLBACK, idle",
-        "division by zero",
+        "error 40000, idle",
+        "22012",
     ),
     (
         &[
@@ -328,7 +328,8 @@ async fn statements_that_cannot_be_undone_are_refused_without_effect() -> Result
                 "{statements:?}: {}",
                 client.error
             );
-            client.ok(&["COMMIT", "SELECT 1"]).await?;
+            client.run("COMMIT").await?;
+            client.ok(&["SELECT 1"]).await?;
             assert_eq!(f.rows().await?, before, "{statements:?}");
         }
     }

@@ -49,6 +49,8 @@ pub(crate) struct Processes {
     pub(crate) home: TempDir,
     pub(crate) coordinator: Option<Daemon>,
     pub(crate) coordinator_url: String,
+    /// The value of `ACCEDE_CHECKS` for the proxies that are started from now on.
+    pub(crate) checks: &'static str,
     transactions: TransactionsClient<Channel>,
 }
 
@@ -95,6 +97,7 @@ impl Processes {
         Ok(Self {
             home,
             coordinator_url: coordinator.url(),
+            checks: "",
             transactions: TransactionsClient::connect(coordinator.url()).await?,
             coordinator: Some(coordinator),
         })
@@ -117,6 +120,7 @@ impl Processes {
         let mut command = Command::new(binary());
         command
             .args(["proxy", url, "--coordinator", &self.coordinator_url])
+            .env("ACCEDE_CHECKS", self.checks)
             .args(flags);
         command.args(["--http-listen", &http.to_string()]);
         if !flags.contains(&"--listen") {

@@ -10,6 +10,7 @@ mod fixture;
 mod held;
 mod isolation;
 mod login;
+mod losses;
 mod messages;
 mod migrations;
 mod mysql;

@@ -5,6 +5,7 @@ mod client;
 mod isolation;
 mod kills;
 mod login;
+mod losses;
 mod ordinary;
 mod relay;
 mod remnants;

@@ -234,6 +234,7 @@ async fn write_to_an_exclusively_locked_table_succeeds_or_fails_without_hanging(
         ],
         ["LOCK TABLE event", "DELETE FROM event"],
     ] {
+        let mut client = proxy.client_in(f.begin().await?).await?;
         client.ok(&["BEGIN"]).await?;
         client.ok(&unforeseen).await?;
         assert_eq!(client.run("COMMIT").await?, "error 0A000, idle");

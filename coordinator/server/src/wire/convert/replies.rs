@@ -65,7 +65,11 @@ pub(crate) fn reason(reason: &RollBackReason) -> v1::RollBackReason {
             (Code::BranchFailed, format!("branch {}: {said}", branch.0))
         }
         RollBackReason::LocalCommitUnknown(branch, said) => (
-            Code::LocalCommitUnknown,
+            // The state machine has one command for both.
+            match said.starts_with(accede_proto::checks::LOST_WRITES) {
+                true => Code::BranchFailed,
+                false => Code::LocalCommitUnknown,
+            },
             format!("branch {}: {said}", branch.0),
         ),
     };

@@ -11,6 +11,7 @@ use super::{
 use crate::{
     ErrorResponse, Scope, codes,
     held::{Access, Host, Kind, Modes, Sql},
+    loss::Writes,
     message::backend,
 };
 
@@ -161,6 +162,12 @@ impl<H: Host> Connection<'_, H> {
                 "there is no transaction in progress",
             );
         }
+        let refusal = self.local.writes.commit_refusal().filter(|_| commits);
+        match (commits, status) {
+            (true, Status::Failed) => self.judge(Writes::commit_aborted),
+            (true, _) => self.local.writes.note_commit(),
+            (false, _) => self.judge(Writes::end),
+        }
         let commits = commits && status != Status::Failed;
         // Whatever happens from here on, the block has ended.
         self.local.status = Status::Idle;
@@ -177,6 +184,9 @@ impl<H: Host> Connection<'_, H> {
             ..Local::default()
         };
         self.portals.clear();
+        if let Some(error) = refusal {
+            return Err(error.into());
+        }
         self.complete(sql, if commits { "COMMIT" } else { "ROLLBACK" });
         Ok(())
     }

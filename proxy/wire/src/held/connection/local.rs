@@ -6,6 +6,7 @@ use super::Place;
 use crate::{
     ErrorResponse,
     held::{Access, Effects, Kind, Modes, Sql, settings::Values},
+    loss::Writes,
 };
 
 /// The transaction status, as in ReadyForQuery.
@@ -62,6 +63,7 @@ pub(super) struct Local {
     pub(super) is_ordinary: bool,
     /// The proxy has opened a transaction block for the batch, and ends it.
     pub(super) is_wrapped: bool,
+    pub(super) writes: Writes,
     pub(super) start_time: StartTime,
     /// Why the transaction was rolled back behind the client's back.
     pub(super) lost: Option<ErrorResponse>,
@@ -97,6 +99,7 @@ impl Local {
                 let index = self.savepoint(name).unwrap_or(self.savepoints.len());
                 self.savepoints.truncate(index + 1);
                 self.session_settings.retain(|(depth, _)| *depth <= index);
+                self.writes.note_recovery();
                 self.status = Status::Open;
             }
             _ => {}

@@ -256,6 +256,7 @@ impl<H: Host> Connection<'_, H> {
             );
             return Err(ErrorResponse::new(codes::PROGRAM_LIMIT_EXCEEDED, &message).into());
         }
+        self.batch.has_write |= sql.is_write();
         let prepared = Prepared::new(Arc::new(sql), Some(Bytes::copy_from_slice(types)));
         let is_control = prepared.sql.kind.is_control();
         if !is_control {

@@ -280,6 +280,7 @@ impl<H: Host> Connection<'_, H> {
         } else if tag == COMMAND_COMPLETE
             && let Some(sql) = statements.pop_front()
         {
+            self.note_success(&sql, body);
             self.has_run(&sql);
         }
     }
@@ -442,6 +443,7 @@ impl<H: Host> Connection<'_, H> {
         if self.batch.is_open {
             self.batch.withheld = None;
             error.write(&mut self.client.output);
+            self.note_error(error);
             self.local.fail();
         } else {
             self.local.lost = Some(error.clone());

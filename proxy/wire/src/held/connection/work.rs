@@ -53,6 +53,7 @@ impl<H: Host> Connection<'_, H> {
             _ => None,
         };
         let inner = Arc::clone(inner.unwrap_or(sql));
+        self.batch.has_write |= inner.is_write();
         if !matches!(inner.kind, Kind::Work | Kind::Procedure) && !Arc::ptr_eq(&inner, sql) {
             return Err(unsupported(
                 "EXECUTE can only run queries through the proxy; send the statement itself",

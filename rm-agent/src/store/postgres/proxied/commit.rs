@@ -2,7 +2,6 @@
 
 use std::time::{Duration, Instant};
 
-use accede_link::context::TransactionContext;
 use accede_proto::Xid;
 
 use super::{
@@ -12,7 +11,6 @@ use super::{
 use crate::{
     at::statement::Wait,
     clock,
-    context::Kind,
     error::{Error, sql_state},
     registrar::RowLocks,
     store::{
@@ -88,24 +86,10 @@ impl Local<'_> {
         }
     }
 
-    /// Makes the global transaction roll back, by registering a branch and reporting its outcome as
-    /// unknown.
+    /// Makes the global transaction roll back.
     pub async fn doom(&mut self, detail: String) {
-        let (pool, Some(xid)) = (&self.proxied.pool, self.branch.xid) else {
-            return;
-        };
-        let fresh = Branch::new(
-            Kind::Branch(TransactionContext::new(xid)),
-            pool,
-            self.branch.ending,
-        );
-        let fresh = fresh.expect("a branch with an XID is not plain");
-        match fresh
-            .register(pool, xid, RowLocks::default(), Vec::new())
-            .await
-        {
-            Ok((_, outcome)) => outcome.doomed(detail),
-            Err(error) => tracing::info!(%xid, %error, "could not make the transaction roll back"),
+        if let Some(xid) = self.branch.xid {
+            Branch::doom(&self.proxied.pool, self.branch.ending, xid, detail).await;
         }
     }
 

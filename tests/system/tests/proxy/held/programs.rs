@@ -65,6 +65,10 @@ impl Bench {
                 // The proxy may refuse it for another reason, or only when it is executed.
                 *request = Request::Close(name.clone());
             }
+            if has_failed && request.may_commit_first() {
+                // A COMMIT of lost writes would end the program, by dooming its global transaction.
+                *request = Request::Finish("ROLLBACK");
+            }
             let answer = ask(&mut clients[*connection], request).await?;
             has_failed = answer.contains("failed [");
             if answer.contains("idle [") {
@@ -120,6 +124,11 @@ impl Bench {
                     found == *expected,
                     "{connection}: {request:?}\n  directly: {expected}\n  held:     {found}\n  last error: {error}"
                 );
+                // A local commit that fails on a deferred constraint dooms the transaction.
+                let may_be_doomed = found.contains("error 2350") && found.contains("idle [");
+                if may_be_doomed && client.run("SELECT").await?.contains("error 40000") {
+                    return Ok(false);
+                }
             }
             Ok(true)
         };

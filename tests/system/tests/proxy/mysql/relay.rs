@@ -59,7 +59,8 @@ async fn packets_of_several_frames_and_local_files_pass() -> Result<()> {
 async fn damaged_packets_get_errors_and_cost_other_clients_nothing() -> Result<()> {
     let f = Fixture::new(&[]).await?;
     let xid = f.begin().await?;
-    let (mut other, mut client) = (f.client_in(xid).await?, f.client_in(xid).await?);
+    let mut other = f.client_in(xid).await?;
+    let mut client = f.client_in(f.begin().await?).await?;
     other.ok(&["BEGIN", TAKE]).await?;
     let id = client
         .prepare("DELETE FROM part WHERE id = ?")

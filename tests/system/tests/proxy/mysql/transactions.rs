@@ -241,11 +241,14 @@ async fn statement_above_the_limits_takes_the_rest_of_its_transaction_with_it() 
          SELECT a.n FROM {digits} a, {digits} b, {digits} c, {digits} d, {digits} e, {digits} f"
     );
     f.direct().await?.run(&fill).await?;
-    let mut client = f.client_in(f.begin().await?).await?;
+    let xid = f.begin().await?;
+    let mut client = f.client_in(xid).await?;
     client.ok(&["BEGIN", TAKE]).await?;
     client.fails("UPDATE many SET n = 9", 1235).await?;
     client.fails(TAKE, 1180).await?;
     client.fails("COMMIT", 1180).await?;
+    crate::losses::Verdict::RollsBack.check(&f, xid).await?;
+    client.set(f.begin().await?).await?;
     client.fails("DELETE FROM many", 1235).await?;
     client.run(TAKE).await?;
     assert_eq!(f.count().await?, "99");

@@ -150,6 +150,17 @@ impl Request {
         }
     }
 
+    /// Whether the request may start with a COMMIT.
+    pub(super) fn may_commit_first(&self) -> bool {
+        let commits = |sql: &str| sql.starts_with("COMMIT") || sql == "END";
+        match self {
+            Self::Query(all) | Self::Pipeline(all) => commits(&all[0]),
+            Self::Finish(sql) => commits(sql),
+            Self::Execute(_) => true,
+            Self::Parse(..) | Self::Close(_) => false,
+        }
+    }
+
     /// Whether a local transaction can still step aside after this request.
     pub(super) fn only_reads(&self) -> bool {
         let starts = ["BEGIN", "START", "SAVEPOINT", "SET LOCAL", "SELECT concat"];

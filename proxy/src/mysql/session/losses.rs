@@ -1,0 +1,63 @@
+//! Applies the [rule for lost writes](accede_proxy_wire::loss) to a session.
+
+use accede_proxy_wire::{
+    loss::{Cause, Failed, Loss, Writes},
+    mysql::Error,
+};
+use accede_rm_agent::proxied::mysql::Loan;
+
+use super::Session;
+use crate::{loss, mysql::failure::Failure};
+
+const DUPLICATE_ENTRY: u16 = 1062;
+
+/// The number with which drivers report a lost connection.
+const SERVER_LOST: u16 = 2013;
+
+impl Session<'_> {
+    /// Notes an error before the client gets it.
+    pub(super) async fn note_error(&mut self, number: u16) {
+        let cause = match number {
+            Error::DEADLOCK => Cause::Conflict,
+            DUPLICATE_ENTRY => Cause::Duplicate,
+            _ => Cause::Other,
+        };
+        self.note_failure(cause, number).await;
+    }
+
+    /// Ends the open transaction with the connection.
+    pub(crate) async fn note_end(&mut self, failure: Option<&Failure>) {
+        match failure {
+            Some(Failure::Fatal(error)) => self.note_failure(Cause::Disconnect, error.number).await,
+            Some(_) if !self.client.is_gone => self.note_server_lost().await,
+            _ => {}
+        }
+        self.judge(Writes::end).await;
+    }
+
+    pub(super) async fn note_server_lost(&mut self) {
+        self.note_failure(Cause::Disconnect, SERVER_LOST).await;
+    }
+
+    async fn note_failure(&mut self, cause: Cause, number: u16) {
+        let Some(xid) = self.scope.xid() else {
+            return;
+        };
+        let failed = Failed {
+            xid,
+            cause,
+            is_write: self.is_writing,
+            code: number.to_string(),
+        };
+        let is_final = self.aborted.is_none() && !self.has_branch();
+        self.judge(|writes| writes.fail(failed, is_final)).await;
+    }
+
+    /// Updates the local transaction's writes, and acts on the loss that this shows.
+    pub(super) async fn judge(&mut self, update: impl FnOnce(&mut Writes) -> Option<Loss>) {
+        let loss = update(&mut self.writes).filter(loss::dooms);
+        if let (Some(loss), Some(pool)) = (loss, &self.pool) {
+            Box::pin(Loan::doom(pool, loss.xid, loss.why)).await;
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! Applies the [rule for lost writes](crate::loss) to a connection. A peer applies it by itself.
+
+use super::{Connection, Place, local::Status, output::Owner};
+use crate::{
+    ErrorResponse,
+    held::{Host, Sql},
+    loss::{Cause, Failed, Loss, Writes},
+};
+
+impl<H: Host> Connection<'_, H> {
+    /// Notes a client's statement that has ended with this command tag.
+    pub(super) fn note_success(&mut self, sql: &Sql, tag: &[u8]) {
+        if self.servers.branch().is_some() {
+            self.local.writes.note_tag(tag, sql.is_write());
+        }
+    }
+
+    /// Notes an error on its way to the client.
+    pub(super) fn note_error(&mut self, error: &ErrorResponse) {
+        let xid = match self.local.place {
+            Some(Place::Peer(_)) => None,
+            Some(Place::Held(xid)) => Some(xid),
+            Some(Place::Own) | None => self.scope.xid(),
+        };
+        if let Some(xid) = xid {
+            let failed = Failed::on_postgres(xid, error, self.batch.has_write);
+            let is_final = self.local.status == Status::Idle;
+            // Only the check of deferred constraints at a commit finds a duplicate for the proxy.
+            let owner = self.batch.unanswered.front().map(|sent| &sent.owner);
+            if failed.cause == Cause::Duplicate && matches!(owner, Some(Owner::Proxy)) {
+                self.local.writes.note_commit();
+            }
+            self.judge(|writes| writes.fail(failed, is_final));
+        }
+    }
+
+    /// Updates the local transaction's writes, and reports the loss that this shows.
+    pub(super) fn judge(&mut self, update: impl FnOnce(&mut Writes) -> Option<Loss>) {
+        if let Some(loss) = update(&mut self.local.writes) {
+            self.host.report_loss(loss);
+        }
+    }
+}
