@@ -22,7 +22,8 @@ use std::{
 use accede_link::{
     context::{TransactionContext, sync_scope},
     propagate::{
-        Admitted, DEADLINE_HEADER, ROLLBACK_ONLY_HEADER, Refusal, XID_HEADER, XID_HEADER_SEATA,
+        Admitted, DEADLINE_HEADER, JOINED_HEADER, ROLLBACK_ONLY_HEADER, Refusal, XID_HEADER,
+        XID_HEADER_SEATA,
     },
 };
 use actix_web::{
@@ -113,6 +114,10 @@ where
                     response.map_body(|_, body| ScopedBody(body.boxed(), admitted.context).boxed())
                 }
             };
+            if let Some(xid) = admitted.joined() {
+                let name = HeaderName::from_static(JOINED_HEADER);
+                response.headers_mut().insert(name, xid);
+            }
             if doomed.is_some() {
                 let name = HeaderName::from_static(ROLLBACK_ONLY_HEADER);
                 response.headers_mut().insert(name, HeaderValue::from(1));

@@ -45,4 +45,10 @@ impl Admitted {
         let (xid, reason) = (self.context?.xid(), self.watch.take()?.reason()?);
         Some(Refusal::Doomed { xid, reason })
     }
+
+    /// The value of the response's [`JOINED_HEADER`](super::JOINED_HEADER), in the framework's type.
+    #[must_use]
+    pub fn joined<V: TryFrom<String>>(&self) -> Option<V> {
+        self.context?.xid().to_string().try_into().ok()
+    }
 }

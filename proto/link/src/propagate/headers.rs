@@ -13,6 +13,9 @@ pub const DEADLINE_HEADER: &str = "x-accede-deadline-ms";
 /// Marks an error response whose transaction must roll back, even if the caller allows its status.
 pub const ROLLBACK_ONLY_HEADER: &str = "x-accede-rollback-only";
 
+/// In a response: the XID that the request has joined, by which a caller knows that it arrived.
+pub const JOINED_HEADER: &str = "x-accede-joined";
+
 const XID: HeaderName = HeaderName::from_static(XID_HEADER);
 const XID_SEATA: HeaderName = HeaderName::from_static(XID_HEADER_SEATA);
 const DEADLINE: HeaderName = HeaderName::from_static(DEADLINE_HEADER);

@@ -13,7 +13,7 @@ use tower_layer::Layer;
 use tower_service::Service;
 
 use super::{
-    Admitted, IncomingBody, ROLLBACK_ONLY_HEADER,
+    Admitted, IncomingBody, JOINED_HEADER, ROLLBACK_ONLY_HEADER,
     refusal::{Refusal, is_grpc, is_success},
 };
 use crate::context::Scoped;
@@ -169,6 +169,9 @@ where
             Some(refusal) if is_success(&response, grpc) => refusal.to_response(grpc),
             _ => response.map(|body| IncomingBody::handler(body, admitted.context)),
         };
+        if let Some(xid) = admitted.joined() {
+            response.headers_mut().insert(JOINED_HEADER, xid);
+        }
         if doomed.is_some() {
             let headers = response.headers_mut();
             headers.insert(ROLLBACK_ONLY_HEADER, HeaderValue::from(1));

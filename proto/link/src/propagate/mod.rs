@@ -38,7 +38,9 @@ mod strict_outgoing;
 
 pub use accede_proto::{XID_HEADER, XID_HEADER_SEATA};
 pub use body::IncomingBody;
-pub use headers::{DEADLINE_HEADER, InvalidHeader, ROLLBACK_ONLY_HEADER, read, remove, write};
+pub use headers::{
+    DEADLINE_HEADER, InvalidHeader, JOINED_HEADER, ROLLBACK_ONLY_HEADER, read, remove, write,
+};
 pub use incoming::{IncomingFuture, IncomingXid, IncomingXidLayer, StrictIncomingXidLayer};
 pub use outgoing::{OutgoingXid, OutgoingXidLayer};
 pub(crate) use refusal::plain_response;

@@ -260,3 +260,16 @@ async fn strict_reqwest_middleware_marks_rollback_only_on_an_unchecked_error_sta
     let reason = watch.reason().expect("it is doomed");
     assert_eq!(&*reason, "POST /charge returned 409 Conflict");
 }
+
+#[tokio::test]
+async fn response_confirms_the_xid_that_its_request_has_joined() {
+    let app = Router::new()
+        .route("/", get(async || ""))
+        .layer(StrictIncomingXidLayer);
+    for sent in [None, Some(xid(90))] {
+        let call = OutgoingXid::new(app.clone()).oneshot(Request::new(Body::empty()));
+        let response = scope(sent.map(Into::into), call).await.unwrap();
+        let joined = response.headers().get("x-accede-joined");
+        assert_eq!(joined.map(|it| it.to_str().unwrap().parse().unwrap()), sent);
+    }
+}
