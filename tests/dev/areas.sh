@@ -165,6 +165,8 @@ area_compat() {
 area_packages() {
     local language mode project
     for language in java go node python; do client_run "$language/test"; done
+    # The scenarios in the other mode, and rushes that must end within their transactions' timeout.
+    for language in java go node python; do slow alone client_run "$language/test" --scenarios; done
     slow client_run node/test --slow
     slow client_run python/test -m slow
     suite clients/rust:hooks

@@ -6,9 +6,11 @@ import argparse
 import sys
 import tempfile
 import traceback
+from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from pathlib import Path
 
+import rush
 import web
 from servers import Servers
 from table import SCENARIOS
@@ -17,9 +19,9 @@ from world import World
 _MAX_FAILURES = 5
 
 
-def play(world: World, only: str) -> int:
+def play(world: World, scenarios: Mapping[str, Callable[[World], None]], only: str) -> int:
     """Returns the number of failures."""
-    chosen = {name: scenario for name, scenario in SCENARIOS.items() if only in name}
+    chosen = {name: scenario for name, scenario in scenarios.items() if only in name}
     if not chosen:
         sys.exit(f"no scenario has {only!r} in its name")
     failures = 0
@@ -43,18 +45,20 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="play")
     parser.add_argument("--only", default="", help="play the scenarios with this in their name")
     parser.add_argument("--mode", choices=["at", "held"], default="at", help="the proxy's mode")
+    parser.add_argument("--rush", action="store_true", help="send 100 orders to two replicas")
     parser.add_argument("command", nargs=argparse.REMAINDER, help="starts the service")
     arguments = parser.parse_args()
     with ExitStack() as exits:
         home = Path(exits.enter_context(tempfile.TemporaryDirectory(prefix="accede-scenarios-")))
         servers, peer = Servers(home, exits, arguments.mode), web.Peer()
         try:
-            servers.start(peer.url, arguments.command)
+            servers.start(peer.url, arguments.command, replicas=2 if arguments.rush else 1)
         except Exception:
             for log in home.glob("*.log"):
                 print(f"{log.name}:", servers.log(log.stem)[-3000:], sep="\n")
             raise
-        sys.exit(1 if play(World(servers, peer), arguments.only) else 0)
+        scenarios = rush.LARGE if arguments.rush else SCENARIOS
+        sys.exit(1 if play(World(servers, peer), scenarios, arguments.only) else 0)
 
 
 if __name__ == "__main__":

@@ -27,21 +27,22 @@ class Servers:
         self._members = {f"127.0.0.1:{self._port()}": self._port() for _ in range(3)}
         self.coordinators = [f"http://127.0.0.1:{port}" for port in self._members.values()]
 
-    def start(self, callbacks: str, command: Sequence[str]) -> None:
+    def start(self, callbacks: str, command: Sequence[str], replicas: int) -> None:
         secret = "whsec_" + base64.b64encode(self.secret).decode()
         self._start_coordinators(callbacks, secret)
         owner = self._create_database()
         until("a leader", self._leader)
         port, http = self._port(), self._port()
         listen = ["--listen", f"127.0.0.1:{port}", "--http-listen", f"127.0.0.1:{http}"]
-        self._start("proxy", [self._daemon, "proxy", owner, "--mode", self.mode, *listen])
+        # On a busy machine, the last order of a rush waits longer than the default allows.
+        flags = ["--mode", self.mode, "--lock-wait", "30s", *listen]
+        self._start("proxy", [self._daemon, "proxy", owner, *flags])
         until("the proxy", lambda: web.get(f"http://127.0.0.1:{http}/readyz") == 200)
-        own = self._port()
-        self.service = f"http://127.0.0.1:{own}"
         database = urlsplit(owner)._replace(netloc=f"app:secret@127.0.0.1:{port}").geturl()
-        settings = {"PORT": str(own), "DATABASE_URL": database, "WEBHOOK_SECRET": secret}
-        self._start("service", command, settings)
-        until("the service", self._is_serving, 240)
+        settings = {"DATABASE_URL": database, "WEBHOOK_SECRET": secret}
+        names = ["service", "replica"][:replicas]
+        self.replicas = [self._start_service(name, command, settings) for name in names]
+        self.service = self.replicas[0]
 
     def accede(self, *arguments: str) -> str:
         return subprocess.run(
@@ -61,10 +62,19 @@ class Servers:
     def log(self, name: str) -> str:
         return self._processes.log(name)
 
-    def _is_serving(self) -> bool:
-        if self._processes.has_exited("service"):
-            raise RuntimeError("the service has exited")
-        return web.get(f"{self.service}/health") == 200
+    def _start_service(self, name: str, command: Sequence[str], settings: Mapping[str, str]) -> str:
+        """Returns its URL once it responds."""
+        port = self._port()
+        url = f"http://127.0.0.1:{port}"
+
+        def is_serving() -> bool:
+            if self._processes.has_exited(name):
+                raise RuntimeError(f"the {name} has exited")
+            return web.get(f"{url}/health") == 200
+
+        self._start(name, command, {**settings, "PORT": str(port)})
+        until(f"the {name}", is_serving, 240)
+        return url
 
     def _leader(self) -> str | None:
         leader: str | None = json.loads(self.accede("cluster", "status", "--json")).get("leader")

@@ -7,7 +7,9 @@ from collections.abc import Callable, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 
+import rush
 from processes import until
+from vocabulary import call, catch, local, lose, retry, same, transaction
 from world import Step, World
 
 SCENARIOS: dict[str, Callable[[World], None]] = {}
@@ -21,24 +23,9 @@ def scenario(play: Callable[[World], None]) -> None:
     SCENARIOS[play.__name__.replace("_", " ")] = play
 
 
-def same(found: object, expected: object) -> None:
-    assert found == expected, f"expected {expected!r}, found {found!r}"
-
-
-def block(name: str, *steps: Step) -> Step:
-    return [name, list(steps)]
-
-
-transaction, local, catch = (partial(block, name) for name in ("transaction", "local", "catch"))
-retry, lose = partial(block, "retry"), partial(block, "lose")
 A, B = ["write", "a"], ["write", "b"]
 # The runner replaces these with the service's own /run, and with servers that fail.
 SELF, CONFLICT, HANGS_UP = "self", "conflict", "hangs up"
-
-
-def call(url: str, *steps: Step) -> Step:
-    return ["call", url, list(steps)]
-
 
 # A name, the steps of one request without an XID, its notes and error, and the entries that remain.
 TABLE: list[tuple[str, list[Step], list[str], str]] = [
@@ -150,6 +137,7 @@ def _play_row(steps: list[Step], result: list[str], entries: str, world: World) 
 
 
 SCENARIOS.update({row[0]: partial(_play_row, *row[1:]) for row in TABLE})
+SCENARIOS.update(rush.SMALL)
 
 
 @scenario

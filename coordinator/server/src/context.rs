@@ -250,13 +250,15 @@ impl ServerContext {
         self.outboxes.all(&self.state.read(), since)
     }
 
-    /// Whether a report that a transaction is blocked in a database must be logged. If no request
-    /// waits for the transaction, the entry would change nothing.
+    /// Notes a report that a transaction is blocked in a database, and returns whether it must be
+    /// logged. If no request waits for the transaction, the entry would change nothing.
     ///
     /// The state may lag behind the entries in flight. A request that starts waiting after this
     /// check is caught by the next report, which the agent sends every 100 ms while it is blocked.
-    pub(crate) fn has_waiters(&self, blocked: Blocked) -> bool {
-        self.state.read().holds_up(blocked.xid)
+    pub(crate) fn note_blocked(&self, blocked: Blocked) -> bool {
+        let (state, now) = (self.state.read(), self.clock.at());
+        self.lock_waits.note_blocked(&state, now, blocked.xid);
+        state.holds_up(blocked.xid)
     }
 
     /// Wraps a session's command in a job for the command queue. If no request waits for the

@@ -92,6 +92,14 @@ pub const REPORTED_SESSIONS: usize = 4_096;
 pub const REPORTED_BLOCKERS: usize = 65_536;
 /// How long such a report is shown, in milliseconds. Agents repeat it at least once a second.
 pub const DATABASE_WAITS_KEPT_MS: u64 = 3_000;
+/// How many waiting transactions, and how many admitted ones, are read from a report about a
+/// connection pool.
+pub const REPORTED_POOL_USERS: usize = 10_000;
+/// How long a reported wait for a connection pool counts, in milliseconds.
+pub const POOL_WAITS_KEPT_MS: u64 = 500;
+/// How long a transaction is kept out of a pool that has a connection for each of its users, in
+/// milliseconds.
+pub const POOL_PATIENCE_MS: u64 = 2_000;
 /// How old such a report may be to prove a deadlock, in milliseconds.
 pub const DEADLOCK_REPORT_AGE_MS: u64 = 1_500;
 /// How long a deadlock among the sessions of one database is left to that database, in

@@ -21,7 +21,7 @@ impl Why {
     }
 
     fn database_wait(&mut self, xid: u64, wait: &DatabaseWait) {
-        let (Some(waiter), Some(blocker)) = (&wait.waiter, &wait.blocker) else {
+        let Some(waiter) = &wait.waiter else {
             return;
         };
         let waits = match waiter.waiting_for_ms {
@@ -32,7 +32,13 @@ impl Why {
                 waiter.lock
             ),
         };
-        let (resource, behind) = (&wait.resource, session(blocker));
+        let resource = &wait.resource;
+        let Some(blocker) = &wait.blocker else {
+            return self.add_sentence(format!(
+                "It {waits} of the pool {resource}, behind the transactions that use that pool."
+            ));
+        };
+        let behind = session(blocker);
         if waiter.xid != xid && blocker.xid == xid {
             let waiter_name = session(waiter);
             self.add_sentence(format!(

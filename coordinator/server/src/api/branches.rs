@@ -133,7 +133,7 @@ impl Branches for BranchesService {
         let blocked = convert::blocked(request.into_inner()).map_err(refused)?;
         // Skip logging the "blocked" report if no lock request waits for this transaction. Only the
         // leader can tell that reliably.
-        if self.context.leader_epoch().is_some() && !self.context.has_waiters(blocked) {
+        if self.context.leader_epoch().is_some() && !self.context.note_blocked(blocked) {
             return Ok(Response::new(Empty {}));
         }
         self.note(blocked.xid, Command::Blocked(blocked)).await

@@ -272,7 +272,7 @@ impl Reader {
             }
             Some(Body::Blocked(wire)) => {
                 let blocked = convert::blocked(wire)?;
-                if !context.has_waiters(blocked) {
+                if !context.note_blocked(blocked) {
                     if tag != 0 {
                         self.session
                             .push(tag, branch_event::Body::Accepted(Empty {}));

@@ -7,7 +7,7 @@ use accede_proto::v1::{
     FILE_DESCRIPTORS, actions_server::ActionsServer, branches_server::BranchesServer,
     cluster_server::ClusterServer, half_messages_server::HalfMessagesServer,
     insight_server::InsightServer, keys_server::KeysServer, locks_server::LocksServer,
-    operator_server::OperatorServer, registry_server::RegistryServer,
+    operator_server::OperatorServer, pools_server::PoolsServer, registry_server::RegistryServer,
     sequences_server::SequencesServer, transactions_server::TransactionsServer,
 };
 use axum::{
@@ -26,6 +26,7 @@ use crate::{
         local_worker::LocalWorker,
         locks::LocksService,
         operator::OperatorService,
+        pools::PoolsService,
         probes::{self, Health},
         registry::RegistryService,
         transactions::TransactionsService,
@@ -74,6 +75,7 @@ pub(crate) async fn routes(
         ))))
         .add_service(ActionsServer::new(ActionsService(Arc::clone(context))))
         .add_service(keys)
+        .add_service(PoolsServer::new(PoolsService(Arc::clone(context))))
         .add_service(LocksServer::new(locks.clone()))
         .add_service(SequencesServer::new(locks))
         .add_service(RegistryServer::new(RegistryService(Arc::clone(context))))

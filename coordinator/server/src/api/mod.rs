@@ -14,6 +14,7 @@ pub(crate) mod locks;
 mod messages;
 pub(crate) mod names;
 pub(crate) mod operator;
+mod pools;
 pub(crate) mod probes;
 pub(crate) mod registry;
 mod resources;

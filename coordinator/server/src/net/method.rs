@@ -33,7 +33,7 @@ pub(crate) fn of(path: &str) -> (Kind, Option<Right>) {
         _ => Kind::Change,
     };
     let right = match service {
-        "Transactions" | "Actions" | "Keys" | "Locks" | "Sequences" => Right::Decide,
+        "Transactions" | "Actions" | "Keys" | "Locks" | "Pools" | "Sequences" => Right::Decide,
         "Branches" | "HalfMessages" => Right::Serve,
         _ if reads => Right::View,
         _ => Right::Operate,

@@ -1,10 +1,11 @@
 //! Who blocks whom in the databases, as proxies with held sessions report it, and the deadlocks
-//! that no single database can see.
+//! that no single database can see. Waits for the services' connection pools are kept here too.
 //!
 //! Reports live only in the leader's memory and expire. A victim is rolled back with the same
 //! command as a branch that has failed, so the log and the state machine know nothing of this.
 
 mod graph;
+mod pools;
 mod report;
 #[cfg(test)]
 mod tests;
@@ -16,11 +17,14 @@ use accede_core::{
 };
 use accede_proto::{
     retryable,
-    v1::{DatabaseSession, DatabaseWait, DatabaseWaits, LockWaitsSeen, Victim, Victims},
+    v1::{
+        DatabaseSession, DatabaseWait, DatabaseWaits, LockWaitsSeen, PoolAdvice, PoolReport,
+        Victim, Victims,
+    },
 };
 use parking_lot::Mutex;
 
-use self::{graph::Graph, report::Report};
+use self::{graph::Graph, pools::Pools, report::Report};
 use crate::limits::{DATABASE_WAITS_KEPT_MS, DATABASE_WAITS_SHOWN, DEADLOCK_REPORT_AGE_MS};
 
 /// The kinds of waits that the metrics count: who waits, and for whom.
@@ -43,6 +47,7 @@ struct Table {
     /// The transactions that were chosen as victims, and when. Their rollback may not have been
     /// applied yet.
     victims: HashMap<Xid, Timestamp>,
+    pools: Pools,
 }
 
 /// The waits in all databases, for the metrics.
@@ -66,7 +71,9 @@ impl LockWaits {
         seen: LockWaitsSeen,
     ) -> (Vec<Command>, Victims) {
         let mut table = self.table.lock();
-        let Table { reports, victims } = &mut *table;
+        let Table {
+            reports, victims, ..
+        } = &mut *table;
         reports.retain(|_, report| now.since(report.arrived) <= DATABASE_WAITS_KEPT_MS);
         victims.retain(|_, chosen| now.since(*chosen) <= DEADLOCK_REPORT_AGE_MS);
         let report = Report::new(Arc::clone(&source.0), seen, now, reports.get(&source));
@@ -95,6 +102,20 @@ impl LockWaits {
         };
         let victims = waiters.iter().filter_map(victim).collect();
         (commands, Victims { victims })
+    }
+
+    /// Records who waits for a connection pool, and says whom it should admit.
+    pub(crate) fn advise(&self, state: &State, now: Timestamp, report: PoolReport) -> PoolAdvice {
+        let Table { reports, pools, .. } = &mut *self.table.lock();
+        let databases = latest(reports, now, DATABASE_WAITS_KEPT_MS);
+        pools.advise((state, &databases), report, now)
+    }
+
+    /// Records that an AT or XA branch waits in its database, for an unknown blocker.
+    pub(crate) fn note_blocked(&self, state: &State, now: Timestamp, xid: Xid) {
+        if state.transaction(xid).is_some() {
+            self.table.lock().pools.note_blocked(xid, now);
+        }
     }
 
     /// Forgets everything after a leadership change.
@@ -137,8 +158,9 @@ impl LockWaits {
             waiter: Some(without_blockers(waiter)),
             blocker: Some(without_blockers(blocker)),
         });
+        let for_pool = of.and_then(|xid| table.pools.describe(xid, now));
         DatabaseWaits {
-            waits: waits.collect(),
+            waits: for_pool.into_iter().chain(waits).collect(),
             more: all.len().saturating_sub(DATABASE_WAITS_SHOWN) as u64,
         }
     }

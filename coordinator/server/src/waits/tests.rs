@@ -310,3 +310,71 @@ fn waits_are_counted_once_for_all_proxies_of_a_database_and_expire() {
     assert_eq!(world.waits.counts(later), WaitCounts::default());
     assert_eq!(world.waits.list(None, later), DatabaseWaits::default());
 }
+
+impl World {
+    /// Reports a pool, and returns its holders and whether it is contended.
+    fn advice(&self, waiting: &[Xid], admitted: &[Xid]) -> (Vec<Xid>, bool) {
+        let report = PoolReport {
+            pool: "shop".into(),
+            size: 10,
+            waiting: waiting.iter().map(|xid| xid.get()).collect(),
+            admitted: admitted.iter().map(|xid| xid.get()).collect(),
+        };
+        let advice = self.waits.advise(&self.state, self.now, report);
+        let holders = advice.holders.iter().copied().filter_map(Xid::new);
+        (holders.collect(), advice.contended())
+    }
+}
+
+#[test]
+fn pool_is_told_to_admit_only_the_holders_that_others_wait_for() {
+    let mut world = World::new();
+    let [holder, waiter, held, middle, last] = world.begin();
+    world.register(holder, Mode::At);
+    assert_eq!(world.advice(&[holder, held], &[waiter]), (vec![], false));
+    world.register(waiter, Mode::At);
+    assert_eq!(
+        world.advice(&[holder, held], &[waiter]),
+        (vec![holder], true)
+    );
+
+    world.note(
+        "a",
+        seen(&[(Held(middle), Held(held)), (Held(last), Held(middle))]),
+    );
+    assert_eq!(world.advice(&[held, middle], &[last]), (vec![held], true));
+}
+
+#[test]
+fn pools_that_wait_for_each_other_are_contended_only_behind_a_lock() {
+    let mut world = World::new();
+    let [here, there, blocked] = world.begin();
+    world.advice(&[here], &[there, blocked]);
+    assert_eq!(world.advice(&[there], &[here]), (vec![], false));
+    world.waits.note_blocked(&world.state, world.now, blocked);
+    assert_eq!(world.advice(&[there], &[here]), (vec![], true));
+    assert_eq!(
+        world.waits.list(Some(here), world.now).waits[0].resource,
+        "shop"
+    );
+
+    world.now = world.now.plus(crate::limits::POOL_WAITS_KEPT_MS + 1);
+    assert_eq!(world.advice(&[there], &[here, blocked]), (vec![], false));
+    assert_eq!(world.waits.list(Some(here), world.now).waits, []);
+}
+
+#[test]
+fn waiter_passes_a_contended_pool_in_the_end_if_all_fit() {
+    let mut world = World::new();
+    let ([fits, crowded], admitted) = (world.begin(), world.begin::<9>());
+    let end = world.now.plus(crate::limits::POOL_PATIENCE_MS);
+    while world.now <= end {
+        world
+            .waits
+            .note_blocked(&world.state, world.now, admitted[0]);
+        let expected = Vec::from_iter((world.now == end).then_some(fits));
+        assert_eq!(world.advice(&[fits], &admitted[..8]), (expected, true));
+        assert_eq!(world.advice(&[crowded], &admitted), (vec![], true));
+        world.now = world.now.plus(100);
+    }
+}

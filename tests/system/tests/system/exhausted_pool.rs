@@ -1,8 +1,9 @@
-//! Tests a saga step whose connection pool is exhausted by branches that wait for the step's
-//! transaction, with a real coordinator and database.
+//! Tests a transaction whose connection pool is exhausted by branches that wait for its row locks,
+//! with a real coordinator and database.
 
 use std::{sync::Arc, time::Duration};
 
+use accede_link::context::scope;
 use accede_proto::v1::{GetTransactionRequest, operator_client::OperatorClient};
 use accede_rm_agent::{
     AtPool, AtTransaction, FencedTransaction, RmAgent,
@@ -13,6 +14,8 @@ use accede_server::{Server, ServerConfig};
 use accede_test_servers::postgres as server;
 use accede_tests::eventually;
 use accede_tm_client::{Options, Saga, Step, TransactionClient};
+use tempfile::TempDir;
+use tokio::task::JoinSet;
 
 const SOON: Duration = Duration::from_secs(60);
 /// The size of the application's connection pool.
@@ -51,9 +54,8 @@ async fn take(tx: &mut AtTransaction, product: i64) -> Result<(), sqlx::Error> {
         .map(drop)
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn step_completes_while_waiting_branches_hold_the_whole_pool() -> anyhow::Result<()> {
-    let folder = tempfile::tempdir()?;
+/// Starts a coordinator and an agent, and returns them with the coordinator's URL.
+async fn start(folder: &TempDir, connections: u32) -> anyhow::Result<(Server, RmAgent, String)> {
     let mut config = ServerConfig::new(folder.path().join("data"));
     config.listen.set_port(0);
     let coordinator = Server::start(config).await?;
@@ -61,7 +63,7 @@ async fn step_completes_while_waiting_branches_hold_the_whole_pool() -> anyhow::
     let database = server::database().await;
     schema::create(&database).await?;
     let pool = AtPool::builder(&database)
-        .max_connections(CONNECTIONS)
+        .max_connections(connections)
         .lock_wait(SOON);
     let agent = RmAgent::builder("shop")
         .coordinator(url.clone())
@@ -77,6 +79,45 @@ async fn step_completes_while_waiting_branches_hold_the_whole_pool() -> anyhow::
     )
     .execute(pool.plain())
     .await?;
+    Ok((coordinator, agent, url))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hundred_orders_for_one_row_succeed_in_turn_on_ten_connections() -> anyhow::Result<()> {
+    let folder = tempfile::tempdir()?;
+    let (coordinator, agent, url) = start(&folder, 10).await?;
+    let (pool, transactions) = (
+        agent.pool("shop-db")?,
+        TransactionClient::connect(url).await?,
+    );
+    let mut orders = JoinSet::new();
+    for _ in 0..100 {
+        let order = transactions
+            .begin(Options::new("order").timeout(SOON))
+            .await?;
+        let pool = pool.clone();
+        orders.spawn(scope(Some(order.xid().into()), async move {
+            for product in [1, 2] {
+                pool.run(|tx| Box::pin(take(tx, product))).await?;
+            }
+            anyhow::Ok(order.commit().await?)
+        }));
+    }
+    for ordered in orders.join_all().await {
+        ordered?;
+    }
+    let left = sqlx::query_scalar::<_, i64>("SELECT count FROM stock");
+    assert_eq!(left.fetch_all(pool.plain()).await?, [0, 0]);
+    agent.shutdown().await;
+    coordinator.shutdown().await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn step_completes_while_waiting_branches_hold_the_whole_pool() -> anyhow::Result<()> {
+    let folder = tempfile::tempdir()?;
+    let (coordinator, agent, url) = start(&folder, CONNECTIONS).await?;
+    let pool = agent.pool("shop-db")?;
     let transactions = TransactionClient::connect(url.clone()).await?;
 
     let order = transactions
