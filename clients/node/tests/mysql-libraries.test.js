@@ -155,8 +155,8 @@ for (const [name, open] of Object.entries(LIBRARIES)) {
         isKilled = true;
         await run(insert(`${id} lost too`), tx);
       };
+      await rolledBack(() => assert.rejects(begin(work)));
       await rolledBack(async () => {
-        await assert.rejects(begin(work));
         await eventually(() => run(insert(`${id} undone`)));
         assert.deepEqual(await emails(id), [`${id} undone`]);
       });
