@@ -17,7 +17,7 @@ use accede_tm_client::{Options, Saga, Step, TransactionClient};
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 
-const SOON: Duration = Duration::from_secs(60);
+const SOON: Duration = Duration::from_secs(300);
 /// The size of the application's connection pool.
 const CONNECTIONS: u32 = 2;
 

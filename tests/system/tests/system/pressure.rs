@@ -102,7 +102,8 @@ async fn connections_cannot_exhaust_file_descriptors_and_idle_ones_are_closed() 
     Ok(())
 }
 
-#[tokio::test]
+// Building the plans blocks this thread for seconds, while their connection must stay alive.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn oversized_lists_are_refused_before_they_are_decoded() -> Result<()> {
     let home = TempDir::new()?;
     let daemon = limited(&home, "--data=600000000").await?;
@@ -136,6 +137,8 @@ async fn oversized_lists_are_refused_before_they_are_decoded() -> Result<()> {
         ],
         ..StartSagaRequest::default()
     };
+    // The daemon closes a connection whose first request takes too long.
+    client.start_saga(plan(0, 0)).await.unwrap_err();
     let refused = client.start_saga(plan(2_000_000, 0)).await.unwrap_err();
     let code = refused.metadata().get("accede-refusal");
     ensure!(code.is_some_and(|code| code == "TOO_LARGE"), "{refused:?}");
