@@ -20,6 +20,7 @@
 #   alone                             no other step runs beside it, because it compiles or depends on timing
 #   fewer VARIABLE=NUMBER…            --all and --slow generate this many cases, instead of the test's default
 #   on_mysql, on_older_mysql VERSION  MySQL replaces MariaDB
+#   own_mariadb                       it starts a MariaDB of its own, because it creates hundreds of databases
 #   on_postgres VERSION               conda-forge's PostgreSQL replaces Debian's
 #   managed                           PostgreSQL requires TLS and SCRAM, and its role is no superuser
 #
@@ -75,15 +76,18 @@ area_client() {
 agent_suite() { fewer ACCEDE_TEST_STATEMENTS=200 ACCEDE_TEST_PAIRS=60 suite rm-agent:lib "$@"; }
 
 area_agent() {
-    # In two steps, so that each stays well within the time limit.
+    local proxied=(random_prepared_ random_texts_through_ proof::interleaved::)
     version='on postgres' RUST_TEST_THREADS=3 agent_suite postgres:: --skip bouncer::
-    RUST_TEST_THREADS=3 agent_suite --skip postgres:: --skip galera:: --skip bouncer:: --skip random_prepared_
-    # In CI, the same statements go through the proxy as text, and those of the test with two sessions as prepared ones.
-    version='prepared, through the proxy' not_in_ci agent_suite random_prepared_
+    version='in the dialect of mariadb' RUST_TEST_THREADS=3 own_mariadb agent_suite store::mariadb:: \
+        --skip galera:: "${proxied[@]/#/--skip=}"
+    RUST_TEST_THREADS=3 own_mariadb agent_suite --skip={postgres,store::mariadb,bouncer}::
+    # CI runs the same generators on the library, whose code the proxy shares.
+    version='through the proxy' not_in_ci own_mariadb agent_suite "${proxied[@]}"
     suite rm-agent:agent
     suite rm-agent:sqlite_statements
     suite rm-agent/testkit:lib
-    suite rm-agent/testkit:testkit
+    suite rm-agent/testkit:testkit --skip sagas::
+    version=sagas not_in_ci suite rm-agent/testkit:testkit sagas::
     suite proxy:lib
     suite proxy/wire:lib
 }
@@ -105,7 +109,8 @@ area_system() {
     version='on MariaDB' not_in_ci suite tests/system:proxy mysql::
     not_in_ci proxy_suites
     local raw_frames=(--skip={on_java,on_go,on_python,on_etcd,on_rnacos}:: --skip in_minutes_)
-    suite tests/system:compat "${raw_frames[@]}"
+    suite tests/system:compat "${raw_frames[@]}" --skip=seata::{applications,large}::
+    version=large not_in_ci suite tests/system:compat "${raw_frames[@]}" seata::{applications,large}::
     # The same with the daemon's log in a database, except for the tests of its files.
     version='on a store' ACCEDE_TEST_STORE=postgres ACCEDE_TEST_KILLS=50 RUST_TEST_THREADS=3 slow "${system[@]}" \
         --skip={archive,bouncer,bounds,moving,power_loss,pressure,secret_variables,services::restore}::
@@ -133,7 +138,7 @@ area_cluster() {
     suite tests/sim:runs
     alone suite tests/system:cluster --skip hosts:: --skip released_cluster \
         --skip=::on_{postgres,mariadb,pgbouncer,mysql}
-    alone on_store ::on_postgres ::on_mariadb
+    not_in_ci alone on_store ::on_postgres ::on_mariadb
     slow alone task 'planted bugs in the log' simulated_clusters
     slow alone task 'planted bugs in the simulator' ./dev sim --planted
 }
@@ -150,7 +155,8 @@ area_demo() {
 
 area_compat() {
     local seata
-    suite tests/system:compat on_java:: on_go:: on_python:: on_etcd:: --skip seata::on_java::on_mariadb
+    # CI tests both listeners with raw frames, in the area "system".
+    not_in_ci suite tests/system:compat on_java:: on_go:: on_python:: on_etcd:: --skip seata::on_java::on_mariadb
     for seata in 1.4.2 1.5.2 1.6.1 1.8.0 2.5.0-starter 2.6.0; do
         version="with Seata $seata" ACCEDE_TEST_SEATA=$seata slow suite tests/system:compat seata::on_java::on_{postgres,mariadb}
         version="with Seata $seata" ACCEDE_TEST_SEATA=$seata with=mysql slow on_mysql \
@@ -171,7 +177,7 @@ area_packages() {
     slow client_run python/test -m slow
     suite clients/rust:hooks
     # The other two take longer to build and to restart. The packages' tests still compile them.
-    checkout_run --language={python,go}
+    not_in_ci checkout_run --language={python,go}
     for mode in at held; do slow checkout_run --mode "$mode" --all-kills; done
     for project in $(clients/python/suites --list); do slow client_run python/suites "$project"; done
     slow demo_run --polyglot
@@ -218,9 +224,9 @@ area_databases() {
     RUST_TEST_THREADS=4 suite coordinator/store:store pgbouncer::
     RUST_TEST_THREADS=4 on_mysql suite coordinator/store:store contract::mariadb::
     version=rest slow on_mysql suite coordinator/store:store mariadb:: --skip contract::
-    # CI runs the same tests on PostgreSQL and MariaDB, in the area "cluster".
+    # The area "cluster" runs the same tests on PostgreSQL and MariaDB.
     not_in_ci on_store ::on_pgbouncer ::on_mysql
-    short_demo_run --database mysql --mode at
+    not_in_ci short_demo_run --database mysql --mode at
     for mode in xa tcc saga; do slow short_demo_run --database mysql --mode "$mode"; done
     slow demo_run --store --database mysql
 }
@@ -232,7 +238,7 @@ area_adapters() {
 }
 
 area_brokers() {
-    suite rm-agent/brokers:brokers --skip over_tls::kafka --skip over_tls::rabbitmq
+    not_in_ci suite rm-agent/brokers:brokers --skip over_tls::kafka --skip over_tls::rabbitmq
     version='over TLS' slow suite rm-agent/brokers:brokers over_tls::{kafka,rabbitmq}
     suite rm-agent/brokers:lib
     slow suite examples/locks:story
@@ -277,22 +283,22 @@ area_matrix() {
     version=cluster slow suite tests/bench:accede-bench cluster::
     slow suite tests/bench:orders in_rust
     version='in Java' slow suite tests/bench:orders in_java
-    demo_run --mode xa
-    # CI runs TCC on MariaDB, a saga and 3PC in the mixed mode, and messages on SQLite.
+    not_in_ci demo_run --mode xa
+    # CI runs the mixed mode, and messages on SQLite.
     for mode in tcc saga 3pc message; do slow demo_run --mode "$mode"; done
-    demo_run --gateway
+    not_in_ci demo_run --gateway
     for mode in at xa saga; do slow short_demo_run --database mariadb --mode "$mode"; done
-    short_demo_run --database mariadb --mode tcc
-    short_demo_run --database sqlite
+    not_in_ci short_demo_run --database mariadb --mode tcc
+    not_in_ci short_demo_run --database sqlite
     slow demo_run --cluster
     demo_run --store --scenario=leader-killed
     for database in postgres mariadb; do slow demo_run --store --database "$database"; done
-    alone suite tests/system:cluster hosts::
+    not_in_ci alone suite tests/system:cluster hosts::
 }
 
 area_kubernetes() {
     chart_run chart
-    alone chart_run restart
+    not_in_ci alone chart_run restart
     not_in_ci alone chart_run store
     with=api-server slow alone chart_run recipes
     with=api-server slow alone chart_run store_recipes
@@ -301,6 +307,7 @@ area_kubernetes() {
 area_release() {
     local commit languages='venv pipx node recent-go java' native='package for this machine'
     task 'crates are packed' pack_crates
+    slow alone task 'documentation builds' build_documentation
     slow alone task 'crates compile' packed_crates_compile
     with=zig slow alone task 'check for macOS' compiles_for_macos
     slow alone task "API of $last_release" api_is_compatible

@@ -11,7 +11,7 @@ targets=() unit_targets=()
 # The names of the steps that this run takes, and of those that an earlier run of --slow has passed.
 chosen=() passed_before=()
 # What the words below say about the current step.
-tier=usual start=step with='' after='' version='' server=''
+tier=usual start=step with='' after='' version='' server='' has_own_mariadb=false
 
 alone() { start=step_alone "$@"; }
 
@@ -59,7 +59,7 @@ task() {
 run_suite() (
     cd "${1%:*}" || return
     # Without the shared server's URL, the executable starts one of the kind that was asked for.
-    if [ "${ACCEDE_TEST_SERVER:-}" = mysql ]; then unset ACCEDE_TEST_MARIADB_URL; fi
+    if [ "${ACCEDE_TEST_SERVER:-}" = mysql ] || $has_own_mariadb; then unset ACCEDE_TEST_MARIADB_URL; fi
     if [ -n "${ACCEDE_TEST_POSTGRES:-}" ]; then
         unset ACCEDE_TEST_DATABASE_URL
         # pg_dump refuses a server that is newer than itself.
@@ -117,6 +117,10 @@ client_run() { task "$*" clients/testing/with-proxy "clients/$1" "${@:2}"; }
 checkout_run() { task "checkout ${*#--}" examples/checkout/run "$@"; }
 
 chart_run() { task "$1" tests/kubernetes/run "$1"; }
+
+# The tests' databases pile up, and each search for foreign keys opens all tables of the server. On a shared one, that
+# comes to take seconds, which slows every later step and uses up the lock waits of branches.
+own_mariadb() { has_own_mariadb=true "$@"; }
 
 on_mysql() { server=MySQL ACCEDE_TEST_SERVER=mysql "$@"; }
 

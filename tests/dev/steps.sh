@@ -44,9 +44,10 @@ show_failure() {
 time_limit() {
     if [ "$scope" = long ]; then
         echo $((3 * 3600))
-    elif [ "$scope" = slow ]; then
+    elif [ "$scope" = slow ] || [ "$1" = lints ]; then
+        # Beside the tests, the lints get only idle time, so they last as long as the whole run.
         echo $((90 * 60))
-    elif [[ $1 =~ ^(build|downloads|doctests|lints)$|^(guide|packages) ]]; then
+    elif [[ $1 =~ ^(build|downloads|doctests)$|^(guide|packages) ]]; then
         # These compile, which takes long on a small machine.
         echo 3600
     else
@@ -85,6 +86,8 @@ run_step() {
     echo "$result $((SECONDS - began)) $name" >>"$results"
     record_slow_result "$result" $((SECONDS - began)) "$name"
     say "$(printf '%-8s %-64s %4d s' "$result" "$name" $((SECONDS - began)))"
+    # The run may be stopped before it shows its failures at the end.
+    if [ "$result" = FAILED ]; then grep -m 5 -A 3 'panicked at\|^[Ee]rror' "$(log_of "$name")" >&2 || true; fi
     # Whatever the step has left running ends with it.
     kill -TERM 0
 }

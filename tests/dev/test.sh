@@ -22,6 +22,10 @@ lint() {
     # Advisories change from day to day. They are checked by hand before a release.
     cargo deny --all-features check bans licenses sources --hide-inclusion-graph
     cargo clippy "${linted[@]}" --all-targets -- -D warnings
+    if [ "$scope" = usual ]; then build_documentation; fi
+}
+
+build_documentation() {
     # The example switches on the features of dev-dependencies, so that Clippy's work is reused.
     RUSTDOCFLAGS='-D warnings' cargo doc "${linted[@]}" --no-deps --keep-going --lib --example=booking \
         --bin={accede,accede-bench,shop-{account,demo,front,order,stock}}

@@ -154,7 +154,7 @@ mod tests {
         }
     }
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test]
     async fn slow_query_is_neither_dropped_nor_repeated() {
         let [questions, answers] = [1, 0].map(|permits| Arc::new(Semaphore::new(permits)));
         let pool = Slow { questions, answers };
