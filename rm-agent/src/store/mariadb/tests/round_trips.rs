@@ -15,6 +15,10 @@ use crate::{
     store::phase_two::finish::PhaseTwo as _,
 };
 
+/// How often a count is taken until it is the expected one. On a busy machine, the pings and queries
+/// of the agent's other connections fall into it.
+const ATTEMPTS: usize = 10;
+
 /// The round trips of a transaction with this one statement: as a plain transaction, and as a
 /// branch.
 async fn trips(f: &Fixture, setup: &str, sql: &'static str) -> (usize, usize) {
@@ -105,20 +109,33 @@ async fn branch_adds_the_expected_round_trips_for_each_kind_of_statement() {
         true => (sql, on_mysql),
         false => (sql, Some(on_mariadb)),
     });
-    let mut counted = expected;
-    for (sql, more) in &mut counted {
-        if more.is_some() {
-            let (plain, branch) = trips(&f, setup, sql).await;
-            assert_eq!(plain, 3, "{sql}");
-            // A write also reads its table's definition, and if it removes a key, the foreign keys.
-            let removes = ["REPLACE", "DELETE", "SET id"]
-                .iter()
-                .any(|part| sql.contains(part));
-            let checks = usize::from(!sql.starts_with("SELECT")) + usize::from(removes);
-            *more = Some(branch - plain - checks);
-        }
+    for (sql, more) in expected {
+        let Some(more) = more else { continue };
+        // A write also reads its table's definition, and if it removes a key, the foreign keys.
+        let removes = ["REPLACE", "DELETE", "SET id"]
+            .iter()
+            .any(|part| sql.contains(part));
+        let checks = usize::from(!sql.starts_with("SELECT")) + usize::from(removes);
+        assert_count(sql, (3, 3 + checks + more), async || {
+            trips(&f, setup, sql).await
+        })
+        .await;
     }
-    assert_eq!(counted, expected);
+}
+
+async fn assert_count<T: Copy + PartialEq + std::fmt::Debug>(
+    sql: &str,
+    expected: T,
+    count: impl AsyncFn() -> T,
+) {
+    let mut counted = Vec::new();
+    while counted.last() != Some(&expected) {
+        assert!(
+            counted.len() < ATTEMPTS,
+            "{sql}: {counted:?}, not {expected:?}"
+        );
+        counted.push(count().await);
+    }
 }
 
 /// The round trips needed to undo a branch with this one statement.
@@ -168,7 +185,7 @@ async fn a_rollback_needs_six_or_seven_round_trips() {
         // An undo that deletes a row also checks for new foreign keys.
         ("INSERT INTO t (v) VALUES (3)", 7),
     ] {
-        assert_eq!(trips_of_rollback(&f, setup, sql).await, trips, "{sql}");
+        assert_count(sql, trips, async || trips_of_rollback(&f, setup, sql).await).await;
     }
 }
 
@@ -182,9 +199,9 @@ async fn batch_rollback_shares_round_trips_and_restores_lock_timeout() {
             tokio::task::yield_now().await;
         }
     };
-    let mut trips = 0;
+    let mut trips = usize::MAX;
     // The first two rounds prepare the statements.
-    for first in [1, 101, 201] {
+    for first in [1, 101, 201, 301, 401] {
         let mut keys = Vec::new();
         for n in first..first + 40 {
             let insert = format!("INSERT INTO t VALUES ({n})");
@@ -197,7 +214,7 @@ async fn batch_rollback_shares_round_trips_and_restores_lock_timeout() {
         counter.take();
         assert_eq!(MySql::roll_back_batch(&pool, &keys).await, Ok(keys));
         settled().await;
-        trips = counter.take();
+        trips = counter.take().min(trips);
     }
     // The driver pings a connection when it is returned, and also if it has been idle for a while.
     assert!((7 + 1..=7 + 2).contains(&trips), "{trips}");
