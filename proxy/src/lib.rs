@@ -43,6 +43,7 @@ pub use classify::classify;
 pub use config::{Address, Config, HeldConfig, MySqlConfig};
 pub use error::Error;
 pub use held::split;
+pub use loss::default_to_all_checks;
 use parking_lot::RwLock;
 pub use sqlstate::with_proxy_advice;
 use tokio::time::timeout;

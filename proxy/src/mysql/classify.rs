@@ -87,6 +87,8 @@ pub(super) enum Kind {
     SetScope(Result<Scope, Error>),
     /// `SHOW accede.xid`.
     ShowScope,
+    /// `SHOW accede.state`.
+    ShowState,
     /// Anything else, with its first word in uppercase.
     Other(String),
 }
@@ -265,6 +267,7 @@ fn kind(items: &[Item<'_>], end: usize) -> Kind {
                 Kind::ShowWarnings
             }
             () if is(0, &["show"]) && target(&items[1..]) == "accede.xid" => Kind::ShowScope,
+            () if is(0, &["show"]) && target(&items[1..]) == "accede.state" => Kind::ShowState,
             () => Kind::of_word(first.text()),
         };
     };

@@ -5,6 +5,7 @@ mod aborted;
 mod branch;
 mod losses;
 mod ordinary;
+mod own;
 mod prepared;
 mod remnants;
 mod row_count;

@@ -24,6 +24,7 @@ mod queue;
 mod scope;
 mod session;
 pub mod startup;
+mod state;
 mod statement;
 
 pub use doubt::{Doubt, Search};
@@ -31,4 +32,5 @@ pub use error::{ErrorResponse, codes};
 pub use login::Client;
 pub use scope::Scope;
 pub use session::{Branch, Buffers, Rows, Session};
+pub use state::State;
 pub use statement::{Request, Rules, Statement};

@@ -5,6 +5,7 @@ use bytes::BytesMut;
 use crate::{
     ErrorResponse, codes,
     message::{self, backend},
+    state,
 };
 
 const OK: [u8; 4] = 0_u32.to_be_bytes();
@@ -69,6 +70,9 @@ impl Login {
                 ));
             }
             _ => message::write(output, tag, &[body]),
+        }
+        if tag == backend::AUTHENTICATION && body == OK {
+            state::announce_proxy(output);
         }
         self.challenged |= tag == backend::AUTHENTICATION;
         Ok(())

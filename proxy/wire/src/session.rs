@@ -6,6 +6,7 @@ mod held;
 mod losses;
 mod output;
 mod server;
+mod state;
 
 use std::collections::VecDeque;
 

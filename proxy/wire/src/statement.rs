@@ -41,6 +41,8 @@ pub enum Statement {
     SetXid(Option<Xid>),
     /// `SET accede.xid` with a value that is not an XID.
     SetScope(Scope),
+    /// Asks for the connection's [`State`](crate::State), under any value of `accede.xid`.
+    ShowState,
     /// Clears `accede.xid` on the server, which puts the rest of the transaction in
     /// [`Scope::Local`]. Refused under an XID.
     Outside {

@@ -19,7 +19,8 @@ with the next.
 
 With --database, connect your service, migrations and tests to the proxy, which serves every database
 of that server. An empty database, and one that you did not name, gets Accede's tables only when a
-global transaction or a message first needs them. New tables need no further step.
+global transaction or a message first needs them. New tables need no further step. The proxy has
+ACCEDE_CHECKS=all, unless you set that variable to another value, such as warn.
 
 Examples:
   accede dev --database postgres://app:secret@localhost:5432/shop

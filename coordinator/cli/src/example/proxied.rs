@@ -166,6 +166,8 @@ done
 
 {install}
 
+# This turns slips that would only log a warning into errors.
+export ACCEDE_CHECKS=all
 # With accede.xid=required, the database refuses a write that has lost its XID.
 options='options=-c%20accede.xid%3Drequired'
 DATABASE_URL="$proxy/wallet?$options" {wallet} &

@@ -21,10 +21,7 @@ impl Session<'_> {
 
     /// Rolls the transaction back because of this error.
     pub(super) async fn abort(&mut self, error: &Error, was_open: bool) -> Result<(), Failure> {
-        let has_written = self
-            .lender
-            .as_ref()
-            .is_some_and(|lender| lender.loan.has_written());
+        let has_written = self.has_written();
         self.roll_back().await?;
         // The server lets a client go on after a deadlock. Under an XID, that must neither drop
         // earlier writes nor commit the later ones one by one.

@@ -37,6 +37,13 @@ impl Session<'_> {
             .is_some_and(|lender| lender.loan.has_branch())
     }
 
+    /// Whether the branch has changed rows.
+    pub(super) fn has_written(&self) -> bool {
+        self.lender
+            .as_ref()
+            .is_some_and(|lender| lender.loan.has_written())
+    }
+
     /// Follows the end of a transaction that was no branch.
     pub(super) fn forget_reads(&mut self) {
         if let Some(lender) = &mut self.lender {
@@ -204,8 +211,7 @@ impl Session<'_> {
                 .await;
         }
         let answer = ran?;
-        let has_written = self.lender.as_ref().is_some_and(|it| it.loan.has_written());
-        if has_written && piece.kind != Kind::Savepoint {
+        if self.has_written() && piece.kind != Kind::Savepoint {
             self.writes.note_change();
         }
         let pipe = &mut self.lender.as_mut().expect("`lend` was called").pipe;
@@ -357,14 +363,10 @@ impl Session<'_> {
     /// Ends a branch that has not written, and keeps its transaction with its locks and savepoints.
     /// `what` names the thing that cannot change otherwise.
     pub(super) async fn leave_branch(&mut self, what: &str) -> Result<(), Failure> {
-        let Some(lender) = self
-            .lender
-            .as_ref()
-            .filter(|lender| lender.loan.has_branch())
-        else {
+        if !self.has_branch() {
             return Ok(());
-        };
-        if lender.loan.has_written() {
+        }
+        if self.has_written() {
             return Err(has_written(what).into());
         }
         let left = lend!(self, loan => loan.leave());

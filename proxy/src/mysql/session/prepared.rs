@@ -41,11 +41,15 @@ impl Session<'_> {
         // The server knows no `accede.xid`, but the client needs a statement's id.
         match statement::own_kind(&sql) {
             Some(Kind::SetScope(scope)) => request = scope.map(|_| Bytes::from("\x16DO 0"))?,
-            Some(_) => return Err(Error::new(1295, "HY000", "send SHOW accede.xid as text").into()),
+            Some(_) => return Err(Error::new(1295, "HY000", "send this SHOW as text").into()),
             // The server would reject it for being in a read-only transaction.
             None if Kind::of_word(first_word(&sql)) == Kind::Write => {
                 self.check_not_aborted()?;
                 self.is_writing = true;
+                if self.scope.xid().is_some() {
+                    // The agent reports the lost write if the server cannot prepare it.
+                    self.lend().await?;
+                }
             }
             None => {}
         }

@@ -72,14 +72,18 @@ fn read(sql: &[u8], ansi_quotes: bool) -> Result<(String, Vec<Piece>), accede_rm
     }
 }
 
-/// The kind of a text that sets or shows `accede.xid`.
+/// The kind of a text that the proxy answers itself.
 pub(super) fn own_kind(sql: &[u8]) -> Option<Kind> {
     let word = first_word(sql);
     if !word.eq_ignore_ascii_case("set") && !word.eq_ignore_ascii_case("show") {
         return None;
     }
     let [piece] = <[Piece; 1]>::try_from(read(sql, false).ok()?.1).ok()?;
-    matches!(piece.kind, Kind::SetScope(_) | Kind::ShowScope).then_some(piece.kind)
+    matches!(
+        piece.kind,
+        Kind::SetScope(_) | Kind::ShowScope | Kind::ShowState
+    )
+    .then_some(piece.kind)
 }
 
 impl Session<'_> {
@@ -123,21 +127,6 @@ impl Session<'_> {
         let (database, sql) = (self.current_database().await?, String::from_utf8_lossy(sql));
         let prepared = databases.before(database.as_deref(), &sql).await;
         Ok(prepared.map_err(Error::rollback)?)
-    }
-
-    async fn answer_own(&mut self, kind: Kind, request: &Request) -> Result<(), Failure> {
-        let Kind::SetScope(scope) = kind else {
-            let value = match self.scope {
-                Scope::Plain => String::new(),
-                Scope::Global(xid) => xid.to_string(),
-                Scope::Local => "local".to_owned(),
-                Scope::Closed => "closed".to_owned(),
-            };
-            let query = query_command(&format!("SELECT '{value}' AS `accede.xid` LIMIT 1"));
-            return self.relay(&query, 0).await.map(drop);
-        };
-        self.set_scope(scope?).await?;
-        self.answer(&[], Correction::default(), request).await
     }
 
     /// Sends the answer that a response makes, with the session's present status.
@@ -407,9 +396,8 @@ impl Session<'_> {
             Kind::Query | Kind::Write | Kind::Savepoint => {
                 return self.run_in_agent(text, piece, request).await.map(|()| true);
             }
-            Kind::SetScope(_) | Kind::ShowScope => {
-                let message =
-                    "accede.xid cannot share a text with other statements; send it on its own";
+            Kind::SetScope(_) | Kind::ShowScope | Kind::ShowState => {
+                let message = "accede.xid and accede.state cannot share a text with other statements; send each on its own";
                 return Err(Error::unsupported(message).into());
             }
             Kind::Rollback | Kind::ShowWarnings | Kind::Kill(_) | Kind::Other(_) => {}

@@ -9,6 +9,7 @@ mod messages;
 mod output;
 mod place;
 mod responses;
+mod state;
 mod suspend;
 mod work;
 

@@ -126,7 +126,9 @@ impl<L> Server<L> {
 
     /// Records the body of a ParameterStatus message.
     pub fn note_parameter(&mut self, body: &[u8]) {
-        let (name, value) = string(body);
-        self.parameters.insert(name.into(), string(value).0.into());
+        if !crate::state::is_announcement(body) {
+            let (name, value) = string(body);
+            self.parameters.insert(name.into(), string(value).0.into());
+        }
     }
 }

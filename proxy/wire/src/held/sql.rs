@@ -85,13 +85,15 @@ pub enum Kind {
     DiscardAll,
     /// `SET accede.xid`.
     SetScope(Scope),
+    /// Asks for the connection's [`State`](crate::State).
+    ShowState,
     /// A statement that is always refused, with this error.
     Invalid(ErrorResponse),
 }
 
 impl Kind {
     /// Whether the statement must never reach a held session without the proxy's consent. Such a
-    /// statement has no parameters and no rows, so the proxy answers its Parse and Bind itself.
+    /// statement has no parameters, so the proxy answers its Parse and Bind itself.
     pub(super) fn is_control(&self) -> bool {
         !matches!(
             self,

@@ -6,6 +6,7 @@ use crate::{
     message::{Header, damaged, frontend::*, string},
     names::{Change, Space},
     queue::{Effect, Owner, ends_with_ready},
+    state,
 };
 
 /// What to do with a message from the client.
@@ -177,7 +178,15 @@ impl<R: Rules> Session<R> {
             | Statement::Search(_)
             | Statement::Irreversible(_) => self.join(tag, isolation),
             _ if !runs => {}
-            Statement::SetScope(_) if !self.is_up_to_date() => return Ok(Verdict::Wait),
+            Statement::SetScope(_) | Statement::ShowState if !self.is_up_to_date() => {
+                return Ok(Verdict::Wait);
+            }
+            Statement::ShowState => {
+                if let Some(state) = self.known_state() {
+                    self.reply_state(tag, state);
+                    return Ok(Verdict::Drop);
+                }
+            }
             Statement::SetScope(scope) => {
                 self.scope = *scope;
                 // Before a Sync, the server may be in a transaction that no BEGIN has opened.
@@ -210,6 +219,7 @@ impl<R: Rules> Session<R> {
             Statement::Deallocate(None) => self.prepared.clear(),
             _ => {}
         }
+        let is_replaced = statement == Statement::ShowState && matches!(tag, QUERY | PARSE);
         let effect = match change {
             Some(change) => self.names.propose(change).map(|()| Effect::Name)?,
             None if runs => Effect::Ran(statement),
@@ -219,6 +229,10 @@ impl<R: Rules> Session<R> {
         self.expect(tag, Owner::Client, effect);
         if tag == PARSE && self.is_involved() {
             self.note_created(header);
+        }
+        if is_replaced {
+            self.send_state_query(header);
+            return Ok(Verdict::Drop);
         }
         Ok(Verdict::Pass)
     }
@@ -289,6 +303,9 @@ impl<R: Rules> Session<R> {
 
     fn classify(&self, text: &[u8]) -> Statement {
         let sql = string(text).0;
+        if state::is_question(sql) {
+            return Statement::ShowState;
+        }
         match self.rules.classify(sql) {
             Statement::Work if self.scope == Scope::Local && self.rules.only_reads(sql) => {
                 Statement::Read

@@ -8,6 +8,7 @@ use crate::{
     loss::{Failed, Writes},
     message::frontend,
     queue::{Effect, Owner},
+    state,
 };
 
 /// The rows of all statements of one [`ask`](Session::ask), in text format.
@@ -168,6 +169,8 @@ impl<R: Rules> Session<R> {
             let is_write = self.has_sent_write || branch.has_changes;
             let failed = Failed::on_postgres(branch.xid, error, is_write);
             self.losses.extend(writes.fail(failed, true));
+        } else if let Some(branch) = branch.filter(|it| it.has_changes || writes.has_written()) {
+            state::announce_writes(&mut self.io.to_client, branch.xid);
         }
         let Err(error) = result else {
             self.release_held();

@@ -33,7 +33,7 @@ impl<R> Session<R> {
         });
     }
 
-    fn send(&mut self, tag: u8, parts: &[&[u8]]) {
+    pub(super) fn send(&mut self, tag: u8, parts: &[&[u8]]) {
         let output = match self.client_rest.bytes {
             0 => &mut self.io.to_server,
             _ => &mut self.own,
@@ -83,11 +83,16 @@ impl<R> Session<R> {
     }
 
     pub(super) fn reply_complete(&mut self, tag: &str) {
+        self.reply(backend::COMMAND_COMPLETE, &[tag.as_bytes(), b"\0"]);
+    }
+
+    /// Answers the client in place of the server.
+    pub(super) fn reply(&mut self, tag: u8, parts: &[&[u8]]) {
         let output = match self.held.is_empty() {
             true => &mut self.io.to_client,
             false => &mut self.held.bytes,
         };
-        message::write(output, backend::COMMAND_COMPLETE, &[tag.as_bytes(), b"\0"]);
+        message::write(output, tag, parts);
     }
 
     pub(super) fn reply_ready(&mut self) {

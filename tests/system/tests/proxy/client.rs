@@ -38,6 +38,8 @@ pub(crate) struct Client {
     pub(crate) messages: String,
     /// The settings that the server has reported.
     pub(crate) parameters: BTreeMap<String, String>,
+    /// What the proxy has reported in the same way, as `name=value`.
+    pub(crate) announcements: Vec<String>,
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -65,6 +67,7 @@ impl Client {
             hint: String::new(),
             messages: String::new(),
             parameters: BTreeMap::new(),
+            announcements: Vec::new(),
         };
         let mut startup = format!("\0\x03\0\0user\0{role}\0database\0{database}\0");
         if !options.is_empty() {
@@ -216,6 +219,11 @@ impl Client {
 
     fn record(&mut self, tag: u8, body: &[u8]) {
         match tag {
+            backend::PARAMETER_STATUS if body.starts_with(b"accede.") => {
+                let (name, value) = string(body);
+                self.announcements
+                    .push(format!("{}={}", text(name), text(value)));
+            }
             backend::PARAMETER_STATUS => {
                 let (name, value) = string(body);
                 self.parameters.insert(text(name), text(value));

@@ -23,6 +23,7 @@ mod schema;
 mod servers;
 mod skipped;
 mod stale;
+mod state;
 mod tls;
 mod tripwire;
 mod uncaptured;

@@ -9,6 +9,7 @@ mod losses;
 mod ordinary;
 mod relay;
 mod remnants;
+mod state;
 mod transactions;
 
 use accede_proto::Xid;

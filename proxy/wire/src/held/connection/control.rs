@@ -26,6 +26,7 @@ impl<H: Host> Connection<'_, H> {
         match &sql.kind {
             Kind::Invalid(error) => return Err(error.clone().into()),
             Kind::SetScope(scope) => return self.set_scope(*scope).await,
+            Kind::ShowState => return Box::pin(self.show_state()).await,
             _ if self.is_plain() => self.enter(false).await?,
             _ => self.settle().await?,
         }

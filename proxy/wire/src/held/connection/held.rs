@@ -20,6 +20,7 @@ use crate::{
         settings,
     },
     message::{self, frontend},
+    state,
 };
 
 const SAVEPOINT: &str = "SAVEPOINT \"accede local transaction\"";
@@ -206,6 +207,9 @@ impl<H: Host> Connection<'_, H> {
             return Err(stop);
         }
         self.keep_settings();
+        if let (Place::Held(xid), true) = (self.servers.current, self.local.writes.has_written()) {
+            state::announce_writes(&mut self.client.output, xid);
+        }
         if let Some(branch) = self.servers.branch() {
             // After a lock, the next local transaction needs a new snapshot.
             branch.has_committed = self.local.effects.takes != Some(Advisory::LockSession);

@@ -164,7 +164,6 @@ impl<H: Host> Connection<'_, H> {
 
     async fn query(&mut self, body: &[u8]) -> Step {
         let statements: Vec<_> = self
-            .host
             .split(string(body).0)
             .into_iter()
             .map(Arc::new)
@@ -194,6 +193,9 @@ impl<H: Host> Connection<'_, H> {
         }
         let count = statements.len();
         for (number, sql) in (1..).zip(statements) {
+            if sql.kind == Kind::ShowState {
+                self.describe_control(&sql);
+            }
             match sql.kind.is_control() {
                 true => self.control(&sql).await?,
                 false => self.run_as_query(&sql, number == count).await?,
@@ -211,7 +213,10 @@ impl<H: Host> Connection<'_, H> {
             self.guard().is_some() && matches!(sql.access, Access::Call | Access::Write);
         !is_guarded
             && !sql.kind.names_statement()
-            && !matches!(sql.kind, Kind::SetScope(_) | Kind::Invalid(_))
+            && !matches!(
+                sql.kind,
+                Kind::SetScope(_) | Kind::ShowState | Kind::Invalid(_)
+            )
     }
 
     /// Runs one statement of a Query in the extended protocol. There the server accepts only one
@@ -234,7 +239,7 @@ impl<H: Host> Connection<'_, H> {
 
     async fn parse(&mut self, name: &[u8], rest: &[u8]) -> Step {
         let (text, types) = string(rest);
-        let sql = match <[Sql; 1]>::try_from(self.host.split(text)) {
+        let sql = match <[Sql; 1]>::try_from(self.split(text)) {
             Ok([sql]) => sql,
             // The server refuses several statements.
             Err(_) => Sql {
@@ -325,7 +330,7 @@ impl<H: Host> Connection<'_, H> {
 
     async fn describe_portal(&mut self, name: &[u8], body: &[u8]) -> Step {
         match self.find_portal(name).await? {
-            Some(Portal::Control(_)) => self.reply(backend::NO_DATA, &[], Effect::None),
+            Some(Portal::Control(sql)) => self.describe_control(&sql),
             Some(Portal::Work(_, Some(prepared))) => self.send(
                 DESCRIBE,
                 &[body],
@@ -341,7 +346,7 @@ impl<H: Host> Connection<'_, H> {
         let sql = self.sql_of(name);
         if sql.kind.is_control() {
             self.reply(backend::PARAMETER_DESCRIPTION, NONE, Effect::None);
-            self.reply(backend::NO_DATA, &[], Effect::None);
+            self.describe_control(&sql);
         } else {
             self.enter(sql.access == Access::Read).await?;
             self.ensure_prepared(name);

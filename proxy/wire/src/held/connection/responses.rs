@@ -21,6 +21,7 @@ use crate::{
     limits,
     message::{self, Header, backend::*, frontend},
     queue::{completes, ends_with_ready},
+    state,
 };
 
 impl<H: Host> Connection<'_, H> {
@@ -209,6 +210,9 @@ impl<H: Host> Connection<'_, H> {
         }
         match (owner, tag) {
             (_, ERROR_RESPONSE) => return self.handle_error(ErrorResponse::read(&body)),
+            (_, PARAMETER_STATUS) if state::is_announcement(&body) => {
+                message::write(&mut self.client.output, tag, &[&body]);
+            }
             (_, PARAMETER_STATUS) => self.servers.current().note_parameter(&body),
             (Owner::Nobody, READY_FOR_QUERY) => {}
             (_, READY_FOR_QUERY) => self.handle_ready(&body),

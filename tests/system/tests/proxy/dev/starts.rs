@@ -223,3 +223,16 @@ async fn a_stock_server_works_with_an_ordinary_role_and_across_its_restart() -> 
     assert_eq!(other.value(COUNT).await?, "100");
     dev.stop().await
 }
+
+#[tokio::test]
+async fn caught_failure_of_a_write_prevents_the_commit_by_default() -> Result<()> {
+    let shop = Database::with_stock().await?;
+    let dev = Dev::on(&shop, "at").await?;
+    let mut client = dev.client(&shop.name).await?;
+    let xid = dev.take(&mut client).await?;
+    client.set(xid).await?;
+    client.run("UPDATE stock SET missing = 1").await?;
+    dev.commit(xid).await?;
+    assert_eq!(shop.value(COUNT).await?, "100");
+    Ok(())
+}

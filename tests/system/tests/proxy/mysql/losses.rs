@@ -23,6 +23,15 @@ async fn caught_failure_of_a_write_prevents_the_global_commit_with_all_checks() 
             let checked = verdict.check(&f, xid).await;
             checked.with_context(|| format!("{checks:?}: {statements:?}"))?;
         }
+        let xid = f.begin().await?;
+        let mut client = f.client_in(xid).await?;
+        assert!(
+            client
+                .prepare("UPDATE missing SET count = ?")
+                .await
+                .is_err()
+        );
+        Verdict::RollsBackWithChecks.check(&f, xid).await?;
     }
     Ok(())
 }

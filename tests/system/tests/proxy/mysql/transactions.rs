@@ -245,6 +245,7 @@ async fn statement_above_the_limits_takes_the_rest_of_its_transaction_with_it() 
     let mut client = f.client_in(xid).await?;
     client.ok(&["BEGIN", TAKE]).await?;
     client.fails("UPDATE many SET n = 9", 1235).await?;
+    assert_eq!(client.value("SHOW accede.state").await?, "failed");
     client.fails(TAKE, 1180).await?;
     client.fails("COMMIT", 1180).await?;
     crate::losses::Verdict::RollsBack.check(&f, xid).await?;
