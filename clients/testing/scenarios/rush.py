@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import json
 import threading
-import uuid
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import web
-from vocabulary import call, retry, same, transaction
+from vocabulary import call, keyed, retry, same, transaction, unique
 from world import Step, World
 
 _TAKE = retry(["add", "ann", -1])
@@ -51,7 +50,8 @@ def _with_keys(count: int, world: World) -> None:
     payment = call(world.peer.route(pay))
 
     def place(number: int) -> None:
-        _run(_replica(world, number), ["keyed", str(uuid.uuid4()), [_TAKE, payment, _save(number)]])
+        order = keyed(unique(), _TAKE, payment, _save(number))
+        same(web.post(_replica(world, number), json.dumps([order]).encode()).result(), ["first"])
 
     _place_all(world, count, place)
     same(served, ["0"])

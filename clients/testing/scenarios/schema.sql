@@ -16,3 +16,11 @@ BEGIN
 END $$;
 CREATE CONSTRAINT TRIGGER commit_entry AFTER INSERT ON entry INITIALLY DEFERRED
   FOR EACH ROW EXECUTE FUNCTION commit_entry();
+
+CREATE SEQUENCE attempt;
+CREATE FUNCTION conflict_once() RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+  IF nextval('attempt') = 1 THEN
+    RAISE serialization_failure;
+  END IF;
+END $$;

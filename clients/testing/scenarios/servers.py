@@ -12,14 +12,18 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 import web
+from network import Network
 from processes import Processes, psql, until
+from provider import Provider
 
 
 class Servers:
     """Everything stops when `exits` closes, or when this process dies."""
 
-    def __init__(self, home: Path, exits: ExitStack, mode: str) -> None:
-        self.home, self.mode = home, mode
+    def __init__(self, home: Path, exits: ExitStack, mode: str, checks: str) -> None:
+        self.home, self.mode, self.checks = home, mode, checks
+        self.peer, self.network = web.Peer(), Network()
+        self.provider = Provider(self.peer)
         self._processes = Processes(home, exits)
         self._daemon = os.environ["ACCEDE_TEST_DAEMON"]
         self.secret = os.urandom(32)
@@ -27,9 +31,11 @@ class Servers:
         self._members = {f"127.0.0.1:{self._port()}": self._port() for _ in range(3)}
         self.coordinators = [f"http://127.0.0.1:{port}" for port in self._members.values()]
 
-    def start(self, callbacks: str, command: Sequence[str], replicas: int) -> None:
+    def start(self, command: Sequence[str], replicas: int) -> None:
         secret = "whsec_" + base64.b64encode(self.secret).decode()
-        self._start_coordinators(callbacks, secret)
+        self.replicas = [f"http://127.0.0.1:{self._port()}" for _ in range(replicas)]
+        self.service = self.replicas[0]
+        self._start_coordinators([self.peer.url, self.service], secret)
         owner = self._create_database()
         until("a leader", self._leader)
         port, http = self._port(), self._port()
@@ -39,10 +45,16 @@ class Servers:
         self._start("proxy", [self._daemon, "proxy", owner, *flags])
         until("the proxy", lambda: web.get(f"http://127.0.0.1:{http}/readyz") == 200)
         database = urlsplit(owner)._replace(netloc=f"app:secret@127.0.0.1:{port}").geturl()
-        settings = {"DATABASE_URL": database, "WEBHOOK_SECRET": secret}
-        names = ["service", "replica"][:replicas]
-        self.replicas = [self._start_service(name, command, settings) for name in names]
-        self.service = self.replicas[0]
+        settings = {
+            "DATABASE_URL": database,
+            "WEBHOOK_SECRET": secret,
+            "PROVIDER_URL": self.provider.url,
+        }
+        # The relays would slow a large rush down.
+        if replicas == 1:
+            settings["ACCEDE_COORDINATOR"] = ",".join(map(self.network.to, self.coordinators))
+        for name, url in zip(["service", "replica"], self.replicas, strict=False):
+            self._start_service(name, url, command, settings)
 
     def accede(self, *arguments: str) -> str:
         return subprocess.run(
@@ -62,28 +74,26 @@ class Servers:
     def log(self, name: str) -> str:
         return self._processes.log(name)
 
-    def _start_service(self, name: str, command: Sequence[str], settings: Mapping[str, str]) -> str:
-        """Returns its URL once it responds."""
-        port = self._port()
-        url = f"http://127.0.0.1:{port}"
-
+    def _start_service(
+        self, name: str, url: str, command: Sequence[str], settings: Mapping[str, str]
+    ) -> None:
         def is_serving() -> bool:
             if self._processes.has_exited(name):
                 raise RuntimeError(f"the {name} has exited")
             return web.get(f"{url}/health") == 200
 
-        self._start(name, command, {**settings, "PORT": str(port)})
+        self._start(name, command, {**settings, "PORT": str(urlsplit(url).port)})
         until(f"the {name}", is_serving, 240)
-        return url
 
     def _leader(self) -> str | None:
         leader: str | None = json.loads(self.accede("cluster", "status", "--json")).get("leader")
         return leader
 
-    def _start_coordinators(self, callbacks: str, secret: str) -> None:
+    def _start_coordinators(self, callbacks: Sequence[str], secret: str) -> None:
         credentials = self.home / "callbacks.toml"
         credentials.touch(0o600)
-        credentials.write_text(f'[[service]]\nurl = "{callbacks}/"\nsecrets = ["{secret}"]\n')
+        entries = (f'[[service]]\nurl = "{url}/"\nsecrets = ["{secret}"]\n' for url in callbacks)
+        credentials.write_text("".join(entries))
         for name, port in self._members.items():
             settings = {
                 "ACCEDE_NAME": name,
@@ -91,7 +101,7 @@ class Servers:
                 "ACCEDE_LISTEN": f"127.0.0.1:{port}",
                 "ACCEDE_DATA_DIR": str(self.home / str(port)),
                 "ACCEDE_SEGMENT_BYTES": "8MiB",
-                "ACCEDE_SAGA_CALLBACKS": f"{callbacks}/",
+                "ACCEDE_SAGA_CALLBACKS": ",".join(f"{url}/" for url in callbacks),
                 "ACCEDE_CALLBACK_CREDENTIALS": str(credentials),
             }
             self._start(name, [self._daemon, "serve"], settings)
@@ -110,7 +120,8 @@ class Servers:
         return owner
 
     def _environment(self, settings: Mapping[str, str]) -> dict[str, str]:
-        return {**os.environ, "ACCEDE_COORDINATOR": ",".join(self.coordinators), **settings}
+        common = {"ACCEDE_COORDINATOR": ",".join(self.coordinators), "ACCEDE_CHECKS": self.checks}
+        return {**os.environ, **common, **settings}
 
     def _start(
         self, name: str, command: Sequence[str], settings: Mapping[str, str] | None = None

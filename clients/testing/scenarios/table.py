@@ -1,29 +1,34 @@
-"""The scenarios that every package plays. README.md explains the routes and the steps."""
+"""Transactions, responses, hooks and messages. README.md explains the routes and the steps."""
 
 from __future__ import annotations
 
 import uuid
-from collections.abc import Callable, Mapping
-from concurrent.futures import Future, ThreadPoolExecutor
+from collections.abc import Mapping
+from concurrent.futures import Future
 from functools import partial
 
 import rush
 from processes import until
-from vocabulary import call, catch, local, lose, retry, same, transaction
+from vocabulary import (
+    FAIL,
+    REQUESTED,
+    SCENARIOS,
+    A,
+    B,
+    call,
+    catch,
+    local,
+    lose,
+    retry,
+    same,
+    scenario,
+    threads,
+    transaction,
+)
 from world import Step, World
 
-SCENARIOS: dict[str, Callable[[World], None]] = {}
-FAIL = ["fail"]
-REQUESTED = "RolledBackError:REQUESTED"
 MIB = 1024 * 1024
-_threads = ThreadPoolExecutor()
 
-
-def scenario(play: Callable[[World], None]) -> None:
-    SCENARIOS[play.__name__.replace("_", " ")] = play
-
-
-A, B = ["write", "a"], ["write", "b"]
 # The runner replaces these with the service's own /run, and with servers that fail.
 SELF, CONFLICT, HANGS_UP = "self", "conflict", "hangs up"
 
@@ -136,7 +141,7 @@ def _play_row(steps: list[Step], result: list[str], entries: str, world: World) 
     same(world.entries(), set(entries.split()))
 
 
-SCENARIOS.update({row[0]: partial(_play_row, *row[1:]) for row in TABLE})
+SCENARIOS.update({f"table: {row[0]}": partial(_play_row, *row[1:]) for row in TABLE})
 SCENARIOS.update(rush.SMALL)
 
 
@@ -249,9 +254,7 @@ def _deliver_twice(world: World, status: int) -> list[str]:
     repeats: list[Future[list[str]]] = []
 
     def repeat(headers: Mapping[str, str], body: bytes) -> int:
-        repeats.append(
-            _threads.submit(world.deliver, message, transaction(retry(["receive", "b"])))
-        )
+        repeats.append(threads.submit(world.deliver, message, transaction(retry(["receive", "b"]))))
         world.await_lock_wait()
         return status
 
@@ -274,7 +277,7 @@ def a_repeated_message_is_a_duplicate_if_its_first_transaction_commits(world: Wo
 def _top_up_beside_a_rollback(world: World, step: Step) -> list[str]:
     xid = world.begin()
     same(world.call(xid, ["add", "ann", -30]).status, 200)
-    top_up = _threads.submit(world.run, step)
+    top_up = threads.submit(world.run, step)
     world.await_lock_wait()
     world.roll_back(xid)
     return [*top_up.result(), world.servers.sql("SELECT balance FROM account")]

@@ -2,9 +2,25 @@
 
 from __future__ import annotations
 
+import uuid
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
-from world import Step
+from world import Step, World
+
+SCENARIOS: dict[str, Callable[[World], None]] = {}
+A, B, FAIL = ["write", "a"], ["write", "b"], ["fail"]
+REQUESTED = "RolledBackError:REQUESTED"
+threads = ThreadPoolExecutor()
+
+
+def scenario(play: Callable[[World], None]) -> None:
+    SCENARIOS[f"{play.__module__}: {play.__name__}".replace("_", " ")] = play
+
+
+def unique() -> str:
+    return str(uuid.uuid4())
 
 
 def same(found: object, expected: object) -> None:
@@ -21,3 +37,13 @@ retry, lose = partial(block, "retry"), partial(block, "lose")
 
 def call(url: str, *steps: Step) -> Step:
     return ["call", url, list(steps)]
+
+
+def keyed(key: str, *steps: Step, request: object = "tea", result: str = "first") -> Step:
+    return ["keyed", key, request, result, list(steps)]
+
+
+def conflict_once(world: World) -> Step:
+    """A statement that meets a serialization failure the first time only."""
+    world.servers.sql("SELECT setval('attempt', 1, false)")
+    return ["sql", "SELECT conflict_once()"]

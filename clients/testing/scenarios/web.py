@@ -7,26 +7,35 @@ import json
 import threading
 import uuid
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import urlsplit
 
-Handler = Callable[[Mapping[str, str], bytes], int]
-"""Takes a request's headers, with names in lower case, and its body. Returns a status."""
+Handler = Callable[[Mapping[str, str], bytes], "int | Response"]
+"""Takes a request's headers, with names in lower case, and its body. The status 0 hangs up."""
 
 
 @dataclass
 class Response:
     status: int
     body: bytes
-    is_complete: bool
+    is_complete: bool = True
     headers: dict[str, str] = field(default_factory=dict, repr=False, compare=False)
+
+    def header(self, name: str) -> str | None:
+        return next((value for key, value in self.headers.items() if key.lower() == name), None)
 
     def result(self) -> list[str]:
         """The notes of /run, then its error."""
         assert self.status in (200, 500), self
         answer = json.loads(self.body)
         return [*answer["notes"], *filter(None, [answer.get("error")])]
+
+
+def json_response(value: object, status: int = 200) -> Response:
+    headers = {"content-type": "application/json"}
+    return Response(status, json.dumps(value).encode(), headers=headers)
 
 
 def post(
@@ -76,6 +85,8 @@ def read_body(request: BaseHTTPRequestHandler) -> bytes:
 class Peer(ThreadingHTTPServer):
     """Serves each handler at a URL of its own."""
 
+    request_queue_size = 128
+
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), _Request)
         self.url = f"http://127.0.0.1:{self.server_port}"
@@ -87,18 +98,31 @@ class Peer(ThreadingHTTPServer):
         self.handlers[path] = handler
         return self.url + path
 
+    def respond(self, path: str, headers: Mapping[str, str], body: bytes) -> Response:
+        """A bare status is that of a service which has joined the request's transaction."""
+        response = self.handlers[path](headers, body)
+        if isinstance(response, Response):
+            return response
+        xid = headers.get("x-accede-xid")
+        return Response(response, b"", headers={"x-accede-joined": xid} if xid else {})
+
 
 class _Request(BaseHTTPRequestHandler):
     server: Peer
 
     def do_POST(self) -> None:
         headers = {name.lower(): value for name, value in self.headers.items()}
-        # The status 0 hangs up without a response.
-        if status := self.server.handlers[self.path](headers, read_body(self)):
-            self.send_response(status)
-            self.send_header("content-length", "0")
-            self.send_header("connection", "close")
+        response = self.server.respond(self.path, headers, read_body(self))
+        if not response.status:
+            return
+        own = {"content-length": str(len(response.body)), "connection": "close"}
+        # The caller may have given up.
+        with suppress(ConnectionError):
+            self.send_response(response.status)
+            for name, value in {**response.headers, **own}.items():
+                self.send_header(name, value)
             self.end_headers()
+            self.wfile.write(response.body)
 
     def log_message(self, format: str, *args: object) -> None:
         pass

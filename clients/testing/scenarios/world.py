@@ -18,12 +18,14 @@ Step = list[Any]
 
 
 class World:
-    def __init__(self, servers: Servers, peer: web.Peer) -> None:
-        self.servers, self.peer = servers, peer
+    def __init__(self, servers: Servers) -> None:
+        self.servers, self.peer = servers, servers.peer
+        self.network, self.provider = servers.network, servers.provider
+        self.has_all_checks = servers.checks == "all"
         self.is_held = servers.mode == "held"
         self.own_url = f"{servers.service}/run"
         self.messages: list[str] = []
-        url = peer.route(self._deliver)
+        url = self.peer.route(self._deliver)
         servers.accede("subscription", "add", "entry.saved", "runner", "--url", url)
 
     def _deliver(self, headers: Mapping[str, str], body: bytes) -> int:
@@ -49,16 +51,27 @@ class World:
 
     def deliver(self, message: uuid.UUID, *steps: Step) -> list[str]:
         """Like `run`, with the signature of a message."""
-        now = int(time.time())
-        signed = f"{message}.{now}.{json.dumps(steps)}".encode()
-        signature = base64.b64encode(hmac.digest(self.servers.secret, signed, "sha256")).decode()
-        headers = {
-            "webhook-id": str(message),
-            "webhook-timestamp": str(now),
-            "webhook-signature": f"v1,{signature}",
-            "ce-type": "entry.wanted",
+        headers = self.signed(str(message), json.dumps(steps).encode())
+        return self.send(list(steps), {**headers, "ce-type": "entry.wanted"}).result()
+
+    def signed(self, id_: str, body: bytes, age_seconds: int = 0) -> dict[str, str]:
+        """The headers with which the coordinator would sign a body."""
+        sent = int(time.time()) - age_seconds
+        digest = hmac.digest(self.servers.secret, f"{id_}.{sent}.".encode() + body, "sha256")
+        return {
+            "webhook-id": id_,
+            "webhook-timestamp": str(sent),
+            "webhook-signature": f"v1,{base64.b64encode(digest).decode()}",
         }
-        return self.send(list(steps), headers).result()
+
+    def meanwhile(self, work: Callable[[], object]) -> Step:
+        """A step at which the service waits while the runner does something."""
+
+        def handle(headers: Mapping[str, str], body: bytes) -> int:
+            work()
+            return 200
+
+        return ["call", self.peer.route(handle), []]
 
     def begin(self) -> str:
         return self.servers.accede("tx", "begin").strip()
@@ -68,6 +81,21 @@ class World:
 
     def roll_back(self, xid: str) -> None:
         self.servers.accede("tx", "rollback", xid, "--wait")
+
+    def decide_to_roll_back(self, xid: str) -> None:
+        self.servers.accede("tx", "rollback", xid)
+
+    def ending(self, xid: str | None = None) -> str:
+        """Waits for COMMITTED or ROLLED_BACK, by default of the service's latest transaction."""
+        number = int(xid, 16) if xid else self.network.responses("Transactions/Begin")[-1]["xid"]
+        url = f"{self.servers.coordinators[0]}/accede.v1.Transactions/GetOutcome"
+
+        def final_status() -> str | None:
+            outcome = json.loads(web.post(url, json.dumps({"xid": str(number)}).encode()).body)
+            status = str(outcome.get("status")).removeprefix("STATUS_")
+            return status if status in ("COMMITTED", "ROLLED_BACK") else None
+
+        return until("the end of the transaction", final_status)
 
     def entries(self) -> set[str]:
         """The entries that remain once no branch is undecided."""
@@ -100,6 +128,8 @@ class World:
 
     def reset(self) -> None:
         self.messages.clear()
+        self.network.reset()
+        self.provider.reset()
         self.servers.sql(
             "DELETE FROM entry; DELETE FROM account; INSERT INTO account VALUES ('ann', 100)"
         )
