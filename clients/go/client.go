@@ -71,6 +71,7 @@ type retryPolicy struct {
 	patience   time.Duration
 	blocks     time.Duration // how long the coordinator may hold each attempt, on top of the patience
 	atMostOnce bool          // whether a retry could repeat the request's effect
+	isOneRound bool          // whether each address gets only one attempt
 }
 
 func (c *Client) send(ctx context.Context, method string, request any, policy retryPolicy) (reply, error) {
@@ -99,7 +100,7 @@ func (c *Client) send(ctx context.Context, method string, request any, policy re
 		next := (at + 1) % count
 		c.current.CompareAndSwap(int32(at), int32(next))
 		at = next
-		if policy.atMostOnce && !errors.As(err, &ignored{}) {
+		if (policy.atMostOnce && !errors.As(err, &ignored{})) || (policy.isOneRound && attempt == count) {
 			return reply{}, failure
 		}
 		var wait time.Duration

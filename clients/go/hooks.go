@@ -56,6 +56,8 @@ func addHook(ctx context.Context, on hooks.Decision, run func(context.Context) e
 	err := s.Hooks.Add(hook)
 	if err != nil {
 		s.RollBackOnly(err.Error())
+	} else if on == hooks.Commit {
+		s.NoteWrite()
 	}
 	return err
 }

@@ -76,6 +76,10 @@ func isUniqueViolation(err error) bool {
 }
 
 func (k *key) query(ctx context.Context, query map[Dialect]string, args ...any) (value []byte, err error) {
+	// This commit is no repeat of the application's work.
+	if s := scope.From(ctx); s.HasConflict.Load() {
+		defer s.HasConflict.Store(true)
+	}
 	// The function may hold the pool's last connection.
 	if deadline := scope.From(ctx).Deadline; !deadline.IsZero() {
 		var cancel context.CancelFunc

@@ -3,7 +3,9 @@ package accede
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"net/http"
+	"runtime/debug"
 
 	"accede/internal/scope"
 )
@@ -18,8 +20,8 @@ type Middleware struct {
 	// [Transaction], and after its end, its own context counts as one that has lost the XID. So does
 	// that of a request from a strict client which was in no transaction, nor under Local or Suspend.
 	LocalByDefault bool
-	// Client registers actions and asks for the outcomes that hooks wait for. If it is nil, the
-	// [DefaultClient] does.
+	// Client registers actions, rolls back after a failure, and asks for the outcomes that hooks wait for.
+	// If it is nil, the [DefaultClient] does.
 	Client *Client
 }
 
@@ -35,6 +37,9 @@ func StrictHandler(next http.Handler) http.Handler { return Middleware{Strict: t
 // Under an XID, it holds the response until next has returned. It replaces a success by 424 if work is
 // still pending, a write was lost after the response was written, the transaction is rollback-only,
 // or next panics. An error response is kept, and gets the [RollBackOnlyHeader].
+//
+// After a write, a 5xx or a panic rolls the transaction back before the response leaves. With
+// ACCEDE_CHECKS=all, so does any other error status. It becomes 424 unless the coordinator confirms that.
 //
 // A body over 1 MiB, an event stream and a hijacked connection are released early.
 // Later writes to the database are then refused, and a failure aborts the connection.
@@ -71,8 +76,10 @@ func (m Middleware) Handler(next http.Handler) http.Handler {
 // Serve runs one request or message of a server that does not use net/http. Respond after it has
 // returned. The error is that of handle, a [*HeaderError] or an [*IncompleteError]. If handle
 // fails and the transaction must roll back whatever the caller makes of that, both errors are joined.
+// After a write, its error or panic rolls the transaction back. Unless the coordinator confirms that, the
+// result is only the IncompleteError, so that the response is not one that a transport retries.
 // If the context of handle has an XID, put that into the [JoinedHeader] of the response.
-func (m Middleware) Serve(ctx context.Context, headers http.Header, handle func(context.Context) error) error {
+func (m Middleware) Serve(ctx context.Context, headers http.Header, handle func(context.Context) error) (err error) {
 	ctx = scope.WithLocals(ctx)
 	s, isNew, err := m.scopeFor(ctx, headers, false)
 	if err != nil {
@@ -90,12 +97,29 @@ func (m Middleware) Serve(ctx context.Context, headers http.Header, handle func(
 	if err := s.PoolUser.Reserve(ctx); err != nil {
 		return &IncompleteError{XID(s.XID), err.Error()}
 	}
-	if err = handle(scope.With(ctx, s)); err == nil {
-		return conclude(s, false)
+	returned := false
+	defer func() {
+		if returned {
+			return
+		}
+		if mustReplace, verdict := concludeFailure(s, panicFailure, false); mustReplace {
+			slog.ErrorContext(ctx, "accede: a handler panicked", "panic", recover(), "stack", string(debug.Stack()))
+			err = verdict
+		}
+	}()
+	err = handle(scope.With(ctx, s))
+	returned = true
+	if err == nil {
+		return concludeSuccess(s, false)
 	}
 	s.Retract()
-	if incomplete := conclude(s, false); incomplete != nil {
-		return errors.Join(err, incomplete)
+	failure := scope.Failure{How: "failed", IsFault: true}
+	errors.As(err, &failure) // accedegrpc knows better
+	switch mustReplace, verdict := concludeFailure(s, failure, false); {
+	case mustReplace:
+		return verdict
+	case verdict != nil:
+		return errors.Join(err, verdict)
 	}
 	return err
 }
@@ -126,15 +150,6 @@ func (m Middleware) scopeFor(ctx context.Context, headers http.Header, isSafe bo
 		return nil, false, &HeaderError{err.Error()}
 	}
 	return newScope(scope.Request, xid, deadline, m.Client), true, nil
-}
-
-// conclude finishes the scope of a request, and returns an error unless it may report success.
-func conclude(s *scope.Scope, streaming bool) error {
-	s.Finish()
-	if reason := s.Objection(streaming); reason != "" {
-		return &IncompleteError{XID(s.XID), reason}
-	}
-	return nil
 }
 
 func isSafe(method string) bool {

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"math/rand/v2"
 	"time"
+
+	"accede/internal/session"
 )
 
 const (
@@ -43,5 +45,5 @@ func rerun(ctx context.Context, retries int, run func(*ending) error) error {
 func (e ending) invitesRerun(err error) bool {
 	// An unknown outcome here is that of another transaction, which the function has run.
 	isCertain := e.isUndone && !errors.As(err, new(*OutcomeUnknownError))
-	return isCertain && (e.answer.Retryable || isRetryable(err))
+	return isCertain && (e.answer.Retryable || session.IsConflict(err))
 }

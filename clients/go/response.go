@@ -39,6 +39,7 @@ type heldResponse struct {
 
 func holdResponse(ctx context.Context, w http.ResponseWriter, r *http.Request, s *scope.Scope) (context.Context, *heldResponse) {
 	ctx, cancel := context.WithCancelCause(ctx)
+	s.Name = r.Method + " " + r.URL.EscapedPath()
 	w.Header().Set(JoinedHeader, s.Hex())
 	return ctx, &heldResponse{outer: w, request: r, scope: s, cancel: cancel, before: w.Header().Clone()}
 }
@@ -59,8 +60,11 @@ func (h *heldResponse) WriteHeader(status int) {
 	case status < http.StatusOK && status != http.StatusSwitchingProtocols:
 		h.outer.WriteHeader(status)
 	case h.released:
+		// Echo writes a handler's error only after its middleware has returned.
 		h.status = status
-		h.outer.WriteHeader(status)
+		if status < http.StatusBadRequest || h.isMarked || h.judge(h.Header(), false) {
+			h.outer.WriteHeader(status)
+		}
 	default:
 		h.status, h.header = status, h.Header().Clone()
 		// Again, because a handler that forwards the request adds the header of the next service.
@@ -144,16 +148,11 @@ func (h *heldResponse) CloseNotify() <-chan bool {
 // release finishes the scope, and passes on what is held, or a refusal.
 func (h *heldResponse) release(streaming bool) {
 	h.released = true
-	if err := conclude(h.scope, streaming); err != nil {
-		if h.status < http.StatusBadRequest {
-			h.refuse(err)
-			return
-		}
-		h.isMarked = true
-		h.header.Set(RollBackOnlyHeader, "1")
-	}
-	// Echo writes a handler's error only after its middleware has returned.
 	if h.status == 0 {
+		h.judge(h.Header(), streaming)
+		return
+	}
+	if !h.judge(h.header, streaming) {
 		return
 	}
 	// Changes after the status are not headers, but they may be trailers.
@@ -171,13 +170,39 @@ func (h *heldResponse) release(streaming bool) {
 	}
 }
 
+// judge finishes the scope, and completes the headers for the status. If it has sent a refusal instead, it returns false.
+func (h *heldResponse) judge(header http.Header, streaming bool) bool {
+	var mustReplace bool
+	var verdict error
+	if h.status < http.StatusBadRequest {
+		verdict = concludeSuccess(h.scope, streaming)
+		mustReplace = verdict != nil
+	} else {
+		failure := scope.Failure{How: respondedWith(h.status), IsFault: h.status >= http.StatusInternalServerError}
+		mustReplace, verdict = concludeFailure(h.scope, failure, streaming)
+	}
+	h.mark(header, verdict != nil)
+	if mustReplace {
+		h.refuse(verdict)
+	}
+	return !mustReplace
+}
+
+func (h *heldResponse) mark(header http.Header, isRollBackOnly bool) {
+	header.Set(scope.WrittenHeader, h.scope.Written())
+	if isRollBackOnly {
+		h.isMarked = true
+		header.Set(RollBackOnlyHeader, "1")
+	}
+}
+
 func (h *heldResponse) refuse(cause error) {
 	slog.WarnContext(h.request.Context(), "accede: responding with 424", "xid", h.scope.Hex(), "error", cause)
 	h.refusal, h.body = cause, nil
 	text := cause.Error() + "\n"
 	h.setHeaders(h.before)
 	h.Header().Set("Content-Type", "text/plain; charset=utf-8")
-	h.Header().Set(RollBackOnlyHeader, "1")
+	h.mark(h.Header(), true)
 	h.Header().Set("X-Content-Type-Options", "nosniff")
 	// Complete and flushed, because the handler may go on, or a panic may close the connection.
 	h.Header().Set("Content-Length", strconv.Itoa(len(text)))
@@ -195,15 +220,20 @@ func (h *heldResponse) setHeaders(headers http.Header) {
 // end is called when the handler has returned, or while it panics.
 func (h *heldResponse) end(returned bool) {
 	if !returned {
-		if h.status == 0 && !h.released {
-			// There is no success to take back, so the server or a recovery responds as usual.
+		h.before.Set("Connection", "close")
+		if h.status != 0 || h.released {
+			h.scope.Lose(nil, "the handler panicked after it had written its response")
+		}
+		if h.status < http.StatusBadRequest && !h.released {
 			h.released = true
-			h.scope.Finish()
-			h.Header().Set(RollBackOnlyHeader, "1")
+			if mustReplace, verdict := concludeFailure(h.scope, panicFailure, false); mustReplace || h.status != 0 {
+				h.refuse(verdict)
+			} else {
+				// There is no success to take back, so the server or a recovery responds as usual.
+				h.mark(h.Header(), true)
+			}
 			return
 		}
-		h.scope.Lose(nil, "the handler panicked after it had written its response")
-		h.before.Set("Connection", "close")
 	}
 	if !h.released {
 		h.release(false)
@@ -212,7 +242,7 @@ func (h *heldResponse) end(returned bool) {
 	if h.refusal != nil {
 		return
 	}
-	if err := conclude(h.scope, false); err != nil && !h.isMarked {
+	if err := concludeSuccess(h.scope, false); err != nil && !h.isMarked {
 		h.abort(err, returned)
 	} else if len(h.body) > 0 {
 		_, _ = h.outer.Write(h.body)
@@ -223,6 +253,8 @@ func (h *heldResponse) end(returned bool) {
 func (h *heldResponse) abort(cause error, returned bool) {
 	slog.ErrorContext(h.request.Context(), "accede: aborting a streaming response", "xid", h.scope.Hex(), "error", cause)
 	h.refusal = cause
+	// It is too late to replace the response.
+	_, _ = concludeFailure(h.scope, scope.Failure{How: "aborted its response", IsFault: true}, false)
 	if h.hijacked != nil {
 		h.hijacked.Close()
 		return

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
-	"slices"
 	"time"
 
 	"accede/internal/checks"
@@ -18,6 +17,7 @@ const (
 	defaultRetryTime  = 10 * time.Second
 
 	inFailedTransaction = "25P02"
+	globallyRolledBack  = "40000"
 
 	repeatsCall = "Retry repeats an attempt whose call through a lenient client may take effect twice; call that outside Retry"
 )
@@ -42,15 +42,15 @@ func Retry(ctx context.Context, work func(context.Context) error) error {
 		attemptCtx, attempt := scope.NewAttempt(ctx)
 		err := work(attemptCtx)
 		attempt.HasFailed.Store(err != nil)
-		attempt.HasConflicted.Store(isRetryable(err))
+		attempt.HasConflicted.Store(session.IsConflict(err))
 		switch {
 		case previous != nil && session.SQLState(err) == inFailedTransaction:
 			// The statement had no context, or the connection has no hook, so this shows only now.
 			return enclosed(previous)
-		case previous != nil && session.SQLState(err) == session.GloballyRolledBack:
+		case previous != nil && session.SQLState(err) == globallyRolledBack:
 			// In held mode, the conflict itself has rolled the transaction back.
 			return fmt.Errorf("%w (after: %v)", err, previous)
-		case !isRetryable(err):
+		case !session.IsConflict(err):
 			return err
 		case attempt.Enclosed.Load():
 			return enclosed(err)
@@ -78,8 +78,4 @@ func Retry(ctx context.Context, work func(context.Context) error) error {
 
 func enclosed(err error) error {
 	return fmt.Errorf("%w (not repeated, because its local transaction began outside Retry)", err)
-}
-
-func isRetryable(err error) bool {
-	return slices.ContainsFunc(session.SQLStates(err), func(state string) bool { return state == "40001" || state == "40P01" })
 }

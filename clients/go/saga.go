@@ -81,6 +81,7 @@ func (c *Client) joinSaga(ctx context.Context, s *scope.Scope, name string, step
 		deadline = time.Now().Add(chosen.timeout)
 	}
 	scope.AttemptOf(ctx).ActIn(s)
+	s.NoteWrite()
 	defer scope.YieldPools(ctx)()
 	plan["commit_when_done"] = false
 	answer, err := c.startSaga(ctx, s, plan, deadline)

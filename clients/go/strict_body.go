@@ -21,7 +21,7 @@ type strictBody struct {
 func watchBody(s *scope.Scope, call *scope.Call, r *http.Request, response *http.Response) {
 	body := &strictBody{call: call}
 	if !isSafe(methodOf(r)) && isStream(response) {
-		body.stream = s.StartChecked(&checks.UnreadStream, "the streaming response to "+callName(r))
+		body.stream = s.StartLasting(&checks.UnreadStream, "the streaming response to "+callName(r))
 	}
 	body.ReadCloser, response.Body = response.Body, body
 }

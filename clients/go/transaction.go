@@ -7,7 +7,6 @@ import (
 	"sync"
 	"time"
 
-	"accede/internal/checks"
 	"accede/internal/scope"
 	"accede/internal/testenv"
 )
@@ -91,7 +90,7 @@ func Transaction(ctx context.Context, name string, work func(context.Context) er
 // an [*OutcomeUnknownError].
 //
 // It also rolls back after [RollBackOnly], or if work leaves something pending: a local transaction
-// that has written or failed, a statement, or a call of a strict client.
+// that has written or failed, a statement, an inner Transaction, or a call of a strict client.
 //
 // If ctx already belongs to a running transaction, work joins it, and whoever began that transaction
 // ends it. A failure of work then makes it rollback-only. So it is in a handler whose streaming response
@@ -185,7 +184,7 @@ func runIn(ctx context.Context, s *scope.Scope, work func(context.Context) error
 
 func join(ctx context.Context, outer *scope.Scope, name string, work func(context.Context) error) (err error) {
 	// Between two statements, nothing else shows that a goroutine has done only half of this work.
-	defer outer.StartChecked(&checks.UnawaitedTransaction, fmt.Sprintf("the inner transaction %q", name)).End()
+	defer outer.StartLasting(nil, fmt.Sprintf("the inner transaction %q", name)).End()
 	failure := panicked
 	defer func() {
 		if failure != "" {

@@ -29,7 +29,8 @@ func Transport(base http.RoundTripper) http.RoundTripper {
 // Once the transaction has ended or the request has been answered, it refuses every method except GET,
 // HEAD, OPTIONS and TRACE.
 //
-// base must not retry: the writes of a failed attempt would commit together with those of the next.
+// base may retry after an error status, because a service that fails after a write rolls the transaction
+// back itself. It must not repeat a request that may write and got no response.
 func StrictTransport(base http.RoundTripper, allow ...int) http.RoundTripper {
 	return strictTransport{Transport(base).(transport), slices.Clone(allow)}
 }
@@ -49,12 +50,21 @@ func (t transport) RoundTrip(r *http.Request) (*http.Response, error) {
 }
 
 func (t transport) send(r *http.Request) (*http.Response, error) {
-	if decidesHeaders(scope.From(r.Context())) {
+	s := scope.From(r.Context())
+	if decidesHeaders(s) {
 		r = clone(r)
 		SetHeaders(r.Context(), r.Header)
 	}
+	if !s.HasXID() {
+		return t.base.RoundTrip(r)
+	}
 	defer scope.YieldPools(r.Context())()
-	return t.base.RoundTrip(r)
+	answered := s.NoteCall(!isSafe(methodOf(r)))
+	response, err := t.base.RoundTrip(r)
+	if err == nil {
+		answered(response.Header.Values(scope.WrittenHeader))
+	}
+	return response, err
 }
 
 // clone precedes a change of headers, because the caller may reuse its request in another transaction.
@@ -75,8 +85,10 @@ func callName(r *http.Request) string {
 	return methodOf(r) + " " + target.String()
 }
 
+func respondedWith(status int) string { return fmt.Sprint("responded with ", status) }
+
 func answer(call *scope.Call, response *http.Response, isAcceptable bool) {
-	call.Answered(fmt.Sprint("responded with ", response.StatusCode), isAcceptable, response.Header.Get(RollBackOnlyHeader) != "")
+	call.Answered(respondedWith(response.StatusCode), isAcceptable, response.Header.Get(RollBackOnlyHeader) != "")
 }
 
 // CloseIdleConnections keeps [http.Client.CloseIdleConnections] working.
@@ -120,6 +132,9 @@ func (t strictTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 		status := response.StatusCode
 		isAcceptable := status < http.StatusBadRequest || slices.Contains(t.allow, status)
 		answer(call, response, isAcceptable)
+		if isAcceptable && status >= http.StatusBadRequest {
+			call.CheckAllowed(respondedWith(status), response.Header.Values(scope.WrittenHeader))
+		}
 		if isSuccess(status) && !isSafe(methodOf(r)) {
 			if err := call.CheckJoined(response.Header.Values(JoinedHeader)); err != nil {
 				if response.Body != nil {

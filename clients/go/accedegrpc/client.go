@@ -25,7 +25,8 @@ import (
 //
 // With ACCEDE_CHECKS=all, a success without the [accede.JoinedHeader] becomes FAILED_PRECONDITION too.
 //
-// No later interceptor may retry: the writes of a failed attempt would commit together with those of the next.
+// A later interceptor may retry after the server's error, because a server that fails after a write rolls the
+// transaction back itself. It must not repeat a call that got no answer.
 type Client struct {
 	// Allow lists the codes that do not make the transaction roll back, unless the server requests that.
 	// It has no effect on CANCELED, DEADLINE_EXCEEDED and UNAVAILABLE.
@@ -92,16 +93,21 @@ func (c Client) start(ctx context.Context, method string) (ender, error) {
 		}
 		scope.AttemptOf(ctx).ActIn(s)
 	}
+	answered := s.NoteCall(true)
 	var once sync.Once
 	return func(err error, header, trailer metadata.MD) (refusal error) {
 		once.Do(func() {
 			code := status.Code(err)
+			how, written := "ended with "+code.String(), slices.Concat(header.Get(scope.WrittenHeader), trailer.Get(scope.WrittenHeader))
+			answered(written)
 			isAcceptable := c.Lenient || code == codes.OK || (slices.Contains(c.Allow, code) && !slices.Contains(unanswered, code))
-			call.Answered("ended with "+code.String(), isAcceptable, len(trailer.Get(accede.RollBackOnlyHeader)) > 0)
+			call.Answered(how, isAcceptable, len(trailer.Get(accede.RollBackOnlyHeader)) > 0)
 			if code == codes.OK && !c.Lenient {
 				if err := call.CheckJoined(header.Get(accede.JoinedHeader)); err != nil {
 					refusal = status.Error(codes.FailedPrecondition, err.Error())
 				}
+			} else if isAcceptable && !c.Lenient {
+				call.CheckAllowed(how, written)
 			}
 			call.End()
 		})
@@ -143,13 +149,14 @@ func (s clientStream) SendMsg(message any) error {
 
 func (s clientStream) RecvMsg(message any) error {
 	err := s.ClientStream.RecvMsg(message)
-	if err == io.EOF || (err == nil && !s.hasManyResponses) {
-		// The call has succeeded, so this neither blocks nor fails.
-		header, _ := s.Header()
-		return cmp.Or(s.end(nil, header, s.Trailer()), err)
+	if err == nil && s.hasManyResponses {
+		return nil
 	}
-	if err != nil {
-		s.end(err, nil, s.Trailer())
+	// The call has ended, so this does not block.
+	header, _ := s.Header()
+	result := err
+	if err == io.EOF {
+		result = nil
 	}
-	return err
+	return cmp.Or(s.end(result, header, s.Trailer()), err)
 }

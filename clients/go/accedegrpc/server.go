@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"slices"
 	"strings"
 
 	"accede"
@@ -26,8 +27,14 @@ type Server struct {
 	Strict bool
 	// LocalByDefault runs a call without an XID under [accede.Local].
 	LocalByDefault bool
-	// Client asks for the outcomes that hooks wait for. If it is nil, the default client does.
+	// Client rolls back after a failure, and asks for the outcomes that hooks wait for.
+	// If it is nil, the default client does.
 	Client *accede.Client
+}
+
+// The codes that stand for a 5xx.
+var faults = []codes.Code{
+	codes.Unknown, codes.Internal, codes.Unavailable, codes.DataLoss, codes.DeadlineExceeded, codes.Unimplemented, codes.Canceled,
 }
 
 // Unary is a [grpc.UnaryServerInterceptor].
@@ -59,24 +66,32 @@ func (s Server) serve(ctx context.Context, method string, handle func(context.Co
 	incoming.Delete("webhook-id")
 	// This stays true if the handler panics, which an outer interceptor may turn into any status.
 	isRollBackOnly := len(incoming.Get(accede.Header)) > 0
+	var joined *scope.Scope
 	defer func() {
+		// These only fail if the call is over.
+		if joined.HasXID() {
+			_ = grpc.SetTrailer(ctx, metadata.Pairs(scope.WrittenHeader, joined.Written()))
+		}
 		if isRollBackOnly {
-			// This only fails if the call is over.
 			_ = grpc.SetTrailer(ctx, metadata.Pairs(accede.RollBackOnlyHeader, "1"))
 		}
 	}()
 	var failure error
 	err := accede.Middleware(s).Serve(ctx, http.Header(incoming), func(ctx context.Context) error {
-		if xid := accede.CurrentXID(ctx); xid != 0 {
+		if joined = scope.From(ctx); joined.HasXID() {
+			joined.Name = "the gRPC call " + method
 			// This only fails if an outer interceptor has sent the header.
-			_ = grpc.SetHeader(ctx, metadata.Pairs(accede.JoinedHeader, xid.String()))
+			_ = grpc.SetHeader(ctx, metadata.Pairs(accede.JoinedHeader, joined.Hex()))
 		}
-		failure = handle(ctx)
-		return failure
+		if failure = handle(ctx); failure == nil {
+			return nil
+		}
+		code := status.Code(failure)
+		return scope.Failure{How: "ended with " + code.String(), IsFault: slices.Contains(faults, code)}
 	})
 	isRollBackOnly = errors.As(err, new(*accede.IncompleteError))
 	switch {
-	case failure != nil || err == nil:
+	case err == nil || errors.As(err, new(scope.Failure)):
 		return failure
 	case errors.As(err, new(*accede.HeaderError)):
 		return status.Error(codes.InvalidArgument, err.Error())

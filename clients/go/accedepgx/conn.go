@@ -29,10 +29,7 @@ func ConfigureConn(config *pgx.ConnConfig) {
 // configured connection, a statement's own context takes precedence, so Join is only needed before
 // you use the underlying [pgconn.PgConn].
 func Join(ctx context.Context, conn *pgx.Conn) error {
-	// If another driver hides the connection from accedesql, that has a second session for it.
-	s := sessionOf(conn)
-	s.Distrust()
-	return s.Bind(ctx)
+	return sessionOf(conn).Join(ctx)
 }
 
 func sessionOf(conn *pgx.Conn) *session.Session {
@@ -50,10 +47,16 @@ type wire struct{ *pgconn.PgConn }
 
 func (w wire) Exec(ctx context.Context, query string) error { return w.PgConn.Exec(ctx, query).Close() }
 
-func (w wire) FindsRow(ctx context.Context, query string) (bool, error) {
+// Value needs only the first, because each question for PostgreSQL has one row with one column.
+func (w wire) Value(ctx context.Context, query string) (string, error) {
 	results, err := w.PgConn.Exec(ctx, query).ReadAll()
-	return err == nil && len(results[0].Rows) > 0, err
+	if err != nil {
+		return "", err
+	}
+	return string(results[0].Rows[0][0]), nil
 }
+
+func (w wire) Parameter(name string) (string, bool) { return w.ParameterStatus(name), true }
 
 func (w wire) Status() session.Status {
 	switch {

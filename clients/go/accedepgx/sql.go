@@ -43,7 +43,7 @@ func (c connector) Connect(ctx context.Context) (driver.Conn, error) {
 		return nil, err
 	}
 	native := inner.(*stdlib.Conn).Conn()
-	return conn{sqlconn.New(ctx, &sqlconn.Raw{Inner: inner}, sessionOf(native))}, nil
+	return conn{sqlconn.New(ctx, sqlconn.NewRaw(inner), sessionOf(native))}, nil
 }
 
 // Embedded under another name, so that the field does not hide the method Conn.

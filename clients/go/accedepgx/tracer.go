@@ -2,10 +2,13 @@ package accedepgx
 
 import (
 	"context"
+	"errors"
+	"strings"
 
 	"accede/internal/session"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
@@ -27,13 +30,38 @@ func tracedOf(ctx context.Context) traced {
 	return found
 }
 
-func start(ctx context.Context, conn *pgx.Conn, kind session.Kind, trace traced) context.Context {
-	ctx, statement, err := sessionOf(conn).Start(ctx, kind)
+// begin takes the results of starting a statement.
+func (t traced) begin(ctx context.Context, statement *session.Statement, err error) context.Context {
 	if err != nil {
 		ctx = refusal{ctx, err}
 	}
-	trace.statement = statement
-	return context.WithValue(ctx, tracedKey{}, trace)
+	t.statement = statement
+	return context.WithValue(ctx, tracedKey{}, t)
+}
+
+func (t traced) end(err error) {
+	t.explain(err)
+	t.statement.End(err)
+}
+
+// explain changes the server's error in place, because a tracer cannot replace it.
+func (t traced) explain(err error) {
+	var original *pgconn.PgError
+	if errors.As(err, &original) {
+		if better := t.statement.Explain(original); better != error(original) {
+			original.Code, original.Message = session.SQLState(better), better.Error()
+		}
+	}
+}
+
+// In a connection's custom data, this and the name of a prepared statement are the key of its text.
+const preparedKey = "accede.prepared."
+
+func textOf(conn *pgx.Conn, textOrName string) string {
+	if text, ok := conn.PgConn().CustomData()[preparedKey+textOrName].(string); ok {
+		return text
+	}
+	return textOrName
 }
 
 // refusal is a context that has ended with the given error. A tracer cannot return an error, but
@@ -54,7 +82,7 @@ func (refusal) Done() <-chan struct{} { return closed }
 func (r refusal) Err() error { return r.err }
 
 func (tracer) TraceQueryStart(ctx context.Context, conn *pgx.Conn, data pgx.TraceQueryStartData) context.Context {
-	ctx = start(ctx, conn, session.KindOf(data.SQL), traced{})
+	ctx = traced{}.begin(sessionOf(conn).Start(ctx, textOf(conn, data.SQL)))
 	// pgx does not say when the first row arrives.
 	tracedOf(ctx).statement.MayBeRead()
 	return ctx
@@ -66,28 +94,34 @@ func (tracer) TraceQueryEnd(ctx context.Context, conn *pgx.Conn, data pgx.TraceQ
 	if err == nil && data.CommandTag.String() == "ROLLBACK" && conn.PgConn().TxStatus() == 'I' {
 		err = pgx.ErrTxCommitRollback
 	}
-	tracedOf(ctx).statement.End(err)
+	tracedOf(ctx).end(err)
 }
 
-func (tracer) TraceBatchStart(ctx context.Context, conn *pgx.Conn, _ pgx.TraceBatchStartData) context.Context {
-	return start(ctx, conn, session.Other, traced{})
+func (tracer) TraceBatchStart(ctx context.Context, conn *pgx.Conn, data pgx.TraceBatchStartData) context.Context {
+	var texts []string
+	for _, query := range data.Batch.QueuedQueries {
+		texts = append(texts, textOf(conn, query.SQL))
+	}
+	return traced{}.begin(sessionOf(conn).Start(ctx, strings.Join(texts, "\n;")))
 }
 
-func (tracer) TraceBatchQuery(context.Context, *pgx.Conn, pgx.TraceBatchQueryData) {}
+func (tracer) TraceBatchQuery(ctx context.Context, _ *pgx.Conn, data pgx.TraceBatchQueryData) {
+	tracedOf(ctx).explain(data.Err)
+}
 
 func (tracer) TraceBatchEnd(ctx context.Context, _ *pgx.Conn, data pgx.TraceBatchEndData) {
-	tracedOf(ctx).statement.End(data.Err)
+	tracedOf(ctx).end(data.Err)
 }
 
 func (tracer) TraceCopyFromStart(ctx context.Context, conn *pgx.Conn, _ pgx.TraceCopyFromStartData) context.Context {
-	return start(ctx, conn, session.Other, traced{isCopy: true})
+	return traced{isCopy: true}.begin(sessionOf(conn).Start(ctx, "copy from"))
 }
 
 func (tracer) TraceCopyFromEnd(ctx context.Context, _ *pgx.Conn, data pgx.TraceCopyFromEndData) {
-	tracedOf(ctx).statement.End(data.Err)
+	tracedOf(ctx).end(data.Err)
 }
 
-func (tracer) TracePrepareStart(ctx context.Context, conn *pgx.Conn, _ pgx.TracePrepareStartData) context.Context {
+func (tracer) TracePrepareStart(ctx context.Context, conn *pgx.Conn, data pgx.TracePrepareStartData) context.Context {
 	var trace traced
 	if outer := tracedOf(ctx); outer.isCopy {
 		trace.outer = outer.statement
@@ -96,7 +130,12 @@ func (tracer) TracePrepareStart(ctx context.Context, conn *pgx.Conn, _ pgx.Trace
 		// Nothing will be sent, and a refusal must not be attempted again.
 		return context.WithValue(ctx, tracedKey{}, trace)
 	}
-	return start(ctx, conn, session.Prepare, trace)
+	ctx = trace.begin(sessionOf(conn).StartPreparing(ctx, data.SQL))
+	// Not for the names of pgx's own cache, which it prepares inside another statement.
+	if tracedOf(ctx).statement != nil && data.Name != "" && data.Name != data.SQL {
+		conn.PgConn().CustomData()[preparedKey+data.Name] = data.SQL
+	}
+	return ctx
 }
 
 func (tracer) TracePrepareEnd(ctx context.Context, _ *pgx.Conn, data pgx.TracePrepareEndData) {

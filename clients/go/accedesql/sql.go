@@ -129,7 +129,7 @@ func (c connector) open(ctx context.Context) (*sqlconn.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	raw := &sqlconn.Raw{Inner: inner}
+	raw := sqlconn.NewRaw(inner)
 	chosen, err := sessionOf(ctx, raw)
 	if err != nil {
 		return nil, errors.Join(err, inner.Close())
@@ -140,9 +140,9 @@ func (c connector) open(ctx context.Context) (*sqlconn.Conn, error) {
 func sessionOf(ctx context.Context, raw *sqlconn.Raw) (*session.Session, error) {
 	// The connection may be hooked already, as in a pool of accedepgx. Two sessions would each
 	// believe that they know the proxy's XID, so the first statement looks for an existing one.
-	chosen := session.New(raw)
+	var adopted *session.Session
 	adopt := func(existing *session.Session, _ string) error {
-		chosen = existing
+		adopted = existing
 		return nil
 	}
 	// The server is asked, because a driver's type says nothing once a tracing library has wrapped it.
@@ -150,14 +150,18 @@ func sessionOf(ctx context.Context, raw *sqlconn.Raw) (*session.Session, error) 
 	if err != nil {
 		return nil, fmt.Errorf("cannot tell the kind of the database: %w; %s", err, supported)
 	}
-	if strings.HasPrefix(version, "PostgreSQL") || chosen.IsMySQL() {
-		return chosen, nil
+	if adopted != nil {
+		return adopted, nil
 	}
-	// MySQL's version is only a number.
-	if _, err := raw.Value(ctx, "SELECT @@innodb_lock_wait_timeout"); err != nil {
-		return nil, fmt.Errorf("the database has the version %.60q and is not MySQL: %w; %s", version, err, supported)
+	isMySQL := !strings.HasPrefix(version, "PostgreSQL")
+	if isMySQL {
+		// MySQL's version is only a number.
+		if _, err := raw.Value(ctx, "SELECT @@innodb_lock_wait_timeout"); err != nil {
+			return nil, fmt.Errorf("the database has the version %.60q and is not MySQL: %w; %s", version, err, supported)
+		}
 	}
-	return chosen, chosen.UseMySQL(ctx)
+	created := session.New(raw)
+	return created, created.FindProxy(ctx, isMySQL)
 }
 
 // Close is called by [sql.DB.Close].

@@ -21,7 +21,7 @@ import (
 
 // Env is a running `accede dev`. While it runs, the default client and new clients use its coordinator.
 // All [accede.Actions] of the process are served on a port of their own, with its secret instead of theirs.
-// Idempotency keys from before its start do not count.
+// Idempotency keys from before its start do not count. ACCEDE_CHECKS is "all", unless it has a value.
 type Env struct {
 	DatabaseURL string // the database, through the proxy
 	Coordinator string
@@ -43,11 +43,10 @@ func WithMode(mode string) Option { return func(o *options) { o.mode = mode } }
 // Start prepares the database at url, creating it if it is missing, and runs an [Env] until the test ends.
 // An empty url stands for ACCEDE_TEST_DATABASE_URL.
 //
-// The Env applies to the whole process, so the test cannot be parallel. Its subtests can.
+// The Env applies to the whole process, so parallel tests that call Start take turns.
 func Start(t testing.TB, url string, opts ...Option) *Env {
 	t.Helper()
-	// This makes the package testing refuse a parallel test.
-	t.Setenv("ACCEDE_COORDINATOR", os.Getenv("ACCEDE_COORDINATOR"))
+	awaitTurn(t)
 	env, err := Open(url, opts...)
 	if err != nil {
 		t.Fatal(err)
@@ -103,8 +102,10 @@ func (e *Env) Close() error {
 
 func (e *Env) isClosed() bool { return e.restore == nil }
 
+func checksSetting() string { return cmp.Or(os.Getenv("ACCEDE_CHECKS"), "all") }
+
 func (e *Env) redirectClients() {
-	settings := map[string]string{"ACCEDE_COORDINATOR": e.Coordinator}
+	settings := map[string]string{"ACCEDE_COORDINATOR": e.Coordinator, "ACCEDE_CHECKS": checksSetting()}
 	for _, variable := range os.Environ() {
 		// A developer's own credentials are for another coordinator.
 		if name, _, _ := strings.Cut(variable, "="); strings.HasPrefix(name, "ACCEDE_CLIENT_") {

@@ -48,7 +48,6 @@ func newDatabaseURL() string {
 }
 
 func TestEnvironmentRunsAWholeOrder(t *testing.T) {
-	t.Setenv("ACCEDE_BIN", os.Getenv("ACCEDE_TEST_DAEMON"))
 	t.Setenv("WEBHOOK_SECRET", secrets[0]) // each `accede dev` then has the same one
 	// As a service would have them: created once, with the settings of production.
 	card := defineCard(t, must(accede.NewActions(startServer(t, http.NotFoundHandler()), otherSecret)), cardOptions{confirms: true})
@@ -87,7 +86,8 @@ func orderIn(t *testing.T, env *accedetest.Env, card *card) {
 	}
 	order := func(ctx context.Context) error { return cmp.Or(card.charge(ctx), sell(ctx)) }
 	for range 2 {
-		check(t, accede.Transaction(t.Context(), "order", order, accede.WithKey("1"), accede.WithDatabase(accedepgx.Database(pool))))
+		check(t, accede.Transaction(t.Context(), "order", order,
+			accede.WithKey("1"), accede.WithRequest(1), accede.WithDatabase(accedepgx.Database(pool))))
 	}
 	env.Settle(t)
 	equal(t, fmt.Sprint(card.read(), " ", mails.read()), "[run 7 confirm 7] thanks")
@@ -103,7 +103,6 @@ func orderIn(t *testing.T, env *accedetest.Env, card *card) {
 }
 
 func TestSettleWaitsForHooksIgnoresEndedSubscriptionsAndNamesWhatIsStuck(t *testing.T) {
-	t.Setenv("ACCEDE_BIN", os.Getenv("ACCEDE_TEST_DAEMON"))
 	env, hooks := accedetest.Start(t, newDatabaseURL()), make(journal, 9)
 	check(t, accede.Transaction(t.Context(), "hooks", func(ctx context.Context) error {
 		return asCalledService(ctx, nil, hooks.register)
@@ -124,6 +123,20 @@ func TestSettleWaitsForHooksIgnoresEndedSubscriptionsAndNamesWhatIsStuck(t *test
 	})
 	as[*accede.RefusedError](t, accede.Transaction(t.Context(), "stuck", func(ctx context.Context) error { return errorOf(action.Call(ctx, 0)) }))
 	contains(t, failureOf(t, env.Settle), "out of order")
+}
+
+func TestParallelTestsTakeTurnsWithAllChecks(t *testing.T) {
+	url := newDatabaseURL()
+	t.Cleanup(func() { equal(t, os.Getenv("ACCEDE_CHECKS"), "") })
+	for range 2 {
+		t.Run("", func(t *testing.T) {
+			t.Parallel()
+			env := accedetest.Start(t, url)
+			contains(t, fmt.Sprint(accede.Transaction(t.Context(), "order", nothing, accede.WithKey("1"))), "pass WithRequest")
+			env.RolledBack(t, nothing)
+			equal(t, os.Getenv("ACCEDE_COORDINATOR"), env.Coordinator)
+		})
+	}
 }
 
 func TestEnvironmentSaysWhyItCannotStart(t *testing.T) {

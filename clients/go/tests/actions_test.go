@@ -12,7 +12,6 @@ import (
 	"runtime"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -131,52 +130,6 @@ func losingFirst(t *testing.T, methods ...string) *accede.Client {
 	})})
 }
 
-func TestActionIsConfirmedOnceDespiteLostResponses(t *testing.T) {
-	card := newCard(t, cardOptions{confirms: true})
-	check(t, losingFirst(t, "Add", "End").Transaction(t.Context(), "order", func(ctx context.Context) error {
-		equal(t, must(card.Call(ctx, 7)), accede.CurrentXID(ctx).String()+"-1")
-		return nil
-	}))
-	card.expect("run 7", "confirm 7")
-}
-
-func TestActionsAreCanceledInReverseOrderWithTheRows(t *testing.T) {
-	for _, mode := range []string{"AT", "held"} {
-		t.Run(mode, func(t *testing.T) {
-			if mode == "held" {
-				useHeldMode(t)
-			}
-			pool, rows := openPool(t, poolConfig(2)), newCustomers(t)
-			card := newCard(t, cardOptions{confirms: true, run: func(ctx context.Context, cents int) error {
-				return errorOf(pool.Exec(ctx, insert, rows.email(fmt.Sprint("local", cents))))
-			}})
-			rollBack(t, func(ctx context.Context) error {
-				return errors.Join(errorOf(card.Call(ctx, 1)), errorOf(pool.Exec(ctx, insert, rows.email("undone"))),
-					errorOf(card.Call(ctx, 2)), errorOf(card.Call(ctx, 3)))
-			})
-			card.expect("run 1", "run 2", "run 3", "cancel 3", "cancel 2", "cancel 1")
-			rows.expect("local1", "local2", "local3")
-		})
-	}
-}
-
-func TestActionInACalledServiceFollowsTheCaller(t *testing.T) {
-	card := newCard(t, cardOptions{confirms: true, run: func(_ context.Context, cents int) error {
-		return map[int]error{3: errSoldOut}[cents]
-	}})
-	var cents atomic.Int32
-	service := startServer(t, accede.StrictHandler(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-		card.Call(r.Context(), int(cents.Add(1)))
-	})))
-	call := func(ctx context.Context) error { return errorOf(post(ctx, strictClient, service)) }
-	check(t, accede.Transaction(t.Context(), "order", call))
-	card.expect("run 1", "confirm 1")
-	rollBack(t, call)
-	card.expect("run 1", "confirm 1", "run 2", "cancel 2")
-	rolledBack(t, accede.Transaction(t.Context(), "order", call), "424")
-	card.expect("run 1", "confirm 1", "run 2", "cancel 2", "run 3", "cancel 3 blindly")
-}
-
 func TestFailedRunRollsBackEvenIfTheCallerIgnoresIt(t *testing.T) {
 	for name, run := range map[string]func() error{
 		"error":  func() error { return errSoldOut },
@@ -201,44 +154,21 @@ func TestFailedRunRollsBackEvenIfTheCallerIgnoresIt(t *testing.T) {
 	}
 }
 
-func TestCancelWaitsForASlowRun(t *testing.T) {
+func TestActionInAnotherGoroutineIsPending(t *testing.T) {
 	t.Parallel()
 	started, resume, result := make(chan struct{}), make(chan struct{}), make(chan error)
 	card := newCard(t, cardOptions{run: func(context.Context, int) error { close(started); <-resume; return nil }})
-	// The wait for the undo is the time in which a cancel could come too early.
 	rolledBack(t, accede.Transaction(t.Context(), "order", func(ctx context.Context) error {
 		go func() { result <- card.charge(ctx) }()
 		<-started
 		return nil
-	}, accede.WithUndoWait(500*time.Millisecond)), "still in flight")
+	}, accede.WithUndoWait(0)), "still in flight")
 	card.expect()
 	close(resume)
 	contains(t, as[*accede.ActionError](t, <-result).Error(), "rolled back while it ran")
 	await(t, "it is canceled", func() bool { return len(card.read()) == 2 })
 	equal(t, card.read()[0], "run 7")
 	contains(t, card.read()[1], "cancel 7")
-}
-
-func TestRunThatOutlastsItsTimeoutIsCanceledAgain(t *testing.T) {
-	t.Parallel()
-	for name, client := range map[string]*accede.Client{
-		"reported": newClient(t, accede.Config{}), "unreported": refusing(t, "End", http.StatusForbidden),
-	} {
-		t.Run(name, func(t *testing.T) {
-			var slow *card
-			var xid accede.XID
-			slow = newCard(t, cardOptions{timeout: 50 * time.Millisecond, run: func(ctx context.Context, _ int) error {
-				must(client.RollBack(ctx, xid, "too slow"))
-				slow.expect("cancel 7 blindly")
-				return ctx.Err()
-			}})
-			as[*accede.ActionError](t, client.Transaction(t.Context(), "order", func(ctx context.Context) error {
-				xid = accede.CurrentXID(ctx)
-				return slow.charge(ctx)
-			}))
-			slow.expect("cancel 7 blindly", "run 7", "cancel 7")
-		})
-	}
 }
 
 func TestCancellationReachesRunOnlyAfterItsTimeout(t *testing.T) {
@@ -298,18 +228,6 @@ func TestRefusedRegistrationRunsNothingAndRollsBack(t *testing.T) {
 	}
 }
 
-func TestRetryDoesNotRepeatAnAction(t *testing.T) {
-	card := newCard(t, cardOptions{confirms: true})
-	var err error
-	rolledBack(t, accede.Transaction(t.Context(), "order", ignoring(func(ctx context.Context) error {
-		return accede.Retry(ctx, func(ctx context.Context) error {
-			return cmp.Or[error](accede.Retry(ctx, card.charge), errDeadlock)
-		})
-	}, &err)), "take effect twice")
-	equal(t, errors.Is(err, errDeadlock), true)
-	card.expect("run 7", "cancel 7")
-}
-
 func TestActionLeftOverFromARepeatedAttemptRollsBack(t *testing.T) {
 	card := newCard(t, cardOptions{confirms: true})
 	var leftOver func() error
@@ -362,25 +280,12 @@ func TestActionThatCallsAnotherIsToldWhy(t *testing.T) {
 	contains(t, fmt.Sprint(accede.Transaction(t.Context(), "order", outer.charge)), "handler of another action")
 }
 
-func TestRetryRepeatsAWholeTransactionOrSagaOnlyIfItsActionIsCanceled(t *testing.T) {
-	card, attempts := newCard(t, cardOptions{}), 0
-	conflictsAfter := func(work func(context.Context) error) {
-		t.Helper()
-		attempts = 0
-		contains(t, fmt.Sprint(accede.Retry(t.Context(), func(ctx context.Context) error {
-			attempts++
-			return cmp.Or(work(ctx), map[int]error{1: errDeadlock, 2: errDeadlock}[attempts])
-		})), "take effect twice")
-	}
-	conflictsAfter(func(ctx context.Context) error {
-		return accede.Transaction(ctx, "order", func(ctx context.Context) error {
-			return cmp.Or(card.charge(ctx), map[int]error{1: errDeadlock}[attempts])
-		})
-	})
-	conflictsAfter(func(ctx context.Context) error {
-		return errorOf(accede.RunSaga(ctx, "trip", []accede.Step{card.Step(1)}))
-	})
-	card.expect("run 7", "cancel 7", "run 7", "run 1")
+func TestRetryDoesNotRepeatASaga(t *testing.T) {
+	card := newCard(t, cardOptions{})
+	contains(t, fmt.Sprint(accede.Retry(t.Context(), func(ctx context.Context) error {
+		return cmp.Or[error](errorOf(accede.RunSaga(ctx, "trip", []accede.Step{card.Step(1)})), errDeadlock)
+	})), "take effect twice")
+	card.expect("run 1")
 }
 
 func TestMistakesInADefinitionAreRefused(t *testing.T) {

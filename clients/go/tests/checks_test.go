@@ -129,19 +129,6 @@ func TestChecksRefuseToRepeatALenientCall(t *testing.T) {
 	}))
 }
 
-func TestChecksRefuseAnUnawaitedInnerTransaction(t *testing.T) {
-	refusedOnlyWithChecks(t, `the inner transaction "detached" was still`, inTransaction(t, func(ctx context.Context) error {
-		began := make(chan struct{})
-		go accede.Transaction(ctx, "detached", func(context.Context) error {
-			close(began)
-			<-t.Context().Done()
-			return nil
-		})
-		<-began
-		return nil
-	}))
-}
-
 func TestChecksRefuseAnUnreadStream(t *testing.T) {
 	serving := func(body string) string {
 		return startServer(t, accede.Handler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

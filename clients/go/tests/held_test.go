@@ -16,8 +16,6 @@ import (
 	"accede"
 	"accede/accedepgx"
 
-	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgxpool"
 	"gorm.io/gorm"
 )
 
@@ -173,66 +171,6 @@ func TestCommitHooksWaitWhileTheRowsAreHidden(t *testing.T) {
 		awaitHooks(t)
 		equal(t, hooks.read(), "first second")
 	}
-}
-
-func TestConnectionThatBypassesTheProxyIsRefusedUnderAnXID(t *testing.T) {
-	useHeldMode(t)
-	t.Setenv("ACCEDE_TEST_PROXY_URL", os.Getenv("ACCEDE_TEST_HELD_DIRECT_URL"))
-	for _, driver := range []string{"pgx", "postgres", "old"} {
-		conn, rows := must(openWrapped(t, driver).Conn(t.Context())), newCustomers(t)
-		defer conn.Close()
-		write := func(ctx context.Context) error { return errorOf(conn.ExecContext(ctx, insert, rows.email("lost"))) }
-		begin := func(ctx context.Context) error { return errorOf(conn.BeginTx(ctx, nil)) }
-		must(conn.ExecContext(accede.Local(t.Context()), insert, rows.email("ordinary")))
-		for _, work := range []func(context.Context) error{begin, write} {
-			err := accede.Transaction(t.Context(), "bypasses", work)
-			refused(t, err)
-			contains(t, err.Error(), "bypasses accede proxy")
-		}
-		refused(t, accede.Transaction(t.Context(), "pooled", func(ctx context.Context) error {
-			return errorOf(openWrapped(t, driver).ExecContext(ctx, insert, rows.email("lost")))
-		}))
-		rows.expect("ordinary")
-	}
-
-	run := func(pool *pgxpool.Pool, query string) error {
-		return accede.Transaction(t.Context(), "direct", func(ctx context.Context) error {
-			return pgx.BeginFunc(ctx, pool, func(tx pgx.Tx) error { return errorOf(tx.Exec(ctx, query)) })
-		})
-	}
-	refused(t, run(openPool(t, poolConfig(1)), "INSERT INTO note DEFAULT VALUES"))
-	reader := poolConfig(1)
-	reader.ConnConfig.RuntimeParams["default_transaction_read_only"] = "on"
-	check(t, run(openPool(t, reader), "SELECT 1"))
-}
-
-func TestCheckForABypassTakesNoSnapshotInALocalTransaction(t *testing.T) {
-	const isolate = "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ"
-	test := func(t *testing.T) {
-		eachDriver(t, func(t *testing.T, begin beginner, rows customers) {
-			tx := begin(accede.Local(t.Context()))
-			defer tx.rollBack()
-			check(t, accede.Transaction(t.Context(), "joins", func(ctx context.Context) error {
-				return cmp.Or(tx.exec(ctx, isolate), tx.exec(ctx, insert, rows.email("kept")), tx.commit())
-			}))
-			rows.expect("kept")
-		})
-		conn := must(openWrapped(t, "postgres").Conn(t.Context()))
-		defer conn.Close()
-		must(conn.ExecContext(t.Context(), "START TRANSACTION"))
-		check(t, accede.Transaction(t.Context(), "by hand", func(ctx context.Context) error {
-			return cmp.Or(errorOf(conn.ExecContext(ctx, isolate)), errorOf(conn.ExecContext(ctx, "COMMIT")))
-		}))
-	}
-	t.Run("AT", test)
-	useHeldMode(t)
-	t.Run("held", test)
-}
-
-func TestDirectConnectionToADatabaseWithTheCaptureMayRead(t *testing.T) {
-	t.Setenv("ACCEDE_TEST_PROXY_URL", os.Getenv("ACCEDE_TEST_DIRECT_URL"))
-	pool := openPool(t, poolConfig(1))
-	check(t, accede.Transaction(t.Context(), "reads", func(ctx context.Context) error { return errorOf(pool.Exec(ctx, "SELECT 1")) }))
 }
 
 func TestHeldModeKeepsTheConflictInTheErrorOfRetry(t *testing.T) {

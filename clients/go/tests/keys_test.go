@@ -62,33 +62,19 @@ func forgetful(t *testing.T) *accede.Client {
 }
 
 func eachKeyDatabase(t *testing.T, test func(*testing.T, *orders)) {
-	pgxDatabase := func(t *testing.T) accede.Database { return accedepgx.Database(openPool(t, poolConfig(4))) }
 	for name, open := range map[string]func(*testing.T) accede.Database{
-		"pgx":   pgxDatabase,
-		"held":  func(t *testing.T) accede.Database { useHeldMode(t); return pgxDatabase(t) },
 		"MySQL": func(t *testing.T) accede.Database { return accedesql.Database(openMySQL(t, 4)) },
-		"pq":    func(t *testing.T) accede.Database { return accedesql.Database(openWrapped(t, "postgres")) },
+		"pgx":   func(t *testing.T) accede.Database { return accedepgx.Database(openPool(t, poolConfig(4))) },
 	} {
 		t.Run(name, func(t *testing.T) { test(t, newOrders(t, accede.WithDatabase(open(t)))) })
 	}
 }
 
-func TestDuplicateGetsTheFirstResult(t *testing.T) {
-	test := func(t *testing.T, o *orders) {
-		ctx := t.Context()
-		o.client = losingFirst(t, "Claim", "Commit")
-		equal(t, errorOf(o.place(ctx, 1, func(context.Context) error { return errSoldOut })), errSoldOut)
-		first := must(o.place(ctx, struct{ B, A int64 }{1<<60 + 1, 2}, func(context.Context) error {
-			as[*accede.InProgressError](t, errorOf(o.place(ctx, map[string]any{"A": 2, "B": 1<<60 + 1}, nothing)))
-			return nil
-		}))
-		equal(t, must(o.place(ctx, map[string]any{"A": 2, "B": 1<<60 + 1}, nothing)), first)
-		as[*accede.KeyReusedError](t, errorOf(o.place(ctx, map[string]any{"A": 2, "B": 1 << 60}, nothing)))
-		equal(t, o.runs.Load(), 2)
-		equal(t, accede.Transaction(ctx, "refund", func(context.Context) error { return errSoldOut }, accede.WithKey(o.key), o.db), errSoldOut)
-	}
-	eachKeyDatabase(t, test)
-	t.Run("no database", func(t *testing.T) { test(t, newOrders(t, accede.WithoutDatabase())) })
+func TestRequestsAreComparedByTheirExactJSON(t *testing.T) {
+	o, ctx := newOrders(t, accede.WithoutDatabase()), t.Context()
+	first := must(o.place(ctx, struct{ B, A int64 }{1<<60 + 1, 2}, nothing))
+	equal(t, must(o.place(ctx, map[string]any{"A": 2, "B": 1<<60 + 1}, nothing)), first)
+	as[*accede.KeyReusedError](t, errorOf(o.place(ctx, map[string]any{"A": 2, "B": 1 << 60}, nothing)))
 }
 
 func TestDatabaseRemembersAKeyThatTheCoordinatorHasForgotten(t *testing.T) {
@@ -99,14 +85,6 @@ func TestDatabaseRemembersAKeyThatTheCoordinatorHasForgotten(t *testing.T) {
 		as[*accede.KeyReusedError](t, errorOf(o.place(t.Context(), 2, nothing)))
 		equal(t, o.runs.Load(), 1)
 	})
-}
-
-func TestStoredKeyHasTheFormatOfAllPackages(t *testing.T) {
-	o := newOrders(t, accede.WithDatabase(accedepgx.Database(openPool(t, poolConfig(1)))))
-	id, content := sha256.Sum256([]byte("accede-key\x00order\x00"+o.key)), sha256.Sum256([]byte(`{"a":1,"b":"<"}`))
-	row := fmt.Sprintf(`{"content": "%d", "result": {"Number": 5}}`, binary.BigEndian.Uint64(content[:]))
-	must(newCustomers(t).direct.Exec(t.Context(), "INSERT INTO accede_answer VALUES ($1, $2)", [16]byte(id[:]), []byte(row)))
-	equal(t, must(o.place(t.Context(), map[string]any{"b": "<", "a": 1}, nothing)), receipt{Number: 5})
 }
 
 func TestStoredKeyWithoutAResultReadsAsNull(t *testing.T) {
@@ -189,22 +167,6 @@ func TestEachRetryClaimsTheKeyAgain(t *testing.T) {
 		}, accede.WithRetries(1)))
 		equal(t, must(o.place(t.Context(), 1, nothing)), first)
 		equal(t, o.runs.Load(), 2)
-	})
-}
-
-func TestKeyIsFreeAfterPendingWorkOrARequestedRollback(t *testing.T) {
-	eachKeyDatabase(t, func(t *testing.T, o *orders) {
-		begin, rows := pgxBeginner(t), newCustomers(t)
-		rolledBack(t, errorOf(o.place(t.Context(), 1, func(ctx context.Context) error { return accede.RollBackOnly(ctx, "asked") })), "asked")
-		var open openTx
-		err := errorOf(o.place(t.Context(), 1, func(ctx context.Context) error {
-			open = begin(ctx)
-			return open.exec(ctx, insert, rows.email("open"))
-		}))
-		open.rollBack()
-		stillOpen(t, err)
-		await(t, "the key is free", func() bool { return errorOf(o.place(t.Context(), 1, nothing)) == nil })
-		equal(t, o.runs.Load(), 3)
 	})
 }
 

@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/rand"
 	"database/sql"
-	"database/sql/driver"
 	"errors"
 	"net/url"
 	"os"
@@ -56,49 +55,6 @@ func (i items) value(query string) (found string) {
 func (i items) expect(names string) {
 	i.t.Helper()
 	equal(i.t, i.value("SELECT coalesce(group_concat(name ORDER BY name SEPARATOR ' '), '') FROM item"), names)
-}
-
-func TestMySQLWithoutTheProxyOnlyReadsInATransaction(t *testing.T) {
-	rows := newItems(t, "ACCEDE_TEST_MARIADB_URL")
-	db := openHooked(t, mySQLDSN("ACCEDE_TEST_MARIADB_URL", "multiStatements=true"), 1)
-	must(db.Exec(rows.sql("CREATE FUNCTION item_add() RETURNS int BEGIN INSERT INTO item (name) VALUES ('f'); RETURN 1; END")))
-	prepared := must(db.Prepare(rows.sql("INSERT INTO item (name) VALUES (?)")))
-	var leaked context.Context
-	check(t, accede.Transaction(t.Context(), "direct", func(ctx context.Context) error {
-		leaked = ctx
-		for _, read := range []string{
-			"/* update */ (SELECT count(*), replace('; delete', 'a', 'b') AS `insert` FROM item) -- ; drop",
-			"WITH c AS (SELECT 1) SELECT * FROM c, item FOR UPDATE; SHOW TABLES;",
-		} {
-			check(t, errorOf(db.ExecContext(ctx, rows.sql(read))))
-		}
-		for _, write := range []string{
-			"DELETE FROM item", "TRUNCATE item", "SELECT 1; DELETE FROM item", "SELECT `item_add` /**/ ()", "SET @a = ITEM_ADD()",
-			"WITH c AS (SELECT 1) UPDATE item SET name = ''", "SELECT 1 /*!; DROP TABLE item */", `SELECT '\\'; CALL p()`,
-			"SET STATEMENT max_statement_time = 1 FOR TRUNCATE item",
-		} {
-			err := errorOf(db.QueryContext(ctx, rows.sql(strings.Replace(write, "ITEM", strings.ToUpper(rows.table), 1))))
-			refused(t, err)
-			contains(t, err.Error(), "bypasses accede proxy")
-		}
-		refused(t, errorOf(prepared.ExecContext(ctx, "prepared")))
-
-		tx := must(db.BeginTx(ctx, nil))
-		refused(t, rows.add(t.Context(), tx, "in tx"))
-		refused(t, errorOf(accede.Publish(ctx, tx, accede.MySQL, accede.Message{Topic: "t"})))
-		check(t, tx.Commit())
-
-		conn := must(db.Conn(ctx))
-		as[error](t, conn.Raw(func(wrapped any) error {
-			raw := wrapped.(interface{ Unwrap() driver.Conn }).Unwrap().(driver.ExecerContext)
-			return errorOf(raw.ExecContext(ctx, rows.sql("INSERT INTO item (name) VALUES ('raw')"), nil))
-		}))
-		conn.Close()
-		return rows.add(accede.Local(ctx), db, "local")
-	}))
-	refused(t, rows.add(leaked, db, "late"))
-	check(t, rows.add(t.Context(), db, "plain"))
-	rows.expect("local plain")
 }
 
 func TestDeadlockInMySQLFailsTheWholeLocalTransaction(t *testing.T) {

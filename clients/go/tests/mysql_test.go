@@ -323,7 +323,6 @@ func TestGORMOnMySQLCommitsAndRollsBackExactly(t *testing.T) {
 }
 
 func TestEnvironmentOnMySQL(t *testing.T) {
-	t.Setenv("ACCEDE_BIN", os.Getenv("ACCEDE_TEST_DAEMON"))
 	env := accedetest.Start(t, os.Getenv("ACCEDE_TEST_MYSQL_DIRECT_URL")+"_"+strings.ToLower(rand.Text()))
 	db := openHooked(t, env.MySQLDSN(), 1)
 	must(db.Exec("CREATE TABLE sale (id int PRIMARY KEY)"))

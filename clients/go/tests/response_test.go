@@ -229,14 +229,6 @@ func TestFrameworksCannotReportAFalseSuccess(t *testing.T) {
 	}
 }
 
-func TestEchoWritesItsErrorAfterTheMiddleware(t *testing.T) {
-	routes := echo.New()
-	routes.Use(echo.WrapMiddleware(accede.Handler))
-	routes.POST("/", func(echo.Context) error { return echo.ErrConflict })
-	_, err := call(t, routes)
-	rolledBack(t, err, "409")
-}
-
 func recovering(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		defer func() {

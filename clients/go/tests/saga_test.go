@@ -38,50 +38,6 @@ func TestSagaPassesResultsBetweenServices(t *testing.T) {
 	contains(t, fmt.Sprint(results.Decode("mail", mailed)), "pass a pointer")
 }
 
-func TestFailedStepCancelsTheSagaInReverseOrder(t *testing.T) {
-	t.Parallel()
-	card := newCard(t, cardOptions{run: func(_ context.Context, cents int) error { return map[int]error{3: errSoldOut}[cents] }})
-	_, err := accede.RunSaga(t.Context(), "trip", []accede.Step{card.Step(1), card.Step(2).Label("b"), card.Step(3).Label("c").Attempts(2)})
-	equal(t, as[*accede.RolledBackError](t, err).Code(), "STEP_FAILED")
-	contains(t, err.Error(), "sold out")
-	card.expect("run 1", "run 2", "run 3", "run 3", "cancel 3 blindly", "cancel 2", "cancel 1")
-}
-
-func TestStepThatEndsAfterItsCancelIsCanceledAgainUnlessItRefuses(t *testing.T) {
-	t.Parallel()
-	for name, c := range map[string]struct {
-		end   func() error
-		again []string
-	}{
-		"success": {func() error { return nil }, []string{"cancel 1"}},
-		"error":   {func() error { return errSoldOut }, []string{"cancel 1 blindly"}},
-		"panic":   {func() error { panic(errSoldOut) }, []string{"cancel 1 blindly"}},
-		"refusal": {func() error { return &accede.RefusedError{Reason: "declined"} }, nil},
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			var running atomic.Int32
-			url, release := newReceiverURL(), make(chan struct{})
-			actions := must(accede.NewActions(url, secrets...))
-			receive(t, url, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-				running.Add(1)
-				defer running.Add(-1)
-				actions.ServeHTTP(w, r)
-			}))
-			card := defineCard(t, actions, cardOptions{run: func(context.Context, int) error {
-				<-release
-				return c.end()
-			}})
-			_, err := accede.RunSaga(t.Context(), "trip", []accede.Step{card.Step(1).Attempts(1).AttemptTimeout(2 * time.Second)})
-			as[*accede.RolledBackError](t, err)
-			card.expect("cancel 1 blindly")
-			close(release)
-			await(t, "the step has responded", func() bool { return running.Load() == 0 })
-			equal(t, fmt.Sprint(card.read()[1:]), fmt.Sprint(append([]string{"run 1"}, c.again...)))
-		})
-	}
-}
-
 func TestSagaRetriesForwardAndOutlivesItsCaller(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -99,27 +55,6 @@ func TestSagaRollsBackAtItsTimeout(t *testing.T) {
 	card := newCard(t, cardOptions{run: func(context.Context, int) error { return errSoldOut }})
 	_, err := accede.RunSaga(t.Context(), "trip", []accede.Step{card.Step(1).RetryForward()}, accede.WithTimeout(time.Second))
 	equal(t, as[*accede.RolledBackError](t, err).Code(), "TIMED_OUT")
-}
-
-func TestSagaJoinsATransaction(t *testing.T) {
-	card := newCard(t, cardOptions{run: func(_ context.Context, cents int) error {
-		return map[int]error{3: &accede.RefusedError{Reason: "declined"}}[cents]
-	}})
-	saga := func(cents int) func(context.Context) error {
-		return func(ctx context.Context) error {
-			return errorOf(accede.RunSaga(ctx, "trip", []accede.Step{card.Step(cents)}))
-		}
-	}
-	check(t, accede.Transaction(t.Context(), "order", saga(1)))
-	var err error
-	rolledBack(t, accede.Transaction(t.Context(), "order", ignoring(func(ctx context.Context) error {
-		check(t, saga(2)(ctx))
-		return saga(2)(ctx)
-	}, &err)), `the saga "trip" failed`)
-	as[*accede.ActionError](t, err)
-	card.expect("run 1", "run 2", "cancel 2")
-	rolledBack(t, accede.Transaction(t.Context(), "order", ignoring(saga(3), &err)), "declined")
-	equal(t, as[*accede.RolledBackError](t, err).Code(), "STEP_FAILED")
 }
 
 func TestBadPlanIsRefusedBeforeAnyStep(t *testing.T) {

@@ -33,6 +33,7 @@ func TestMain(m *testing.M) {
 	if os.Getenv("ACCEDE_TEST_PROXY_URL") == "" {
 		panic("run these tests with: clients/testing/with-proxy clients/go/test")
 	}
+	os.Setenv("ACCEDE_BIN", os.Getenv("ACCEDE_TEST_DAEMON"))
 	m.Run()
 }
 

@@ -139,3 +139,16 @@ func TestXIDTravelsInJSON(t *testing.T) {
 	check(t, json.Unmarshal(text, &received))
 	equal(t, received, sent)
 }
+
+func TestUnawaitedInnerTransactionIsPending(t *testing.T) {
+	rolledBack(t, accede.Transaction(t.Context(), "hurries", func(ctx context.Context) error {
+		began := make(chan struct{})
+		go accede.Transaction(ctx, "detached", func(context.Context) error {
+			close(began)
+			<-t.Context().Done()
+			return nil
+		})
+		<-began
+		return nil
+	}), `the inner transaction "detached" was still`)
+}

@@ -12,7 +12,10 @@ import (
 type Check struct{ warning sync.Once }
 
 // The checks.
-var UnconfirmedCall, EnclosedAction, KeyWithoutRequest, RepeatedCall, UnawaitedTransaction, UnreadStream Check
+var (
+	UnconfirmedCall, RepeatedCall, UnreadStream, ErrorAfterWrite, AllowedErrorAfterWrite Check
+	EnclosedAction, KeyWithoutRequest, IgnoredConflict, Bypass                           Check
+)
 
 // AreOn reports whether the checks refuse.
 func AreOn() bool { return os.Getenv("ACCEDE_CHECKS") == "all" }

@@ -24,9 +24,10 @@ var ErrFinished = errors.New("the context's global transaction has ended, or its
 
 // Call is a request of a strict client. It is pending work until it ends.
 type Call struct {
-	scope *Scope
-	name  string
-	check *checks.Check // see StartChecked
+	scope     *Scope
+	name      string
+	mayStream bool // see StartLasting
+	check     *checks.Check
 }
 
 // StartCall adds a call to a scope that has an XID. The name must not contain secrets.
@@ -40,9 +41,10 @@ func (s *Scope) StartCall(name string, mayWrite bool) (*Call, error) {
 	return call, nil
 }
 
-// StartChecked adds work that only trips a check if it is still pending at the end of the scope.
-func (s *Scope) StartChecked(check *checks.Check, name string) *Call {
-	call := &Call{scope: s, name: name, check: check}
+// StartLasting adds work that a streaming response may come from, so it only has to end before the handler does.
+// With a check, it only trips that if it is still pending then.
+func (s *Scope) StartLasting(check *checks.Check, name string) *Call {
+	call := &Call{scope: s, name: name, mayStream: true, check: check}
 	s.Enter(call)
 	return call
 }
@@ -62,11 +64,8 @@ func (c *Call) Answered(how string, isAcceptable, isRollBackOnly bool) {
 
 // CheckJoined takes the values of [JoinedHeader] in a success. An error has made the scope rollback-only.
 func (c *Call) CheckJoined(values []string) error {
-	// A gateway may fold several header lines into one.
-	for value := range strings.SplitSeq(strings.Join(values, ","), ",") {
-		if strings.TrimSpace(value) == c.scope.Hex() {
-			return nil
-		}
+	if hasValue(values, c.scope.Hex()) {
+		return nil
 	}
 	err := checks.UnconfirmedCall.Trip(c.name + " succeeded without confirming the XID in " + JoinedHeader +
 		", so a rollback may not undo its writes; add the middleware to that service, let gateways pass the " +
@@ -75,6 +74,28 @@ func (c *Call) CheckJoined(values []string) error {
 		c.scope.RollBackOnly(err.Error())
 	}
 	return err
+}
+
+// CheckAllowed takes the values of [WrittenHeader] in an error response that the application allows.
+func (c *Call) CheckAllowed(how string, written []string) {
+	if !hasValue(written, "1") {
+		return
+	}
+	err := checks.AllowedErrorAfterWrite.Trip(c.name + " wrote, and then " + how +
+		", which the client allows; that service must check before it writes")
+	if err != nil {
+		c.scope.RollBackOnly(err.Error())
+	}
+}
+
+// hasValue also looks inside a line into which a gateway has folded several.
+func hasValue(lines []string, wanted string) bool {
+	for value := range strings.SplitSeq(strings.Join(lines, ","), ",") {
+		if strings.TrimSpace(value) == wanted {
+			return true
+		}
+	}
+	return false
 }
 
 // Fail makes the scope rollback-only. Call it before End, so that no check falls between the two.
@@ -86,8 +107,7 @@ func (c *Call) End() { c.scope.Leave(c) }
 // Pending implements [Work].
 func (c *Call) Pending(_ *Scope, streaming bool) string {
 	reason := c.name + " was still in flight; wait for each call, and read each stream to its end"
-	// A streaming response may come from this very work, and is checked again when its handler returns.
-	if c.check != nil && (streaming || c.check.Trip(reason) == nil) {
+	if (streaming && c.mayStream) || (c.check != nil && c.check.Trip(reason) == nil) {
 		return ""
 	}
 	return reason

@@ -81,4 +81,5 @@ func (s *Scope) Forgive(attempt *Attempt) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.lost, attempt)
+	s.HasConflict.Store(false)
 }

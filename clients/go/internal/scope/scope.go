@@ -2,6 +2,7 @@
 package scope
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -43,6 +44,7 @@ var (
 type Scope struct {
 	Kind     Kind
 	XID      uint64
+	Name     string // of a request, without secrets
 	Began    Tick
 	Deadline time.Time // zero if unknown
 	Hooks    *hooks.List
@@ -55,6 +57,9 @@ type Scope struct {
 	IsServing atomic.Bool
 	// Whether an action, a saga or a service that may write has been called in it.
 	HasActed atomic.Bool
+	// Whether no local transaction has committed since one met a conflict.
+	HasConflict atomic.Bool
+	writes      atomic.Int64 // see NoteWrite
 
 	mu       sync.Mutex
 	finished bool
@@ -211,16 +216,24 @@ func (s *Scope) HasEnded() bool {
 
 // Objection says why a finished scope must not report success, or returns "".
 func (s *Scope) Objection(streaming bool) string {
-	if failure := s.failure(); failure != "" {
-		return failure
+	if reason := s.RollBackReason(); reason != "" {
+		return reason
 	}
+	// Work may have failed and left in the meantime.
+	if reason := cmp.Or(s.Pending(streaming), s.RollBackReason()); reason != "" {
+		return reason
+	}
+	return s.checkConflict()
+}
+
+// Pending says which work of the scope is unfinished, or returns "".
+func (s *Scope) Pending(streaming bool) string {
 	for _, w := range s.entered() {
 		if pending := w.Pending(s, streaming); pending != "" {
 			return pending
 		}
 	}
-	// Work may have failed and left in the meantime.
-	return s.failure()
+	return ""
 }
 
 // MayHoldLocks reports whether a local transaction of the scope could block an undo.
@@ -234,7 +247,8 @@ func (s *Scope) entered() []Work {
 	return slices.Collect(maps.Keys(s.work))
 }
 
-func (s *Scope) failure() string {
+// RollBackReason says why a rollback was requested or which promised work was lost, or returns "".
+func (s *Scope) RollBackReason() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.reason == "" {

@@ -3,44 +3,82 @@ package session
 import (
 	"context"
 
-	"accede/internal/scope"
+	"accede/internal/checks"
 )
 
-// Without the capture, the proxy keeps accede.xid from the server, so a server that knows the value
-// got it directly. The capture refuses such a connection's writes by itself.
-const bypassQuery = "SELECT 1 WHERE current_setting('accede.xid', true) = '" + scope.SettingLocal + "' " +
-	"AND to_regnamespace('accede_capture') IS NULL " +
-	"AND NOT pg_is_in_recovery() AND current_setting('default_transaction_read_only') = 'off'"
+// The kinds of server that a connection can reach without the proxy.
+const (
+	standby    = "standby"
+	readOnly   = "read-only" // only by default, or for most users
+	writable   = "writable"
+	uncaptured = "uncaptured" // writable PostgreSQL without the capture, where even reads are refused
 
-const bypassText = "this connection bypasses accede proxy, so its writes would survive a global rollback; connect to the proxy, "
-
-var (
-	errBypass = refusal{Refused, bypassText + "or set default_transaction_read_only if the connection only reads"}
-	errDirect = refusal{Refused, bypassText + "or write with a context from accede.Local"}
+	serverQuery = "SELECT CASE WHEN pg_is_in_recovery() THEN '" + standby + "' " +
+		"WHEN current_setting('default_transaction_read_only') = 'on' THEN '" + readOnly + "' " +
+		"WHEN to_regnamespace('accede_capture') IS NULL THEN '" + uncaptured + "' ELSE '" + writable + "' END"
+	mySQLReadOnlyQuery = "SHOW VARIABLES WHERE Variable_name IN ('read_only', 'transaction_read_only', 'tx_read_only') " +
+		"AND Value <> 'OFF'"
 )
 
-// requireProxy fails if nothing would keep the connection's writes in a global transaction. It asks
-// once, and without an XID, under which the question could wait for another connection.
-func (s *Session) requireProxy(ctx context.Context) error {
-	if !s.isVerified && s.canBeAsked() {
-		if err := s.tell(ctx, scope.SettingLocal); err != nil {
+var errBypass = refusal{Refused, "this connection bypasses accede proxy, so its writes would survive a global rollback; " +
+	"connect to the proxy or upgrade the proxy, pass a context from accede.Local, or make the connection read-only if it only reads"}
+
+// FindProxy asks a new connection whether it has reached the proxy, unless the driver has shown the announcement.
+func (s *Session) FindProxy(ctx context.Context, isMySQL bool) error {
+	s.isMySQL = isMySQL
+	if !s.isDirect {
+		return nil
+	}
+	// PostgreSQL itself answers this with NULL. MySQL itself can only answer with an error.
+	question := "SELECT current_setting('accede.state', true)"
+	if isMySQL {
+		question = stateQuestion
+	}
+	state, err := s.conn.Value(ctx, question)
+	s.isDirect = state == ""
+	if isMySQL && SQLState(err) != "" {
+		return nil
+	}
+	return err
+}
+
+// isBypassing reports whether the connection serves an XID without the proxy.
+func (s *Session) isBypassing() bool { return s.isDirect && isGlobal(s.told) }
+
+// checkBypass fails if the connection may not even read.
+func (s *Session) checkBypass(ctx context.Context) (err error) {
+	if !s.isBypassing() {
+		return nil
+	}
+	if s.server == "" {
+		if s.server, err = s.askServer(ctx); err != nil {
 			return err
 		}
-		bypasses, err := s.conn.FindsRow(ctx, bypassQuery)
-		if err != nil {
-			return &TellError{err}
-		}
-		s.isVerified, s.bypasses = true, bypasses
 	}
-	if s.bypasses {
+	if s.server == uncaptured || (s.server == writable && checks.Bypass.Trip(errBypass.text) != nil) {
 		return errBypass
 	}
 	return nil
 }
 
-// canBeAsked is false wherever a local transaction may be open. The question would take its snapshot,
-// and the proxy refuses another value of accede.xid once it has written.
-func (s *Session) canBeAsked() bool {
-	status := s.conn.Status()
-	return s.tx == nil && (status == Idle || (status == Unknown && !s.mayHaveBegun))
+// checkRawBypass is checkBypass for statements that no guard sees.
+func (s *Session) checkRawBypass(ctx context.Context) error {
+	err := s.checkBypass(ctx)
+	if err == nil && s.isBypassing() && (s.isMySQL || s.server == writable) {
+		return errBypass
+	}
+	return err
+}
+
+func (s *Session) askServer(ctx context.Context) (string, error) {
+	if !s.isMySQL {
+		return s.conn.Value(ctx, serverQuery)
+	}
+	switch enabled, err := s.conn.Value(ctx, mySQLReadOnlyQuery); {
+	case err != nil:
+		return "", err
+	case enabled == "":
+		return writable, nil
+	}
+	return readOnly, nil
 }

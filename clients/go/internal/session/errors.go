@@ -1,6 +1,9 @@
 package session
 
-import "reflect"
+import (
+	"reflect"
+	"slices"
+)
 
 // Refused is the SQLSTATE of a statement that the proxy, or the session, does not allow.
 const Refused = "0A000"
@@ -21,23 +24,28 @@ func (r refusal) SQLState() string { return r.state }
 
 // SQLState returns the first SQLSTATE in the error's tree, or "".
 func SQLState(err error) string {
-	if states := SQLStates(err); len(states) > 0 {
+	if states := sqlStates(err); len(states) > 0 {
 		return states[0]
 	}
 	return ""
 }
 
-// SQLStates returns each SQLSTATE in the error's tree, in the order in which errors.As searches it.
-func SQLStates(err error) (states []string) {
+// IsConflict reports whether the error's tree has a serialization failure or a deadlock.
+func IsConflict(err error) bool {
+	return slices.ContainsFunc(sqlStates(err), func(state string) bool { return state == "40001" || state == "40P01" })
+}
+
+// sqlStates returns each SQLSTATE in the error's tree, in the order in which errors.As searches it.
+func sqlStates(err error) (states []string) {
 	if state := ownState(err); state != "" {
 		states = append(states, state)
 	}
 	switch wrapper := err.(type) {
 	case interface{ Unwrap() error }:
-		states = append(states, SQLStates(wrapper.Unwrap())...)
+		states = append(states, sqlStates(wrapper.Unwrap())...)
 	case interface{ Unwrap() []error }:
 		for _, cause := range wrapper.Unwrap() {
-			states = append(states, SQLStates(cause)...)
+			states = append(states, sqlStates(cause)...)
 		}
 	}
 	return states

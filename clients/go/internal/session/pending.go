@@ -2,6 +2,7 @@ package session
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -9,13 +10,7 @@ import (
 )
 
 const (
-	// Both conditions, because FOR UPDATE also assigns a transaction id, and preparing a write also
-	// takes the lock. In a held session, the first id is that of the global transaction as a whole.
-	hasWrittenQuery = "SELECT 1 FROM pg_catalog.pg_locks WHERE pid = pg_backend_pid() " +
-		"HAVING bool_or(mode = 'RowExclusiveLock') AND count(*) FILTER (WHERE locktype = 'transactionid') > " +
-		"CASE current_setting('accede.held', true) WHEN 'on' THEN 1 ELSE 0 END"
-	// GloballyRolledBack is the proxy's SQLSTATE once a global transaction has rolled back.
-	GloballyRolledBack = "40000"
+	stateQuestion = "SHOW accede.state"
 
 	patience = 10 * time.Second
 
@@ -26,6 +21,9 @@ const (
 	rolledBack = "a local transaction was rolled back after the response was written; " +
 		"commit it, or roll it back before you respond"
 )
+
+var errWroteBefore = refusal{readOnlyTransaction,
+	"refused a write, because its local transaction had written before the global one began" + remedy}
 
 // Pending implements [scope.Work].
 func (s *Session) Pending(of *scope.Scope, streaming bool) string {
@@ -111,14 +109,34 @@ func (s *Session) mayHaveWritten() bool {
 		return true
 	}
 	written, err := s.hasWritten()
-	return written || (err != nil && (s.tx != nil || SQLState(err) != GloballyRolledBack))
+	return written || err != nil
 }
 
+// hasWritten asks the proxy about the open local transaction. Without the proxy, no write is under an XID.
 func (s *Session) hasWritten() (bool, error) {
+	if err := s.failure(); err != nil || s.isDirect {
+		return false, err
+	}
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
-	if s.IsMySQL() {
-		return s.refusesChange(ctx)
+	state, err := s.conn.Value(ctx, stateQuestion)
+	if state == "failed" {
+		err = errors.New(failedOpen)
 	}
-	return s.conn.FindsRow(ctx, hasWrittenQuery)
+	return state == "written", err
+}
+
+// cannotJoin reports whether the local transaction has written outside any global one, so that the
+// proxy would refuse the target: an XID, or none in place of a shadowed request. It may still read there.
+func (s *Session) cannotJoin(target *scope.Scope) bool {
+	leavesLocal := s.told == scope.SettingLocal && (target == nil || target.HasXID())
+	leavesNone := s.told == "" && target.HasXID()
+	if s.tx == nil || !(leavesLocal || leavesNone) {
+		return false
+	}
+	if !s.tx.wroteOutside && s.tx.hasWork && len(s.running) == 0 {
+		// After an error, the proxy decides.
+		s.tx.wroteOutside, _ = s.hasWritten()
+	}
+	return s.tx.wroteOutside
 }

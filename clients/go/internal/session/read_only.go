@@ -1,55 +1,132 @@
 package session
 
 import (
+	"cmp"
 	"context"
-	"log/slog"
-
-	"accede/internal/scope"
+	"slices"
+	"strings"
 )
 
-const readOnlyTransaction = "25006"
+const (
+	readOnlyTransaction = "25006"
+	activeTransaction   = "25001"
+	noTransaction       = "25P01"
 
-var errWroteBefore = refusal{readOnlyTransaction,
-	"refused a write, because its local transaction had written before the global one began" + remedy}
+	guardSavepoint = "SAVEPOINT accede_read"
+	// These also count the statements in functions, views and triggers.
+	countersQuery = "SHOW SESSION STATUS WHERE Variable_name REGEXP '^Com_(insert|update|delete|replace)'"
+)
 
-// cannotJoin reports whether the local transaction has written outside any global one, so that the
-// proxy would refuse the target: an XID, or none in place of a shadowed request. It may still read there.
-func (s *Session) cannotJoin(target *scope.Scope) bool {
-	leavesLocal := s.told == scope.SettingLocal && (target == nil || target.HasXID())
-	leavesNone := s.told == "" && target.HasXID()
-	if s.tx == nil || !(leavesLocal || leavesNone) {
-		return false
-	}
-	if !s.tx.wroteOutside && s.tx.hasWork && len(s.running) == 0 {
-		// After an error, the proxy decides.
-		s.tx.wroteOutside, _ = s.hasWritten()
-	}
-	return s.tx.wroteOutside
+// guard has the server keep one statement from writing. It leaves nothing behind in the server's session.
+type guard struct {
+	refusal   refusal
+	end, undo string
+	counters  string // the result of countersQuery before the statement, where MySQL cannot be made read-only
 }
 
-// forbidWrites lasts until allowWrites, because the end of a savepoint restores the access mode.
-func (st *Statement) forbidWrites(ctx context.Context) error {
+// forbidWrites lasts until allowWrites. A write fails with the given reason.
+func (st *Statement) forbidWrites(ctx context.Context, text string, reason refusal) error {
 	s := st.session
-	if err := check(ctx, s, s.told); err != nil {
-		return err
-	}
-	if s.IsMySQL() {
-		st.writeError = errWroteBefore
+	isOnlyControl := len(st.parts) > 0 && !slices.ContainsFunc(st.parts, func(k kind) bool { return !k.isControl() })
+	// On PostgreSQL, a preparation needs the guard too, because lib/pq runs a COPY there.
+	isHarmless := isOnlyControl || (st.isPreparing && s.isMySQL)
+	switch {
+	case s.mayHideStatement(text), !isHarmless && slices.ContainsFunc(st.parts, st.isRefusedUnsent):
+		return reason
+	case isHarmless:
 		return nil
 	}
-	st.isReadOnly = true
-	if err := s.conn.Exec(ctx, "SAVEPOINT accede_read"); err != nil {
+	st.guard = &guard{refusal: reason, end: "RELEASE " + guardSavepoint, undo: "ROLLBACK TO " + guardSavepoint}
+	if err := ctx.Err(); err != nil {
 		return err
 	}
-	return s.conn.Exec(ctx, "SET LOCAL transaction_read_only = on")
+	// Not canceled, because a guard that was only half set up would outlast its statement.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), patience)
+	defer cancel()
+	if s.isMySQL {
+		return st.guardInMySQL(ctx)
+	}
+	return st.guardInPostgreSQL(ctx)
 }
 
-func (st *Statement) allowWrites(result error) {
-	if SQLState(result) == readOnlyTransaction {
-		slog.Error("accede: " + errWroteBefore.text)
+func (st *Statement) isRefusedUnsent(k kind) bool {
+	if st.session.isMySQL {
+		// Many other statements commit, which would end the guard.
+		return k != read && k != lockingRead && k != setting
 	}
+	return k.controlsTransaction() || (k.writes() && st.session.isDirect && !st.isPreparing)
+}
+
+// mayHideStatement reads a text as a server would whose setting for backslashes is not the default.
+func (s *Session) mayHideStatement(text string) bool {
+	if !strings.Contains(text, `\`) {
+		return false
+	}
+	parts := kindsOf(text, dialect{isMySQL: s.isMySQL, hasBackslashEscapes: !s.isMySQL})
+	return len(parts) > 1 && slices.ContainsFunc(parts, func(k kind) bool { return k.writes() || k.controlsTransaction() })
+}
+
+func (st *Statement) guardInPostgreSQL(ctx context.Context) error {
+	s := st.session
+	if status := s.conn.Status(); status != Idle && (status != Unknown || s.begunByHand != 0) {
+		// The end of a savepoint restores the access mode.
+		if err := s.conn.Exec(ctx, guardSavepoint); err == nil {
+			return s.conn.Exec(ctx, "SET LOCAL transaction_read_only = on")
+		} else if SQLState(err) != noTransaction {
+			return err
+		}
+		s.begunByHand = 0
+	}
+	st.guard.end = "COMMIT"
+	return s.conn.Exec(ctx, "BEGIN READ ONLY")
+}
+
+func (st *Statement) guardInMySQL(ctx context.Context) (err error) {
+	s, start := st.session, guardSavepoint
+	if s.isDirect {
+		// This fails inside a local transaction, even one that autocommit=0 has begun.
+		if err = s.conn.Exec(ctx, "SET TRANSACTION READ ONLY"); err == nil {
+			st.guard.end, st.guard.undo = "COMMIT", "ROLLBACK"
+			if !slices.Contains(st.parts, lockingRead) {
+				return s.conn.Exec(ctx, "START TRANSACTION READ ONLY")
+			}
+			start = "START TRANSACTION READ WRITE"
+		} else if SQLState(err) != activeTransaction {
+			return err
+		}
+	}
+	if err = s.conn.Exec(ctx, start); err == nil {
+		if st.guard.counters, err = s.conn.Value(ctx, countersQuery); err != nil {
+			return st.allowWrites(err)
+		}
+	}
+	return err
+}
+
+// allowWrites takes the statement's result, and returns the one for the application.
+func (st *Statement) allowWrites(result error) error {
+	conn, g := st.session.conn, st.guard
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
-	// If this fails, the local transaction has failed, which its next statement reports.
-	_ = st.session.conn.Exec(ctx, "RELEASE SAVEPOINT accede_read")
+	end := g.end
+	if g.counters != "" {
+		if counters, err := conn.Value(ctx, countersQuery); counters != g.counters {
+			end, result = g.undo, cmp.Or[error](result, err, g.refusal)
+			// The application has got the rows, and may not look at the error of closing them.
+			if err == nil && st.scope.IsLive() {
+				st.scope.RollBackOnly(g.refusal.text)
+			}
+		}
+	}
+	// If this fails, so has the local transaction or the connection, which the next statement reports.
+	_ = conn.Exec(ctx, end)
+	return st.Explain(result)
+}
+
+// Explain replaces the server's error for a write under the guard with one that has the remedy.
+func (st *Statement) Explain(err error) error {
+	if st != nil && st.guard != nil && SQLState(err) == readOnlyTransaction {
+		return st.guard.refusal
+	}
+	return err
 }

@@ -23,7 +23,10 @@ const (
 // Conn is a driver's connection. Its statements bypass the session.
 type Conn interface {
 	Exec(ctx context.Context, query string) error
-	FindsRow(ctx context.Context, query string) (bool, error)
+	// Value returns the last column of all rows as one text, in which NULL is empty.
+	Value(ctx context.Context, query string) (string, error)
+	// Parameter returns the latest ParameterStatus, and whether the driver shows those.
+	Parameter(name string) (value string, isShown bool)
 	// Status is only called by the goroutine that has just used the connection.
 	Status() Status
 	// IsClosed may be called by any goroutine.
@@ -36,9 +39,10 @@ type Conn interface {
 // has written. So a driver's hooks bracket each use with Start and End, or with Chore. The question
 // is only sent between those, and the next use waits for the answer.
 type Session struct {
-	conn  Conn
-	mySQL *mySQL        // nil for PostgreSQL
-	chore chan struct{} // a lock that can be awaited with a timeout; taken before mu
+	conn     Conn
+	isMySQL  bool
+	isDirect bool          // whether it bypasses the proxy
+	chore    chan struct{} // a lock that can be awaited with a timeout; taken before mu
 
 	mu      sync.Mutex
 	told    string       // the value of accede.xid, or unsure
@@ -49,8 +53,13 @@ type Session struct {
 	running []*Statement
 	entered []*scope.Scope // have the XID that was told, or writes in the open local transaction
 
-	isVerified, bypasses bool // see requireProxy
-	mayHaveBegun         bool // whether a statement may have begun a local transaction that Status does not show
+	server       string     // the kind of a direct connection's server, once it was asked
+	begunByHand  scope.Tick // when a local transaction that Status does not show may have begun, or zero
+	mayBeAborted bool       // see endAborted
+
+	retractWrite func()       // nil unless the text shows a write in the open local transaction
+	announced    string       // the value of writtenParameter
+	lastServed   *scope.Scope // the scope to which a change of that belongs
 }
 
 // Differs from every setting, because the proxy may have either value after a failed SET.
@@ -73,16 +82,37 @@ type transaction struct {
 
 // New returns the session of a connection that has not been told an XID.
 func New(conn Conn) *Session {
-	return &Session{conn: conn, chore: make(chan struct{}, 1)}
+	proxy, _ := conn.Parameter("accede.proxy")
+	return &Session{conn: conn, isDirect: proxy != "on", chore: make(chan struct{}, 1)}
 }
 
 // Bind tells the proxy the scope of ctx now, and keeps that scope for statements that have none.
 func (s *Session) Bind(ctx context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if err := s.bind(ctx); err != nil {
+		return err
+	}
+	return s.checkBypass(ctx)
+}
+
+// Join is Bind for statements that no hook may see. It tells the proxy again, even if the scope is the same,
+// because a connection that another driver hides from accedesql has two sessions.
+func (s *Session) Join(ctx context.Context) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.isStale = true
+	if err := s.bind(ctx); err != nil {
+		return err
+	}
+	return s.checkRawBypass(ctx)
+}
+
+func (s *Session) bind(ctx context.Context) error {
 	own := ownScope(ctx)
 	s.bound = own
 	if s.tx == nil && s.status != Unknown {
+		s.turnTo(own)
 		return s.tell(ctx, own.Setting())
 	}
 	if err := s.enter(ctx, own); err != nil || s.tx == nil {
@@ -91,13 +121,6 @@ func (s *Session) Bind(ctx context.Context) error {
 	s.tx.base, s.tx.joined = own, nil
 	s.tx.serve(own)
 	return nil
-}
-
-// Distrust makes the session tell the proxy again, even if the scope is the same.
-func (s *Session) Distrust() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.isStale = true
 }
 
 // Expose prepares the connection for statements that no hook sees. They follow its local transaction,
@@ -118,12 +141,20 @@ func (s *Session) Expose(acquirer *scope.Scope) error {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
 	err := s.enter(ctx, target)
-	s.isStale, s.mayHaveBegun = true, true
-	if err == nil && s.isDirect() && isGlobal(s.told) {
-		return errDirect
+	s.isStale = true
+	if err != nil {
+		return err
 	}
-	return err
+	if s.isDirect {
+		s.begunByHand = scope.Now()
+	} else if _, isShown := s.conn.Parameter(writtenParameter); !isShown {
+		target.NoteWrite()
+	}
+	return s.checkRawBypass(ctx)
 }
+
+// IsDirect reports whether the connection bypasses the proxy.
+func (s *Session) IsDirect() bool { return s.isDirect }
 
 // Release records that the connection returns to its pool or closes, which ends its local transaction.
 func (s *Session) Release() {
@@ -133,9 +164,11 @@ func (s *Session) Release() {
 		s.discard(s.tx.joined, s.tx.began, s.tx.attempt)
 	}
 	s.endAborted()
+	s.readAnnouncement()
+	s.settleWrite(s.tx == nil)
 	s.forgetTransaction()
 	s.bound, s.status, s.running = nil, Idle, nil
-	s.mayHaveBegun = false
+	s.lastServed = nil
 	s.leaveAll()
 }
 
@@ -184,6 +217,7 @@ func (t *transaction) serve(s *scope.Scope) {
 
 // enter makes the connection part of the scope's work, and tells the proxy.
 func (s *Session) enter(ctx context.Context, target *scope.Scope) error {
+	s.turnTo(target)
 	// Entered first: a scope that finishes from now on waits for this statement's Start, and sees it.
 	isLive := target.Enter(s)
 	var setting string
@@ -207,15 +241,10 @@ func (s *Session) enter(ctx context.Context, target *scope.Scope) error {
 }
 
 func (s *Session) tell(ctx context.Context, setting string) error {
-	if isGlobal(setting) {
-		if err := s.requireProxy(ctx); err != nil {
-			return err
-		}
-	}
 	if s.told == setting && !s.isStale {
 		return nil
 	}
-	// In held mode, the question below would fail the local transaction after a global rollback.
+	// This saves the question below for a scope that no longer needs its answer.
 	s.leaveIf((*scope.Scope).HasEnded)
 	isLeft := func(earlier *scope.Scope) bool { return earlier.Hex() != setting }
 	// On PostgreSQL, the proxy takes the new value even after a write, and only refuses a later statement.
@@ -236,12 +265,12 @@ func (s *Session) tell(ctx context.Context, setting string) error {
 func isGlobal(setting string) bool { return setting != "" && setting != scope.SettingLocal }
 
 func (s *Session) set(ctx context.Context, setting string) (err error) {
-	if !s.isDirect() {
+	if !s.isDirect {
 		err = s.conn.Exec(ctx, "SET accede.xid = '"+setting+"'")
 	}
 	if err == nil {
 		s.told, s.isStale = setting, false
-	} else if !s.IsMySQL() || SQLState(err) != Refused || s.isStale {
+	} else if !s.isMySQL || SQLState(err) != Refused || s.isStale {
 		s.told = unsure
 	}
 	return err

@@ -5,108 +5,106 @@ import (
 	"context"
 	"database/sql/driver"
 	"errors"
-	"regexp"
 	"slices"
-	"strings"
 
 	"accede/internal/scope"
 )
 
-// Kind is what a use of the connection does.
-type Kind int
-
-const (
-	Other Kind = iota
-	Prepare
-	Begin
-	Commit
-	RollBack
-	Savepoint // sets or releases one, or rolls back to it
-)
-
-var savepoint = regexp.MustCompile(`(?i)^(savepoint|(release|rollback to)( savepoint)?) (\w+|"[\w-]+")$`)
-
-// KindOf recognizes the words with which drivers begin and end a local transaction or a savepoint. Another
-// spelling is [Other], which can only make a guard refuse more.
-func KindOf(query string) Kind {
-	switch query = strings.TrimRight(query, "; "); {
-	case strings.EqualFold(query, "begin"):
-		return Begin
-	case strings.EqualFold(query, "commit"):
-		return Commit
-	case strings.EqualFold(query, "rollback"):
-		return RollBack
-	case savepoint.MatchString(query):
-		return Savepoint
-	}
-	return Other
-}
-
 // Statement is one use of the connection. A nil *Statement is a use that an outer hook has started.
 type Statement struct {
-	session       *Session
-	kind          Kind
-	scope         *scope.Scope
-	began         scope.Tick // of its local transaction, if it has one
-	attempt       *scope.Attempt
-	locals        *scope.Locals
-	mayBeRead     bool
-	isReadOnly    bool
-	writeError    error // what Admit returns for a write
-	commitsMidway bool  // its text commits a write before its last statement
+	session     *Session
+	parts       []kind // of each statement in its text
+	kind        kind   // of the only part, or else other
+	isPreparing bool
+	scope       *scope.Scope
+	began       scope.Tick // of its local transaction, if it has one
+	attempt     *scope.Attempt
+	locals      *scope.Locals
+	mayBeRead   bool
+	hasNoRows   bool
+	guard       *guard // nil unless it must not write
 }
 
 type statementKey struct{}
 
 // Start passes the statement's XID to the proxy. Unless it fails, send the statement with the
 // returned context, and then call End.
-func (s *Session) Start(ctx context.Context, kind Kind) (context.Context, *Statement, error) {
+func (s *Session) Start(ctx context.Context, text string) (context.Context, *Statement, error) {
+	return s.start(ctx, text, false)
+}
+
+// StartPreparing is Start for a text that does not run yet.
+func (s *Session) StartPreparing(ctx context.Context, text string) (context.Context, *Statement, error) {
+	return s.start(ctx, text, true)
+}
+
+func (s *Session) start(ctx context.Context, text string, isPreparing bool) (context.Context, *Statement, error) {
 	if outer, _ := ctx.Value(statementKey{}).(*Statement); outer != nil && outer.session == s {
 		return ctx, nil, nil
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	st := &Statement{session: s, kind: kind, began: scope.Now(), attempt: scope.AttemptOf(ctx), locals: scope.LocalsOf(ctx)}
+	st := &Statement{session: s, isPreparing: isPreparing, began: scope.Now(), attempt: scope.AttemptOf(ctx), locals: scope.LocalsOf(ctx)}
 	if s.tx != nil {
 		st.began, st.attempt = s.tx.began, cmp.Or(st.attempt, s.tx.attempt)
 	}
-	if kind == Begin {
-		s.mayHaveBegun = false
+	st.parts = kindsOf(text, dialect{isMySQL: s.isMySQL, hasBackslashEscapes: s.isMySQL})
+	if len(st.parts) == 1 {
+		st.kind = st.parts[0]
 	}
-	if s.tx != nil && (kind == Commit || kind == RollBack) {
+	if err := s.failure(); err != nil && st.kind != rollBack {
+		return ctx, nil, err
+	}
+	if s.tx != nil && (st.kind == commit || st.kind == rollBack) {
 		// A local transaction ends under the XID that it has, whichever context ends it.
 		st.scope = s.tx.joined
-	} else if err := st.join(ctx); err != nil {
+	} else if err := st.join(ctx, text); err != nil {
 		if SQLState(err) != "" {
 			st.lose(err)
 		}
 		return ctx, nil, err
 	}
-	if kind == RollBack {
+	if st.kind == rollBack && !isPreparing {
 		s.discard(st.scope, st.began, st.attempt)
 	}
 	s.running = append(s.running, st)
 	return context.WithValue(ctx, statementKey{}, st), st, nil
 }
 
-func (st *Statement) join(ctx context.Context) error {
+func (st *Statement) join(ctx context.Context, text string) error {
 	s := st.session
 	st.scope = s.route(ownScope(ctx))
 	if s.cannotJoin(st.scope) {
-		// Savepoints nest, so releasing the guard's own would also release a newer one.
-		if st.kind == Savepoint {
-			return nil
+		if err := check(ctx, s, s.told); err != nil {
+			return err
 		}
-		return st.forbidWrites(ctx)
+		return st.forbidWrites(ctx, text, errWroteBefore)
 	}
-	err := s.enter(ctx, st.scope)
-	if err == nil && s.tx != nil {
+	if err := s.enter(ctx, st.scope); err != nil {
+		return err
+	}
+	if s.tx != nil {
 		s.tx.serve(st.scope)
 	}
-	if s.isDirect() && isGlobal(s.told) {
-		st.writeError = errDirect
+	// These must get through even if the local transaction has failed.
+	if !s.isBypassing() || st.kind == savepoint || st.kind == commit || st.kind == rollBack {
+		return nil
+	}
+	err := s.checkBypass(ctx)
+	if err == nil && s.server != standby {
+		err = st.forbidWrites(ctx, text, errBypass)
+	}
+	if err != nil && s.tx == nil && len(s.running) == 0 {
+		s.leaveAll()
 	}
 	return err
+}
+
+// HasNoRows records, before End, that the statement has neither changed nor returned a row.
+func (st *Statement) HasNoRows() {
+	if st != nil {
+		st.hasNoRows = true
+	}
 }
 
 // MayBeRead records that the statement may have run, and only waits for its rows to be read.
@@ -118,41 +116,40 @@ func (st *Statement) MayBeRead() {
 	}
 }
 
-// End records the result of a statement. Only the first call counts.
-func (st *Statement) End(err error) {
+// End records the result of a statement, and returns the one for the application. Only the first call counts.
+func (st *Statement) End(err error) error {
 	if st == nil {
-		return
+		return err
 	}
 	s := st.session
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	at := slices.Index(s.running, st)
 	if at < 0 {
-		return
+		return err
 	}
 	s.running = slices.Delete(s.running, at, at+1)
-	if st.isReadOnly {
-		st.allowWrites(err)
+	if st.guard != nil {
+		err = st.allowWrites(err)
 	}
 	// database/sql sends this again as a prepared statement. It does not always do so after ErrBadConn.
 	if errors.Is(err, driver.ErrSkip) {
-		st.kind, err = Prepare, nil
+		st.isPreparing = true
+		st.record(nil)
+	} else {
+		st.record(err)
 	}
+	return err
+}
+
+func (st *Statement) record(err error) {
+	s := st.session
 	if err != nil && st.attempt != nil && st.began < st.attempt.Began {
 		st.attempt.Enclosed.Store(true)
 	}
-	if s.IsMySQL() && (st.kind == Commit || st.kind == RollBack) {
-		s.mySQL.begunIn = nil
-	}
-	if s.IsMySQL() && s.tx == nil && isGlobal(s.told) && SQLState(err) == deadlock {
-		s.mySQL.mayBeAborted = true
-	}
-	if st.commitsMidway && SQLState(err) == deadlock {
-		st.attempt.MarkPartial()
-	}
-
-	if st.kind != Prepare {
-		s.mayHaveBegun = st.kind != Commit && st.kind != RollBack
+	s.readAnnouncement()
+	if !st.isPreparing {
+		st.follow(err)
 	}
 	s.status = s.conn.Status()
 	if s.status == Open || s.status == Failed {
@@ -160,7 +157,7 @@ func (st *Statement) End(err error) {
 		return
 	}
 	s.forgetTransaction()
-	if err != nil && st.kind != RollBack {
+	if err != nil && st.kind != rollBack {
 		st.lose(err)
 	}
 	if s.status == Idle && len(s.running) == 0 {
@@ -178,14 +175,16 @@ func (st *Statement) endInTransaction(err error) {
 		s.tx = &transaction{began: st.began, attempt: st.attempt, locals: st.locals, base: st.scope}
 		st.locals.Add(st.began)
 		s.tx.serve(st.scope)
-		s.tx.hasWork = st.kind != Begin
+		s.tx.hasWork = st.kind != begin
 		return
 	}
-	if err != nil && s.IsMySQL() {
-		st.failInMySQL(err)
+	if err != nil && s.isMySQL {
+		// There, the local transaction can still commit without the statement.
+		st.lose(err)
 	}
+	isWork := !st.isPreparing && !st.kind.controlsTransaction()
 	// The application knew of a failure before it responded, and does not count on that statement.
-	if (err == nil && st.kind == Other) || (err != nil && st.kind != RollBack && st.scope.HasPromised(st.began)) {
+	if (err == nil && isWork) || (err != nil && st.kind != rollBack && st.scope.HasPromised(st.began)) {
 		s.tx.hasWork = true
 	}
 }

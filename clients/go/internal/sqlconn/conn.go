@@ -40,10 +40,10 @@ func SetGate(c *Conn, g *gate.SQL, ticket *gate.Ticket) { c.gate, c.ticket = g, 
 
 // Unwrap returns the driver's own connection, for [database/sql.Conn.Raw].
 func (c *Conn) Unwrap() driver.Conn {
-	// After a failure, a connection to PostgreSQL is lost or its local transaction has failed, so it cannot write.
+	// After a failure, a connection to the proxy for PostgreSQL is lost or its local transaction has failed, so it cannot write.
 	if err := c.session.Expose(c.acquirer); err != nil {
 		c.broken = true
-		if c.session.IsMySQL() {
+		if c.session.IsMySQL() || c.session.IsDirect() {
 			slog.Error("accede: closed a connection instead of passing it to Conn.Raw", "reason", err)
 			c.raw.Inner.Close()
 		}
@@ -51,13 +51,9 @@ func (c *Conn) Unwrap() driver.Conn {
 	return c.raw.Inner
 }
 
-func (c *Conn) start(ctx context.Context, kind session.Kind, text string) (context.Context, *session.Statement, error) {
-	ctx, statement, err := c.session.Start(ctx, kind)
-	if err == nil {
-		if err = statement.Admit(ctx, text); err != nil {
-			statement.End(err)
-		}
-	} else if errors.As(err, new(*session.TellError)) && !c.raw.inTx {
+// notSent takes the reason why a statement did not start, and returns it for database/sql.
+func (c *Conn) notSent(ctx context.Context, err error) error {
+	if errors.As(err, new(*session.TellError)) && !c.raw.inTx {
 		// MySQL's driver would return it to the pool with the local transaction that keeps it in another XID.
 		c.broken = c.broken || c.session.IsMySQL()
 		if session.SQLState(err) != session.Refused && ctx.Err() == nil {
@@ -65,36 +61,40 @@ func (c *Conn) start(ctx context.Context, kind session.Kind, text string) (conte
 			err = fmt.Errorf("%w: %w", driver.ErrBadConn, err)
 		}
 	}
-	return ctx, statement, err
+	return err
 }
 
-// run sends a statement that is over when send returns.
-func run[T any](ctx context.Context, c *Conn, kind session.Kind, text string, send func(context.Context) (T, error)) (result T, err error) {
-	ctx, statement, err := c.start(ctx, kind, text)
+// exec sends a statement that is over when send returns.
+func (c *Conn) exec(ctx context.Context, text string, send func(context.Context) (driver.Result, error)) (result driver.Result, err error) {
+	ctx, statement, err := c.session.Start(ctx, text)
 	if err != nil {
-		return result, err
+		return nil, c.notSent(ctx, err)
 	}
-	defer func() { statement.End(err) }()
-	return send(ctx)
+	defer func() { err = statement.End(err) }()
+	if result, err = send(ctx); err == nil && result != nil {
+		if count, err := result.RowsAffected(); err == nil && count == 0 {
+			statement.HasNoRows()
+		}
+	}
+	return result, err
 }
 
 // query sends a statement that is over when its rows are closed.
 func (c *Conn) query(ctx context.Context, text string, send func(context.Context) (driver.Rows, error)) (driver.Rows, error) {
-	ctx, statement, err := c.start(ctx, session.Other, text)
+	ctx, statement, err := c.session.Start(ctx, text)
 	if err != nil {
-		return nil, err
+		return nil, c.notSent(ctx, err)
 	}
 	inner, err := send(ctx)
 	if err != nil {
-		statement.End(err)
-		return nil, err
+		return nil, statement.End(err)
 	}
 	statement.MayBeRead()
 	return &rows{Rows: inner, statement: statement}, nil
 }
 
 func (c *Conn) ExecContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Result, error) {
-	return run(ctx, c, session.KindOf(query), query, func(ctx context.Context) (driver.Result, error) {
+	return c.exec(ctx, query, func(ctx context.Context) (driver.Result, error) {
 		return c.raw.exec(ctx, query, args)
 	})
 }
@@ -108,18 +108,15 @@ func (c *Conn) Prepare(query string) (driver.Stmt, error) {
 }
 
 func (c *Conn) PrepareContext(ctx context.Context, query string) (driver.Stmt, error) {
-	kind, preparing := session.KindOf(query), session.Prepare
-	// A rollback to a savepoint must get through even if the local transaction has failed.
-	if kind == session.Savepoint {
-		preparing = kind
+	ctx, statement, err := c.session.StartPreparing(ctx, query)
+	if err != nil {
+		return nil, c.notSent(ctx, err)
 	}
-	return run(ctx, c, preparing, query, func(ctx context.Context) (driver.Stmt, error) {
-		inner, err := c.raw.prepare(ctx, query)
-		if err != nil {
-			return nil, err
-		}
-		return stmt{inner, c, kind, query}, nil
-	})
+	inner, err := c.raw.prepare(ctx, query)
+	if err = statement.End(err); err != nil {
+		return nil, err
+	}
+	return stmt{inner, c, query}, nil
 }
 
 func (c *Conn) Begin() (driver.Tx, error) {
@@ -127,14 +124,16 @@ func (c *Conn) Begin() (driver.Tx, error) {
 }
 
 func (c *Conn) BeginTx(ctx context.Context, opts driver.TxOptions) (driver.Tx, error) {
-	return run(ctx, c, session.Begin, "BEGIN", func(ctx context.Context) (driver.Tx, error) {
-		inner, err := c.raw.begin(ctx, opts)
-		if err != nil {
-			return nil, err
-		}
-		c.raw.inTx = true
-		return tx{inner, c}, nil
-	})
+	ctx, statement, err := c.session.Start(ctx, "begin")
+	if err != nil {
+		return nil, c.notSent(ctx, err)
+	}
+	inner, err := c.raw.begin(ctx, opts)
+	c.raw.inTx = c.raw.inTx || err == nil
+	if err = statement.End(err); err != nil {
+		return nil, err
+	}
+	return tx{inner, c}, nil
 }
 
 func (c *Conn) Ping(ctx context.Context) error {
@@ -196,24 +195,23 @@ func (t tx) Commit() error {
 		_ = t.Rollback()
 		return err
 	}
-	return t.end(session.Commit, t.inner.Commit)
+	return t.end("commit", t.inner.Commit)
 }
 
 // Rollback is a chore, because database/sql calls it in the background when a context ends.
 func (t tx) Rollback() error {
-	err := t.conn.session.Chore(func() error { return t.end(session.RollBack, t.inner.Rollback) })
+	err := t.conn.session.Chore(func() error { return t.end("rollback", t.inner.Rollback) })
 	t.conn.broken = t.conn.broken || err != nil
 	return err
 }
 
-func (t tx) end(kind session.Kind, send func() error) error {
-	_, statement, err := t.conn.session.Start(context.Background(), kind)
+func (t tx) end(text string, send func() error) error {
+	_, statement, err := t.conn.session.Start(context.Background(), text)
 	if err != nil {
 		t.conn.broken = true
 		return err
 	}
 	err = send()
 	t.conn.raw.inTx = false
-	statement.End(err)
-	return err
+	return statement.End(err)
 }

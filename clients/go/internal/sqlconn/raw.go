@@ -4,7 +4,9 @@ import (
 	"context"
 	"database/sql/driver"
 	"errors"
+	"fmt"
 	"io"
+	"reflect"
 
 	"accede/internal/session"
 )
@@ -12,8 +14,33 @@ import (
 // Raw is a driver's connection, with the same methods whichever optional interfaces it has. It
 // implements [session.Conn].
 type Raw struct {
-	Inner driver.Conn
-	inTx  bool
+	Inner      driver.Conn
+	inTx       bool
+	parameters parameters // nil if the driver hides them
+}
+
+type parameters interface{ ParameterStatus(name string) string }
+
+// NewRaw uses reflection to find the parameters of pgx, which this package must not import.
+func NewRaw(inner driver.Conn) *Raw {
+	get := func(method reflect.Value) reflect.Value {
+		if !method.IsValid() || method.Type().NumIn() != 0 || method.Type().NumOut() != 1 {
+			return reflect.ValueOf(struct{}{})
+		}
+		return method.Call(nil)[0]
+	}
+	raw, value := &Raw{Inner: inner}, reflect.ValueOf(inner)
+	if value.Type().String() == "*stdlib.Conn" {
+		raw.parameters, _ = get(get(value.MethodByName("Conn")).MethodByName("PgConn")).Interface().(parameters)
+	}
+	return raw
+}
+
+func (r *Raw) Parameter(name string) (string, bool) {
+	if r.parameters == nil {
+		return "", false
+	}
+	return r.parameters.ParameterStatus(name), true
 }
 
 // Status cannot rule out a local transaction that was begun with a statement instead of BeginTx.
@@ -41,15 +68,6 @@ func (r *Raw) Exec(ctx context.Context, query string) error {
 	return err
 }
 
-func (r *Raw) FindsRow(ctx context.Context, query string) (bool, error) {
-	_, err := r.Value(ctx, query)
-	if err == io.EOF {
-		return false, nil
-	}
-	return err == nil, err
-}
-
-// Value returns the first value of a query with one column as text, or io.EOF if there is no row.
 func (r *Raw) Value(ctx context.Context, query string) (string, error) {
 	found, err := r.query(ctx, query, nil)
 	if errors.Is(err, driver.ErrSkip) {
@@ -64,15 +82,17 @@ func (r *Raw) Value(ctx context.Context, query string) (string, error) {
 		return "", err
 	}
 	defer found.Close()
-	row := make([]driver.Value, 1)
-	if err := found.Next(row); err != nil {
-		return "", err
+	var text []byte
+	for row := make([]driver.Value, len(found.Columns())); ; {
+		if err := found.Next(row); err == io.EOF {
+			return string(text), nil
+		} else if err != nil {
+			return "", err
+		}
+		if value := row[len(row)-1]; value != nil {
+			text = fmt.Appendf(text, "%s", value)
+		}
 	}
-	if bytes, ok := row[0].([]byte); ok {
-		return string(bytes), nil
-	}
-	text, _ := row[0].(string)
-	return text, nil
 }
 
 // exec and query return driver.ErrSkip if the statement must be prepared.

@@ -15,12 +15,22 @@ type rows struct {
 	driver.Rows
 	statement *session.Statement
 	failure   error
+	isRead    bool
 }
 
-func (r *rows) Next(values []driver.Value) error { return r.note(r.Rows.Next(values)) }
+func (r *rows) Next(values []driver.Value) error {
+	err := r.Rows.Next(values)
+	// A write without RETURNING has no columns, and does not say how many rows it has changed.
+	if err == io.EOF && !r.isRead && len(values) > 0 {
+		r.statement.HasNoRows()
+	}
+	r.isRead = true
+	return r.note(err)
+}
 
 func (r *rows) note(err error) error {
 	if err != nil && err != io.EOF {
+		err = r.statement.Explain(err)
 		r.failure = err
 	}
 	return err
@@ -28,7 +38,9 @@ func (r *rows) note(err error) error {
 
 func (r *rows) Close() error {
 	err := r.Rows.Close()
-	r.statement.End(cmp.Or(r.failure, err))
+	if result := r.statement.End(cmp.Or(r.failure, err)); r.failure == nil {
+		return result
+	}
 	return err
 }
 

@@ -4,20 +4,17 @@ import (
 	"context"
 	"database/sql/driver"
 	"errors"
-
-	"accede/internal/session"
 )
 
 // stmt takes its XID from each execution, because it outlives the transaction that prepared it.
 type stmt struct {
 	driver.Stmt
 	conn *Conn
-	kind session.Kind
 	text string
 }
 
 func (s stmt) ExecContext(ctx context.Context, args []driver.NamedValue) (driver.Result, error) {
-	return run(ctx, s.conn, s.kind, s.text, func(ctx context.Context) (driver.Result, error) {
+	return s.conn.exec(ctx, s.text, func(ctx context.Context) (driver.Result, error) {
 		return execPrepared(ctx, s.Stmt, args)
 	})
 }

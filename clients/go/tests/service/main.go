@@ -141,7 +141,13 @@ func main() {
 	if verifier, err = accede.NewVerifier(os.Getenv("WEBHOOK_SECRET")); err != nil {
 		log.Fatal(err)
 	}
-	routes := http.NewServeMux()
+	address, routes := "127.0.0.1:"+os.Getenv("PORT"), http.NewServeMux()
+	actions, err := accede.NewActions("http://"+address+"/accede", os.Getenv("WEBHOOK_SECRET"))
+	if err != nil {
+		log.Fatal(err)
+	}
+	defineActions(actions)
+	routes.Handle("/accede/", actions)
 	routes.HandleFunc("GET /health", func(http.ResponseWriter, *http.Request) {})
 	for path, handle := range map[string]func(http.ResponseWriter, *http.Request) error{
 		"/take": take, "/order": order, "/hook": hook, "/stream": stream, "/run": runSteps,
@@ -152,5 +158,5 @@ func main() {
 			}
 		})
 	}
-	log.Fatal(http.ListenAndServe("127.0.0.1:"+os.Getenv("PORT"), accede.Middleware{LocalByDefault: true}.Handler(routes)))
+	log.Fatal(http.ListenAndServe(address, accede.Middleware{LocalByDefault: true}.Handler(routes)))
 }

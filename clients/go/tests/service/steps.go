@@ -6,6 +6,7 @@ import (
 	"database/sql"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"log"
 	"net/http"
@@ -61,6 +62,16 @@ func nameOf(err error) string {
 		return "MessageError"
 	case errors.As(err, new(*accede.VerificationError)):
 		return "VerificationError"
+	case errors.As(err, new(*accede.ActionError)):
+		return "ActionError"
+	case errors.As(err, new(*accede.InProgressError)):
+		return "InProgressError"
+	case errors.As(err, new(*accede.KeyReusedError)):
+		return "KeyReusedError"
+	case errors.As(err, new(*accede.LockTimeoutError)):
+		return "LockTimeoutError"
+	case errors.As(err, new(*accede.LockLostError)):
+		return "LockLostError"
 	case errors.As(err, &coded):
 		return coded.SQLState()
 	}
@@ -85,8 +96,21 @@ func (r *run) step(ctx context.Context, name string, args []any) error {
 	case "transaction":
 		return accede.Transaction(ctx, "scenario", inner, timeout)
 	case "keyed":
-		key := args[0].(string)
-		return accede.Transaction(ctx, "scenario", inner, timeout, accede.WithKey(key), accede.WithRequest(key))
+		var result string
+		return r.note(&result, accede.Transaction(ctx, "scenario", func(ctx context.Context) error {
+			result = args[2].(string)
+			return inner(ctx)
+		}, timeout, accede.WithKey(args[0].(string)), accede.WithRequest(args[1]), accede.WithResult(&result)))
+	case "act":
+		result, err := defined[args[0].(string)].Call(ctx, args[1])
+		return r.note(&result, err)
+	case "saga":
+		return r.saga(ctx, args[0].([]any))
+	case "lock":
+		return r.lock(ctx, args[0].(string), args[1].(map[string]any), inner)
+	case "sql":
+		_, err := db.ExecContext(ctx, args[0].(string))
+		return err
 	case "local":
 		return inner(accede.Local(ctx))
 	case "retry":
@@ -163,6 +187,20 @@ func (r *run) outcome(ctx context.Context, text string) error {
 	outcome, err := accede.OutcomeOf(ctx, xid)
 	name := map[accede.Outcome]string{accede.Active: "ACTIVE", accede.Committed: "COMMITTED", accede.RolledBack: "ROLLED_BACK"}[outcome]
 	return r.note(&name, err)
+}
+
+func (r *run) lock(ctx context.Context, name string, chosen map[string]any, work func(context.Context) error) error {
+	seconds := func(field string) time.Duration { return time.Duration(chosen[field].(float64) * float64(time.Second)) }
+	opts := []accede.LockOption{
+		accede.WithWait(seconds("wait")), accede.WithTerm(seconds("term")), accede.WithPermits(uint32(chosen["permits"].(float64))),
+	}
+	if chosen["shared"] == true {
+		opts = append(opts, accede.WithShared())
+	}
+	return accede.Lock(ctx, name, func(ctx context.Context, token uint64) error {
+		r.Notes = append(r.Notes, fmt.Sprint(token))
+		return work(ctx)
+	}, opts...)
 }
 
 // note adds a step's result unless it has failed.

@@ -1,0 +1,139 @@
+package tests
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+
+	"accede"
+	"accede/accedegrpc"
+
+	"github.com/labstack/echo/v4"
+	"google.golang.org/grpc/codes"
+	pb "google.golang.org/grpc/interop/grpc_testing"
+	"google.golang.org/grpc/status"
+)
+
+// retrying repeats a request that gets a 5xx or a broken body, and tells the service that it does.
+type retrying struct{}
+
+func (retrying) RoundTrip(r *http.Request) (*http.Response, error) {
+	response, err := http.DefaultTransport.RoundTrip(r)
+	if err != nil {
+		return nil, err
+	}
+	_, err = io.Copy(io.Discard, response.Body)
+	if err == nil && response.StatusCode < http.StatusInternalServerError {
+		return response, nil
+	}
+	response.Body.Close()
+	r = r.Clone(r.Context())
+	r.Header.Set("Repeated", "1")
+	return http.DefaultTransport.RoundTrip(r)
+}
+
+// retried calls a service whose second attempt succeeds, and returns the result of the transaction.
+func retried(t *testing.T, first http.Handler) error {
+	url := startServer(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Header.Get("Repeated") == "" {
+			first.ServeHTTP(w, r)
+		} else {
+			accede.Handler(echoXID).ServeHTTP(w, r)
+		}
+	}))
+	return accede.Transaction(t.Context(), "retries", func(ctx context.Context) error {
+		return errorOf(post(ctx, &http.Client{Transport: accede.StrictTransport(retrying{})}, url+"/take?secret=1"))
+	})
+}
+
+func TestFailureAfterAWriteRollsBackBeneathARetryingTransport(t *testing.T) {
+	pool, rows := openPool(t, poolConfig(1)), newCustomers(t)
+	write := func(ctx context.Context) error { return errorOf(pool.Exec(ctx, insert, rows.email(rand.Text()))) }
+	for how, fail := range map[string]echo.HandlerFunc{
+		"responded with 503": func(c echo.Context) error { return c.NoContent(http.StatusServiceUnavailable) },
+		"responded with 500": func(echo.Context) error { return errSoldOut }, // written after the middleware has returned
+		"panicked":           func(echo.Context) error { panic(errSoldOut) },
+		"aborted":            func(c echo.Context) error { c.String(http.StatusOK, overTheLimit); panic(http.ErrAbortHandler) },
+	} {
+		t.Run(how, func(t *testing.T) {
+			run := func(client *accede.Client, work func(context.Context) error) error {
+				routes := echo.New()
+				routes.Use(echo.WrapMiddleware(accede.Middleware{Client: client}.Handler))
+				routes.POST("/take", func(c echo.Context) error {
+					work(c.Request().Context())
+					return fail(c)
+				})
+				return retried(t, recovering(routes))
+			}
+			check(t, run(nil, nothing))
+			rolledBack(t, run(nil, write), "POST /take wrote, and then "+how)
+			if how != "aborted" {
+				rolledBack(t, run(refusing(t, "RollBack", http.StatusBadGateway), write), "responded with 424")
+			}
+		})
+	}
+	rows.expect()
+}
+
+func TestResponseSaysWhetherItsRequestHasWritten(t *testing.T) {
+	mySQL := newItems(t, "ACCEDE_TEST_MYSQL_DIRECT_URL")
+	postgreSQL := strings.NewReplacer("WRITE", "INSERT INTO note DEFAULT VALUES", "item", "note")
+	for _, c := range []struct {
+		driver, source string
+		words          *strings.Replacer
+	}{
+		{"pgx", requiredURL(), postgreSQL},
+		{"postgres", requiredURL(), postgreSQL},
+		{"mysql", mySQLDSN("ACCEDE_TEST_MYSQL_PROXY_URL", ""),
+			strings.NewReplacer("WRITE", mySQL.sql("INSERT INTO item (name) VALUES (uuid())"), "item", mySQL.table)},
+	} {
+		send := sqlSender(t, c.driver, c.source)
+		// A bar separates the calls.
+		for script, want := range map[string]string{
+			"WRITE": "1", "BEGIN|WRITE|COMMIT": "1", "WRITE|BEGIN|WRITE|ROLLBACK": "1",
+			"BEGIN|WRITE|ROLLBACK": "0", "SELECT count(*) FROM item": "0", "DELETE FROM item WHERE id = 0": "0",
+		} {
+			got := succeeds(t, func(w http.ResponseWriter, r *http.Request) {
+				w.Header().Set("x-accede-written", "forwarded")
+				for text := range strings.SplitSeq(c.words.Replace(script), "|") {
+					check(t, send(r.Context(), text))
+				}
+			})
+			if written := got.Header.Values("x-accede-written"); fmt.Sprint(written) != "["+want+"]" {
+				t.Errorf("%s, %s: got %v", c.driver, script, written)
+			}
+		}
+	}
+}
+
+func TestGRPCFailureAfterAWriteRollsBack(t *testing.T) {
+	unconfirmed := accedegrpc.Server{Client: refusing(t, "RollBack", http.StatusForbidden)}
+	for _, call := range grpcCalls {
+		// The result is what the client sees, and what the coordinator knows by then.
+		run := func(server accedegrpc.Server, fail func() error) (result string) {
+			conn := dial(t, server, accedegrpc.Client{}, func(ctx context.Context, _ func()) error {
+				accede.AfterCommit(ctx, nothing)
+				return fail()
+			})
+			rollBack(t, func(ctx context.Context) error {
+				code := status.Code(call(ctx, pb.NewTestServiceClient(conn)))
+				result = fmt.Sprint(code, must(accede.OutcomeOf(ctx, accede.CurrentXID(ctx))))
+				return nil
+			})
+			return result
+		}
+		with := func(code codes.Code) func() error { return func() error { return status.Error(code, "") } }
+		t.Setenv("ACCEDE_CHECKS", "warn")
+		equal(t, run(accedegrpc.Server{}, with(codes.Unavailable)), fmt.Sprint(codes.Unavailable, accede.RolledBack))
+		equal(t, run(unconfirmed, with(codes.Unavailable)), fmt.Sprint(codes.Aborted, accede.Active))
+		equal(t, run(unconfirmed, func() error { panic(errSoldOut) }), fmt.Sprint(codes.Aborted, accede.Active))
+		equal(t, run(accedegrpc.Server{}, with(codes.NotFound)), fmt.Sprint(codes.NotFound, accede.Active))
+		t.Setenv("ACCEDE_CHECKS", "all")
+		equal(t, run(accedegrpc.Server{}, with(codes.NotFound)), fmt.Sprint(codes.NotFound, accede.RolledBack))
+	}
+	awaitHooks(t)
+}
