@@ -52,7 +52,7 @@ func book(ctx context.Context, b booking) error {
 		}
 		time.Sleep(time.Duration(b.Seconds) * time.Second)
 		return nil
-	}, accede.WithTimeout(2*time.Minute))
+	}, accede.WithTimeout(30*time.Second))
 }
 
 // pay calls the wallet. The client sends the XID that it finds in ctx.
