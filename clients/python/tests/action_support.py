@@ -54,16 +54,15 @@ class Recorder:
         return run_async if self._is_async else run
 
 
-def callback(step, direction="compensate", *, xid=XID, branch=1, body=None, **changes):
-    """Returns the headers and the body. `changes` may have an `id`, a `secret` and a `time`."""
+def callback(step, direction="compensate", *, xid=XID, branch=1):
+    """Returns the headers and the body."""
     fields = {"xid": xid, "branch": branch, "step": step, "direction": direction}
-    body = body or json.dumps({**fields, "attempt": next(_attempts), "input": 7, "results": {}})
-    id_ = changes.get("id", f"{xid}-{branch}-{direction}")
-    time = changes.get("time", datetime.now(UTC))
+    body = json.dumps({**fields, "attempt": next(_attempts), "input": 7, "results": {}})
+    id_, time = f"{xid}-{branch}-{direction}", datetime.now(UTC)
     headers = {
         "content-type": "application/json",
         "webhook-id": id_,
         "webhook-timestamp": str(int(time.timestamp())),
-        "webhook-signature": Webhook(changes.get("secret", SECRETS[1])).sign(id_, time, body),
+        "webhook-signature": Webhook(SECRETS[1]).sign(id_, time, body),
     }
     return headers, body.encode()

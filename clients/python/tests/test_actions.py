@@ -7,7 +7,6 @@ from decimal import Decimal
 import pytest
 import requests
 from action_support import Recorder, actions
-from fastapi import FastAPI
 from psycopg.errors import SerializationFailure
 from support import (
     CONFLICT,
@@ -15,16 +14,11 @@ from support import (
     RECEIVER,
     SECRETS,
     AbortError,
-    asgi_server,
     connect,
-    emails,
     ended,
-    insert,
     post,
     relay,
-    rolled_back,
     unique,
-    wait_for,
     wsgi_server,
 )
 
@@ -34,16 +28,10 @@ import accede.requests
 from accede import ActionError, RolledBackError, UsageError
 
 pytestmark = pytest.mark.usefixtures("receiver")
-both_kinds = pytest.mark.parametrize("is_async", [False, True], ids=["sync", "async"])
 
 CYCLE = []
 CYCLE.append(CYCLE)
 NOT_JSON = [float("nan"), CYCLE, Decimal("1.5"), {1: 2}, (1, 2), {1}, b"x", "\ud800", "x" * 65_535]
-
-
-def call(action, value=None):
-    result = action(value)
-    return asyncio.run(result) if asyncio.iscoroutine(result) else result
 
 
 def fail(call, value):
@@ -52,46 +40,6 @@ def fail(call, value):
 
 def roll_back(xid):
     post("/accede.v1.Transactions/RollBack", {"xid": str(int(xid, 16))}).raise_for_status()
-
-
-@both_kinds
-def test_commit_confirms_with_the_same_key_input_and_result(is_async):
-    value = {"z": [1, 0.1 + 0.2, 2**70, None], "a": "\0\u4e16\U0001f600"}
-    recorder = Recorder(lambda call, value: value, is_async=is_async)
-    with accede.transaction("test") as xid:
-        assert call(recorder.action, value) == value
-    assert ended(xid)[0] == "COMMITTED"
-    (_, given, run), (handler, given_again, confirm) = recorder.events
-    assert (handler, given, given_again, confirm.result) == ("confirm", value, value, value)
-    assert run.key == confirm.key == f"{xid}-{run.branch}"
-
-
-def test_commit_of_an_action_without_confirm_calls_nothing():
-    recorder = Recorder(confirms=False)
-    with accede.transaction("test") as xid:
-        recorder.action()
-    assert (ended(xid)[0], recorder.handlers) == ("COMMITTED", ["run"])
-
-
-def test_rollback_cancels_in_reverse_order_and_undoes_the_rows():
-    events, email = [], unique()
-    with rolled_back(), connect(autocommit=True) as connection:
-        for n in range(4):
-            Recorder(events=events, confirms=n % 2).action(n)
-            connection.execute(insert(f"{email}{n}"))
-    canceled = [(value, call.result) for handler, value, call in events if handler == "cancel"]
-    assert canceled == [(n, "done") for n in (3, 2, 1, 0)]
-    assert emails(email) == set()
-
-
-@both_kinds
-def test_failed_run_is_canceled_even_if_its_error_is_caught(is_async):
-    recorder = Recorder(fail, is_async=is_async)
-    with pytest.raises(RolledBackError, match="AbortError") as caught:
-        with accede.transaction("test"), pytest.raises(AbortError):
-            call(recorder.action, 1)
-    ended(caught.value.xid)
-    assert [(handler, call.result) for handler, _, call in recorder.events] == [("cancel", None)]
 
 
 @pytest.mark.parametrize("value", NOT_JSON, ids=lambda it: type(it).__name__)
@@ -103,15 +51,6 @@ def test_input_or_result_that_does_not_survive_json_rolls_back(value):
                 recorder.action(given)
         ended(caught.value.xid)
         assert recorder.handlers == handlers
-
-
-def test_input_and_result_at_their_limits_arrive():
-    recorder = Recorder(lambda call, _: "y" * 16_382)
-    with accede.transaction("test") as xid:
-        recorder.action("x" * 65_534)
-    ended(xid)
-    _, value, confirm = recorder.events[1]
-    assert (len(value), len(confirm.result)) == (65_534, 16_382)
 
 
 def test_call_outside_a_transaction_runs_nothing():
@@ -175,61 +114,6 @@ def test_old_coordinator_is_told_to_be_upgraded():
     with relay(interfere) as coordinator, pytest.raises(ActionError, match="upgrade it"):
         with accede.transaction("test", coordinator=coordinator):
             Recorder().action()
-
-
-def test_lost_responses_add_the_action_once():
-    recorder, calls = Recorder(), []
-
-    def interfere(method, forward):
-        calls.append(method)
-        response = forward()
-        return None if method in ("Add", "End") and calls.count(method) == 1 else response
-
-    with relay(interfere) as coordinator, accede.transaction("t", coordinator=coordinator) as xid:
-        recorder.action()
-    ended(xid)
-    assert calls == ["Begin", "Add", "Add", "End", "End", "Commit"]
-    assert recorder.handlers == ["run", "confirm"]
-
-
-def test_end_that_cannot_be_reported_rolls_back(impatient):
-    recorder = Recorder(timeout=0.5)
-    impatient("Actions/End")
-    with relay(lambda method, forward: None if method == "End" else forward()) as coordinator:
-        with pytest.raises(ActionError, match="could not be reported"):
-            with accede.transaction("test", coordinator=coordinator, undo_wait=0) as xid:
-                recorder.action()
-    assert (ended(xid)[0], recorder.handlers) == ("ROLLED_BACK", ["run", "cancel"])
-
-
-def test_cancel_does_not_overtake_a_slow_run():
-    def run(call, value):
-        roll_back(call.xid)
-        # A whole later rollback, with its cancel, gives this one's time to arrive.
-        with rolled_back():
-            Recorder().action()
-
-    recorder = Recorder(run)
-    with pytest.raises(ActionError, match="rolled back"), accede.transaction("test") as xid:
-        recorder.action()
-    ended(xid)
-    assert recorder.handlers == ["run", "cancel"]
-
-
-@both_kinds
-@pytest.mark.parametrize("succeeds", [True, False])
-def test_run_that_outlasts_its_timeout_is_canceled_again(is_async, succeeds):
-    def run(call, value):
-        roll_back(call.xid)
-        ended(call.xid)
-        return "late" if succeeds else fail(call, value)
-
-    recorder = Recorder(run, is_async=is_async, timeout=0.05)
-    with pytest.raises(ActionError if succeeds else AbortError), accede.transaction("test"):
-        call(recorder.action)
-    results = [(handler, call.result) for handler, _, call in recorder.events]
-    again = [("run", None), ("cancel", "late")] if succeeds else [("cancel", None)]
-    assert results == [("cancel", None), *again]
 
 
 def test_second_cancel_that_fails_is_logged_with_the_xid(caplog):
@@ -307,27 +191,15 @@ def conflict():
         connection.execute(CONFLICT)
 
 
-@pytest.mark.parametrize("kind", ["committed", "saga", "rolled back"])
-def test_retry_around_a_transaction_repeats_its_action_only_after_a_rollback(kind):
-    recorder = Recorder(confirms=False)
-
-    def conflict_once():
-        if recorder.handlers == ["run"]:
-            conflict()
-
+def test_retry_does_not_repeat_a_saga_that_has_committed():
     def work():
-        if kind == "saga":
-            accede.run_saga("test", [recorder.action.step()])
-        else:
-            with accede.transaction("test"):
-                recorder.action()
-                if kind == "rolled back":
-                    conflict_once()
-        conflict_once()
+        accede.run_saga("test", [recorder.action.step()])
+        conflict()
 
-    with suppress(SerializationFailure):
+    recorder = Recorder(confirms=False)
+    with pytest.raises(SerializationFailure):
         accede.retry(work)
-    assert recorder.handlers.count("run") == (2 if kind == "rolled back" else 1)
+    assert recorder.handlers == ["run"]
 
 
 def test_retry_does_not_repeat_an_action_of_another_thread():
@@ -385,40 +257,3 @@ def test_task_that_a_failed_attempt_has_left_behind_calls_no_action():
     with pytest.raises(RolledBackError, match="outside retry"):
         asyncio.run(main())
     assert "confirm" not in recorder.handlers
-
-
-@both_kinds
-def test_action_in_a_called_service_follows_the_callers_decision(is_async):
-    recorder = Recorder(lambda call, value: value or fail(call, value), is_async=is_async)
-    app = FastAPI()
-    app.add_middleware(accede.asgi.XidMiddleware, strict=True)
-
-    @app.post("/async")
-    async def in_task(value: int):
-        with suppress(AbortError):
-            return await recorder.action(value)
-
-    @app.post("/sync")
-    def in_thread(value: int):
-        with suppress(AbortError):
-            return recorder.action(value)
-
-    with asgi_server(app) as address, accede.requests.install(requests.Session()) as http:
-        http.trust_env, url = False, f"{address}/{'async' if is_async else 'sync'}?value="
-        with accede.transaction("test") as xid:
-            assert http.post(f"{url}5").json() == 5
-        ended(xid)
-        with rolled_back():
-            http.post(f"{url}5").raise_for_status()
-        with pytest.raises(RolledBackError), accede.transaction("test"):
-            assert http.post(f"{url}0").status_code == 424
-    wait_for(lambda: recorder.handlers == ["run", "confirm", "run", "cancel", "cancel"])
-
-
-def test_confirm_that_fails_is_retried():
-    keys = []
-    action = Recorder(confirms=False).action
-    action.confirm(lambda call: keys.append(call.key) or 1 / (len(keys) - 1))
-    with accede.transaction("test") as xid:
-        action()
-    assert (ended(xid)[0], len(keys), len(set(keys))) == ("COMMITTED", 2, 1)

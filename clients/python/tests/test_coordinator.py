@@ -169,3 +169,12 @@ def test_settings_from_the_environment_in_a_process_that_forks(unserved):
     }
     xids = subprocess.check_output([sys.executable, "-c", FORKS], env=environment, timeout=60)
     assert len(set(xids.split())) == 41
+
+
+def test_the_only_try_of_a_rollback_avoids_a_connection_that_was_closed_while_idle():
+    coordinator = accede.Coordinator()
+    xid = coordinator.begin("test")
+    [(idle, _, _)] = coordinator._members[0]._idle
+    idle.sock.shutdown(socket.SHUT_RDWR)
+    coordinator._roll_back_promptly(xid, "a request wrote, and then failed")
+    assert coordinator.outcome(xid) is accede.Outcome.ROLLED_BACK

@@ -11,7 +11,7 @@ from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import BaseCommand, call_command
 from django.db import DatabaseError, IntegrityError, NotSupportedError, connections
-from django.db.transaction import atomic, on_commit
+from django.db.transaction import atomic, on_commit, set_rollback
 from django.test import override_settings
 from django_project import Customer, asgi_app, create, wsgi_app
 from support import (
@@ -268,6 +268,25 @@ def test_retry_does_not_repeat_inside_atomic(caplog):
         accede.retry(work)
     assert runs == [1]
     assert "cannot repeat" in caplog.text
+
+
+@pytest.mark.parametrize("alias", ["default", "held", "mysql"])
+def test_atomic_cannot_lose_its_writes_to_an_error_that_is_caught_inside(alias):
+    def add_duplicate():
+        create("c20", alias)
+
+    lost = pytest.raises(accede.RolledBackError, match="caught inside atomic")
+    with lost, accede.transaction("test"), atomic(alias):
+        create(unique(), alias)
+        with suppress(IntegrityError):
+            add_duplicate()
+    with accede.transaction("nothing was written"), atomic(alias), suppress(IntegrityError):
+        add_duplicate()
+    with accede.transaction("on purpose"), atomic(alias):
+        create(unique(), alias)
+        with suppress(IntegrityError), atomic(alias):
+            add_duplicate()
+        set_rollback(True, alias)
 
 
 def test_wrong_settings_are_named():

@@ -9,9 +9,10 @@ from contextlib import suppress
 import grpc
 import pytest
 from grpc import StatusCode, aio
-from support import connect, emails, insert, rolled_back, unique
+from support import XID, connect, emails, insert, rolled_back, unique
 
 import accede.grpc
+from accede._context import current_scope
 
 KINDS = ["unary_unary", "unary_stream", "stream_unary", "stream_stream"]
 OPTIONS = [("grpc.enable_http_proxy", 0)]
@@ -37,7 +38,9 @@ def act(request, context):
             context.set_code(StatusCode.NOT_FOUND)
     if argument == "abort":
         return context.abort(StatusCode.NOT_FOUND, "own")
-    if action == "code":
+    if action == "write-then":
+        current_scope().has_written = True
+    if action in ("code", "write-then"):
         context.set_code(StatusCode[argument])
     return str(accede.current_xid()).encode()
 
@@ -189,6 +192,28 @@ def test_an_allowed_status_does_not_hide_rollback_only(call, kind, strict):
         ):
             call(kind, f"doom {how}", strict)
         assert ("own", "kept") in list(raised.value.trailing_metadata())
+
+
+def test_a_server_error_after_a_write_rolls_back(call):
+    xid = accede.Coordinator().begin("caller")
+    for joined, text, code, written, outcome in [
+        (xid, "code UNAVAILABLE", "UNAVAILABLE", "0", "active"),
+        (xid, "write-then NOT_FOUND", "NOT_FOUND", "1", "active"),
+        (XID, "write-then UNAVAILABLE", "ABORTED", "1", "active"),
+        (xid, "write-then UNAVAILABLE", "UNAVAILABLE", "1", "rolled back"),
+    ]:
+        with pytest.raises(grpc.RpcError) as raised:
+            call("unary_unary", text, metadata=(("x-accede-xid", joined),))
+        assert ("x-accede-written", written) in list(raised.value.trailing_metadata())
+        assert (raised.value.code().name, accede.outcome(xid)) == (code, outcome)
+
+
+def test_a_caller_has_written_if_its_call_has(call):
+    for text, has_written in [("", False), ("write-then OK", True)]:
+        with accede.transaction("test"):
+            scope = current_scope()
+            call("unary_unary", text, strict=False)
+        assert scope.has_written == has_written
 
 
 def test_a_strict_client_sends_nothing_from_a_finished_scope(call):

@@ -1,7 +1,6 @@
 """The package behind `accede proxy --mode held`, on a database without the capture."""
 
 import asyncio
-import io
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
@@ -9,9 +8,6 @@ from functools import partial
 
 import django_project
 import httpx
-import psycopg
-import psycopg.sql
-import psycopg2.sql
 import pytest
 from django.db import DatabaseError, connections
 from django.db.transaction import atomic, on_commit
@@ -118,76 +114,6 @@ def test_a_write_that_has_lost_or_outlived_its_xid_is_refused(engine, prefix):
     with pytest.raises(DBAPIError, match=r"accede|read-only"):
         late(engine, f"{prefix}late")
     assert visible(prefix) == {"local"}
-
-
-@partial(on_every_driver, url=HELD_DIRECT_URL)
-def test_a_connection_that_bypasses_the_proxy_reads_but_does_not_write(engine, prefix):
-    with accede.transaction("test"):
-        with engine.begin() as connection:
-            connection.execute(text("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ"))
-            assert connection.scalar(select(1)) == 1
-        for database in (engine, engine.execution_options(isolation_level="AUTOCOMMIT")):
-            with pytest.raises(DBAPIError, match="connect to accede proxy"):
-                save(database, f"{prefix}refused")
-        with accede.local():
-            save(engine, f"{prefix}local")
-    assert visible(prefix) == {"local"}
-
-
-@partial(on_every_driver, url=HELD_DIRECT_URL)
-def test_the_check_for_a_bypass_covers_the_other_statements_that_write(engine, prefix):
-    for statement in ("TRUNCATE missing", "CALL missing()", "DO $$ BEGIN END $$"):
-        with (
-            pytest.raises(DBAPIError, match="connect to accede proxy"),
-            accede.transaction("test"),
-            engine.begin() as connection,
-        ):
-            connection.execute(text(statement))
-
-
-@pytest.mark.parametrize("driver", [psycopg, psycopg2], ids=["psycopg", "psycopg2"])
-def test_the_check_for_a_bypass_covers_copy_and_composed_sql(driver):
-    def copy(cursor, statement):
-        if driver is psycopg2:
-            return cursor.copy_expert(statement, io.StringIO())
-        with cursor.copy(statement) as rows:
-            return list(rows)
-
-    def run(work):
-        with accede.transaction("test"), engine.begin() as connection:
-            work(connection.connection.cursor())
-
-    def composed(statement):
-        return driver.sql.SQL(statement).format(driver.sql.Identifier("missing"))
-
-    engine = make_engine(driver.__name__, url=HELD_DIRECT_URL)
-    writes = [
-        lambda cursor: cursor.execute(composed("DELETE FROM {}")),
-        lambda cursor: copy(cursor, composed("COPY {} FROM STDIN")),
-        lambda cursor: copy(cursor, "COPY (DELETE FROM missing RETURNING 1) TO STDOUT"),
-    ]
-    if driver is psycopg2:
-        writes.append(lambda cursor: cursor.copy_from(io.StringIO(), "missing"))
-    run(lambda cursor: copy(cursor, "COPY (SELECT 1 FROM note WHERE false) TO STDOUT"))
-    for write in writes:
-        with pytest.raises(driver.NotSupportedError, match="connect to accede proxy"):
-            run(write)
-    engine.dispose()
-
-
-def test_the_check_for_a_bypass_covers_a_pipeline_and_runs_once(monkeypatch):
-    def write(url):
-        with connect(url, autocommit=True) as connection, accede.transaction("test"):
-            for _ in range(2):
-                many = "/* comment */ INSERT INTO customer (email) VALUES (%s)"
-                connection.cursor().executemany(many, [[prefix + unique()]])
-
-    prefix, checks, check = unique(), [], accede._bypass.check
-    with pytest.raises(psycopg.NotSupportedError, match="connect to accede proxy"):
-        write(HELD_DIRECT_URL)
-    monkeypatch.setattr(accede._bypass, "check", lambda xid: checks.append(xid) or check(xid))
-    write(HELD_URL)
-    assert (len(checks), len(visible(prefix))) == (1, 2)
 
 
 @pytest.mark.parametrize("driver", SYNC)

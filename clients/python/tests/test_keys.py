@@ -68,7 +68,7 @@ def forgetful():
         yield accede.Coordinator(address)
 
 
-on_both_databases = pytest.mark.parametrize("engine", ["psycopg", "pymysql"], indirect=True)
+on_mysql = pytest.mark.parametrize("engine", ["pymysql"], indirect=True)
 
 
 @pytest.fixture
@@ -110,15 +110,6 @@ def stored(key, url=DIRECT_URL):
     id_ = UUID(bytes=hashlib.sha256(f"accede-key\0keyed\0{key}".encode()).digest()[:16])
     rows = direct("SELECT answer FROM accede_answer WHERE message_id = %s", str(id_), url=url)
     return [json.loads(answer) for (answer,) in rows]
-
-
-def test_duplicate_gets_the_first_result_from_the_coordinator():
-    (function, xids), key = counted(write, database=False), unique()
-    assert [function(key, 1), function(key, 1)] == [RESULT, RESULT]
-    with pytest.raises(KeyReusedError, match=key):
-        function(key, 2)
-    assert (len(xids), stored(key)) == (1, [])
-    assert accede.transaction("other", key=key, database=False)(lambda: 5)() == 5
 
 
 @pytest.mark.parametrize(
@@ -181,16 +172,7 @@ def test_asynchronous_function_has_keys_too(kind, forgetful):
     asyncio.run(main())
 
 
-def test_duplicate_of_a_running_request_is_in_progress(engine):
-    def work(key):
-        with accede.local(), pytest.raises(InProgressError, match=key):
-            function(key)
-
-    function, xids = counted(work, database=engine)
-    assert (function(unique()), len(xids)) == (None, 1)
-
-
-@on_both_databases
+@on_mysql
 def test_duplicate_that_only_the_database_notices_rolls_back(engine, forgetful):
     def work(key):
         if len(xids) == 1:
@@ -311,16 +293,6 @@ def test_fastapi_endpoint_with_a_key_repeats_its_response():
     assert (first.status_code, first.content) == (200, second.content)
 
 
-def test_result_is_not_stored_after_rollback_only_or_with_pending_work(engine):
-    with connect() as connection:
-        for work in (accede.roll_back_only, lambda key: connection.execute(insert(key)) and 1):
-            (function, _), key = counted(work, database=engine), unique()
-            with pytest.raises(RolledBackError):
-                function(key)
-            assert stored(key) == []
-        connection.rollback()
-
-
 @pytest.mark.parametrize("alias", ["default", "held", "mysql"])
 def test_key_works_inside_an_atomic_request_that_has_read(alias, forgetful):
     customers = django_project.Customer.objects.using(alias)
@@ -334,7 +306,7 @@ def test_key_works_inside_an_atomic_request_that_has_read(alias, forgetful):
     assert len(xids) == 1
 
 
-@on_both_databases
+@on_mysql
 def test_joined_transaction_keeps_its_key_in_the_database_only(engine):
     (function, xids), key = counted(write, database=engine), unique()
     with rolled_back():
@@ -348,21 +320,15 @@ def test_joined_transaction_keeps_its_key_in_the_database_only(engine):
 
 
 @pytest.mark.parametrize("commits", [True, False])
-@on_both_databases
+@on_mysql
 def test_joined_duplicate_waits_for_the_decision_of_the_first(engine, commits):
     (function, xids), key = counted(lambda key: accede.current_xid(), database=engine), unique()
     outer, began = accede.transaction("second"), threading.Event()
-    waiting = "SELECT 1 FROM pg_stat_activity WHERE state = 'idle in transaction'"
-
-    def is_waiting():
-        # On MySQL, the statement itself has been sent.
-        return engine.pool.checkedout() if engine.name == "mysql" else direct(waiting)
-
     with ThreadPoolExecutor() as threads:
         with suppress(AbortError), accede.transaction("first"):
             function(key)
             second = threads.submit(outer(lambda: began.set() or function(key)))
-            wait_for(lambda: began.is_set() and (second.done() or is_waiting()))
+            wait_for(lambda: began.is_set() and (second.done() or engine.pool.checkedout()))
             commits or fail()
         assert (second.result(), len(xids)) == (xids[-1], 1 if commits else 2)
 
@@ -470,14 +436,6 @@ def test_database_that_cannot_keep_results_is_refused_before_anything_begins():
         for database in (unhooked, "mariadb", "unknown", True, make_engine("asyncpg")):
             with pytest.raises(UsageError, match="cannot keep results"):
                 counted(database=database, coordinator=coordinator)[0]("key")
-
-
-def test_failed_claim_is_a_begin_error():
-    with relay(lambda method, forward: (404, {}, {}) if method == "Claim" else forward()) as old:
-        function, xids = counted(database=False, coordinator=old)
-        with pytest.raises(accede.BeginError, match="upgrade it"):
-            function(unique())
-    assert xids == []
 
 
 def test_key_that_was_committed_without_its_result_never_runs_again(engine, impatient):

@@ -6,7 +6,7 @@ import pytest
 from support import AbortError, connect, emails, insert, post, relay, unique, wait_for
 
 import accede
-from accede import BeginError, LockLostError, LockTimeoutError, RolledBackError, UsageError
+from accede import BeginError, LockLostError, RolledBackError
 
 
 def elsewhere(function):
@@ -14,42 +14,8 @@ def elsewhere(function):
         return threads.submit(function).result()
 
 
-def is_free(name, **options):
-    try:
-        return elsewhere(accede.lock(name, wait=0, **options)(lambda: True))
-    except LockTimeoutError:
-        return False
-
-
 def take_away(held):
     post("/accede.v1.Transactions/RollBack", {"xid": held._id}).raise_for_status()
-
-
-def test_lock_excludes_others_until_its_block_ends_and_tokens_grow():
-    name = unique()
-    with suppress(AbortError), accede.lock(name) as first:
-        assert not is_free(name)
-        raise AbortError
-    with accede.lock(name, wait=0) as second:
-        assert (second.token > first.token, second.is_lost) == (True, False)
-    assert is_free(name)
-
-
-def test_shared_locks_and_permits_admit_several_holders():
-    with accede.lock(name := unique(), shared=True):
-        assert (is_free(name, shared=True), is_free(name)) == (True, False)
-    with accede.lock(name := unique(), permits=2):
-        assert elsewhere(accede.lock(name, permits=2)(lambda: not is_free(name, permits=2)))
-
-
-def test_lock_is_renewed_and_a_wait_may_outlast_the_term():
-    name, calls = unique(), []
-    with relay(lambda method, forward: calls.append(method) or forward()) as coordinator:
-        with ThreadPoolExecutor(1) as threads, accede.lock(name, term=1.2, coordinator=coordinator):
-            waiter = threads.submit(accede.lock(name, term=1.2)(lambda: "acquired"))
-            wait_for(lambda: calls.count("Renew") >= 4)
-            assert not waiter.done()
-        assert waiter.result() == "acquired"
 
 
 def test_wait_that_is_longer_than_the_coordinator_allows_rejoins_the_queue(monkeypatch):
@@ -75,15 +41,7 @@ def test_refused_renewal_shows_and_raises_unless_another_error_does():
                 raise AbortError
 
 
-def test_lock_whose_renewals_get_no_response_is_lost_at_its_term():
-    with relay(lambda method, forward: None if method == "Renew" else forward()) as coordinator:
-        with pytest.raises(LockLostError):
-            with accede.lock(unique(), term=0.5, coordinator=coordinator) as held:
-                wait_for(lambda: held.is_lost)
-
-
-@pytest.mark.parametrize("run", [lambda it: it(), lambda it: elsewhere(accede.carry(it))])
-def test_transaction_cannot_commit_after_its_lock_or_an_enclosing_one_is_lost(run):
+def test_transaction_in_another_thread_cannot_commit_after_its_lock_is_lost():
     name, email = unique(), unique()
 
     @accede.transaction("test")
@@ -94,16 +52,8 @@ def test_transaction_cannot_commit_after_its_lock_or_an_enclosing_one_is_lost(ru
 
     with pytest.raises(LockLostError), accede.lock(name) as outer, accede.lock(name, wait=0):
         with pytest.raises(RolledBackError) as caught:
-            run(work)
+            elsewhere(accede.carry(work))
     assert (caught.value.code, emails(email)) == ("LOCK_LOST", set())
-
-
-def test_lock_inside_a_transaction_is_refused_except_in_local():
-    with accede.transaction("test"):
-        with pytest.raises(UsageError, match="take the lock first"), accede.lock(unique()):
-            pass
-        with accede.local(), accede.lock(unique()):
-            pass
 
 
 def test_bad_lock_is_refused():

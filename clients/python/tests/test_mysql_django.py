@@ -197,6 +197,7 @@ def test_a_database_that_is_reached_directly_works_except_for_writes_under_an_xi
             write()
         accede.local(write)()
         with override_settings(ACCEDE_OUTSIDE_DATABASES=["mariadb"]):
+            connections.close_all()
             write()
     connections.close_all()
     listed = override_settings(ACCEDE_DATABASES=["mariadb"])

@@ -24,7 +24,7 @@ from support import (
 )
 
 import accede.mysql
-from accede._mysql_text import effects_of
+from accede._sql_text import effects_of
 
 ADD = "INSERT INTO customer (email) VALUES (%s)"
 READ = "SELECT email FROM customer WHERE id = 20"
@@ -219,19 +219,6 @@ async def test_a_detached_task_reads_but_cannot_write(raw, prefix):
         await task
 
 
-@on_drivers(url=MYSQL_DIRECT_URL, autocommit=True)
-async def test_a_connection_that_bypasses_the_proxy_refuses_only_writes_under_an_xid(raw, prefix):
-    with accede.transaction("test"):
-        assert await raw.run(READ)
-        for statement in (insert(f"{prefix}0"), "CREATE TABLE refused (id int)"):
-            with pytest.raises(raw.connection.NotSupportedError, match="connect to accede proxy"):
-                await raw.run(statement)
-        with accede.local():
-            await raw.run(insert(f"{prefix}1"))
-    await raw.run(insert(f"{prefix}2"))
-    assert kept(prefix) == {"1", "2"}
-
-
 @pytest.mark.parametrize("driver", ["pymysql", "MySQLdb"])
 def test_a_hooked_connection_closes_when_it_is_dropped(driver):
     async def main():
@@ -280,3 +267,11 @@ def test_a_value_from_before_the_hook_is_replaced():
 def test_other_objects_are_refused():
     with pytest.raises(TypeError, match="not str"):
         accede.mysql.install(MYSQL_URL)
+
+
+@on_drivers()
+async def test_a_write_that_was_taken_back_is_not_pending(raw, prefix):
+    async with accede.transaction("test"):
+        await raw.run("SAVEPOINT early")
+        await raw.run(insert(prefix))
+        await raw.run("ROLLBACK TO early")

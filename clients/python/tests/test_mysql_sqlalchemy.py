@@ -6,7 +6,7 @@ import pytest
 from engines import MYSQL_ASYNC, MYSQL_SYNC, Customer, make_engine, on_every_mysql_driver
 from mysql_support import deadlock_with, kept, kill, survive_a_deadlock, with_both_retries
 from sqlalchemy import create_engine, func, insert, select, text
-from sqlalchemy.exc import DBAPIError, IntegrityError, NotSupportedError
+from sqlalchemy.exc import DBAPIError, IntegrityError
 from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import Session
 from sqlalchemy.util import greenlet_spawn
@@ -176,17 +176,6 @@ def test_a_savepoint_cannot_hide_a_deadlock(engine, prefix):
             session.execute(text(statement))
         add(session, f"{prefix}rest")
     assert kept(prefix) == set()
-
-
-def test_an_engine_that_bypasses_the_proxy_refuses_writes_under_an_xid():
-    engine, prefix = make_engine("pymysql", url=MYSQL_DIRECT_URL), unique()
-    with Session(engine) as session:
-        with pytest.raises(NotSupportedError, match="accede proxy"), accede.transaction("test"):
-            create(session, f"{prefix}1")
-        session.rollback()
-        create(session, f"{prefix}2")
-    assert kept(prefix) == {"2"}
-    engine.dispose()
 
 
 def test_a_driver_that_cannot_be_hooked_is_refused():

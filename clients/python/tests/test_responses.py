@@ -17,6 +17,7 @@ from fastapi.responses import Response, StreamingResponse
 from sqlmodel import Field, Session, SQLModel, create_engine
 from support import (
     PROXY_URL,
+    XID,
     asgi_server,
     called,
     connect,
@@ -366,6 +367,28 @@ def test_an_uncaught_error_does_not_hide_rollback_only(client):
         with server as url, called() as headers:
             response = client.post(url, headers=headers | {"connection": "close"})
         assert (response.status_code, response.headers.get(MARK)) == (500, "1")
+
+
+@pytest.mark.parametrize(
+    ("status", "kind", "fault"),
+    [(503, "text/plain", int), (404, "text/plain", fail), (200, "text/event-stream", fail)],
+)
+def test_a_failure_after_a_write_rolls_back_first(serve, client, status, kind, fault):
+    def body():
+        accede.after_commit(int)
+        yield b"first"
+        fault()
+
+    xid, url = accede.Coordinator().begin("caller"), serve(body, {"content-type": kind}, status)
+    with suppress(httpx.TransportError):
+        client.post(url, headers={"x-accede-xid": xid, "connection": "close"})
+    assert accede.outcome(xid) is accede.Outcome.ROLLED_BACK
+
+
+def test_a_forwarded_mark_of_a_write_is_replaced(serve, client):
+    url = serve(lambda: iter([b"own"]), {"X-Accede-Written": "1"}, 503)
+    response = client.post(url, headers={"x-accede-xid": XID})
+    assert (response.status_code, response.headers["x-accede-written"]) == (503, "0")
 
 
 def xid_of_transaction():

@@ -1,10 +1,11 @@
 import asyncio
 from contextlib import closing, suppress
+from functools import partial
 
 import psycopg2.extras
 import psycopg_pool
 import pytest
-from engines import ASYNC, SYNC, Customer, make_engine, on_every_driver
+from engines import ASYNC, MYSQL_ASYNC, MYSQL_SYNC, SYNC, Customer, make_engine, on_every_driver
 from sqlalchemy import (
     NullPool,
     create_engine,
@@ -31,6 +32,7 @@ from support import (
 )
 
 import accede.sqlalchemy
+from accede._context import current_scope
 
 
 def create(session, email):
@@ -330,3 +332,25 @@ def test_a_psycopg2_cursor_of_another_class_follows_its_context():
         raw.commit()
     engine.dispose()
     assert emails(email) == set()
+
+
+@partial(on_every_driver, drivers=SYNC + ASYNC + MYSQL_SYNC + MYSQL_ASYNC)
+def test_a_scope_has_written_only_once_it_has_committed_rows(engine, prefix):
+    with accede.transaction("test"), engine.connect() as connection:
+        add(connection, prefix)
+        connection.rollback()
+        connection.execute(text("DELETE FROM customer WHERE id = 0"))
+        connection.commit()
+        with accede.local(), connection.begin():
+            add(connection, f"{prefix}local")
+        add(connection, prefix)
+        assert not current_scope().has_written
+        connection.commit()
+        assert current_scope().has_written
+    with accede.transaction("test"), engine.connect() as connection:
+        # With pg8000, the pool's ping leaves a transaction open.
+        connection.connection.rollback()
+        connection.execution_options(isolation_level="AUTOCOMMIT").scalar(select(1))
+        assert not current_scope().has_written
+        add(connection, f"{prefix}alone")
+        assert current_scope().has_written

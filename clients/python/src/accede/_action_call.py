@@ -129,8 +129,9 @@ class ActionCall:
         except CallError as error:
             self._problem = f"its end could not be reported: {error}"
             is_late = time.monotonic() > self._deadline
+            began_here = self._work.scope.hooks is not None
             # Otherwise the report may have arrived, and a careless caller may still commit.
-            cannot_commit = failed or error.is_unknown_xid
+            cannot_commit = failed or began_here or error.is_unknown_xid
             if is_late and not cannot_commit:
                 self._log_lost_cancel(error)
             elif failed:

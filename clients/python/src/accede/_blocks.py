@@ -12,7 +12,7 @@ from ._checks import refuses
 from ._context import Function, Scope, current_scope, entered
 from ._coordinator import default_coordinator, rolled_back
 from ._deferred import is_generator_function, refuse_deferred
-from ._work import refuse_abandoned_work
+from ._work import check_conflict, refuse_abandoned_work
 from ._xid import parse_xid
 
 
@@ -67,6 +67,7 @@ def _joined(xid: str) -> Iterator[None]:
     try:
         with nullcontext() if is_inside else entered(scope):
             yield
+        check_conflict(scope)
     finally:
         refuse_abandoned_work(scope)
         scope.end()

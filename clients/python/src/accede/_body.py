@@ -43,20 +43,28 @@ class HeldBody:
 
     def stream(self, rest: Iterator[bytes]) -> Iterator[bytes]:
         yield from self.take()
-        for chunk in rest:
-            self.add(chunk)
-            yield from self.take()
-        yield from self._last_chunks(self._response.finish())
+        try:
+            for chunk in rest:
+                self.add(chunk)
+                yield from self.take()
+            yield from self._last_chunks(self._response.finish())
+        except Exception as error:
+            self._response.abort(error)
+            raise
 
     async def stream_async(self, rest: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
         for chunk in self.take():
             yield chunk
-        async for added in rest:
-            self.add(added)
-            for chunk in self.take():
+        try:
+            async for added in rest:
+                self.add(added)
+                for chunk in self.take():
+                    yield chunk
+            for chunk in self._last_chunks(await self._response.finish_async(wait=False)):
                 yield chunk
-        for chunk in self._last_chunks(await self._response.finish_async(wait=False)):
-            yield chunk
+        except Exception as error:
+            await self._response.abort_async(error)
+            raise
 
     def _last_chunks(self, refusal: str | None) -> list[bytes]:
         if refusal is not None:

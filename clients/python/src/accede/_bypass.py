@@ -1,43 +1,142 @@
-"""Notices a connection to the database itself, where writes under an XID would be permanent."""
+"""Guards a connection to the database itself, where writes under an XID would be permanent."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import Any
 
-# Other statements are not checked. The check takes a snapshot, which must not come before SET
-# TRANSACTION, and a direct connection that only reads does no harm.
-_WRITE = re.compile(
-    r"(\s|--[^\n]*\n|/\*([^*]|\*(?!/))*\*/)*"
-    r"((COPY\s*\(\s*)?(INSERT|UPDATE|DELETE|MERGE|WITH\b.*\b(INSERT\s+INTO|DELETE\s+FROM|SET))"
-    r"|TRUNCATE|CALL|DO|COPY\b(?!.*\bTO\s+STDOUT\b))\b",
-    re.IGNORECASE | re.DOTALL,
+from ._checks import are_on, refuses
+from ._connection import Link
+from ._context import current_scope
+from ._sql_errors import sqlstate
+from ._sql_text import Effect, statements_of, writes
+
+_PROBLEM = (
+    "accede: a statement on this connection is not part of the global transaction; connect to "
+    "accede proxy instead of the database (or upgrade the proxy), or run it in accede.local"
+)
+
+_FLAGS = re.IGNORECASE | re.DOTALL
+_BOUNDARY = r"(BEGIN|START|COMMIT|END|ROLLBACK|ABORT|SAVEPOINT|RELEASE)\b"
+_CONTROL = re.compile(rf"{_BOUNDARY}|(SET|RESET|SHOW)\b", _FLAGS)
+# A quoted name is left out of the statement, and could be transaction_read_only.
+_LIFTS_GUARD = re.compile(
+    rf"{_BOUNDARY}|PREPARE\s+TRANSACTION\b"
+    r"|(RE)?SET\b(.*(READ\s+WRITE|read_only)|(\s+(LOCAL|SESSION))?\s*(=|TO\b|$))",
+    _FLAGS,
+)
+# A read-only transaction would allow these on temporary tables.
+_WRITE = re.compile(r"(INSERT|UPDATE|DELETE|MERGE|TRUNCATE|CALL|DO)\b", _FLAGS)
+_RUNS_AT_COMMIT = re.compile(r"DECLARE\b.*\bWITH\s+HOLD\b", _FLAGS)
+
+_MYSQL_READ_ONLY = (
+    "SHOW VARIABLES WHERE Variable_name IN ('read_only', 'transaction_read_only', 'tx_read_only') "
+    "AND Value <> 'OFF'"
+)
+_MYSQL_WRITE_COUNTS = (
+    "SHOW SESSION STATUS WHERE Variable_name REGEXP '^Com_(insert|update|delete|replace)'"
 )
 
 
-def is_write(statement: object) -> bool:
-    return _WRITE.match(_outline(statement)) is not None
+def refusal(link: Link) -> Exception:
+    scope = current_scope()
+    # As the proxy does after a failed write, in case the error is caught.
+    if are_on() and scope.xid and not scope.is_finished:
+        scope.roll_back_only(_PROBLEM)
+    return link.unsupported(_PROBLEM)
 
 
-def _outline(statement: Any) -> str:
-    """The text, without the names and values in psycopg's composed SQL, which need a connection."""
-    if isinstance(statement, str):
-        return statement
-    if isinstance(statement, bytes):
-        return statement.decode("latin-1")
-    if isinstance(statement, Iterable):
-        return "".join(map(_outline, statement))
-    # By name, because psycopg and psycopg2 each have such a class, and both are optional.
-    return str(statement.as_string(None)) if type(statement).__name__ == "SQL" else "?"
+def _check_read(link: Link, is_read_only: bool) -> None:
+    if not is_read_only and refuses("bypass", _PROBLEM):
+        raise refusal(link)
 
 
-def check(xid: str) -> str:
-    """The proxy passes an XID to the server only for the capture, which has its own check."""
-    return (
-        f"DO $$ BEGIN IF current_setting('accede.xid', true) = '{xid}' "
-        "AND to_regnamespace('accede_capture') IS NULL THEN RAISE feature_not_supported USING "
-        "MESSAGE = 'accede: a write on this connection would not be part of the global "
-        "transaction; connect to accede proxy instead of the database, or write in accede.local'; "
-        "END IF; END $$"
-    )
+def guard_for(link: Link, statement: object) -> Guard | None:
+    """For a statement that is about to be sent to PostgreSQL. Raises if it must not be."""
+    if not (link.is_direct and current_scope().xid):
+        return None
+    parts, is_nested = statements_of(statement), not link.autocommits()
+    if link.parameter("in_hot_standby") == "on" or (parts and all(map(_CONTROL.match, parts))):
+        return None
+    refused = [_WRITE, _LIFTS_GUARD, *([_RUNS_AT_COMMIT] if is_nested else [])]
+    if any(pattern.match(part) for pattern in refused for part in parts):
+        raise refusal(link)
+    _check_read(link, link.parameter("default_transaction_read_only") == "on")
+    return Guard(link, is_nested)
+
+
+class Guard:
+    """Makes PostgreSQL itself refuse the writes of one statement, which its text may not show."""
+
+    def __init__(self, link: Link, is_nested: bool) -> None:
+        self._link, self._is_nested = link, is_nested
+
+    def opening(self) -> list[str]:
+        if self._is_nested:
+            return ["SAVEPOINT accede_read", "SET LOCAL transaction_read_only = on"]
+        return ["BEGIN READ ONLY"]
+
+    def closing(self) -> str:
+        return "RELEASE accede_read" if self._is_nested else "COMMIT"
+
+    def closing_after(self, error: BaseException) -> Iterator[str]:
+        """Yields statements whose own errors do not matter, and then raises for a write."""
+        was_write = sqlstate(error) == "25006"
+        # After any other error, the local transaction stays failed, as it would without a guard.
+        if self._is_nested and was_write:
+            yield "ROLLBACK TO accede_read"
+        yield self.closing() if self._is_nested else "ROLLBACK"
+        if was_write:
+            raise refusal(self._link) from error
+
+
+class MySqlGuard:
+    """The same for MySQL, which cannot make a part of a transaction read-only.
+
+    There the session's counters show a write, which is rolled back before anything can commit it.
+    The guard ends only at the connection's next other call, because rows may be unread until then.
+    """
+
+    def __init__(self, link: Link, send: Callable[[str], Awaitable[Sequence[Any]]]) -> None:
+        self._link, self._send = link, send
+        self._is_read_only: bool | None = None
+        self._counts: Sequence[Any] | None = None
+        self._has_set_read_only = False
+
+    async def before(self, effects: list[Effect]) -> None:
+        is_guarded = current_scope().xid is not None
+        if is_guarded and writes(effects):
+            raise refusal(self._link)
+        if is_guarded and (Effect.READ in effects or Effect.LOCK in effects):
+            await self._open(effects)
+        else:
+            await self._close(effects)
+
+    async def _open(self, effects: list[Effect]) -> None:
+        if len(effects) > 1:
+            raise refusal(self._link)
+        if self._is_read_only is None:
+            self._is_read_only = bool(await self._send(_MYSQL_READ_ONLY))
+        _check_read(self._link, self._is_read_only)
+        if self._link.autocommits():
+            await self._send("SET TRANSACTION READ ONLY")
+            self._has_set_read_only = True
+        elif self._counts is None:
+            self._counts = await self._send(_MYSQL_WRITE_COUNTS)
+
+    async def _close(self, effects: list[Effect]) -> None:
+        if self._has_set_read_only:
+            # A query without a table leaves that setting for the next transaction.
+            await self._send("COMMIT AND NO CHAIN")
+            self._has_set_read_only = False
+        must_check = self._counts is not None and effects != [Effect.ROLLBACK]
+        if must_check and await self._send(_MYSQL_WRITE_COUNTS) != self._counts:
+            if effects == [Effect.COMMIT]:
+                await self._send("ROLLBACK")
+                self._counts = None
+            else:
+                # The counts stay, so the rest of the local transaction is refused too.
+                await self._send("ROLLBACK AND CHAIN")
+            raise refusal(self._link)
+        self._counts = None

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from urllib.parse import urlsplit
 
 from ._checks import refuses
 from ._context import Scope, attempts, current_scope
 from ._errors import UsageError
-from ._headers import JOINED, ROLLBACK_ONLY, SAFE_METHODS
+from ._headers import JOINED, ROLLBACK_ONLY, SAFE_METHODS, WRITTEN, values_of
 from ._response import may_start_early
 from ._work import Work
 
@@ -53,8 +53,7 @@ class Call(Work):
         self.fail(f"failed with {type(error).__name__}")
 
     def check_joined(self, confirmed: str) -> None:
-        """Takes the header of a success, which a service that relays a response may repeat."""
-        if self._scope.xid in [xid.strip() for xid in confirmed.split(",")]:
+        if self._scope.xid in values_of(confirmed):
             return
         problem = (
             f"the call {self._name} succeeded without confirming transaction {self._scope.xid}, "
@@ -64,6 +63,14 @@ class Call(Work):
         if refuses("unconfirmed call", problem):
             self._scope.roll_back_only(problem)
             raise UsageError(problem)
+
+    def check_allowed(self, status: object, written: str) -> None:
+        """Takes an error status that the client allows, and its header `x-accede-written`."""
+        if "1" not in values_of(written) or self._scope.rollback_reason:
+            return
+        how = f"got the allowed status {status} after a write; let that service fail before writing"
+        if refuses("allowed status after a write", f"the call {self._name} {how}"):
+            self.fail(how)
 
     @contextmanager
     def reading(self) -> Iterator[None]:
@@ -85,13 +92,17 @@ class HttpCall(Call):
         super().__init__(_http_name(method, url), may_be_late=not self._may_write)
         self._allow, self._may_fail_late = allow, False
 
-    def check(self, status: int) -> None:
-        if status >= 400 and status not in self._allow:
+    def check(self, status: int, headers: Mapping[str, str]) -> None:
+        if status < 400:
+            return
+        if status in self._allow:
+            self.check_allowed(status, headers.get(WRITTEN, ""))
+        else:
             self.fail(f"got the status {status}")
 
     def check_response(self, status: int, headers: Mapping[str, str]) -> None:
         """If this raises UsageError, the client must close the response."""
-        self.check(status)
+        self.check(status, headers)
         if self._may_write and status < 400 and status not in _NOT_HANDLED:
             self.check_joined(headers.get(JOINED, ""))
             self._may_fail_late = status != 204 and may_start_early(headers)
@@ -139,8 +150,33 @@ def note_lenient_request(method: object, url: object) -> None:
         note_lenient_call(_http_name(method, url))
 
 
-def heed_mark(method: object, url: object, status: int, headers: Container[str]) -> None:
-    """Passes on a called service's rollback-only, which no client may ignore."""
+def note_written(scope: Scope, written: str, may_write: bool = True) -> None:
+    """Takes a call's header `x-accede-written`. What the call has written, its caller has too."""
+    values = values_of(written)
+    if scope.xid and ("1" in values or (may_write and "0" not in values)):
+        scope.has_written = True
+
+
+def note_no_response(method: object) -> None:
+    note_written(current_scope(), "", _may_write(method))
+
+
+@contextmanager
+def sending(method: object, url: object, strict: bool) -> Iterator[None]:
+    """Surrounds one request of any hooked client."""
+    if not strict:
+        note_lenient_request(method, url)
+    try:
+        yield
+    except BaseException:
+        note_no_response(method)
+        raise
+
+
+def heed_marks(method: object, url: object, status: int, headers: Mapping[str, str]) -> None:
+    """Passes on a called service's writes and its rollback-only, which no client may ignore."""
+    may_write = _may_write(method) and status not in _NOT_HANDLED
+    note_written(current_scope(), headers.get(WRITTEN, ""), may_write)
     if ROLLBACK_ONLY in headers:
         _fail(current_scope(), _http_name(method, url), _MARKED.format(status))
 

@@ -46,6 +46,8 @@ def register(
         )
         scope.roll_back_only(reason)
         raise TooManyHooksError(reason)
+    if outcome is Outcome.COMMITTED:
+        scope.has_written = True
     if scope.hooks:
         scope.hooks.add(hook)
     else:

@@ -11,20 +11,15 @@ from enum import Enum, IntEnum, auto
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from . import _bypass
 from ._context import Scope, attempts, current_scope
 from ._enclosing import note_local_transaction
+from ._sql_errors import is_conflict, is_definite
 from ._waiting import in_thread
 from ._work import Work
 
-# Its number of rows is a `Found`. Neither half proves a write on its own: FOR UPDATE also assigns
-# a transaction id, and preparing a write also takes the lock. In a held session, the first id is
-# that of the whole global transaction, and the local one is a savepoint with an id of its own.
-PROBE = (
-    "SELECT generate_series(0, bool_or(mode = 'RowExclusiveLock')::int) FROM pg_catalog.pg_locks "
-    "WHERE pg_current_xact_id_if_assigned() IS NOT NULL AND pid = pg_backend_pid() "
-    "HAVING count(*) FILTER (WHERE locktype = 'transactionid') "
-    "> CASE current_setting('accede.held', true) WHEN 'on' THEN 1 ELSE 0 END"
+_QUESTION = "SHOW accede.state"
+_DIRECT_QUESTION = (
+    "SELECT CASE WHEN pg_current_xact_id_if_assigned() IS NULL THEN 'read' ELSE 'written' END"
 )
 
 # These need no XID, and some drivers refuse a SET in the failed transaction that they end.
@@ -44,6 +39,14 @@ class Found(IntEnum):
     ROW_LOCKS = 1
     WRITES = 2
 
+    @classmethod
+    def of(cls, state: object) -> Found:
+        """Takes the proxy's answer. A transaction that has failed may have written."""
+        name = state.decode() if isinstance(state, bytes) else state
+        if name in ("idle", "read"):
+            return cls.NOTHING
+        return cls.ROW_LOCKS if name == "locked" else cls.WRITES
+
 
 class State(Enum):
     """What the driver knows without asking. A closed connection is idle."""
@@ -59,10 +62,10 @@ LIBPQ_STATES = {0: State.IDLE, 1: State.BUSY, 2: State.OPEN, 3: State.FAILED, 4:
 
 @dataclass
 class Query:
-    """A statement of the package's own. The driver's hook sends it, and fills in `rows`."""
+    """A statement of the package's own. The driver's hook sends it, and fills in `value`."""
 
     text: str
-    rows: int = 0
+    value: object = None
 
 
 class Link:
@@ -78,7 +81,25 @@ class Link:
         self.local: LocalTransaction | None = None
         self.commits = 0
         """Grows as the statements of a batch commit, if the driver commits them one by one."""
-        self._may_bypass_proxy = True
+        self.is_direct = self.parameter("accede.proxy") != "on"
+        """It reaches the database itself."""
+        self._has_told_xid = False
+
+    @property
+    def question(self) -> str:
+        """Asks what the open local transaction has done."""
+        return _DIRECT_QUESTION if self.is_direct else _QUESTION
+
+    def parameter(self, name: str) -> str | None:
+        """What PostgreSQL or the proxy has last reported, without a round trip."""
+        return None
+
+    def unsupported(self, text: str) -> Exception:
+        """The driver's error for a statement that is not supported."""
+        raise NotImplementedError
+
+    def autocommits(self) -> bool:
+        return self.state() is State.IDLE
 
     def state(self) -> State:
         raise NotImplementedError
@@ -87,11 +108,11 @@ class Link:
         """Whether the driver has noticed a broken connection without telling the application."""
         return False
 
-    def probe(self) -> int:
-        """Sends PROBE between two statements, and returns its number of rows."""
+    def probe(self) -> object:
+        """Sends `question` between two statements, and returns the answer."""
         raise NotImplementedError
 
-    async def probe_async(self) -> int:
+    async def probe_async(self) -> object:
         return await asyncio.wrap_future(in_thread(self.probe))
 
     def setting(self, scope: Scope) -> str:
@@ -104,10 +125,11 @@ class Link:
         if setting != self.told:
             # If the hook is interrupted, the statement may or may not have arrived.
             self.told = None
+            self._has_told_xid |= setting not in ("", "local")
             yield Query(f"SET accede.xid = '{setting}'")
             self.told = setting
 
-    def start(self, statement: object) -> Iterator[Query]:
+    def start(self) -> Iterator[Query]:
         scope, state, local = current_scope(), self.state(), self.local
         if local is None or (state is State.IDLE and not local.is_running):
             self._end(committed=False)
@@ -116,7 +138,8 @@ class Link:
         local.is_running = True
         local.statements += 1
         # Before the setting is read: a scope that is finishing either sees this or refuses it.
-        local.join(scope)
+        if not self.is_direct:
+            local.join(scope)
         setting = self.setting(scope)
         # A failed transaction accepts only a rollback, which moves it to no other XID.
         local.joining = None if state is State.FAILED else setting
@@ -128,25 +151,26 @@ class Link:
             yield from local.look_before_leaving(can_ask=state is State.OPEN)
         local.found = None
         yield from self.tell(setting)
-        if self._may_bypass_proxy and setting == scope.xid and _bypass.is_write(statement):
-            yield Query(_bypass.check(setting))
-            self._may_bypass_proxy = False
 
     def start_ending(self, commits: bool) -> None:
+        # Unlike the proxy, the database takes a SET back with a rollback, which may restore an XID.
+        if self.is_direct and self._has_told_xid:
+            self.told = None
         if local := self.local:
             local.is_running, local.found = True, None
             local.commits = commits and self.state() is not State.FAILED
 
-    def stop(self, succeeded: bool) -> None:
+    def stop(self, error: BaseException | None) -> None:
         if not (local := self.local):
             return
-        state, local.has_just_failed = self.state(), not succeeded
-        if not succeeded:
-            local.note_failure()
+        state, local.has_just_failed = self.state(), error is not None
+        local.notice_commit()
+        if error is not None:
+            local.note_error(error)
         elif local.joining is not None:
             local.joined = local.joining
         if state is State.IDLE:
-            self._end(committed=succeeded and local.commits)
+            self._end(committed=error is None and local.commits)
         elif state is not State.BUSY:
             local.commits = False
         local.is_running, local.joining = False, None
@@ -155,10 +179,10 @@ class Link:
     def stopping(self) -> Iterator[None]:
         try:
             yield
-        except BaseException:
-            self.stop(succeeded=False)
+        except BaseException as error:
+            self.stop(error)
             raise
-        self.stop(succeeded=True)
+        self.stop(None)
 
     def _end(self, committed: bool) -> None:
         local, self.local = self.local, None
@@ -184,9 +208,39 @@ class LocalTransaction(Work):
         self.joining: str | None = None
         self.found: Found | None = None
         """The database's answer since the last statement."""
+        self._announced = link.parameter("accede.written")
+
+    def notice_commit(self) -> None:
+        """The proxy announces each commit that has added writes to a global transaction."""
+        announced = self._link.parameter("accede.written") if self._scopes else None
+        if announced and announced != self._announced:
+            self._announced = announced
+            self.note_written(announced.partition(" ")[0])
+
+    def note_written(self, xid: str | None) -> None:
+        for scope in self._scopes_in(xid):
+            scope.has_written = True
+
+    def note_error(self, error: BaseException) -> None:
+        self.note_failure()
+        if is_conflict(error):
+            for scope in self._scopes_in(self._link.told):
+                scope.has_conflict = True
+        elif self.commits and not is_definite(error):
+            self.note_written(self._link.told)
+
+    def end(self, committed: bool) -> None:
+        self.notice_commit()
+        if committed:
+            for scope in self._scopes_in(self.joined):
+                scope.has_conflict = False
+        super().end(committed)
 
     def problem(self, scope: Scope) -> str | None:
         state = self._state()
+        if state is State.IDLE:
+            # The hook of a cursor does not see a commit on the driver's own connection.
+            self.notice_commit()
         if state is State.FAILED:
             return _FAILED
         if state is State.BUSY and scope.xid in (self.joined, self.joining):
@@ -219,9 +273,7 @@ class LocalTransaction(Work):
         return self.found in (None, Found.WRITES)
 
     def must_ask(self, scope: Scope) -> bool:
-        # Under another setting, the proxy would refuse the question if the answer is yes.
-        is_ours = self.joined == self._link.told == scope.xid
-        return is_ours and self.found is None and self._state() is State.OPEN
+        return self.joined == scope.xid and self.found is None and self._state() is State.OPEN
 
     def ask(self, scope: Scope) -> None:
         with self._asking(scope):
@@ -239,18 +291,21 @@ class LocalTransaction(Work):
                 attempt.had_written[self] = self.found is Found.WRITES
 
     def look_before_leaving(self, can_ask: bool) -> Iterator[Query]:
-        """After a write, the proxy still allows SAVEPOINT, SET and SHOW under another setting."""
-        if not any(scope.xid == self.joined == self._link.told for scope in list(self._scopes)):
+        """A later answer would not say under which setting the transaction has written."""
+        if self.joined != self._link.told or not self._scopes_in(self.joined):
             return
         if can_ask and not self.has_just_failed:
             yield from self._look()
         if self.found in (None, Found.WRITES):
             self._left_with_writes.add(self.joined)
 
+    def _scopes_in(self, xid: str | None) -> list[Scope]:
+        return [scope for scope in list(self._scopes) if scope.xid == xid]
+
     def _look(self) -> Iterator[Query]:
         if self.found is None:
-            yield (query := Query(PROBE))
-            self.found = Found(query.rows)
+            yield (query := Query(self._link.question))
+            self.found = Found.of(query.value)
 
     @contextmanager
     def _asking(self, scope: Scope) -> Iterator[None]:
@@ -261,10 +316,10 @@ class LocalTransaction(Work):
             if self._state() is State.IDLE and not self.has_committed:
                 scope.rollback_reason = scope.rollback_reason or _BROKEN
 
-    def _note(self, statements_before: int, rows: int) -> None:
+    def _note(self, statements_before: int, answer: object) -> None:
         # Another thread's statement may have made the answer stale.
         if self.statements == statements_before:
-            self.found = Found(rows)
+            self.found = Found.of(answer)
 
     def _state(self) -> State:
         if self.has_ended:
@@ -279,3 +334,9 @@ links: WeakKeyDictionary[Any, Link] = WeakKeyDictionary()
 def link_of(driver: object) -> Link | None:
     # Not `links.get`: the connections of other drivers may not allow a weak reference.
     return links[driver] if driver in links else None  # noqa: SIM401
+
+
+def is_proxied(driver: object) -> bool:
+    """Whether a connection is hooked, and not known to reach the database itself."""
+    link = link_of(driver)
+    return link is not None and not link.is_direct

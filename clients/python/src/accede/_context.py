@@ -50,7 +50,13 @@ class Scope:
     ends_synchronously: bool = False
     """The code that checks its pending work cannot await."""
     began: int = field(default_factory=tick)
+    request: str = ""
+    """The method and path of the request that it serves."""
     rollback_reason: str | None = None
+    has_written: bool = False
+    """It may have added work to its transaction, which a repeated request would add again."""
+    has_conflict: bool = False
+    """A conflict has rolled back a local transaction, and nothing has repeated that yet."""
     work: dict[Work, None] = field(default_factory=dict)
     """What has begun here and not ended, in order."""
     hooks: OwnHooks | None = None

@@ -145,16 +145,31 @@ class Coordinator:
         return self._settle(xid, response, undo_wait)
 
     def _roll_back(self, xid: str, reason: str, undo_wait: float) -> Verdict | None:
-        line = " ".join("".join(c if c.isprintable() else " " for c in reason[:4096]).split())
-        short = line.encode()[:_MAX_REASON_BYTES].decode(errors="ignore")
         try:
-            response = self._ask("RollBack", xid, reason=short)
+            response = self._ask("RollBack", xid, reason=_one_line(reason))
         except OutcomeUnknownError as error:
             log.warning("transaction %s will roll back at its timeout: %s", xid, error.reason)
             return None
         if _outcome(response) is Outcome.COMMITTED:
             log.error("cannot roll back transaction %s: another client has committed it", xid)
         return self._settle(xid, response, undo_wait)
+
+    def _roll_back_promptly(self, xid: str, reason: str) -> None:
+        """Tries each member once, for a response that waits. Raises CallError unless confirmed."""
+        request = {**about(xid), "reason": _one_line(reason)}
+        first = self._preferred
+        for member in self._members[first:] + self._members[:first]:
+            # The only try must not go to a connection that the member has closed meanwhile.
+            member.close_idle()
+            try:
+                response = member.call("RollBack", request, _PATIENCE["RollBack"])
+            except CallError as error:
+                failure = error
+                continue
+            if _outcome(response) is not Outcome.ROLLED_BACK:
+                raise CallError(f"the transaction is {_outcome(response)}", passing=False)
+            return
+        raise failure
 
     def _settle(self, xid: str, response: dict[str, Any], undo_wait: float) -> Verdict:
         verdict = verdict_of(response)
@@ -259,6 +274,11 @@ def request_id() -> dict[str, object]:
 
 def about(xid: str) -> dict[str, str]:
     return {"xid": str(int(parse_xid(xid), 16))}
+
+
+def _one_line(reason: str) -> str:
+    line = " ".join("".join(c if c.isprintable() else " " for c in reason[:4096]).split())
+    return line.encode()[:_MAX_REASON_BYTES].decode(errors="ignore")
 
 
 def _outcome(response: dict[str, Any]) -> Outcome:

@@ -1,4 +1,4 @@
-"""Hooks the cursors of psycopg2, and of other drivers that offer only the DB-API."""
+"""Hooks the cursors of psycopg2 and pg8000."""
 
 from __future__ import annotations
 
@@ -6,14 +6,16 @@ import functools
 import importlib
 import weakref
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from typing import Any
 
 from ._batches import batch
-from ._connection import ENDING, LIBPQ_STATES, PROBE, Link, Query, State, links
+from ._bypass import guard_for
+from ._connection import ENDING, LIBPQ_STATES, Link, Query, State, links
 from ._context import current_scope
 
 _STATEMENTS = ("execute", "executemany", "callproc", "copy_expert", "copy_from", "copy_to")
+_FETCHES = ("fetchone", "fetchmany", "fetchall", "scroll", "__next__")
 
 
 def install(driver: Any) -> None:
@@ -51,15 +53,27 @@ class DbApiLink(Link):
     """The DB-API does not say whether a transaction is open, so this follows the ORM's calls."""
 
     def __init__(self, driver: Any) -> None:
-        super().__init__()
         self._driver: Callable[[], Any] = weakref.ref(driver)
         self._has_begun = False
+        super().__init__()
+
+    def parameter(self, name: str) -> str | None:
+        # Older versions of pg8000 keep pairs of bytes.
+        reported = dict(getattr(self._driver(), "parameter_statuses", ()))
+        return str(reported.get(name) or reported.get(name.encode(), b"").decode())
+
+    def unsupported(self, text: str) -> Exception:
+        kind: type[Exception] = importlib.import_module("pg8000").NotSupportedError
+        return kind({"C": "0A000", "M": text})
+
+    def autocommits(self) -> bool:
+        return bool(self._driver().autocommit) and self._is_idle()
 
     def state(self) -> State:
         return State.OPEN if self._has_begun else State.IDLE
 
-    def probe(self) -> int:
-        return self._count(PROBE)
+    def probe(self) -> object:
+        return self._value_of(self.question)
 
     def start_ending(self, commits: bool) -> None:
         super().start_ending(commits)
@@ -67,17 +81,33 @@ class DbApiLink(Link):
 
     def run(self, statement: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         with self.stopping(), batch(self._driver()):
-            text = _text_of(statement, args)
+            text = _text_of(statement, [*args, *kwargs.values()])
             ending = ENDING.fullmatch(text) if isinstance(text, str) else None
             if ending:
                 super().start_ending(commits=ending[1].upper() == "COMMIT")
             else:
-                self._send(self.start(text))
+                self._send(self.start())
             stays_open = not ending or ending[2] is not None
             self._has_begun = stays_open and not getattr(self._driver(), "autocommit", False)
-            result = statement(*args, **kwargs)
+            with self.guarded(text):
+                result = statement(*args, **kwargs)
             self._count_commit()
             return result
+
+    @contextmanager
+    def guarded(self, statement: object) -> Iterator[None]:
+        if not (guard := guard_for(self, statement)):
+            yield
+            return
+        try:
+            self._send(map(Query, guard.opening()))
+            yield
+        except BaseException as error:
+            for text in guard.closing_after(error):
+                with suppress(Exception):
+                    self._value_of(text)
+            raise
+        self._value_of(guard.closing())
 
     def counting_commits(self, rows: Iterable[object]) -> Iterator[object]:
         """psycopg2 takes the next row of `executemany` when the previous one has succeeded."""
@@ -96,18 +126,21 @@ class DbApiLink(Link):
             driver.autocommit = autocommit
 
     def _count_commit(self) -> None:
-        # Only pg8000 itself knows of a BEGIN in autocommit mode.
-        if self.state() is State.IDLE and not getattr(self._driver(), "_in_transaction", False):
+        if self._is_idle():
             self.commits += 1
+
+    def _is_idle(self) -> bool:
+        # Only pg8000 itself knows of a BEGIN in autocommit mode.
+        return self.state() is State.IDLE and not getattr(self._driver(), "_in_transaction", False)
 
     def _send(self, queries: Iterable[Query]) -> None:
         for query in queries:
-            query.rows = self._count(query.text)
+            query.value = self._value_of(query.text)
 
-    def _count(self, text: str) -> int:
+    def _value_of(self, text: str) -> object:
         with closing(self._plain_cursor()) as cursor:
             cursor.execute(text)
-            return len(cursor.fetchall()) if cursor.description else 0
+            return cursor.fetchone()[0] if cursor.description else None
 
     def _plain_cursor(self) -> Any:
         driver = self._driver()
@@ -115,6 +148,15 @@ class DbApiLink(Link):
 
 
 class _Psycopg2Link(DbApiLink):
+    def parameter(self, name: str) -> str | None:
+        driver = self._driver()
+        return None if driver is None or driver.closed else driver.get_parameter_status(name)
+
+    def unsupported(self, text: str) -> Exception:
+        error: Exception = importlib.import_module("psycopg2.errors").FeatureNotSupported(text)
+        error.__setstate__({"pgcode": "0A000", "pgerror": text})
+        return error
+
     def state(self) -> State:
         driver = self._driver()
         if driver is None or driver.closed:
@@ -125,10 +167,13 @@ class _Psycopg2Link(DbApiLink):
         return self._driver().cursor(cursor_factory=_unhooked_cursor())
 
 
-def _text_of(statement: Callable[..., Any], args: Iterable[object]) -> object:
-    if getattr(statement, "__name__", None) == "copy_from":
-        return "COPY"
-    return next((it for it in args if isinstance(it, (str, bytes)) or hasattr(it, "as_string")), "")
+def _text_of(statement: Callable[..., Any], args: list[object]) -> object:
+    # These take a name.
+    if getattr(statement, "__name__", None) in ("callproc", "copy_from", "copy_to"):
+        return ""
+    text = next((it for it in args if isinstance(it, (str, bytes)) or hasattr(it, "as_string")), "")
+    is_held = args and getattr(args[0], "withhold", False) and getattr(args[0], "name", None)
+    return ["DECLARE CURSOR WITH HOLD FOR ", text] if is_held else text
 
 
 def _psycopg2() -> Any:
@@ -164,6 +209,8 @@ def _hooked(cursor_class: Any) -> type:
     def wrap(statement: Callable[..., Any]) -> Callable[..., Any]:
         def run(cursor: Any, *args: Any, **kwargs: Any) -> Any:
             link: Any = links[cursor.connection]
+            if link.is_direct and cursor.name and not hasattr(cursor, "_accede_guarded"):
+                cursor.__class__ = _guarding_fetches(cursor.__class__)
             return link.run(statement, cursor, *args, **kwargs)
 
         return run
@@ -179,6 +226,22 @@ def _hooked(cursor_class: Any) -> type:
     cursor_class = type(cursor_class.__name__, bases, {})
     methods = {name: wrap(getattr(cursor_class, name)) for name in _STATEMENTS}
     return type(cursor_class.__name__, (cursor_class,), {**methods, "_accede_hooked": True})
+
+
+@functools.lru_cache(maxsize=32)
+def _guarding_fetches(cursor_class: Any) -> type:
+    """A cursor on the server runs its query only as it is fetched."""
+
+    def wrap(fetch: Callable[..., Any]) -> Callable[..., Any]:
+        def run(cursor: Any, *args: Any, **kwargs: Any) -> Any:
+            link: Any = links[cursor.connection]
+            with link.guarded("FETCH"):
+                return fetch(cursor, *args, **kwargs)
+
+        return run
+
+    methods = {name: wrap(getattr(cursor_class, name)) for name in _FETCHES}
+    return type(cursor_class.__name__, (cursor_class,), {**methods, "_accede_guarded": True})
 
 
 def _hook_instances(driver: Any) -> DbApiLink:

@@ -6,7 +6,7 @@ from typing import Any
 
 from . import _dbapi, _mysql_drivers
 from ._connection import Link, links
-from ._sql import mysql_package
+from ._sql_errors import mysql_package
 
 
 def hook(driver: Any) -> Link:

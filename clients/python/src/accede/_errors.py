@@ -77,7 +77,7 @@ class ActionError(AccedeError):
 class RefusedError(AccedeError):
     """Raised by an action's handler that has done nothing, and that no retry can help.
 
-    A saga step then fails without its cancel. A confirm or cancel becomes stuck for an operator.
+    A saga step then fails without more attempts. A confirm or cancel gets stuck for an operator.
     """
 
 

@@ -20,6 +20,7 @@ _MAX_DEADLINE_MS = 2**32 - 1
 HEADERS = (_XID, _SEATA_XID, _DEADLINE, _CONTEXT)
 ROLLBACK_ONLY = "x-accede-rollback-only"
 JOINED = "x-accede-joined"
+WRITTEN = "x-accede-written"
 SAFE_METHODS = ("GET", "HEAD", "OPTIONS", "TRACE")
 REFUSAL_TYPE = "text/plain; charset=utf-8"
 CALLBACK_ID = re.compile(r"[0-9a-f]{16}-[0-9]+-\w+")
@@ -49,6 +50,11 @@ def context_headers(strict: bool) -> dict[str, str]:
     scope = current_scope()
     has_context = scope.xid or scope.is_local or scope.is_suspended
     return {_CONTEXT: "none"} if strict and not has_context else {}
+
+
+def values_of(header: str) -> list[str]:
+    """Splits a header that a gateway or a relaying service may have repeated."""
+    return [value.strip(" \t") for value in header.split(",")]
 
 
 def remove_headers(headers: MutableMapping[str, Any]) -> None:
@@ -82,7 +88,7 @@ def read_headers(
 
     def values(name: str) -> list[str]:
         joined = header(name)
-        return [] if joined is None else [value.strip(" \t") for value in joined.split(",")]
+        return [] if joined is None else values_of(joined)
 
     xids = {_read_xid(name, value) for name in (_XID, _SEATA_XID) for value in values(name)}
     if len(xids) > 1:
@@ -92,7 +98,8 @@ def read_headers(
             "a proxy or client added a header that was already set"
         )
     if xids:
-        return Scope(xids.pop(), min(map(_read_deadline, values(_DEADLINE)), default=None))
+        deadline = min(map(_read_deadline, values(_DEADLINE)), default=None)
+        return Scope(xids.pop(), deadline, request=f"{method} {path}")
     if strict and CALLBACK_ID.fullmatch(header("webhook-id") or "") and _is_for_action(path):
         # Nothing is verified yet, so this is not `local`. An action's handlers enter that.
         return Scope()

@@ -21,9 +21,9 @@ from ._fingerprint import fingerprint
 from ._json import NotJsonError, from_base64
 from ._member import CallError
 from ._results import Results
-from ._sql import error_code
+from ._sql_errors import error_code
 from ._waiting import in_thread
-from ._work import Work, ask, ask_async, obstacle, pending
+from ._work import Work, ask, ask_async, check_conflict, obstacle, pending
 
 Key = Union[str, int, UUID]
 ARGUMENTS: Any = object()
@@ -192,6 +192,8 @@ class _Request:
     def _keep(self, result: object) -> _answers.Step | None:
         """Returns the statement that stores the result, unless the transaction must roll back."""
         scope = current_scope()
+        # Now, because the commit of the result would look like a repetition.
+        check_conflict(scope)
         if self._joins:
             # A called service may commit its session after this function, as the request ends.
             _Dependency(list(pending(scope))).join(scope)

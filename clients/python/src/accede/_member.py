@@ -99,6 +99,10 @@ class Member:
             f"{self._address} responded {refusal or status}: {message}", passing, refusal
         )
 
+    def close_idle(self) -> None:
+        while idle := self._take_idle():
+            idle.close()
+
     def _post(self, path: str, request: dict[str, Any], timeout: float) -> tuple[int, bytes]:
         headers = {"content-type": "application/json", **self._credentials.authorization()}
         connection = self._take_idle() or self._connection()
@@ -112,8 +116,7 @@ class Member:
         except BaseException:
             connection.close()
             # If the member has restarted, the other connections are dead too.
-            while idle := self._take_idle():
-                idle.close()
+            self.close_idle()
             raise
         if connection.sock and response.isclosed() and len(self._idle) < _MAX_IDLE_CONNECTIONS:
             self._idle.append((connection, os.getpid(), time.monotonic()))

@@ -13,9 +13,9 @@ from typing import Any
 
 from ._batches import batch
 from ._connection import links
-from ._mysql_link import MySqlLink
-from ._mysql_text import Effect, effects_of
-from ._sql import mysql_package
+from ._mysql_link import MySqlLink, finish
+from ._sql_errors import mysql_package
+from ._sql_text import Effect, effects_of
 
 _IS_CONNECTED: dict[str, Callable[[Any], object]] = {
     "pymysql": lambda driver: driver.open,
@@ -34,41 +34,27 @@ _EFFECTS = {
 }
 
 
+def hook_and_ask(driver: Any) -> bool:
+    """Returns whether the connection reaches the proxy. Only for synchronous drivers."""
+    if not mysql_package(driver):
+        return False
+    hook(driver)
+    return bool(finish(driver._accede.reaches_proxy()))
+
+
 def hook(driver: Any) -> None:
-    if driver not in links:
-        _attach(driver, _new_link(driver))
-
-
-def hook_if_proxied(driver: Any) -> bool:
-    """Leaves a connection to the database itself as it is. Only for synchronous drivers."""
-    if driver not in links and mysql_package(driver):
-        link = _new_link(driver)
-        if _finish(link.reaches_proxy()):
-            _attach(driver, link)
-    return driver in links
-
-
-def _new_link(driver: Any) -> MySqlLink:
-    return MySqlLink(driver, _IS_CONNECTED[str(mysql_package(driver))])
-
-
-def _attach(driver: Any, link: MySqlLink) -> None:
+    if driver in links:
+        return
+    package = str(mysql_package(driver))
+    link = MySqlLink(driver, _IS_CONNECTED[package], is_async=package in _ASYNCHRONOUS)
     links[driver] = driver._accede = link
-    driver.__class__ = _hooked(driver.__class__, str(mysql_package(driver)))
+    driver.__class__ = _hooked(driver.__class__, package)
     # The statements that asyncmy has prepared so far are not hooked.
     getattr(driver, "_stmt_cache", {}).clear()
-    if mysql_package(driver) == "MySQLdb":
+    if package == "MySQLdb":
         # This ends the reconnecting that an earlier `ping(True)` has switched on, even if it fails.
         with suppress(Exception):
             driver.ping()
-
-
-def _finish(steps: Coroutine[Any, Any, Any]) -> Any:
-    try:
-        steps.send(None)
-    except StopIteration as finished:
-        return finished.value
-    raise AssertionError("a synchronous driver never suspends")
 
 
 @functools.cache
@@ -82,7 +68,7 @@ def _hooked(base: Any, package: str) -> type:
             return await steps(*args, **kwargs)
 
         def run(*args: Any, **kwargs: Any) -> Any:
-            return _finish(steps(*args, **kwargs))
+            return finish(steps(*args, **kwargs))
 
         return run_async if package in _ASYNCHRONOUS else run
 

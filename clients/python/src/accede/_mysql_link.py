@@ -8,29 +8,29 @@ from __future__ import annotations
 import inspect
 import threading
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
 from ._batches import note_partial_batch
+from ._bypass import MySqlGuard, refusal
 from ._connection import Found, Link, State
 from ._context import Scope, current_xid
 from ._databases import note_connection
-from ._mysql_text import Effect, count_until_commit, writes
-from ._sql import is_mysql_conflict, mysql_number
+from ._sql_errors import is_conflict, is_definite, mysql_number
+from ._sql_text import Effect, count_until_commit
 
 # These need no XID, and the proxy would refuse another one in the transaction that they end.
 _CONTROL = {Effect.BEGIN, Effect.COMMIT, Effect.ROLLBACK, Effect.LEAVE_SAVEPOINT}
 _AFTER_A_CONFLICT = {Effect.NONE, Effect.LEAVE_SAVEPOINT}
 _FOUND = {Effect.READ: Found.NOTHING, Effect.LOCK: Found.ROW_LOCKS, Effect.WRITE: Found.WRITES}
-_DEADLOCK, _NOT_SUPPORTED = 1213, 1235
-_DRIVER_ERRORS = range(2000, 3000)
+_DEADLOCK, _NOT_SUPPORTED, _READ_ONLY = 1213, 1235, 1792
 
 
 class MySqlLink(Link):
-    def __init__(self, driver: Any, is_connected: Callable[[Any], object]) -> None:
+    def __init__(self, driver: Any, is_connected: Callable[[Any], object], is_async: bool) -> None:
         super().__init__()
-        self._may_bypass_proxy = False
+        self.is_direct, self._is_async = False, is_async
         # Tracing libraries wrap the connection in a proxy, which mysqlclient's methods refuse.
         self._driver: Callable[[], Any] = weakref.ref(inspect.unwrap(driver))
         self._is_connected = is_connected
@@ -38,8 +38,12 @@ class MySqlLink(Link):
         """The class from before the hook."""
         self._in_use = threading.Lock()
         self._is_connecting = False
-        self._reaches_proxy: bool | None = None
+        self._has_asked = False
+        self._guard = MySqlGuard(self, self._send)
         self._state, self._found = State.IDLE, Found.NOTHING
+        self._has_changed_rows = False
+        self._is_in_doubt = False
+        """A failure or a savepoint may have taken back its writes, which only the proxy knows."""
         self._has_begun = False
         """By BEGIN, which suspends autocommit."""
         self._is_local = False
@@ -56,8 +60,17 @@ class MySqlLink(Link):
     def is_lost(self) -> bool:
         return self._is_connecting
 
-    def probe(self) -> int:
-        return self._found
+    def probe(self) -> object:
+        if self._is_async:
+            raise RuntimeError("this driver cannot be asked without awaiting")
+        return finish(self._ask())
+
+    async def probe_async(self) -> object:
+        return await (self._ask() if self._is_async else super().probe_async())
+
+    def unsupported(self, text: str) -> Exception:
+        error: Exception = self._driver().NotSupportedError(_NOT_SUPPORTED, text)
+        return error
 
     def autocommits(self) -> bool:
         return not self._has_begun and self._is_automatic()
@@ -73,39 +86,38 @@ class MySqlLink(Link):
         # A transaction that has written was allowed to, and cannot change its setting.
         self._is_local = self._is_local or self._found is not Found.WRITES
 
-    def stop(self, succeeded: bool) -> None:
+    def stop(self, error: BaseException | None) -> None:
         if self.local:
-            self.local.found = self._found
-        super().stop(succeeded)
+            self.local.found = None if self._is_in_doubt else self._found
+        super().stop(error)
 
     async def reaches_proxy(self) -> bool:
         """Asks with SHOW, because an unknown SET makes ProxySQL pin the session to one server."""
-        if self._reaches_proxy is None:
+        if not self._has_asked:
             try:
-                await self._send("SHOW accede.xid")
+                await self._send(self.question)
             except Exception as error:
-                if not _is_from_server(error):
+                if not is_definite(error) or "accede: " in str(error):
                     raise
-                self._reaches_proxy = False
+                self.is_direct = True
             else:
-                self._reaches_proxy = True
                 note_connection()
-        return self._reaches_proxy
+            self._has_asked = True
+        return not self.is_direct
 
     async def run(self, effects: list[Effect], call: Callable[[], Any]) -> Any:
         """Makes one call of the driver. Without effects, that may still switch autocommit."""
         if self._is_connecting:
             return await _result_of(call)
         with self._alone():
-            if self._reaches_proxy is None and _CONTROL.issuperset(effects):
+            if not self._has_asked and _CONTROL.issuperset(effects):
                 return await self._followed(effects, call)
             if not await self.reaches_proxy():
-                self._refuse_write(effects)
-                return await self._followed(effects, call)
+                return await self._guarded(effects, call)
             with self.stopping():
                 await self._refuse_rest(effects)
                 if _CONTROL.issuperset(effects):
-                    self.start_ending(commits=False)
+                    self.start_ending(commits=Effect.COMMIT in effects and self._has_changed_rows)
                 else:
                     await self._start_statement()
                 return await self._followed(effects, call)
@@ -130,7 +142,8 @@ class MySqlLink(Link):
                     self.local.note_loss()
                 self._end(committed=False)
                 self._reset()
-                self.told = self._reaches_proxy = None
+                self.told, self._guard = None, MySqlGuard(self, self._send)
+                self._has_asked = self.is_direct = False
                 return await _result_of(call)
             finally:
                 self._is_connecting = False
@@ -139,8 +152,28 @@ class MySqlLink(Link):
         # Unlike on PostgreSQL, a conflict needs no ROLLBACK unless it took a BEGIN or a write.
         if self._state is State.FAILED and self._lost is None:
             self._state = State.IDLE
-        for query in self.start(None):
-            await self._send(query.text)
+        for query in self.start():
+            rows = await self._send(query.text)
+            query.value = rows and rows[0][0]
+
+    async def _ask(self) -> object:
+        with self._alone():
+            return (await self._send(self.question))[0][0]
+
+    async def _guarded(self, effects: list[Effect], call: Callable[[], Any]) -> Any:
+        try:
+            await self._guard.before(effects)
+        except Exception:
+            if effects == [Effect.COMMIT]:
+                # The guard has rolled back instead.
+                self._reset()
+            raise
+        try:
+            return await self._followed(effects, call)
+        except Exception as error:
+            if current_xid() and mysql_number(error) == _READ_ONLY:
+                raise refusal(self) from error
+            raise
 
     async def _followed(self, effects: list[Effect], call: Callable[[], Any]) -> Any:
         was_automatic = self._is_automatic()
@@ -153,6 +186,9 @@ class MySqlLink(Link):
         self._count_result()
         is_automatic = self._is_automatic()
         for effect in effects:
+            # The driver has read only the first result of a text.
+            if effect is Effect.WRITE and (len(effects) > 1 or self._driver().affected_rows()):
+                self._has_changed_rows, self._is_in_doubt = True, False
             self._follow(effect, is_automatic)
         if is_automatic and not was_automatic:
             self._follow(Effect.COMMIT, is_automatic)
@@ -168,13 +204,27 @@ class MySqlLink(Link):
         if effect in _FOUND:
             if self._has_begun or not is_automatic:
                 self._state, self._found = State.OPEN, max(self._found, _FOUND[effect])
-        elif effect not in (Effect.NONE, Effect.LEAVE_SAVEPOINT):
+            else:
+                self._note_commit()
+        elif effect is Effect.LEAVE_SAVEPOINT:
+            self._is_in_doubt = self._found is Found.WRITES
+        elif effect is not Effect.NONE:
+            commits = effect is not Effect.ROLLBACK and self._state != State.FAILED
             if self.local:
-                self.local.commits = effect is not Effect.ROLLBACK and self._state != State.FAILED
+                self.local.commits = commits
+            if commits:
+                self._note_commit()
             self._reset()
             self._has_begun = effect is Effect.BEGIN
 
-    def _follow_failure(self, effects: list[Effect], error: object, is_automatic: bool) -> None:
+    def _note_commit(self) -> None:
+        if self.local and self._has_changed_rows:
+            self.local.note_written(self.told)
+        self._has_changed_rows = False
+
+    def _follow_failure(
+        self, effects: list[Effect], error: BaseException, is_automatic: bool
+    ) -> None:
         if _CONTROL.issuperset(effects) and Effect.LEAVE_SAVEPOINT not in effects:
             # A commit that fails has rolled back.
             self._reset()
@@ -184,7 +234,8 @@ class MySqlLink(Link):
         # A statement that fails keeps its locks, and one before it in the text may have written.
         for effect in filter(_FOUND.__contains__, effects):
             self._follow(effect, is_automatic)
-        if is_mysql_conflict(error) and self._state is State.OPEN:
+        self._is_in_doubt = self._found is Found.WRITES
+        if is_conflict(error) and self._state is State.OPEN:
             self._reset()
             self._state, self._lost = State.FAILED, lost
 
@@ -194,7 +245,7 @@ class MySqlLink(Link):
 
     def _reset(self) -> None:
         self._state, self._found = State.IDLE, Found.NOTHING
-        self._has_begun = self._is_local = False
+        self._has_begun = self._is_local = self._has_changed_rows = self._is_in_doubt = False
         self._lost = None
 
     async def _refuse_rest(self, effects: list[Effect]) -> None:
@@ -211,20 +262,15 @@ class MySqlLink(Link):
             "accede: a conflict has rolled back this local transaction; end it, and repeat it all",
         )
 
-    def _refuse_write(self, effects: list[Effect]) -> None:
-        if current_xid() and writes(effects):
-            raise self._driver().NotSupportedError(
-                _NOT_SUPPORTED,
-                "accede: a write on this connection would not be part of the global transaction; "
-                "connect to accede proxy instead of the database, or write in accede.local",
-            )
-
-    async def _send(self, text: str) -> None:
+    async def _send(self, text: str) -> Sequence[Any]:
+        """Returns the rows."""
         driver = self._driver()
         await _result_of(lambda: self._class.query(driver, text.encode()))
         # Only mysqlclient leaves the rows unread.
-        if hasattr(driver, "store_result"):
-            driver.store_result()
+        if not hasattr(driver, "store_result"):
+            return driver._result.rows or ()
+        result = driver.store_result()
+        return result.fetch_row(0) if result else ()
 
     @contextmanager
     def _alone(self) -> Iterator[None]:
@@ -244,6 +290,9 @@ async def _result_of(call: Callable[[], Any]) -> Any:
     return await result if inspect.isawaitable(result) else result
 
 
-def _is_from_server(error: Exception) -> bool:
-    number = mysql_number(error)
-    return bool(number) and number not in _DRIVER_ERRORS and "accede: " not in str(error)
+def finish(steps: Coroutine[Any, Any, Any]) -> Any:
+    try:
+        steps.send(None)
+    except StopIteration as finished:
+        return finished.value
+    raise AssertionError("a synchronous driver never suspends")

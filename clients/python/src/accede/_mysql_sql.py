@@ -7,7 +7,8 @@ from typing import Any
 
 from ._connection import links
 from ._mysql_link import MySqlLink
-from ._sql import Sql, Statement, mysql_package
+from ._sql import Sql, Statement
+from ._sql_errors import mysql_package
 
 
 def is_async(target: Any) -> bool:

@@ -37,6 +37,7 @@ class RemoteWork(Work):
             )
         self.xid = self.scope.xid
         self.forbid_retry(self.scope, title)
+        self.scope.has_written = True
 
     def problem(self, scope: Scope) -> str | None:
         if self.has_ended:

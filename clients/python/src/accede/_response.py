@@ -6,12 +6,16 @@ import asyncio
 import math
 import time
 from collections.abc import Iterable, Mapping
+from concurrent.futures import Future
 
+from ._checks import refuses
 from ._context import Scope, log
-from ._errors import AccedeError
-from ._headers import JOINED, ROLLBACK_ONLY
-from ._waiting import pauses
-from ._work import Work, ask, ask_async, obstacle, pending
+from ._coordinator import default_coordinator
+from ._errors import AccedeError, BeginError
+from ._headers import JOINED, ROLLBACK_ONLY, WRITTEN
+from ._member import CallError
+from ._waiting import in_thread, pauses
+from ._work import Work, ask, ask_async, check_conflict, obstacle, pending
 
 _MAX_HELD_BYTES = 1 << 20
 _MAX_WAIT_SECONDS = 30
@@ -29,11 +33,27 @@ class Verdict:
 
     def __init__(self, scope: Scope) -> None:
         self.scope = scope
-        self.is_success = True
-        """False once the application itself reports a failure, which is never replaced."""
         self.is_marked = False
         """The response, whether kept or replaced, must tell the caller to roll back."""
         self._promised: set[Work] = set()
+        self._failure: str | None = None
+        self._is_server_error = self._has_tried_rollback = False
+
+    @property
+    def is_success(self) -> bool:
+        return self._failure is None
+
+    @property
+    def marks(self) -> list[tuple[str, str]]:
+        """The headers or trailers that tell the caller what became of its request."""
+        written = (WRITTEN, "1" if self.scope.has_written else "0")
+        return [written, (ROLLBACK_ONLY, "1")] if self.is_marked else [written]
+
+    def note_error_status(self, status: object, is_server_error: bool) -> None:
+        self._failure, self._is_server_error = f"responded with {status}", is_server_error
+
+    def note_error(self, error: BaseException) -> None:
+        self._failure, self._is_server_error = f"raised {type(error).__name__}", True
 
     def note_produced(self) -> None:
         """The response may rely on what is pending now, so all of that must commit."""
@@ -50,7 +70,10 @@ class Verdict:
         """Finishes the scope, and returns the refusal, if any."""
         self.scope.is_finished = True
         ask(self.scope)
-        return self._refusal()
+        refusal = self._refusal()
+        if reason := self._reason_to_roll_back():
+            return self._roll_back(reason) or refusal
+        return refusal
 
     async def finish_async(self, wait: bool) -> str | None:
         """Like `finish`. With `wait`, other tasks first get time to end what is pending."""
@@ -60,7 +83,20 @@ class Verdict:
         finally:
             self.scope.is_finished = True
         await ask_async(self.scope)
-        return self._refusal()
+        refusal = self._refusal()
+        if reason := self._reason_to_roll_back():
+            return await asyncio.wrap_future(in_thread(lambda: self._roll_back(reason))) or refusal
+        return refusal
+
+    def abort(self, error: BaseException) -> None:
+        """For an error after which no response can be sent, or completed."""
+        if rollback := self._start_abort(error):
+            rollback.result()
+
+    async def abort_async(self, error: BaseException) -> None:
+        # A coroutine that is being closed must not wait.
+        if (rollback := self._start_abort(error)) and not isinstance(error, GeneratorExit):
+            await asyncio.wrap_future(rollback)
 
     def fail(self, error: Exception) -> str:
         """Returns the refusal for an error that came after a successful response was produced."""
@@ -95,6 +131,8 @@ class Verdict:
             await asyncio.sleep(pause)
 
     def _refusal(self) -> str | None:
+        if self.is_success:
+            check_conflict(self.scope)
         reason = obstacle(self.scope, at_end=not self.is_due)
         if (
             reason is None
@@ -109,6 +147,39 @@ class Verdict:
             log.warning("a request tells its caller to roll back %s: %s", self.scope.xid, reason)
         self.is_marked = True
         return refusal
+
+    def _start_abort(self, error: BaseException) -> Future[str | None] | None:
+        if self.scope.xid is None:
+            return None
+        self.scope.is_finished = True
+        self.note_error(error)
+        reason = self._reason_to_roll_back()
+        return in_thread(lambda: self._roll_back(reason)) if reason else None
+
+    def _reason_to_roll_back(self) -> str | None:
+        """A transport that repeats a failed request hides its mark, and both would commit."""
+        if self.is_success or self._has_tried_rollback:
+            return None
+        may_still_write = self._is_server_error and pending(self.scope)
+        if not (may_still_write or self.scope.has_written):
+            return None
+        reason = f"{self.scope.request} wrote, and then {self._failure}"
+        problem = f"{reason}, so its writes may commit; fail before writing, or call roll_back_only"
+        if self._is_server_error or self.is_marked or refuses("error after a write", problem):
+            self.is_marked = self._has_tried_rollback = True
+            return reason
+        return None
+
+    def _roll_back(self, reason: str) -> str | None:
+        """Returns a refusal, which no transport repeats, unless the coordinator confirms."""
+        xid = str(self.scope.xid)
+        try:
+            default_coordinator()._roll_back_promptly(xid, reason)
+        except (BeginError, CallError) as error:
+            log.warning("%s, but cannot roll back transaction %s: %s", reason, xid, error)
+            return self._text(reason)
+        log.warning("rolled back transaction %s: %s", xid, reason)
+        return None
 
     def _text(self, reason: str) -> str:
         text = f"this service's work is not complete, so roll back {self.scope.xid}: {reason}"
@@ -129,7 +200,9 @@ class HeldResponse(Verdict):
 
     def start(self, status: int, headers: Iterable[tuple[str, str]]) -> None:
         fields = {name.lower(): value.strip().lower() for name, value in headers}
-        self.is_started, self.is_success = True, status < 400
+        self.is_started, self._failure = True, None
+        if status >= 400:
+            self.note_error_status(status, is_server_error=status >= 500)
         self._is_event_stream, self._length = _is_event_stream(fields), _length(fields)
 
     def add(self, size: int, is_last: bool = False) -> None:
@@ -147,8 +220,7 @@ class HeldResponse(Verdict):
     @property
     def own_headers(self) -> list[tuple[str, str]]:
         """What the middleware adds to the response, or to its replacement."""
-        marks = [(ROLLBACK_ONLY, "1")] if self.is_marked else []
-        return [(JOINED, str(self.scope.xid)), *marks]
+        return [(JOINED, str(self.scope.xid)), *self.marks]
 
     @property
     def is_complete(self) -> bool:

@@ -14,13 +14,12 @@ from typing import Any, TypeVar, overload
 from ._checks import refuses
 from ._context import attempts, current_scope, log
 from ._deferred import refuse_deferred
-from ._sql import is_mysql_conflict, sqlstate
+from ._sql_errors import is_conflict
 from ._waiting import pauses
 from ._work import Attempt
 
 _Result = TypeVar("_Result")
 
-_CONFLICTS = ("40001", "40P01")
 _SECONDS_WITHOUT_DEADLINE = 10
 
 
@@ -99,8 +98,7 @@ class Retries:
         raise NotImplementedError
 
     def is_conflict(self, error: BaseException) -> bool:
-        causes = self.chain_of(error)
-        return any(sqlstate(cause) in _CONFLICTS or is_mysql_conflict(cause) for cause in causes)
+        return any(map(is_conflict, self.chain_of(error)))
 
     def chain_of(self, error: BaseException) -> Iterator[BaseException]:
         """The error and all that it wraps."""
@@ -145,4 +143,7 @@ class _LocalRetries(Retries):
             )
             return None
         pause = random.uniform(0, next(self._pauses))
-        return pause if time.monotonic() + pause < self._give_up else None
+        if time.monotonic() + pause >= self._give_up:
+            return None
+        self._scope.has_conflict = False
+        return pause

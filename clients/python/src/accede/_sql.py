@@ -10,13 +10,11 @@ from typing import Any, Protocol, cast
 
 from ._connection import Link, link_of
 from ._errors import UsageError
+from ._sql_errors import MYSQL_PACKAGES, error_code
 
 MYSQL = ("mysql", "mariadb")
 """The names of the dialect in SQLAlchemy and Django."""
 
-_MYSQL_PACKAGES = ("pymysql", "MySQLdb", "aiomysql", "asyncmy")
-# A deadlock, and MariaDB's serialization failure. Both roll the whole local transaction back.
-_MYSQL_CONFLICTS = (1213, 1020)
 _MISSING_TABLE = ("42P01", 1146)
 _ADAPTERS = {
     "sqlalchemy": "._sqlalchemy_sql",
@@ -24,7 +22,7 @@ _ADAPTERS = {
     "psycopg": "._psycopg_sql",
     "psycopg_pool": "._psycopg_sql",
     "asyncpg": "._asyncpg_sql",
-    **dict.fromkeys(_MYSQL_PACKAGES, "._mysql_sql"),
+    **dict.fromkeys(MYSQL_PACKAGES, "._mysql_sql"),
 }
 
 
@@ -99,37 +97,6 @@ def adapter(target: object) -> Adapter | None:
         if package in _ADAPTERS:
             return cast(Adapter, importlib.import_module(_ADAPTERS[package], __package__))
     return None
-
-
-def error_code(error: BaseException | None) -> object:
-    """PostgreSQL's SQLSTATE or MySQL's number, also from inside an ORM's error."""
-    while error is not None:
-        first = error.args[0] if error.args else None
-        if code := first if isinstance(first, int) else sqlstate(error):
-            return code
-        error = error.__cause__
-    return None
-
-
-def mysql_package(value: object) -> str | None:
-    """The name of the driver for MySQL that a connection or an error comes from."""
-    packages = (base.__module__.partition(".")[0] for base in value.__class__.__mro__)
-    return next((package for package in packages if package in _MYSQL_PACKAGES), None)
-
-
-def mysql_number(error: object) -> int | None:
-    first = next(iter(getattr(error, "args", ())), None)
-    return first if isinstance(first, int) and mysql_package(error) else None
-
-
-def is_mysql_conflict(error: object) -> bool:
-    return mysql_number(error) in _MYSQL_CONFLICTS
-
-
-def sqlstate(error: BaseException) -> object:
-    """Reads the attribute of psycopg and asyncpg, that of psycopg2, or the fields of pg8000."""
-    fields = error.args[0] if error.args and isinstance(error.args[0], dict) else {}
-    return getattr(error, "sqlstate", None) or getattr(error, "pgcode", None) or fields.get("C")
 
 
 @contextmanager

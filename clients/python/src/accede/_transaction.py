@@ -24,6 +24,7 @@ from ._work import (
     InnerTransaction,
     ask,
     ask_async,
+    check_conflict,
     could_block_undo,
     forbid_enclosing_retries,
     obstacle,
@@ -212,6 +213,8 @@ class Transaction:
     def _ending(self, hooks: OwnHooks, error: BaseException | None) -> Callable[[], None]:
         """Returns the blocking call that ends the transaction, and tells the hooks its outcome."""
         xid, coordinator = hooks.xid, hooks.coordinator
+        if error is None:
+            check_conflict(self._scope)
         # The coordinator learns of a branch at its local commit, so it would not miss an open one.
         reason = obstacle(self._scope) if error is None else describe(error)
         waits = not _is_interruption(error) and not could_block_undo(self._scope)

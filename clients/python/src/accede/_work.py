@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 
+from ._checks import refuses
 from ._context import Scope, attempts, tick
 from ._errors import UsageError
 
@@ -148,6 +149,16 @@ def obstacle(scope: Scope, at_end: bool = True) -> str | None:
     # First, because looking at a call that has just failed sets the rollback reason.
     problems = pending(scope, at_end)
     return scope.rollback_reason or next(iter(problems.values()), None)
+
+
+def check_conflict(scope: Scope) -> None:
+    """For a scope that is ending with a success."""
+    problem = (
+        "a conflict rolled back a local transaction, and its error was caught without repeating "
+        "it; let the error through, or use accede.retry"
+    )
+    if scope.has_conflict and not scope.rollback_reason and refuses("caught conflict", problem):
+        scope.rollback_reason = problem
 
 
 def refuse_abandoned_work(scope: Scope) -> None:

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
 from aiohttp import ClientPayloadError, ClientResponseError, ClientSession, TraceConfig
 
-from ._calls import HttpCall, heed_mark, note_lenient_request
+from ._calls import HttpCall, heed_marks, note_lenient_request, note_no_response
 from ._context import Scope, current_scope
 from ._errors import UsageError
 from ._headers import write_headers
@@ -36,6 +36,7 @@ def install(
     # Unlike a middleware, a trace spans all redirects, and no request can override it.
     config = TraceConfig()
     config.on_request_start.append(start)
+    config.on_request_redirect.append(_heed)
     config.on_request_end.append(_end)
     config.on_request_exception.append(_fail)
     config.freeze()
@@ -55,12 +56,21 @@ class _Traces(list[TraceConfig]):
         yield self._own
 
 
+def _joined(headers: Any) -> Mapping[str, str]:
+    """aiohttp's `get` gives only the first value of a repeated header."""
+    return {name.lower(): ",".join(headers.getall(name)) for name in headers or ()}
+
+
+async def _heed(session: object, trace: Any, result: Any) -> None:
+    heed_marks(result.method, result.url, result.response.status, _joined(result.response.headers))
+
+
 async def _end(session: object, trace: Any, result: Any) -> None:
-    heed_mark(result.method, result.url, result.response.status, result.response.headers)
+    await _heed(session, trace, result)
     if trace.call:
         with trace.call:
             try:
-                trace.call.check_response(result.response.status, result.response.headers)
+                trace.call.check_response(result.response.status, _joined(result.response.headers))
             except UsageError:
                 result.response.close()
                 raise
@@ -71,12 +81,14 @@ async def _end(session: object, trace: Any, result: Any) -> None:
 async def _fail(session: object, trace: Any, result: Any) -> None:
     error = result.exception
     if isinstance(error, ClientResponseError):
-        heed_mark(result.method, result.url, error.status, error.headers or ())
+        heed_marks(result.method, result.url, error.status, _joined(error.headers))
+    else:
+        note_no_response(result.method)
     if getattr(trace, "call", None):
         with trace.call:
             # `raise_for_status` raises exactly this class. So does the parser, but with a cause.
             if type(error) is ClientResponseError and error.__cause__ is None:
-                trace.call.check(error.status)
+                trace.call.check(error.status, _joined(error.headers))
             else:
                 trace.call.fail_with(error)
 

@@ -10,7 +10,7 @@ from ._commit_hooks import OwnHooks
 from ._context import Scope, current_scope, entered
 from ._coordinator import Outcome
 from ._errors import InvalidXidError
-from ._headers import REFUSAL_TYPE, read_headers
+from ._headers import REFUSAL_TYPE, WRITTEN, read_headers
 from ._response import HeldResponse, ResponseAbortedError
 
 __all__ = ["XidMiddleware"]
@@ -124,22 +124,29 @@ class _Exchange:
         try:
             await app(self._hold)
             if self._refusal is None:
+                if not response.is_started:
+                    # That is what the server sends instead.
+                    response.note_error_status(500, is_server_error=True)
                 waits = response.is_started and not response.is_released
                 await self._release(await response.finish_async(wait=waits))
-        except Exception as error:
-            if self._refusal is not None:
-                return
+        except BaseException as error:
+            if (response.is_released and self._refusal is None) or not isinstance(error, Exception):
+                await response.abort_async(error)
+                raise
             if response.is_replaceable:
                 await self._release(response.fail(error))
-                return
-            if not response.is_released:
-                response.is_success = False
-                await response.finish_async(wait=False)
-                if response.is_marked and not response.is_started:
-                    # The error page of whatever encloses this middleware would lack the mark.
-                    await _refuse(self._send, 500, "Internal Server Error", *self._own_headers())
-                await self._release(None)
-            raise
+            elif self._refusal is None:
+                await self._release_error(error)
+                raise
+
+    async def _release_error(self, error: Exception) -> None:
+        response = self._response
+        response.note_error(error)
+        refusal = await response.finish_async(wait=False)
+        if refusal is None and response.is_marked and not response.is_started:
+            # The error page of whatever encloses this middleware would lack the mark.
+            await _refuse(self._send, 500, "Internal Server Error", *self._own_headers())
+        await self._release(refusal)
 
     async def _hold(self, message: Any) -> None:
         response = self._response
@@ -168,7 +175,8 @@ class _Exchange:
         if refusal is not None and self._response.is_released:
             raise ResponseAbortedError(refusal)
         if self._held and not self._response.is_released:
-            self._held[0]["headers"].extend(self._own_headers())
+            kept = [it for it in self._held[0]["headers"] if it[0].lower() != WRITTEN.encode()]
+            self._held[0]["headers"] = kept + self._own_headers()
         self._response.is_released = self._response.scope.is_finished = True
         if refusal is not None:
             self._refusal = refusal

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import functools
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 from typing import Any, TypeVar
 
-from asyncpg import Connection, InterfaceError, Pool
+from asyncpg import Connection, FeatureNotSupportedError, InterfaceError, Pool, Record
 
-from ._connection import ENDING, PROBE, Found, Link, State, links
+from ._bypass import Guard, guard_for
+from ._connection import ENDING, Found, Link, State, links
 from ._context import current_scope
 from ._databases import note_connection, note_database
 from ._pool_gate import PoolGate
@@ -77,10 +80,17 @@ def _hook_connection(connection: Any) -> None:
 
 class _Link(Link):
     def __init__(self, protocol: Any) -> None:
-        super().__init__()
         self._protocol = protocol
         self._probed: asyncio.Event | None = None
         self._was_closed = False
+        self._described_question: Any = None
+        super().__init__()
+
+    def parameter(self, name: str) -> str | None:
+        return getattr(self._protocol.get_settings(), name, None)
+
+    def unsupported(self, text: str) -> Exception:
+        return FeatureNotSupportedError(text)
 
     def state(self) -> State:
         is_open = self._protocol.is_connected() and self._protocol.is_in_transaction()
@@ -92,14 +102,14 @@ class _Link(Link):
     def note_closing(self) -> None:
         self._was_closed = not self.is_lost()
 
-    def probe(self) -> int:
+    def probe(self) -> object:
         raise RuntimeError("asyncpg cannot be asked without awaiting")
 
-    async def probe_async(self) -> int:
+    async def probe_async(self) -> object:
         await self.wait_for_probe()
         self._probed = probed = asyncio.Event()
         try:
-            return await self.count(PROBE, _PROBE_SECONDS)
+            return await self._ask(_PROBE_SECONDS)
         finally:
             self._probed = None
             probed.set()
@@ -109,9 +119,44 @@ class _Link(Link):
         while self._probed:
             await self._probed.wait()
 
-    async def count(self, text: str, timeout: float | None = None) -> int:
-        status = await self._protocol.query(text, timeout)
-        return int(status[7:]) if status.startswith("SELECT") else 0
+    async def start_statement(self) -> None:
+        for query in self.start():
+            if query.text == self.question:
+                query.value = await self._ask(None)
+            else:
+                await self._protocol.query(query.text, None)
+
+    @asynccontextmanager
+    async def guarded(self, guard: Guard) -> AsyncIterator[None]:
+        try:
+            await self._protocol.query("; ".join(guard.opening()), None)
+            yield
+        except (Exception, asyncio.CancelledError) as error:
+            for text in guard.closing_after(error):
+                with suppress(Exception):
+                    await self._protocol.query(text, None)
+            raise
+        await self._protocol.query(guard.closing(), None)
+
+    async def _ask(self, timeout: float | None) -> object:
+        """asyncpg returns rows only for a prepared statement."""
+        if (statement := self._described_question) is None:
+            statement = await self._protocol.prepare(
+                "", self.question, timeout, record_class=Record
+            )
+            statement._init_codecs()
+            if _parse_at_each_run(statement):
+                self._described_question = statement
+        rows = await self._protocol.bind_execute(statement, (), "", 0, False, timeout)
+        return rows[0][0]
+
+
+def _parse_at_each_run(statement: Any) -> bool:
+    """Any query drops the unnamed statement. Returns False if asyncpg is too old to help that."""
+    if not hasattr(statement, "mark_unprepared") or statement.name:
+        return False
+    statement.mark_unprepared()
+    return True
 
 
 class _Protocol:
@@ -136,14 +181,17 @@ class _Protocol:
         self._link.note_closing()
         self._protocol.abort()
 
-    async def prepare(self, name: str, query: str, *args: Any, **kwargs: Any) -> Any:
-        return await self._send(query, self._protocol.prepare, name, query, *args, **kwargs)
+    async def prepare(self, *args: Any, **kwargs: Any) -> Any:
+        await self._take_turn()
+        with self._link.stopping():
+            await self._link.start_statement()
+            return await self._protocol.prepare(*args, **kwargs)
 
     async def query(self, query: str, timeout: Any) -> Any:
-        if not ENDING.fullmatch(query):
+        if not (ending := ENDING.fullmatch(query)):
             return await self._run(self._protocol.query, query, timeout)
         await self._take_turn()
-        self._link.start_ending(commits=False)
+        self._link.start_ending(commits=ending[1].upper() == "COMMIT")
         with self._link.stopping():
             status = await self._protocol.query(query, timeout)
             # The COMMIT of a failed transaction succeeds with the status ROLLBACK.
@@ -153,21 +201,23 @@ class _Protocol:
 
     async def _run(self, operation: Any, /, *args: Any, **kwargs: Any) -> Any:
         was_idle = self._link.state() is State.IDLE
-        statement = args[0] if args else kwargs.get("state")
-        text = getattr(statement, "query", statement)
-        result = await self._send(text, operation, *args, **kwargs)
+        result = await self._send(operation, *args, **kwargs)
         if was_idle and self._link.local:
             # That was a BEGIN.
             self._link.local.found = Found.NOTHING
         await self._ask_ahead()
         return result
 
-    async def _send(self, text: object, operation: Any, /, *args: Any, **kwargs: Any) -> Any:
+    async def _send(self, operation: Any, /, *args: Any, **kwargs: Any) -> Any:
+        statement = args[0] if args else kwargs.get("state")
         await self._take_turn()
         with self._link.stopping():
-            for query in self._link.start(text):
-                query.rows = await self._link.count(query.text)
-            return await operation(*args, **kwargs)
+            await self._link.start_statement()
+            if not (guard := guard_for(self._link, getattr(statement, "query", statement))):
+                return await operation(*args, **kwargs)
+            _parse_at_each_run(statement)
+            async with self._link.guarded(guard):
+                return await operation(*args, **kwargs)
 
     async def _take_turn(self) -> None:
         await self._link.wait_for_probe()

@@ -15,7 +15,7 @@ from httpx import (
     SyncByteStream,
 )
 
-from ._calls import HttpCall, heed_mark, note_lenient_request
+from ._calls import HttpCall, heed_marks, sending
 from ._context import current_xid
 from ._errors import UsageError
 from ._headers import remove_headers, write_headers
@@ -43,19 +43,19 @@ def _hook_each_request(client: Any, strict: bool) -> None:
 
     def send_with_xid(request: Request) -> Response:
         _write(request, strict)
-        return _heeded(send(request))
+        with sending(request.method, request.url, strict):
+            return _heeded(send(request))
 
     async def send_with_xid_async(request: Request) -> Response:
         _write(request, strict)
-        return _heeded(await send(request))
+        with sending(request.method, request.url, strict):
+            return _heeded(await send(request))
 
     is_async = isinstance(client, AsyncClient)
     client._send_single_request = send_with_xid_async if is_async else send_with_xid
 
 
 def _write(request: Request, strict: bool) -> None:
-    if not strict:
-        note_lenient_request(request.method, request.url)
     # A request that is sent again must not keep the transaction of its first time.
     if request.extensions.get("accede"):
         remove_headers(request.headers)
@@ -63,7 +63,7 @@ def _write(request: Request, strict: bool) -> None:
 
 
 def _heeded(response: Response) -> Response:
-    heed_mark(response.request.method, response.url, response.status_code, response.headers)
+    heed_marks(response.request.method, response.url, response.status_code, response.headers)
     return response
 
 
@@ -100,7 +100,7 @@ class _HttpxCall(HttpCall):
     def fail_with(self, error: BaseException) -> None:
         # An event hook may call `raise_for_status`.
         if isinstance(error, HTTPStatusError) and error.response.is_error:
-            self.check(error.response.status_code)
+            self.check(error.response.status_code, error.response.headers)
         else:
             super().fail_with(error)
 

@@ -6,7 +6,7 @@ from typing import TypeVar
 
 from ._databases import note_connection
 from ._mysql_drivers import hook
-from ._sql import mysql_package
+from ._sql_errors import mysql_package
 
 __all__ = ["install"]
 

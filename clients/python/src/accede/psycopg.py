@@ -6,11 +6,14 @@ import functools
 import inspect
 import weakref
 from collections.abc import Callable, Generator
+from contextlib import suppress
 from typing import Any, TypeVar
 
-from psycopg import AsyncConnection, AsyncCursor, Connection, Cursor
+from psycopg import AsyncConnection, AsyncCursor, Connection, Cursor, Error, errors
+from psycopg.sql import Composed
 
-from ._connection import LIBPQ_STATES, PROBE, Found, Link, State, links
+from ._bypass import Guard, guard_for, refusal
+from ._connection import LIBPQ_STATES, Link, State, links
 from ._databases import note_connection, note_database
 from ._psycopg_pool import add_gate
 
@@ -86,20 +89,24 @@ def _hooked(base: Any) -> type:
         def _start_query(self) -> _Steps:
             """Every kind of cursor calls this before each statement."""
             statement, self._accede.next_statement = self._accede.next_statement, None
-            for query in self._accede.start(statement):
+            for query in self._accede.start():
                 result = yield from self._exec_command(query.text)
                 if self._pipeline:
                     # An earlier error would make the server skip the statement.
                     yield from self._pipeline._sync_gen()
-                query.rows = result.ntuples if result else Found.WRITES
+                query.value = _value_of(result)
             yield from super()._start_query()
+            yield from self._accede.open_guard(statement)
             if self._pipeline and self.autocommit:
                 self._accede.await_sync(self._pipeline)
 
         def _exec_command(self, command: Any, *args: Any, **kwargs: Any) -> Any:
             if command in (b"COMMIT", b"ROLLBACK"):
                 self._accede.start_ending(commits=command == b"COMMIT")
-            return super()._exec_command(command, *args, **kwargs)
+            # A cursor on the server runs its query only as it is fetched.
+            elif self._accede.is_direct and _moves_cursor(command, self):
+                yield from self._accede.open_guard(command)
+            return (yield from super()._exec_command(command, *args, **kwargs))
 
         def wait(self, gen: _Steps, *args: Any, **kwargs: Any) -> Any:
             return super().wait(_stopping(self._accede, gen), *args, **kwargs)
@@ -108,23 +115,78 @@ def _hooked(base: Any) -> type:
     return Hooked
 
 
-def _stopping(link: Link, steps: _Steps) -> _Steps:
+def _moves_cursor(command: object, connection: Any) -> bool:
+    text = command.as_string(connection) if isinstance(command, Composed) else ""
+    return text.startswith(("FETCH", "MOVE"))
+
+
+def _value_of(result: Any) -> object:
+    """A pipeline gives no result."""
+    return result.get_value(0, 0) if result and result.ntuples else None
+
+
+def _stopping(link: _Link, steps: _Steps) -> _Steps:
     # Not for GeneratorExit: by the time abandoned steps are collected, others may be running.
     try:
-        result = yield from steps
-    except Exception:
-        link.stop(succeeded=False)
+        result = yield from link.closing_guard(steps) if link.is_direct else steps
+    except Exception as error:
+        link.stop(error)
         raise
-    link.stop(succeeded=True)
+    link.stop(None)
     return result
 
 
 class _Link(Link):
     def __init__(self, connection: Any) -> None:
-        super().__init__()
         self._connection: Callable[[], Any] = weakref.ref(connection)
         self._awaits_sync = False
+        self._guard: Guard | None = None
         self.next_statement: object = None
+        super().__init__()
+
+    def parameter(self, name: str) -> str | None:
+        connection = self._connection()
+        if connection is None or connection.closed:
+            return None
+        value = connection.pgconn.parameter_status(name.encode())
+        return value.decode() if value else None
+
+    def unsupported(self, text: str) -> Exception:
+        return errors.FeatureNotSupported(text)
+
+    def open_guard(self, statement: object) -> _Steps:
+        if not (guard := guard_for(self, statement)):
+            return
+        if self._connection()._pipeline:
+            raise refusal(self)
+        # A cursor that was declared elsewhere is described and fetched in one step.
+        if self._guard and self.state() is not State.IDLE:
+            return
+        self._guard = guard
+        for text in guard.opening():
+            yield from self._connection()._exec_command(text)
+
+    def closing_guard(self, steps: _Steps) -> _Steps:
+        try:
+            result = yield from steps
+        except Exception as error:
+            if guard := self._take_guard():
+                for text in guard.closing_after(error):
+                    with suppress(Error):
+                        yield from self._connection()._exec_command(text)
+            raise
+        if guard := self._take_guard():
+            # The error of a stream has come in an earlier step.
+            with suppress(errors.InFailedSqlTransaction):
+                yield from self._connection()._exec_command(guard.closing())
+        return result
+
+    def _take_guard(self) -> Guard | None:
+        # A COPY or a stream takes several steps.
+        if self.state() is State.BUSY:
+            return None
+        guard, self._guard = self._guard, None
+        return guard
 
     def await_sync(self, pipeline: Any) -> None:
         """A pipeline's statements commit at its next Sync, but look idle once they have results."""
@@ -146,22 +208,22 @@ class _Link(Link):
         is_unsynced = connection._pipeline and self._awaits_sync
         return State.BUSY if state is State.IDLE and is_unsynced else state
 
-    def probe(self) -> int:
+    def probe(self) -> object:
         connection = self._free_connection()
         if isinstance(connection, AsyncConnection):
-            result = connection.pgconn.exec_(PROBE.encode())
+            result = connection.pgconn.exec_(self.question.encode())
             if result.error_message:
                 raise RuntimeError("the database did not answer")
-            return result.ntuples
+            return _value_of(result)
         with connection.lock:
-            return int(connection.wait(connection._exec_command(PROBE)).ntuples)
+            return _value_of(connection.wait(connection._exec_command(self.question)))
 
-    async def probe_async(self) -> int:
+    async def probe_async(self) -> object:
         connection = self._free_connection()
         if isinstance(connection, Connection):
             return await super().probe_async()
         async with connection.lock:
-            return int((await connection.wait(connection._exec_command(PROBE))).ntuples)
+            return _value_of(await connection.wait(connection._exec_command(self.question)))
 
     def _free_connection(self) -> Any:
         connection = self._connection()

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 from requests import PreparedRequest, Response, Session
 from urllib3.exceptions import ConnectTimeoutError
 
-from ._calls import HttpCall, heed_mark, note_lenient_request
+from ._calls import HttpCall, heed_marks, sending
 from ._errors import UsageError
 from ._headers import write_headers
 
@@ -23,7 +23,11 @@ def install(session: _Session, *, strict: bool = False, allow: Collection[int] =
     With `strict`, the transaction rolls back if a call fails, or gets a status of 400 or above that
     is not in `allow`.
     """
-    send = session.send
+    plain_send = session.send
+
+    def send(request: PreparedRequest, **options: Any) -> Response:
+        with sending(request.method, request.url, strict):
+            return plain_send(request, **options)
 
     def send_with_xid(request: PreparedRequest, **options: Any) -> Response:
         # A copy, because the caller may send its request again outside the transaction.
@@ -31,8 +35,6 @@ def install(session: _Session, *, strict: bool = False, allow: Collection[int] =
         # On both sides of the application's hooks, which may raise or replace the response.
         hooks = [hook for hook in request.hooks.get("response", ()) if hook is not _heed]
         request.hooks = {**request.hooks, "response": [_heed, *hooks, _heed]}
-        if not strict:
-            note_lenient_request(request.method, request.url)
         if not write_headers(request.headers, strict) or not strict:
             return send(request, **options)
         with HttpCall(request.method, request.url, allow) as call:
@@ -52,7 +54,7 @@ def install(session: _Session, *, strict: bool = False, allow: Collection[int] =
 
 
 def _heed(response: Response, **options: Any) -> None:
-    heed_mark(response.request.method, response.url, response.status_code, response.headers)
+    heed_marks(response.request.method, response.url, response.status_code, response.headers)
 
 
 def _check_retries(response: Response, call: HttpCall) -> None:
@@ -60,7 +62,7 @@ def _check_retries(response: Response, call: HttpCall) -> None:
     retries = getattr(response.raw, "retries", None)
     for attempt in retries.history if retries else ():
         if attempt.status:
-            call.check(attempt.status)
+            call.check(attempt.status, {})
         elif attempt.error and not isinstance(attempt.error, ConnectTimeoutError):
             call.fail_with(attempt.error)
 

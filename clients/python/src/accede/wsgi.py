@@ -9,7 +9,7 @@ from typing import Any
 from ._body import HeldBody
 from ._context import Resumable, Scope, log
 from ._errors import InvalidXidError
-from ._headers import REFUSAL_TYPE, read_environ
+from ._headers import REFUSAL_TYPE, WRITTEN, read_environ
 from ._response import HeldResponse, ResponseAbortedError
 
 __all__ = ["XidMiddleware"]
@@ -90,13 +90,9 @@ class _Exchange:
             self._response.scope.is_finished = True
             if self._refusal is None:
                 if not isinstance(error, Exception) or not self._response.is_replaceable:
-                    self.close()
-                    if not isinstance(error, Exception) or not self._must_mark_error():
-                        raise
-                    # The server's own error page would lack the mark.
-                    log.exception("a request in transaction %s failed", self._response.scope.xid)
-                    text = "Internal Server Error"
-                    return self._replace(f"500 {text}", text)
+                    if page := self._error_page(error):
+                        return page
+                    raise
                 self._refusal = self._response.fail(error)
         if self._refusal is None:
             return body
@@ -113,12 +109,22 @@ class _Exchange:
     def _replace(self, status: str, text: str) -> list[bytes]:
         return _refuse(self._start_response, status, text, *self._response.own_headers)
 
-    def _must_mark_error(self) -> bool:
-        if self._response.is_released:
-            return False
-        self._response.is_success = False
-        self._response.finish()
-        return self._response.is_marked
+    def _error_page(self, error: BaseException) -> list[bytes] | None:
+        """Replaces the server's own error page, if that would lack the mark."""
+        response = self._response
+        with suppress(Exception):
+            self.close()
+        if response.is_released or not isinstance(error, Exception):
+            response.abort(error)
+            return None
+        response.note_error(error)
+        refusal = response.finish()
+        if not response.is_marked:
+            return None
+        log.error("a request in transaction %s failed", response.scope.xid, exc_info=error)
+        if refusal is not None:
+            return self._replace("424 Failed Dependency", refusal)
+        return self._replace("500 Internal Server Error", "Internal Server Error")
 
     def _produce(self, app: _App, environ: dict[str, Any]) -> Iterable[bytes]:
         with self._steps:
@@ -163,8 +169,8 @@ class _Exchange:
         if self._refusal is None and self._head:
             self._response.is_released = True
             status, headers = self._head
-            headers = [*headers, *self._response.own_headers]
-            self._write_through = self._start_response(status, headers)
+            kept = [header for header in headers if header[0].lower() != WRITTEN]
+            self._write_through = self._start_response(status, kept + self._response.own_headers)
 
 
 def _refuse(

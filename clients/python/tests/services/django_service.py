@@ -13,7 +13,18 @@ from django.db.transaction import atomic, non_atomic_requests, on_commit
 from django.http import HttpResponse, JsonResponse, StreamingHttpResponse
 from django.urls import path
 from psycopg.conninfo import conninfo_to_dict
-from steps import ADD, DATABASE_URL, PORT, VERIFIER, error_name, filler
+from steps import (
+    ACTIONS,
+    ADD,
+    DATABASE_URL,
+    PORT,
+    VERIFIER,
+    define_actions,
+    error_name,
+    filler,
+    report,
+    saga_steps,
+)
 from werkzeug.serving import make_server
 
 import accede.django
@@ -40,6 +51,7 @@ django.setup()
 
 http = accede.requests.install(requests.Session(), strict=True, allow=[404])
 http.trust_env = False
+actions = define_actions(report)
 
 
 class Entry(models.Model):
@@ -156,8 +168,30 @@ class Steps:
     def transaction(self, steps):
         self.run(steps)
 
-    def keyed(self, key, steps):
-        accede.transaction("scenario", timeout=30, key=key, request=key)(self.run)(steps)
+    def keyed(self, key, request, result, steps):
+        @accede.transaction("scenario", timeout=30, key=key, request=request)
+        def run():
+            self.run(steps)
+            return result
+
+        self.notes.append(run())
+
+    def act(self, name, value):
+        self.notes.append(actions[name](value))
+
+    def saga(self, plan):
+        steps = saga_steps(actions["book"], plan)
+        results = accede.run_saga("scenario", steps)
+        self.notes += [results[step.name] for step in steps]
+
+    def lock(self, name, options, steps):
+        with accede.lock(name, **options) as held:
+            self.notes.append(str(held.token))
+            self.run(steps)
+
+    def sql(self, statement):
+        with atomic(), connection.cursor() as cursor:
+            cursor.execute(statement)
 
     @accede.local
     def local(self, steps):
@@ -181,6 +215,7 @@ class Steps:
 
 urlpatterns = [path(view.__name__, view) for view in (take, order, hook, stream, run)]
 urlpatterns.append(path("health", lambda request: HttpResponse()))
+urlpatterns.append(path("accede/<name>", ACTIONS.django_view))
 
 if __name__ == "__main__":
     make_server("127.0.0.1", PORT, get_wsgi_application(), threaded=True).serve_forever()

@@ -12,7 +12,18 @@ from fastapi.responses import JSONResponse, StreamingResponse
 from sqlalchemy import func, make_url, select, text
 from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
-from steps import ADD, DATABASE_URL, PORT, VERIFIER, error_name, filler
+from steps import (
+    ACTIONS,
+    ADD,
+    DATABASE_URL,
+    PORT,
+    VERIFIER,
+    define_actions,
+    error_name,
+    filler,
+    report_async,
+    saga_steps,
+)
 
 import accede.asgi
 import accede.httpx
@@ -27,8 +38,10 @@ Session = async_sessionmaker(engine)
 http = accede.httpx.install(
     httpx.AsyncClient(trust_env=False, timeout=60), strict=True, allow=[404]
 )
+actions = define_actions(report_async)
 
 app = FastAPI()
+app.mount("/accede", ACTIONS.asgi())
 app.add_middleware(accede.asgi.XidMiddleware, local_by_default=True)
 
 
@@ -169,8 +182,30 @@ class Steps:
     async def transaction(self, steps):
         await self.run(steps)
 
-    async def keyed(self, key, steps):
-        await accede.transaction("scenario", timeout=30, key=key, request=key)(self.run)(steps)
+    async def keyed(self, key, request, result, steps):
+        @accede.transaction("scenario", timeout=30, key=key, request=request)
+        async def run():
+            await self.run(steps)
+            return result
+
+        self.notes.append(await run())
+
+    async def act(self, name, value):
+        self.notes.append(await actions[name](value))
+
+    async def saga(self, plan):
+        steps = saga_steps(actions["book"], plan)
+        results = await accede.run_saga_async("scenario", steps)
+        self.notes += [results[step.name] for step in steps]
+
+    async def lock(self, name, options, steps):
+        async with accede.lock(name, **options) as held:
+            self.notes.append(str(held.token))
+            await self.run(steps)
+
+    async def sql(self, statement):
+        async with engine.begin() as connection:
+            await connection.exec_driver_sql(statement)
 
     @accede.local
     async def local(self, steps):

@@ -1,6 +1,10 @@
 """What the two services of clients/testing/scenarios share."""
 
+import asyncio
 import os
+from functools import partial
+
+import requests
 
 import accede
 
@@ -8,6 +12,7 @@ PORT = int(os.environ["PORT"])
 DATABASE_URL = os.environ["DATABASE_URL"]
 VERIFIER = accede.Verifier(os.environ["WEBHOOK_SECRET"])
 ADD = "UPDATE account SET balance = balance + {amount} WHERE id = {id}"
+ACTIONS = accede.Actions(f"http://127.0.0.1:{PORT}/accede", secret=os.environ["WEBHOOK_SECRET"])
 
 
 def error_name(error):
@@ -25,3 +30,36 @@ def error_name(error):
 def filler(size):
     for start in range(0, size, 65536):
         yield b"." * min(65536, size - start)
+
+
+def report(handler, call, value):
+    event = {"handler": handler, "key": call.key, "input": value}
+    event |= {"result": call.result, "results": call.results}
+    with requests.Session() as session:
+        session.trust_env = False
+        response = session.post(os.environ["PROVIDER_URL"], json=event, timeout=60)
+    if response.status_code == 410:
+        raise accede.RefusedError("the provider refused")
+    response.raise_for_status()
+    return response.json()
+
+
+async def report_async(handler, call, value):
+    return await asyncio.to_thread(report, handler, call, value)
+
+
+def define_actions(report):
+    defined = {}
+    for name, timeout in {"pay": 30, "book": 30, "hurry": 0.2}.items():
+        action = defined[name] = ACTIONS.action(name, timeout=timeout)(partial(report, "run"))
+        action.cancel(partial(report, "cancel"))
+        if name != "book":
+            action.confirm(partial(report, "confirm"))
+    return defined
+
+
+def saga_steps(action, plan):
+    def step(label, forward, **options):
+        return action.step(label, label=label, retry_forward=forward, **options)
+
+    return [step(**it) for it in plan]

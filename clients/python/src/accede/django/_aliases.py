@@ -10,7 +10,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from .._connection import link_of
+from .._connection import is_proxied
 from .._waiting import in_thread
 
 VENDORS = ("postgresql", "mysql")
@@ -41,7 +41,7 @@ def _reaches_proxy(alias: str, address: object) -> bool:
     def ask() -> bool:
         with closing(connections.create_connection(alias)) as own:
             own.ensure_connection()
-            return link_of(own.connection) is not None
+            return is_proxied(own.connection)
 
     # Django refuses to connect on an event loop.
     return in_thread(ask).result()

@@ -9,6 +9,7 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.http import HttpRequest
 
+from .._connection import is_proxied
 from .._messages import (
     Row,
     check_joins,
@@ -20,6 +21,7 @@ from .._messages import (
     outbox_row,
 )
 from .._verifier import Message, Verifier
+from ._aliases import joins
 
 
 def publish(
@@ -62,7 +64,9 @@ def _connection(alias: str) -> BaseDatabaseWrapper:
     if not connection.in_atomic_block and connection.get_autocommit():
         raise no_transaction(f"call this inside transaction.atomic(using={alias!r})")
     connection.ensure_connection()
-    check_joins(connection.connection)
+    # An alias for MySQL that does not join is hooked only to guard it.
+    can_join = joins(connection) or is_proxied(connection.connection)
+    check_joins(connection.connection if can_join else None)
     return connection
 
 

@@ -16,7 +16,7 @@ from .._body import HeldBody
 from .._context import Resumable, Scope
 from .._errors import InvalidXidError
 from .._headers import REFUSAL_TYPE, read_environ
-from .._response import HeldResponse
+from .._response import HeldResponse, Verdict
 
 
 class XidMiddleware:
@@ -62,6 +62,9 @@ class XidMiddleware:
             if scope.xid:
                 _Exchange(scope, response).hold(is_asgi=hasattr(request, "scope"))
             return response
+        except BaseException as error:
+            Verdict(scope).abort(error)
+            raise
         finally:
             _leave(scope, response)
 
@@ -73,6 +76,9 @@ class XidMiddleware:
             if scope.xid:
                 await _Exchange(scope, response).hold_async()
             return response
+        except BaseException as error:
+            await Verdict(scope).abort_async(error)
+            raise
         finally:
             _leave(scope, response)
 

@@ -2,26 +2,16 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 from typing import Any
 
 from django.db import NotSupportedError
 
-from .._connection import link_of
+from .._connection import is_proxied
 from .._context import current_xid
-from .._mysql_text import effects_of, writes
+from .._sql_text import effects_of, only_reads, writes
 from ._aliases import is_outside
 
-# The database cannot be asked before a statement runs, so only what is known to read is allowed.
-_INERT = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|--[^\n]*|/\*(?!M?!).*?\*/""", re.DOTALL)
-_READS = re.compile(
-    r"[\s(]*(SELECT|VALUES|TABLE|WITH|SHOW|DESCRIBE|EXPLAIN|PRAGMA|SET|BEGIN|START|COMMIT|ROLLBACK"
-    r"|SAVEPOINT|RELEASE|DECLARE|FETCH|CLOSE|COPY\b.*\bTO\s+STDOUT)\b",
-    re.IGNORECASE | re.DOTALL,
-)
-_LOCKING_CLAUSE = re.compile(r"\bFOR\s+(NO\s+KEY\s+)?UPDATE\b", re.IGNORECASE)
-_WRITES = re.compile(r"\b(INSERT|UPDATE|DELETE|MERGE|INTO)\b(?!\s*\()", re.IGNORECASE)
 # These methods of a cursor bypass the execute wrappers.
 _BYPASSES = ("callproc", "executescript", "copy", "copy_expert", "copy_from", "stream")
 
@@ -61,22 +51,12 @@ def _around_statement(
 def _check(connection: Any, statement: object) -> None:
     alias, xid = connection.alias, current_xid()
     # A later connection of the alias may have reached the proxy.
-    if not xid or is_outside(alias) or link_of(connection.connection):
+    if not xid or is_outside(alias) or is_proxied(connection.connection):
         return
     is_mysql = connection.vendor == "mysql"
-    if writes(effects_of(statement)) if is_mysql else not _only_reads(statement):
+    if writes(effects_of(statement)) if is_mysql else not only_reads(statement):
         raise NotSupportedError(
             f"the database {alias!r} cannot join the global transaction {xid}, so this statement "
             "would survive a rollback; connect it through accede proxy, write in accede.local "
             "or accede.after_commit, or name the database in ACCEDE_OUTSIDE_DATABASES"
         )
-
-
-def _only_reads(statement: Any) -> bool:
-    # psycopg also takes statements that were composed from parts.
-    text = statement.as_string(None) if hasattr(statement, "as_string") else statement
-    if not isinstance(text, str):
-        return False
-    code = _LOCKING_CLAUSE.sub(" ", _INERT.sub(" ", text))
-    parts = filter(str.strip, code.split(";"))
-    return all(map(_READS.match, parts)) and not _WRITES.search(code)

@@ -19,14 +19,14 @@ from .._databases import discoveries, note_connection, note_database
 from .._dbapi import ending, hook_all_cursors
 from .._drivers import hook
 from .._hook import thread_cleanups
-from .._mysql_drivers import hook_if_proxied
+from .._mysql_drivers import hook_and_ask
 from .._psycopg_pool import add_gate
 from .._remote_work import enclosing_write_checks
-from .._sql import mysql_package
+from .._sql_errors import mysql_package
 from ._aliases import check_settings, joins, may_join
-from ._conflicts import notice_hidden_conflicts
 from ._enclosing import has_written_before, watch_atomic
 from ._on_commit import defer_on_commit
+from ._silent_rollbacks import notice_silent_rollbacks
 from ._sql import is_database, outside_atomic
 from ._unjoined import refuse_writes
 
@@ -38,7 +38,7 @@ class AccedeConfig(AppConfig):
     def ready(self) -> None:
         check_settings()
         defer_on_commit()
-        notice_hidden_conflicts()
+        notice_silent_rollbacks()
         # Django raises this if neither driver for PostgreSQL is installed.
         with suppress(ImproperlyConfigured):
             _hook_postgresql_backend()
@@ -90,7 +90,7 @@ def _hook_postgresql_backend() -> None:
 def _hook(connection: BaseDatabaseWrapper, **signal: object) -> None:
     watch_atomic(connection)
     if not joins(connection):
-        if not (may_join(connection) and hook_if_proxied(connection.connection)):
+        if not (may_join(connection) and hook_and_ask(connection.connection)):
             refuse_writes(connection)
         return
     if connection.vendor == "mysql" and not mysql_package(connection.connection):

@@ -12,10 +12,10 @@ import grpc
 from grpc import aio
 
 from .. import _checks
-from .._calls import Call, note_lenient_call
+from .._calls import Call, note_lenient_call, note_written
 from .._context import Scope, current_xid
 from .._errors import UsageError
-from .._headers import HEADERS, JOINED, ROLLBACK_ONLY, context_headers, outgoing_headers
+from .._headers import HEADERS, JOINED, ROLLBACK_ONLY, WRITTEN, context_headers, outgoing_headers
 from .._work import Work
 
 _Codes = Collection[grpc.StatusCode]
@@ -40,7 +40,7 @@ def aio_client_interceptors(*, strict: bool = True, allow: _Codes = ()) -> list[
 
 
 class _GrpcCall(Call):
-    """If it is not strict, it only looks for the rollback-only mark."""
+    """If it is not strict, it only looks for the marks of the response."""
 
     def __init__(self, method: str | bytes, strict: bool, allow: _Codes) -> None:
         self._strict, self._allow = strict, allow
@@ -54,12 +54,23 @@ class _GrpcCall(Call):
     def follow(self, call: Any) -> None:
         self._call = call
         call.add_done_callback(lambda _: self._settle())
-        if self._strict:
-            confirmation = _Confirmation(call, self)
-            confirmation.join(self._scope)
-            confirmation.check()
+        confirmation = _Confirmation(call, self)
+        confirmation.join(self._scope)
+        confirmation.check()
+
+    def check_metadata(self) -> None:
+        code = _result_now(self._call.code())
+        headers = _result_now(self._call.initial_metadata()) or ()
+        trailers = _result_now(self._call.trailing_metadata()) or ()
+        written = ",".join(value for name, value in (*headers, *trailers) if name == WRITTEN)
+        note_written(self._scope, written)
+        if self._strict and code is grpc.StatusCode.OK:
+            self.check_joined(",".join(value for name, value in headers if name == JOINED))
+        elif self._strict and code in self._allow:
+            self.check_allowed(code.name, written)
 
     def abandon(self, error: BaseException) -> None:
+        self._scope.has_written = True
         if self._strict:
             self.fail_with(error)
         self.end(committed=True)
@@ -84,22 +95,19 @@ class _GrpcCall(Call):
 
 
 class _Confirmation(Work):
-    """Checks that a successful call has joined, at the latest when the scope ends.
+    """Checks whether a call has joined and written, at the latest when the scope ends.
 
     The call's callback cannot: it may run on the thread that has yet to deliver the headers.
     """
 
-    def __init__(self, call: Any, work: Call) -> None:
+    def __init__(self, call: Any, work: _GrpcCall) -> None:
         super().__init__()
         self._call, self._work = call, work
 
     def check(self) -> None:
-        if not self._call.done():
-            return
-        self.end(committed=True)
-        if _result_now(self._call.code()) is grpc.StatusCode.OK:
-            headers = _result_now(self._call.initial_metadata()) or ()
-            self._work.check_joined(",".join(value for name, value in headers if name == JOINED))
+        if self._call.done():
+            self.end(committed=True)
+            self._work.check_metadata()
 
     def problem(self, scope: Scope) -> str | None:
         # A refusal has made the scope rollback-only.

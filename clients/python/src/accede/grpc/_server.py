@@ -19,6 +19,15 @@ from ._status import HeldStatus
 # Health checks and reflection belong to no transaction, even on a strict server.
 _INFRASTRUCTURE = ("/grpc.health.", "/grpc.reflection.")
 _KINDS = ("unary_unary", "unary_stream", "stream_unary", "stream_stream")
+_SERVER_ERRORS = (
+    "UNKNOWN",
+    "INTERNAL",
+    "UNAVAILABLE",
+    "DATA_LOSS",
+    "DEADLINE_EXCEEDED",
+    "UNIMPLEMENTED",
+    "CANCELLED",
+)
 
 
 class _Interceptor:
@@ -77,6 +86,7 @@ class _Served:
             self._invalid = grpc.StatusCode.FAILED_PRECONDITION, str(error)
         except InvalidXidError as error:
             self._invalid = grpc.StatusCode.INVALID_ARGUMENT, str(error)
+        self._scope.request = details.method
         self._steps = Resumable(self._scope)
 
     def respond(self, request: Any, context: Any) -> Any:
@@ -157,13 +167,19 @@ class _Ending(Verdict):
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
         self._error = error if isinstance(error, Exception) else None
-        self.is_success = error is None and self.status.is_ok
+        code = self.status.final_code
+        if error and not self._error:
+            # The call was canceled, so no response waits for the rollback.
+            self._start_abort(error)
+        elif error and (code is grpc.StatusCode.OK or not self.status.aborted_with):
+            self.note_error(error)
+        elif code is not grpc.StatusCode.OK:
+            self.note_error_status(code.name, code.name in _SERVER_ERRORS)
         return self._error is not None
 
     def conclude(self, refusal: str | None) -> tuple[grpc.StatusCode, str] | None:
         """Returns the arguments for `abort`, if the call must end with that."""
-        if self.is_marked:
-            self.status.mark_rollback_only()
+        self.status.add_trailers(self.marks)
         if refusal is not None:
             return grpc.StatusCode.ABORTED, refusal
         if self._error and not self.status.aborted_with:

@@ -8,7 +8,7 @@ from typing import Any, NoReturn
 import grpc
 from grpc import aio
 
-from .._headers import JOINED, ROLLBACK_ONLY
+from .._headers import JOINED, WRITTEN
 
 
 class HeldStatus:
@@ -30,7 +30,8 @@ class HeldStatus:
 
     def send_initial_metadata(self, initial_metadata: Any) -> Any:
         self._has_confirmed = True
-        return self._context.send_initial_metadata((*(initial_metadata or ()), (JOINED, self._xid)))
+        own = _without_written(initial_metadata)
+        return self._context.send_initial_metadata((*own, (JOINED, self._xid)))
 
     def confirm(self) -> None:
         """Call this just before a message or a success, because headers can be sent only once."""
@@ -69,11 +70,18 @@ class HeldStatus:
         self.abort(status.code, status.details, status.trailing_metadata)
 
     @property
-    def is_ok(self) -> bool:
+    def final_code(self) -> grpc.StatusCode:
         code = self.code() if hasattr(self._context, "code") else self._code
-        return self.aborted_with is None and code in (None, 0, grpc.StatusCode.OK)
+        # The context of grpc.aio may give the number.
+        known = (it for it in grpc.StatusCode if code in (it, it.value[0]))
+        return next(known, grpc.StatusCode.OK)
 
-    def mark_rollback_only(self) -> None:
+    def add_trailers(self, marks: list[tuple[str, str]]) -> None:
         can_ask = hasattr(self._context, "trailing_metadata")
         own = self.trailing_metadata() if can_ask else self._trailers
-        self.set_trailing_metadata((*(own or ()), (ROLLBACK_ONLY, "1")))
+        self.set_trailing_metadata((*_without_written(own), *marks))
+
+
+def _without_written(metadata: Any) -> list[tuple[str, Any]]:
+    """A handler may forward the metadata of a call that it has made."""
+    return [(name, value) for name, value in metadata or () if name != WRITTEN]

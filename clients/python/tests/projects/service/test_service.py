@@ -39,6 +39,7 @@ def take(engine):
 def test_environment_is_the_default_coordinator(accede_env):
     assert os.environ["ACCEDE_COORDINATOR"] == accede_env.coordinator
     assert "ACCEDE_CLIENT_TOKEN" not in os.environ
+    assert os.environ["ACCEDE_CHECKS"] == "all"
 
 
 def test_rolled_back_passes_only_if_no_write_survives(accede_env, engine):
@@ -52,7 +53,7 @@ def test_rolled_back_passes_only_if_no_write_survives(accede_env, engine):
 
 @pytest.mark.parametrize("n", [1, 2])
 def test_each_test_has_its_own_keys(engine, n):
-    function = accede.transaction("keyed", key="same")(lambda: n)
+    function = accede.transaction("keyed", key="same", request="tea")(lambda: n)
     assert function() == n
 
 

@@ -1,20 +1,35 @@
-"""Tells from MySQL's statements what they do to a local transaction.
+"""Reads SQL, for what neither the proxy nor the driver can say.
 
-PostgreSQL can be asked whether a transaction has written. MySQL cannot, without the privilege
-PROCESS, and its drivers do not even know whether one is open.
+MySQL's drivers do not know whether a transaction is open, and a direct connection has no proxy.
 """
 
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from enum import Enum, auto
+from typing import Any
 
 # Executable comments stay, so a statement that begins with one counts as a write.
-_INERT = re.compile(
+_MYSQL_INERT = re.compile(
     r"""'[^'\\]*(?:\\.[^'\\]*)*'|"[^"\\]*(?:\\.[^"\\]*)*"|`[^`]*`"""
     r"|(?:#|--(?=\s|$))[^\n]*|/\*(?!M?!).*?\*/",
     re.DOTALL,
 )
+# Words are matched so that an E or a $ inside one does not begin a string.
+_TOKEN = re.compile(
+    r"""[Ee]'(?:[^'\\]|\\.|'')*'|'[^']*'|"[^"]*"|`\w*`|--[^\n\r]*|/\*"""
+    r"|(\$(?:[^\W\d]\w*)?\$).*?\1|(?P<code>\w[\w$]*|.)",
+    re.DOTALL,
+)
+_COMMENT_EDGE = re.compile(r"/\*|\*/")
+_READS = re.compile(
+    r"[\s(]*(SELECT|VALUES|TABLE|WITH|SHOW|DESCRIBE|EXPLAIN|PRAGMA|SET|BEGIN|START|COMMIT|ROLLBACK"
+    r"|SAVEPOINT|RELEASE|DECLARE|FETCH|CLOSE|COPY\b.*\bTO\s+STDOUT)\b",
+    re.IGNORECASE | re.DOTALL,
+)
+_LOCKING_CLAUSE = re.compile(r"\bFOR\s+(NO\s+KEY\s+)?UPDATE\b", re.IGNORECASE)
+_WRITES = re.compile(r"\b(INSERT|UPDATE|DELETE|MERGE|INTO)\b(?!\s*\()", re.IGNORECASE)
 
 
 class Effect(Enum):
@@ -44,6 +59,7 @@ _PATTERNS = {
     rf"{_QUERY}.*{_LOCKING}": [Effect.LOCK],
     rf"{_QUERY}|SAVEPOINT\b": [Effect.READ],
     r"(EXPLAIN|DESCRIBE|DESC)\b(?!\s+ANALYZE\b.*\b(UPDATE|DELETE)\b)": [Effect.READ],
+    r"(SHOW|SET(?!\s+PASSWORD\b))\b.*\(": [Effect.READ],
     r"(SHOW|USE|SET(?!\s+(PASSWORD|DEFAULT\s+ROLE)\b))\b": [Effect.NONE],
     r"(CREATE|ALTER|DROP|RENAME|TRUNCATE)\b(?!.*\b(TEMPORARY|PREPARE)\b)": [Effect.DEFINE],
 }
@@ -55,13 +71,28 @@ _RULES = [
 _PREFIX = re.compile(r"\A\s*SET\s+STATEMENT\b.*?\bFOR\b", re.IGNORECASE | re.DOTALL)
 
 
+def statements_of(statement: object) -> list[str]:
+    """Splits a text by PostgreSQL's rules, and leaves out its comments and all that is quoted."""
+    text, at, code = _outline(statement), 0, []
+    while token := _TOKEN.match(text, at):
+        code.append(token["code"] or " ")
+        at = _end_of_comment(text, at) if token[0] == "/*" else token.end()
+    return [part.strip() for part in "".join(code).split(";") if part.strip()]
+
+
+def only_reads(statement: object) -> bool:
+    """For a database that is not hooked, where only what is known to read can be allowed."""
+    parts = [_LOCKING_CLAUSE.sub(" ", part) for part in statements_of(statement)]
+    return all(_READS.match(part) and not _WRITES.search(part) for part in parts)
+
+
 def effects_of(text: object) -> list[Effect]:
-    """In order, because a text may have several statements. What is not known counts as a write."""
+    """Of each statement in a text for MySQL. What is not known counts as a write."""
     if isinstance(text, (bytes, bytearray)):
         text = text.decode("latin-1")
     if not isinstance(text, str):
         return [Effect.WRITE]
-    statements = filter(str.strip, _INERT.sub(" ", text).split(";"))
+    statements = filter(str.strip, _MYSQL_INERT.sub(" ", text).split(";"))
     return [effect for it in statements for effect in _effects_of_one(_PREFIX.sub("", it))]
 
 
@@ -84,3 +115,25 @@ def count_until_commit(effects: list[Effect], is_automatic: bool, has_begun: boo
 
 def _effects_of_one(statement: str) -> list[Effect]:
     return next((effects for rule, effects in _RULES if rule.match(statement)), [Effect.WRITE])
+
+
+def _outline(statement: Any) -> str:
+    """The text, without the names and values in psycopg's composed SQL, which need a connection."""
+    if isinstance(statement, str):
+        return statement
+    if isinstance(statement, bytes):
+        return statement.decode("latin-1")
+    if isinstance(statement, Iterable) and not hasattr(statement, "read"):
+        return "".join(map(_outline, statement))
+    # By name, because psycopg and psycopg2 each have such a class, and both are optional.
+    return str(statement.as_string(None)) if type(statement).__name__ == "SQL" else "?"
+
+
+def _end_of_comment(text: str, start: int) -> int:
+    depth = 0
+    for edge in _COMMENT_EDGE.finditer(text, start):
+        depth += 1 if edge[0] == "/*" else -1
+        if depth == 0:
+            return edge.end()
+    # Other databases do not nest comments, so the rest may be code.
+    return start + 2

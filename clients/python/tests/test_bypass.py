@@ -1,0 +1,203 @@
+"""A hooked connection to the database itself, without the capture, never writes under an XID."""
+
+import asyncio
+import io
+from contextlib import closing, suppress
+from functools import partial
+
+import asyncpg
+import django_project  # noqa: F401
+import psycopg
+import psycopg2
+import pytest
+from django.db import NotSupportedError, connections
+from engines import MYSQL_ASYNC, MYSQL_SYNC, make_engine, on_every_driver
+from mysql_support import ask
+from sqlalchemy import text
+from sqlalchemy.exc import DBAPIError
+from support import (
+    DIRECT_URL,
+    HELD_DIRECT_URL,
+    MYSQL_DIRECT_URL,
+    XID,
+    connect,
+    direct,
+    insert,
+    mysql_login,
+    unique,
+)
+
+import accede.asyncpg
+
+ADD, READ = "INSERT INTO visit VALUES ('refused')", "SELECT count(*) FROM visit"
+WRITES = [ADD, "SELECT add_visit()", "SELECT * FROM adding_visit", "CREATE TABLE copied (n int)"]
+OWN_WRITES = {
+    "postgresql": [
+        f"EXPLAIN ANALYZE {ADD}",
+        "SELECT 1 INTO copied",
+        f"/* /* */ SHOW */ {ADD}",
+        "EXECUTE adding",
+    ],
+    "mysql": ["SET @n = add_visit()", f"/*! {ADD} */", f"COMMIT; {ADD}", "DO add_visit()"],
+}
+SCRIPTS = [
+    "SELECT 1; SELECT add_visit()",
+    "COMMIT; SELECT add_visit()",
+    "SET TRANSACTION READ WRITE; SELECT add_visit()",
+    'SET "transaction_read_only" = off; SELECT add_visit()',
+    r"SELECT $a$'$a$, E'\'', 1 AS a$$; END; SELECT add_visit() -- '$$",
+]
+refused = partial(pytest.raises, match="connect to accede proxy")
+
+
+@pytest.fixture(scope="module", autouse=True)
+def visits():
+    def define(run, body):
+        run("CREATE TABLE visit (kind text)")
+        run(f"CREATE FUNCTION add_visit() RETURNS int {body}")
+        run("CREATE VIEW adding_visit AS SELECT add_visit() AS n")
+
+    with psycopg.connect(HELD_DIRECT_URL, autocommit=True) as connection:
+        define(connection.execute, f"LANGUAGE sql AS $$ {ADD} RETURNING 1 $$")
+        define(ask, f"DETERMINISTIC BEGIN {ADD}; RETURN 1; END")
+        yield
+        for name in ("VIEW adding_visit", "FUNCTION add_visit", "TABLE visit"):
+            connection.execute(f"DROP {name}")
+            ask(f"DROP {name}")
+
+
+def count(kind, url=HELD_DIRECT_URL):
+    return direct(f"{READ} WHERE kind = %s", kind, url=url)[0][0]
+
+
+def check_writes(engine, prefix):
+    url = MYSQL_DIRECT_URL if engine.name == "mysql" else HELD_DIRECT_URL
+    own = text(ADD.replace("refused", prefix))
+    if engine.name == "postgresql":
+        with engine.begin() as db:
+            db.execute(text(f"PREPARE adding AS {ADD}"))
+    for level in ("READ COMMITTED", "AUTOCOMMIT"):
+        with engine.connect().execution_options(isolation_level=level) as db:
+            # With pg8000, the pool's ping leaves a transaction open.
+            db.connection.rollback()
+            for write in WRITES + OWN_WRITES[engine.name]:
+                db.execute(text(READ))
+                with accede.use_xid(XID), refused(DBAPIError):
+                    db.execute(text(write))
+                    db.commit()
+                with suppress(Exception):
+                    db.connection.commit()
+                db.rollback()
+            for read in (READ, "SELECT 1"):
+                with accede.use_xid(XID):
+                    assert db.scalar(text(read)) is not None
+                    accede.local(db.execute)(own)
+            db.commit()
+    assert (count("refused", url), count(prefix, url)) == (0, 4)
+
+
+test_postgresql = on_every_driver(check_writes, HELD_DIRECT_URL)
+test_mysql = on_every_driver(check_writes, MYSQL_DIRECT_URL, MYSQL_SYNC + MYSQL_ASYNC)
+
+
+@partial(on_every_driver, url=HELD_DIRECT_URL)
+def test_a_cursor_on_the_server(engine, prefix):
+    with accede.use_xid(XID), engine.begin() as db:
+        db.execute(text("SET TRANSACTION READ WRITE"))
+        db.execution_options(yield_per=2)
+        assert db.scalars(text("SELECT generate_series(1, 3)")).all() == [1, 2, 3]
+        with refused(Exception):
+            db.scalars(text("SELECT add_visit()")).all()
+    assert count("refused") == 0
+
+
+@pytest.mark.parametrize("autocommit", [True, False])
+def test_the_other_paths_of_psycopg(autocommit):
+    def copy(statement):
+        with cursor.copy(statement) as rows:
+            return list(rows)
+
+    with connect(HELD_DIRECT_URL, autocommit=autocommit) as connection, accede.use_xid(XID):
+        cursor = connection.cursor()
+        assert copy("COPY (SELECT 1) TO STDOUT") == [b"1\n"]
+        assert list(cursor.stream("SELECT 1")) == [(1,)]
+        for write in [
+            *(partial(cursor.execute, script) for script in SCRIPTS),
+            lambda: copy("COPY visit FROM STDIN"),
+            lambda: copy("COPY (SELECT add_visit()) TO STDOUT"),
+            lambda: cursor.executemany("SELECT add_visit()", [[]]),
+        ]:
+            with refused(psycopg.errors.FeatureNotSupported):
+                write()
+        with pytest.raises(psycopg.errors.ReadOnlySqlTransaction):
+            list(cursor.stream("SELECT add_visit()"))
+    assert count("refused") == 0
+
+
+def test_the_other_paths_of_psycopg2():
+    engine = make_engine("psycopg2", url=HELD_DIRECT_URL)
+    with engine.begin() as db, accede.use_xid(XID):
+        cursor = db.connection.cursor
+        for write in [
+            lambda: cursor().callproc("add_visit"),
+            lambda: cursor().copy_from(io.StringIO("refused"), "visit"),
+            lambda: cursor().execute(query=SCRIPTS[1]),
+            lambda: cursor("held", withhold=True).execute("SELECT add_visit()"),
+        ]:
+            with refused(psycopg2.NotSupportedError) as raised:
+                write()
+            assert raised.value.pgcode == "0A000"
+    engine.dispose()
+    assert count("refused") == 0
+
+
+def test_a_pool_of_asyncpg_without_a_statement_cache():
+    async def main():
+        pool = asyncpg.create_pool(HELD_DIRECT_URL, min_size=1, max_size=1, statement_cache_size=0)
+        async with accede.asyncpg.install(await pool):
+            with accede.use_xid(XID):
+                assert await pool.fetchval("SELECT $1::int", 1) == 1
+                with refused(asyncpg.FeatureNotSupportedError):
+                    await pool.copy_records_to_table("visit", records=[["refused"]])
+
+    asyncio.run(main())
+
+
+def test_the_capture_refuses_an_unhooked_write_but_no_later_local_one():
+    with closing(connect(DIRECT_URL)) as connection:
+        with accede.use_xid(XID):
+            connection.execute("SELECT 1")
+            connection.commit()
+            assert b"accede" in connection.pgconn.exec_(insert(unique()).encode()).error_message
+            connection.execute("SELECT 1")
+        for _ in range(2):
+            accede.local(connection.execute)(insert(unique()))
+            connection.rollback()
+
+
+def test_an_alias_of_django_for_mysql(monkeypatch):
+    with closing(connections["mariadb"]) as connection:
+        connection.close()
+        for name, value in mysql_login(MYSQL_DIRECT_URL).items():
+            monkeypatch.setitem(connection.settings_dict["OPTIONS"], name, value)
+        with accede.use_xid(XID), refused(NotSupportedError):
+            connection.cursor().execute("SELECT add_visit()")
+
+
+@pytest.mark.parametrize(
+    ("driver", "url", "setting"),
+    [
+        ("psycopg", HELD_DIRECT_URL, "SET default_transaction_read_only = on"),
+        ("pymysql", MYSQL_DIRECT_URL, "SET SESSION TRANSACTION READ ONLY"),
+    ],
+    ids=["postgresql", "mysql"],
+)
+def test_the_checks_refuse_a_read_unless_the_server_is_read_only(driver, url, setting, all_checks):
+    engine = make_engine(driver, url=url)
+    with engine.connect() as writable, engine.connect() as read_only:
+        read_only.execute(text(setting))
+        with accede.transaction("test"):
+            read_only.execute(text(READ))
+        with refused(DBAPIError), accede.transaction("test"):
+            writable.execute(text(READ))
+    engine.dispose()
