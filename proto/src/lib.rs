@@ -8,6 +8,8 @@ pub mod callback;
 #[doc(hidden)]
 pub mod checks;
 pub mod cloud_event;
+#[doc(hidden)]
+pub mod effects;
 pub mod header;
 pub mod message;
 #[doc(hidden)]

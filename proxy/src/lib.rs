@@ -17,6 +17,7 @@ mod connection;
 mod error;
 mod held;
 mod listener;
+mod long_text;
 mod loss;
 mod monitoring;
 mod mysql;
@@ -25,6 +26,7 @@ mod relay;
 #[doc(hidden)]
 pub mod server;
 mod sqlstate;
+mod statements;
 mod stream;
 mod tls;
 mod upstream;

@@ -18,7 +18,7 @@ use accede_rm_agent::{
 use tokio::time::timeout;
 
 use self::pipes::Pipes;
-use crate::{Shared, classify, loss, sqlstate, stream::Stream};
+use crate::{Shared, classify, long_text::reading, loss, sqlstate, stream::Stream};
 
 /// How long a closing connection may take to write its remaining output.
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -51,7 +51,7 @@ fn for_agent(scope: Scope) -> proxied::Scope {
 
 impl Rules for Sql<'_> {
     fn classify(&self, sql: &[u8]) -> Statement {
-        match classify(sql, self.shared.mode) {
+        match reading(sql, || classify(sql, self.shared.mode)) {
             Statement::SetXid(Some(_)) if !self.is_own_database => {
                 Statement::Invalid(self.shared.upstream.other_database())
             }
@@ -78,10 +78,6 @@ impl Rules for Sql<'_> {
 
     fn checks(&self, scope: Scope) -> bool {
         scope.xid().is_some() || scope != Scope::Plain && self.is_captured()
-    }
-
-    fn only_reads(&self, sql: &[u8]) -> bool {
-        classify::only_reads(sql)
     }
 
     fn note_read(&self, xid: Xid, snapshot: &str) {

@@ -3,9 +3,11 @@
 
 pub mod mysql;
 
-use crate::at::{
-    postgres::{functions, lexer},
-    token::TokenKind,
+use crate::at::postgres::functions;
+pub use crate::at::postgres::{
+    calls::Functions,
+    effects::{Body, Reader},
+    tokens::{Token, Tokens, scan},
 };
 pub use crate::store::pool::url::{check as check_url, read as read_url};
 pub use crate::store::postgres::proxied::{
@@ -39,29 +41,6 @@ pub mod development {
     pub fn detached_pool(url: &str) -> Result<crate::AtPool, crate::Error> {
         crate::agent::adopt::build(crate::AtPool::builder(url))
     }
-}
-
-/// A token of a statement.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Token<'a> {
-    /// A keyword, or an identifier without quotes.
-    Word(&'a str),
-    /// A semicolon that ends a statement.
-    End,
-    /// Anything else, as it is written.
-    Other(&'a str),
-}
-
-/// Visits the tokens of a text. Returns false if it could not be read to its end.
-pub fn scan<'a>(sql: &'a str, mut visit: impl FnMut(Token<'a>)) -> bool {
-    let scanned = lexer::scan(sql, |token| {
-        visit(match token.kind {
-            TokenKind::Word => Token::Word(&sql[token.span]),
-            TokenKind::Symbol(';') if token.depth == 0 => Token::End,
-            _ => Token::Other(&sql[token.span]),
-        });
-    });
-    scanned.is_ok()
 }
 
 /// Whether a built-in function has effects that no row image shows. The name is in lower case.

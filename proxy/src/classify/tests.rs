@@ -15,7 +15,7 @@ fn sql_is_classified_by_its_keywords() {
         (
             "Work",
             &[
-                "select 1",
+                "select f()",
                 "(SELECT 1)",
                 "SHOW accede.xid",
                 "SAVEPOINT a; SELECT 1",
@@ -132,6 +132,7 @@ fn sql_is_classified_by_its_keywords() {
                 "PREPARE TRANSACTION 'a'",
                 "COMMIT PREPARED 'a'",
                 "BEGIN; DELETE FROM t",
+                "SELECT begin atomic FROM t; COMMIT",
                 "DELETE FROM t; COMMIT",
                 "ROLLBACK TO a; DELETE FROM t",
                 "SELECT U&\"a\"; COMMIT",
@@ -193,7 +194,7 @@ fn query_counts_as_read_only_unless_it_writes_or_calls_an_unknown_function() {
         ("WITH gone AS (DELETE FROM t) SELECT 1", false),
         ("CALL p", false),
     ] {
-        assert_eq!(only_reads(sql.as_bytes()), expected, "{sql}");
+        assert_eq!(kind(sql, Mode::At) == "Read", expected, "{sql}");
     }
 }
 

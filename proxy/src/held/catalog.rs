@@ -1,20 +1,19 @@
 //! Reads what the database's functions and constraints do, and keeps that up to date.
 
 use std::{
-    collections::HashMap,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use accede_proxy_wire::{
     ErrorResponse, Rows,
-    held::{Argument, Catalog, Effects, Server},
+    held::{Catalog, Effects, Server},
 };
+use accede_rm_agent::proxied::Functions;
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::{
-    classify::Markers,
     link::{self, Link},
     pool::Pool,
 };
@@ -145,55 +144,20 @@ impl Catalogs {
 }
 
 fn from_functions(rows: &Rows) -> Catalog {
-    let mut catalog = Catalog::default();
-    let (mut callers, mut triggers) = (HashMap::<String, Vec<&String>>::new(), Vec::new());
-    for row in rows {
-        let [name, is_trigger, body] = &row[..] else {
-            continue;
-        };
-        let Markers {
-            sets,
-            mut effects,
-            calls,
-            ..
-        } = Markers::of_body(body);
-        for set in sets {
-            let is_for_session = matches!(&set.is_local, Argument::Constant(value) if ["false", "f", "off"].contains(&&**value));
-            match (set.name, is_for_session) {
-                (Argument::Constant(name), true) => effects.session_settings.insert(name),
-                (Argument::Constant(name), false) => effects.local_settings.insert(name),
-                _ => false,
-            };
-        }
-        for called in calls {
-            callers.entry(called).or_default().push(name);
-        }
-        triggers.extend((is_trigger == "t").then_some(name));
+    let rows = || rows.iter().filter_map(|row| row.first_chunk());
+    let (mut functions, mut catalog) = (Functions::default(), Catalog::default());
+    for [name, _, body] in rows() {
+        functions.add(name, body);
+    }
+    for [name, is_trigger, _] in rows() {
+        let effects = functions.effects([name]);
         catalog.all.add(&effects);
+        if is_trigger == "t" {
+            catalog.triggers.add(&effects);
+        }
         if effects != Effects::default() {
-            catalog
-                .functions
-                .entry(name.clone())
-                .or_default()
-                .add(&effects);
+            catalog.functions.insert(name.clone(), effects);
         }
-    }
-    // Passes effects on to the callers until nothing changes.
-    let mut changed: Vec<_> = catalog.functions.keys().cloned().collect();
-    while let Some(called) = changed.pop() {
-        let effects = catalog.functions[&called].clone();
-        for &caller in callers.get(&called).into_iter().flatten() {
-            let own = catalog.functions.entry(caller.clone()).or_default();
-            let before = own.clone();
-            own.add(&effects);
-            changed.extend((*own != before).then(|| caller.clone()));
-        }
-    }
-    for effects in triggers
-        .into_iter()
-        .filter_map(|name| catalog.functions.get(name))
-    {
-        catalog.triggers.add(effects);
     }
     catalog
 }

@@ -11,10 +11,11 @@ use std::{
 use accede_proto::Xid;
 use accede_proxy_wire::{
     ErrorResponse, codes,
-    held::{Catalog, Entry, Event, Host, Kind, Pipe, Sql, Wait},
+    held::{Catalog, Entry, Event, Host, Kind, Part, Pipe, Wait},
     loss::Loss,
 };
 use accede_rm_agent::proxied::held::Deadlock;
+use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
@@ -23,7 +24,9 @@ use super::{
     holding::{Holding, Stage, Turn},
     link::{self, Link},
 };
-use crate::{Shared, cancel::Cancelable, clock, loss, upstream::CONNECT_TIMEOUT};
+use crate::{
+    Shared, cancel::Cancelable, clock, long_text::reading, loss, upstream::CONNECT_TIMEOUT,
+};
 
 /// How long a local transaction that has only read is idle before it gives way to another.
 const PATIENCE: Duration = Duration::from_millis(50);
@@ -183,14 +186,14 @@ impl Host for ClientHost<'_> {
     type Link = Link;
     type Turn = Turn;
 
-    fn split(&self, text: &[u8]) -> Vec<Sql> {
-        let mut statements = classify::split(text);
-        for sql in statements.iter_mut().filter(|_| !self.is_own_database) {
-            if matches!(sql.kind, Kind::SetScope(scope) if scope.xid().is_some()) {
-                sql.kind = Kind::Invalid(self.shared.upstream.other_database());
+    fn split(&self, text: &Bytes) -> Vec<Part> {
+        let mut parts = reading(text, || classify::split(text));
+        for Part { like, .. } in parts.iter_mut().filter(|_| !self.is_own_database) {
+            if matches!(like.kind, Kind::SetScope(scope) if scope.xid().is_some()) {
+                Arc::make_mut(like).kind = Kind::Invalid(self.shared.upstream.other_database());
             }
         }
-        statements
+        parts
     }
 
     fn new_id(&mut self) -> u64 {

@@ -9,8 +9,6 @@ use std::ops::Range;
 use accede_proxy_wire::{Scope, mysql::Error};
 use accede_rm_agent::proxied::{Token, mysql::scan};
 
-use crate::classify::is_word;
-
 /// How many leading tokens are kept of a statement other than SET.
 const FIRST_TOKENS: usize = 12;
 
@@ -175,7 +173,7 @@ struct Item<'a> {
 
 impl Item<'_> {
     fn is(&self, words: &[&str]) -> bool {
-        words.iter().any(|word| is_word(self.token, word))
+        words.iter().any(|word| self.token.is(word))
     }
 
     fn text(&self) -> &str {

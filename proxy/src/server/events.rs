@@ -3,10 +3,7 @@
 use accede_proxy_wire::{Scope, held::Kind};
 use accede_rm_agent::proxied::{Token, scan};
 
-use crate::{
-    classify::{is_word, name_of},
-    split,
-};
+use crate::split;
 
 /// The tables that services themselves read and write.
 pub(crate) const OWN_TABLES: [&str; 4] = [
@@ -40,8 +37,8 @@ pub(super) fn scope(sql: &str) -> Option<Scope> {
     if !mentions(sql, "accede") {
         return None;
     }
-    let mut statements = split(sql.as_bytes()).into_iter().rev();
-    statements.find_map(|statement| match statement.kind {
+    let mut statements = split(&sql.to_owned().into()).into_iter().rev();
+    statements.find_map(|statement| match statement.like.kind {
         Kind::SetScope(scope) => Some(scope),
         _ => None,
     })
@@ -68,10 +65,10 @@ pub(crate) fn mentions(sql: &str, word: &str) -> bool {
 
 fn of_statement(tokens: &[Token<'_>], own: &str) -> Vec<(String, Event)> {
     let token = |index: usize| tokens.get(index).copied().unwrap_or(Token::End);
-    let is = |index, words: &[&str]| words.iter().any(|word| is_word(token(index), word));
+    let is = |index, words: &[&str]| words.iter().any(|word| token(index).is(word));
     let event = |index, event| Some((name_or_string(token(index))?, event));
     let found = if is(0, &["select", "insert", "update", "delete", "with"]) {
-        let mut names = tokens.iter().copied().filter_map(name_of);
+        let mut names = tokens.iter().copied().filter_map(Token::name);
         let is_used = names.any(|name| OWN_TABLES.contains(&&*name));
         [
             is_used.then(|| (own.to_owned(), Event::UsesOwnTables)),
@@ -82,7 +79,7 @@ fn of_statement(tokens: &[Token<'_>], own: &str) -> Vec<(String, Event)> {
         let is_public = tokens
             .iter()
             .copied()
-            .filter_map(name_of)
+            .filter_map(Token::name)
             .any(|name| name == "public");
         [is_public.then(|| (own.to_owned(), Event::NeedsAlone)), None]
     } else if !is(1, &["database"]) {
@@ -109,7 +106,7 @@ fn of_statement(tokens: &[Token<'_>], own: &str) -> Vec<(String, Event)> {
 }
 
 fn name_or_string(token: Token<'_>) -> Option<String> {
-    name_of(token).or_else(|| {
+    token.name().or_else(|| {
         let Token::Other(text) = token else {
             return None;
         };

@@ -17,9 +17,10 @@ mod server;
 mod settings;
 mod sql;
 
+pub use accede_proto::effects::{Advisory, Argument, Effects, Set};
 pub use branch::{Branch, CLEAN_UP, Options};
-pub use catalog::{Catalog, Effects};
+pub use catalog::Catalog;
 pub use connection::Connection;
 pub use host::{Entry, Event, Host, Wait};
 pub use server::{Pipe, Server};
-pub use sql::{Access, Advisory, Argument, Cursor, Isolation, Kind, Modes, Set, Sql};
+pub use sql::{Access, Cursor, Isolation, Kind, Modes, Part, Sql};

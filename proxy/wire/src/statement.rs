@@ -99,12 +99,6 @@ pub trait Rules {
         scope.xid().is_some()
     }
 
-    /// Whether a text that was classified as [`Statement::Work`] certainly writes nothing, which
-    /// makes it a [`Statement::Read`].
-    fn only_reads(&self, _sql: &[u8]) -> bool {
-        false
-    }
-
     /// Notes that the client has read rows under this XID, no earlier than the snapshot.
     fn note_read(&self, _xid: Xid, _snapshot: &str) {}
 

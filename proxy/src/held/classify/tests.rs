@@ -3,6 +3,14 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use super::*;
 
+fn split(text: &[u8]) -> Vec<Sql> {
+    let text = Bytes::copy_from_slice(text);
+    let parts = super::split(&text).into_iter();
+    parts
+        .map(|part| Arc::unwrap_or_clone(part.into_sql(&text)))
+        .collect()
+}
+
 fn one(text: &str) -> Sql {
     let [sql] = <[Sql; 1]>::try_from(split(text.as_bytes())).expect(text);
     sql
@@ -152,20 +160,12 @@ fn settings_locks_and_notifications_are_found_in_statements_and_bodies() {
 }
 
 #[test]
-fn current_time_is_replaced_in_queries_but_not_in_definitions() {
-    let rewritten =
-        one("SELECT NOW(), t.localtime, 'now()' FROM t WHERE at < current_timestamp(3)").held_text;
-    let start = "pg_catalog.current_setting('accede.now')::timestamptz";
-    let expected = format!(
-        "SELECT (SELECT CAST({start} AS timestamptz) AS \"now\"), t.localtime, 'now()' FROM t \
-         WHERE at < CAST({start} AS timestamptz(3))"
-    );
-    assert_eq!(rewritten, Some(expected.into()));
-    assert_eq!(
-        one("CREATE TABLE t (at timestamptz DEFAULT now())").held_text,
-        None
-    );
-    assert_eq!(one("SELECT clock.now(), 1 AS localtime").held_text, None);
+fn like_statements_of_a_script_share_their_description_but_keep_their_texts() {
+    let script = b"BEGIN; DELETE FROM a; SAVEPOINT s; BEGIN; DELETE FROM b; SAVEPOINT t";
+    let parts = super::split(&Bytes::from_static(script));
+    let is_shared = [0, 1, 2].map(|at| Arc::ptr_eq(&parts[at].like, &parts[at + 3].like));
+    assert_eq!(is_shared, [true, true, false]);
+    assert_eq!(texts(script)[4], "DELETE FROM b");
 }
 
 #[test]

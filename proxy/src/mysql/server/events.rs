@@ -2,12 +2,9 @@
 
 use accede_rm_agent::proxied::{Token, development::is_own_table, mysql::scan};
 
-use crate::{
-    classify::is_word,
-    server::{
-        Event,
-        events::{OWN_TABLES, mentions},
-    },
+use crate::server::{
+    Event,
+    events::{OWN_TABLES, mentions},
 };
 
 /// The events of a text without an XID, each with its database. `current` is the session's.
@@ -29,7 +26,7 @@ pub(super) fn events(sql: &str, current: Option<&str>) -> Vec<(String, Event)> {
 
 fn of_statement(tokens: &[Token<'_>], current: Option<&str>) -> Vec<(String, Event)> {
     let token = |index: usize| tokens.get(index).copied().unwrap_or(Token::End);
-    let is = |index, words: &[&str]| words.iter().any(|word| is_word(token(index), word));
+    let is = |index, words: &[&str]| words.iter().any(|word| token(index).is(word));
     let of_tables = |is_meant: fn(&str) -> bool, event| {
         let database = |at: usize| match at.checked_sub(2) {
             Some(before) if token(at - 1) == Token::Other(".") => name_of(token(before)),

@@ -14,18 +14,17 @@ use accede_proxy_wire::{
 };
 use accede_rm_agent::proxied::mysql::normalize;
 use bytes::Bytes;
-use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::{Session, ordinary::Known};
-use crate::mysql::{
-    Served,
-    classify::{Kind, Piece, Set, classify, first_word},
-    failure::Failure,
-    link::query_command,
+use crate::{
+    long_text::{LONG_TEXT_BYTES, reading},
+    mysql::{
+        Served,
+        classify::{Kind, Piece, Set, classify, first_word},
+        failure::Failure,
+        link::query_command,
+    },
 };
-
-/// The length from which reading a text would hold other clients up.
-const LONG_TEXT_BYTES: usize = 64 << 10;
 
 /// A text, or an execution of a prepared statement.
 pub(super) struct Request {
@@ -61,15 +60,10 @@ impl Request {
 
 /// A text in normal form, and its statements.
 fn read(sql: &[u8], ansi_quotes: bool) -> Result<(String, Vec<Piece>), accede_rm_agent::Error> {
-    let read = || {
+    reading(sql, || {
         let text = normalize(sql, ansi_quotes)?.into_owned();
         classify(&text).map(|pieces| (text, pieces))
-    };
-    let can_block = || Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
-    match sql.len() >= LONG_TEXT_BYTES && can_block() {
-        true => tokio::task::block_in_place(read),
-        false => read(),
-    }
+    })
 }
 
 /// The kind of a text that the proxy answers itself.

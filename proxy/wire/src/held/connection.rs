@@ -111,6 +111,8 @@ pub struct Connection<'a, H: Host> {
     /// Tells the clients of a held session apart.
     id: u64,
     client: Pipe<H::Link>,
+    /// How much of a statement that is too long has yet to be dropped from the client's input.
+    refused_bytes: usize,
     servers: Servers<H>,
     /// The value of `accede.xid` that the client has set.
     scope: Scope,
@@ -186,6 +188,7 @@ impl<'a, H: Host> Connection<'a, H> {
             host,
             options,
             client: Pipe::new(client),
+            refused_bytes: 0,
             servers: Servers {
                 current: Place::Own,
                 own,

@@ -3,8 +3,9 @@
 use std::{ops::DerefMut, sync::Arc, time::Instant};
 
 use accede_proto::Xid;
+use bytes::Bytes;
 
-use super::{Branch, Catalog, Pipe, Server, Sql};
+use super::{Branch, Catalog, Part, Pipe, Server};
 use crate::{ErrorResponse, loss::Loss};
 
 /// The surroundings of one client's [`Connection`](super::Connection).
@@ -16,7 +17,7 @@ pub trait Host: Send {
     type Turn: DerefMut<Target = Branch<Self::Link>> + Send;
 
     /// Splits a text into its statements. A text without any gives one that does nothing.
-    fn split(&self, text: &[u8]) -> Vec<Sql>;
+    fn split(&self, text: &Bytes) -> Vec<Part>;
 
     /// Gives the client a number that no other has had, by which held sessions tell clients apart.
     fn new_id(&mut self) -> u64;

@@ -22,13 +22,12 @@ const ALL: &str = "all";
 const ROLES: [&str; 2] = ["session_authorization", "role"];
 
 /// Names that are not settings of a session, or that the proxy handles itself.
-const NOT_COPIED: [&str; 9] = [
+const NOT_COPIED: [&str; 8] = [
     "user",
     "database",
     "replication",
     "seed",
     "accede.xid",
-    "accede.now",
     "transaction_isolation",
     "transaction_read_only",
     "transaction_deferrable",

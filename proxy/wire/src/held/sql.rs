@@ -1,20 +1,45 @@
 //! What a connection needs to know about a statement. Its [`Host`](super::Host) reads the SQL.
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
 use bytes::Bytes;
 
-use super::Effects;
+use super::{Effects, Set};
 use crate::{ErrorResponse, Scope};
+
+/// One of the statements in a client's text.
+#[derive(Clone, Debug)]
+pub struct Part {
+    /// Where it stands in the text.
+    pub span: Range<usize>,
+    /// The statement, or for [`Kind::Work`] an earlier one that differs only in its text. A long
+    /// script would otherwise need many times its size.
+    pub like: Arc<Sql>,
+}
+
+impl Part {
+    /// The only statement of a text.
+    #[must_use]
+    pub fn whole(sql: Sql) -> Self {
+        Self {
+            span: 0..sql.text.len(),
+            like: Arc::new(sql),
+        }
+    }
+
+    /// The statement itself, given the whole text.
+    #[must_use]
+    pub fn into_sql(mut self, text: &Bytes) -> Arc<Sql> {
+        Arc::make_mut(&mut self.like).text = text.slice(self.span);
+        self.like
+    }
+}
 
 /// One statement of a client.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sql {
     /// The statement as the client sent it.
     pub text: Bytes,
-    /// The text for a held session, if the statement asks for the time at which its transaction
-    /// began. It reads that time from the setting `accede.now`.
-    pub held_text: Option<Bytes>,
     /// What the statement does to the connection or its transaction.
     pub kind: Kind,
     /// What the statement does to rows.
@@ -185,46 +210,13 @@ impl Isolation {
         stronger.into_iter().find(is_named).unwrap_or_default()
     }
 
-    pub(super) fn name(self) -> &'static str {
+    /// The level as SQL names it.
+    #[must_use]
+    pub fn name(self) -> &'static str {
         match self {
             Self::ReadCommitted => "READ COMMITTED",
             Self::RepeatableRead => "REPEATABLE READ",
             Self::Serializable => "SERIALIZABLE",
         }
     }
-}
-
-/// A change of a setting by SET, RESET or `set_config`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Set {
-    /// The setting's name. It is `all` for RESET ALL.
-    pub name: Argument,
-    /// Whether the change ends with the transaction, as an SQL boolean.
-    pub is_local: Argument,
-    /// The setting gets the value with which the connection began.
-    pub resets: bool,
-}
-
-/// An argument of a function.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Argument {
-    /// A constant, in lower case.
-    Constant(String),
-    /// The parameter with this number, from 1.
-    Parameter(usize),
-    /// An expression whose value the proxy cannot know.
-    Computed,
-}
-
-/// A call of an advisory lock function. Among several, the last variant counts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Advisory {
-    /// Takes a lock until the end of the transaction.
-    LockTransaction,
-    /// Takes a lock for the session.
-    LockSession,
-    /// Releases a session's lock.
-    Unlock,
-    /// Releases all of a session's locks.
-    UnlockAll,
 }

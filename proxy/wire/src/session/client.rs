@@ -307,9 +307,7 @@ impl<R: Rules> Session<R> {
             return Statement::ShowState;
         }
         match self.rules.classify(sql) {
-            Statement::Work if self.scope == Scope::Local && self.rules.only_reads(sql) => {
-                Statement::Read
-            }
+            Statement::Read if self.scope != Scope::Local => Statement::Work,
             statement => with_text(statement, text),
         }
     }

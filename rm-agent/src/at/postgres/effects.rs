@@ -1,210 +1,285 @@
-//! Finds what a function, rule or default does that behaves differently in a held session.
+//! Finds what a statement or the body of a function does beyond reading rows, for the library, the
+//! proxy's modes and `schema check` alike.
 //!
 //! It reads tokens only, so it misses SQL that a function assembles from single words.
 
+mod settings;
+#[cfg(test)]
+mod tests;
+
 use std::collections::BTreeSet;
 
-use super::{lexer, skim::identifier};
-use crate::at::token::{Token, TokenKind};
+use accede_proto::effects::{Advisory, Argument, Effects, Set};
+
+use super::tokens::{Token, Tokens, scan};
 
 /// The words after which a statement can start, in PL/pgSQL and in rules.
-const BEFORE_STATEMENT: &[&str] = &["begin", "then", "else", "loop", "do", "instead"];
+const BEFORE_STATEMENT: &str = "begin atomic then else loop do instead also";
 
-/// The keywords for the start of the transaction.
-const START_KEYWORDS: &[&str] = &[
-    "current_date",
-    "current_time",
-    "current_timestamp",
-    "localtime",
-    "localtimestamp",
-];
+/// The most tokens that a [`Reader`] keeps.
+const MAX_TOKENS: usize = 1 << 18;
 
-/// Something that behaves differently in a held session.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Effect {
-    Notify,
-    TemporaryTable,
-    Dblink,
-    /// Sets a setting for the session, under a name that is not a constant.
-    ComputedSetting,
-    /// Reads the time at which the transaction started.
-    StartTime,
-}
+/// How many tokens around a word can decide its meaning. The columns of a temporary table, which
+/// precede its ON COMMIT, need the most.
+const CONTEXT: usize = 1 << 14;
 
-/// What a text does by itself, and the functions that it calls.
+/// What a text does by itself.
 #[derive(Debug, Default)]
-pub(crate) struct Body {
-    pub(crate) effects: BTreeSet<Effect>,
-    pub(crate) calls: BTreeSet<String>,
+pub struct Body {
+    /// Its effects.
+    pub effects: Effects,
+    /// Its changes of settings.
+    pub sets: Vec<Set>,
+    /// The names before a parenthesis, which include those of the functions that it calls.
+    pub calls: BTreeSet<String>,
 }
 
 impl Body {
+    /// Reads the body of a function, a rule or a default.
     pub(crate) fn of(text: &str) -> Self {
-        let mut body = Self::default();
-        let outer = Text::new(text);
-        body.read(&outer);
-        if (0..outer.tokens.len()).any(|at| outer.is(at, &["execute"])) {
-            let strings = outer.tokens.iter().filter(|t| t.kind == TokenKind::Text);
-            for string in strings {
-                let inner = unquoted(&text[string.span.clone()]);
-                let inner = Text::new(&inner);
-                body.read(&inner);
-                if inner.sets_computed_name() {
-                    body.effects.insert(Effect::ComputedSetting);
-                }
+        let mut body = Self::default().with_code(text);
+        for set in &body.sets {
+            let is_for_session = matches!(&set.is_local, Argument::Constant(value) if ["false", "f", "off"].contains(&&**value));
+            let names = match is_for_session {
+                true => &mut body.effects.session_settings,
+                false => &mut body.effects.local_settings,
+            };
+            if let Argument::Constant(name) = &set.name {
+                names.insert(name.clone());
             }
         }
         body
     }
 
-    fn read(&mut self, text: &Text<'_>) {
-        let mut is_declaring = false;
-        for (at, token) in text.tokens.iter().enumerate() {
-            if !matches!(token.kind, TokenKind::Word | TokenKind::QuotedIdentifier) {
-                continue;
-            }
-            let (name, is_call) = (identifier(text.sql, token), text.has(at + 1, '('));
-            is_declaring = text.is(at, &["declare"]) || is_declaring && !text.is(at, &["begin"]);
-            self.effects.extend(match &*name {
-                "notify" if !is_declaring && text.is_notify(at) => Some(Effect::Notify),
-                "pg_notify" if is_call => Some(Effect::Notify),
-                "temp" | "temporary" if text.creates(at) => Some(Effect::TemporaryTable),
-                "set_config" if is_call && text.computes_name(at) => Some(Effect::ComputedSetting),
-                "now" | "transaction_timestamp" if is_call => Some(Effect::StartTime),
-                _ if is_call && name.starts_with("dblink") => Some(Effect::Dblink),
-                _ => text.is(at, START_KEYWORDS).then_some(Effect::StartTime),
+    /// Adds procedural code, and its strings if it runs dynamic SQL.
+    fn with_code(self, text: &str) -> Self {
+        let outer = Reader::of_code(self, text);
+        let mut body = outer.body;
+        if outer.has_dynamic_sql {
+            scan(text, |token| {
+                if let Some(piece) = token.content() {
+                    let inner = Reader::of_code(std::mem::take(&mut body), &piece);
+                    // A leading space suggests the middle of an UPDATE.
+                    let is_computed =
+                        !piece.starts_with(' ') && settings::has_computed_name(inner.tokens());
+                    body = inner.body;
+                    body.effects.computes_setting |= is_computed;
+                }
             });
-            // In `INSERT INTO name (…)`, the name is a table.
-            if is_call && !text.follows(at, &["into"]) {
-                self.calls.insert(name);
+        }
+        body
+    }
+
+    /// Notes a name before a parenthesis. `arguments` are the tokens after that.
+    fn note_call(&mut self, name: String, arguments: Tokens<'_>) {
+        let effects = &mut self.effects;
+        let advisory = name
+            .strip_prefix("pg_advisory_")
+            .or(name.strip_prefix("pg_try_advisory_"));
+        let (takes, releases) = match advisory.map(|call| call.trim_end_matches("_shared")) {
+            Some("xact_lock") => (Some(Advisory::LockTransaction), None),
+            Some("lock") => (Some(Advisory::LockSession), None),
+            Some("unlock") => (None, Some(Advisory::Unlock)),
+            Some("unlock_all") => (None, Some(Advisory::UnlockAll)),
+            _ => (None, None),
+        };
+        effects.takes = effects.takes.max(takes);
+        effects.releases = effects.releases.max(releases);
+        match &*name {
+            "pg_notify" => effects.notifies = true,
+            "now" | "transaction_timestamp" => effects.reads_start_time = true,
+            "dblink" | "dblink_exec" | "dblink_open" | "dblink_send_query" => {
+                effects.remote = Some(name.clone());
+            }
+            "set_config" => {
+                let set = settings::of_call(arguments);
+                effects.computes_setting |= !matches!(set.name, Argument::Constant(_))
+                    && set.is_local != settings::constant("true");
+                self.sets.push(set);
+            }
+            _ => {}
+        }
+        self.calls.insert(name);
+    }
+
+    /// Notes what CREATE or SELECT INTO makes, if that is temporary. `tokens` follow the keyword.
+    fn note_creation(&mut self, tokens: Tokens<'_>) {
+        let persistence = tokens.skip("or").skip("replace").skip("local global");
+        let mut name = persistence
+            .skip("temp temporary")
+            .skip("recursive")
+            .skip("table view sequence");
+        if name.is(0, "if") && name.is(1, "not") {
+            name = name.from(3);
+        }
+        // The second place is for other objects, such as functions.
+        let is_in_schema = |at| name.name(at).is_some_and(|schema| schema == "pg_temp");
+        if !persistence.is(0, "temp temporary") && !is_in_schema(0) && !is_in_schema(1) {
+            return;
+        }
+        let effects = &mut self.effects;
+        effects.creates_temporary = true;
+        let is_on_commit = |at: &usize| name.is(*at, "on") && name.is(at + 1, "commit");
+        let action = name
+            .outermost()
+            .find(is_on_commit)
+            .map_or(Token::End, |at| name.at(at + 2));
+        let table = name
+            .name(if name.is_symbol(1, ".") { 2 } else { 0 })
+            .filter(|_| !is_in_schema(1));
+        if action.is("drop") {
+            return effects.dropped_tables.extend(table);
+        } else if action.is("delete") {
+            effects.emptied_tables.extend(table.clone());
+        }
+        effects.kept_tables.extend(table);
+    }
+}
+
+/// Reads one statement of any length, in bounded memory. Push its tokens, and then finish it.
+#[derive(Debug, Default)]
+pub struct Reader<'a> {
+    /// What the statement does.
+    pub body: Body,
+    tokens: Vec<Token<'a>>,
+    /// How many of `tokens` have been looked at.
+    done: usize,
+    is_abridged: bool,
+    /// The text, if it is procedural code instead of one statement.
+    code: Option<&'a str>,
+    /// The code is between DECLARE and BEGIN, where a line starts with a variable's name.
+    is_declaring: bool,
+    has_dynamic_sql: bool,
+}
+
+impl<'a> Reader<'a> {
+    fn of_code(body: Body, text: &'a str) -> Self {
+        let mut reader = Self {
+            body,
+            code: Some(text),
+            ..Self::default()
+        };
+        // A piece of dynamic SQL may end inside a string. The tokens before that still count.
+        scan(text, |token| reader.push(token));
+        reader.read_up_to(reader.tokens.len());
+        reader
+    }
+
+    /// Adds the next token.
+    pub fn push(&mut self, token: Token<'a>) {
+        if self.tokens.len() == MAX_TOKENS {
+            self.read_up_to(MAX_TOKENS - CONTEXT);
+            self.tokens.drain(CONTEXT..self.done - CONTEXT);
+            self.done = 2 * CONTEXT;
+            self.is_abridged = true;
+        }
+        self.tokens.push(token);
+    }
+
+    /// Completes [`body`](Self::body), after the last token.
+    pub fn finish(&mut self) {
+        self.read_up_to(self.tokens.len());
+        if self.tokens().is(0, "do") {
+            for code in self.tokens.iter().filter_map(|token| token.content()) {
+                self.body = std::mem::take(&mut self.body).with_code(&code);
             }
         }
     }
-}
 
-struct Text<'a> {
-    sql: &'a str,
-    tokens: Vec<Token>,
-}
-
-impl<'a> Text<'a> {
-    fn new(sql: &'a str) -> Self {
-        let mut tokens = Vec::new();
-        // A piece of dynamic SQL may end inside a string. The tokens before that still count.
-        let _ = lexer::scan(sql, |token| tokens.push(token));
-        Self { sql, tokens }
+    /// The statement's tokens, without the middle if it [is abridged](Self::is_abridged).
+    #[must_use]
+    pub fn tokens(&self) -> Tokens<'_> {
+        Tokens(&self.tokens)
     }
 
-    fn is(&self, at: usize, words: &[&str]) -> bool {
-        let token = self.tokens.get(at);
-        token.is_some_and(|token| words.iter().any(|word| token.is_word(self.sql, word)))
+    /// Whether the statement has too many tokens to keep them all.
+    #[must_use]
+    pub fn is_abridged(&self) -> bool {
+        self.is_abridged
     }
 
-    fn has(&self, at: usize, symbol: char) -> bool {
-        self.tokens.get(at).is_some_and(|t| t.is_symbol(symbol))
+    fn read_up_to(&mut self, end: usize) {
+        for index in std::mem::replace(&mut self.done, end)..end {
+            match self.tokens[index] {
+                Token::Word(word) => self.read_word(word, index),
+                Token::Other("(") => self.read_call(index),
+                _ => {}
+            }
+        }
     }
 
-    fn follows(&self, at: usize, words: &[&str]) -> bool {
-        at > 0 && self.is(at - 1, words)
+    fn read_call(&mut self, parenthesis: usize) {
+        let tokens = Tokens(&self.tokens);
+        // In `INSERT INTO name (…)`, the name is a table.
+        let has_schema = tokens.before(parenthesis, 2) == Token::Other(".");
+        let is_table = tokens
+            .before(parenthesis, if has_schema { 4 } else { 2 })
+            .is("into copy");
+        if !is_table && let Some(name) = tokens.before(parenthesis, 1).name() {
+            self.body.note_call(name, tokens.from(parenthesis + 1));
+        }
     }
 
-    /// Whether the word NOTIFY is the command, and not a column or a variable.
-    fn is_notify(&self, at: usize) -> bool {
-        let starts = at == 0
-            || self.has(at - 1, ';')
-            || self.has(at - 1, '(') && self.follows(at - 1, BEFORE_STATEMENT)
-            || self.follows(at, BEFORE_STATEMENT);
-        let has_channel = match self.tokens.get(at + 1).map(|token| token.kind) {
-            Some(TokenKind::Word) => !self.is(at + 1, &["else", "end", "when"]),
-            Some(TokenKind::QuotedIdentifier | TokenKind::Symbol('%')) => true,
-            Some(_) => false,
-            // In dynamic SQL, the channel is appended.
-            None => self.sql.ends_with(' '),
+    fn read_word(&mut self, word: &str, index: usize) {
+        let mut buffer = [0; "current_timestamp".len()];
+        let Some(keyword) = buffer.get_mut(..word.len()) else {
+            return;
         };
-        starts && has_channel
-    }
-
-    /// Whether the word TEMP makes a new object temporary.
-    fn creates(&self, at: usize) -> bool {
-        self.follows(at, &["create", "replace", "global", "local", "into"])
-            && self.is(at + 1, &["table", "view", "sequence"])
-    }
-
-    /// Whether a call of `set_config` computes the name, and may outlast the transaction.
-    fn computes_name(&self, at: usize) -> bool {
-        let first = self.tokens.get(at + 2);
-        let is_constant = first.is_some_and(|token| token.kind == TokenKind::Text)
-            && (self.has(at + 3, ',') || self.has(at + 3, ':') && self.has(at + 6, ','));
-        let depth = self.tokens[at].depth;
-        let end = (at + 2..self.tokens.len()).find(|&end| self.tokens[end].depth == depth);
-        let is_local = end.is_some_and(|end| self.has(end - 2, ',') && self.is(end - 1, &["true"]));
-        !is_constant && !is_local
-    }
-
-    /// Whether this piece of dynamic SQL starts a SET whose name is filled in or appended.
-    fn sets_computed_name(&self) -> bool {
-        if !self.is(0, &["set"]) || self.is(1, &["local", "role", "constraints"]) {
-            return false;
-        }
-        let is_end = |at: &usize| self.has(*at, '=') || self.is(*at, &["to"]);
-        let end = (1..self.tokens.len()).find(is_end);
-        // A leading space suggests the middle of an UPDATE.
-        !self.sql.starts_with(' ') && end.is_none_or(|end| (1..end).any(|at| self.has(at, '%')))
-    }
-}
-
-/// The text inside a string constant.
-fn unquoted(constant: &str) -> String {
-    if let Some(length) = constant.strip_prefix('$').and_then(|rest| rest.find('$')) {
-        return constant[length + 2..constant.len() - length - 2].to_owned();
-    }
-    let start = constant.find('\'').map_or(0, |quote| quote + 1);
-    constant[start..constant.len() - 1].replace("''", "'")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{Effect::*, *};
-
-    #[test]
-    fn effects_are_found_in_static_and_dynamic_sql() {
-        for (text, effect) in [
-            ("BEGIN NOTIFY jobs; END", Notify),
-            ("IF a THEN notify \"Jobs\", 'x'; END IF", Notify),
-            ("ON INSERT TO t DO ( NOTIFY a; SELECT 1; )", Notify),
-            ("SELECT pg_catalog.pg_notify('a', 'b')", Notify),
-            ("EXECUTE 'NOTIFY ' || channel", Notify),
-            ("q := format($q$NOTIFY %I$q$, c); EXECUTE q", Notify),
-            ("CREATE LOCAL TEMPORARY TABLE t (a int)", TemporaryTable),
-            ("EXECUTE 'create temp table t (' || c", TemporaryTable),
-            ("PERFORM dblink_exec('a', 'b')", Dblink),
-            ("set_config('app.' || k, v, false)", ComputedSetting),
-            ("set_config(k, f(v, true), is_local)", ComputedSetting),
-            ("EXECUTE format('SET app.%I = %L', k, v)", ComputedSetting),
-            ("EXECUTE 'SET ' || k || ' TO 1'", ComputedSetting),
-            ("NEW.at := now()", StartTime),
-            ("CURRENT_TIMESTAMP", StartTime),
-        ] {
-            assert_eq!(Body::of(text).effects, [effect].into(), "{text}");
+        keyword.copy_from_slice(word.as_bytes());
+        keyword.make_ascii_lowercase();
+        let tokens = Tokens(&self.tokens);
+        let (previous, rest) = (tokens.before(index, 1), tokens.from(index + 1));
+        match &*keyword {
+            _ if previous == Token::Other(".") && !rest.is_symbol(0, "(") => {}
+            b"declare" => self.is_declaring = !rest.is(1, "cursor"),
+            b"begin" => self.is_declaring = false,
+            b"execute" | b"spi_exec" | b"spi_exec_query" => self.has_dynamic_sql = true,
+            b"notify" if self.starts_statement(index) => {
+                self.body.effects.notifies |= self.is_channel(rest);
+            }
+            b"set" | b"reset" if self.starts_statement(index) => {
+                self.body
+                    .sets
+                    .extend(settings::of_statement(tokens.from(index)));
+            }
+            b"create" => self.body.note_creation(rest),
+            // In procedural code, INTO usually names a variable.
+            b"into" if self.code.is_some() && !rest.skip("local global").is(1, "table") => {}
+            b"into" if !previous.is("insert merge") && !rest.is(1, "from") => {
+                self.body.note_creation(rest)
+            }
+            b"for" => {
+                self.body.effects.locks_rows |= rest.skip("no").skip("key").is(0, "update share");
+            }
+            // A name follows the verb, unlike in `TG_OP = 'UPDATE'`.
+            b"insert" | b"update" | b"delete" | b"merge" if self.code.is_some() => {
+                self.body.effects.writes_rows |= !previous.is("for key") && rest.name(0).is_some();
+            }
+            b"current_date" | b"current_time" | b"current_timestamp" | b"localtime"
+            | b"localtimestamp" => {
+                self.body.effects.reads_start_time = true;
+            }
+            _ => {}
         }
     }
 
-    #[test]
-    fn columns_variables_comments_and_messages_have_no_effects() {
-        for text in [
-            "DECLARE a int; notify boolean; BEGIN notify := true; END",
-            "INSERT INTO users (notify, temp, now) VALUES (NEW.notify, 1, 2)",
-            "SELECT CASE WHEN a THEN notify ELSE b END, 1 INTO temp FROM t",
-            "-- NOTIFY jobs\nRAISE 'notify someone now()'",
-            "set_config('app.user', v, false), set_config('a.b'::text, v, false)",
-            "set_config('app.' || k, v, true)",
-            "EXECUTE format('SET app.user = %L', v); EXECUTE 'SET LOCAL ' || k",
-            "EXECUTE 'UPDATE ' || t || ' SET ' || c || ' = 1'",
-            "clock_timestamp()",
-            "set_config",
-            "",
-        ] {
-            assert_eq!(Body::of(text).effects, [].into(), "{text}");
+    fn starts_statement(&self, index: usize) -> bool {
+        let tokens = self.tokens();
+        match tokens.before(index, 1) {
+            _ if self.code.is_none() || self.is_declaring => index == 0,
+            Token::End | Token::Other(";") => true,
+            Token::Other("(") => tokens.before(index, 2).is(BEFORE_STATEMENT),
+            previous => previous.is(BEFORE_STATEMENT),
+        }
+    }
+
+    /// Whether the tokens after the word NOTIFY make it the command, and not a column or a variable.
+    fn is_channel(&self, rest: Tokens<'_>) -> bool {
+        match rest.0.first() {
+            Some(Token::Other("%")) => true,
+            Some(token) => token.name().is_some() && !token.is("else end when"),
+            // In dynamic SQL, the channel is appended.
+            None => self.code.is_none_or(|code| code.ends_with(' ')),
         }
     }
 }

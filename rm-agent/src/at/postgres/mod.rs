@@ -1,6 +1,7 @@
 //! Parses and rewrites PostgreSQL statements.
 
 pub(crate) mod analysis;
+pub(crate) mod calls;
 pub(crate) mod effects;
 pub(crate) mod functions;
 pub(super) mod insert;
@@ -10,4 +11,5 @@ pub(crate) mod rewrite;
 pub(crate) mod settings;
 pub(crate) mod skim;
 pub(super) mod spelling;
+pub(crate) mod tokens;
 pub(super) mod update;

@@ -7,6 +7,7 @@ use sqlparser::dialect::PostgreSqlDialect;
 
 use super::{
     analysis::Reader,
+    effects::Body,
     functions::{SET_CONFIG, is_irreversible},
     lexer::tokenize,
 };
@@ -32,8 +33,8 @@ const OTHER_WRITES: &[&str] = &[
 /// The names and keywords in a text.
 #[derive(Debug, Default)]
 pub(crate) struct Words {
-    /// Names that precede a parenthesis.
-    pub(crate) calls: BTreeSet<String>,
+    /// What the text does, and the functions that it calls.
+    pub(crate) body: Body,
     /// Names that follow a dot.
     pub(crate) attributes: BTreeSet<String>,
     /// All names and keywords.
@@ -53,7 +54,10 @@ impl Words {
     }
 
     fn read(text: &str, tokens: &[Token]) -> Self {
-        let mut words = Self::default();
+        let mut words = Self {
+            body: Body::of(text),
+            ..Self::default()
+        };
         let at = |index: usize, offset: isize| tokens.get(index.checked_add_signed(offset)?);
         let is_word = |token: Option<&Token>, word| token.is_some_and(|t| t.is_word(text, word));
         let is_symbol = |token: Option<&Token>, symbol| token.is_some_and(|t| t.is_symbol(symbol));
@@ -63,9 +67,6 @@ impl Words {
             }
             let name = identifier(text, token);
             let (before, after) = (at(index, -1), at(index, 1));
-            if is_symbol(after, '(') && !is_word(before, "INTO") {
-                words.calls.insert(name.clone());
-            }
             if is_symbol(before, '.') {
                 words.attributes.insert(name.clone());
                 if is_word(at(index, -2), "NEW") {
@@ -89,10 +90,6 @@ impl Words {
     /// Whether a function with this body may write by itself.
     pub(crate) fn may_write(&self) -> bool {
         self.has(ROW_WRITES) || self.has(OTHER_WRITES)
-    }
-
-    pub(crate) fn notifies(&self) -> bool {
-        self.has(&["notify"])
     }
 
     /// Whether a trigger function with this body may assign this column of its row.
@@ -159,11 +156,11 @@ pub(crate) fn skim(sql: &str) -> Option<Uses> {
         _ => Words::read(sql, tokens),
     };
     let is_refused = |name: &String| is_irreversible(name) || name == SET_CONFIG;
-    if words.notifies() && first == "do" || words.calls.iter().any(is_refused) {
+    if words.body.effects.notifies || words.body.calls.iter().any(is_refused) {
         return None;
     }
     Some(Uses {
-        functions: words.calls.into_iter().collect(),
+        functions: words.body.calls.into_iter().collect(),
         attributes: words.attributes.into_iter().collect(),
         ..Uses::default()
     })

@@ -48,7 +48,6 @@ impl<H: Host> Connection<'_, H> {
                     );
                 }
                 self.set_modes(*modes).await?;
-                self.local.began.get_or_insert(self.host.now());
                 let is_start = sql
                     .text
                     .trim_ascii_start()

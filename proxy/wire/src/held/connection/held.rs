@@ -6,7 +6,7 @@ use accede_proto::Xid;
 
 use super::{
     Connection, Place, Step, Stop,
-    local::{StartTime, Status},
+    local::Status,
     messages::ignore_skip,
     output::{Effect, NAME, Owner},
 };
@@ -61,7 +61,6 @@ impl<H: Host> Connection<'_, H> {
         self.servers.turn = Some(turn);
         self.servers.current = Place::Held(xid);
         self.local.place = Some(Place::Held(xid));
-        self.local.began.get_or_insert(now);
         if restarts {
             if has_advisory_locks {
                 self.send_command(&locks::take_again(self.options, "lock"), Effect::None);
@@ -152,34 +151,6 @@ impl<H: Host> Connection<'_, H> {
             let left = branch.deadline.saturating_duration_since(now) + SERVER_GRACE;
             self.send_own(format!("SET {IDLE_TIMEOUT} = {}", left.as_millis()));
         }
-    }
-
-    /// Sets `accede.now` to the time at which the local transaction began, on the server's clock.
-    pub(super) fn send_start_time(&mut self) {
-        let begun = self.servers.branch().and_then(|branch| branch.begun);
-        let is_first = begun.is_some_and(|(begun, _)| self.local.began <= Some(begun));
-        let age = self
-            .local
-            .began
-            .map(|began| self.host.now().saturating_duration_since(began));
-        let value = match &self.local.start_time {
-            StartTime::Asked => return,
-            // A rollback to a savepoint may have taken the setting back.
-            StartTime::Known(time) => settings::literal(time.as_bytes()),
-            // This one agrees with the defaults and triggers that call now().
-            StartTime::Unknown if is_first => {
-                "pg_catalog.to_json(pg_catalog.now()) #>> '{}'".to_owned()
-            }
-            StartTime::Unknown => format!(
-                "pg_catalog.to_json(pg_catalog.clock_timestamp() - interval '{} microseconds') #>> '{{}}'",
-                age.unwrap_or_default().as_micros()
-            ),
-        };
-        if matches!(self.local.start_time, StartTime::Unknown) {
-            self.local.start_time = StartTime::Asked;
-        }
-        let sql = format!("SELECT pg_catalog.set_config('accede.now', {value}, true)");
-        self.send_statement(sql.as_bytes(), false, Owner::Proxy, Effect::StartTime);
     }
 
     /// Ends a batch whose local transaction is open on a held session.

@@ -1,6 +1,6 @@
 //! A client's local transaction, as the client sees it.
 
-use std::{collections::BTreeSet, sync::Arc, time::Instant};
+use std::{collections::BTreeSet, sync::Arc};
 
 use super::Place;
 use crate::{
@@ -19,16 +19,6 @@ pub(super) enum Status {
     Failed,
 }
 
-/// The value of `now()` in a local transaction on a held session.
-#[derive(Clone, Debug, Default)]
-pub(super) enum StartTime {
-    #[default]
-    Unknown,
-    /// The server has been told to set and return it.
-    Asked,
-    Known(String),
-}
-
 #[derive(Debug, Default)]
 pub(super) struct Local {
     pub(super) status: Status,
@@ -40,7 +30,6 @@ pub(super) struct Local {
     pub(super) savepoints: Vec<Arc<Sql>>,
     /// The most that a statement has done.
     pub(super) access: Access,
-    pub(super) began: Option<Instant>,
     /// What statements on a held session have set for the session, each with the number of
     /// savepoints at the time. It becomes permanent at the commit.
     pub(super) session_settings: Vec<(usize, Values)>,
@@ -64,7 +53,6 @@ pub(super) struct Local {
     /// The proxy has opened a transaction block for the batch, and ends it.
     pub(super) is_wrapped: bool,
     pub(super) writes: Writes,
-    pub(super) start_time: StartTime,
     /// Why the transaction was rolled back behind the client's back.
     pub(super) lost: Option<ErrorResponse>,
 }
@@ -114,9 +102,6 @@ impl Local {
 
     /// Records an error, which aborts a transaction block.
     pub(super) fn fail(&mut self) {
-        if matches!(self.start_time, StartTime::Asked) {
-            self.start_time = StartTime::Unknown;
-        }
         if self.status == Status::Open {
             self.status = Status::Failed;
         }

@@ -1,6 +1,6 @@
 //! Handles the client's messages, batch by batch.
 
-use std::sync::Arc;
+use std::{collections::VecDeque, sync::Arc};
 
 use bytes::Bytes;
 
@@ -14,7 +14,7 @@ use crate::{
     ErrorResponse, codes,
     doubt::NONE,
     held::{
-        Access, Host, Kind, Sql,
+        Access, Host, Kind, Part, Sql,
         server::{Parsed, Prepared},
     },
     limits,
@@ -71,6 +71,9 @@ impl<H: Host> Connection<'_, H> {
     }
 
     async fn handle(&mut self, tag: u8, body: &[u8]) -> Step {
+        if self.refused_bytes > 0 {
+            return Err(limits::too_long(self.refused_bytes).into());
+        }
         let (first, rest) = string(body);
         match (tag, first) {
             (QUERY, _) => self.query(body).await,
@@ -163,36 +166,22 @@ impl<H: Host> Connection<'_, H> {
     }
 
     async fn query(&mut self, body: &[u8]) -> Step {
-        let statements: Vec<_> = self
-            .split(string(body).0)
-            .into_iter()
-            .map(Arc::new)
-            .collect();
+        let text = Bytes::copy_from_slice(string(body).0);
+        let parts = self.split(&text);
         self.statements.remove(&b""[..]);
         self.portals.remove(&b""[..]);
-        let is_scope = |sql: &Arc<Sql>| matches!(sql.kind, Kind::SetScope(_));
-        if statements.len() > 1 && statements.iter().any(is_scope) {
+        let is_scope = |part: &Part| matches!(part.like.kind, Kind::SetScope(_));
+        if parts.len() > 1 && parts.iter().any(is_scope) {
             let message =
                 "SET accede.xid cannot share a text with other statements; send it on its own";
             return Err(ErrorResponse::new(codes::FEATURE_NOT_SUPPORTED, message).into());
         }
-        if self.is_plain() && statements.iter().all(|sql| self.is_only_relayed(sql)) {
-            self.enter(false).await?;
-            let statements: Vec<_> = statements.iter().map(|sql| self.with_calls(sql)).collect();
-            for sql in &statements {
-                self.admit(Arc::clone(sql), NO_PARAMETERS)?;
-            }
-            self.servers.own.statements.remove(&b""[..]);
-            self.send(
-                QUERY,
-                &[body],
-                Owner::Client,
-                Effect::Runs(statements.into()),
-            );
-            return self.settle().await;
+        if self.is_plain() && parts.iter().all(|part| self.is_only_relayed(&part.like)) {
+            return self.relay_query(body, parts).await;
         }
-        let count = statements.len();
-        for (number, sql) in (1..).zip(statements) {
+        let count = parts.len();
+        for (number, part) in (1..).zip(parts) {
+            let sql = part.into_sql(&text);
             if sql.kind == Kind::ShowState {
                 self.describe_control(&sql);
             }
@@ -205,6 +194,21 @@ impl<H: Host> Connection<'_, H> {
             }
         }
         Ok(())
+    }
+
+    /// Sends a Query to the client's own session as it is.
+    async fn relay_query(&mut self, body: &[u8], parts: Vec<Part>) -> Step {
+        self.enter(false).await?;
+        let mut statements = VecDeque::with_capacity(parts.len());
+        for alike in parts.chunk_by(|one, next| Arc::ptr_eq(&one.like, &next.like)) {
+            let sql = self.with_calls(&alike[0].like);
+            self.admit(Arc::clone(&sql), NO_PARAMETERS)?;
+            statements.extend(std::iter::repeat_n(sql, alike.len()));
+        }
+        drop(parts);
+        self.servers.own.statements.remove(&b""[..]);
+        self.send(QUERY, &[body], Owner::Client, Effect::Runs(statements));
+        self.settle().await
     }
 
     /// Whether a statement of plain traffic needs nothing from the proxy.
@@ -223,10 +227,9 @@ impl<H: Host> Connection<'_, H> {
     /// statement, so no COMMIT can hide in it, however the server reads the text.
     async fn run_as_query(&mut self, sql: &Arc<Sql>, is_last: bool) -> Step {
         let run = self.before_bind(sql, NO_PARAMETERS, true).await?;
-        let text = self.text_of(sql);
         self.send_parse(
             (b"", Parsed::Unknown),
-            (text, NONE),
+            (&sql.text, NONE),
             Owner::Proxy,
             Effect::None,
         );
@@ -239,13 +242,14 @@ impl<H: Host> Connection<'_, H> {
 
     async fn parse(&mut self, name: &[u8], rest: &[u8]) -> Step {
         let (text, types) = string(rest);
-        let sql = match <[Sql; 1]>::try_from(self.split(text)) {
-            Ok([sql]) => sql,
+        let copy = Bytes::copy_from_slice(text);
+        let sql = match <[Part; 1]>::try_from(self.split(&copy)) {
+            Ok([part]) => part.like,
             // The server refuses several statements.
-            Err(_) => Sql {
-                text: Bytes::copy_from_slice(text),
+            Err(_) => Arc::new(Sql {
+                text: copy,
                 ..Sql::default()
-            },
+            }),
         };
         if !name.is_empty() && self.statements.contains_key(name) {
             let message = format!(
@@ -262,7 +266,7 @@ impl<H: Host> Connection<'_, H> {
             return Err(ErrorResponse::new(codes::PROGRAM_LIMIT_EXCEEDED, &message).into());
         }
         self.batch.has_write |= sql.is_write();
-        let prepared = Prepared::new(Arc::new(sql), Some(Bytes::copy_from_slice(types)));
+        let prepared = Prepared::new(sql, Some(Bytes::copy_from_slice(types)));
         let is_control = prepared.sql.kind.is_control();
         if !is_control {
             self.enter(prepared.sql.access == Access::Read).await?;
@@ -272,10 +276,7 @@ impl<H: Host> Connection<'_, H> {
         if is_control {
             self.reply(backend::PARSE_COMPLETE, &[], effect);
         } else {
-            let (text, parsed) = (
-                self.text_of(&prepared.sql),
-                Parsed::Client(Arc::clone(&prepared)),
-            );
+            let parsed = Parsed::Client(prepared);
             self.send_parse((name, parsed), (text, types), Owner::Client, effect);
         }
         Ok(())

@@ -81,8 +81,6 @@ pub(super) enum Effect {
     Settings(Vec<String>),
     /// The row says whether the transaction has written, and whether it holds advisory locks.
     Work,
-    /// The row has the value of `now()` for the local transaction.
-    StartTime,
 }
 
 impl<H: Host> Connection<'_, H> {
@@ -221,15 +219,6 @@ impl<H: Host> Connection<'_, H> {
         self.send_statement(text.as_bytes(), recurs, Owner::Proxy, effect);
     }
 
-    /// The text with which a client's statement runs on the current server.
-    pub(super) fn text_of<'s>(&mut self, sql: &'s Sql) -> &'s [u8] {
-        let rewritten = sql
-            .held_text
-            .as_ref()
-            .filter(|_| self.servers.branch().is_some());
-        rewritten.unwrap_or(&sql.text)
-    }
-
     /// Makes a prepared statement's name mean on the current server what it means to the client.
     pub(super) fn ensure_prepared(&mut self, name: &[u8]) {
         let name = significant(name);
@@ -244,7 +233,7 @@ impl<H: Host> Connection<'_, H> {
             Parsed::Client(Arc::clone(&wanted)),
             Effect::Names(name.into()),
         );
-        let text = self.text_of(&wanted.sql);
+        let text = &wanted.sql.text;
         if let Some(types) = &wanted.types {
             self.send_parse((name, parsed), (text, types), Owner::Proxy, effect);
             if wanted.columns.get().is_some() {

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use bytes::BytesMut;
+use bytes::{Buf as _, BytesMut};
 
 use super::{
     Connection, Place, Step, Stop,
     checks::mentions,
-    local::{Local, StartTime, Status},
+    local::{Local, Status},
     output::{Effect, Owner, Sent},
 };
 use crate::{
@@ -148,8 +148,16 @@ impl<H: Host> Connection<'_, H> {
 
     /// Returns the client's next message, or `None` if something else has happened first.
     pub(super) async fn poll_client(&mut self) -> Step<Option<(u8, BytesMut)>> {
+        let dropped = self.refused_bytes.min(self.client.input.len());
+        self.client.input.advance(dropped);
+        self.refused_bytes -= dropped;
         if let Some(header) = Header::read(&self.client.input)? {
             header.check_from_client()?;
+            let is_text = matches!(header.tag, frontend::QUERY | frontend::PARSE);
+            if is_text && header.length > limits::MAX_STATEMENT_BYTES && self.scope.is_guarded() {
+                self.refused_bytes = header.size();
+                return Ok(Some((header.tag, BytesMut::new())));
+            }
         }
         let is_behind = self.batch.unanswered.len() >= limits::MAX_UNANSWERED;
         if is_behind {
@@ -259,7 +267,6 @@ impl<H: Host> Connection<'_, H> {
                     branch.has_advisory_locks = true;
                 }
             }
-            Some(Effect::StartTime) => self.local.start_time = StartTime::Known(row.concat()),
             _ => self.batch.row = row,
         }
     }

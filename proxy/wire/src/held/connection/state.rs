@@ -1,23 +1,25 @@
 //! Answers a client's question for its [`State`].
 
+use bytes::Bytes;
+
 use super::{Connection, Place, Step, local::Status, output::Effect};
 use crate::{
     State,
-    held::{Host, Kind, Sql},
+    held::{Host, Kind, Part, Sql},
     message::backend,
     state::{self, COLUMN, QUERY, QUESTION, TAG},
 };
 
 impl<H: Host> Connection<'_, H> {
     /// Splits a client's text into its statements.
-    pub(super) fn split(&self, text: &[u8]) -> Vec<Sql> {
+    pub(super) fn split(&self, text: &Bytes) -> Vec<Part> {
         if !state::is_question(text) {
             return self.host.split(text);
         }
-        vec![Sql {
+        vec![Part::whole(Sql {
             kind: Kind::ShowState,
             ..Sql::default()
-        }]
+        })]
     }
 
     /// Describes the rows of a control statement.

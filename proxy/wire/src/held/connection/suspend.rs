@@ -5,7 +5,7 @@
 
 use super::{
     Connection, Place, Step, Stop,
-    local::{Local, StartTime, Status},
+    local::{Local, Status},
     messages::ignore_skip,
     output::{NAME, PEER_NAME},
 };
@@ -90,8 +90,6 @@ impl<H: Host> Connection<'_, H> {
             modes: local.modes,
             savepoints: local.savepoints.clone(),
             access: local.access.min(Access::Read),
-            began: local.began,
-            start_time: std::mem::replace(&mut local.start_time, StartTime::Unknown),
             ..Local::default()
         };
         self.end_on_server(!tentative.is_empty()).await?;

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     held::{
-        Access, Advisory, Argument, Branch, Cursor, Host, Kind, Sql, locks,
+        Access, Advisory, Argument, Cursor, Host, Kind, Sql, locks,
         settings::{self, Change, Values},
     },
     message::frontend::EXECUTE,
@@ -79,14 +79,6 @@ impl<H: Host> Connection<'_, H> {
         {
             self.send_own("BEGIN");
             self.local.is_wrapped = true;
-        }
-        // A cursor WITH HOLD computes its rows when they are fetched, in a later local transaction.
-        let is_fetch = matches!(inner.cursor, Some(Cursor::Fetch(_)));
-        let needs_time = |branch: &mut Branch<_>| {
-            inner.held_text.is_some() || is_fetch && !branch.held_cursors.is_empty()
-        };
-        if self.servers.branch().is_some_and(needs_time) {
-            self.send_start_time();
         }
         Ok(run)
     }

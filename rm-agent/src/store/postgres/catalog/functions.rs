@@ -6,7 +6,7 @@ use sqlx::{PgConnection, Row as _};
 
 use super::quoted_name;
 use crate::at::{
-    postgres::{functions::is_irreversible, skim::Words},
+    postgres::{calls::reachable, functions::is_irreversible, skim::Words},
     statement::TableName,
 };
 
@@ -154,10 +154,16 @@ struct Definition {
 impl Definition {
     /// The names that the body may call, in the notation of [`DEFINITIONS_SQL`].
     fn uses(&self) -> impl Iterator<Item = String> {
-        self.body.iter().flat_map(|body| {
-            let attributes = body.attributes.iter().map(|name| format!(".{name}"));
-            let views = body.all.iter().map(|name| format!("@{name}"));
-            body.calls.iter().cloned().chain(attributes).chain(views)
+        self.body.iter().flat_map(|words| {
+            let attributes = words.attributes.iter().map(|name| format!(".{name}"));
+            let views = words.all.iter().map(|name| format!("@{name}"));
+            words
+                .body
+                .calls
+                .iter()
+                .cloned()
+                .chain(attributes)
+                .chain(views)
         })
     }
 }
@@ -202,20 +208,23 @@ fn judge(name: &str, known: &HashMap<String, Vec<Definition>>) -> Writes {
     if definitions(name).any(|own| own.native) {
         return Writes::Unknown;
     }
-    let mut seen = BTreeSet::from([name.to_owned()]);
-    let mut pending = vec![name.to_owned()];
+    let uses = |name: &String| definitions(name).flat_map(Definition::uses);
     let mut writes = false;
-    while let Some(name) = pending.pop() {
+    for name in reachable([name.to_owned()], uses) {
         for definition in definitions(&name) {
+            // Native code has no body to read, so only its name can show that it calls out.
             let is_remote = name.starts_with("dblink") || name.starts_with("http");
             if definition.native && (is_irreversible(&name) || is_remote) {
                 return Writes::Irreversibly(name);
             }
-            if definition.body.as_ref().is_some_and(Words::notifies) {
+            if definition
+                .body
+                .as_ref()
+                .is_some_and(|words| words.body.effects.notifies)
+            {
                 return Writes::Irreversibly("NOTIFY".to_owned());
             }
             writes |= definition.body.as_ref().is_none_or(Words::may_write);
-            pending.extend(definition.uses().filter(|used| seen.insert(used.clone())));
         }
     }
     match (writes, definitions(name).any(|own| own.volatile)) {

@@ -1,12 +1,12 @@
 //! Judges a database's triggers, rules, defaults and functions for held sessions.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::BTreeMap;
 
 use sqlx::PgPool;
 
 use super::rows;
 use crate::{
-    at::postgres::effects::{Body, Effect},
+    at::postgres::{calls::Functions, effects::Body},
     schema::{Finding, HeldProxy, Severity},
 };
 
@@ -51,33 +51,41 @@ WHERE n.nspname NOT IN ('information_schema', 'accede_capture') AND n.nspname !~
 ORDER BY 2, 3, 1, 4"
 );
 
-/// The bodies of functions by their name. Overloads and schemas are not distinguished.
-#[derive(Default)]
-struct Functions(HashMap<String, Vec<Body>>);
+/// Something that behaves differently in a held session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Effect {
+    Notify,
+    TemporaryTable,
+    Dblink,
+    ComputedSetting,
+    StartTime,
+}
 
-impl Functions {
-    /// The effects of a body and of all that it calls.
-    fn effects(&self, body: &Body) -> BTreeSet<Effect> {
-        let (mut effects, mut seen, mut pending) = (BTreeSet::new(), BTreeSet::new(), vec![body]);
-        while let Some(body) = pending.pop() {
-            effects.extend(&body.effects);
-            let unseen = body.calls.iter().filter(|name| seen.insert(*name));
-            pending.extend(unseen.filter_map(|name| self.0.get(name)).flatten());
-        }
-        effects
-    }
+/// The effects of a text, and of all that it calls.
+fn effects_of(text: &str, functions: &Functions) -> impl Iterator<Item = Effect> {
+    let Body {
+        mut effects, calls, ..
+    } = Body::of(text);
+    effects.add(&functions.effects(&calls));
+    let found = [
+        effects.notifies.then_some(Effect::Notify),
+        effects.creates_temporary.then_some(Effect::TemporaryTable),
+        effects.remote.map(|_| Effect::Dblink),
+        effects.computes_setting.then_some(Effect::ComputedSetting),
+        effects.reads_start_time.then_some(Effect::StartTime),
+    ];
+    found.into_iter().flatten()
 }
 
 pub(super) async fn check(pool: &PgPool, proxy: &HeldProxy) -> sqlx::Result<Vec<Finding>> {
     let listed: Vec<(String, String, String, bool)> = rows(pool, FUNCTIONS).await?;
     let mut functions = Functions::default();
     for (_, name, text, _) in &listed {
-        let overloads = functions.0.entry(name.clone()).or_default();
-        overloads.push(Body::of(text));
+        functions.add(name, text);
     }
     let mut found: BTreeMap<(Effect, Severity), Vec<String>> = BTreeMap::new();
     let mut add = |text: &str, is_attached: bool, object: String| {
-        for effect in functions.effects(&Body::of(text)) {
+        for effect in effects_of(text, &functions) {
             if let Some(severity) = severity(effect, is_attached, proxy) {
                 let objects = found.entry((effect, severity)).or_default();
                 objects.push(object.clone());

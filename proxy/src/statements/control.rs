@@ -4,13 +4,13 @@ use accede_proxy_wire::{
     ErrorResponse, codes,
     held::{Isolation, Kind, Modes},
 };
+use accede_rm_agent::proxied::Tokens;
 
-use super::{Tokens, text_of};
 use crate::classify::refusal;
 
 /// Returns the kind of a control statement, and why it cannot run under an XID. A malformed one is
 /// refused there, because no server sees it.
-pub(super) fn read(tokens: Tokens<'_>) -> Option<(Kind, Option<ErrorResponse>)> {
+pub(crate) fn read(tokens: Tokens<'_>) -> Option<(Kind, Option<ErrorResponse>)> {
     let rest = tokens.from(1).skip("work transaction");
     let named = |kind: fn(String) -> Kind, tokens: Tokens<'_>| {
         // SAVEPOINT is an optional keyword, and also a valid name.
@@ -66,8 +66,14 @@ pub(super) fn read(tokens: Tokens<'_>) -> Option<(Kind, Option<ErrorResponse>)> 
     ))
 }
 
+/// The prepared statement that a DEALLOCATE removes, or `None` for all.
+pub(crate) fn deallocated(tokens: Tokens<'_>) -> Option<Box<[u8]>> {
+    let last = tokens.before(tokens.0.len(), 1);
+    (!last.is("all")).then(|| last.name().unwrap_or_default().into_bytes().into())
+}
+
 fn malformed(tokens: Tokens<'_>) -> ErrorResponse {
-    let message = format!("syntax error in {}", text_of(tokens.at(0)).to_uppercase());
+    let message = format!("syntax error in {}", tokens.at(0).text().to_uppercase());
     ErrorResponse::new(codes::SYNTAX_ERROR, &message)
 }
 

@@ -1,0 +1,15 @@
+//! Keeps the reading of a long text from holding other clients up.
+
+use tokio::runtime::{Handle, RuntimeFlavor};
+
+/// The length from which reading a text takes noticeable time.
+pub(crate) const LONG_TEXT_BYTES: usize = 64 << 10;
+
+/// Runs `read`. If the text is long, another thread takes over this one's clients meanwhile.
+pub(crate) fn reading<T>(text: &[u8], read: impl FnOnce() -> T) -> T {
+    let can_block = || Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
+    match text.len() >= LONG_TEXT_BYTES && can_block() {
+        true => tokio::task::block_in_place(read),
+        false => read(),
+    }
+}
