@@ -32,7 +32,7 @@ function book({ guest, room, euros, seconds = 0 }) {
     if (!paid.ok) throw new Error(await paid.text());
     await sleep(seconds * 1000); // keeps the transaction open after the payment
   };
-  return transaction("book", work, { timeoutMs: 120_000 });
+  return transaction("book", work, { timeoutMs: 30_000 });
 }
 
 const app = express();
