@@ -28,6 +28,8 @@ interface Branch {
   readonly input: string;
   /** From then on, the coordinator may cancel without waiting for `run`. */
   readonly lateAt: number;
+  /** Whether this service began the transaction, and so decides it. */
+  readonly isOwner: boolean;
 }
 
 export async function callAction(
@@ -51,6 +53,7 @@ export async function callAction(
     }
     checkNotEnclosed(scope, what);
     forbidRetry(what);
+    scope.noteWrite();
     const branch = await add(action, target, scope, encode(action.name, "input", input));
     let value: unknown;
     let result: string;
@@ -116,7 +119,7 @@ async function add(
       if (typeof branch !== "number") throw new Error("the response has no branch");
       return branch;
     });
-    return { action, calls, xid, number, input, lateAt };
+    return { action, calls, xid, number, input, lateAt, isOwner: scope.calls !== undefined };
   } catch (cause) {
     const message = `the action "${action.name}" did not run in transaction ${xid}`;
     throw new ActionError(`${message}: ${messageOf(cause)}`, { cause });
@@ -138,8 +141,9 @@ async function end(branch: Branch, result: string | undefined): Promise<boolean>
     return response.rolled_back === true;
   } catch (cause) {
     if (performance.now() >= branch.lateAt) {
-      // A success whose response alone was lost can still be confirmed, so it is not canceled here.
-      if (result === undefined || isForgotten(cause)) await cancelAgain(action, invocation, result);
+      // If only the response was lost, a caller in another service may still commit a success.
+      const cannotCommit = result === undefined || branch.isOwner || isForgotten(cause);
+      if (cannotCommit) await cancelAgain(action, invocation, result);
       else warnOvertaken(action, invocation, "the coordinator cannot be asked");
     }
     const message = `cannot report the end of the action "${action.name}" in transaction ${xid}`;

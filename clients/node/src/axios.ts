@@ -1,5 +1,5 @@
 import { currentScope } from "./context.js";
-import { CONTEXT_HEADER, isSafeMethod, ROLLBACK_ONLY_HEADER } from "./headers.js";
+import { CONTEXT_HEADER, isSafeMethod } from "./headers.js";
 import { once, wrap } from "./hook.js";
 import { type ClientOptions, nameOfRequest, OutgoingCall, admitWrite } from "./outgoing-call.js";
 import { hasNoContext, setHeaders } from "./outgoing.js";
@@ -73,7 +73,8 @@ function joinRequest(axios: Axios, scope: Scope, isStrict: boolean): Interceptor
   return {
     fulfilled: (config: Config) => {
       if (!isSafeMethod(config.method)) {
-        admitWrite(scope, nameOfRequest(config.method, axios.getUri(config as never)), isStrict);
+        const name = nameOfRequest(config.method, axios.getUri(config as never));
+        admitWrite(scope, config, name, isStrict);
       }
       setHeaders(scope, config.headers, (name) => config.headers.delete(name));
       return config;
@@ -89,8 +90,8 @@ function judge(axios: Axios, call: OutgoingCall): Interceptor {
       // The URL is invalid, and the request's own error says so.
     }
   };
-  const respond = ({ status, headers }: Response): void => {
-    call.respond(status, headers?.[ROLLBACK_ONLY_HEADER] !== undefined);
+  const respond = ({ config, status, headers }: Response): void => {
+    call.respond(config, status, (name) => headers?.[name]);
   };
   return {
     fulfilled: (response: Response) => {
@@ -98,7 +99,8 @@ function judge(axios: Axios, call: OutgoingCall): Interceptor {
       const header = (name: string): unknown => response.headers?.[name];
       call.watchBody({ stream: response.data, isRead: () => true }, header);
       respond(response);
-      if (response.status < 400 && !isSafeMethod(response.config?.method)) call.checkJoined(header);
+      if (response.status < 400 && !isSafeMethod(response.config?.method))
+        call.checkJoined(response.status, header);
       return response;
     },
     rejected: (error) => {

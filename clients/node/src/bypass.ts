@@ -1,30 +1,63 @@
-// Notices a connection to the database itself, where writes under an XID would be permanent.
+// A hooked connection to PostgreSQL itself, where a write under an XID would be permanent. The
+// server is made to refuse it, because no reader of SQL can see into a function or a view.
 
-const COMMENTS = /^(\s|--[^\n]*\n|\/\*([^*]|\*(?!\/))*\*\/)*/;
-const CHANGE = /insert|update|delete|merge|with\b.*\b(insert\s+into|delete\s+from|set)/.source;
-const OTHER_WRITE = /truncate|call|do|copy\b(?!.*\bto\s+stdout\b)/.source;
-const WRITE = new RegExp(String.raw`^((copy\s*\(\s*)?(${CHANGE})|${OTHER_WRITE})\b`, "is");
+import { mustRefuse } from "./checks.js";
+import { messageOf } from "./errors.js";
+
+export const BYPASS: string =
+  "this connection goes to the database itself, so its work would not be part of the global " +
+  "transaction; connect to accede proxy instead, do the work inside local, or upgrade the proxy";
+/** Unlike `SHOW accede.state`, this does not fail without the proxy. */
+export const STATE = "SELECT current_setting('accede.state', true)";
+const SERVER =
+  "SELECT CASE WHEN pg_is_in_recovery() THEN 'standby' " +
+  "WHEN current_setting('default_transaction_read_only')::bool THEN 'read-only' ELSE 'primary' END";
+/** The driver cannot always tell, as while an earlier BEGIN is on its way. */
+const IS_IN_TRANSACTION = "SELECT (now() <> statement_timestamp())::text";
+const READ_ONLY_VIOLATION = "25006";
+const UNSUPPORTED = "0A000";
+
+/** Runs a statement of this package, and resolves to its first value, or else to an empty text. */
+export type Ask = (sql: string) => Promise<string>;
+export type Peer = "proxy" | "primary" | "read-only" | "standby";
 
 /** The way to the database, which connections share if their pool does not tell them apart. */
 export interface Route {
-  isChecked: boolean;
+  peer?: Peer;
 }
 
-/**
- * Other statements are not checked. The check takes a snapshot, which must not come before SET
- * TRANSACTION, and a direct connection that only reads does no harm.
- */
-export function isWrite(text: unknown): boolean {
-  return typeof text === "string" && WRITE.test(text.replace(COMMENTS, ""));
+/** Makes one statement read-only, and leaves nothing behind in the session. */
+export interface Guard {
+  readonly before: string;
+  readonly after: string;
+  readonly isTransaction: boolean;
 }
 
-/** The proxy passes an XID to the server only for the capture, which has its own check. */
-export function checkStatement(xid: string): string {
-  return (
-    `DO $$ BEGIN IF current_setting('accede.xid', true) = '${xid}' ` +
-    "AND to_regnamespace('accede_capture') IS NULL THEN RAISE feature_not_supported USING " +
-    "MESSAGE = 'accede: a write on this connection would not be part of the global " +
-    "transaction; connect to accede proxy instead of the database, or write inside local'; " +
-    "END IF; END $$"
-  );
+const TRANSACTION: Guard = { before: "BEGIN READ ONLY", after: "COMMIT", isTransaction: true };
+const SAVEPOINT: Guard = {
+  before: "SAVEPOINT accede_read; SET LOCAL transaction_read_only = on",
+  after: "RELEASE accede_read",
+  isTransaction: false,
+};
+
+export async function askPeer(ask: Ask): Promise<Peer> {
+  return (await ask(STATE)) ? "proxy" : ((await ask(SERVER)) as Peer);
+}
+
+/** Throws if the statement must not run at all. */
+export async function chooseGuard(ask: Ask, { peer }: Route, canEscape: boolean): Promise<Guard> {
+  if (canEscape || (peer !== "read-only" && mustRefuse("bypass", BYPASS))) {
+    // Like an error of the server, so that each library reports it as one.
+    throw Object.assign(new Error(`accede: ${BYPASS}`), { code: UNSUPPORTED, severity: "ERROR" });
+  }
+  return (await ask(IS_IN_TRANSACTION)) === "false" ? TRANSACTION : SAVEPOINT;
+}
+
+/** Adds the true reason to a guard's error. In place, because the driver is about to pass it on. */
+export function explainRefusal(error: unknown): void {
+  const failure = Object(error) as { code?: unknown; stack?: string };
+  if (failure.code !== READ_ONLY_VIOLATION) return;
+  const message = `accede: ${BYPASS} (${messageOf(error)})`;
+  Reflect.set(failure, "stack", failure.stack?.replace(messageOf(error), message));
+  Object.assign(failure, { code: UNSUPPORTED, message });
 }

@@ -45,7 +45,7 @@ interface Patience {
   readonly forMs?: number;
   /** Added to that, for a call that waits at the coordinator. */
   readonly longerMs?: number;
-  /** How long an attempt is left to wait, for a call that is not idempotent. */
+  /** How long an attempt is left to wait, as for a call that is not idempotent. */
   readonly blocksMs?: number;
 }
 
@@ -107,9 +107,10 @@ export class Calls {
     }
   }
 
-  rollBack(xid: string, reason: unknown): Promise<State> {
+  rollBack(xid: string, reason: unknown, patience?: Patience): Promise<State> {
     const request = { xid: toDecimal(xid), reason: lineOf(reason) };
-    return this.call("Transactions/RollBack", request, (response) => stateOf(xid, response));
+    const read = (response: Json): State => stateOf(xid, response);
+    return this.call("Transactions/RollBack", request, read, patience);
   }
 
   /** Warns instead of throwing, because the caller must get the error of its own work. */

@@ -3,12 +3,16 @@
 import { warnOnce } from "./errors.js";
 
 type Check =
+  | "bypass"
   | "unconfirmed call"
+  | "error after a write"
+  | "allowed error after a write"
+  | "caught conflict"
   | "older local transaction"
   | "key without request"
   | "repeated lenient call"
   | "leak from withXid"
-  | "unawaited inner transaction"
+  | "inner transaction awaits the response"
   | "unread stream";
 
 export function checksAreOn(): boolean {

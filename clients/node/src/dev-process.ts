@@ -7,6 +7,7 @@ import { join } from "node:path";
 import { createInterface } from "node:readline";
 
 import { AccedeError, messageOf } from "./errors.js";
+import { variable } from "./settings.js";
 import { parseObject } from "./transport.js";
 
 const START_MS = 60_000;
@@ -32,7 +33,7 @@ export async function startDev(databaseUrl: string, mode: string): Promise<DevPr
   const listen = ["--listen", "127.0.0.1:0", "--proxy-listen", "127.0.0.1:0"];
   const args = ["dev", "--database", databaseUrl, "--mode", mode, ...listen];
   const variables = Object.entries(process.env).filter(([name]) => !name.startsWith("ACCEDE_"));
-  const env = Object.fromEntries(variables);
+  const env = { ...Object.fromEntries(variables), ACCEDE_CHECKS: checksForTests() };
   const child = spawn(binary, [...args, "--json", "--until-stdin-closes"], { env });
   let log = "";
   child.stderr.setEncoding("utf8").on("data", (text: string) => {
@@ -73,6 +74,11 @@ export async function startDev(databaseUrl: string, mode: string): Promise<DevPr
   // A test that forgets to stop it must still end.
   for (const handle of [child, child.stdin, child.stdout, child.stderr]) (handle as Socket).unref();
   return { ...(addresses as unknown as Addresses), log: () => log, stop };
+}
+
+/** Tests run with all checks, unless the variable says otherwise. */
+export function checksForTests(): string {
+  return variable("ACCEDE_CHECKS") ?? "all";
 }
 
 function findBinary(): string {

@@ -17,7 +17,7 @@ type Layer = Record<"handleRequest" | "handle_request", unknown>;
  */
 export function watchExpressErrors(
   { app }: Request,
-  report: (response: ServerResponse, error: unknown) => void,
+  report: (response: ServerResponse, error: unknown) => Promise<unknown> | undefined,
 ): void {
   const layer = (app?._router ?? app?.router)?.stack?.[0];
   if (!layer) return;
@@ -29,8 +29,10 @@ export function watchExpressErrors(
       if (!currentScope()) return handle(...args);
       const [request, response, next] = args as [unknown, ServerResponse, (error: unknown) => void];
       return handle(request, response, (error: unknown) => {
-        if (error && error !== "route" && error !== "router") report(response, error);
-        next(error);
+        const isFailure = error && error !== "route" && error !== "router";
+        const reported = isFailure ? report(response, error) : undefined;
+        if (reported) void reported.then(next.bind(undefined, error));
+        else next(error);
       });
     });
   });

@@ -2,31 +2,25 @@
 
 import { bound, currentContext, currentScope, isOrdinary, runIn } from "./context.js";
 import { messageOf } from "./errors.js";
-import {
-  CONTEXT_HEADER,
-  JOINED_HEADER,
-  ROLLBACK_ONLY_HEADER,
-  TRANSACTION_HEADERS,
-} from "./headers.js";
+import { CONTEXT_HEADER, ROLLBACK_ONLY_HEADER, TRANSACTION_HEADERS, WRITTEN_HEADER } from "./headers.js";
 import { wrap } from "./hook.js";
 import {
   contextOf,
   endOrdinary,
   type MiddlewareOptions,
-  objectionTo,
-  refusalOf,
   type RequestContext,
-  scopeOf,
   XidMissing,
 } from "./incoming.js";
+import { type Ending, JoinedRequest } from "./joined-request.js";
 import { admitWrite, type ClientOptions, OutgoingCall, refuseLateCall } from "./outgoing-call.js";
 import { hasNoContext, setHeaders } from "./outgoing.js";
-import type { Scope } from "./scope.js";
 
 const OK = 0;
 const INVALID_ARGUMENT = 3;
 const FAILED_PRECONDITION = 9;
 const ABORTED = 10;
+/** CANCELLED, UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE and DATA_LOSS. */
+const FAILURES = new Set([1, 2, 4, 12, 13, 14, 15]);
 
 // The parts of the library that are used here, so that it is not a dependency.
 interface Metadata {
@@ -98,7 +92,7 @@ export function grpcClientInterceptor(options: ClientOptions = {}): GrpcClientIn
       }
       if (scope)
         runIn(context, () => {
-          admitWrite(scope, name, isStrict);
+          admitWrite(scope, metadata, name, isStrict);
         });
       const outgoing = scope && new OutgoingCall(scope, name, options);
       let head: Metadata | undefined;
@@ -109,7 +103,7 @@ export function grpcClientInterceptor(options: ClientOptions = {}): GrpcClientIn
         },
         onReceiveMessage: forward("onReceiveMessage"),
         onReceiveStatus: (status: Status) => {
-          forward("onReceiveStatus")(outgoing ? judged(outgoing, status, head) : status);
+          forward("onReceiveStatus")(outgoing ? judged(outgoing, metadata, status, head) : status);
         },
       });
     });
@@ -118,11 +112,12 @@ export function grpcClientInterceptor(options: ClientOptions = {}): GrpcClientIn
 }
 
 /** Ends a call, and returns the status for its caller. An empty stream may have no `head`. */
-function judged(call: OutgoingCall, status: Status, head: Metadata | undefined): Status {
-  const isMarked = Boolean(status.metadata?.get(ROLLBACK_ONLY_HEADER).length);
-  call.respond(status.code, isMarked, status.code !== OK);
+function judged(call: OutgoingCall, sent: Metadata, status: Status, head?: Metadata): Status {
+  const header = (name: string): unknown =>
+    [head, status.metadata].flatMap((metadata) => metadata?.get(name) ?? []);
+  call.respond(sent, status.code, header, status.code !== OK);
   try {
-    if (status.code === OK) call.checkJoined((name) => (head ?? status.metadata)?.get(name));
+    if (status.code === OK) call.checkJoined(OK, header);
     return status;
   } catch (error) {
     return { ...status, code: FAILED_PRECONDITION, details: messageOf(error) };
@@ -151,14 +146,20 @@ function joinCall(call: ServerCall, method: Method, options: MiddlewareOptions):
   const isSafe = /^\/grpc\.(health|reflection)\./.test(method.path);
   let context: RequestContext;
   let received: Metadata;
+  let joined: JoinedRequest | undefined;
   let hasSentHead = false;
+  let hasSentStatus = false;
   const confirming = (given?: Metadata | null): Metadata => {
-    const [metadata, scope] = [given?.clone() ?? emptyLike(received), scopeOf(context)];
-    if (scope) metadata.set(JOINED_HEADER, scope.xid);
+    const metadata = given?.clone() ?? emptyLike(received);
+    for (const [name, value] of Object.entries(joined?.headers ?? {})) metadata.set(name, value);
     return metadata;
   };
   const sendMetadata = (metadata?: Metadata): void => {
-    if (!hasSentHead) call.sendMetadata(confirming(metadata));
+    if (hasSentHead) return;
+    const head = confirming(metadata);
+    // The call may yet write, so only the trailers can tell.
+    if (joined) head.remove(WRITTEN_HEADER);
+    call.sendMetadata(head);
     hasSentHead = true;
   };
   return {
@@ -179,6 +180,8 @@ function joinCall(call: ServerCall, method: Method, options: MiddlewareOptions):
             call.sendStatus({ code, details: messageOf(error) });
             return;
           }
+          if (context && !isOrdinary(context))
+            joined = new JoinedRequest(context, `the gRPC call ${method.path}`);
           forward("onReceiveMetadata")(metadata);
         },
         onReceiveMessage: forward("onReceiveMessage"),
@@ -186,41 +189,49 @@ function joinCall(call: ServerCall, method: Method, options: MiddlewareOptions):
         onCancel(value) {
           if (isOrdinary(context)) endOrdinary(context, false);
           else context?.end();
+          // A caller may stop reading a stream, and the library also reports a normal end here.
+          if (!hasSentStatus && !(hasSentHead && method.responseStream)) void joined?.abort();
           forward("onCancel")(value);
         },
       });
     },
     sendMessage(message, callback) {
-      if (!method.responseStream) scopeOf(context)?.work.seal();
-      if (scopeOf(context)) sendMetadata();
+      if (!method.responseStream) joined?.scope.work.seal();
+      if (joined) sendMetadata();
       call.sendMessage(message, bound(context, callback));
     },
     sendStatus(status) {
       if (isOrdinary(context)) endOrdinary(context, true);
-      const scope = scopeOf(context);
-      if (!scope) {
+      if (!joined) {
         call.sendStatus(status);
         return;
       }
-      void objectionTo(scope).then((objection) => {
-        const last = objection === undefined ? status : marked(status, scope, objection, received);
+      void finalStatus(joined, status, received).then((last) => {
         // A head before an error would turn off the client's retry policy.
         if (last.code === OK) sendMetadata();
-        call.sendStatus(hasSentHead ? last : { ...last, metadata: confirming(last.metadata) });
+        hasSentStatus = true;
+        call.sendStatus({ ...last, metadata: confirming(last.metadata) });
       });
     },
   };
 }
 
-/** Turns a success into ABORTED, and marks any status as rollback-only. */
-function marked(status: Status, scope: Scope, objection: string, sample: Metadata): Status {
-  const isError = status.code !== OK;
-  const metadata = (isError ? status.metadata?.clone() : undefined) ?? emptyLike(sample);
+/** Marks the status if the transaction must roll back, and may replace it with ABORTED. */
+async function finalStatus(joined: JoinedRequest, status: Status, sample: Metadata): Promise<Status> {
+  const objection = await joined.finish(status.code, endingOf(status));
+  if (!objection) return status;
+  const { replacesResponse } = objection;
+  const metadata = (replacesResponse ? undefined : status.metadata?.clone()) ?? emptyLike(sample);
   metadata.set(ROLLBACK_ONLY_HEADER, "1");
-  if (isError) return { ...status, metadata };
+  if (!replacesResponse) return { ...status, metadata };
   // Metadata is limited in size, and an error may quote a whole statement.
-  const details = wellFormed(refusalOf(scope, objection).slice(0, 1000));
+  const details = wellFormed(joined.refusalOf(objection).slice(0, 1000));
   return { code: ABORTED, details, metadata };
+}
+
+function endingOf({ code }: Status): Ending {
+  if (code === OK) return "success";
+  return FAILURES.has(code) ? "failure" : "error";
 }
 
 function emptyLike(sample: Metadata): Metadata {

@@ -7,6 +7,8 @@ import { parseXid, quoted } from "./xid.js";
 export const XID_HEADER = "x-accede-xid";
 /** Confirms in a response that its request has joined this XID. */
 export const JOINED_HEADER = "x-accede-joined";
+/** Says in a response, with 1 or 0, whether its request has added writes to the transaction. */
+export const WRITTEN_HEADER = "x-accede-written";
 /** Marks an error response that no caller may allow, because the transaction must roll back. */
 export const ROLLBACK_ONLY_HEADER = "x-accede-rollback-only";
 /** Has the value `none` if the caller may have lost its XID, so `localByDefault` does not apply. */
@@ -83,11 +85,15 @@ export function readHeaders(headers: IncomingHttpHeaders): Scope | undefined {
   return new Scope(xid, left.length === 0 ? undefined : performance.now() + Math.min(...left));
 }
 
+/** The values of a header that may be repeated, which Node and gateways join with commas. */
+export function valuesOf(header: unknown): string[] {
+  const lines = [header ?? []].flat().map(String);
+  return lines.flatMap((line) => line.split(",")).map((value) => value.trim());
+}
+
 function read<T>(headers: IncomingHttpHeaders, name: string, parse: (text: string) => T): T[] {
-  // Node joins the values of a repeated header with commas.
-  const values = [headers[name] ?? []].flat().flatMap((value) => value.split(","));
   try {
-    return values.map((value) => parse(value.trim()));
+    return valuesOf(headers[name]).map((value) => parse(value));
   } catch (cause) {
     throw new Error(`header ${name}: ${messageOf(cause)}; correct or omit the header`, { cause });
   }

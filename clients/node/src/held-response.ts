@@ -1,9 +1,9 @@
 import type { OutgoingHttpHeader, OutgoingHttpHeaders, ServerResponse } from "node:http";
 
 import { messageOf, warn } from "./errors.js";
-import { isEventStream, JOINED_HEADER, MAX_HELD_BYTES, ROLLBACK_ONLY_HEADER } from "./headers.js";
+import { isEventStream, MAX_HELD_BYTES, ROLLBACK_ONLY_HEADER } from "./headers.js";
 import { wrap } from "./hook.js";
-import { objectionTo, refusalOf } from "./incoming.js";
+import type { Ending, JoinedRequest, Objection } from "./joined-request.js";
 import type { Scope } from "./scope.js";
 
 const FAILED_DEPENDENCY = 424;
@@ -25,7 +25,9 @@ type Phase = "holding" | "streaming" | "passing" | "refused";
  */
 export class HeldResponse {
   readonly #response: ServerResponse;
+  readonly #request: JoinedRequest;
   readonly #scope: Scope;
+  readonly #destroy: (error?: Error) => unknown;
   /** The methods as they were before, which may be those of other middleware. */
   readonly #next: Record<Output, Method>;
   /** The headers of earlier middleware, which a refusal keeps. */
@@ -38,11 +40,17 @@ export class HeldResponse {
   #hasEnded = false;
   #isChecking = false;
   #isReleased = false;
+  #isClosed = false;
   /** Whether the head tells the caller to roll back. Later failures then add nothing. */
   #isMarked = false;
+  /** The rollback that must reach the coordinator before the connection breaks. */
+  #aborting: Promise<unknown> | undefined;
 
-  constructor(response: ServerResponse, scope: Scope) {
+  constructor(response: ServerResponse, request: JoinedRequest) {
+    const { scope } = request;
     this.#response = response;
+    this.#request = request;
+    this.#destroy = response.destroy.bind(response);
     this.#scope = scope;
     this.#earlierHeaders = response.getHeaders();
     this.#next = {
@@ -52,29 +60,52 @@ export class HeldResponse {
       end: this.#intercept("end"),
     };
     this.#pretendSent();
-    wrap(response, "destroy", (_, args, destroy) => {
-      this.fail(args[0] ?? "it destroyed the response");
-      return destroy(...args);
+    wrap(response, "destroy", (_, [error]) => {
+      void this.fail(error ?? "it destroyed the response");
+      this.#abort(error as Error | undefined);
+      return response;
     });
     // A handler may never respond once its caller has left.
-    response.once("close", scope.end.bind(scope));
-    if (response.destroyed) scope.end();
+    const onClose = (): void => {
+      this.#isClosed = true;
+      scope.end();
+      if (this.#phase === "holding" && !this.#isReleased) void request.abort();
+    };
+    response.prependOnceListener("close", onClose);
+    if (response.destroyed) onClose();
+    response.on("newListener", (event) => {
+      if (event === "finish" || event === "close") scope.work.noteWaitForResponse();
+    });
     scope.isResponding = true;
     scope.onRollbackOnly = () => {
       if (this.#phase === "streaming" && !this.#isMarked) response.destroy();
     };
   }
 
-  /** Reports an error of the application. At once, because its framework may close the socket. */
-  fail(error: unknown): void {
-    if (!this.#isSuccess || this.#phase === "passing" || this.#phase === "refused") return;
-    this.#scope.work.reportFailure(`the application failed: ${messageOf(error)}`);
-    this.#scope.work.close();
-    this.#conclude(this.#scope.rollbackReason);
+  /**
+   * Reports an error of the application. At once, because its framework may close the socket. That
+   * should wait for the promise, if one is returned.
+   */
+  fail(error: unknown): Promise<unknown> | undefined {
+    const isUnfinished = this.#phase === "holding" || this.#phase === "streaming";
+    if (isUnfinished && this.#head && endingOf(this.#head.statusCode) === "success") {
+      const problem = `the application failed: ${messageOf(error)}`;
+      this.#scope.work.reportFailure(problem);
+      this.#scope.work.close();
+      this.#conclude({ reason: this.#scope.rollbackReason ?? problem, replacesResponse: true });
+    }
+    return this.#aborting;
   }
 
-  get #isSuccess(): boolean {
-    return this.#head !== undefined && this.#head.statusCode < 400;
+  /** Breaks the connection. That is no failure after the end, or if the caller has stopped reading. */
+  #abort(error?: Error): void {
+    const isOver = this.#isClosed || this.#phase === "passing";
+    if (!isOver) {
+      this.#phase = "refused";
+      this.#aborting ??= this.#request.abort();
+    }
+    if (this.#aborting) void this.#aborting.then(() => this.#destroy(error));
+    else this.#destroy(error);
   }
 
   #intercept(name: Output): Method {
@@ -86,7 +117,8 @@ export class HeldResponse {
       if (this.#phase !== "refused") return next(...args);
       if (name === "end") this.#scope.isResponding = false;
       drop(args);
-      return name === "write" || response;
+      // Without backpressure, an endless source would keep the rollback from being sent.
+      return name === "write" ? !this.#aborting : response;
     });
     return next;
   }
@@ -125,28 +157,30 @@ export class HeldResponse {
     if (isData) this.#bytes += byteLength(args);
     this.#head ??= { statusCode: response.statusCode, statusMessage: response.statusMessage };
     this.#scope.work.seal();
+    if (name === "end" && typeof args.at(-1) === "function") this.#scope.work.noteWaitForResponse();
     this.#hasEnded ||= name === "end";
     const hasRoom = this.#bytes <= MAX_HELD_BYTES;
     if (name === "writeHead") this.#held.push([name, [response.statusCode]]);
     else this.#held.push([name, name === "write" && hasRoom ? acknowledged(args) : args]);
     if (this.#hasEnded || !hasRoom || isEventStream(response.getHeader("content-type")))
-      void this.#check();
+      void this.#check(this.#head.statusCode);
     return name === "write" ? hasRoom : response;
   }
 
-  async #check(): Promise<void> {
+  async #check(status: number): Promise<void> {
     if (this.#isChecking) return;
     this.#isChecking = true;
     const isStream = !this.#hasEnded;
-    let objection = await objectionTo(this.#scope, isStream);
-    if (isStream && this.#hasEnded) objection ??= await objectionTo(this.#scope);
+    let objection = await this.#request.finish(status, endingOf(status), isStream);
+    if (isStream && this.#hasEnded)
+      objection ??= await this.#request.finish(status, endingOf(status));
     this.#isChecking = false;
     if (this.#phase === "holding") this.#conclude(objection);
   }
 
-  #conclude(objection: string | undefined): void {
+  #conclude(objection: Objection | undefined): void {
     if (this.#hasEnded) this.#scope.isResponding = false;
-    this.#isMarked ||= objection !== undefined && !this.#isSuccess && !this.#isReleased;
+    this.#isMarked ||= objection?.replacesResponse === false && !this.#isReleased;
     try {
       if (objection === undefined || this.#isMarked) this.#release();
       else this.#refuse(objection);
@@ -154,7 +188,7 @@ export class HeldResponse {
       // Node would have thrown this to the application, as for an invalid status.
       warn(`cannot send the response in transaction ${this.#scope.xid}: ${messageOf(error)}`);
       this.#phase = "refused";
-      this.#response.destroy();
+      this.#abort();
     }
   }
 
@@ -171,7 +205,9 @@ export class HeldResponse {
   }
 
   #adjustHeaders(): void {
-    if (!this.#response.headersSent) this.#response.setHeader(JOINED_HEADER, this.#scope.xid);
+    for (const [name, value] of Object.entries(this.#request.headers)) {
+      if (!this.#response.headersSent) this.#response.setHeader(name, value);
+    }
     if (this.#isMarked) this.#response.setHeader(ROLLBACK_ONLY_HEADER, "1");
     // With a length, the caller would take the body for complete before its end has been checked.
     if (!this.#hasEnded && this.#response.hasHeader("content-length")) {
@@ -179,14 +215,14 @@ export class HeldResponse {
     }
   }
 
-  #refuse(objection: string): void {
+  #refuse(objection: Objection): void {
     const response = this.#response;
     this.#phase = "passing";
     for (const [, args] of this.#held.splice(0)) drop(args);
-    // The status has gone out, so all that is left is to keep the body from looking complete.
-    if (this.#isReleased) response.destroy();
-    else this.#sendRefusal(refusalOf(this.#scope, objection));
+    if (!this.#isReleased) this.#sendRefusal(this.#request.refusalOf(objection));
     this.#phase = "refused";
+    // The status has gone out, so all that is left is to keep the body from looking complete.
+    if (this.#isReleased) this.#abort();
     if (this.#bytes > MAX_HELD_BYTES) response.emit("drain");
   }
 
@@ -196,7 +232,7 @@ export class HeldResponse {
     response.statusMessage = "";
     this.#next.writeHead(FAILED_DEPENDENCY, {
       ...this.#earlierHeaders,
-      [JOINED_HEADER]: this.#scope.xid,
+      ...this.#request.headers,
       [ROLLBACK_ONLY_HEADER]: "1",
       "content-type": "text/plain; charset=utf-8",
       "content-length": Buffer.byteLength(text),
@@ -206,6 +242,11 @@ export class HeldResponse {
     });
     this.#next.end(text);
   }
+}
+
+function endingOf(status: number): Ending {
+  if (status < 400) return "success";
+  return status < 500 ? "error" : "failure";
 }
 
 /** Does what `writeHead` does to the response's fields, so that bad headers throw as usual. */

@@ -2,12 +2,12 @@
 
 import type { IncomingHttpHeaders } from "node:http";
 
-import { isOrdinary, type OrdinaryRequest } from "./context.js";
+import type { OrdinaryRequest } from "./context.js";
 import { CONTEXT_HEADER, isActionPath, isCallback, readHeaders, XID_HEADER } from "./headers.js";
 import { PendingWork } from "./pending-work.js";
 import type { Scope } from "./scope.js";
 
-const LONGEST_HOLD_MS = 30_000;
+export const LONGEST_HOLD_MS = 30_000;
 
 export interface MiddlewareOptions {
   /**
@@ -55,23 +55,4 @@ export function endOrdinary({ ordinaryWork: work }: OrdinaryRequest, hasResponde
   // A handler goes on when its caller leaves.
   if (hasResponded) close();
   else setTimeout(close, LONGEST_HOLD_MS).unref();
-}
-
-export function scopeOf(context: RequestContext): Scope | undefined {
-  return isOrdinary(context) ? undefined : context;
-}
-
-/**
- * Waits for the request's work and finishes its scope. Resolves to the reason why the request must
- * not succeed, if any. What feeds a stream cannot end before it does.
- */
-export async function objectionTo(scope: Scope, isStream = false): Promise<string | undefined> {
-  const until = Math.min(scope.deadline ?? Infinity, performance.now() + LONGEST_HOLD_MS);
-  const pending = await scope.work.closeWhenDone(until, isStream);
-  scope.end();
-  return scope.rollbackReason ?? pending;
-}
-
-export function refusalOf({ xid }: Scope, objection: string): string {
-  return `transaction ${xid} must roll back: ${objection}`;
 }

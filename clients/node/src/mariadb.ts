@@ -5,7 +5,7 @@ import { EventEmitter } from "node:events";
 import { acquireHooked, type Gate, gateOf, noteReturn } from "./acquire.js";
 import { once, wrap } from "./hook.js";
 import { noteBeginning } from "./local-transaction.js";
-import { type Command, MysqlSession } from "./mysql-session.js";
+import { type Command, MysqlSession, PLAIN_ROWS } from "./mysql-session.js";
 
 type Failure = Error & { readonly fatal?: boolean };
 type Method = (...args: unknown[]) => Promise<unknown>;
@@ -82,8 +82,9 @@ function hookLoan(connection: Connection): void {
 
 export function hookMariaDb(connection: Connection): void {
   once(connection, () => {
+    const query = connection.query.bind(connection);
     const session =
-      sessions.get(connection.info) ?? new MysqlSession(connection.query.bind(connection));
+      sessions.get(connection.info) ?? new MysqlSession((sql) => query({ ...PLAIN_ROWS, sql }));
     sessions.set(connection.info, session);
     noteBeginning(connection, session);
     const hook = (name: string, describe: (...args: unknown[]) => Partial<Command>): void => {
@@ -130,7 +131,8 @@ function submit(
         (result) => {
           // The driver's flag may be left over from an error.
           const status = description.isReset ? undefined : info.status;
-          report({ status, hasAffectedRows: hasAffectedRows(result) });
+          const hasReturnedRows = Array.isArray(result) && result.length > 0;
+          report({ status, hasAffectedRows: hasAffectedRows(result), hasReturnedRows });
           resolve(result);
         },
         (error: unknown) => {

@@ -6,6 +6,8 @@ import { watchExpressErrors } from "./express.js";
 import { isSafeMethod } from "./headers.js";
 import { HeldResponse } from "./held-response.js";
 import { contextOf, endOrdinary, type MiddlewareOptions, type RequestContext } from "./incoming.js";
+import { JoinedRequest } from "./joined-request.js";
+import { nameOfRequest } from "./outgoing-call.js";
 
 // In the global registry, so that a second copy of this package finds it too.
 const HELD: unique symbol = Symbol.for("accede.held");
@@ -27,11 +29,11 @@ export function middleware(options: MiddlewareOptions = {}): Middleware {
   // Express would otherwise leave every request unanswered.
   if ("headers" in options) throw new TypeError("write app.use(middleware()), with parentheses");
   return (request, response: Response, next) => {
+    // Express and Fastify may have changed `url`.
+    const url = (request as { originalUrl?: string }).originalUrl ?? request.url ?? "";
     let context: RequestContext;
     try {
       const isSafe = isSafeMethod(request.method ?? "");
-      // Express and Fastify may have changed `url`.
-      const url = (request as { originalUrl?: string }).originalUrl ?? request.url;
       context = response[HELD]?.context ?? contextOf(request.headers, isSafe, options, url);
     } catch (error) {
       response.writeHead(400, { "content-type": "text/plain; charset=utf-8" });
@@ -44,7 +46,8 @@ export function middleware(options: MiddlewareOptions = {}): Middleware {
         endOrdinary(ordinary, response.writableEnded);
       });
     } else if (context) {
-      response[HELD] ??= { context, held: new HeldResponse(response, context) };
+      const joined = new JoinedRequest(context, nameOfRequest(request.method, url));
+      response[HELD] ??= { context, held: new HeldResponse(response, joined) };
       watchExpressErrors(request, reportError);
     }
     // Events come from the socket, whose context is not this request's. Body and upload parsers
@@ -59,7 +62,7 @@ export function middleware(options: MiddlewareOptions = {}): Middleware {
 export function watchHandler(response: Response, handler: () => unknown): unknown {
   if (!response[HELD]) return handler();
   const fail = (error: unknown): never => {
-    reportError(response, error);
+    void reportError(response, error);
     throw error;
   };
   try {
@@ -70,6 +73,6 @@ export function watchHandler(response: Response, handler: () => unknown): unknow
   }
 }
 
-function reportError(response: Response, error: unknown): void {
-  response[HELD]?.held.fail(error);
+function reportError(response: Response, error: unknown): Promise<unknown> | undefined {
+  return response[HELD]?.held.fail(error);
 }

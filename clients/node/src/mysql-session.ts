@@ -1,20 +1,22 @@
-import { currentScope, runIn } from "./context.js";
-import { commitsMidway, type Kind, kindOf } from "./mysql-sql.js";
+import { BYPASS } from "./bypass.js";
+import { runIn } from "./context.js";
 import { notePartialBatch } from "./retry.js";
-import { Session, type Statement } from "./session.js";
+import type { Scope } from "./scope.js";
+import { type Delivery, Session, type Statement } from "./session.js";
+import { commitsMidway, type Kind, kindOf } from "./sql-text.js";
 
 /** Flags of the server's status. */
 export const IN_TRANSACTION = 1;
 export const AUTOCOMMIT = 2;
+/** Makes both drivers return an array of arrays, whatever the connection's options say. */
+export const PLAIN_ROWS: object = { rowsAsArray: true, nestTables: false, metaAsArray: false };
 
 const DEADLOCK = { errno: 1213, code: "ER_LOCK_DEADLOCK", sqlState: "40001" };
 const UNSUPPORTED = { errno: 1235, code: "ER_NOT_SUPPORTED_YET", sqlState: "0A000" };
 const FAILED = { errno: 1180, code: "ER_ERROR_DURING_COMMIT", sqlState: "40000" };
+const SYNTAX_ERROR = 1064;
 /** Of the proxy's own messages. */
 const PREFIX = "accede: ";
-const BYPASS =
-  "this connection goes to the database itself, so its work would not be part of the global " +
-  "transaction; connect to accede proxy instead";
 const LOST = "a conflict has rolled back this local transaction; end it, and retry all of it";
 const RECORD = "INSERT IGNORE INTO accede_inbox ";
 
@@ -23,6 +25,7 @@ export interface Answer {
   /** The server's latest flags, which an error does not have. */
   readonly status?: number | undefined;
   readonly hasAffectedRows?: boolean;
+  readonly hasReturnedRows?: boolean;
 }
 
 /** One call of a driver's connection. */
@@ -53,7 +56,9 @@ export interface Command {
 export class MysqlSession extends Session {
   protected readonly run: (sql: string) => Promise<unknown>;
   #autocommits = true;
-  #hasWritten = false;
+  /** The scopes that have changed rows in the open local transaction. Other work is `undefined`. */
+  readonly #writers = new Set<Scope | undefined>();
+  #bypassesProxy = false;
   #isLost = false;
   /** Started after the conflict. Earlier ones share its error, because theirs may arrive first. */
   readonly #startedLate = new WeakSet<Statement>();
@@ -74,13 +79,11 @@ export class MysqlSession extends Session {
         ? runIn(undefined, () => this.start(isReset ? "ROLLBACK" : undefined, false))
         : this.start(text, isCursor && kind === "other");
     if (this.#isLost) this.#startedLate.add(statement);
-    const scope = currentScope();
     const send = (): Promise<void> =>
       new Promise((proceed) => {
         let isReported = false;
         command.send((answer) => {
-          if (!isReported && answer.error && this.#commitsInParts(command, !!scope))
-            notePartialBatch(answer.error, scope);
+          if (!isReported) this.#notePartialCommit(command, statement, answer);
           if (!isReported) this.#end(statement, kind, answer);
           isReported = true;
           proceed();
@@ -95,7 +98,10 @@ export class MysqlSession extends Session {
   }
 
   override setStatus(isOpen: boolean): void {
-    if (!isOpen) this.#hasWritten = this.#isLost = this.#isHandler = false;
+    if (!isOpen) {
+      this.#writers.clear();
+      this.#isLost = this.#isHandler = false;
+    }
     super.setStatus(isOpen);
   }
 
@@ -111,12 +117,29 @@ export class MysqlSession extends Session {
     if (this.beganAt !== undefined) this.submit({ send, fail: () => undefined });
   }
 
-  protected askHasWritten(): Promise<boolean> {
-    return Promise.resolve(this.#hasWritten || this.#isLost);
+  protected async askState(isBeforeCursor: boolean): Promise<string> {
+    if (this.#isLost) return "failed";
+    const byRowCounts = this.#writers.size > 0 ? "written" : "read";
+    // Few cursors ever need the answer, so it is not worth a round trip for each.
+    if (isBeforeCursor) return byRowCounts;
+    return this.run("SHOW accede.state").then(String, (error: unknown) =>
+      errnoOf(error) === SYNTAX_ERROR ? byRowCounts : "failed",
+    );
   }
 
-  protected async admit(statement: Statement): Promise<void> {
-    const { text, setting } = statement;
+  protected mayHaveCommitted(text: string, error: unknown): boolean {
+    const { sqlState, fatal } = Object(error) as { sqlState?: string; fatal?: boolean };
+    if (sqlState && !fatal && !sqlState.startsWith("08")) return false;
+    return kindOf(text) === (this.isKnownOpen ? "commit" : "write");
+  }
+
+  protected async deliver(statement: Statement, delivery: Delivery): Promise<void> {
+    await this.#admit(statement);
+    await delivery.send();
+  }
+
+  async #admit(statement: Statement): Promise<void> {
+    const { text, setting, scope } = statement;
     if (typeof text !== "string") return;
     const kind = kindOf(text);
     if (this.#isLost && kind === "commit") {
@@ -127,13 +150,15 @@ export class MysqlSession extends Session {
     if (kind !== "write" && kind !== "other") return;
     if (this.#isLost) throw refusal(this.#startedLate.has(statement) ? FAILED : DEADLOCK, LOST);
     // A handler has no XID to lose, so `--require-transaction` must not refuse its writes.
-    this.#isHandler ||= setting === "" && !this.#hasWritten && text.startsWith(RECORD);
+    this.#isHandler ||= setting === "" && this.#writers.size === 0 && text.startsWith(RECORD);
     try {
-      await this.tell(this.#isHandler && setting === "" ? "local" : setting);
+      if (!this.#bypassesProxy)
+        await this.tell(this.#isHandler && setting === "" ? "local" : setting);
     } catch (error) {
       if (!isRejection(error)) throw error;
-      if (setting !== "") throw refusal(UNSUPPORTED, BYPASS, error);
+      this.#bypassesProxy = true;
     }
+    if (this.#bypassesProxy && scope) throw refusal(UNSUPPORTED, BYPASS);
   }
 
   /** Ends a lost transaction in the proxy too. The next command reports a broken connection. */
@@ -142,23 +167,39 @@ export class MysqlSession extends Session {
   }
 
   /** Assumes the worst, because the drivers do not say which statement has failed. */
-  #commitsInParts({ text = "", isBatch }: Command, hasXid: boolean): boolean {
-    const isOpen = this.beganAt !== undefined;
-    if (isBatch) return this.#autocommits && !isOpen;
+  #notePartialCommit({ text = "", isBatch }: Command, { scope }: Statement, answer: Answer): void {
+    if (!answer.error && !(scope && answer.hasAffectedRows)) return;
+    const commitsInParts = isBatch
+      ? this.#autocommits && !this.isKnownOpen
+      : text.includes(";") && commitsMidway(text, this.isKnownOpen, this.#autocommits);
+    if (!commitsInParts) return;
+    scope?.noteWrite();
     // Under an XID, the proxy reports no conflict once a part of a text has committed.
-    return !hasXid && commitsMidway(text, isOpen, this.#autocommits);
+    if (isBatch || !scope) notePartialBatch(answer.error, scope);
   }
 
-  #end(statement: Statement, kind: Kind, { error, status, hasAffectedRows }: Answer): void {
+  /** MySQL's protocol has no way for the proxy to announce a commit of writes. */
+  #noteWrites({ scope }: Statement, kind: Kind, answer: Answer): void {
+    const { error, status, hasAffectedRows, hasReturnedRows } = answer;
+    // Without an XID, the proxy counts even a write of no row.
+    if (hasAffectedRows || (kind === "write" && (hasReturnedRows || !scope)))
+      this.#writers.add(scope);
+    const staysOpen = status === undefined ? this.isKnownOpen : (status & IN_TRANSACTION) !== 0;
+    const ends = kind === "commit" || kind === "begin" || !staysOpen;
+    if (error || kind === "rollback" || !ends || this.#isLost) return;
+    for (const writer of this.#writers) writer?.noteWrite();
+  }
+
+  #end(statement: Statement, kind: Kind, answer: Answer): void {
+    const { error, status } = answer;
     // First, because an error belongs to the transaction that it ends.
     if (error) statement.end(error);
+    this.#noteWrites(statement, kind, answer);
     if (kind === "commit" || kind === "rollback" || (kind === "begin" && !error))
       this.setStatus(false);
     if (status !== undefined) this.#autocommits = (status & AUTOCOMMIT) !== 0;
     if (status !== undefined && !this.#isLost) this.setStatus((status & IN_TRANSACTION) !== 0);
     this.#isLost ||= this.beganAt !== undefined && errnoOf(error) === DEADLOCK.errno;
-    if (this.beganAt !== undefined && (kind === "write" || hasAffectedRows))
-      this.#hasWritten = true;
     if (!error) statement.end(undefined, kind.startsWith("rollback") ? "ROLLBACK" : undefined);
   }
 }
@@ -174,7 +215,7 @@ function isRejection(error: unknown): boolean {
 }
 
 /** Looks like an error of the proxy, so that each library reports it as one. */
-function refusal(codes: object, why: string, cause?: unknown): Error {
+function refusal(codes: object, why: string): Error {
   const sqlMessage = PREFIX + why;
-  return Object.assign(new Error(sqlMessage, cause ? { cause } : {}), codes, { sqlMessage });
+  return Object.assign(new Error(sqlMessage), codes, { sqlMessage });
 }

@@ -4,7 +4,7 @@ import { noteReturn } from "./acquire.js";
 import { bound, boundToCaller, currentContext } from "./context.js";
 import { once, wrap } from "./hook.js";
 import { noteBeginning } from "./local-transaction.js";
-import { type Answer, type Command, MysqlSession } from "./mysql-session.js";
+import { type Answer, type Command, MysqlSession, PLAIN_ROWS } from "./mysql-session.js";
 
 type Callback = (error: unknown, ...result: unknown[]) => void;
 
@@ -31,8 +31,11 @@ interface Queued {
   readonly statement?: { readonly query: string };
   /** Of a preparation. */
   readonly query?: string;
+  /** The result sets so far, if it has a callback. */
+  readonly _rows?: unknown[];
   onResult?: Callback | undefined;
   emit(event: string, ...args: unknown[]): boolean;
+  once(event: string, listener: () => unknown): unknown;
   listenerCount(event: string): number;
   /** Receives each packet of the answer. */
   execute: unknown;
@@ -44,7 +47,7 @@ interface Packet {
 }
 
 interface Class {
-  createQuery(sql: string, values: undefined, callback: unknown, config: object): Queued;
+  createQuery(query: object, values: undefined, callback: unknown, config: object): Queued;
 }
 
 const CLOSED = "Can't add new command when connection is in closed state";
@@ -93,11 +96,12 @@ export function noteRelease(connection: Connection): void {
   sessions.get(connection)?.forgetLostTransaction();
 }
 
-/** The driver's own queue, in which the session has one command at a time. */
+/** The driver's own queue, which has one command of the application at a time. */
 class Line {
   readonly #connection: Connection;
   readonly #add: Connection["addCommand"];
-  #onClose: ((error: Error) => void) | undefined;
+  /** Fails each command that has not ended. */
+  readonly #failures = new Set<(error: Error) => void>();
 
   constructor(connection: Connection) {
     this.#connection = connection;
@@ -113,27 +117,29 @@ class Line {
 
   add(queued: Queued, onClose: (error: Error) => void): void {
     const closure = this.closure();
-    this.#onClose = onClose;
+    this.#failures.add(onClose);
+    queued.once("end", () => this.#failures.delete(onClose));
     if (closure) onClose(closure);
     else this.#add(queued);
   }
 
   /** The driver tells only commands with a callback of a lost connection, and none of `destroy`. */
   abandon(): void {
-    const [onClose, closure] = [this.#onClose, this.closure()];
-    if (onClose && closure) process.nextTick(onClose, closure);
+    const closure = this.closure();
+    if (closure) for (const fail of this.#failures) process.nextTick(fail, closure);
   }
 
   /** Not through `query`, which would apply the application's `queryFormat`. */
-  run(sql: string): Promise<void> {
+  run(sql: string): Promise<unknown> {
     const { config, constructor } = this.#connection;
     return new Promise((resolve, reject) => {
-      const settle = (error: Error | null): void => {
+      const settle = (error: Error | null, rows: unknown): void => {
         if (error) reject(error);
-        else resolve();
+        else resolve(rows);
       };
+      const query = { ...PLAIN_ROWS, sql };
       this.add(
-        (constructor as unknown as Class).createQuery(sql, undefined, settle, config),
+        (constructor as unknown as Class).createQuery(query, undefined, settle, config),
         reject,
       );
     });
@@ -148,11 +154,13 @@ function commandOf(queued: Queued, line: Line, session: MysqlSession): Command {
   let report: ((answer: Answer) => void) | undefined;
   let status: number | undefined;
   let hasAffectedRows = false;
+  let hasReturnedRows: boolean | undefined;
   /** An execution whose preparation has failed ends before its turn. */
   let hasEnded = false;
   const end = (error?: unknown): void => {
     hasEnded = true;
-    report?.({ error, status, hasAffectedRows });
+    hasReturnedRows ??= queued._rows?.some((rows) => Array.isArray(rows) && rows.length > 0);
+    report?.({ error, status, hasAffectedRows, hasReturnedRows });
   };
   const fail = (error: unknown): void => {
     if (hasEnded) return;
@@ -181,7 +189,7 @@ function commandOf(queued: Queued, line: Line, session: MysqlSession): Command {
       const header = args[0] as { serverStatus?: number; affectedRows?: number } | null;
       status = header?.serverStatus;
       hasAffectedRows ||= Boolean(header?.affectedRows);
-    }
+    } else if (event === "result") hasReturnedRows = true;
     return emit(event, ...args);
   };
   if (text !== undefined && !isPrepare) {

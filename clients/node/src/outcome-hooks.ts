@@ -47,6 +47,7 @@ function register(hook: Hook): boolean {
   if (scope.hooks) scope.hooks.push(hook);
   else runHooksLater([hook], scope, scope.calls ?? defaultCalls());
   waiting.add(hook);
+  if (hook.on === Outcome.COMMITTED) scope.noteWrite();
   return true;
 }
 

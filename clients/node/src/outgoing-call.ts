@@ -2,10 +2,19 @@ import { finished } from "node:stream";
 
 import { mustRefuse } from "./checks.js";
 import { AccedeError, messageOf } from "./errors.js";
-import { type HeaderReader, JOINED_HEADER } from "./headers.js";
+import {
+  type HeaderReader,
+  JOINED_HEADER,
+  ROLLBACK_ONLY_HEADER,
+  valuesOf,
+  WRITTEN_HEADER,
+} from "./headers.js";
 import { forbidRetry, noteLenientCall } from "./retry.js";
 import type { Scope } from "./scope.js";
 import { type Body, isStillStreaming } from "./unread-body.js";
+
+/** These ask for the same request at another address, so nothing was done. */
+const REDIRECTS = new Set([307, 308]);
 
 export interface ClientOptions {
   /** Roll the transaction back after a failed call, even if the application catches the error. */
@@ -34,18 +43,33 @@ export class OutgoingCall {
     this.#end = strict ? scope.work.start(name) : () => undefined;
   }
 
-  /** `isMarked` says that the response has the rollback-only header. */
-  respond(status: number, isMarked: boolean, isError: boolean = status >= 400): void {
+  /** `request` is what {@link admitWrite} was given. */
+  respond(
+    request: unknown,
+    status: number,
+    header: HeaderReader,
+    isError: boolean = status >= 400,
+  ): void {
+    const scope = this.#scope;
+    const written = valuesOf(header(WRITTEN_HEADER));
+    if (written.includes("1")) scope.noteWrite();
+    if (written.includes("0")) scope.writingCalls.delete(request);
+
     const reason = `${this.name} responded with status ${String(status)}`;
-    const isFailure = this.#isStrict && isError && !this.#allow.includes(status);
-    if (isFailure) this.#scope.requestRollback(reason);
-    else if (isMarked) this.#scope.requestRollback(`${reason}, and must roll back`);
+    const isChecked = this.#isStrict && isError;
+    if (isChecked && !this.#allow.includes(status)) scope.requestRollback(reason);
+    else if (valuesOf(header(ROLLBACK_ONLY_HEADER)).length > 0)
+      scope.requestRollback(`${reason}, and must roll back`);
+    else if (isChecked && written.includes("1")) {
+      const problem = `${reason}, which is allowed, after a write; make it check before it writes`;
+      if (mustRefuse("allowed error after a write", problem)) scope.requestRollback(problem);
+    }
     this.#end();
   }
 
   /** For the success of a call that may write. Throws if the call must fail. */
-  checkJoined(header: HeaderReader): void {
-    if (!this.#isStrict || this.#hasJoined(header)) return;
+  checkJoined(status: number, header: HeaderReader): void {
+    if (!this.#isStrict || REDIRECTS.has(status) || this.#hasJoined(header)) return;
     const problem =
       `the response to ${this.name} does not confirm transaction ${this.#scope.xid} in ` +
       `${JOINED_HEADER}, so a rollback might not undo the call; add the middleware to that ` +
@@ -83,16 +107,16 @@ export class OutgoingCall {
 
   #hasJoined(header: HeaderReader): boolean {
     // A gateway that has joined may add its own header to that of the service behind it.
-    const xids = String(header(JOINED_HEADER)).split(",");
-    return xids.every((xid) => xid.trim() === this.#scope.xid);
+    return valuesOf(header(JOINED_HEADER)).includes(this.#scope.xid);
   }
 }
 
 /** Precedes a call that may write. */
-export function admitWrite(scope: Scope, name: string, isStrict: boolean): void {
+export function admitWrite(scope: Scope, request: object, name: string, isStrict: boolean): void {
   if (!isStrict) noteLenientCall(name);
   else if (scope.isFinished) throw refuseLateCall(scope, name);
   else forbidRetry(name);
+  scope.writingCalls.add(request);
 }
 
 /**

@@ -1,11 +1,5 @@
 import { currentPlace, currentScope } from "./context.js";
-import {
-  CONTEXT_HEADER,
-  isSafeMethod,
-  ROLLBACK_ONLY_HEADER,
-  TRANSACTION_HEADERS,
-  writeHeaders,
-} from "./headers.js";
+import { CONTEXT_HEADER, isSafeMethod, TRANSACTION_HEADERS, writeHeaders } from "./headers.js";
 import { admitWrite, type ClientOptions, nameOfRequest, OutgoingCall } from "./outgoing-call.js";
 import type { Scope } from "./scope.js";
 
@@ -59,7 +53,7 @@ export function instrumentFetch(
     const address = request.url ?? request.href ?? (input as string);
     const method = init?.method ?? request.method;
     const name = nameOfRequest(method, address);
-    if (!isSafeMethod(method)) admitWrite(scope, name, strict);
+    if (!isSafeMethod(method)) admitWrite(scope, headers, name, strict);
     const call = new OutgoingCall(scope, name, { ...options, strict });
     try {
       const response = await send(input, { ...init, headers });
@@ -67,8 +61,9 @@ export function instrumentFetch(
       const copy = (): ReadableStream<Uint8Array> | null => response.clone().body;
       // A timeout also aborts a body that nobody wanted to read.
       call.watchBody({ stream: response.body, isRead: () => response.bodyUsed, copy }, header);
-      call.respond(response.status, response.headers.has(ROLLBACK_ONLY_HEADER));
-      if (response.status < 400 && !isSafeMethod(method)) call.checkJoined(header);
+      // After a redirect, the response does not speak for the first request.
+      call.respond(response.redirected ? undefined : headers, response.status, header);
+      if (response.status < 400 && !isSafeMethod(method)) call.checkJoined(response.status, header);
       return response;
     } catch (error) {
       call.fail(error);

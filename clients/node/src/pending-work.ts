@@ -1,3 +1,4 @@
+import { AsyncLocalStorage } from "node:async_hooks";
 import { setImmediate as nextTurn } from "node:timers/promises";
 
 import { mustRefuse } from "./checks.js";
@@ -25,7 +26,12 @@ export type TaskKind = "plain" | "cursor" | "inner" | "setup";
 interface Task {
   readonly what: string;
   readonly kind: TaskKind;
+  /** What an inner transaction has to do with the response. Without a role, nobody awaited it. */
+  role?: "responds" | "awaits the response";
 }
+
+/** The inner transactions around the running task. */
+const innerTasks = new AsyncLocalStorage<Task[]>();
 
 export interface OpenTransaction {
   readonly beganAt: number | undefined;
@@ -77,14 +83,21 @@ export class PendingWork {
 
   /** Returns the function that ends the task, with its error if it has failed. */
   start(what: string, kind: TaskKind = "plain"): (error?: unknown) => void {
+    return this.#add({ what, kind });
+  }
+
+  /** Runs a task whose failure the caller reports. */
+  run<T>(what: string, kind: TaskKind, work: () => Promise<T>): Promise<T> {
     const task = { what, kind };
-    this.#tasks.add(task);
-    this.#changes++;
-    return (error) => {
-      if (!this.#tasks.delete(task)) return;
-      if (error) this.reportFailure(`${what} failed: ${messageOf(error)}`);
-      this.#notify();
-    };
+    const end = this.#add(task);
+    const around = innerTasks.getStore() ?? [];
+    return (kind === "inner" ? innerTasks.run([...around, task], work) : work()).finally(end);
+  }
+
+  /** The running task is about to wait until the response has been sent. */
+  noteWaitForResponse(): void {
+    for (const task of this.#ownInnerTasks()) task.role = "awaits the response";
+    this.#notify();
   }
 
   /** Returns the function to call at the body's end. */
@@ -123,6 +136,7 @@ export class PendingWork {
   }
 
   seal(): void {
+    for (const task of this.#ownInnerTasks()) task.role ??= "responds";
     this.#isSealed = true;
   }
 
@@ -155,8 +169,9 @@ export class PendingWork {
       if (performance.now() >= until) break;
       const changes = this.#changes;
       const isGrace = performance.now() < graceEnd;
+      const ignored = isGrace ? [] : enclosing.filter(({ role }) => role !== "responds");
       const isPending =
-        this.#running(isStream, isGrace ? [] : enclosing) !== undefined ||
+        this.#running(isStream, ignored) !== undefined ||
         (this.#transactions.size > 0 && (isGrace || (await this.#openWrite()) !== undefined));
       if (changes !== this.#changes) continue;
       if (!isPending) {
@@ -169,6 +184,20 @@ export class PendingWork {
     return this.#running(isStream) ?? (await this.#openWrite());
   }
 
+  #add(task: Task): (error?: unknown) => void {
+    this.#tasks.add(task);
+    this.#changes++;
+    return (error) => {
+      if (!this.#tasks.delete(task)) return;
+      if (error) this.reportFailure(`${task.what} failed: ${messageOf(error)}`);
+      this.#notify();
+    };
+  }
+
+  #ownInnerTasks(): Task[] {
+    return innerTasks.getStore()?.filter((task) => this.#tasks.has(task)) ?? [];
+  }
+
   #running(isStream: boolean, ignored: Task[] = []): string | undefined {
     const feedsStream = ({ kind }: Task): boolean => kind === "cursor" || kind === "inner";
     const counts = (task: Task): boolean => !(isStream ? feedsStream(task) : ignored.includes(task));
@@ -176,14 +205,16 @@ export class PendingWork {
     return task && `${task.what} was still running; await it`;
   }
 
-  /** It may only be waiting for the response, or it may have half of its writes ahead of it. */
+  /** One that awaits the response may be right, or may have half of its writes ahead of it. */
   #unawaitedInner(): string | undefined {
-    const task = [...this.#tasks].find(({ kind }) => kind === "inner");
-    if (!task) return undefined;
-    const problem =
-      `${task.what} was still running after the response, so only a part of it might commit; ` +
-      "await it, and respond afterwards";
-    return mustRefuse("unawaited inner transaction", problem) ? problem : undefined;
+    for (const { what, kind, role } of this.#tasks) {
+      if (kind !== "inner") continue;
+      const problem =
+        `${what} was still running after the response, so only a part of it might commit; ` +
+        "await it, and respond afterwards";
+      if (!role || mustRefuse("inner transaction awaits the response", problem)) return problem;
+    }
+    return undefined;
   }
 
   async #unreadStream(): Promise<string | undefined> {

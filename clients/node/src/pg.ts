@@ -1,10 +1,11 @@
 import { acquireByCallback, acquireHooked, type Gate, gateOf, noteReturn } from "./acquire.js";
+import type { Route } from "./bypass.js";
 import { bound, boundToCaller, currentContext, currentScope, runIn } from "./context.js";
 import { once, wrap } from "./hook.js";
 import { noteBareConnections, notePool } from "./key-database.js";
 import { noteBeginning } from "./local-transaction.js";
 import { deferQuery, observeQuery, type Query } from "./pg-query.js";
-import { PostgresSession } from "./postgres-session.js";
+import { PostgresSession, PROXY_PARAMETER, WRITTEN_PARAMETER } from "./postgres-session.js";
 import type { Scope } from "./scope.js";
 import type { Statement } from "./session.js";
 
@@ -14,10 +15,12 @@ interface Client {
   query(text: string): unknown;
 }
 
+type Message = Record<"status" | "parameterName" | "parameterValue", string>;
+
 interface Wired extends Client {
   /** Emits the messages from the server. A client of pg-native has none. */
   connection?: {
-    prependListener(event: string, listener: (message: { status: string }) => void): unknown;
+    prependListener(event: string, listener: (message: Message) => void): unknown;
   };
   /** Whether `end` was called. */
   readonly _ending?: boolean;
@@ -81,20 +84,37 @@ function hookPool(pool: Pool, hookItsClients?: () => void): void {
       return release(...args);
     });
     // A socket's events keep the context in which it was opened, for as long as it lives.
-    wrap(pool as Pool & { newClient: unknown }, "newClient", (_, args, newClient) =>
-      runIn(undefined, () => newClient(...args)),
-    );
+    wrap(pool as Pool & { newClient: unknown }, "newClient", (self, args, newClient) => {
+      runIn(undefined, () => newClient(...args));
+      const client = (self as { _clients?: Client[] })._clients?.at(-1);
+      if (client) routeOf(client);
+    });
   });
 }
 
 const sessions = new WeakMap<Client, PostgresSession>();
 const openers = new WeakMap<Client, WeakRef<Scope>>();
+const routes = new WeakMap<Client, Route>();
+
+/** Follows the proxy's announcements. A client that has already logged in must ask for its peer. */
+function routeOf(client: Wired): Route {
+  const known = routes.get(client);
+  if (known) return known;
+  const route: Route = {};
+  routes.set(client, route);
+  client.connection?.prependListener("parameterStatus", ({ parameterName, parameterValue }) => {
+    if (parameterName === PROXY_PARAMETER) route.peer = "proxy";
+    if (parameterName === WRITTEN_PARAMETER) sessions.get(client)?.noteWritten(parameterValue);
+  });
+  return route;
+}
 
 export function hookClient(target: Client): void {
   once(target, () => {
     wrap(target, "connect", (client, given, connect) => {
       const scope = currentScope();
       if (scope) openers.set(client, new WeakRef(scope));
+      routeOf(client);
       const args = boundToCaller(given);
       return runIn(undefined, () => connect(...args));
     });
@@ -103,10 +123,13 @@ export function hookClient(target: Client): void {
       if (config == null) return query(...given);
       const session = sessions.get(client) ?? newSession(client, query);
       const statement = session.start(config.text ?? config, typeof config.submit === "function");
-      const end: Statement["end"] = (...result) => {
+      const end: Statement["end"] = (error, command = "") => {
         const { connection, getTransactionStatus } = client as Wired;
         if (!connection) session.setStatus((getTransactionStatus?.call(client) ?? "I") !== "I");
-        statement.end(...result);
+        // pg-native hides the proxy's announcements.
+        if (!connection && /^(INSERT|UPDATE|DELETE|MERGE|CALL|DO)/.test(command))
+          statement.scope?.noteWrite();
+        statement.end(error, command);
       };
       const send = (...args: unknown[]): unknown => {
         if (session.isReadyFor(statement)) return query(...args);
@@ -125,9 +148,9 @@ export function hookClient(target: Client): void {
 }
 
 function newSession(client: Wired, query: (sql: string) => unknown): PostgresSession {
-  const run = async (sql: string): Promise<number> =>
-    ((await query(sql)) as { rows: unknown[] }).rows.length;
-  const session = new PostgresSession(run, { isChecked: false }, "", openers.get(client));
+  const rowsOf = async (sql: string): Promise<unknown[] | undefined> =>
+    ((await query(sql)) as { rows?: unknown[] }).rows;
+  const session = new PostgresSession(rowsOf, routeOf(client), "", openers.get(client));
   sessions.set(client, session);
   noteBeginning(client, session);
   session.setStatus((client.getTransactionStatus?.() ?? "I") !== "I");

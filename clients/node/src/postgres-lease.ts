@@ -16,6 +16,7 @@ export interface Reserved extends Sql {
 
 export interface Pool extends Sql {
   readonly options?: { readonly max?: number };
+  readonly parameters: Record<string, string>;
   reserve(): Promise<Reserved>;
 }
 

@@ -19,6 +19,7 @@ export interface Sql {
 export interface Query extends PromiseLike<unknown[]> {
   handler: Handler & { [ROUTE]?: Handler };
   strings: readonly string[];
+  readonly args?: readonly unknown[];
   readonly options: { onexecute?: unknown };
   readonly executed: boolean;
   readonly cancelled?: unknown;
@@ -61,6 +62,18 @@ export function divert(sample: Query, route: Handler): void {
 export function undiverted(query: Query): Query {
   query.handler = Object.assign(query.handler.bind(undefined), query.handler);
   return query;
+}
+
+/** The text of a query with its fragments, and a placeholder for each value. */
+export function textOf(part: unknown): string {
+  if (Array.isArray(part) && isQuery(part[0])) return part.map(textOf).join(" ");
+  if (!isQuery(part)) return "?";
+  return part.strings.reduce((text, next, index) => text + textOf(part.args?.[index - 1]) + next);
+}
+
+function isQuery(part: unknown): part is Query {
+  const { strings, handler } = Object(part) as Partial<Query>;
+  return typeof handler === "function" && Array.isArray(strings) && strings.length > 0;
 }
 
 /** The callbacks for rows are called from the socket, whose context is not the query's. */

@@ -1,63 +1,99 @@
-import { setTimeout as sleep } from "node:timers/promises";
-
-import { checkStatement, isWrite, type Route } from "./bypass.js";
+import { type Ask, askPeer, chooseGuard, explainRefusal, type Route, STATE } from "./bypass.js";
 import type { Scope } from "./scope.js";
-import { Session, type Statement } from "./session.js";
+import { type Delivery, Session, type Statement } from "./session.js";
+import { kindOf, postgresKindOf } from "./sql-text.js";
 
-/**
- * `FOR UPDATE` also assigns a transaction id, and preparing a write also takes the lock. In a held
- * session, the first id is that of the whole global transaction, and the local one is a savepoint
- * with an id of its own.
- */
-const HAS_WRITTEN =
-  "SELECT FROM pg_catalog.pg_locks WHERE pid = pg_backend_pid() " +
-  "AND pg_current_xact_id_if_assigned() IS NOT NULL HAVING bool_or(mode = 'RowExclusiveLock') " +
-  "AND count(*) FILTER (WHERE locktype = 'transactionid') " +
-  "> CASE current_setting('accede.held', true) WHEN 'on' THEN 1 ELSE 0 END";
-/** Behind an open cursor, the answer would never come. */
-const ANSWER_MS = 5000;
-const WITHOUT_XID = new Set(["", "local", "closed"]);
+/** The parameter with which the proxy announces itself at the login. */
+export const PROXY_PARAMETER = "accede.proxy";
+/** Has the value `XID N` before the result of each local commit that has added writes to the XID. */
+export const WRITTEN_PARAMETER = "accede.written";
+const STATE_WITHOUT_PROXY =
+  "SELECT CASE WHEN pg_current_xact_id_if_assigned() IS NULL THEN 'read' ELSE 'written' END";
 
 /** A connection to PostgreSQL, on which statements with the same setting may be pipelined. */
 export class PostgresSession extends Session {
-  /** Resolves to the number of rows. */
-  protected readonly run: (sql: string) => Promise<number>;
+  protected readonly run: Ask;
   readonly #route: Route;
+  #isInOwnTransaction = false;
 
   constructor(
-    run: (sql: string) => Promise<number>,
+    rowsOf: (sql: string) => PromiseLike<unknown[] | undefined>,
     route: Route,
     told?: string,
     opener?: WeakRef<Scope>,
   ) {
     super(told, opener);
-    this.run = run;
+    this.run = async (sql) => Object.values((await rowsOf(sql))?.[0] ?? {}).join();
     this.#route = route;
   }
 
   /** Whether the statement can be sent right now. Otherwise, pass it to `enqueue`. */
-  isReadyFor(statement: Statement): boolean {
-    const { setting, asksFirst } = statement;
-    return this.isIdleUnder(setting) && !asksFirst && !this.#needsRouteCheck(statement);
+  isReadyFor({ setting, asksFirst }: Statement): boolean {
+    const needsNoCheck = this.#route.peer === "proxy" || setting === "";
+    return needsNoCheck && !asksFirst && this.isIdleUnder(setting);
   }
 
-  protected askHasWritten(): Promise<boolean> {
-    const answer = this.run(HAS_WRITTEN).then(
-      (rows) => rows > 0,
-      () => true,
-    );
-    return Promise.race([answer, sleep(ANSWER_MS, true, { ref: false })]);
+  override setStatus(isOpen: boolean): void {
+    super.setStatus(isOpen && !this.#isInOwnTransaction);
   }
 
-  protected async admit(statement: Statement): Promise<void> {
-    await this.tell(statement.setting);
-    if (!this.#needsRouteCheck(statement)) return;
-    await this.run(checkStatement(statement.setting));
-    this.#route.isChecked = true;
+  /** Takes a value of {@link WRITTEN_PARAMETER}. */
+  noteWritten(value: string): void {
+    for (const scope of this.scopes()) if (value.startsWith(scope.xid)) scope.noteWrite();
   }
 
-  /** Whether it writes under an XID, on a connection that may bypass the proxy. */
-  #needsRouteCheck({ setting, text }: Statement): boolean {
-    return !this.#route.isChecked && !WITHOUT_XID.has(setting) && isWrite(text);
+  protected async askState(): Promise<string> {
+    return (await this.run(STATE)) || this.run(STATE_WITHOUT_PROXY);
   }
+
+  protected mayHaveCommitted(text: string, error: unknown): boolean {
+    return !isServerError(error) && (!this.isKnownOpen || kindOf(text) === "commit");
+  }
+
+  protected async deliver(statement: Statement, delivery: Delivery): Promise<void> {
+    const { setting, text, scope } = statement;
+    const route = this.#route;
+    const kind = route.peer === "proxy" || setting === "" ? undefined : postgresKindOf(text);
+    // PostgreSQL would take a snapshot before SET TRANSACTION, or fail the question before ROLLBACK.
+    const canAsk = kind !== "control" || this.beganAt === undefined;
+    if (kind && canAsk) route.peer ??= await askPeer(this.run);
+    await this.tell(settingOn(route, setting));
+    if (!scope || kind === "control" || route.peer === "proxy" || route.peer === "standby")
+      await delivery.send();
+    else await this.#guard(statement, delivery, kind === "escape");
+  }
+
+  async #guard(statement: Statement, delivery: Delivery, canEscape: boolean): Promise<void> {
+    const guard = await chooseGuard(this.run, this.#route, canEscape);
+    this.#isInOwnTransaction = guard.isTransaction;
+    let error: unknown;
+    try {
+      await this.run(guard.before);
+      if (!this.isRunning(statement)) return;
+      const ended = new Promise((resolve) => {
+        statement.onEnd = (failure) => {
+          explainRefusal(failure);
+          resolve(failure);
+        };
+      });
+      await delivery.send();
+      error = await ended;
+    } finally {
+      // The application's own rollback removes a savepoint that has failed.
+      if (guard.isTransaction || !isServerError(error))
+        await this.run(guard.after).catch(() => undefined);
+      this.#isInOwnTransaction = false;
+    }
+  }
+}
+
+/** PostgreSQL itself would keep a setting, for which the capture refuses even ordinary writes. */
+export function settingOn({ peer = "proxy" }: Route, setting: string): string {
+  return peer === "proxy" ? setting : "";
+}
+
+/** False if the connection was lost or the driver gave up, which leaves the outcome unknown. */
+function isServerError(error: unknown): boolean {
+  const { severity, code } = Object(error) as { severity?: string; code?: string };
+  return severity !== undefined && !/^(08|57P)/.test(code ?? "");
 }

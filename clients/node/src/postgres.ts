@@ -1,7 +1,6 @@
 import { readFile } from "node:fs/promises";
 
 import { type Gate, gateOf, throughGate } from "./acquire.js";
-import type { Route } from "./bypass.js";
 import { currentWork, runIn } from "./context.js";
 import { messageOf } from "./errors.js";
 import { once, wrap } from "./hook.js";
@@ -17,15 +16,22 @@ import {
   type Reserved,
   runOn,
 } from "./postgres-lease.js";
-import { divert, type Handler, onEnd, type Query, type Sql, undiverted } from "./postgres-query.js";
-import { PostgresSession } from "./postgres-session.js";
+import {
+  divert,
+  type Handler,
+  onEnd,
+  type Query,
+  type Sql,
+  textOf,
+  undiverted,
+} from "./postgres-query.js";
+import { PoolRoute } from "./postgres-route.js";
+import { PostgresSession, settingOn } from "./postgres-session.js";
 import { currentSetting, type Session, settingStatement } from "./session.js";
 
 type Callback = (sql: Sql) => unknown;
 type Cancelable = Promise<unknown> & { signal?: (signal?: AbortSignal) => unknown };
 
-/** Version 3 would still send their queries, under the XID of the connection's next user. */
-const released = new WeakSet<Session>();
 const RELEASED =
   "the transaction or reservation of this connection has ended; await the query inside it";
 
@@ -41,7 +47,7 @@ export function instrumentPostgres<T extends { reserve(): unknown; unsafe: unkno
   once(pool, () => {
     const gate = gateOf(pool, "postgres.js's pool", pool.options?.max);
     const leaser = leaserOf(pool, gate);
-    const route = { isChecked: false };
+    const route = new PoolRoute(pool.parameters);
     divertAll(pool, (query) => {
       runAlone(pool, leaser, route, query);
     });
@@ -80,40 +86,50 @@ function divertAll(sql: Sql, route: Handler): void {
 }
 
 /** The pool does not say which connection it hands out, so each use of one starts with a SET. */
-function sessionOn(sql: Sql, route: Route): PostgresSession {
-  return new PostgresSession(async (text) => (await undiverted(sql.unsafe(text))).length, route);
+function sessionOn(sql: Sql, route: PoolRoute): PostgresSession {
+  const session = new PostgresSession((text) => undiverted(sql.unsafe(text)), route);
+  route.sessions.add(session);
+  return session;
 }
 
-function endSession(session: Session): void {
-  released.add(session);
+function endSession(session: PostgresSession, route: PoolRoute): void {
+  route.sessions.delete(session);
   session.setStatus(false);
 }
 
-function send(session: PostgresSession, query: Query, handler: Handler): void {
-  const statement = session.start(query.strings[0], Boolean(query.cursorFn ?? query.streaming));
-  const isSettled = onEnd(query, statement.end);
+function send(session: PostgresSession, route: PoolRoute, query: Query, handler: Handler): void {
+  const statement = session.start(textOf(query), Boolean(query.cursorFn ?? query.streaming));
+  const isSettled = onEnd(query, (error, command) => {
+    route.claimWrites([session]);
+    statement.end(error, command);
+  });
+  // Version 3 would still send the query, under the XID of the connection's next user.
+  const isReleased = (): boolean => !route.sessions.has(session);
   const deliver = (): void => {
     if (isSettled()) return;
-    if (released.has(session)) query.reject(new Error(RELEASED));
+    if (isReleased()) query.reject(new Error(RELEASED));
     else handler(query);
   };
-  if (released.has(session) || session.isReadyFor(statement)) deliver();
+  if (isReleased() || session.isReadyFor(statement)) deliver();
   else session.enqueue(statement, { send: deliver, fail: query.reject });
 }
 
 /** Runs a query of the pool on a connection of its own. */
-function runAlone(pool: Pool, leaser: Leaser, route: Route, query: Query): void {
+function runAlone(pool: Pool, leaser: Leaser, route: PoolRoute, query: Query): void {
   const endWait = currentWork()?.start(CONNECTION_WAIT);
   const isSettled = onEnd(query, (error) => endWait?.(error));
-  const setting = currentSetting();
+  const setting = settingOn(route, currentSetting());
   const run = (lease: Lease): void => {
     if (isSettled()) {
       lease.release();
       return;
     }
+    const session = new PostgresSession((text) => runOn(lease, pool, text), route, setting);
+    route.sessions.add(session);
     onEnd(query, (_, command) => {
+      endSession(session, route);
       if (!/^(BEGIN|START)/.test(command ?? "")) {
-        lease.release();
+        void session.whenIdle(lease.release);
         return;
       }
       runOn(lease, pool, "ROLLBACK").then(lease.release, lease.release);
@@ -121,21 +137,20 @@ function runAlone(pool: Pool, leaser: Leaser, route: Route, query: Query): void 
         new Error("an instrumented pool cannot run BEGIN; use sql.begin or sql.reserve"),
       );
     });
-    const count = async (text: string): Promise<number> => (await runOn(lease, pool, text)).length;
-    send(new PostgresSession(count, route, setting), query, lease.send);
+    send(session, route, query, lease.send);
     endWait?.();
   };
   leaser(settingStatement(setting)).then(run).catch(query.reject);
 }
 
-function hookReserved(reserved: Reserved, route: Route, permit: Permit): Reserved {
+function hookReserved(reserved: Reserved, route: PoolRoute, permit: Permit): Reserved {
   const session = sessionOn(reserved, route);
   session.setStatusUnknown();
-  hookConnection(reserved, session);
+  hookConnection(reserved, session, route);
   wrap(reserved, "release", (_, args, release) => {
-    endSession(session);
+    endSession(session, route);
     permit();
-    return release(...args);
+    return session.whenIdle(() => release(...args));
   });
   // Version 4 has captured the original `release` for `using`.
   const { dispose } = Symbol as { dispose?: symbol };
@@ -146,24 +161,26 @@ function hookReserved(reserved: Reserved, route: Route, permit: Permit): Reserve
 }
 
 /** `sql` belongs to a reserved connection, a transaction or a savepoint. */
-function hookConnection(sql: Sql, session: PostgresSession): void {
+function hookConnection(sql: Sql, session: PostgresSession, route: PoolRoute): void {
   once(sql, () => {
     const { handler } = sql.unsafe("");
     noteBeginning(sql, session);
     divertAll(sql, (query) => {
-      send(session, query, handler);
+      send(session, route, query, handler);
     });
     for (const name of ["savepoint", "begin"] as const) {
       if (!sql[name]) continue;
       wrap(sql, name, (_, args, nest) => {
         const hooked = (callback: Callback) => (inner: Sql) => {
-          hookConnection(inner, session);
+          hookConnection(inner, session, route);
           return runCallback(callback, inner, session);
         };
         const isTemplate = Array.isArray(args[0]);
         const template: Callback = (inner) => Reflect.apply(inner as never, undefined, args);
         const given = isTemplate ? [template] : args;
-        const nested = nest(...given.with(-1, hooked(given.at(-1) as Callback)));
+        const nested = session.whenIdle(() =>
+          nest(...given.with(-1, hooked(given.at(-1) as Callback))),
+        );
         return (nested as Promise<unknown>).catch((error: unknown) => {
           session.reportLoss(`a savepoint was rolled back: ${messageOf(error)}`);
           throw error;
@@ -191,20 +208,25 @@ async function runCallback(callback: Callback, sql: Sql, session: Session): Prom
 function runTransaction(
   args: unknown[],
   begin: (...args: unknown[]) => unknown,
-  route: Route,
+  route: PoolRoute,
   gate: Gate,
   signal: AbortSignal | undefined,
 ): Promise<unknown> {
   const endWait = currentWork()?.start(CONNECTION_WAIT);
   let session: PostgresSession | undefined;
+  let committing: PostgresSession | undefined;
   const callback = async (sql: Sql): Promise<unknown> => {
     session = sessionOn(sql, route);
     session.setStatus(true);
-    hookConnection(sql, session);
+    route.midway.add(session);
+    hookConnection(sql, session, route);
     // At once, or the COMMIT could overtake a statement that waits for the SET.
     await session.prepare();
     endWait?.();
-    return runCallback(args.at(-1) as Callback, sql, session);
+    const result = await runCallback(args.at(-1) as Callback, sql, session);
+    route.midway.delete(session);
+    committing = session;
+    return result;
   };
   const checkOut = (permit: Permit): Promise<unknown> => {
     const begun = begin(...args.with(-1, callback)) as Cancelable;
@@ -212,13 +234,20 @@ function runTransaction(
     return begun.finally(permit);
   };
   return throughGate(gate, checkOut, signal)
+    .then((result) => {
+      committing?.reportCommit();
+      return result;
+    })
     .catch((error: unknown) => {
+      committing?.reportCommit(error);
       endWait?.(error);
       session?.reportLoss(`a local transaction failed: ${messageOf(error)}`);
       throw error;
     })
     .finally(() => {
-      if (session) endSession(session);
+      if (!session) return;
+      route.claimWrites([session]);
+      endSession(session, route);
     });
 }
 

@@ -83,6 +83,7 @@ export async function retry<T>(work: () => T): Promise<Awaited<T>> {
         throw error;
       }
       if (attempt) attempt.isRepeated = true;
+      if (scope) scope.conflict = undefined;
       await tracked("a retry", () => sleep(pause));
       if (scope && (scope.isFinished || scope.rollbackReason !== undefined)) throw error;
     }

@@ -144,6 +144,7 @@ function runJoined(
     checkOpen(scope, what);
     checkNotEnclosed(scope, what);
     forbidRetry(what);
+    scope.noteWrite();
     const leftMs = scope.deadline ? Math.max(0, scope.deadline - performance.now()) : timeoutMs;
     const { state, results } = await start(calls, scope.xid, planOf(steps), false, leftMs).catch(
       (error: unknown) => {
@@ -159,11 +160,12 @@ function runJoined(
 function planOf(steps: readonly SagaStep[]): Json[] {
   const isStep = (step: unknown): boolean => "plan" in Object(step);
   const given: unknown = steps;
-  if (!Array.isArray(given) || given.length === 0 || !given.every(isStep)) {
+  if (!Array.isArray(given) || !given.every(isStep)) {
     throw new TypeError(
       "a saga needs an array of steps, each from action.step(…) or remoteStep(…)",
     );
   }
+  if (steps.length === 0) throw new ActionError("a saga needs an array of steps, and this is empty");
   const names = steps.map(({ name }) => name);
   return steps.map((step, index) => step.plan(names.slice(0, index)));
 }

@@ -1,4 +1,5 @@
 import type { Calls, State } from "./calls.js";
+import { mustRefuse } from "./checks.js";
 import { currentScope } from "./context.js";
 import { messageOf, warn } from "./errors.js";
 import type { Hook } from "./outcome-hooks.js";
@@ -12,8 +13,15 @@ export class Scope {
   readonly beganAt: number = performance.now();
   /** The work of the request in which `transaction` began it, where that is known. */
   enclosingWork: PendingWork | undefined;
-  /** Whether its `withXid` has returned, and has left it open for the tasks that it started. */
-  isLeftOpen = false;
+  /**
+   * What its `withXid` has left it open for. A synchronous function, as in `withXid(xid, next)`, has
+   * only started the work. After an asynchronous one, the tasks that remain have leaked.
+   */
+  leftOpenFor: "callbacks" | "leaked tasks" | undefined;
+  /** The message of a conflict after which nothing has committed or was repeated. */
+  conflict: string | undefined;
+  /** The requests that it has sent and that may write, unless their response has denied that. */
+  readonly writingCalls: Set<unknown> = new Set();
   /** The hooks that `transaction` will run. Unset where the decision is made elsewhere. */
   hooks: Hook[] | undefined;
   /** The coordinator that began the transaction. Unset where it was begun elsewhere. */
@@ -27,6 +35,7 @@ export class Scope {
   /** An action, a saga or a call that it has made, which must not commit twice. */
   remoteWork: string | undefined;
   onRollbackOnly: (() => void) | undefined;
+  #hasWritten = false;
   #rollbackReason: string | undefined;
   #endListeners: (() => void)[] | undefined = [];
 
@@ -43,7 +52,12 @@ export class Scope {
 
   /** Whether only leaked tasks can still be in it, so that `transaction` must not join it. */
   get isOver(): boolean {
-    return this.isFinished && !this.isResponding;
+    return this.leftOpenFor === "leaked tasks" || (this.isFinished && !this.isResponding);
+  }
+
+  /** Whether it may have added something to the transaction that a commit would keep. */
+  get hasWritten(): boolean {
+    return this.#hasWritten || this.writingCalls.size > 0;
   }
 
   /** Whether its transaction is decided, its request is done, or its `withXid` has returned. */
@@ -66,6 +80,19 @@ export class Scope {
     for (const listener of listeners) listener();
   }
 
+  noteWrite(): void {
+    this.#hasWritten = true;
+  }
+
+  /** For its successful end. The proxy lets a conflict pass, because it expects a retry. */
+  checkConflict(): void {
+    if (this.conflict === undefined || this.#rollbackReason !== undefined) return;
+    const problem =
+      `a local transaction met a conflict (${this.conflict}) and was not repeated, so its work ` +
+      "is missing; put it inside retry, or let the error through";
+    if (mustRefuse("caught conflict", problem)) this.markRollbackOnly(problem);
+  }
+
   markRollbackOnly(reason: string): void {
     if (this.#rollbackReason !== undefined) return;
     this.#rollbackReason = reason;
@@ -81,16 +108,15 @@ export class Scope {
   }
 
   /** Runs work without which the transaction must not commit, even if its error is caught. */
-  async require<T>(what: string, run: () => Promise<T>, kind?: TaskKind): Promise<T> {
-    const end = this.work.start(what, kind);
-    try {
-      return await run();
-    } catch (error) {
-      this.requestRollback(`${what} failed: ${messageOf(error)}`);
-      throw error;
-    } finally {
-      end();
-    }
+  require<T>(what: string, run: () => Promise<T>, kind: TaskKind = "plain"): Promise<T> {
+    return this.work.run(what, kind, async () => {
+      try {
+        return await run();
+      } catch (error) {
+        this.requestRollback(`${what} failed: ${messageOf(error)}`);
+        throw error;
+      }
+    });
   }
 }
 

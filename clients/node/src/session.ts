@@ -1,13 +1,18 @@
 import { randomUUID } from "node:crypto";
+import { setTimeout as sleep } from "node:timers/promises";
 
 import { currentPlace, currentScope, currentWork } from "./context.js";
 import { messageOf } from "./errors.js";
 import type { OpenTransaction, PendingWork } from "./pending-work.js";
-import { noteFailure } from "./retry.js";
+import { isConflict, noteFailure } from "./retry.js";
 import type { Scope } from "./scope.js";
 
 /** Only says when to ask the database. A rollback that this misses is taken to have lost writes. */
 const ROLLBACK = /^\s*(rollback|abort)\b/i;
+/** The answers to `SHOW accede.state` with which a rollback loses nothing. */
+const UNWRITTEN = new Set(["idle", "read", "locked"]);
+/** Behind an open cursor, the answer would never come. */
+const ANSWER_MS = 5000;
 
 /** The texts that {@link sessionBehind} is sending, and the session that each has reached. */
 const probes = new Map<unknown, Session | undefined>();
@@ -15,11 +20,15 @@ const probes = new Map<unknown, Session | undefined>();
 /** A statement, from the application's call until its result. */
 export interface Statement {
   readonly text: unknown;
+  readonly scope: Scope | undefined;
   /** The value of `accede.xid` that it must run under. */
   readonly setting: string;
   /** Whether to ask the database for earlier writes first, because afterwards it is too late. */
   readonly asksFirst: boolean;
   hadWritten?: boolean;
+  /** Whether it has failed without being sent. */
+  isRefused?: boolean;
+  onEnd?: (error: unknown) => void;
   /** Call this before the application gets the result. `command` is the server's tag. */
   readonly end: (error: unknown, command?: string) => void;
 }
@@ -46,9 +55,11 @@ export abstract class Session implements OpenTransaction {
   #drained = Promise.resolve();
   /** When the open local transaction began. */
   #beganAt: number | undefined;
-  readonly #users = new Set<PendingWork>();
-  /** Whether the last statement failed. */
-  #hasFailed = false;
+  readonly #users = new Map<PendingWork, Scope | undefined>();
+  /** In the order in which the server gets them. */
+  readonly #running = new Set<Statement>();
+  /** The last statement, if it failed. */
+  #failed: Statement | undefined;
   #isClosed = false;
   #cursor: Statement | undefined;
   #nextStatus: { arrived: Promise<void>; resolve: () => void } | undefined;
@@ -68,7 +79,7 @@ export abstract class Session implements OpenTransaction {
     this.#nextStatus?.resolve();
     this.#nextStatus = undefined;
     if (isOpen) return;
-    for (const work of this.#users) work.removeTransaction(this);
+    for (const work of this.#users.keys()) work.removeTransaction(this);
     this.#users.clear();
   }
 
@@ -87,21 +98,26 @@ export abstract class Session implements OpenTransaction {
 
   /** Reports that the open local transaction, if any, has lost work. */
   reportLoss(why: string): void {
-    for (const work of this.#users) work.reportFailure(why, work.needs(this));
+    for (const work of this.#users.keys()) work.reportFailure(why, work.needs(this));
   }
 
   /** A lost transaction stays pending until a failed statement has told the application. */
   reportClose(isDeliberate: boolean): void {
     this.#isClosed = true;
     this.reportLoss("a connection was closed in a local transaction");
-    this.setStatus(this.#beganAt !== undefined && !isDeliberate && !this.#hasFailed);
+    this.setStatus(this.#beganAt !== undefined && !isDeliberate && !this.#failed);
+  }
+
+  /** For a COMMIT that the driver has sent past this session. */
+  reportCommit(error?: unknown): void {
+    for (const scope of this.scopes()) this.#noteResult({ text: "COMMIT", scope }, error, true);
   }
 
   async hasWritten(): Promise<boolean> {
     const beganAt = this.#beganAt;
     await this.#nextStatus?.arrived;
     if (beganAt === undefined || beganAt !== this.#beganAt) return false;
-    return this.#cursor?.hadWritten ?? (await this.askHasWritten());
+    return this.#cursor?.hadWritten ?? (await this.#askHasWritten());
   }
 
   /** Registers a statement of the running task. */
@@ -109,8 +125,8 @@ export abstract class Session implements OpenTransaction {
     if (probes.size > 0 && probes.has(text)) probes.set(text, this);
     const scope = currentScope();
     const work = currentWork();
-    this.#use(work);
-    const involved = work ? [work, ...this.#users] : [...this.#users];
+    this.#use(work, scope);
+    const involved = work ? [work, ...this.#users.keys()] : [...this.#users.keys()];
     const isSetup = scope !== undefined && this.#opener?.deref() === scope;
     const kind = isCursor ? "cursor" : isSetup ? "setup" : "plain";
     const endTask = work?.start("a statement", kind);
@@ -119,19 +135,24 @@ export abstract class Session implements OpenTransaction {
     const isLateRollback = isLate && typeof text === "string" && ROLLBACK.test(text);
     const statement: Statement = {
       text,
+      scope,
       setting: currentSetting(),
       asksFirst: isLateRollback || (isCursor && this.#users.size > 0),
       end: (error, command) => {
+        this.#running.delete(statement);
+        statement.onEnd?.(error);
+        this.#noteResult(statement, error, !this.isKnownOpen && command !== "ROLLBACK");
         if (this.#cursor === statement) this.#cursor = undefined;
         if (error) noteFailure(error, this.#beganAt);
         const loss = lossOf(statement, error, command);
         if (loss) for (const user of involved) user.reportFailure(loss, needing.includes(user));
-        this.#hasFailed = Boolean(error);
+        this.#failed = error ? statement : undefined;
         if (this.#isClosed) this.setStatus(false);
-        this.#use(work);
+        this.#use(work, scope);
         endTask?.();
       },
     };
+    this.#running.add(statement);
     if (isCursor) this.#cursor = statement;
     return statement;
   }
@@ -145,6 +166,11 @@ export abstract class Session implements OpenTransaction {
     return this.#drained;
   }
 
+  /** For a use of the connection that must not overtake this package's own statements. */
+  whenIdle<T>(use: () => T): T | Promise<T> {
+    return this.#waiting.length > 0 ? this.#drained.then(use) : use();
+  }
+
   /** Tells the proxy the running task's setting, ahead of its first statement. */
   async prepare(): Promise<void> {
     const statement = this.start("", false);
@@ -155,11 +181,28 @@ export abstract class Session implements OpenTransaction {
     });
   }
 
-  /** Whether the open local transaction has written or failed. Also true if that is unknown. */
-  protected abstract askHasWritten(): Promise<boolean>;
+  /** Resolves to the proxy's word for what the open local transaction has done. */
+  protected abstract askState(isBeforeCursor: boolean): Promise<string>;
 
-  /** Makes the connection ready for the statement whose turn it is, or refuses that statement. */
-  protected abstract admit(statement: Statement): Promise<void>;
+  /** Whether an error leaves it unknown if the statement has committed writes. */
+  protected abstract mayHaveCommitted(text: string, error: unknown): boolean;
+
+  /** Sends the statement whose turn it is under its setting, or refuses it by throwing. */
+  protected abstract deliver(statement: Statement, delivery: Delivery): Promise<void>;
+
+  protected get isKnownOpen(): boolean {
+    return Number.isFinite(this.#beganAt);
+  }
+
+  protected isRunning(statement: Statement): boolean {
+    return this.#running.has(statement);
+  }
+
+  /** The scopes of the open local transaction, and of the statement that the server is answering. */
+  protected scopes(): Scope[] {
+    const [current] = this.#nextStatus ? [this.#failed] : this.#running;
+    return [current?.scope, ...this.#users.values()].filter((scope) => scope !== undefined);
+  }
 
   /** Whether no statement waits, and the proxy has confirmed this setting. */
   protected isIdleUnder(setting: string): boolean {
@@ -173,9 +216,28 @@ export abstract class Session implements OpenTransaction {
     this.#told = setting;
   }
 
-  #use(work: PendingWork | undefined): void {
+  /** Also true if the local transaction has failed, or if no answer comes. */
+  #askHasWritten(isBeforeCursor = false): Promise<boolean> {
+    const answer = this.askState(isBeforeCursor).then(
+      (state) => !UNWRITTEN.has(state),
+      () => true,
+    );
+    return Promise.race([answer, sleep(ANSWER_MS, true, { ref: false })]);
+  }
+
+  #noteResult(statement: Partial<Statement>, error: unknown, commits: boolean): void {
+    const { text, scope, isRefused } = statement;
+    if (!scope) return;
+    if (!error) {
+      if (commits) scope.conflict = undefined;
+    } else if (isConflict(error)) scope.conflict = messageOf(error);
+    else if (!isRefused && this.mayHaveCommitted(typeof text === "string" ? text : "", error))
+      scope.noteWrite();
+  }
+
+  #use(work: PendingWork | undefined, scope: Scope | undefined): void {
     if (!work || this.#beganAt === undefined) return;
-    this.#users.add(work);
+    this.#users.set(work, scope);
     work.addTransaction(this);
   }
 
@@ -183,11 +245,11 @@ export abstract class Session implements OpenTransaction {
     for (let next = this.#waiting[0]; next; next = this.#waiting[0]) {
       const [statement, delivery] = next;
       try {
-        if (statement.asksFirst) statement.hadWritten = await this.askHasWritten();
-        await this.admit(statement);
-        const sent = delivery.send();
-        if (sent) await sent;
+        if (statement.asksFirst)
+          statement.hadWritten = await this.#askHasWritten(statement === this.#cursor);
+        await this.deliver(statement, delivery);
       } catch (error) {
+        statement.isRefused = true;
         // Later, so that a callback that throws or sends again does not run inside this loop.
         process.nextTick(delivery.fail.bind(delivery), error);
       }

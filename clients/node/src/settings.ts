@@ -72,7 +72,7 @@ export class Settings {
   }
 }
 
-function variable(name: string): string | undefined {
+export function variable(name: string): string | undefined {
   const value = process.env[name];
   return value === "" ? undefined : value;
 }

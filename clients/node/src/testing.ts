@@ -9,7 +9,7 @@ import type { AddressInfo } from "node:net";
 import type { Listener } from "./callback-mounts.js";
 import { Calls, checkDuration } from "./calls.js";
 import { withoutXid } from "./context.js";
-import { type DevProcess, startDev } from "./dev-process.js";
+import { checksForTests, type DevProcess, startDev } from "./dev-process.js";
 import { AccedeError, messageOf } from "./errors.js";
 import { currentOverrides, type Overrides, setOverrides } from "./overrides.js";
 import { runTransaction } from "./transaction.js";
@@ -29,7 +29,8 @@ let isStarting = false;
 
 /**
  * Starts `accede dev` on a database. Until `stop`, it is the default coordinator, and all `Actions`
- * of this process are served on a loopback port, whatever their URL and secret.
+ * of this process are served on a loopback port, whatever their URL and secret. It also sets
+ * `ACCEDE_CHECKS=all`, unless that variable has a value.
  */
 export async function startEnvironment(options: EnvironmentOptions = {}): Promise<Environment> {
   const { databaseUrl = process.env.ACCEDE_TEST_DATABASE_URL, mode = "at" } = options;
@@ -62,7 +63,7 @@ class Environment {
   readonly #dev: DevProcess;
   readonly #server: Server;
   readonly #overrides: Overrides;
-  readonly #earlierCoordinator = process.env.ACCEDE_COORDINATOR;
+  readonly #earlierVariables = { ...process.env };
   #stopped: Promise<void> | undefined;
 
   constructor(dev: DevProcess, server: Server) {
@@ -85,6 +86,7 @@ class Environment {
     this.#overrides = { calls, secret: dev.secret, keySalt: randomUUID(), serve };
     setOverrides(this.#overrides);
     process.env.ACCEDE_COORDINATOR = dev.coordinator;
+    process.env.ACCEDE_CHECKS = checksForTests();
   }
 
   /** Waits for every transaction, undo, confirm, cancel and message, or says what is left. */
@@ -146,8 +148,11 @@ class Environment {
 
   async #stop(): Promise<void> {
     setOverrides(undefined);
-    if (this.#earlierCoordinator === undefined) delete process.env.ACCEDE_COORDINATOR;
-    else process.env.ACCEDE_COORDINATOR = this.#earlierCoordinator;
+    for (const name of ["ACCEDE_COORDINATOR", "ACCEDE_CHECKS"]) {
+      const earlier = this.#earlierVariables[name];
+      if (earlier === undefined) Reflect.deleteProperty(process.env, name);
+      else process.env[name] = earlier;
+    }
     await this.#dev.stop();
     this.#server.close().closeAllConnections();
   }

@@ -13,7 +13,7 @@ import {
 } from "./calls.js";
 import { checksAreOn, mustRefuse } from "./checks.js";
 import { awaitIn, type Context, currentContext, currentScope, currentWork } from "./context.js";
-import { messageOf, OutcomeUnknownError, RolledBackError, warn } from "./errors.js";
+import { messageOf, OutcomeUnknownError, RolledBackError, warn, warnOnce } from "./errors.js";
 import { Key, type KeyOptions } from "./key.js";
 import { runHooks, runHooksLater } from "./outcome-hooks.js";
 import {
@@ -93,7 +93,14 @@ export async function runTransaction<T>(
 }
 
 function mayJoin(outer: Scope, name: string): boolean {
-  if (!outer.isLeftOpen) return !outer.isOver;
+  if (outer.leftOpenFor === "leaked tasks") {
+    warnOnce(
+      "transaction after withXid",
+      `transaction "${name}" does not join ${outer.xid}, because its withXid has ended; await ` +
+        "the task inside withXid, or start it inside local",
+    );
+  }
+  if (outer.leftOpenFor !== "callbacks") return !outer.isOver;
   return !mustRefuse(
     "leak from withXid",
     `transaction "${name}" joins ${outer.xid} after its withXid has returned, and may be undone ` +
@@ -169,6 +176,7 @@ function runJoined<T>(outer: Scope, name: string, run: () => Promise<T>, key?: K
 async function runToEnd<T>(scope: Scope, run: (scope: Scope) => Promise<T>, key?: Key): Promise<T> {
   const result = await run(scope);
   const pending = await scope.work.closeAndCheck();
+  if (pending === undefined) scope.checkConflict();
   if (key && (scope.rollbackReason ?? pending) === undefined) {
     // In a scope of its own, because the work's takes no more writes.
     const storing = new Scope(scope.xid, scope.deadline);
@@ -185,6 +193,7 @@ async function runToEnd<T>(scope: Scope, run: (scope: Scope) => Promise<T>, key?
  * Runs `work` in a transaction that was begun elsewhere, and leaves the decision to that place.
  * There is no response to carry a rollback-only mark, so the mark rolls the transaction back.
  * With `ACCEDE_CHECKS=all`, so does pending work, and tasks that outlive `work` cannot write.
+ * Once the promise of `work` has settled, `transaction` in such a task begins a new one.
  *
  * @throws {RolledBackError} if `work` returns after such a mark.
  */
@@ -194,10 +203,18 @@ export async function withXid<T>(xid: string, work: () => T): Promise<Awaited<T>
   if (outer?.xid === checked && !outer.isOver) return await work();
   const scope = new Scope(checked);
   scope.enclosingWork = currentWork();
-  const result = await awaitIn(scope, work).finally(async () => {
+  let remaining: Scope["leftOpenFor"] = "leaked tasks";
+  const run = async (): Promise<Awaited<T>> => {
+    const returned = work();
+    if (!("then" in Object(returned))) remaining = "callbacks";
+    const value = await returned;
+    scope.checkConflict();
+    return value;
+  };
+  const result = await awaitIn(scope, run).finally(async () => {
     // Closing would break `withXid(xid, next)`, which returns before the handler has run.
-    scope.isLeftOpen = !checksAreOn();
-    const pending = scope.isLeftOpen ? undefined : await scope.work.closeAndCheck();
+    scope.leftOpenFor = checksAreOn() ? undefined : remaining;
+    const pending = scope.leftOpenFor ? undefined : await scope.work.closeAndCheck();
     if (pending !== undefined) scope.markRollbackOnly(pending);
     scope.end();
     const rollBack = (): unknown => defaultCalls().tryRollBack(checked, scope.rollbackReason);

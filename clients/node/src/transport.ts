@@ -62,7 +62,8 @@ export class Transport {
     const credentials = await this.#settings.credentials();
     const deadline = performance.now() + forMs;
     // An address that stays silent must leave time for the others, or for a new connection.
-    const attemptMs = Math.ceil(blocksMs + (forMs - blocksMs) / Math.max(2, addresses.length));
+    const shareMs = Math.max(0, forMs - blocksMs) / Math.max(2, addresses.length);
+    const attemptMs = Math.ceil(blocksMs + shareMs);
     const problems = new Map<string, string>();
     for (let pause = FIRST_PAUSE_MS; ; pause = Math.min(2 * pause, LONGEST_PAUSE_MS)) {
       const all = [...addresses.entries()];

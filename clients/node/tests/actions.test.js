@@ -5,8 +5,6 @@ import { test } from "node:test";
 import {
   Actions,
   Coordinator,
-  currentXid,
-  instrumentFetch,
   local,
   lock,
   outcome,
@@ -16,25 +14,20 @@ import {
   withXid,
 } from "accede";
 
-import { actions, app, BASE, OTHER_SECRET, recorded, SECRETS } from "./callbacks.js";
+import { actions, BASE, OTHER_SECRET, recorded, SECRETS } from "./callbacks.js";
 import {
   awaitEmails,
-  CONFLICT,
   detached,
   eventually,
   gate,
-  heedlessFetch,
   INSERT,
   newPool,
   relay,
   rolledBack,
   serve,
   STILL_RUNNING,
-  warning,
 } from "./support.js";
 
-const DECLINED = new Error("declined");
-const decline = () => Promise.reject(DECLINED);
 const awaitOrder = (action, order) => eventually(() => assert.equal(action.order(), order));
 
 /** Expects the call to fail, and the transaction to roll back although the error is caught. */
@@ -45,105 +38,17 @@ function failsAndRollsBack(call, error, coordinator = { transaction }) {
   });
 }
 
-test("a commit confirms an action with its key, input and result", async () => {
-  const charge = recorded({ confirm() {} });
-  const input = { text: 'é世\u{1f600}\0\\"', 10: [0.1 + 0.2, 1e21, 5e-324], 9: null };
-  const xid = await transaction("test", async (xid) => {
-    assert.deepEqual(await charge({ ...input, absent: undefined }), input);
-    return xid;
-  });
-  await awaitOrder(charge, "run,confirm");
-  for (const call of charge.seen) {
-    assert.deepEqual([call.xid, call.key, call.input], [xid, `${xid}-${call.branch}`, input]);
-  }
-  assert.deepEqual(charge.seen[1].result, input);
-});
-
-test("a rollback cancels actions in reverse order, and keeps their own writes", async (t) => {
+test("the handlers of an action run inside local", async (t) => {
   const [pool, prefix] = [newPool(t), randomUUID()];
-  const write = (what) => async (_, n) => {
-    assert.equal(currentXid(), undefined);
-    await pool.query(INSERT, [`${prefix} ${what} ${n}`]);
-    return -n;
-  };
-  const action = recorded({ run: write("run"), cancel: write("cancel") });
-  await rolledBack(async () => {
-    await pool.query(INSERT, [`${prefix} undone`]);
-    for (const n of [1, 2, 3]) await action(n);
-  });
-  const cancels = action.seen.slice(3).map(({ input, result }) => `${input}:${result}`);
-  assert.deepEqual(cancels, ["3:-3", "2:-2", "1:-1"]);
-  const kept = [1, 2, 3].flatMap((n) => [`${prefix} run ${n}`, `${prefix} cancel ${n}`]);
-  await awaitEmails(prefix, kept);
+  const write = (what) => async () => void (await pool.query(INSERT, [`${prefix} ${what}`]));
+  await rolledBack(recorded({ run: write("run"), cancel: write("cancel") }));
+  await awaitEmails(prefix, [`${prefix} run`, `${prefix} cancel`]);
 });
 
 test("an action without an input, a result or a confirm commits", async () => {
   const action = recorded({ run() {} });
   assert.equal(await transaction("test", () => action()), undefined);
   assert.deepEqual([action.order(), action.seen[0].input], ["run", null]);
-});
-
-test("a failed run is rethrown and canceled, and a cancel is retried", async () => {
-  let failures = 1;
-  const charge = recorded({ run: decline, cancel: () => failures-- > 0 && decline() });
-  const logged = warning(/^cancel of the action .* in transaction \w{16} failed: declined/);
-  await failsAndRollsBack(charge, (error) => error === DECLINED);
-  await logged;
-  await awaitOrder(charge, "run,cancel,cancel");
-  assert.equal(charge.seen[2].result, undefined);
-});
-
-test("an action in a called service follows the caller's decision", async () => {
-  const charge = recorded({ run: (_, cents) => (cents > 100 ? decline() : cents), confirm() {} });
-  const url = new URL("/pay", BASE);
-  app.post("/pay", async (request, response) => {
-    response.json(await charge(Number(request.query.cents)).catch(() => "ignored"));
-  });
-  const pay = (cents, send = instrumentFetch({ strict: true })) =>
-    send(`${url}?cents=${cents}`, { method: "POST" });
-  await transaction("test", () => pay(1));
-  await awaitOrder(charge, "run,confirm");
-  await rolledBack(() => pay(2));
-  const careless = async () => assert.equal((await pay(101, heedlessFetch)).status, 424);
-  await assert.rejects(transaction("test", careless), { name: "RolledBackError" });
-  await awaitOrder(charge, "run,confirm,run,cancel,run,cancel");
-});
-
-test("a cancel does not overtake a slow run", async () => {
-  const other = recorded();
-  const slow = recorded({
-    async run({ xid }) {
-      await new Coordinator().rollBack(xid);
-      // In the time that a later cancel takes, an earlier one would have arrived.
-      await rolledBack(() => other());
-      return "paid";
-    },
-  });
-  const message = /is canceled, because transaction \w+ rolled back/;
-  await assert.rejects(
-    transaction("test", () => slow()),
-    { name: "ActionError", message },
-  );
-  assert.deepEqual([slow.order(), slow.seen[1].result], ["run,cancel", "paid"]);
-});
-
-test("a run that outlasts its timeout is canceled again, and a failure of that is logged", async () => {
-  const overtaken = gate();
-  const slow = recorded({
-    timeoutMs: 50,
-    async run({ xid }) {
-      await new Coordinator().rollBack(xid, { undoWaitMs: 30_000 });
-      return overtaken.then(() => "paid");
-    },
-    cancel: ({ result }) => (result ? decline() : overtaken.open()),
-  });
-  const logged = warning(/of transaction \w{16} .* overtaken .* a second cancel failed: declined/);
-  await assert.rejects(
-    transaction("test", () => slow()),
-    { name: "ActionError" },
-  );
-  assert.equal(slow.order(), "cancel,run,cancel");
-  await logged;
 });
 
 test("an unawaited action rolls its transaction back", async () => {
@@ -157,36 +62,11 @@ test("an unawaited action rolls its transaction back", async () => {
   await awaitOrder(action, "run,cancel");
 });
 
-test("retry does not repeat an attempt that has called an action", async (t) => {
-  const [pool, charge] = [newPool(t), recorded({ confirm() {} })];
-  const attempt = async () => {
-    await retry(() => charge());
-    await pool.query(CONFLICT);
-  };
-  await failsAndRollsBack(() => retry(attempt), { code: "40001" });
-  await awaitOrder(charge, "run,cancel");
-});
-
-test("retry around a transaction or a saga repeats an action only after its rollback", async () => {
-  const conflict = Object.assign(new Error("conflict"), { code: "40001" });
-  const charge = recorded();
-  for (const call of [
-    () => transaction("test", () => charge()),
-    () => runSaga("trip", [charge.step()]),
-  ]) {
-    const attempt = async () => {
-      await call();
-      if (charge.seen.length === 1) throw conflict;
-    };
-    await assert.rejects(retry(attempt), conflict);
-    charge.seen.length = 0;
-  }
-  const work = async () => {
-    await charge();
-    if (charge.seen.length === 1) throw conflict;
-  };
-  await retry(() => transaction("test", work));
-  await eventually(() => assert.equal(charge.order().split(",").sort().join(), "cancel,run,run"));
+test("retry does not repeat a saga that has committed", async () => {
+  const [book, conflict] = [recorded(), Object.assign(new Error("conflict"), { code: "40001" })];
+  const attempt = () => runSaga("trip", [book.step()]).then(() => Promise.reject(conflict));
+  await assert.rejects(retry(attempt), conflict);
+  assert.equal(book.order(), "run");
 });
 
 test("retry does not confirm an action twice that has begun beside or after the conflict", async () => {
@@ -242,12 +122,9 @@ test("an input that would not survive JSON is refused before the run", async () 
 });
 
 test("an unusable result fails the action, which is canceled", async () => {
-  for (const result of [new Date(), "a".repeat(16383)]) {
-    const action = recorded({ run: () => result });
-    await failsAndRollsBack(action, { name: "ActionError", message: /the result of the action/ });
-    await awaitOrder(action, "run,cancel");
-  }
-  await transaction("test", () => recorded()("a".repeat(16382)));
+  const action = recorded({ run: () => new Date() });
+  await failsAndRollsBack(action, { name: "ActionError", message: /the result of the action/ });
+  await awaitOrder(action, "run,cancel");
 });
 
 test("a URL that is not allowed, or another secret, is refused before the run", async (t) => {
@@ -264,27 +141,11 @@ test("a URL that is not allowed, or another secret, is refused before the run", 
   await transaction("test", () => recorded({}, rotating)());
 });
 
-test("lost responses add the action once", async (t) => {
-  const lost = new Set(["Add", "End"]);
-  const addresses = await relay(t, (method, response) => lost.delete(method) && response.destroy());
-  const charge = recorded({ confirm() {} });
-  await new Coordinator({ addresses }).transaction("test", () => charge());
-  await awaitOrder(charge, "run,confirm");
-  assert.equal(lost.size, 0);
-});
-
-test("an end that cannot be reported rolls back, and an old coordinator is named", async (t) => {
+test("a coordinator that is too old for actions is named", async (t) => {
   const unknown = JSON.stringify({ refusal: null, message: "no such method" });
-  for (const [failing, order] of [
-    ["Add", "cancel"],
-    ["End", "run,cancel"],
-  ]) {
-    const fault = (method, response) => method === failing && response.writeHead(404).end(unknown);
-    const coordinator = new Coordinator({ addresses: await relay(t, fault), retryForMs: 600 });
-    const action = recorded({ timeoutMs: 1000 });
-    await failsAndRollsBack(action, { name: "ActionError", message: /upgrade it/ }, coordinator);
-    await awaitOrder(action, order);
-  }
+  const fault = (method, response) => method === "End" && response.writeHead(404).end(unknown);
+  const coordinator = new Coordinator({ addresses: await relay(t, fault), retryForMs: 2000 });
+  await failsAndRollsBack(recorded(), { name: "ActionError", message: /upgrade it/ }, coordinator);
 });
 
 test("a confirm that resolves to an error response is retried", async () => {

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
+import { pipeline } from "node:stream/promises";
 import { test } from "node:test";
 
 import {
@@ -50,10 +51,16 @@ test("a strict call that may write must be confirmed", async (t) => {
     () => order(() => post(other, newAxios())),
   ]);
   const joined = await serveJoined(t, respond);
+  const moved = await serve(t, (_, response) => response.writeHead(307, { location: joined }).end());
+  const gateway = await serve(t, ({ headers }, response) =>
+    response.setHeader("x-accede-joined", [XID, headers["x-accede-xid"]]).end(),
+  );
   await order(async () => {
     for (const send of [strictFetch, newAxios()])
       await Promise.all([post(joined, send), send(bare), local(() => post(bare, send))]);
     await post(bare, instrumentFetch());
+    await post(gateway);
+    await strictFetch(moved, { method: "POST", redirect: "manual" });
   });
 });
 
@@ -88,15 +95,17 @@ test("retry must not repeat a lenient call that may write", async (t) => {
 });
 
 test("a task that outlives withXid must not join its transaction", async (t) => {
-  const leak = async () => {
+  const leak = async (wrap = (tasks) => tasks) => {
     const returned = gate();
-    const [xid] = await withXid(XID, () => [returned.then(() => order((xid) => xid))]);
+    const [xid] = await withXid(XID, () => wrap([returned.then(() => order((xid) => xid))]));
     returned.open();
     return xid;
   };
   const { mock } = t.mock.method(process, "emitWarning", () => {});
+  // A synchronous function, such as `next`, has only started the work.
   assert.equal(await leak(), XID);
   assert.match(mock.calls[0].arguments[0], /withXid has returned/);
+  assert.notEqual(await leak(async (tasks) => tasks), XID);
   turnChecksOn(t);
   assert.notEqual(await leak(), XID);
   const unawaited = (xid) => local(() => withXid(xid, () => void order(gate)));
@@ -104,12 +113,16 @@ test("a task that outlives withXid must not join its transaction", async (t) => 
 });
 
 test("an inner transaction must not outlast the response", async (t) => {
-  const url = await serveJoined(t, (_, response) => response.end(void order(gate)));
-  const call = async () => {
-    const response = await post(url);
+  const url = await serveJoined(t, ({ url }, response) =>
+    url === "/piped" ? order(() => pipeline(["piped"], response)) : response.end(void order(gate)),
+  );
+  const call = async (path) => {
+    const response = await post(url + path);
     if (response.status === 424) throw new Error(await response.text());
   };
-  await checkSwitch(t, /still running after the response/, [() => order(call)]);
+  const problem = /still running after the response/;
+  await assert.rejects(() => order(() => call("/unawaited")), problem);
+  await checkSwitch(t, problem, [() => order(() => call("/piped"))]);
 });
 
 test("a released stream must be read to its end, but a short body need not", async (t) => {

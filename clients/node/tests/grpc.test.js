@@ -4,10 +4,12 @@ import { promisify } from "node:util";
 
 import grpc from "@grpc/grpc-js";
 import {
+  afterCommit,
   currentXid,
   grpcClientInterceptor,
   grpcServerInterceptor,
   local,
+  outcome,
   retry,
   rollBackOnly,
   transaction,
@@ -21,11 +23,12 @@ import {
   installCommitFaults,
   locally,
   newPool,
+  rolledBack,
   STILL_RUNNING,
   turnChecksOn,
 } from "./support.js";
 
-const { ABORTED, FAILED_PRECONDITION, INVALID_ARGUMENT, NOT_FOUND } = grpc.status;
+const { ABORTED, FAILED_PRECONDITION, INVALID_ARGUMENT, NOT_FOUND, UNAVAILABLE } = grpc.status;
 
 const method = (path, isStream) => ({
   path,
@@ -156,6 +159,26 @@ test("an allowed status does not hide rollback-only", async (t) => {
     await assert.rejects(attempt, { name: "RolledBackError", detail: /must roll back/ });
   }
   assert.deepEqual(metadata.getMap(), { own: "kept" });
+});
+
+test("a failure after a write has rolled back when its status arrives", async (t) => {
+  const unary = ({ request }, respond) => {
+    const [code, written] = request.split(" ");
+    if (written === "1") afterCommit(() => {});
+    respond({ code: Number(code) });
+  };
+  const shop = await connect(t, { unary });
+  for (const [code, written, expected] of [
+    [UNAVAILABLE, "0", "active"],
+    [NOT_FOUND, "1", "active"],
+    [UNAVAILABLE, "1", "rolled-back"],
+  ]) {
+    await rolledBack(async (xid) => {
+      const error = await shop.unary(`${code} ${written}`).catch((error) => error);
+      const seen = [error.code, ...error.metadata.get("x-accede-written"), await outcome(xid)];
+      assert.deepEqual(seen, [code, written, expected]);
+    });
+  }
 });
 
 test("retry does not repeat a call", async (t) => {

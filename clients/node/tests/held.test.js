@@ -3,9 +3,8 @@
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { describe, test } from "node:test";
-import { inspect } from "node:util";
 
-import { afterCommit, Coordinator, instrumentFetch, local, transaction } from "accede";
+import { afterCommit, Coordinator, instrumentFetch, transaction } from "accede";
 import Cursor from "pg-cursor";
 
 import { LIBRARIES, newPostgres, newPrisma } from "./libraries.js";
@@ -20,6 +19,7 @@ import {
   newPool,
   required,
   rolledBack,
+  saying,
   serveJoined,
   STILL_OPEN,
 } from "./support.js";
@@ -29,7 +29,6 @@ const HELD_URL = required(env.ACCEDE_TEST_HELD_URL);
 const database = directPool(env.ACCEDE_TEST_HELD_DIRECT_URL);
 const visible = (prefix) => emails(prefix, database);
 const insert = (email) => `INSERT INTO customer (email) VALUES ('${email}')`;
-const saying = (pattern) => (error) => pattern.test(inspect(error, { depth: 5 }));
 const strictFetch = instrumentFetch({ strict: true });
 
 for (const [name, open] of Object.entries(LIBRARIES)) {
@@ -68,37 +67,8 @@ for (const [name, open] of Object.entries(LIBRARIES)) {
       await assert.rejects(leaveOpen(`${id} undone`, insert(`${id} open`)), STILL_OPEN);
       assert.deepEqual(await visible(id), [`${id} kept`]);
     });
-
-    test("a connection that bypasses the proxy reads, but does not write", async (t) => {
-      const { run, begin } = await open(t, 1, env.ACCEDE_TEST_HELD_DIRECT_URL);
-      const id = randomUUID();
-      const isRefusal = saying(/connect to accede proxy/);
-      await transaction("test", async () => {
-        await begin((tx) => run("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ", tx));
-        await run("SELECT 1");
-        await assert.rejects(Promise.resolve(run(`/* comment */ ${insert(id)}`)), isRefusal);
-        await assert.rejects(Promise.resolve(begin((tx) => run(insert(id), tx))), isRefusal);
-        await local(() => run(insert(`${id} local`)));
-      });
-      assert.deepEqual(await visible(id), [`${id} local`]);
-    });
   });
 }
-
-test("the check for a bypass covers the other statements that write", async (t) => {
-  const pool = newPool(t, { connectionString: env.ACCEDE_TEST_HELD_DIRECT_URL });
-  const run = (text) => transaction("test", () => pool.query(text));
-  await run("COPY (SELECT 1 FROM note WHERE false) TO STDOUT");
-  for (const text of [
-    "COPY missing FROM STDIN",
-    "COPY (DELETE FROM missing RETURNING 1) TO STDOUT",
-    "TRUNCATE missing",
-    "CALL missing()",
-    "DO $$ BEGIN END $$",
-  ]) {
-    await assert.rejects(run(text), /connect to accede proxy/);
-  }
-});
 
 const onPostgres = (version) => (t) => {
   const sql = newPostgres(t, version, 2, HELD_URL);

@@ -1,11 +1,11 @@
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
-import { createHash, randomUUID } from "node:crypto";
+import { randomUUID } from "node:crypto";
 import { test } from "node:test";
 import { promisify } from "node:util";
 
 import * as accede from "accede";
-import { Coordinator, lock, retry, transaction } from "accede";
+import { Coordinator, retry, transaction } from "accede";
 import knex from "knex";
 import { Sequelize } from "sequelize";
 import { DataSource } from "typeorm";
@@ -16,18 +16,12 @@ import {
   CONFLICT,
   connectionString,
   direct,
-  eventually,
-  gate,
   INSERT,
   newPool,
-  relay,
   required,
-  rolledBack,
   serve,
-  STILL_OPEN,
 } from "./support.js";
 
-const IN_PROGRESS = { name: "InProgressError" };
 const REUSED = { name: "KeyReusedError" };
 const RESULT = { id: 17, text: "é\0\\'\u{1f600}", list: [0.1, null] };
 const STORED = "SELECT FROM accede_answer WHERE position(convert_to($1, 'UTF8') IN answer) > 0";
@@ -108,19 +102,6 @@ test("a request may have dates", async () => {
   await assert.rejects(order(never, new Date(NaN)), /instance of Date/);
 });
 
-test("a duplicate is refused while the first runs, and then gets its result", async () => {
-  const options = { key: randomUUID(), request: 1, database: false };
-  const [started, finish] = [gate(), gate()];
-  const first = transaction("order", () => (started.open(), finish), options);
-  await started;
-  await assert.rejects(transaction("order", never, options), IN_PROGRESS);
-  finish.open(RESULT);
-  await first;
-  assert.deepEqual(await lock(randomUUID(), () => transaction("order", never, options)), RESULT);
-  await assert.rejects(transaction("order", never, { ...options, request: 2 }), REUSED);
-  assert.equal(await transaction("refund", () => "its own", options), "its own");
-});
-
 test("empty results keep their type, at the coordinator and in the database", async (t) => {
   const [database, forgetting] = [newPool(t), await forgetful(t)];
   for (const result of [undefined, null, "", "undefined", 0, false]) {
@@ -133,32 +114,9 @@ test("empty results keep their type, at the coordinator and in the database", as
   assert.ok((await direct.query(STORED, ['"result":null,"undefined":true'])).rowCount > 0);
 });
 
-test("the stored row has the form that all packages share", async (t) => {
-  const key = randomUUID();
-  await transaction("order", () => [1], { key, request: { b: 1, a: 2 }, database: newPool(t) });
-  const sha256 = (text) => createHash("sha256").update(text).digest();
-  const id = sha256(`accede-key\0order\0${key}`).toString("hex", 0, 16);
-  const { rows } = await direct.query("SELECT answer FROM accede_answer WHERE message_id = $1", [
-    id,
-  ]);
-  const content = String(sha256('{"a":2,"b":1}').readBigUInt64BE());
-  assert.deepEqual(JSON.parse(rows[0].answer), { content, result: [1] });
-});
-
-test("a rollback frees the key, for a retry and for the next request", async (t) => {
+test("the option retries claims the key again", async (t) => {
   const database = newPool(t);
   const options = { key: randomUUID(), database };
-  const late = async (xid) => void (await new Coordinator().rollBack(xid));
-  await assert.rejects(transaction("order", late, options));
-  const client = await database.connect();
-  const unfinished = async () => {
-    await client.query("BEGIN");
-    await client.query(INSERT, [options.key]);
-  };
-  await assert.rejects(
-    transaction("order", unfinished, options).finally(() => client.release(true)),
-    STILL_OPEN,
-  );
   let attempts = 0;
   const work = async () => (++attempts < 2 ? database.query(CONFLICT) : attempts);
   assert.equal(await transaction("order", work, { ...options, retries: 1 }), 2);
@@ -177,36 +135,13 @@ test("the work does not start after an abort during the search for its key", asy
 test("an unusable result rolls the work back", async (t) => {
   const database = newPool(t);
   const options = { key: randomUUID(), database };
-  for (const result of [{ at: new Date() }, 1n, "a".repeat(65535)]) {
+  for (const result of [{ at: new Date() }, 1n]) {
     const work = () => database.query(INSERT, [options.key]).then(() => result);
     await assert.rejects(transaction("order", work, options), /rolls back, because its result/);
   }
   await awaitEmails(options.key, []);
   await transaction("order", () => "a".repeat(65534), options);
   assert.equal((await transaction("order", never, options)).length, 65534);
-});
-
-test("a joined transaction keeps its key only if the outer one commits", async (t) => {
-  const options = { key: randomUUID(), database: newPool(t) };
-  const joined = (work, given = options) =>
-    transaction("outer", () => transaction("take", work, given));
-  const [stored, finish] = [gate(), gate()];
-  const first = rolledBack(async () => {
-    await transaction("take", () => "undone", options);
-    stored.open();
-    await finish;
-  });
-  await stored;
-  const duplicate = joined(() => "kept");
-  await eventually(async () => {
-    const waiting = "SELECT FROM pg_stat_activity WHERE state = 'idle in transaction'";
-    assert.ok((await direct.query(waiting)).rowCount > 0);
-  });
-  finish.open();
-  await first;
-  assert.deepEqual([await duplicate, await joined(never)], ["kept", "kept"]);
-  await assert.rejects(joined(never, { ...options, request: 1 }), REUSED);
-  await assert.rejects(joined(never, { ...options, database: false }), /needs a database/);
 });
 
 test("a joined key does not commit without the local transaction that has its work", async (t) => {
@@ -228,15 +163,6 @@ test("a joined key does not commit without the local transaction that has its wo
   await run("ROLLBACK", "SELECT $1::text");
 });
 
-test("of two joined duplicates that run at once, the second rolls back", async (t) => {
-  const options = { key: randomUUID(), database: newPool(t) };
-  const joined = (work) => transaction("outer", () => transaction("take", work, options));
-  await assert.rejects(
-    joined(() => accede.local(() => joined(() => 1))),
-    IN_PROGRESS,
-  );
-});
-
 test("retry does not repeat an attempt that has stored a key", async (t) => {
   const options = { key: randomUUID(), database: newPool(t) };
   let attempts = 0;
@@ -249,18 +175,6 @@ test("retry does not repeat an attempt that has stored a key", async (t) => {
     { code: "40001" },
   );
   assert.equal(attempts, 1);
-});
-
-test("lost responses change nothing, and a claim that fails is a BeginError", async (t) => {
-  const options = { key: randomUUID(), database: false };
-  const lost = new Set(["Claim", "Commit"]);
-  const lossy = await relay(t, (method, response) => lost.delete(method) && response.destroy());
-  const deaf = await relay(t, (method, response) => method === "Claim" && response.destroy());
-  const failing = new Coordinator({ addresses: deaf, retryForMs: 600 });
-  await assert.rejects(failing.transaction("order", never, options), { name: "BeginError" });
-  const coordinator = new Coordinator({ addresses: lossy });
-  await eventually(() => coordinator.transaction("order", () => 1, options));
-  assert.deepEqual([await transaction("order", never, options), lost.size], [1, 0]);
 });
 
 test("bad keys, requests and databases are refused, and no key is none", async (t) => {

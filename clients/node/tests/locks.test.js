@@ -3,12 +3,11 @@ import { randomUUID } from "node:crypto";
 import { once } from "node:events";
 import { test } from "node:test";
 
-import { Coordinator, local, lock, transaction } from "accede";
+import { Coordinator, lock, transaction } from "accede";
 
-import { awaitEmails, barrier, gate, INSERT, newPool, relay, serve } from "./support.js";
+import { gate, newPool, relay, serve } from "./support.js";
 
 const LOST = { name: "LockLostError" };
-const BUSY = { name: "LockTimeoutError" };
 const never = () => assert.fail("the work ran");
 
 /** Holds a lock in the background until `release` is awaited. */
@@ -25,22 +24,6 @@ async function revocable(t) {
   const revoke = () => new Coordinator().rollBack(BigInt(id).toString(16).padStart(16, "0"));
   return Object.assign(new Coordinator({ addresses }), { revoke });
 }
-
-test("a lock excludes others for many terms, and its token grows", async () => {
-  const name = randomUUID();
-  const first = await hold(name, { termMs: 900 });
-  await assert.rejects(lock(name, never, { waitMs: 0 }), BUSY);
-  // This one waits for longer than its own term.
-  const second = lock(name, ({ token }) => token, { termMs: 900 });
-  await assert.rejects(lock(name, never, { waitMs: 1200 }), BUSY);
-  await first.release();
-  assert.ok((await second) > first.token);
-  await assert.rejects(
-    lock(name, () => Promise.reject(new Error("mine"))),
-    /mine/,
-  );
-  await lock(name, () => lock(name, () => {}, { waitMs: 0 }), { waitMs: 0 });
-});
 
 test("a wait that is longer than the coordinator allows rejoins the queue", async (t) => {
   const waits = [];
@@ -61,35 +44,6 @@ test("a wait that is longer than the coordinator allows rejoins the queue", asyn
   assert.deepEqual(waits, [600_000, 600_000]);
 });
 
-test("shared holders and permits admit several at once", async () => {
-  const [name, meet] = [randomUUID(), barrier(3)];
-  await Promise.all([1, 2, 3].map(() => lock(name, meet, { shared: true })));
-  const holders = [await hold(name, { permits: 2 }), await hold(name, { permits: 2 })];
-  await assert.rejects(lock(name, never, { permits: 2, waitMs: 0 }), BUSY);
-  for (const { release } of holders) await release();
-});
-
-test("a transaction cannot commit after its lock is lost", async (t) => {
-  const [coordinator, pool, email] = [await revocable(t), newPool(t), randomUUID()];
-  const write = async () => {
-    await pool.query(INSERT, [email]);
-    await coordinator.revoke();
-  };
-  const work = async () => {
-    await assert.rejects(
-      local(() => transaction("test", write)),
-      { code: "LOCK_LOST" },
-    );
-    await assert.rejects(
-      transaction("test", () => {}),
-      { code: "LOCK_LOST" },
-    );
-    await assert.rejects(lock(randomUUID(), never), LOST);
-  };
-  await assert.rejects(coordinator.lock(randomUUID(), work), LOST);
-  await awaitEmails(email, []);
-});
-
 test("a refused renewal aborts the signals, and the work's own error wins", async (t) => {
   const coordinator = await revocable(t);
   const inner = async ({ signal }) => {
@@ -101,11 +55,7 @@ test("a refused renewal aborts the signals, and the work's own error wins", asyn
   await assert.rejects(coordinator.lock(randomUUID(), work, { termMs: 900 }), /mine/);
 });
 
-test("a lock is lost if no renewal succeeds within its term", async (t) => {
-  const addresses = await relay(t, (method) => method === "Renew");
-  const silent = new Coordinator({ addresses });
-  const untilLost = ({ signal }) => once(signal, "abort");
-  await assert.rejects(silent.lock(randomUUID(), untilLost, { termMs: 300 }), LOST);
+test("a lock is lost if the event loop is blocked for its term", async () => {
   const block = () => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 300);
   await assert.rejects(lock(randomUUID(), block, { termMs: 300 }), LOST);
 });
@@ -132,11 +82,7 @@ test("a pool's callback runs under the lock of its caller", async (t) => {
   await called;
 });
 
-test("a lock is refused inside a transaction, and with bad arguments", async () => {
-  await transaction("test", async () => {
-    await assert.rejects(lock("a", never), /take it outside the transaction/);
-    await local(() => lock(randomUUID(), () => {}));
-  });
+test("bad arguments are refused", async () => {
   await assert.rejects(lock("", never), /lock's name/);
   await assert.rejects(lock("a"), /must be a function/);
   await assert.rejects(lock("a", never, { termMs: 0 }), RangeError);

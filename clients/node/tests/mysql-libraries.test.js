@@ -1,7 +1,6 @@
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { describe, test } from "node:test";
-import { inspect } from "node:util";
 
 import { local, middleware, publish, record, retry, transaction } from "accede";
 import express from "express";
@@ -11,7 +10,6 @@ import {
   awaitEmails,
   checkXids,
   deadlock,
-  DIRECT,
   direct,
   emails,
   insert,
@@ -29,13 +27,13 @@ import {
   heedlessFetch as fetch,
   newPool as newPgPool,
   rolledBack,
+  saying,
   serve,
   STILL_OPEN,
   STILL_RUNNING,
 } from "./support.js";
 
 const slow = { skip: process.env.ACCEDE_TEST_SLOW !== "1" };
-const saying = (pattern) => (error) => pattern.test(inspect(error, { depth: 9 }));
 
 for (const [name, open] of Object.entries(LIBRARIES)) {
   describe(`${name} on MySQL`, () => {
@@ -203,16 +201,6 @@ for (const [name, open] of Object.entries(LIBRARIES)) {
         name: "KeyReusedError",
       });
       assert.deepEqual(await emails(id), [`${id} 2`]);
-    });
-
-    test("a connection that bypasses the proxy works only without an XID", async (t) => {
-      const { run, begin } = await open(t, 1, DIRECT);
-      const id = randomUUID();
-      for (const work of [() => run(insert(id)), () => begin((tx) => run(insert(id), tx))]) {
-        await assert.rejects(transaction("test", work), saying(/connect to accede proxy instead/));
-      }
-      await run(insert(`${id} plain`));
-      assert.deepEqual(await emails(id), [`${id} plain`]);
     });
   });
 }

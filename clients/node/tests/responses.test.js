@@ -272,10 +272,11 @@ test("a stream can still break after its declared length, or with an error statu
   for (const status of [200, 404]) await assert.rejects(ask(`${url}/${status}`), /terminated/);
 });
 
-test("a response waits for all of an inner transaction, unless that waits for it", async (t) => {
+test("a response waits for all of an inner transaction", async (t) => {
   const pool = newPool(t);
-  const writeTwice = (path, pause) =>
+  const writeTwice = (path, pause, respond) =>
     transaction("inner", async () => {
+      respond?.();
       await pool.query(INSERT, [`inner ${path} 1`]);
       await sleep(pause);
       await pool.query(INSERT, [`inner ${path} 2`]);
@@ -283,13 +284,12 @@ test("a response waits for all of an inner transaction, unless that waits for it
   const app = newApp(middleware())
     .get("/before", (_, response) => response.end(void writeTwice("before", 20)))
     .get("/after", (_, response) => response.end() && writeTwice("after", 600))
-    .get("/around", (_, response) => transaction("inner", () => pipeline(["piped"], response)));
+    .get("/around", (_, response) => writeTwice("around", 600, () => response.end()));
   const url = await serve(t, app);
-  for (const path of ["after", "before"]) {
+  for (const path of ["after", "around", "before"]) {
     assert.equal(await ask(`${url}/${path}`), "200 ");
     assert.deepEqual(await emails(`inner ${path}`), [`inner ${path} 1`, `inner ${path} 2`]);
   }
-  assert.equal(await ask(`${url}/around`), "200 piped");
 });
 
 test("a response waits for a retry that is pausing", async (t) => {

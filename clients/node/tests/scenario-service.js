@@ -7,7 +7,7 @@ import * as accede from "accede";
 import express from "express";
 import knex from "knex";
 
-const { DATABASE_URL, PORT, WEBHOOK_SECRET } = process.env;
+const { DATABASE_URL, PORT, PROVIDER_URL, WEBHOOK_SECRET } = process.env;
 const connection = `${DATABASE_URL}?options=-c%20accede.xid%3Drequired`;
 const db = accede.instrumentKnex(knex({ client: "pg", connection }));
 const fetch = accede.instrumentFetch({ strict: true, allow: [404] });
@@ -22,6 +22,28 @@ async function post(url, steps) {
   if (!response.ok && response.status !== 404) throw new Error(text);
 }
 
+const reporting = (handler) => async (call, input) => {
+  const { key, result = null, results } = call;
+  const body = JSON.stringify({ handler, key, input, result, results });
+  const response = await globalThis.fetch(PROVIDER_URL, { method: "POST", body });
+  if (response.ok) return response.json();
+  throw new (response.status === 410 ? accede.RefusedError : Error)("the provider said no");
+};
+
+const actions = new accede.Actions(`http://127.0.0.1:${PORT}/accede`, { secret: WEBHOOK_SECRET });
+const handlers = { run: reporting("run"), cancel: reporting("cancel") };
+const confirm = reporting("confirm");
+const defined = {
+  pay: actions.define("pay", { ...handlers, confirm }),
+  book: actions.define("book", handlers),
+  hurry: actions.define("hurry", { ...handlers, confirm, timeoutMs: 200 }),
+};
+
+function stepOf({ label, after, attempts, forward }) {
+  const options = { label, after: after ?? undefined, attempts: forward ? "forward" : attempts };
+  return defined.book.step(label, options);
+}
+
 function nameOf(error) {
   if (error instanceof accede.RolledBackError) return `${error.name}:${error.code}`;
   if (error instanceof accede.AccedeError) return error.name;
@@ -30,7 +52,7 @@ function nameOf(error) {
 
 /** Returns the function that runs the steps of one request. */
 function interpreter(request, notes, unfinished) {
-  const actions = {
+  const verbs = {
     write: (id) => db.transaction((tx) => save(id, tx)),
     add: (id, amount) => db("account").where({ id }).increment("balance", amount),
     count: async (id) => notes.push((await db("entry").where({ id }).count().first()).count),
@@ -59,21 +81,38 @@ function interpreter(request, notes, unfinished) {
     roll_back_only: () => accede.rollBackOnly("asked"),
     fail: () => Promise.reject(new Error("the application failed")),
     transaction: (steps) => accede.transaction("scenario", () => run(steps), { timeoutMs: 30_000 }),
-    keyed: (key, steps) =>
-      accede.transaction("scenario", () => run(steps), { key, request: key, timeoutMs: 30_000 }),
+    sql: (text) => db.transaction((tx) => tx.raw(text)),
+    async keyed(key, request, result, steps) {
+      const work = () => run(steps).then(() => result);
+      notes.push(await accede.transaction("scenario", work, { key, request, timeoutMs: 30_000 }));
+    },
+    act: async (name, input) => notes.push(await defined[name](input)),
+    async saga(plan) {
+      const steps = plan.map(stepOf);
+      const results = await accede.runSaga("scenario", steps);
+      notes.push(...steps.map(({ name }) => results[name]));
+    },
+    lock(name, { wait, term, shared, permits }, steps) {
+      const work = ({ token }) => {
+        notes.push(String(token));
+        return run(steps);
+      };
+      return accede.lock(name, work, { waitMs: 1000 * wait, termMs: 1000 * term, shared, permits });
+    },
     local: (steps) => accede.local(() => run(steps)),
     retry: (steps) => accede.retry(() => run(steps)),
     catch: (steps) => run(steps).catch((error) => notes.push(nameOf(error))),
     lose: (steps) => withoutContext(() => run(steps)),
   };
   async function run(steps) {
-    for (const [name, ...args] of steps) await actions[name](...args);
+    for (const [name, ...args] of steps) await verbs[name](...args);
   }
   return run;
 }
 
 const app = express();
 app.use(accede.middleware({ localByDefault: true }));
+app.use("/accede", actions.handler());
 
 app.get("/health", (_request, response) => response.end());
 

@@ -16,6 +16,7 @@ export const STILL_RUNNING = { ...STILL_OPEN, message: /still running/ };
 export const INSERT = "INSERT INTO customer (email) VALUES ($1)";
 export const CONFLICT = "DO $$ BEGIN RAISE serialization_failure; END $$";
 export const required = (url) => `${url}?options=-c%20accede.xid%3Drequired`;
+export const saying = (pattern) => (error) => pattern.test(inspect(error, { depth: 9 }));
 export const connectionString = required(process.env.ACCEDE_TEST_PROXY_URL);
 
 export const directPool = (url) => new pg.Pool({ connectionString: url, allowExitOnIdle: true });

@@ -32,7 +32,7 @@ test("an environment on MySQL finds a write that outlives the rollback", async (
   await local(() => pool.query("CREATE TABLE IF NOT EXISTS visit (id serial PRIMARY KEY)"));
   const insert = () => pool.query("INSERT INTO visit () VALUES ()");
   await env.rolledBack(() =>
-    transaction("visit", () => insert().then(() => 1), { key: "a", database: pool }),
+    transaction("visit", () => insert().then(() => 1), { key: "a", request: 1, database: pool }),
   );
   await assert.rejects(
     env.rolledBack(() => local(insert)),
@@ -45,6 +45,7 @@ for (const mode of ["at", "held"]) {
     const env = await startEnvironment({ databaseUrl: urlOf(`tested_${mode}`), mode });
     const pool = newPool(t, { connectionString: required(env.databaseUrl) });
     t.after(() => env.stop());
+    assert.equal(process.env.ACCEDE_CHECKS, "all");
     await local(() => pool.query("CREATE TABLE kept (id serial PRIMARY KEY)"));
     await local(() => pool.query("CREATE TABLE undone (id serial PRIMARY KEY)"));
     const insert = (table) => pool.query(`INSERT INTO ${table} DEFAULT VALUES`);
@@ -90,7 +91,8 @@ for (const mode of ["at", "held"]) {
     });
 
     await t.test("keys are remembered until forgetKeys", async () => {
-      const order = (result) => transaction("order", () => result, { key: "k", database: pool });
+      const order = (result) =>
+        transaction("order", () => result, { key: "k", request: 1, database: pool });
       assert.deepEqual([await order(1), await order(2)], [1, 1]);
       env.forgetKeys();
       assert.equal(await order(3), 3);
@@ -116,6 +118,7 @@ for (const mode of ["at", "held"]) {
 
 test("after a stop, the earlier coordinator is the default again", async () => {
   assert.equal(process.env.ACCEDE_COORDINATOR, EARLIER);
+  assert.equal(process.env.ACCEDE_CHECKS, undefined);
   assert.equal(await outcome(await transaction("test", (xid) => xid)), "committed");
 });
 

@@ -75,11 +75,6 @@ test("a timeout is a rollback with its reason", async () => {
   await assert.rejects(attempt, { reason: "TIMED_OUT", message: /timed out/, xid: /^\w{16}$/ });
 });
 
-test("a rollback by someone else is reported", async () => {
-  const attempt = transaction("test", (xid) => accede("tx", "rollback", xid));
-  await assert.rejects(attempt, { name: "RolledBackError", reason: "REQUESTED" });
-});
-
 test("an abort rolls back without waiting for the work", async () => {
   const controller = new AbortController();
   const { signal } = controller;

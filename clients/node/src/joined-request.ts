@@ -1,0 +1,98 @@
+import { defaultCalls, Outcome } from "./calls.js";
+import { mustRefuse } from "./checks.js";
+import { messageOf, warn } from "./errors.js";
+import { JOINED_HEADER, WRITTEN_HEADER } from "./headers.js";
+import { LONGEST_HOLD_MS } from "./incoming.js";
+import type { Scope } from "./scope.js";
+
+/** A response waits for this, so each member of the cluster gets one short try. */
+const ONE_TRY = { forMs: 0, blocksMs: 3000 };
+
+/** A `failure` is the server's fault, such as a 5xx, and transports retry it. */
+export type Ending = "success" | "error" | "failure";
+
+/** Why a request's transaction must roll back. */
+export interface Objection {
+  readonly reason: string;
+  /** Whether 424 or ABORTED must replace the response. Otherwise it is only marked. */
+  readonly replacesResponse: boolean;
+}
+
+/**
+ * Decides what the end of a request under an XID means for its transaction, for HTTP and gRPC.
+ *
+ * A transport may hide a failed attempt from its caller, and the writes of both attempts would then
+ * commit. So a request that fails after a write tells the coordinator itself, before it responds.
+ */
+export class JoinedRequest {
+  #isAborted = false;
+  #rollback: Promise<boolean> | undefined;
+
+  constructor(
+    readonly scope: Scope,
+    /** The method and the path, for messages. */
+    readonly name: string,
+  ) {}
+
+  /** What every response tells the caller. */
+  get headers(): Record<string, string> {
+    const { xid, hasWritten } = this.scope;
+    return { [JOINED_HEADER]: xid, [WRITTEN_HEADER]: hasWritten ? "1" : "0" };
+  }
+
+  /** Waits for the work and finishes the scope. What feeds a stream cannot end before it does. */
+  async finish(status: number, ending: Ending, isStream = false): Promise<Objection | undefined> {
+    const { scope } = this;
+    const until = Math.min(scope.deadline ?? Infinity, performance.now() + LONGEST_HOLD_MS);
+    const pending = await scope.work.closeWhenDone(until, isStream);
+    scope.end();
+    if (pending !== undefined) scope.markRollbackOnly(pending);
+    // A handler goes on when its caller leaves, and may have written since.
+    if (this.#isAborted) await this.abort();
+
+    let replacesResponse = ending === "success";
+    if (ending === "success") scope.checkConflict();
+    else if (scope.hasWritten || pending !== undefined) {
+      const problem = `${this.name} wrote, and then responded with ${String(status)}`;
+      const advice = `${problem}; a caller may allow that status, so check before you write`;
+      const isDoomed = ending === "failure" || scope.rollbackReason !== undefined;
+      if (isDoomed || mustRefuse("error after a write", advice))
+        replacesResponse = !(await this.#rollBack(problem));
+    }
+    const reason = scope.rollbackReason;
+    return reason === undefined ? undefined : { reason, replacesResponse };
+  }
+
+  /** For a request whose caller gets no complete response. Returns a promise if it has written. */
+  abort(): Promise<unknown> | undefined {
+    this.#isAborted = true;
+    if (!this.scope.hasWritten) return undefined;
+    return this.#rollBack(`${this.name} wrote, and was then aborted`);
+  }
+
+  refusalOf({ reason }: Objection): string {
+    return `transaction ${this.scope.xid} must roll back: ${reason}`;
+  }
+
+  /** Resolves to whether the coordinator has confirmed it. */
+  #rollBack(reason: string): Promise<boolean> {
+    this.#rollback ??= this.#tellCoordinator(reason);
+    this.scope.markRollbackOnly(reason);
+    return this.#rollback;
+  }
+
+  async #tellCoordinator(reason: string): Promise<boolean> {
+    const { xid } = this.scope;
+    try {
+      const { outcome } = await defaultCalls().rollBack(xid, reason, ONE_TRY);
+      if (outcome !== Outcome.ROLLED_BACK) throw new Error(`it is ${outcome}`);
+      return true;
+    } catch (error) {
+      warn(
+        `${reason}, but transaction ${xid} cannot be rolled back from here, so its caller must ` +
+          `not retry: ${messageOf(error)}; check ACCEDE_COORDINATOR and the client's credentials`,
+      );
+      return false;
+    }
+  }
+}

@@ -1,0 +1,50 @@
+import type { Peer, Route } from "./bypass.js";
+import { type PostgresSession, PROXY_PARAMETER, WRITTEN_PARAMETER } from "./postgres-session.js";
+
+/**
+ * Follows the proxy's announcements to a pool of postgres.js, which does not say on which of its
+ * connections they arrive. A commit's result follows its announcement, so the session that gets a
+ * result from the same read of the socket has written. If the two arrive apart, the write counts for
+ * every session that may be committing under the announced XID.
+ */
+export class PoolRoute implements Route {
+  peer?: Peer;
+  readonly sessions: Set<PostgresSession> = new Set();
+  /** The sessions whose callback of `sql.begin` has not returned, so that they cannot be committing. */
+  readonly midway: WeakSet<PostgresSession> = new WeakSet();
+  readonly #unclaimed: string[] = [];
+
+  constructor(parameters: Record<string, string>) {
+    observe(parameters, PROXY_PARAMETER, () => (this.peer ??= "proxy"));
+    observe(parameters, WRITTEN_PARAMETER, (value) => {
+      this.#unclaimed.push(value);
+      const candidates = [...this.sessions].filter((session) => !this.midway.has(session));
+      // After all promises that this read settles.
+      queueMicrotask(() => {
+        process.nextTick(this.claimWrites.bind(this), candidates);
+      });
+    });
+  }
+
+  claimWrites(sessions: PostgresSession[]): void {
+    for (const value of this.#unclaimed.splice(0)) {
+      for (const session of sessions) session.noteWritten(value);
+    }
+  }
+}
+
+/** Not with the option `onparameter`, which the connections of version 3 have already copied. */
+function observe(
+  parameters: Record<string, string>,
+  name: string,
+  listener: (value: string) => unknown,
+): void {
+  let current = parameters[name];
+  Object.defineProperty(parameters, name, {
+    get: () => current,
+    set: (value: string) => {
+      current = value;
+      listener(value);
+    },
+  });
+}

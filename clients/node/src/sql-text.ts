@@ -1,0 +1,89 @@
+// Reads from a statement's text what neither the proxy nor a driver can say.
+
+const GAP = String.raw`(?:\s|(?:--\s|#)[^\n]*(?:\n|$)|/\*(?!M?!)(?:[^*]|\*(?!/))*\*/)`;
+const LEADING = new RegExp(`^${GAP}*`);
+const TRAILING = new RegExp(`^(?:${GAP}|;)*$`);
+const CHAIN = String.raw`(\s+work)?(\s+and(\s+no)?\s+chain)?((\s+no)?\s+release)?`;
+/** Each must be the whole text, because what follows might write. */
+const CONTROLS: [Kind, RegExp][] = [
+  ["begin", /^(begin(\s+work)?|start\s+transaction[\w\s,]*)/i],
+  ["commit", new RegExp(`^commit${CHAIN}`, "i")],
+  ["rollback", new RegExp(`^rollback${CHAIN}`, "i")],
+  ["rollback to", /^rollback(\s+work)?\s+to\s+(savepoint\s+)?(`[^`]+`|"[^"]+"|[\w$]+)/i],
+];
+const WRITE = /^(insert|replace|update|delete|call|load)\b/i;
+const QUOTED = /'[^'\\]*(?:\\.[^'\\]*)*'|"[^"\\]*(?:\\.[^"\\]*)*"|`[^`]*`/;
+const INERT = new RegExp(`${QUOTED.source}|${GAP}`, "gs");
+
+/** The start of a comment, a quoted text, a word or any other character. */
+const POSTGRES_TOKEN =
+  /--[^\n\r]*|\/\*|e'(?:[^'\\]|\\.|'')*'|'[^']*'|"[^"]*"|(\$[\p{L}\w]*\$).*?\1|[\p{L}\w$]+|\S/gsu;
+const POSTGRES_BOUNDARY =
+  /^(begin|start|commit|end|rollback|abort|savepoint|release|prepare transaction) /;
+const POSTGRES_SETTING = /^(set|reset|show) /;
+/** These lift read-only mode, run their query at the commit, or create a table despite the mode. */
+const POSTGRES_LOOPHOLE =
+  /^((re)?set .*transaction|declare .* with hold |explain .*analy[sz]e .*\b(create|into) )/s;
+
+export type Kind = "begin" | "commit" | "rollback" | "rollback to" | "write" | "other";
+
+/**
+ * What a statement does to a local transaction, for answers without a tag, such as MySQL's. Other
+ * writes, such as one after WITH or after a semicolon, show in their row counts.
+ */
+export function kindOf(text: string): Kind {
+  const sql = text.replace(LEADING, "");
+  if (WRITE.test(sql)) return "write";
+  for (const [kind, pattern] of CONTROLS) {
+    const match = pattern.exec(sql);
+    if (match && TRAILING.test(sql.slice(match[0].length))) return kind;
+  }
+  return "other";
+}
+
+/** Whether a text commits one of its writes before its last statement. */
+export function commitsMidway(text: string, isOpen: boolean, autocommits: boolean): boolean {
+  const statements = text.replace(INERT, " ").split(";");
+  const kinds = statements.filter((sql) => sql.trim()).map(kindOf);
+  let hasWritten = false;
+  for (const kind of kinds.slice(0, -1)) {
+    hasWritten = kind === "write" || (hasWritten && kind !== "rollback");
+    const ends = kind === "begin" || kind === "commit" || kind === "rollback";
+    if (hasWritten && (ends || (autocommits && !isOpen))) return true;
+    if (ends) isOpen = kind === "begin";
+  }
+  return false;
+}
+
+/** A `control` cannot write, and an `escape` could do so even if it began in read-only mode. */
+export function postgresKindOf(text: unknown): "control" | "escape" | "other" {
+  if (typeof text !== "string") return "other";
+  const statements = postgresStatementsOf(text.toLowerCase());
+  if (statements.every((sql) => POSTGRES_BOUNDARY.test(sql) || POSTGRES_SETTING.test(sql)))
+    return "control";
+  const escapes = (sql: string): boolean =>
+    POSTGRES_BOUNDARY.test(sql) || POSTGRES_LOOPHOLE.test(sql);
+  return statements.some(escapes) ? "escape" : "other";
+}
+
+/** Without comments and literals, and with one space after each token. */
+function postgresStatementsOf(text: string): string[] {
+  const tokens = new RegExp(POSTGRES_TOKEN);
+  let plain = "";
+  for (let match = tokens.exec(text); match; match = tokens.exec(text)) {
+    const [token] = match;
+    if (token === "/*") tokens.lastIndex = endOfNestedComment(text, match.index);
+    else if (token === ";") plain += token;
+    else if (!token.startsWith("--")) plain += /[';$]/.test(token) ? "? " : `${token} `;
+  }
+  return plain.split(";").filter(Boolean);
+}
+
+function endOfNestedComment(text: string, start: number): number {
+  let depth = 0;
+  for (const mark of text.slice(start).matchAll(/\/\*|\*\//g)) {
+    depth += mark[0] === "/*" ? 1 : -1;
+    if (depth === 0) return start + mark.index + 2;
+  }
+  return text.length;
+}

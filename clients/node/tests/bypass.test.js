@@ -1,0 +1,128 @@
+// Hooked connections that go to the database instead of the proxy.
+
+import assert from "node:assert/strict";
+import { randomUUID } from "node:crypto";
+import { before, test } from "node:test";
+
+import { local, withXid } from "accede";
+import QueryStream from "pg-query-stream";
+
+import { LIBRARIES, newPostgres } from "./libraries.js";
+import * as mysql from "./mysql.js";
+import { detached, directPool, emails, newPool, saying, turnChecksOn, XID } from "./support.js";
+
+const { ACCEDE_TEST_HELD_DIRECT_URL: BARE, ACCEDE_TEST_DIRECT_URL: CAPTURED } = process.env;
+const database = directPool(BARE);
+const insert = (email) => `INSERT INTO customer (email) VALUES ('${email}')`;
+const inXid = (work) => withXid(XID, work);
+const refused = (work, text) => assert.rejects(work, saying(/connect to accede proxy/), text);
+
+before(() =>
+  database.query(`
+    CREATE OR REPLACE FUNCTION add_customer(text) RETURNS int LANGUAGE sql
+      AS 'INSERT INTO customer (email) VALUES ($1) RETURNING id';
+    CREATE OR REPLACE VIEW added AS SELECT add_customer('by a view')`),
+);
+
+const POSTGRES = {
+  url: BARE,
+  insert,
+  list: (prefix) => emails(prefix, database),
+  spellings: (id) => [
+    `SELECT add_customer('${id}')`,
+    "TABLE added",
+    `EXPLAIN ANALYZE ${insert(id)}`,
+    "EXPLAIN ANALYZE SELECT 1 INTO created",
+    "SELECT 1 INTO created",
+    "CREATE TABLE created ()",
+    `COPY (${insert(id)} RETURNING 1) TO STDOUT`,
+    `DEALLOCATE ALL; PREPARE p AS ${insert(id)}; EXECUTE p`,
+    `SELECT E'\\'', $a$'$a$; COMMIT; ${insert(id)}`,
+    `/* /* */ SET */ ${insert(id)}`,
+    `BEGIN READ WRITE; ${insert(id)}`,
+    `SET transaction_read_only = off; ${insert(id)}`,
+    `DECLARE late CURSOR WITH HOLD FOR SELECT add_customer('${id}')`,
+  ],
+};
+const MYSQL = {
+  url: mysql.DIRECT,
+  insert: mysql.insert,
+  list: mysql.emails,
+  spellings: (id) => ["CREATE TABLE created (a int)", `COMMIT; ${mysql.insert(id)}`, "SELECT f()"],
+};
+/** Each driver, hooked before and after its login, and Prisma, which converts errors. */
+const ON_POSTGRES = ["pg", "Knex", "Prisma", "postgres.js 3", "postgres.js 4"];
+const CASES = [
+  ...ON_POSTGRES.map((name) => [name, LIBRARIES[name], POSTGRES]),
+  ...["mysql2", "Prisma"].map((name) => [`${name} on MySQL`, mysql.LIBRARIES[name], MYSQL]),
+];
+
+for (const [name, open, { url, insert, list, spellings }] of CASES) {
+  test(`${name}: no write under an XID commits, and other work does`, async (t) => {
+    const { run, begin } = await open(t, 1, url);
+    const id = randomUUID();
+    for (const text of [insert(id), ...spellings(id)]) {
+      await refused(() => begin((tx) => inXid(() => run(text, tx))), text);
+      await refused(() => inXid(() => run(text)), text);
+    }
+    await refused(() => inXid(() => begin((tx) => run(insert(id), tx))));
+    await refused(() => detached(() => run(insert(id))));
+    await inXid(() => local(() => run(insert(`${id} local`))));
+    await run(insert(`${id} plain`));
+    assert.deepEqual(await list(id), [`${id} local`, `${id} plain`]);
+  });
+}
+
+for (const name of ON_POSTGRES) {
+  const open = LIBRARIES[name];
+  test(`${name}: reads work, but with all checks only on a read-only server`, async (t) => {
+    const { run, begin } = await open(t, 1, CAPTURED);
+    const id = randomUUID();
+    const readAndWrite = async (tx) => {
+      await run("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ", tx);
+      await run("SELECT '; COMMIT' -- ; END", tx);
+      await local(() => run(insert(id), tx));
+    };
+    await inXid(() => begin(readAndWrite).then(() => run("SELECT 1")));
+    assert.deepEqual(await emails(id), [id]);
+
+    turnChecksOn(t);
+    await refused(() => inXid(() => run("SELECT 1")));
+    const reader = await open(t, 1, `${BARE}?options=-c%20default_transaction_read_only%3Don`);
+    await inXid(() => reader.run("SELECT 1"));
+    const write = async (tx) => {
+      await reader.run("SET TRANSACTION READ WRITE", tx);
+      await reader.run(insert(id), tx);
+    };
+    await refused(() => inXid(() => reader.begin(write)));
+  });
+}
+
+test("the cursors of pg are guarded too", async (t) => {
+  const client = await newPool(t, { connectionString: BARE }).connect();
+  const read = (text) => inXid(() => client.query(new QueryStream(text)).toArray());
+  await assert.rejects(read("TABLE added"), { code: "0A000" });
+  assert.deepEqual(await read("SELECT 1 AS one"), [{ one: 1 }]);
+  client.release();
+});
+
+for (const version of [3, 4]) {
+  test(`the fragments, savepoints and reservations of postgres.js ${version} are guarded`, async (t) => {
+    const sql = newPostgres(t, version, 1, BARE);
+    const id = randomUUID();
+    await inXid(async () => {
+      await refused(sql`${sql.unsafe(`COMMIT; ${insert(id)}`)}`.simple());
+      await sql.begin(async (tx) => {
+        await tx`SELECT 1`;
+        await refused(tx.savepoint((inner) => inner`TABLE added`));
+        await tx`SELECT 1`.cursor(() => {});
+      });
+      const reserved = await sql.reserve();
+      await assert.rejects(reserved`TABLE added`, { code: "0A000" });
+      await reserved`SELECT 1`;
+      reserved.release();
+    });
+    await sql.unsafe(insert(id));
+    assert.deepEqual(await emails(id, database), [id]);
+  });
+}
